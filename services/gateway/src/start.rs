@@ -87,6 +87,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let sources = Sources {
         configured: static_endpoints(config)?,
         services: services.clone(),
+        registrations: registrations.as_ref().map(Mirror::watch),
         routes: routes.watch(),
         file: file.clone(),
         dns,

@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::coordinator::SERVICE_PREFIX;
 use chassis::config::CoordinatorSettings;
 use chassis::{Context, StartError};
-use client::etcd::{Discovery, Services};
+use client::etcd::{Discovery, Mirror, Services};
 use futures_util::future::select_all;
 use tokio::sync::watch;
 
-use super::{add_instances, changed};
+use super::{add_instances, changed, routable};
 use crate::config::Settings;
 use crate::failover_settings::{Datacenter, FailoverSettings};
 use crate::upstream::UpstreamSpecs;
@@ -24,26 +25,30 @@ type Registries = BTreeMap<String, watch::Receiver<Arc<Services>>>;
 pub(crate) struct Datacenters {
     settings: FailoverSettings,
     registries: Registries,
+    /// The keys from which each registry is decoded.
+    mirrors: BTreeMap<String, Mirror>,
 }
 
 impl Datacenters {
     /// Starts watching every datacenter that a service fails over to.
     pub(crate) fn start(context: &Context<Settings>) -> Result<Self, StartError> {
         let settings = context.config.failover.resolved().map_err(StartError::new)?;
-        let mut registries = Registries::new();
+        let (mut registries, mut mirrors) = (Registries::new(), BTreeMap::new());
         for (name, datacenter) in settings.used_datacenters() {
             let connection = connection(datacenter, &context.config.base.coordinator);
             let etcd = connection.client(context).map_err(|error| {
                 StartError::with_source(format!("failover.datacenters.{name}"), error)
             })?;
             let Some(etcd) = etcd else { continue };
-            let discovery = Discovery::start(etcd, &context.tasks, context.stop.clone());
+            let mirror = Mirror::start(etcd, SERVICE_PREFIX, &context.tasks, context.stop.clone());
+            let discovery = Discovery::of(&mirror, &context.tasks, context.stop.clone());
+            mirrors.insert(name.clone(), mirror);
             registries.insert(name.clone(), discovery.watch());
         }
         if !registries.is_empty() {
             report_connections(&registries, context);
         }
-        Ok(Self { settings, registries })
+        Ok(Self { settings, registries, mirrors })
     }
 
     /// Waits until a registry changes.
@@ -82,8 +87,9 @@ impl Datacenters {
                 if let Some(instances) =
                     current.get(datacenter).and_then(|it| it.services.get(service))
                 {
+                    let registrations = self.mirrors[datacenter].watch().borrow().clone();
                     // Zone names have no meaning across datacenters.
-                    add_instances(&mut endpoints, instances, "");
+                    add_instances(&mut endpoints, routable(service, instances, &registrations), "");
                 }
                 spec.remote.push(RemoteSpec { datacenter: datacenter.clone(), endpoints });
             }

@@ -8,6 +8,7 @@ pub(crate) mod clusters;
 pub(crate) mod datacenters;
 pub(crate) mod disk_cache;
 pub(crate) mod dns;
+mod instances;
 pub(crate) mod staleness;
 
 use std::borrow::Cow;
@@ -15,16 +16,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::coordinator::InstanceStatus;
 use api::gateway::{ADMIN_URL, EndpointSource, HEALTH_PATH, PROTOCOL, Protocol, ZONE};
 use chassis::ServiceSettings as _;
-use client::etcd::{ClusterIdentity, Instance, Services};
+use client::etcd::{ClusterIdentity, Services, Snapshot};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::clusters::ClusterFilter;
 use self::datacenters::Datacenters;
 use self::dns::DnsResolver;
+use self::instances::{Routable, routable};
 use crate::config::Settings;
 use crate::gateway::Gateway;
 use crate::limits::shared_limits::{self, SharedLimits};
@@ -46,6 +47,8 @@ pub(crate) struct Sources {
     pub configured: BTreeMap<String, StaticEndpoints>,
     /// Registered instances; `None` without a coordinator.
     pub services: Option<watch::Receiver<Arc<Services>>>,
+    /// The keys from which `services` is decoded.
+    pub registrations: Option<watch::Receiver<Arc<Snapshot>>>,
     pub routes: watch::Receiver<Arc<Documents<RouteSpec>>>,
     pub file: watch::Receiver<Arc<FileContents>>,
     pub dns: DnsResolver,
@@ -113,22 +116,36 @@ impl Sources {
             statics().filter_map(|(_, statics)| Some(statics.name.clone()?.authority)).collect(),
         );
         let addresses = self.dns.found.borrow_and_update().clone();
-        let mut specs = upstream_specs(statics(), services.as_deref(), &self.zone, &addresses);
+        let mut specs = static_specs(statics(), &addresses);
+        let registrations = self.registrations();
+        for (service, instances) in services.iter().flat_map(|registry| &registry.services) {
+            let endpoints = &mut specs.entry(service.clone()).or_default().endpoints;
+            add_instances(endpoints, routable(service, instances, &registrations), &self.zone);
+        }
         self.clusters.apply(&mut specs);
         self.datacenters.apply(&mut specs, services.as_deref());
         gateway.upstreams().replace(&specs);
         let is_loaded = |services: &Arc<Services>| services.revision > 0 && stored.revision > 0;
         let mut table = RouteTable::new(&gateway.shared.table.load(), &routes);
         table.is_loading = !services.as_ref().is_none_or(is_loaded);
-        self.shares.apply(table.quota_shares(), &gateways(services.as_deref()), false);
+        self.shares.apply(
+            table.quota_shares(),
+            &gateways(services.as_deref(), &registrations),
+            false,
+        );
         gateway.shared.table.load().retire_deleted(&table);
         gateway.shared.table.store(Arc::new(table));
+    }
+
+    fn registrations(&self) -> Arc<Snapshot> {
+        self.registrations.as_ref().map(|watch| watch.borrow().clone()).unwrap_or_default()
     }
 
     /// Recomputes this gateway's share of each global rate limit.
     fn update_shares(&mut self, gateway: &Gateway, ends_round: bool) {
         let services = self.services.as_ref().map(|watch| watch.borrow().clone());
-        let gateways = gateways(services.as_deref());
+        let registrations = self.registrations();
+        let gateways = gateways(services.as_deref(), &registrations);
         self.shares.apply(gateway.shared.table.load().quota_shares(), &gateways, ends_round);
     }
 }
@@ -146,11 +163,9 @@ fn merge_routes<'a>(
     Cow::Owned(routes)
 }
 
-/// Computes the desired endpoints of every upstream.
-fn upstream_specs<'a>(
+/// Returns the upstreams with their static endpoints.
+fn static_specs<'a>(
     configured: impl Iterator<Item = (&'a String, &'a StaticEndpoints)>,
-    services: Option<&Services>,
-    zone: &str,
     addresses: &Addresses,
 ) -> UpstreamSpecs {
     let mut specs: UpstreamSpecs =
@@ -160,26 +175,21 @@ fn upstream_specs<'a>(
         spec.endpoints.extend(statics.endpoints(addresses));
         spec.breaker = statics.breaker;
     }
-    for (service, instances) in services.into_iter().flat_map(|registry| &registry.services) {
-        add_instances(&mut specs.entry(service.clone()).or_default().endpoints, instances, zone);
-    }
     specs
 }
 
-/// Adds the usable instances of one service to its endpoints.
+/// Adds the instances of one service to its endpoints.
 fn add_instances(
     endpoints: &mut BTreeMap<EndpointKey, EndpointMetadata>,
-    instances: &BTreeMap<String, Instance>,
+    mut instances: Vec<Routable<'_>>,
     zone: &str,
 ) {
     // An address that is both static and registered, or registered twice, counts as one endpoint.
     let mut authorities: BTreeSet<_> =
         endpoints.keys().map(|key| key.address.authority.clone()).collect();
-    let mut instances = usable(instances);
     // Of two registrations of one address, the one that is not failing wins.
-    instances.sort_by_key(|(_, instance)| is_failing(instance));
-    for (name, instance) in instances {
-        let Some((key, metadata)) = discovered(name, instance, zone) else { continue };
+    instances.sort_by_key(Routable::is_failing);
+    for (key, metadata) in instances.into_iter().filter_map(|it| discovered(it, zone)) {
         if authorities.insert(key.address.authority.clone()) {
             endpoints.insert(key, metadata);
         }
@@ -187,31 +197,14 @@ fn add_instances(
 }
 
 /// Returns the names of the registered gateways.
-fn gateways(services: Option<&Services>) -> Vec<&str> {
+fn gateways<'a>(services: Option<&'a Services>, registrations: &Snapshot) -> Vec<&'a str> {
     let registered = services.and_then(|registry| registry.services.get(Settings::SERVICE));
-    let usable = registered.into_iter().flat_map(usable);
-    usable.map(|(name, _)| name.as_str()).collect()
+    let routable = registered.map(|it| routable(Settings::SERVICE, it, registrations));
+    routable.into_iter().flatten().map(|it| it.name).collect()
 }
 
-/// Returns the instances whose registry check is not failing. Panic threshold: if more than half
-/// are failing, all are returned, because the check may be wrong and the rest could not carry the
-/// load. An instance without a port is not routable and counts as neither.
-fn usable(instances: &BTreeMap<String, Instance>) -> Vec<(&String, &Instance)> {
-    let routable = || instances.iter().filter(|(_, instance)| instance.value.port != 0);
-    let failing = routable().filter(|(_, instance)| is_failing(instance)).count();
-    let is_panic = failing * 2 > routable().count();
-    routable().filter(|(_, instance)| is_panic || !is_failing(instance)).collect()
-}
-
-fn is_failing(instance: &Instance) -> bool {
-    instance.value.status == Some(InstanceStatus::Failing)
-}
-
-fn discovered(
-    name: &str,
-    instance: &Instance,
-    zone: &str,
-) -> Option<(EndpointKey, EndpointMetadata)> {
+fn discovered(routable: Routable<'_>, zone: &str) -> Option<(EndpointKey, EndpointMetadata)> {
+    let Routable { name, instance, weight } = routable;
     // The API and the probes of a gateway with an admin listener are not at its registered address.
     let url = instance.value.meta.get(ADMIN_URL).map_or(instance.url.as_str(), String::as_str);
     let address = parse_url(url).ok()?;
@@ -219,7 +212,7 @@ fn discovered(
     let protocol = if is_http2 { Protocol::Http2 } else { Protocol::Http1 };
     let key = EndpointKey {
         incarnation: instance.revision,
-        is_failing: is_failing(instance),
+        is_failing: routable.is_failing(),
         ..EndpointKey::new(address, protocol)
     };
     let health_path = instance.value.meta.get(HEALTH_PATH).filter(|path| path.starts_with('/'));
@@ -233,6 +226,7 @@ fn discovered(
             .get(ZONE)
             .is_some_and(|other| !zone.is_empty() && other != zone),
         position: 0,
+        weight,
         identity: ClusterIdentity::from_meta(&instance.value.meta),
     };
     Some((key, metadata))

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use resilience::balance::{PickError, Strategy, Tried};
 use resilience::breaker::State;
@@ -57,7 +58,12 @@ impl Upstream {
     }
 
     fn pick_here(&self, tried: &Tried, selection: Selection) -> Result<Pick, PickError> {
-        self.endpoints.pick_sticky(selection.sticky, selection.strategy, tried)
+        let strategy = match selection.strategy {
+            // Comparing two endpoints would give the heavier one all requests while both are idle.
+            Strategy::LeastLatency if self.is_weighted.load(Relaxed) => Strategy::RoundRobin,
+            strategy => strategy,
+        };
+        self.endpoints.pick_sticky(selection.sticky, strategy, tried)
     }
 
     fn pick_remote(&self, tried: &Tried, selection: Selection) -> Option<Pick> {

@@ -13,7 +13,7 @@ pub(crate) mod pool;
 pub(crate) mod static_endpoints;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -171,6 +171,8 @@ pub(crate) struct EndpointMetadata {
     pub is_remote_zone: bool,
     /// Position among the static endpoints of its upstream.
     pub position: usize,
+    /// Its share of the requests, relative to the other endpoints.
+    pub weight: u32,
     /// Cluster identity in its registration.
     pub identity: ClusterIdentity,
 }
@@ -212,6 +214,8 @@ pub(crate) struct Upstream {
     breaker: BreakerSpec,
     endpoints: EndpointSet<EndpointKey, EndpointData>,
     metadata_by_key: ArcSwap<BTreeMap<EndpointKey, EndpointMetadata>>,
+    /// The endpoints differ in their weights.
+    is_weighted: AtomicBool,
     excluded: ArcSwap<Vec<ExcludedEndpoint>>,
     budget: BudgetHandle,
     hedges: HedgeHandle,
@@ -267,6 +271,7 @@ impl Upstream {
                 ..balance::Config::default()
             }),
             metadata_by_key: ArcSwap::default(),
+            is_weighted: AtomicBool::new(false),
             excluded: ArcSwap::default(),
             hedges: HedgeHandle::new(hedge::Config::default(), budget.clone(), SystemClock),
             concurrency: PermitCounter::new(settings.max_in_flight),
@@ -331,8 +336,10 @@ impl Upstream {
         let data = |key: &EndpointKey| EndpointData::new(key, self, settings);
         let member = |(key, metadata): (&EndpointKey, &EndpointMetadata)| {
             let (seed, is_near) = (seed_of(&key.address.authority), !metadata.is_remote_zone);
-            Member { seed, is_near, ..Member::from(key.clone()) }
+            Member { key: key.clone(), weight: metadata.weight, is_near, seed }
         };
+        let weights = || endpoints.values().map(|metadata| metadata.weight);
+        self.is_weighted.store(weights().min() != weights().max(), Relaxed);
         self.endpoints.replace(endpoints.iter().map(member), data);
         // An endpoint whose check was removed could otherwise never recover.
         for endpoint in self.endpoints.snapshot().iter() {

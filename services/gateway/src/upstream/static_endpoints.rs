@@ -89,6 +89,7 @@ impl StaticEndpoints {
                 health_check: self.health_check.clone(),
                 is_remote_zone: false,
                 position,
+                weight: 1,
                 identity: ClusterIdentity::default(),
             };
             (key, metadata)

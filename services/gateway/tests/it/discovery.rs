@@ -69,6 +69,39 @@ async fn instances_get_traffic_from_registration_until_deregistration() {
 }
 
 #[tokio::test]
+async fn consul_instances_get_traffic_by_weight_and_none_in_maintenance_or_before_first_pass() {
+    let (etcd, mut backends) = (FakeEtcd::start().await, Vec::new());
+    for (name, status, has_passed, has_warning, is_in_maintenance) in [
+        ("passing", "passing", true, false, false),
+        ("warning", "passing", true, true, false),
+        ("maintenance", "failing", true, false, true),
+        ("starting", "failing", false, false, false),
+        ("dead", "failing", false, false, false),
+    ] {
+        let backend = Backend::always(name).await;
+        let routing = serde_json::json!({
+            "has_passed": has_passed, "has_warning": has_warning, "is_in_maintenance": is_in_maintenance
+        });
+        let value = serde_json::json!({
+            "address": "127.0.0.1", "port": backend.address.port(), "status": status,
+            "consul": {"weights": {"Passing": 9, "Warning": 1}, "routing": routing},
+        });
+        etcd.put(&format!("quartet/services/broker/{name}"), &value.to_string());
+        backends.push(backend);
+    }
+    let gateway = gateway(&etcd).await;
+    eventually("the instances are discovered", async || {
+        (get(&gateway, "/broker/x").await.0 == 200).then_some(())
+    })
+    .await;
+    let mut counts = BTreeMap::<String, u32>::new();
+    for _ in 0..40 {
+        *counts.entry(get(&gateway, "/broker/x").await.1).or_default() += 1;
+    }
+    assert_eq!(counts, [("passing".to_owned(), 36), ("warning".to_owned(), 4)].into());
+}
+
+#[tokio::test]
 async fn instances_in_own_zone_are_preferred_while_registered() {
     let etcd = FakeEtcd::start().await;
     let (near, far) = (Backend::always("near").await, Backend::always("far").await);
