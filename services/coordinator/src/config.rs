@@ -212,6 +212,8 @@ impl Default for Settings {
 impl ServiceSettings for Settings {
     const SERVICE: &'static str = "coordinator";
     const FORCE_NEW_CLUSTER: bool = true;
+    /// Kubernetes names each etcd member after its host, which can have any DNS name.
+    const MAX_NODE_BYTES: usize = 253;
     /// The handlers authorize each key themselves, and accept the store's users as well as API
     /// tokens.
     const RULES: &'static [Rule] = &[rule("*", Need::Own, Need::Own)];

@@ -114,17 +114,16 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     clock.follow(shared_store.load().now_ms());
     let (publish, published) = tokio::sync::watch::channel(shared_store.load());
     let subscribed = Arc::new(Notify::new());
-    let quota_bytes = config.quota_bytes;
     let (coordinator, used_tokens) = Coordinator::new(
         group.clone(),
         shared_store.clone(),
         published,
         Arc::clone(&subscribed),
         clock,
-        Capacity { quota_bytes, data_dir: config.base.data_dir.clone() },
+        Capacity { quota_bytes: config.quota_bytes, data_dir: config.base.data_dir.clone() },
         Metrics::new(&context.metrics),
     );
-    Metrics::observe(&context.metrics, shared_store.clone(), group.leadership(), quota_bytes);
+    Metrics::observe(&context.metrics, shared_store.clone(), &group, config.quota_bytes);
     let mut leader_init = LeaderInit::new(coordinator.clone());
     if is_standalone {
         leader_init.initialize_at_start().await?;
@@ -133,6 +132,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
 
     let stop = || context.stop.clone();
     context.tasks.spawn(authn::refresh_tokens(coordinator.clone(), used_tokens, stop()));
+    context.tasks.spawn(release_recent_history(shared_store.clone(), stop()));
     context.tasks.spawn(watch::notify::run(group, shared_store, subscribed, publish, stop()));
     let jobs = Jobs::new(&context);
     let check = cluster::readiness::register(&context, &local.groups, &coordinator);
@@ -141,9 +141,8 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     chassis::scrub::spawn(&context, &jobs, config.scrub, Arc::new(local.groups.clone()));
     let max_checks = config.max_concurrent_checks;
     let trust = config.check_trust().map_err(StartError::new)?;
-    jobs.spawn("health_checks", |job| {
-        health_checks::run(coordinator.clone(), max_checks, trust, job)
-    });
+    let checker = coordinator.clone();
+    jobs.spawn("health_checks", |job| health_checks::run(checker, max_checks, trust, job));
     context.tasks.spawn(member.clone().step_down_on_drain(context.draining.clone()));
 
     let removed = member.maintain(&context);
@@ -151,7 +150,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let (failed, ended) = (local.groups.failed(), member.group.ended());
     member.monitor(&context);
     let app = handlers::App::new(coordinator.clone(), &member, &context);
-    start_consul(&context, coordinator, &app, dns)?;
+    start_consul(&context, coordinator, local.groups.clone(), &app, dns)?;
     context.listeners().serve(Listener::METRICS, handlers::monitoring_routes(app.clone()));
     let (public, fast_path) = handlers::public_routes(app);
     Ok(Service {
@@ -176,10 +175,18 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     })
 }
 
+async fn release_recent_history(
+    store: state_machine::SharedStore,
+    stop: tokio_util::sync::CancellationToken,
+) {
+    stop.run_until_cancelled(store.recent_history().release_expired()).await;
+}
+
 /// Serves Consul's HTTP API and DNS on the addresses that are configured for them.
 fn start_consul(
     context: &Context<Settings>,
     coordinator: Coordinator,
+    groups: raft_node::Groups,
     app: &handlers::App,
     dns: DnsSockets,
 ) -> Result<(), StartError> {
@@ -187,13 +194,9 @@ fn start_consul(
     if !settings.is_enabled() {
         return Ok(());
     }
-    let consul = Consul::start(context, settings, &coordinator)?;
+    let consul = Consul::start(context, settings, &coordinator, groups)?;
     let routes = handlers::consul::routes(app.clone(), Arc::clone(&consul));
     context.listeners().serve(consul::LISTENER, routes);
-    let requires_auth = !context.config.auth.tokens_file.is_empty();
-    dns.serve(
-        DnsServer::new(consul, coordinator, settings, requires_auth, &context.metrics),
-        context,
-    );
+    dns.serve(DnsServer::new(consul, coordinator, settings, &context.metrics), context);
     Ok(())
 }

@@ -1,11 +1,51 @@
 //! Prometheus metrics. They use etcd's names where possible, so that etcd dashboards work.
 
-use raft_node::Leadership;
-use telemetry::metrics::{Counter, Gauge, Registry};
-use tokio::sync::watch;
+use std::time::Duration;
 
-use crate::state_machine::SharedStore;
+use raft_node::Group;
+use telemetry::metrics::{Alias, Counter, Gauge, Registry};
+
+use crate::state_machine::{SharedStore, StoreMachine};
 use crate::store::{Op, Txn};
+
+/// The metrics of the Raft layer under the names that etcd's dashboard and alert rules use. The log
+/// is the only file that a write waits for, so it also stands for etcd's backend.
+const ETCD_ALIASES: [Alias; 7] = [
+    Alias::new("raft_leader_changes", "etcd_server_leader_changes_seen"),
+    Alias::new("raft_persist_seconds", "etcd_disk_wal_fsync_duration_seconds"),
+    Alias::new("raft_persist_seconds", "etcd_disk_backend_commit_duration_seconds"),
+    Alias::new("raft_peer_sent_bytes", "etcd_network_peer_sent_bytes").with_label("peer", "To"),
+    Alias::new("raft_peer_received_bytes", "etcd_network_peer_received_bytes")
+        .with_label("peer", "From"),
+    Alias::new("raft_peer_failures", "etcd_network_peer_sent_failures").with_label("peer", "To"),
+    Alias::new("raft_append_seconds", "etcd_network_peer_round_trip_time_seconds")
+        .with_label("peer", "To"),
+];
+
+/// A scrape waits this long for the Raft driver, and otherwise reports the previous positions.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Registers etcd's metrics of the log and of the peers.
+fn add_etcd_raft_metrics(registry: &Registry, group: Group<StoreMachine>) {
+    ETCD_ALIASES.into_iter().for_each(|alias| registry.alias(alias));
+    let gauges = [
+        registry
+            .gauge("etcd_server_proposals_committed_total", "Index of the last committed entry."),
+        registry.gauge("etcd_server_proposals_applied_total", "Index of the last applied entry."),
+        registry
+            .gauge("etcd_server_proposals_pending", "Entries in the log that are not committed."),
+    ];
+    registry.before_scrape(move || {
+        let (group, [committed, applied, pending]) = (group.clone(), gauges.clone());
+        async move {
+            applied.set_count(group.applied().borrow().0);
+            if let Ok(Ok(status)) = tokio::time::timeout(STATUS_TIMEOUT, group.status()).await {
+                committed.set_count(status.commit.0);
+                pending.set_count(status.last.0.saturating_sub(status.commit.0));
+            }
+        }
+    });
+}
 
 /// The counters and gauges that request handlers and background tasks update.
 #[derive(Clone)]
@@ -69,9 +109,11 @@ impl Metrics {
     pub(crate) fn observe(
         registry: &Registry,
         shared_store: SharedStore,
-        leadership: watch::Receiver<Leadership>,
+        group: &Group<StoreMachine>,
         quota_bytes: u64,
     ) {
+        add_etcd_raft_metrics(registry, group.clone());
+        let leadership = group.leadership();
         let gauge = |name, help| registry.gauge(name, help);
         let revision =
             gauge("etcd_debugging_mvcc_current_revision", "Current revision of the store.");

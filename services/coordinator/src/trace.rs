@@ -81,7 +81,7 @@ pub(crate) fn finish(mut span: OperationSpan, outcome: Result<&Reply, Failure>) 
 /// Starts the span of a Consul command.
 pub(crate) fn consul_command(command: &ConsulCommand) -> OperationSpan {
     OperationSpan::child(|| match command {
-        ConsulCommand::Kv(ops) if ops.len() == 1 => {
+        ConsulCommand::Kv(ops) | ConsulCommand::Release(ops) if ops.len() == 1 => {
             with_key(operation(command.name()), &ops[0].key)
         }
         _ => operation(command.name()),

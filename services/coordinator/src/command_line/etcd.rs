@@ -12,10 +12,10 @@ use chassis::config::LimitSettings;
 
 use crate::limits::encoded_bytes;
 
-use super::etcd_flag_names::{ALWAYS_ON, IGNORED, SUPPORTED, SWITCHES, TLS};
+use super::etcd_flag_names::{ALWAYS_ON, IGNORED, SUPPORTED, SWITCHES, TLS, UNSUPPORTED};
 use super::etcd_tls::{CLIENT, PEER};
 use super::etcd_values::{self as values, ValueError};
-use super::etcd_warnings;
+use super::{etcd_config_file, etcd_warnings};
 
 /// A command line with only native flags.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(super) enum FlagError {
     Value { flag: String, value: String, source: ValueError },
     #[error("--{flag} is not supported; {remedy}")]
     Unsupported { flag: &'static str, remedy: &'static str },
-    #[error("the TLS flag --{flag} requires --{required}")]
+    #[error("--{flag} requires --{required}")]
     Requires { flag: &'static str, required: &'static str },
     #[error("--{flag} has an https:// URL, but TLS requires --{certificate}")]
     NoCertificate { flag: &'static str, certificate: &'static str },
@@ -42,11 +42,8 @@ pub(super) enum FlagError {
          remove the TLS flags"
     )]
     PlainUrl { flag: &'static str, certificate: &'static str },
-    #[error(
-        "etcd's --config-file is not supported; pass its settings as flags, or write them as TOML \
-         and use --config"
-    )]
-    File,
+    #[error("--config-file={path}: {reason}")]
+    File { path: String, reason: String },
     #[error(
         "--initial-advertise-peer-urls={own} does not match the URL of {name} in \
          --initial-cluster, {listed}"
@@ -58,6 +55,8 @@ pub(super) enum FlagError {
 const DATA_DIR: &str = "data-dir";
 /// Also a native flag, so it must not select etcd's default name and data directory.
 const FORCE_NEW_CLUSTER: &str = "force-new-cluster";
+/// As in etcd, the file replaces all other flags and variables.
+const CONFIG_FILE: &str = "config-file";
 /// Also native flags of `healthcheck`, where they name the client certificate.
 const CLIENT_CERTIFICATE: [&str; 2] = [CLIENT.certificate, CLIENT.key];
 /// etcd raises a shorter interval of watch progress notifications to this.
@@ -92,11 +91,20 @@ pub(super) fn translate(args: ProcessArgs) -> Result<Translated, FlagError> {
         native.extend(files.into_iter().map(|(flag, file)| format!("--{flag}={file}")));
     }
     flags.extend(given);
+    let mut warnings = etcd_warnings::unknown_variables(&environment, is_etcd);
+    if let Some(path) = flags.remove(CONFIG_FILE).filter(|path| !path.is_empty()) {
+        let ignored =
+            |flag| format!("--{flag} has no effect with --config-file; set it in the file");
+        warnings.extend(flags.keys().map(ignored));
+        flags = etcd_config_file::read(&path, is_etcd, &mut warnings)
+            .map_err(|reason| FlagError::File { path, reason })?;
+    }
     // Templates of unit files leave the flags that a host does not use empty.
     flags.retain(|flag, value| {
-        !(value.is_empty() && (TLS.contains(&&**flag) || flag == "listen-metrics-urls"))
+        !(value.is_empty()
+            && (TLS.contains(&&**flag)
+                || matches!(&**flag, "listen-metrics-urls" | "listen-client-http-urls")))
     });
-    let mut warnings = etcd_warnings::unknown_variables(&environment, is_etcd);
     if let Some(value) = flags.remove(FORCE_NEW_CLUSTER) {
         // The settings reject any other value.
         let value = values::boolean(&value).map_or(value, |is_on| is_on.to_string());
@@ -123,8 +131,13 @@ fn etcd_flag(argument: &str) -> Option<(String, Option<String>)> {
 }
 
 fn is_etcd(flag: &str) -> bool {
-    flag == "config-file"
+    flag == CONFIG_FILE
+        || is_unsupported(flag)
         || [SUPPORTED, TLS, SWITCHES, IGNORED].iter().any(|flags| flags.contains(&flag))
+}
+
+fn is_unsupported(flag: &str) -> bool {
+    UNSUPPORTED.iter().any(|(name, ..)| *name == flag)
 }
 
 /// Converts variables to flags: `ETCD_LISTEN_CLIENT_URLS` becomes `--listen-client-urls`.
@@ -142,8 +155,10 @@ fn settings(
     flags: &BTreeMap<String, String>,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<String>, FlagError> {
-    if flags.contains_key("config-file") {
-        return Err(FlagError::File);
+    for (flag, harmless, remedy) in UNSUPPORTED {
+        if flags.get(*flag).is_some_and(|value| !value.is_empty() && value != harmless) {
+            return Err(FlagError::Unsupported { flag, remedy });
+        }
     }
     let mut settings = Settings { flags, arguments: Vec::new(), warnings };
     let name = flags.get("name").map_or("default", String::as_str);
@@ -156,8 +171,10 @@ fn settings(
     settings.progress_interval()?;
     settings.limits()?;
     for (flag, value) in flags {
-        let is_translated = SUPPORTED.contains(&&**flag) || TLS.contains(&&**flag);
+        let is_translated =
+            SUPPORTED.contains(&&**flag) || TLS.contains(&&**flag) || is_unsupported(flag);
         if !(is_translated || value == "false" && is_off_by_default(flag)) {
+            let value = if flag.ends_with("password") { "..." } else { value };
             settings.warnings.push(format!("--{flag}={value} is accepted but has no effect"));
         }
     }
@@ -320,11 +337,6 @@ impl Settings<'_> {
         let hosts = self.flags.get("host-whitelist");
         if hosts.is_some_and(|list| list.split(',').any(|host| host.trim() == "*")) {
             self.set("browser.hosts", r#"["*"]"#);
-        }
-        if let Some(other) = self.flags.get("auth-token").filter(|value| *value != "simple") {
-            self.warnings.push(format!(
-                "--auth-token={other} has no effect; tokens are always of the type simple"
-            ));
         }
         Ok(())
     }

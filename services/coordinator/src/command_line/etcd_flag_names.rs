@@ -5,6 +5,7 @@ pub(super) const SUPPORTED: &[&str] = &[
     "name",
     "data-dir",
     "listen-client-urls",
+    "listen-client-http-urls",
     "advertise-client-urls",
     "listen-peer-urls",
     "initial-advertise-peer-urls",
@@ -20,7 +21,6 @@ pub(super) const SUPPORTED: &[&str] = &[
     "max-request-bytes",
     "auto-compaction-mode",
     "auto-compaction-retention",
-    "auth-token",
     "auth-token-ttl",
     "log-level",
     "log-format",
@@ -58,6 +58,20 @@ pub(super) const TLS: &[&str] = &[
     "tls-max-version",
 ];
 
+const NO_DISCOVERY: &str = "list the members in --initial-cluster";
+
+/// Flags on which membership, durability or security depends, and that have no equivalent. Each has
+/// the value that describes this server, and the remedy for any other.
+pub(super) const UNSUPPORTED: &[(&str, &str, &str)] = &[
+    ("discovery", "", NO_DISCOVERY),
+    ("discovery-srv", "", NO_DISCOVERY),
+    ("discovery-endpoints", "", NO_DISCOVERY),
+    ("discovery-token", "", NO_DISCOVERY),
+    ("proxy", "off", "connect the clients to the members, or use a TCP load balancer"),
+    ("wal-dir", "", "the log is in the data directory, so put --data-dir on that disk"),
+    ("auth-token", "simple", "remove it; simple tokens are valid on every member"),
+];
+
 /// Boolean flags, whose value is optional.
 pub(super) const SWITCHES: &[&str] = &[
     "client-cert-auth",
@@ -65,6 +79,8 @@ pub(super) const SWITCHES: &[&str] = &[
     "peer-client-cert-auth",
     "peer-auto-tls",
     "debug",
+    "discovery-insecure-skip-tls-verify",
+    "discovery-insecure-transport",
     "enable-pprof",
     "enable-v2",
     "experimental-initial-corrupt-check",
@@ -114,11 +130,18 @@ pub(super) const IGNORED: &[&str] = &[
     "compaction-batch-limit",
     "compaction-sleep-interval",
     "corrupt-check-time",
-    "discovery",
+    "discovery-cacert",
+    "discovery-cert",
+    "discovery-dial-timeout",
     "discovery-fallback",
+    "discovery-keepalive-time",
+    "discovery-keepalive-timeout",
+    "discovery-key",
+    "discovery-password",
     "discovery-proxy",
-    "discovery-srv",
+    "discovery-request-timeout",
     "discovery-srv-name",
+    "discovery-user",
     "distributed-tracing-address",
     "distributed-tracing-instance-id",
     "distributed-tracing-sampling-rate",
@@ -144,7 +167,6 @@ pub(super) const IGNORED: &[&str] = &[
     "grpc-keepalive-interval",
     "grpc-keepalive-min-time",
     "grpc-keepalive-timeout",
-    "listen-client-http-urls",
     "log-outputs",
     "log-package-levels",
     "log-rotation-config-json",
@@ -153,7 +175,6 @@ pub(super) const IGNORED: &[&str] = &[
     "max-snapshots",
     "max-wals",
     "metrics",
-    "proxy",
     "proxy-dial-timeout",
     "proxy-failure-wait",
     "proxy-read-timeout",
@@ -164,7 +185,6 @@ pub(super) const IGNORED: &[&str] = &[
     "self-signed-cert-validity",
     "snapshot-catchup-entries",
     "v2-deprecation",
-    "wal-dir",
     "warning-apply-duration",
     "warning-unary-request-duration",
 ];

@@ -109,7 +109,11 @@ impl Settings<'_> {
         Ok(())
     }
 
-    fn require(&self, flag: &'static str, required: &'static str) -> Result<(), FlagError> {
+    pub(super) fn require(
+        &self,
+        flag: &'static str,
+        required: &'static str,
+    ) -> Result<(), FlagError> {
         match self.has(flag) && !self.has(required) {
             true => Err(FlagError::Requires { flag, required }),
             false => Ok(()),

@@ -10,13 +10,19 @@ use super::etcd_tls::{CLIENT, PEER, TlsFlags};
 use super::etcd_values::{self as values, ListenUrl};
 
 const LISTEN_CLIENTS: &str = "listen-client-urls";
+const LISTEN_HTTP: &str = "listen-client-http-urls";
 const LISTEN_PEERS: &str = "listen-peer-urls";
 const LISTEN_METRICS: &str = "listen-metrics-urls";
 const ADVERTISE_CLIENTS: &str = "advertise-client-urls";
 
 impl Settings<'_> {
     pub(super) fn listeners(&mut self) -> Result<(), FlagError> {
-        let clients = self.listen_urls(LISTEN_CLIENTS, &CLIENT)?;
+        let mut clients = self.listen_urls(LISTEN_CLIENTS, &CLIENT)?;
+        if self.has(LISTEN_HTTP) {
+            // Every client listener serves both gRPC and HTTP.
+            self.require(LISTEN_HTTP, LISTEN_CLIENTS)?;
+            clients.extend(self.listen_urls(LISTEN_HTTP, &CLIENT)?);
+        }
         let peers = self.listen_urls(LISTEN_PEERS, &PEER)?;
         let metrics = self.listen_urls(LISTEN_METRICS, &CLIENT)?;
         // One TLS address is enough for clients, but no peer address may bypass TLS.

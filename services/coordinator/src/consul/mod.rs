@@ -1,7 +1,7 @@
 //! The parts of the Consul-compatible API that do not depend on HTTP, and its DNS server.
 //!
-//! Consul runs an agent on every host. Here, all members together act as one [`Agent`] with one
-//! node, so that any member accepts any heartbeat. The replicated state is in
+//! Consul runs an agent on every host. Here, all members together act as one [`Agent`], so that
+//! any member accepts any heartbeat. The clients share its node, or each [`Host`] has its own. The replicated state is in
 //! [`store::consul`](crate::store::consul), and the HTTP handlers are in `handlers::consul`.
 
 mod agent;
@@ -9,7 +9,9 @@ mod datacenters;
 pub(crate) mod dns;
 pub(crate) mod duration;
 pub(crate) mod filter;
+mod hosts;
 mod scope;
+mod servers;
 mod settings;
 pub(crate) mod view;
 mod wakeups;
@@ -18,10 +20,13 @@ pub(crate) mod wire;
 use std::sync::Arc;
 
 use chassis::{Context, ServiceSettings, StartError};
+use raft_node::Groups;
 
-pub(crate) use agent::{Agent, SERVER_SERVICE, Server, servers};
+pub(crate) use agent::Agent;
 pub(crate) use datacenters::Datacenters;
-pub(crate) use scope::Scope;
+pub(crate) use hosts::{Host, Hosts};
+pub(crate) use scope::{Scope, index_floor};
+pub(crate) use servers::{SERVER_SERVICE, Server, Servers};
 pub(crate) use settings::{ConsulSettings, LISTENER};
 pub(crate) use wakeups::Wakeups;
 
@@ -43,23 +48,35 @@ fn has_state(store: &Store) -> bool {
 pub(crate) struct Consul {
     pub(crate) agent: Agent,
     pub(crate) datacenters: Datacenters,
+    pub(crate) hosts: Hosts,
+    pub(crate) servers: Servers,
     pub(crate) wakeups: Wakeups,
+    pub(crate) output_delay_ms: u64,
 }
 
 impl Consul {
-    /// Creates the state and starts the task that wakes blocking queries.
+    /// Creates the state and starts its tasks.
     pub(crate) fn start(
         context: &Context<impl ServiceSettings>,
         settings: &ConsulSettings,
         coordinator: &Coordinator,
+        groups: Groups,
     ) -> Result<Arc<Self>, StartError> {
         let wakeups = Wakeups::new(&context.metrics);
         context.tasks.spawn(wakeups.clone().run(coordinator.clone(), context.stop.clone()));
-        Ok(Arc::new(Self {
-            agent: Agent::new(settings, [context.client_url(), context.default_peer_url()]),
+        let urls = [context.client_url(), context.default_peer_url()];
+        let consul = Arc::new(Self {
+            agent: Agent::new(settings, &urls, !context.config.auth().tokens_file.is_empty()),
             datacenters: Datacenters::new(settings, &context.trust).map_err(StartError::new)?,
+            hosts: Hosts::new(settings).map_err(StartError::new)?,
+            servers: Servers::new(coordinator.clone(), groups, context.clock.clone()),
             wakeups,
-        }))
+            output_delay_ms: u64::from(settings.check_update_interval_seconds) * 1000,
+        });
+        let shared = Arc::clone(&consul);
+        let monitor = async move { shared.servers.monitor(&shared.agent).await };
+        context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(monitor));
+        Ok(consul)
     }
 }
 

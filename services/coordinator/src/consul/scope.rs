@@ -1,7 +1,7 @@
 //! The data that a query reads, which determines its index, its permissions and its wakeups.
 //!
 //! **Invariant:** the index of a scope rises with every change in it, deletes included, and never
-//! falls. It is the same on all members at the same revision.
+//! falls. A compaction does not change it, except as [`index_floor`] describes.
 
 use api::coordinator::SERVICE_PREFIX;
 use bytes::Bytes;
@@ -30,11 +30,18 @@ pub(crate) enum Scope {
     Everything,
 }
 
+/// Returns the lowest index of a list or of an absent key. It stands for the compacted deletes that
+/// this member does not remember, and rises when it loads a snapshot or has too many of them.
+pub(crate) fn index_floor(store: &Store) -> Revision {
+    store.mvcc.catalog().compacted_deletes.floor(store.mvcc.compacted())
+}
+
 impl Scope {
-    /// A compaction discards the revisions of deletes, so the compacted revision stands in for them.
     pub(crate) fn index(&self, store: &Store) -> Revision {
         let (mvcc, catalog) = (&store.mvcc, store.mvcc.catalog());
-        let of_key = |key: &Bytes| mvcc.last_change(&KeyRange::One(key.clone()));
+        let of_range =
+            |range| mvcc.last_change(&range).max(catalog.compacted_deletes.last_in(&range));
+        let of_key = |key: &Bytes| of_range(KeyRange::One(key.clone()));
         let nodes_of = |service| {
             let mut nodes: Vec<_> = catalog.service(service).map(|it| it.node.as_str()).collect();
             nodes.dedup();
@@ -45,7 +52,7 @@ impl Scope {
                 Some(record) => return record.mod_revision,
                 None => of_key(key),
             },
-            Self::Prefix(prefix) => mvcc.last_change(&KeyRange::prefix(prefix.clone())),
+            Self::Prefix(prefix) => of_range(KeyRange::prefix(prefix.clone())),
             Self::Session(id) => return Self::Key(keys::join(keys::SESSIONS, id)).index(store),
             Self::Health(service) => nodes_of(service)
                 .map(|node| of_key(&keys::join(keys::NODES, node)))
@@ -59,11 +66,11 @@ impl Scope {
                 .map(|(_, node)| node.modify_index.min(mvcc.revision()))
                 .fold(catalog.last_changes(None).definition, Revision::max),
             Self::Everything => {
-                let nodes = mvcc.last_change(&KeyRange::prefix(keys::NODES.into()));
+                let nodes = of_range(KeyRange::prefix(keys::NODES.into()));
                 nodes.max(catalog.last_changes(None).any)
             }
         };
-        last_change.max(mvcc.compacted()).max(Revision::FIRST)
+        last_change.max(index_floor(store)).max(Revision::FIRST)
     }
 
     /// Returns the topics whose changes can move the index.

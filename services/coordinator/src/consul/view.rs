@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::agent::{Agent, SERVER_SERVICE, Server};
+use super::agent::Agent;
+use super::servers::{SERVER_SERVICE, Server};
 use crate::store::consul::{
-    AGENT, Catalog, Check, CheckKind, Health, Instance, Node, NodeDefinition, SERF_HEALTH,
+    AGENT, Catalog, Check, Health, Instance, Node, NodeDefinition, SERF_HEALTH, Timers, keys,
 };
 use crate::store::{Revision, Store};
 
@@ -15,6 +16,9 @@ pub(crate) struct CatalogView<'a> {
     datacenter: &'a Arc<str>,
     agent_node: Arc<Node>,
     servers: Vec<Arc<Instance>>,
+    requires_auth: bool,
+    /// Set if checks show their deferred outputs.
+    timers: Option<&'a Timers>,
 }
 
 /// A node. It does not borrow the store, so a response can be encoded while it is sent.
@@ -43,37 +47,56 @@ impl<'a> CatalogView<'a> {
     /// Lists `servers` as the instances of [`SERVER_SERVICE`].
     pub(crate) fn new(agent: &'a Agent, store: &'a Store, servers: &[Server]) -> Self {
         let catalog = store.mvcc.catalog();
-        let serf_health = Check {
-            output: "Agent alive and reachable".to_owned(),
-            ..Check::new(
-                SERF_HEALTH.to_owned(),
-                "Serf Health Status".to_owned(),
-                Health::Passing,
-                CheckKind::External { type_name: String::new() },
-            )
-        };
+        let address = agent.node_address();
         let stored_checks = catalog.node(AGENT).into_iter().flat_map(|node| &node.checks);
-        let tagged = ["lan", "wan"].map(|tag| (tag.to_owned(), agent.address.clone()));
+        let tagged = ["lan", "wan"].map(|tag| (tag.to_owned(), address.clone()));
         let agent_node = Node {
             definition: NodeDefinition {
                 name: agent.node_name.clone(),
                 id: Agent::node_id(store.cluster_id()),
-                address: agent.address.clone(),
+                address,
                 tagged_addresses: tagged.into(),
                 meta: BTreeMap::new(),
             },
-            checks: std::iter::once(serf_health).chain(stored_checks.cloned()).collect(),
+            checks: std::iter::once(Check::serf_health()).chain(stored_checks.cloned()).collect(),
             create_index: Revision::FIRST,
             modify_index: Revision::FIRST,
+            is_host: false,
         };
         let servers = servers.iter().map(|server| Arc::new(server.instance())).collect();
-        Self { catalog, datacenter: &agent.datacenter, agent_node: Arc::new(agent_node), servers }
+        Self {
+            catalog,
+            datacenter: &agent.datacenter,
+            agent_node: Arc::new(agent_node),
+            servers,
+            requires_auth: agent.has_tokens_file || store.auth.is_enabled(),
+            timers: None,
+        }
+    }
+
+    /// Like [`new`](Self::new), for the agent API: checks have the output of their last heartbeat.
+    pub(crate) fn of_agent(agent: &'a Agent, store: &'a Store) -> Self {
+        Self { timers: Some(&store.timers), ..Self::new(agent, store, &[]) }
+    }
+
+    /// Returns `checks` with their deferred outputs, if this view shows any.
+    fn with_latest_outputs(&self, node: &str, checks: &[Check]) -> Option<Vec<Check>> {
+        let deferred = |check: &Check| self.timers?.deferred_output(node, &check.id);
+        let latest = |check: &Check| Check {
+            output: deferred(check).unwrap_or(&check.output).to_owned(),
+            ..check.clone()
+        };
+        checks.iter().any(|it| deferred(it).is_some()).then(|| checks.iter().map(latest).collect())
     }
 
     /// Returns the node with this stored name.
     pub(crate) fn node(&self, name: &str) -> Option<NodeEntry> {
         let node = if name == AGENT { &self.agent_node } else { self.catalog.node(name)? };
-        Some(NodeEntry { datacenter: Arc::clone(self.datacenter), node: Arc::clone(node) })
+        let node = match self.with_latest_outputs(name, &node.checks) {
+            Some(checks) => Arc::new(Node { checks, ..Node::clone(node) }),
+            None => Arc::clone(node),
+        };
+        Some(NodeEntry { datacenter: Arc::clone(self.datacenter), node })
     }
 
     /// Returns the stored names of all nodes, ordered by their names.
@@ -88,7 +111,10 @@ impl<'a> CatalogView<'a> {
     /// Returns the instances of a service, ordered by node and ID.
     pub(crate) fn service(&self, name: &str) -> Vec<ServiceEntry> {
         let servers = self.servers.iter().filter(|_| name.eq_ignore_ascii_case(SERVER_SERVICE));
-        let mut entries = self.entries(self.catalog.service(name).chain(servers));
+        // Permissions protect only one spelling of a reserved name.
+        let is_exact = self.requires_auth && keys::is_reserved(&name.to_lowercase());
+        let stored = self.catalog.service(name).filter(|it| !is_exact || it.service.name == name);
+        let mut entries = self.entries(stored.chain(servers));
         entries.sort_by(|a, b| a.position().cmp(&b.position()));
         entries
     }
@@ -112,7 +138,11 @@ impl<'a> CatalogView<'a> {
 
     fn entries<'i>(&self, instances: impl Iterator<Item = &'i Arc<Instance>>) -> Vec<ServiceEntry> {
         let entry = |instance: &Arc<Instance>| {
-            Some(ServiceEntry { on: self.node(&instance.node)?, instance: Arc::clone(instance) })
+            let instance = match self.with_latest_outputs(&instance.node, &instance.checks) {
+                Some(checks) => Arc::new(Instance { checks, ..Instance::clone(instance) }),
+                None => Arc::clone(instance),
+            };
+            Some(ServiceEntry { on: self.node(&instance.node)?, instance })
         };
         instances.filter_map(entry).collect()
     }

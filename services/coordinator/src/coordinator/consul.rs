@@ -7,10 +7,23 @@ use crate::store::{Caller, KeyRange, Permission, PermissionKind, Store, Subject}
 use crate::trace;
 
 impl Coordinator {
-    /// Applies a command once every member supports it.
+    /// Applies a command, or its closest older form while a member does not support it.
     pub(crate) async fn consul(
         &self,
         command: ConsulCommand,
+    ) -> Result<ConsulReply, CommandError<ConsulError>> {
+        let result = self.propose_consul(&command).await;
+        if matches!(result, Err(CommandError::Failed(Failure::Outdated { .. })))
+            && let Some(older) = command.into_version_6()
+        {
+            return Box::pin(self.propose_consul(&older)).await;
+        }
+        result
+    }
+
+    async fn propose_consul(
+        &self,
+        command: &ConsulCommand,
     ) -> Result<ConsulReply, CommandError<ConsulError>> {
         let author = self.consul_author()?;
         let space = match command.adds_data() {
@@ -23,7 +36,7 @@ impl Coordinator {
         }
         let surcharge = self.surcharge_bytes();
         let encoded = command.encode(self.stamp(surcharge), &author);
-        let span = trace::consul_command(&command);
+        let span = trace::consul_command(command);
         let outcome = span.instrument(self.replicate(encoded, space)).await;
         let reply = outcome.map(|outcome| outcome.consul.expect("a Consul command has a reply"));
         trace::finish_consul(span, reply.as_ref().map_err(|failure| *failure));

@@ -15,6 +15,7 @@ use crate::limits::Capacity;
 use crate::metrics::Metrics;
 use crate::state_machine::clock::StoreClock;
 use crate::state_machine::pins::Pins;
+use crate::state_machine::recent_history::HistoryReader;
 use crate::state_machine::{Outcome, SharedStore, StoreMachine};
 use crate::store::{
     Access, Actor, AlarmKind, AuthCommand, AuthError, Author, Command, Compacted, Denied,
@@ -137,8 +138,22 @@ impl Coordinator {
     /// Returns the caller's user name, or `None` if authentication is disabled or the caller is not
     /// a user of the store.
     pub fn user<'a>(&self, store: &'a Store) -> Result<Option<&'a str>, Failure> {
-        let user = store.auth.user_of_subject(&self.subject, self.now_ms());
-        user.map_err(Failure::Denied)
+        let now_ms = self.now_ms();
+        let user = store.auth.user_of_subject(&self.subject, now_ms).map_err(Failure::Denied)?;
+        self.record_use(store, now_ms);
+        Ok(user)
+    }
+
+    /// Returns true if the client has authenticated with a password.
+    pub(crate) const fn has_login_token(&self) -> bool {
+        matches!(self.subject, Subject::Token(_))
+    }
+
+    /// Fails unless the client has valid credentials and may write every key of the lease.
+    pub(crate) fn may_renew(&self, store: &Store, id: LeaseId) -> Result<(), Failure> {
+        self.user(store)?;
+        let Some(lease) = store.leases.get(id) else { return Ok(()) };
+        self.authorize(store, |identity| store.auth.check_lease(identity, Access::Write, lease))
     }
 
     fn authorize(
@@ -149,13 +164,18 @@ impl Coordinator {
         let now_ms = self.now_ms();
         let identity = store.auth.identify_subject(&self.subject, now_ms);
         identity.and_then(check).map_err(Failure::Denied)?;
+        self.record_use(store, now_ms);
+        Ok(())
+    }
+
+    /// Extends the lifetime of the client's login token.
+    fn record_use(&self, store: &Store, now_ms: u64) {
         if let Subject::Token(token) = self.subject
             && store.auth.needs_refresh(token, now_ms)
         {
             // If the queue is full, a later use refreshes the token.
             let _full = self.inner.used_tokens.try_send(token);
         }
-        Ok(())
     }
 
     /// Changes users, roles, permissions or tokens.
@@ -171,6 +191,11 @@ impl Coordinator {
     pub async fn snapshot(&self) -> Result<Snapshot, Failure> {
         self.inner.group.barrier().await?;
         Ok(self.recent().await)
+    }
+
+    /// Waits until this node has applied every write that any member has acknowledged.
+    pub(crate) async fn barrier(&self) -> Result<(), Failure> {
+        Ok(self.inner.group.barrier().await?)
     }
 
     /// Returns this node's state without contacting the leader (a serializable read). It includes
@@ -207,6 +232,11 @@ impl Coordinator {
         let receiver = self.inner.published.clone();
         self.inner.subscribed.notify_one();
         receiver
+    }
+
+    /// Registers a watcher for the history that a compaction discards before it has been read.
+    pub(crate) fn history_reader(&self) -> HistoryReader {
+        self.inner.shared_store.recent_history().reader()
     }
 
     /// Returns the registry of long-lived clones of the store.
@@ -341,6 +371,10 @@ impl Coordinator {
 
     /// Renews a lease. Returns once the renewal is durable, so the new TTL survives a crash.
     pub async fn keep_alive(&self, id: LeaseId) -> Result<Lease, CommandError<LeaseNotFound>> {
+        if self.requires_auth() && !matches!(self.subject, Subject::Node) {
+            // The handlers have made a linearizable read for the request.
+            self.may_renew(&*self.recent().await, id)?;
+        }
         let reply = self.propose(Command::KeepAlive { id }).await?;
         self.inner.metrics.leases_renewed.inc();
         match reply {

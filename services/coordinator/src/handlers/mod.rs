@@ -106,6 +106,8 @@ struct Inner {
     has_certificate_users: bool,
     /// Interval of progress notifications for idle etcd watches.
     watch_progress_interval: Duration,
+    election_timeout: Duration,
+    grpc_metrics: etcd::GrpcMetrics,
     watch_cache: Arc<WatchCache>,
     backups: Backups,
     /// Encoded events for `/v1/watch`.
@@ -143,6 +145,8 @@ impl App {
             watch_progress_interval: Duration::from_millis(
                 context.config.watch_progress_interval_ms,
             ),
+            election_timeout: Duration::from_millis(context.config.cluster.members.election_ms),
+            grpc_metrics: etcd::grpc_metrics(&context.metrics),
             watch_cache: Arc::default(),
             backups: Backups::default(),
             sse_events: Arc::default(),

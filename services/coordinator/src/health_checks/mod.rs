@@ -25,7 +25,7 @@ use crate::coordinator::Coordinator;
 use crate::error::{CommandError, Failure};
 use crate::registry;
 use crate::store::Revision;
-use crate::store::consul::{CheckUpdate, ConsulCommand, UpdateSource};
+use crate::store::consul::{AGENT, CheckUpdate, ConsulCommand, UpdateSource};
 use history::Update;
 use probe::{ProbeError, Prober};
 use schedule::{Probe, Schedule};
@@ -97,7 +97,11 @@ async fn check(coordinator: Coordinator, prober: Arc<Prober>, mut probe: Probe) 
         Some(Update::Native(_)) => write_native(&coordinator, &probe).await,
         Some(Update::Consul { id, status, output }) => {
             let source = UpdateSource::Probe(Box::new((*probe.target.definition).clone()));
-            let update = ConsulCommand::UpdateCheck(CheckUpdate { id, status, output, source });
+            let update = CheckUpdate { id, status, output, source };
+            let update = match probe.target.node.clone() {
+                node if node == AGENT => ConsulCommand::UpdateCheck(update),
+                node => ConsulCommand::UpdateCheckV8 { node, update, output_delay_ms: 0 },
+            };
             match coordinator.consul(update).await {
                 // A rejection means that the check was deregistered during the probe.
                 Ok(_) | Err(CommandError::Refused(_)) => Ok(()),

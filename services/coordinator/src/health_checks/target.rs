@@ -14,6 +14,8 @@ use crate::store::{KeyRange, Record, Revision, Store};
 pub(super) struct Target {
     /// Identifies the check. For a native instance, it is the instance's key.
     pub(super) key: Bytes,
+    /// The stored name of its node.
+    pub(super) node: String,
     pub(super) definition: Arc<ProbeDefinition>,
     pub(super) recorded: Recorded,
     pub(super) created: Revision,
@@ -35,6 +37,7 @@ impl Target {
         let definition = registry::probe_definition(&registry::request_of(instance)).ok()??;
         Some(Self {
             key: record.key.to_bytes(),
+            node: AGENT.to_owned(),
             definition: Arc::new(definition),
             recorded,
             created: record.create_revision,
@@ -42,12 +45,13 @@ impl Target {
         })
     }
 
-    fn consul(check: &Check) -> Option<Self> {
+    fn consul(node: &str, check: &Check) -> Option<Self> {
         let Check { id, status, output, kind: CheckKind::Probe(definition), .. } = check else {
             return None;
         };
         Some(Self {
-            key: keys::join("check:", id),
+            key: format!("check:{node}/{id}").into(),
+            node: node.to_owned(),
             definition: Arc::new((**definition).clone()),
             recorded: Recorded::Consul { id: id.clone(), status: *status, output: output.clone() },
             created: check.create_index,
@@ -71,22 +75,24 @@ impl Target {
     }
 }
 
-/// Returns the checks of native instances and those on the agent's node.
+/// Returns the checks of native instances and those of the agent API.
 pub(super) fn all(store: &Store) -> impl Iterator<Item = Target> {
     let catalog = store.mvcc.catalog();
-    let instances = || catalog.instances_on(AGENT, None);
     let is_probed = |check: &Check| matches!(check.kind.type_name(), "http" | "tcp" | "grpc");
-    let native = instances().filter(move |it| it.is_native && it.checks.iter().any(is_probed));
+    let native =
+        catalog.instances().filter(move |it| it.is_native && it.checks.iter().any(is_probed));
     let native = native.filter_map(|instance| Target::native(store.mvcc.get(&instance.key)?));
-    let of_node = catalog.node(AGENT).into_iter().flat_map(|node| &node.checks);
-    let consul = of_node.chain(instances().flat_map(|instance| &instance.checks));
-    native.chain(consul.filter_map(Target::consul))
+    let of_nodes = catalog.nodes().map(|(name, node)| (name, &node.checks));
+    let owners = of_nodes.chain(catalog.instances().map(|it| (&it.node, &it.checks)));
+    native.chain(
+        owners.flat_map(|(node, checks)| checks.iter().filter_map(|it| Target::consul(node, it))),
+    )
 }
 
 /// Returns a revision that changes whenever the result of [`all`] may have changed.
 pub(super) fn last_change(store: &Store) -> Revision {
-    let node = store.mvcc.last_change(&KeyRange::One(keys::join(keys::NODES, AGENT)));
-    node.max(store.mvcc.catalog().last_changes(None).any)
+    let nodes = store.mvcc.last_change(&KeyRange::prefix(keys::NODES.into()));
+    nodes.max(store.mvcc.catalog().last_changes(None).any)
 }
 
 /// Returns a passing native HTTP check with an interval of 1 second.

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::coordinator::{Change, Coordinator};
 use crate::error::{CommandError, Failure};
+use crate::store::consul::keys;
 use crate::store::{
     Compare, GrantError, KeyRange, LeaseId, LeaseNotFound, Op, Operand, Put, RangeQuery, RangeScan,
     Record, Registered, Registration, Relation, Revision, Store, Txn, TxnError,
@@ -157,12 +158,28 @@ fn encode(request: &RegisterRequest, current: Option<Instance>) -> Vec<u8> {
     serde_json::to_vec(&stored).expect("serializing an instance cannot fail")
 }
 
+/// Consul's API and DNS match service names in any case. To add instances to a name in lowercase
+/// that is reserved or in use, a client therefore needs the permission for that name too.
+pub(crate) async fn authorize_spelling(
+    coordinator: &Coordinator,
+    service: &str,
+) -> Result<(), Failure> {
+    let lowercase = service.to_lowercase();
+    if lowercase == service || !coordinator.requires_auth() {
+        return Ok(());
+    }
+    let (store, range) = (coordinator.snapshot().await?, keys_of(Some(&lowercase)));
+    let is_taken = keys::is_reserved(&lowercase) || store.mvcc.scan(&range, None).next().is_some();
+    if is_taken { coordinator.may_write(&store, &range) } else { Ok(()) }
+}
+
 /// Registers an instance, with a lease if it has a TTL check.
 pub(crate) async fn register(
     change: Change<'_>,
     name: &InstanceName,
     request: &RegisterRequest,
 ) -> Result<Registered, RegistryError> {
+    authorize_spelling(change.coordinator(), &name.service).await?;
     let current = current_instance(change.coordinator(), name).await?;
     let own = own_lease(current.as_ref());
     let encoded = encode(request, current);

@@ -39,8 +39,9 @@ impl FreedMemory {
         }
     }
 
-    pub(crate) fn record(&self, freed_bytes: u64, now: Instant) {
-        self.update(now, Some(Compaction { at: now, freed_bytes }));
+    /// Records a compaction whose values are dropped after `delay`.
+    pub(crate) fn record(&self, freed_bytes: u64, now: Instant, delay: Duration) {
+        self.update(now, Some(Compaction { at: now + delay, freed_bytes }));
     }
 
     /// Returns whether a store of `store_bytes` and the recently freed memory exceed the limit.
@@ -73,8 +74,8 @@ mod tests {
         let is_over =
             |mib, ms| freed.is_over_limit(mib * MIB, || start + Duration::from_millis(ms));
         assert!(!is_over(400, 0), "the quota alone limits a store that has freed nothing");
-        freed.record(100 * MIB, start);
-        freed.record(80 * MIB, start + Duration::from_millis(500));
+        freed.record(100 * MIB, start, Duration::ZERO);
+        freed.record(80 * MIB, start + Duration::from_millis(500), Duration::ZERO);
         assert_eq!([is_over(32, 600), is_over(33, 600)], [false, true]);
         assert_eq!([is_over(132, 1300), is_over(133, 1300)], [false, true]);
         assert!(!is_over(200, 1800));

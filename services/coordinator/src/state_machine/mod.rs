@@ -7,6 +7,7 @@
 pub(crate) mod clock;
 pub(crate) mod freed;
 pub(crate) mod pins;
+pub(crate) mod recent_history;
 
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -23,6 +24,7 @@ use crate::store::{
 };
 use freed::FreedMemory;
 use pins::Pins;
+use recent_history::RecentHistory;
 
 /// The coordinator's only Raft group.
 pub(crate) const GROUP: GroupId = GroupId(1);
@@ -48,6 +50,7 @@ struct Inner {
     quota_bytes: u64,
     pins: Arc<Pins>,
     freed: FreedMemory,
+    recent_history: RecentHistory,
     /// Notified when the store has discarded data that its older clones still hold.
     shrunk: Notify,
     /// Locked while a Raft snapshot replaces the store.
@@ -86,6 +89,7 @@ impl SharedStore {
             quota_bytes,
             pins: Arc::new(Pins::new(quota_bytes)),
             freed: FreedMemory::new(quota_bytes),
+            recent_history: RecentHistory::default(),
             shrunk: Notify::new(),
             installing: Mutex::default(),
             generation: AtomicU64::default(),
@@ -162,6 +166,10 @@ impl SharedStore {
     /// See [`Store::surcharge_bytes`].
     pub(crate) fn surcharge_bytes(&self) -> u64 {
         self.0.surcharge_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn recent_history(&self) -> &RecentHistory {
+        &self.0.recent_history
     }
 
     pub(crate) fn pins(&self) -> &Arc<Pins> {
@@ -297,18 +305,23 @@ impl StateMachine for StoreMachine {
         let shared = &*self.0;
         let mut state = shared.lock();
         state.snapshot = None;
-        let (mut pinned, bytes_before) = (None, shared.charged_bytes());
+        let (mut pinned, mut is_retained, bytes_before) = (None, false, shared.charged_bytes());
         let outcome = apply_entry(&mut state.store, entry, |command, store| {
-            pinned =
-                (command.is_compaction() && !shared.pins.is_empty()).then(|| store.mvcc.clone());
+            if let Some(at) = command.compaction_revision() {
+                pinned = (!shared.pins.is_empty()).then(|| store.mvcc.clone());
+                is_retained = shared.recent_history.prepare_compaction(at, store, Instant::now());
+            }
         });
         state.last_command = Some(LogPosition { index: entry.index, term: entry.term });
         shared.update_mirrors(&state.store);
         drop(state);
         if let Reply::Compact(Ok(done)) = &outcome.reply {
-            shared
-                .freed
-                .record(bytes_before.saturating_sub(shared.charged_bytes()), Instant::now());
+            let delay = recent_history::GRACE * u32::from(is_retained);
+            shared.freed.record(
+                bytes_before.saturating_sub(shared.charged_bytes()),
+                Instant::now(),
+                delay,
+            );
             if let Some(before) = pinned {
                 shared.pins.note_compacted(before.superseded(done.compacted));
             }

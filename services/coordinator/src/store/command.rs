@@ -6,8 +6,8 @@
 //!
 //! Each command is written with the oldest version that applies it correctly, and is proposed only
 //! if every member supports that version. Version 5 has the layout of version 2. No command has
-//! version 3 or 4: see `bootstrap::SALT_VERSION` and `config::OWNER`. Version 6 is that of
-//! [`ConsulCommand`](super::consul::ConsulCommand), which has a layout of its own, as has
+//! version 3 or 4: see `bootstrap::SALT_VERSION` and `config::OWNER`. Versions 6 and 8 are those
+//! of [`ConsulCommand`](super::consul::ConsulCommand), which has a layout of its own, as has
 //! version 7, a put with a TTL (see `key_ttl`).
 
 use bytes::Bytes;
@@ -119,7 +119,7 @@ pub enum DecodeError {
 
 impl Command {
     /// The newest version that this code writes and applies.
-    pub const VERSION: u8 = super::key_ttl::VERSION;
+    pub const VERSION: u8 = super::consul::VERSION;
 
     /// Returns the operation name for spans and metrics.
     #[must_use]
@@ -154,9 +154,14 @@ impl Command {
 
     /// Returns true for a compaction, with or without an idempotency key.
     pub(crate) fn is_compaction(&self) -> bool {
+        self.compaction_revision().is_some()
+    }
+
+    pub(crate) fn compaction_revision(&self) -> Option<Revision> {
         match self {
-            Self::Once { command, .. } => command.is_compaction(),
-            command => matches!(command, Self::Compact { .. }),
+            Self::Once { command, .. } => command.compaction_revision(),
+            Self::Compact { revision } => Some(*revision),
+            _ => None,
         }
     }
 
@@ -248,9 +253,10 @@ impl Command {
                 .map(|(stamp, caller, command)| (stamp, caller, Self::upgraded(command)))
                 .map_err(DecodeError::Malformed),
             Some((&VERSION, body)) => postcard::from_bytes(body).map_err(DecodeError::Malformed),
-            Some((&(super::consul::VERSION | super::key_ttl::VERSION), _)) => {
-                Err(DecodeError::Malformed(postcard::Error::DeserializeBadEnum))
-            }
+            Some((
+                &(super::consul::FIRST_VERSION | super::key_ttl::VERSION | Self::VERSION),
+                _,
+            )) => Err(DecodeError::Malformed(postcard::Error::DeserializeBadEnum)),
             Some((version, _)) => Err(DecodeError::Version(*version)),
             None => Err(DecodeError::Empty),
         }

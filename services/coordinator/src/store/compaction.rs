@@ -29,6 +29,7 @@ impl Mvcc {
         if at <= self.compacted {
             return Err(RevisionError::Compacted { oldest: self.compacted });
         }
+        self.catalog.compacted_deletes.start(self.compacted, at);
         // Only keys that changed since the last compaction can have anything to drop.
         let log = self.log.clone();
         let changed = log.since(Revision::FIRST).take_while(|(revision, _)| *revision <= at);
@@ -37,7 +38,10 @@ impl Mvcc {
         }
         drop(log);
         self.log.drop_before(at);
-        self.log.gaps.drop_before(at, self.revision);
+        if self.log.gaps.drop_before(at, self.revision) {
+            // The indexes of a lost history can no longer be recognized, so all must rise above them.
+            self.catalog.compacted_deletes.clear();
+        }
         self.catalog.compact(at);
         self.compacted = at;
         Ok(())
@@ -56,14 +60,14 @@ impl Mvcc {
 
     fn trim(&mut self, key: &[u8], at: Revision) {
         let Some(history) = self.keys.get_mut(key) else { return };
-        let mut freed = 0;
+        let (mut freed, mut last_dropped) = (0, Revision(0));
         self.heap_bytes -= footprint::history(key.len(), history);
         while let Some(first) = history.first() {
             let superseded = history.get(1).is_some_and(|next| next.mod_revision <= at);
             if first.mod_revision >= at || !(superseded || first.is_delete()) {
                 break;
             }
-            freed += first.cost();
+            (freed, last_dropped) = (freed + first.cost(), first.mod_revision);
             self.heap_bytes -= footprint::record(first);
             history.pop_first();
         }
@@ -72,6 +76,7 @@ impl Mvcc {
         self.heap_bytes += footprint::history(key.len(), history);
         if empty {
             self.keys.remove(key);
+            self.catalog.compacted_deletes.insert(key, last_dropped);
             self.counts.update(&self.keys, key, KeyChange::COMPACTED);
         }
     }

@@ -79,9 +79,11 @@ impl Gaps {
         self.0.last_mut().filter(|gap| gap.after == current)
     }
 
-    /// Removes the gaps that no retained revision precedes.
-    pub(super) fn drop_before(&mut self, compacted: Revision, current: Revision) {
+    /// Removes the gaps that no retained revision precedes. Returns true if there was one.
+    pub(super) fn drop_before(&mut self, compacted: Revision, current: Revision) -> bool {
+        let before = self.0.len();
         self.0.retain(|gap| gap.resume > compacted || gap.after == current);
+        self.0.len() < before
     }
 
     /// If a client can have seen `revision` only in a lost history, returns the first revision from

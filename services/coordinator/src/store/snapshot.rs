@@ -8,7 +8,7 @@
 //!
 //! A store is written with the oldest version that reads it correctly. Version 4 has the layout of
 //! version 3, and is for state that only commands of version 5 create. Version 5 adds the section
-//! of the Consul timers.
+//! of the Consul timers, and version 6 the timers of hosts and the deferred outputs of checks.
 //!
 //! The revision index and the keys of each lease are rebuilt from the records. New state gets a new
 //! section, omitted while it is empty, so that the encoding of existing state never changes.
@@ -32,7 +32,9 @@ use super::lease::{Lease, Leases};
 use super::mvcc::{Mvcc, Record};
 use super::snapshot_input::SnapshotInput;
 
-const VERSION: u8 = 5;
+const VERSION: u8 = 6;
+/// The first version with Consul timers.
+const WITH_TIMERS: u8 = 5;
 /// The first version for state that commands of version 5 create.
 const WITH_ETCD_STATE: u8 = 4;
 /// The first version with revision gaps.
@@ -64,6 +66,8 @@ const TERM: u8 = 5;
 const COMPACTED_AT_ZERO: u8 = 6;
 /// The deadlines of Consul sessions, checks and lock delays.
 const TIMERS: u8 = 7;
+/// The deferred outputs of Consul checks. It follows [`TIMERS`].
+const OUTPUTS: u8 = 8;
 
 #[derive(Serialize, Deserialize)]
 struct Head {
@@ -144,8 +148,10 @@ impl Store {
 
     /// Returns the oldest version that reads this store correctly.
     fn snapshot_version(&self) -> u8 {
-        if !self.timers.is_empty() {
+        if self.timers.has_check_keys() {
             VERSION
+        } else if !self.timers.is_empty() {
+            WITH_TIMERS
         } else if self.last_compaction() == Some(Revision(0))
             || self.auth.has_bcrypt_hash()
             || self.changes_key_twice_in_revision()
@@ -212,6 +218,10 @@ impl Store {
             let timers: Vec<_> = self.timers.iter().collect();
             sections.push(section(TIMERS, write(&timers, Vec::new())));
         }
+        let outputs = self.timers.deferred_outputs();
+        if !outputs.is_empty() {
+            sections.push(section(OUTPUTS, write(&outputs, Vec::new())));
+        }
         sections
     }
 
@@ -224,6 +234,10 @@ impl Store {
             TERM => self.term = read(&section.body)?,
             COMPACTED_AT_ZERO => self.was_compacted_at_zero = true,
             TIMERS => self.timers = Timers::from_image(read(&section.body)?),
+            OUTPUTS => {
+                let outputs: Vec<_> = read(&section.body)?;
+                outputs.into_iter().for_each(|(key, output)| self.timers.defer_output(key, output));
+            }
             tag => return Err(SnapshotError::Section(tag)),
         }
         Ok(())
@@ -419,7 +433,7 @@ mod tests {
             assert!(matches!(truncated, Err(SnapshotError::Malformed(_))), "{len}");
         }
         assert!(matches!(Store::decode(&[]), Err(SnapshotError::Empty)));
-        assert!(matches!(Store::decode(&[6]), Err(SnapshotError::Version(6))));
+        assert!(matches!(Store::decode(&[7]), Err(SnapshotError::Version(7))));
         let head = Head { revision: Revision(u64::MAX), ..Store::default().head() };
         let implausible = write(&(head, 0u64), vec![WITHOUT_GAPS]);
         assert!(matches!(Store::decode(&implausible), Err(SnapshotError::Inconsistent(_))));

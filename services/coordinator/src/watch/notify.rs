@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use raft_node::Group;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::state_machine::{SharedStore, StoreMachine};
@@ -54,6 +55,7 @@ pub(crate) async fn run(
             store = shared_store.replacement(&group) => Some(store),
         };
         let Some(store) = store else { return };
+        shared_store.recent_history().note_published(store.revision(), Instant::now());
         publish.send_replace(store);
         if let Some(delay) = delay(publish.receiver_count()) {
             tokio::select! {

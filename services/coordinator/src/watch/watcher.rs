@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::coordinator::Coordinator;
+use crate::state_machine::recent_history::HistoryReader;
 
 use super::cache::{CachedReader, Read, read_batch};
 use crate::store::{
@@ -66,6 +67,7 @@ impl<E: Fn(&[Event]) -> Bytes> Reader for CachedReader<E> {
 
 pub(crate) struct Watcher<R> {
     changes: watch::Receiver<Snapshot>,
+    history: HistoryReader,
     reader: R,
     /// The position of the first unread change.
     next: Position,
@@ -76,9 +78,11 @@ pub(crate) struct Watcher<R> {
     bookmark_interval: Duration,
     bookmark_at: Instant,
 
-    /// Acts for the client. A watch may outlive the client's token, but not its permissions.
+    /// Acts for the client. A watch outlives the expiry of the client's token, but neither its
+    /// revocation nor the client's permission.
     coordinator: Coordinator,
-    user: Option<String>,
+    /// The user's name, and the auth revision of its password.
+    user: Option<(String, u64)>,
     /// The auth version at the last permission check.
     rights: Rights,
 }
@@ -96,7 +100,8 @@ impl<R: Reader> Watcher<R> {
         coordinator.metrics().watchers.inc();
         let changes = coordinator.subscribe();
         Self {
-            user: coordinator.user(store).ok().flatten().map(str::to_owned),
+            user: identify(coordinator, store),
+            history: coordinator.history_reader(),
             rights: store.auth.rights(),
             coordinator: coordinator.clone(),
             changes,
@@ -177,7 +182,8 @@ impl<R: Reader> Watcher<R> {
 
     /// Returns the next encoded chunk, or else adds the next batch to `pending`.
     fn read(&mut self, store: &Store) -> Result<Option<R::Chunk>, HistoryCompacted> {
-        match self.reader.read(self.next, store)? {
+        let earlier = self.history.before_compaction(self.next.revision, store);
+        match self.reader.read(self.next, earlier.as_deref().unwrap_or(store))? {
             Read::Encoded { chunk, last, next } => {
                 self.next = Position::start_of(next);
                 self.mark_reported(last);
@@ -198,12 +204,16 @@ impl<R: Reader> Watcher<R> {
         }
         self.rights = rights;
         if self.user.is_none() {
-            let user = self.coordinator.user(store).ok().flatten();
-            self.user = user.map(str::to_owned);
+            self.user = identify(&self.coordinator, store);
         }
         let range = self.reader.range();
         match &self.user {
-            Some(user) => store.auth.check_user(user, Access::Read, range).is_ok(),
+            Some((name, password_revision)) => {
+                let current = store.auth.user(name).map(|user| user.password_revision);
+                let is_revoked =
+                    self.coordinator.has_login_token() && current != Some(*password_revision);
+                !is_revoked && store.auth.check_user(name, Access::Read, range).is_ok()
+            }
             None => self.coordinator.may_read(store, range).is_ok(),
         }
     }
@@ -212,6 +222,11 @@ impl<R: Reader> Watcher<R> {
         self.reported = revision;
         self.bookmark_at = Instant::now() + self.bookmark_interval;
     }
+}
+
+fn identify(coordinator: &Coordinator, store: &Store) -> Option<(String, u64)> {
+    let name = coordinator.user(store).ok()??;
+    Some((name.to_owned(), store.auth.user(name)?.password_revision))
 }
 
 impl<R> Drop for Watcher<R> {

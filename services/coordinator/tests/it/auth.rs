@@ -318,10 +318,33 @@ async fn watch_ends_when_permission_is_revoked() {
 }
 
 #[tokio::test]
+async fn native_watch_ends_when_password_changes() {
+    let server = start_with_users().await;
+    let (root, reader) = (token(&server, "root").await, token(&server, "reader").await);
+    let request = server.request("GET", "/v1/watch?prefix=r/");
+    let mut sse = StreamReader::open(request.bearer_auth(&reader)).await;
+    admin(&server, &root, "user/changepw", json!({ "name": "reader", "password": "q" })).await;
+    assert_eq!(native(&server, &root, "PUT", "/v1/kv/r/a", "2").await.status, 200);
+    assert_eq!(sse.change().await.name, "denied");
+}
+
+#[tokio::test]
+async fn keepalives_alone_keep_token_valid() {
+    let server = start_with_users().await;
+    let writer = token(&server, "writer").await;
+    call(&server, &writer, "/v3/lease/grant", json!({ "TTL": 600, "ID": 7 })).await;
+    for _ in 0..12 {
+        server.clock.advance(Duration::from_secs(60));
+        let renewed = call(&server, &writer, "/v3/lease/keepalive", json!({ "ID": 7 })).await;
+        assert_eq!(renewed.json()["result"]["TTL"], "600", "{}", renewed.text());
+    }
+}
+
+#[tokio::test]
 async fn lease_access_requires_permission_on_its_keys() {
     let server = start_with_users().await;
     let (root, writer) = (token(&server, "root").await, token(&server, "writer").await);
-    let lease = call(&server, "", "/v3/lease/grant", json!({ "TTL": 60, "ID": 7 })).await;
+    let lease = call(&server, &root, "/v3/lease/grant", json!({ "TTL": 60, "ID": 7 })).await;
     assert_eq!(lease.status, 200);
     let put = |key: &str| json!({ "key": b64(key), "lease": 7 });
     assert_eq!(call(&server, &root, "/v3/kv/put", put("x")).await.status, 200);
@@ -340,8 +363,8 @@ async fn lease_access_requires_permission_on_its_keys() {
         call(&server, &root, "/v3/lease/timetolive", ttl_request).await.json()["keys"][0],
         b64("x")
     );
-    // As in etcd, a keepalive needs no credentials.
-    let renewed = call(&server, "", "/v3/lease/keepalive", json!({ "ID": 7 })).await;
+    assert_eq!(call(&server, &writer, "/v3/lease/keepalive", revoke.clone()).await.status, 403);
+    let renewed = call(&server, &root, "/v3/lease/keepalive", json!({ "ID": 7 })).await;
     assert_eq!(renewed.json()["result"]["TTL"], "60");
     assert_eq!(call(&server, &root, "/v3/lease/revoke", revoke).await.status, 200);
 }
@@ -350,7 +373,7 @@ async fn lease_access_requires_permission_on_its_keys() {
 async fn denial_names_missing_permission_but_no_key_of_lease() {
     let server = start_with_users().await;
     let (root, writer) = (token(&server, "root").await, token(&server, "writer").await);
-    call(&server, "", "/v3/lease/grant", json!({ "TTL": 60, "ID": 7 })).await;
+    call(&server, &root, "/v3/lease/grant", json!({ "TTL": 60, "ID": 7 })).await;
     call(&server, &root, "/v3/kv/put", json!({ "key": b64("x"), "lease": 7 })).await;
     for (method, path, missing) in [
         ("PUT", "/v1/kv/r/a", "write permission for `r/a`"),

@@ -123,14 +123,20 @@ async fn auth_responses_match_etcd_3_5_captures() {
             let sent = if theirs.starts_with("bogus") { theirs } else { &token };
             request = request.header("authorization", sent);
         }
-        // 14: the token; 20: the lease's id; 22 and 23: names, addresses, sizes.
+        // 14: the token; 22 and 23: names, addresses, sizes.
         match capture.n {
             18 | 19 => {
                 let mut lines = StreamReader::open(request).await;
                 let expected = ours.substitute(capture.response.trim_end());
                 assert_eq!(lines.next().await, expected, "{}", capture.n);
             }
-            14 | 20 | 22 | 23 => {
+            // Unlike etcd 3.5, etcd 3.7 grants and renews no lease for an anonymous client.
+            20 | 21 => {
+                let authenticated = request.try_clone().unwrap().header("authorization", &token);
+                assert_eq!(server.send(request).await.status, 400);
+                compare(&server.send(authenticated).await, &capture, &Rule::Fields, &ours);
+            }
+            14 | 22 | 23 => {
                 let response = server.send(request).await;
                 compare(&response, &capture, &Rule::Fields, &ours);
                 if capture.n == 14 {

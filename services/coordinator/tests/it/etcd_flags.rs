@@ -62,6 +62,31 @@ async fn etcd_environment_variables_apply_and_flags_override_them() {
 }
 
 #[tokio::test]
+async fn config_file_replaces_flags_and_variables() {
+    let dir = tempfile::tempdir().unwrap();
+    let (client, peer, name) = (free_port(), free_port(), "etcd-0.".repeat(30) + "test");
+    let lines = [
+        format!("\u{feff}name: '{name}' # A host name."),
+        "data-dir: d".to_owned(),
+        "wal-dir:".to_owned(),
+        format!("listen-client-urls: http://127.0.0.1:{client}"),
+        format!("listen-peer-urls: [\"http://127.0.0.1:{peer}\"]"),
+        "quota-backend-bytes: 8388608".to_owned(),
+        "proxy: 'off'".to_owned(),
+        "client-transport-security:\r\n  cert-file:\r\n  client-cert-auth: false".to_owned(),
+        "misspelled: 1".to_owned(),
+    ];
+    std::fs::write(dir.path().join("etcd.yaml"), lines.join("\r\n")).unwrap();
+    let mut command = command(dir.path());
+    command.env("ETCD_NAME", "from-variable").args(["--config-file", "etcd.yaml"]);
+    let process = start(command).await;
+    assert!(process.log().contains("unknown key `misspelled`"), "{}", process.log());
+    let url = format!("http://127.0.0.1:{client}");
+    assert_eq!(get(format!("{url}/version")).await["node"], name);
+    assert_eq!(get(format!("{url}/v1/cluster")).await["quota_bytes"], 8 << 20);
+}
+
+#[tokio::test]
 async fn max_request_bytes_flag_is_not_capped_by_other_limits() {
     let dir = tempfile::tempdir().unwrap();
     let (client, peer) = (free_port(), free_port());
@@ -87,7 +112,13 @@ fn unsupported_or_invalid_flags_fail_startup() {
     for (arguments, text) in [
         (&["--cert-file", "c.pem", "--key-file", "k.pem"][..], "cannot read `c.pem`"),
         (&["--data-dir", "etcd"], "contains etcd's data"),
-        (&["--config-file", "etcd.yaml"], "TOML"),
+        (&["--config-file", "absent.yaml"], "cannot read the file"),
+        (&["--discovery", "http://127.0.0.1:1/token"], "--initial-cluster"),
+        (&["--discovery-srv=example.com"], "--initial-cluster"),
+        (&["--discovery-endpoints=127.0.0.1:1"], "--initial-cluster"),
+        (&["--proxy=on"], "--proxy is not supported"),
+        (&["--wal-dir=wal"], "--data-dir"),
+        (&["--auth-token=jwt,pub-key=a,sign-method=RS256"], "simple tokens"),
         (&["--name", "a", "--initial-cluster", "b=http://127.0.0.1:1"], "initial_peers"),
         (&["--name", "a", "--election-timeout", "100"], "cluster.election_ms"),
         (&["--name"], "--name requires a value"),

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "test helpers panic on failure, like tests")]
 
 mod auth;
+mod authorization_matrix;
 mod backup;
 mod bad_input;
 mod captures;

@@ -60,10 +60,12 @@ impl Server {
         Self::start_with_options(config, Options::of::<Config>()).await
     }
 
-    /// Also takes the settings that `Config` has no field for.
+    /// Also takes the settings that `Config` has no field for. A node with peers listens on
+    /// the addresses in `config`.
     pub(crate) async fn start_with_extensions(config: Config, settings: &Value) -> Self {
         let mut options = Options::of::<Config>();
         options.extensions = options.extensions.with_service(settings);
+        options.use_configured_addresses = !config.cluster.members.initial_peers.is_empty();
         Self::start_with_options(config, options).await
     }
 

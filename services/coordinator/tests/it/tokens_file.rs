@@ -81,14 +81,14 @@ async fn route_key_cannot_be_changed_with_plain_write_token() {
         for (line, body) in &attempts {
             assert_eq!(send(&server, token, line, body).await.status, 403, "{token}: {line}");
         }
-        for allowed in ["q", "quartet/routes", "quartet/routes0", "quartet/services/shop/a", "qz"] {
-            let put = send(&server, token, &format!("PUT /v1/kv/{allowed}"), &json!(1)).await;
-            assert!(matches!(put.status, 200 | 201), "{token}: {allowed}");
+        // A short prefix does not include the keys whose layout Quartet defines.
+        for other in ["q", "quartet/routes", "quartet/routes0", "quartet/services/shop/a", "qz"] {
+            let put = send(&server, token, &format!("PUT /v1/kv/{other}"), &json!(1)).await;
+            let is_denied = token == "short" && other.starts_with("quartet/");
+            assert_eq!(matches!(put.status, 200 | 201), !is_denied, "{token}: {other}");
         }
-        assert_eq!(
-            send(&server, token, &format!("GET /v1/kv/{key}"), &json!({})).await.text(),
-            "1"
-        );
+        let read = send(&server, token, &format!("GET /v1/kv/{key}"), &json!({})).await;
+        assert_eq!(read.text() == "1", token == "plain");
     }
     assert_eq!(send(&server, "plain", "PUT /v1/kv/z", &json!(1)).await.status, 201);
     assert_eq!(send(&server, "short", "PUT /v1/kv/z", &json!(1)).await.status, 403);

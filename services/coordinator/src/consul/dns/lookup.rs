@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::consul::view::{CatalogView, ServiceEntry};
-use crate::consul::{Agent, Consul, ConsulSettings, SERVER_SERVICE, servers, stale_snapshot};
+use crate::consul::{Agent, Consul, ConsulSettings, SERVER_SERVICE, stale_snapshot};
 use crate::coordinator::Coordinator;
 use crate::store::consul::{Health, Weights};
 
@@ -41,7 +41,6 @@ pub(super) struct Lookup {
     coordinator: Coordinator,
     /// `consul.dns_services`.
     public_services: Vec<String>,
-    requires_auth: bool,
     token: String,
     remote_lookups: tokio::sync::Semaphore,
 }
@@ -51,7 +50,6 @@ impl Lookup {
         consul: Arc<Consul>,
         coordinator: Coordinator,
         settings: &ConsulSettings,
-        requires_auth: bool,
     ) -> Self {
         Self {
             consul,
@@ -61,7 +59,6 @@ impl Lookup {
                 .iter()
                 .map(|it| it.trim().to_lowercase())
                 .collect(),
-            requires_auth,
             token: settings.dns_token.trim().to_owned(),
             remote_lookups: tokio::sync::Semaphore::new(MAX_REMOTE_LOOKUPS),
         }
@@ -75,7 +72,7 @@ impl Lookup {
     /// Nodes are visible together with any service, because SRV records refer to them.
     fn authorize(&self, service: Option<&str>) -> Result<(), ResponseCode> {
         let is_allowed = match &self.public_services[..] {
-            [] => !self.requires_auth && !self.coordinator.is_auth_enabled(),
+            [] => !self.agent().has_tokens_file && !self.coordinator.is_auth_enabled(),
             listed => service.is_none_or(|name| listed.iter().any(|it| it == "*" || it == name)),
         };
         if is_allowed { Ok(()) } else { Err(ResponseCode::Refused) }
@@ -96,7 +93,7 @@ impl Lookup {
         }
         let servers = match name {
             SERVER_SERVICE => {
-                servers(&self.coordinator).await.map_err(|_| ResponseCode::ServFail)?
+                self.consul.servers.list().await.map_err(|_| ResponseCode::ServFail)?
             }
             _ => Vec::new(),
         };

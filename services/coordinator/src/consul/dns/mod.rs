@@ -1,4 +1,4 @@
-//! The DNS server for the domain `consul`. It is authoritative for that domain and never recurses.
+//! The DNS server for `consul.dns_domain`. It is authoritative for that domain and never recurses.
 //!
 //! It reads this member's state without contacting the leader, so it also works without a quorum.
 
@@ -6,6 +6,7 @@ mod listener;
 mod lookup;
 mod question;
 mod records;
+mod response;
 
 use std::sync::Arc;
 
@@ -17,18 +18,14 @@ use telemetry::trace::{InSpan as _, Span};
 pub(crate) use listener::DnsSockets;
 use lookup::Lookup;
 use question::Question;
-use records::Answer;
+use response::ResponseEncoder;
 
 use super::{Consul, ConsulSettings};
 use crate::coordinator::Coordinator;
 
 const HEADER_BYTES: usize = 12;
-/// The size of a response to a client without EDNS, and the number of answers that Consul sends it.
+/// The size of a response to a client without EDNS.
 const PLAIN_UDP_BYTES: usize = 512;
-const PLAIN_UDP_ANSWERS: usize = 3;
-const MAX_UDP_BYTES: u16 = 4096;
-/// SRV answers and their addresses up to this number fit into a TCP message.
-const MAX_ANSWERS: usize = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Transport {
@@ -38,16 +35,15 @@ enum Transport {
 
 pub(crate) struct DnsServer {
     lookup: Lookup,
+    encoder: ResponseEncoder,
     responses: Family<Counter>,
 }
 
 impl DnsServer {
-    /// `requires_auth` is true if the node's settings make every other API require credentials.
     pub(crate) fn new(
         consul: Arc<Consul>,
         coordinator: Coordinator,
         settings: &ConsulSettings,
-        requires_auth: bool,
         metrics: &Registry,
     ) -> Self {
         let responses = metrics.counters(
@@ -55,16 +51,22 @@ impl DnsServer {
             "DNS responses by response code. `dropped` counts queries beyond `limits.max_in_flight`.",
             &["code"],
         );
-        Self { lookup: Lookup::new(consul, coordinator, settings, requires_auth), responses }
+        let (ttl_seconds, marks_truncation) =
+            (settings.dns_ttl_seconds, settings.dns_enable_truncate);
+        let encoder = ResponseEncoder { ttl_seconds, marks_truncation };
+        Self { lookup: Lookup::new(consul, coordinator, settings), encoder, responses }
     }
 
     /// Returns the encoded response, or `None` if the message must not get one.
     async fn respond(&self, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        let (request, mut response) = match parse(message)? {
-            Ok(request) => (request.clone(), response_to(request)),
-            Err(response) => return self.finish(&response),
+        let mut response = match parse(message)? {
+            Ok(request) => response_to(request),
+            Err(response) => {
+                self.count(response.metadata.response_code);
+                return response.to_vec().ok();
+            }
         };
-        let query = &request.queries[0];
+        let query = &response.queries[0];
         let mut span = Span::server("DNS query")
             .attr("network.transport", if transport == Transport::Udp { "udp" } else { "tcp" });
         if span.is_recorded() {
@@ -73,7 +75,7 @@ impl DnsServer {
                 .attr("dns.question.type", query.query_type.to_string());
         }
         let mut span = span.start();
-        let question = Question::parse(&query.name);
+        let question = Question::parse(&query.name, &self.lookup.agent().domain);
         response.metadata.authoritative = question != Question::OtherDomain;
         let answer = records::answer(&self.lookup, query, question).in_span(&span).await;
         response.metadata.response_code = answer.code;
@@ -81,13 +83,12 @@ impl DnsServer {
         if answer.code == ResponseCode::ServFail {
             span.fail("SERVFAIL");
         }
-        fill(&mut response, &answer, &request, transport);
-        self.finish(&response)
+        self.count(answer.code);
+        self.encoder.encode(response, &answer, transport)
     }
 
-    fn finish(&self, response: &Message) -> Option<Vec<u8>> {
-        self.responses.with(&[code_name(response.metadata.response_code)]).inc();
-        response.to_vec().ok()
+    fn count(&self, code: ResponseCode) {
+        self.responses.with(&[code_name(code)]).inc();
     }
 }
 
@@ -127,33 +128,11 @@ fn response_to(request: Message) -> Message {
     response.metadata.recursion_desired = request.metadata.recursion_desired;
     if request.edns.is_some() {
         let mut edns = Edns::new();
-        edns.set_max_payload(MAX_UDP_BYTES);
+        edns.set_max_payload(request.max_payload());
         response.set_edns(edns);
     }
     response.queries = request.queries;
     response
-}
-
-/// Adds as many answers as fit. Plain UDP gets a few without the truncation bit, as from Consul,
-/// because the resolvers that use it need only one and may not support TCP.
-fn fill(response: &mut Message, answer: &Answer, request: &Message, transport: Transport) {
-    let is_plain = transport == Transport::Udp && request.edns.is_none();
-    let (max_answers, max_bytes) = match transport {
-        Transport::Udp if is_plain => (PLAIN_UDP_ANSWERS, PLAIN_UDP_BYTES),
-        Transport::Udp => (MAX_ANSWERS, usize::from(request.max_payload().min(MAX_UDP_BYTES))),
-        Transport::Tcp => (MAX_ANSWERS, usize::from(u16::MAX)),
-    };
-    let mut count = answer.records.len().min(max_answers);
-    response.authorities = answer.authority.iter().cloned().collect();
-    loop {
-        (response.answers, response.additionals) = answer.sections(count);
-        let len = response.to_vec().map_or(usize::MAX, |encoded| encoded.len());
-        if len <= max_bytes || count == 0 {
-            return;
-        }
-        count = (count * max_bytes / len).min(count - 1).max(usize::from(count > 1));
-        response.metadata.truncation = !is_plain || count == 0;
-    }
 }
 
 fn code_name(code: ResponseCode) -> &'static str {
@@ -211,7 +190,9 @@ mod tests {
     fn is_ignored_accepted_or_rejected(message: &[u8]) {
         match parse(message) {
             None => assert!(message.len() < HEADER_BYTES || message[2] & 0x80 != 0),
-            Some(Ok(request)) => drop(Question::parse(&request.queries[0].name)),
+            Some(Ok(request)) => {
+                drop(Question::parse(&request.queries[0].name, &["consul".to_owned()]))
+            }
             Some(Err(response)) => {
                 let encoded = response.to_vec().unwrap();
                 assert!(encoded[..2] == message[..2] && encoded.len() <= PLAIN_UDP_BYTES);

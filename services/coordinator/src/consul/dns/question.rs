@@ -4,8 +4,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use hickory_proto::rr::Name;
 
-pub(super) const DOMAIN: &str = "consul";
-
 /// All parts are in lowercase. An empty `datacenter` is the local one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Question {
@@ -30,20 +28,19 @@ pub(super) enum Question {
 }
 
 impl Question {
-    pub(super) fn parse(name: &Name) -> Self {
+    /// `domain` has the labels that stand in place of `consul`.
+    pub(super) fn parse(name: &Name, domain: &[String]) -> Self {
         let labels: Vec<_> =
             name.iter().map(|label| String::from_utf8_lossy(label).to_lowercase()).collect();
+        let Some(labels) = labels.strip_suffix(domain) else { return Self::OtherDomain };
         let labels: Vec<_> = labels.iter().map(String::as_str).collect();
         let is_kind = |label: &str| matches!(label, "service" | "node" | "addr");
         let (subject, kind, datacenter) = match &labels[..] {
-            [DOMAIN] => return Self::Apex,
-            [subject @ .., kind, DOMAIN] if is_kind(kind) => (subject, *kind, ""),
-            [subject @ .., kind, datacenter, DOMAIN] if is_kind(kind) => {
-                (subject, *kind, *datacenter)
-            }
-            [name, _, DOMAIN] if name.starts_with('_') => (&labels[..2], "service", ""),
-            [.., DOMAIN] => return Self::Unknown,
-            _ => return Self::OtherDomain,
+            [] => return Self::Apex,
+            [subject @ .., kind] if is_kind(kind) => (subject, *kind, ""),
+            [subject @ .., kind, datacenter] if is_kind(kind) => (subject, *kind, *datacenter),
+            [name, _] if name.starts_with('_') => (&labels[..2], "service", ""),
+            _ => return Self::Unknown,
         };
         let datacenter = datacenter.to_owned();
         match (kind, subject) {
@@ -104,7 +101,11 @@ mod tests {
             ("web.service.consul.example.", Question::OtherDomain),
             (".", Question::OtherDomain),
         ] {
-            assert_eq!(Question::parse(&Name::from_ascii(name).unwrap()), expected, "{name}");
+            assert_eq!(
+                Question::parse(&Name::from_ascii(name).unwrap(), &["consul".to_owned()]),
+                expected,
+                "{name}"
+            );
         }
     }
 }

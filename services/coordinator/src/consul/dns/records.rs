@@ -1,4 +1,4 @@
-//! Builds the resource records that answer a question. All have a TTL of 0.
+//! Builds the resource records that answer a question.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -8,25 +8,18 @@ use hickory_proto::rr::rdata::{CNAME, NS, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use rand::seq::SliceRandom as _;
 
-use super::MAX_ANSWERS;
 use super::lookup::{Lookup, Target};
-use super::question::{DOMAIN, Question, to_hex};
+use super::question::{Question, to_hex};
+use crate::consul::Agent;
+
+/// No message has space for more records.
+const MAX_ANSWERS: usize = 4096;
 
 pub(super) struct Answer {
     pub(super) code: ResponseCode,
     /// Each answer with the address record of the name that it refers to.
     pub(super) records: Vec<(Record, Option<Record>)>,
     pub(super) authority: Option<Record>,
-}
-
-impl Answer {
-    /// Returns the first `count` answers and their additional records.
-    pub(super) fn sections(&self, count: usize) -> (Vec<Record>, Vec<Record>) {
-        let (records, mut names) = (&self.records[..count], HashSet::new());
-        let additional = records.iter().filter_map(|(_, additional)| additional.as_ref());
-        let additional = additional.filter(|record| names.insert(&record.name)).cloned().collect();
-        (records.iter().map(|(answer, _)| answer.clone()).collect(), additional)
-    }
 }
 
 type Records = Vec<(Record, Option<Record>)>;
@@ -38,15 +31,17 @@ pub(super) async fn answer(lookup: &Lookup, query: &Query, question: Question) -
         && let [(Record { data: RData::CNAME(CNAME(alias)), .. }, _)] = &records[..]
         && query.query_type != RecordType::CNAME
     {
-        let (question, query) =
-            (Question::parse(alias), Query::query(alias.clone(), query.query_type));
+        let (question, query) = (
+            Question::parse(alias, &lookup.agent().domain),
+            Query::query(alias.clone(), query.query_type),
+        );
         records.extend(find(lookup, &query, question).await.unwrap_or_default());
     }
     let code = found.as_ref().err().copied().unwrap_or(ResponseCode::NoError);
     let records = found.unwrap_or_default();
     let is_negative =
         records.is_empty() && matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
-    Answer { code, records, authority: is_negative.then(soa) }
+    Answer { code, records, authority: is_negative.then(|| soa(lookup.agent())) }
 }
 
 async fn find(lookup: &Lookup, query: &Query, question: Question) -> Result<Records, ResponseCode> {
@@ -66,7 +61,7 @@ async fn find(lookup: &Lookup, query: &Query, question: Question) -> Result<Reco
             let distinct =
                 targets.iter().filter(|it| seen.insert((host_of(it), it.port, &it.node)));
             Ok(distinct
-                .filter_map(|target| srv(&query.name, target, datacenter))
+                .filter_map(|target| srv(agent, &query.name, target, datacenter))
                 .take(MAX_ANSWERS)
                 .collect())
         }
@@ -78,10 +73,11 @@ async fn find(lookup: &Lookup, query: &Query, question: Question) -> Result<Reco
             Ok(addresses(query, [address.to_string().as_str()].into_iter()))
         }
         Question::Apex => Ok(match query.query_type {
-            RecordType::SOA => vec![(soa(), None)],
+            RecordType::SOA => vec![(soa(agent), None)],
             RecordType::NS => Vec::from_iter(
-                in_domain(&agent.node_name, "node", &agent.datacenter).map(|server| {
-                    let glue = ip(&agent.address).map(|address| record(&server, address.into()));
+                in_domain(agent, &[&agent.node_name, "node", &agent.datacenter]).map(|server| {
+                    let glue =
+                        ip(&agent.node_address()).map(|address| record(&server, address.into()));
                     (record(&query.name, RData::NS(NS(server))), glue)
                 }),
             ),
@@ -117,13 +113,18 @@ fn addresses<'a>(query: &Query, hosts: impl Iterator<Item = &'a str> + Clone) ->
 }
 
 /// Returns `None` if the host of the instance is not a valid name.
-fn srv(name: &Name, target: &Target, datacenter: &str) -> Option<(Record, Option<Record>)> {
+fn srv(
+    agent: &Agent,
+    name: &Name,
+    target: &Target,
+    datacenter: &str,
+) -> Option<(Record, Option<Record>)> {
     let address = ip(host_of(target));
     let target_name = match address {
         Some(address) => (target.address.is_empty())
-            .then(|| in_domain(&target.node, "node", datacenter))
+            .then(|| in_domain(agent, &[&target.node, "node", datacenter]))
             .flatten()
-            .or_else(|| in_domain(&to_hex(address), "addr", datacenter))?,
+            .or_else(|| in_domain(agent, &[&to_hex(address), "addr", datacenter]))?,
         None => host_name(host_of(target))?,
     };
     let additional = address.map(|address| record(&target_name, address.into()));
@@ -131,13 +132,13 @@ fn srv(name: &Name, target: &Target, datacenter: &str) -> Option<(Record, Option
     Some((record(name, RData::SRV(srv)), additional))
 }
 
-fn soa() -> Record {
-    let name = |labels: &[&str]| from_labels(labels.iter().copied()).expect("the name is valid");
-    let soa =
-        SOA::new(name(&["ns", DOMAIN]), name(&["hostmaster", DOMAIN]), 1, 3600, 600, 86_400, 0);
-    record(&name(&[DOMAIN]), RData::SOA(soa))
+fn soa(agent: &Agent) -> Record {
+    let name = |labels: &[&str]| in_domain(agent, labels).expect("the domain was validated");
+    let soa = SOA::new(name(&["ns"]), name(&["hostmaster"]), 1, 3600, 600, 86_400, 0);
+    record(&name(&[]), RData::SOA(soa))
 }
 
+/// The TTL is set when the record is encoded.
 fn record(name: &Name, data: RData) -> Record {
     Record::from_rdata(name.clone(), 0, data)
 }
@@ -150,8 +151,9 @@ fn host_name(host: &str) -> Option<Name> {
     from_labels(host.trim_end_matches('.').split('.'))
 }
 
-fn in_domain(subject: &str, kind: &str, datacenter: &str) -> Option<Name> {
-    from_labels(subject.split('.').chain([kind, datacenter, DOMAIN]))
+fn in_domain(agent: &Agent, parts: &[&str]) -> Option<Name> {
+    let labels = parts.iter().flat_map(|part| part.split('.'));
+    from_labels(labels.chain(agent.domain.iter().map(String::as_str)))
 }
 
 fn from_labels<'a>(labels: impl Iterator<Item = &'a str>) -> Option<Name> {

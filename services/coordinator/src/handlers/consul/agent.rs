@@ -1,4 +1,4 @@
-//! The services and checks of `/v1/agent`, which are those of the agent's node.
+//! The services and checks of `/v1/agent`, which are those on the node of the client's host.
 
 use api::problem::Code;
 use axum::extract::Request;
@@ -15,13 +15,14 @@ use super::check_request::{parse_status, truncate_output};
 use super::error::{bad_request, rejected};
 use super::fields::{Fields, read_json};
 use super::list::{Document, filtered};
+use super::registration::register_on_host;
 use crate::consul::Scope;
 use crate::consul::view::{CheckEntry, ServiceEntry};
 use crate::consul::wire::Element as _;
 use crate::error::CommandError;
 use crate::store::Store;
 use crate::store::consul::{
-    AGENT, CatalogRegistration, Check, CheckKind, CheckRegistration, CheckUpdate, ConsulCommand,
+    CatalogRegistration, Check, CheckKind, CheckRegistration, CheckUpdate, ConsulCommand,
     ConsulError, ConsulReply, Health, Removal, SERF_HEALTH, UpdateSource,
 };
 
@@ -31,7 +32,7 @@ const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 pub(super) async fn services(call: Call) -> Result<Response, Problem> {
     let filter = call.params.filter(ServiceEntry::SHAPE)?;
     let result = call.read(Scope::AllDefinitions).await?;
-    let instances = call.view(&result.store, &[]).instances_on(AGENT, None);
+    let instances = call.agent_view(&result.store).instances_on(&call.host()?.node, None);
     let document = Document::new(&call).object(by_id(filtered(instances, filter).collect()));
     Ok(result.respond(document.into_response(&call, result.store.revision())))
 }
@@ -39,7 +40,7 @@ pub(super) async fn services(call: Call) -> Result<Response, Problem> {
 pub(super) async fn checks(call: Call) -> Result<Response, Problem> {
     let filter = call.params.filter(CheckEntry::SHAPE)?;
     let result = call.read(Scope::Everything).await?;
-    let mut checks = call.view(&result.store, &[]).checks_on(AGENT);
+    let mut checks = call.agent_view(&result.store).checks_on(&call.host()?.node);
     checks.retain(|entry| entry.check().id != SERF_HEALTH);
     checks.sort_by(|a, b| a.check().id.cmp(&b.check().id));
     checks.dedup_by(|a, b| a.check().id == b.check().id);
@@ -57,15 +58,16 @@ pub(super) async fn service(call: Call) -> Result<Response, Problem> {
         #[serde(rename = "ContentHash")]
         hash: &'a str,
     }
-    let id = call.name("service ID")?;
+    let (id, node) = (call.name("service ID")?, call.host()?.node);
     let hash = |entry: &ServiceEntry| format!("{:016x}", entry.instance.modify_index.0);
     let scope =
         Scope::Definitions(service_name(&call, &id).await?.ok_or_else(|| unknown_service(&id))?);
     let has_changed = |result: &QueryResult| {
-        find(&call, &result.store, &id).is_none_or(|it| call.params.get("hash") != Some(&hash(&it)))
+        find(&call, &result.store, &node, &id)
+            .is_none_or(|it| call.params.get("hash") != Some(&hash(&it)))
     };
     let result = call.query_until(scope, has_changed).await?;
-    let entry = find(&call, &result.store, &id).ok_or_else(|| unknown_service(&id))?;
+    let entry = find(&call, &result.store, &node, &id).ok_or_else(|| unknown_service(&id))?;
     // The instance may have moved to another service meanwhile.
     call.read(Scope::Definitions(entry.instance.service.name.clone())).await?;
     let hash = hash(&entry);
@@ -73,15 +75,17 @@ pub(super) async fn service(call: Call) -> Result<Response, Problem> {
     Ok(result.respond(([("x-consul-contenthash", hash)], body)))
 }
 
-fn find(call: &Call, store: &Store, id: &str) -> Option<ServiceEntry> {
-    let entries = call.view(store, &[]).instances_on(AGENT, Some(id));
+fn find(call: &Call, store: &Store, node: &str, id: &str) -> Option<ServiceEntry> {
+    let entries = call.agent_view(store).instances_on(node, Some(id));
     entries.into_iter().min_by_key(|entry| entry.instance.is_native)
 }
 
 /// Returns the service of an instance, whose name the read permission depends on.
 async fn service_name(call: &Call, id: &str) -> Result<Option<String>, Problem> {
     call.authenticate().await?;
-    Ok(find(call, &*call.snapshot().await?, id).map(|entry| entry.instance.service.name.clone()))
+    let node = call.host()?.node;
+    Ok(find(call, &*call.snapshot().await?, &node, id)
+        .map(|entry| entry.instance.service.name.clone()))
 }
 
 fn unknown_service(id: &str) -> Problem {
@@ -89,19 +93,20 @@ fn unknown_service(id: &str) -> Problem {
 }
 
 pub(super) async fn health_by_name(call: Call, headers: HeaderMap) -> Result<Response, Problem> {
-    let name = call.name("service name")?;
+    let (name, node) = (call.name("service name")?, call.host()?.node);
     let result = call.read(Scope::Health(name.clone())).await?;
-    let mut entries = call.view(&result.store, &[]).service(&name);
-    entries.retain(|entry| entry.instance.node == AGENT);
+    let mut entries = call.agent_view(&result.store).service(&name);
+    entries.retain(|entry| entry.instance.node == node);
     let body = Value::from_iter(entries.iter().map(health_json));
     Ok(health_response(&call, &headers, &entries, &body))
 }
 
 pub(super) async fn health_by_id(call: Call, headers: HeaderMap) -> Result<Response, Problem> {
-    let (id, mut entry) = (call.name("service ID")?, None);
+    let (id, node, mut entry) = (call.name("service ID")?, call.host()?.node, None);
     if let Some(name) = service_name(&call, &id).await? {
         let result = call.read(Scope::Health(name.clone())).await?;
-        entry = find(&call, &result.store, &id).filter(|entry| entry.instance.service.name == name);
+        entry = find(&call, &result.store, &node, &id)
+            .filter(|entry| entry.instance.service.name == name);
     }
     let absent = || json!({"AggregatedStatus": "critical", "Service": null, "Checks": null});
     let body = entry.as_ref().map_or_else(absent, health_json);
@@ -154,7 +159,7 @@ pub(super) async fn deregister_service(call: Call) -> Result<(), Problem> {
 
 pub(super) async fn deregister_check(call: Call) -> Result<(), Problem> {
     let id = call.name("check ID")?;
-    match remove(&call, Removal::Check(id.clone())).await? {
+    match id != SERF_HEALTH && remove(&call, Removal::Check(id.clone())).await? {
         true => Ok(()),
         false => Err(Problem::new(Code::NotFound, ConsulError::UnknownCheck(id))),
     }
@@ -162,7 +167,7 @@ pub(super) async fn deregister_check(call: Call) -> Result<(), Problem> {
 
 /// Returns false if there was nothing to remove.
 async fn remove(call: &Call, removal: Removal) -> Result<bool, Problem> {
-    let reply = call.apply(ConsulCommand::Deregister { node: AGENT.to_owned(), removal }).await?;
+    let reply = call.apply(ConsulCommand::Deregister { node: call.host()?.node, removal }).await?;
     Ok(reply == ConsulReply::Removed(true))
 }
 
@@ -187,7 +192,8 @@ pub(super) async fn update_check(call: Call, request: Request) -> Result<(), Pro
 async fn heartbeat(call: &Call, status: Health, output: &str) -> Result<(), Problem> {
     let (id, output) = (call.name("check ID")?, truncate_output(output));
     let update = CheckUpdate { id, status, output, source: UpdateSource::Heartbeat };
-    call.apply(ConsulCommand::UpdateCheck(update)).await.map(drop)
+    let (node, output_delay_ms) = (call.host()?.node, call.consul.output_delay_ms);
+    call.apply(ConsulCommand::UpdateCheckV8 { node, update, output_delay_ms }).await.map(drop)
 }
 
 pub(super) async fn service_maintenance(call: Call) -> Result<(), Problem> {
@@ -236,5 +242,5 @@ async fn start_maintenance(
     };
     let checks = vec![CheckRegistration { service_id, check }];
     let registration = CatalogRegistration { checks, ..CatalogRegistration::default() };
-    call.apply(ConsulCommand::Register(Box::new(registration))).await.map(drop)
+    register_on_host(call, &call.host()?, registration).await
 }

@@ -13,7 +13,7 @@ use super::call::Call;
 use super::error::failed;
 use super::params::Params;
 use crate::cluster::stalls::StallSignal;
-use crate::consul::Scope;
+use crate::consul::{Scope, duration, index_floor};
 use crate::error::Failure;
 use crate::store::{Revision, Snapshot};
 
@@ -48,25 +48,44 @@ fn wait(params: &Params) -> Result<Duration, Problem> {
 pub(super) struct QueryResult {
     pub(super) store: Snapshot,
     pub(super) index: Revision,
+    freshness: Freshness,
+}
+
+/// The headers that describe the age of a read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Freshness {
     has_leader: bool,
+    last_contact: Duration,
+}
+
+impl Freshness {
+    pub(super) const LINEARIZABLE: Self = Self { has_leader: true, last_contact: Duration::ZERO };
+
+    pub(super) fn add_to(self, response: &mut Response) {
+        let (headers, has_leader) =
+            (response.headers_mut(), if self.has_leader { "true" } else { "false" });
+        headers.insert(KNOWN_LEADER, HeaderValue::from_static(has_leader));
+        headers.insert(LAST_CONTACT, duration::millis(self.last_contact).into());
+    }
 }
 
 impl QueryResult {
     /// Returns true if the client's result at the index `known` may be outdated. A restore or a
     /// forced recovery can lower the index, and Consul's clients then reset theirs.
     fn supersedes(&self, known: Revision) -> bool {
-        let is_lost = || self.store.mvcc.check_watch(Revision(known.0.saturating_add(1))).is_err();
+        let mvcc = &self.store.mvcc;
+        // A compaction that covers a lost history raises the floor.
+        let is_compacted = || known < mvcc.compacted() && self.index >= index_floor(&self.store);
+        let is_lost =
+            || !is_compacted() && mvcc.check_watch(Revision(known.0.saturating_add(1))).is_err();
         self.index > known || (self.index < known && is_lost())
     }
 
     /// Adds the headers without which clients cannot parse the response, even a 404.
     pub(super) fn respond(&self, response: impl IntoResponse) -> Response {
         let mut response = response.into_response();
-        let headers = response.headers_mut();
-        headers.insert(INDEX, self.index.0.into());
-        let has_leader = if self.has_leader { "true" } else { "false" };
-        headers.insert(KNOWN_LEADER, HeaderValue::from_static(has_leader));
-        headers.insert(LAST_CONTACT, HeaderValue::from_static("0"));
+        response.headers_mut().insert(INDEX, self.index.0.into());
+        self.freshness.add_to(&mut response);
         response
     }
 }
@@ -134,7 +153,14 @@ impl Call {
     fn evaluate(&self, scope: &Scope, store: Snapshot) -> Result<QueryResult, Problem> {
         let coordinator = self.app.coordinator();
         scope.authorize(coordinator, &store).map_err(failed)?;
-        let has_leader = !self.params.has("stale") || coordinator.has_leader();
-        Ok(QueryResult { index: scope.index(&store), store, has_leader })
+        Ok(QueryResult { index: scope.index(&store), store, freshness: self.freshness()? })
+    }
+
+    pub(super) fn freshness(&self) -> Result<Freshness, Problem> {
+        if !self.params.is_stale()? {
+            return Ok(Freshness::LINEARIZABLE);
+        }
+        let has_leader = self.app.coordinator().has_leader();
+        Ok(Freshness { has_leader, last_contact: self.consul.servers.last_contact() })
     }
 }

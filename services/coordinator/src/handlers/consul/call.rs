@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api::coordinator::MAX_KEY_BYTES;
 use axum::extract::FromRequestParts;
+use axum::http::HeaderValue;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use chassis::deadline::Deadline;
@@ -15,10 +16,14 @@ use super::Api;
 use super::error::{bad_request, failed, rejected};
 use super::params::Params;
 use crate::consul::view::CatalogView;
-use crate::consul::{Agent, Consul, Server};
+use crate::consul::{Agent, Consul, Host, Server};
 use crate::handlers::{App, caller};
 use crate::store::consul::{ConsulCommand, ConsulReply};
 use crate::store::{Snapshot, Store};
+
+/// The header and the parameter in which a client can state its host.
+const HOST_HEADER: &str = "x-quartet-host";
+const HOST_PARAM: &str = "quartet-host";
 
 /// A request without its body.
 pub(super) struct Call {
@@ -28,7 +33,8 @@ pub(super) struct Call {
     pub(super) params: Params,
     /// The decoded end of the path, such as a key or a service name.
     pub(super) name: Bytes,
-    pub(super) client: Option<IpAddr>,
+    client: Option<IpAddr>,
+    host_header: Option<HeaderValue>,
     pub(super) deadline: Option<Deadline>,
 }
 
@@ -51,7 +57,9 @@ impl FromRequestParts<Api> for Call {
             consul: Arc::clone(&api.consul),
             params,
             name: name.into(),
-            client: chassis::peer_address(&parts.extensions).map(|peer| peer.ip().to_canonical()),
+            client: chassis::peer_address(&parts.extensions)
+                .map(|peer| api.consul.hosts.client_address(&parts.headers, peer.ip())),
+            host_header: parts.headers.get(HOST_HEADER).cloned(),
             deadline: parts.extensions.get().copied(),
         })
     }
@@ -60,6 +68,12 @@ impl FromRequestParts<Api> for Call {
 impl Call {
     pub(super) fn agent(&self) -> &Agent {
         &self.consul.agent
+    }
+
+    pub(super) fn host(&self) -> Result<Host, Problem> {
+        let header = self.host_header.as_ref().map(|it| String::from_utf8_lossy(it.as_bytes()));
+        let stated = self.params.get(HOST_PARAM).or(header.as_deref());
+        self.consul.hosts.identify(self.agent(), self.client, stated).map_err(bad_request)
     }
 
     /// Returns the name in the path. `kind` names it in the error if it is missing.
@@ -74,13 +88,20 @@ impl Call {
         CatalogView::new(self.agent(), store, servers)
     }
 
-    pub(super) async fn servers(&self) -> Result<Vec<Server>, Problem> {
-        crate::consul::servers(self.app.coordinator()).await.map_err(failed)
+    pub(super) fn agent_view<'a>(&'a self, store: &'a Store) -> CatalogView<'a> {
+        CatalogView::of_agent(self.agent(), store)
     }
 
-    /// Returns a linearizable snapshot, or with `?stale` this member's.
+    pub(super) async fn servers(&self) -> Result<Vec<Server>, Problem> {
+        self.consul.servers.list().await.map_err(failed)
+    }
+
+    /// Returns a linearizable snapshot, or with `?stale` this member's if `?max_stale` allows it.
     pub(super) async fn snapshot(&self) -> Result<Snapshot, Problem> {
-        let coordinator = self.app.coordinator();
+        let (coordinator, servers) = (self.app.coordinator(), &self.consul.servers);
+        if self.params.max_stale()?.is_some_and(|max| servers.last_contact() > max) {
+            servers.contact_leader().await.map_err(failed)?;
+        }
         match self.params.is_stale()? {
             true => crate::consul::stale_snapshot(coordinator).await.map_err(failed),
             false => coordinator.snapshot().await.map_err(failed),

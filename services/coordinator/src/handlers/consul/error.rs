@@ -48,7 +48,12 @@ pub(super) fn render(details: &ProblemDetails) -> Response {
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     // Clients print the text, so it must not carry terminal escapes.
     let printable = |c: char| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c };
-    let text: String = details.detail.chars().take(MAX_TEXT_CHARS).map(printable).collect();
+    // Terraform and OpenTofu split a state into several keys when they find "too large".
+    let is_unmarked = status == StatusCode::PAYLOAD_TOO_LARGE
+        && !["too large", "Transaction contains"].iter().any(|it| details.detail.contains(it));
+    let start = if is_unmarked { "Request too large: " } else { "" };
+    let text: String =
+        start.chars().chain(details.detail.chars()).take(MAX_TEXT_CHARS).map(printable).collect();
     (status, text).into_response()
 }
 
@@ -93,7 +98,7 @@ pub(super) fn rejected(error: CommandError<ConsulError>) -> Problem {
     let code = match &error {
         ConsulError::Denied(denied) => return failed(Failure::Denied(*denied)),
         ConsulError::NoSpace(error) => return error.problem(),
-        ConsulError::RolledBack(_) => Code::Conflict,
+        ConsulError::RolledBack(_) | ConsulError::CheckOfOtherHost(_) => Code::Conflict,
         ConsulError::UnknownSession(_)
         | ConsulError::UnknownService(_)
         | ConsulError::UnknownCheck(_) => Code::NotFound,

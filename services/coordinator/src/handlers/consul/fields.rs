@@ -1,5 +1,5 @@
 //! Reads JSON request bodies as Consul does: names match in any case and with or without
-//! underscores, `null` counts as absent, and unknown fields are ignored.
+//! underscores, and `null` counts as absent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,15 +45,22 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn get(self, name: &str) -> Option<&'a Value> {
-        let is_named = |given: &str| {
-            let given =
-                given.bytes().filter(|byte| *byte != b'_').map(|it| it.to_ascii_lowercase());
-            given.eq(name.bytes().map(|byte| byte.to_ascii_lowercase()))
-        };
-        self.0?
-            .iter()
-            .find(|(given, value)| is_named(given) && !value.is_null())
-            .map(|(_, value)| value)
+        let mut fields = self.0?.iter();
+        fields.find(|(given, value)| is_named(given, name) && !value.is_null()).map(|(_, it)| it)
+    }
+
+    /// Fails if a field that is in none of the `known` lists has a value other than its zero value.
+    pub(super) fn reject_unknown(self, known: &[&[&str]]) -> Result<(), Problem> {
+        let is_known = |given| known.iter().copied().flatten().any(|name| is_named(given, name));
+        match self
+            .0
+            .into_iter()
+            .flatten()
+            .find(|(given, value)| !is_zero(value) && !is_known(given))
+        {
+            Some((given, _)) => Err(decode_failed(&format!("json: unknown field {given:?}"))),
+            None => Ok(()),
+        }
     }
 
     /// Returns true if the field has a value other than its zero value.
@@ -154,6 +161,11 @@ impl<'a> Fields<'a> {
             |value: &'a Value| value.as_array()?.iter().map(|it| Self::of(it).ok()).collect();
         Ok(self.convert(name, "an array of objects", convert)?.unwrap_or_default())
     }
+}
+
+fn is_named(given: &str, name: &str) -> bool {
+    let given = given.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase());
+    given.eq(name.bytes().map(|byte| byte.to_ascii_lowercase()))
 }
 
 fn texts(value: &Value) -> Option<Vec<String>> {

@@ -135,7 +135,7 @@ pub(super) async fn delete(call: Call) -> Result<Response, Problem> {
 
 /// Responds with `false` if the operation's condition does not hold.
 async fn apply(call: &Call, op: KvOp) -> Result<Response, Problem> {
-    match call.app.coordinator().consul(ConsulCommand::Kv(vec![op])).await {
+    match call.app.coordinator().consul(ConsulCommand::kv(vec![op])).await {
         Ok(_) => Ok(call.json(&true)),
         Err(CommandError::Refused(ConsulError::RolledBack(errors))) => match errors.first() {
             Some((_, error @ KvError::InvalidSession(_))) => Err(as_500(Code::NotFound, error)),

@@ -13,6 +13,7 @@ mod error;
 mod fields;
 mod forward;
 mod health;
+mod known_fields;
 mod kv;
 mod list;
 mod params;
@@ -86,6 +87,7 @@ fn datacenter_routes() -> Router<Api> {
         .route("/v1/status/leader", get(status::leader))
         .route("/v1/status/peers", get(status::peers))
         .route("/v1/operator/raft/configuration", get(status::raft_configuration))
+        .route("/v1/operator/autopilot/health", get(status::autopilot_health))
 }
 
 /// The routes that ignore `?dc=`, which some clients add to every request.

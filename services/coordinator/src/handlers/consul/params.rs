@@ -74,13 +74,23 @@ impl Params {
         given.map(|value| duration::parse(value).ok_or_else(invalid)).transpose()
     }
 
+    /// Returns the limit on the age of a stale read, if there is one.
+    pub(super) fn max_stale(&self) -> Result<Option<Duration>, Problem> {
+        let Some(text) = self.get("max_stale").filter(|text| !text.is_empty()) else {
+            return Ok(None);
+        };
+        let invalid = || bad_request(format!("Invalid max_stale value {text:?}"));
+        Ok(Some(duration::parse(text).ok_or_else(invalid)?).filter(|max| !max.is_zero()))
+    }
+
     pub(super) fn is_stale(&self) -> Result<bool, Problem> {
-        if self.has("stale") && self.has("consistent") {
+        let is_stale = self.max_stale()?.is_some() || self.has("stale");
+        if is_stale && self.has("consistent") {
             return Err(bad_request(
                 "Cannot specify ?stale with ?consistent, conflicting semantics.",
             ));
         }
-        Ok(self.has("stale"))
+        Ok(is_stale)
     }
 
     /// Returns the pairs of `?node-meta=KEY:VALUE`.

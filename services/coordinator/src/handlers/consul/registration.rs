@@ -11,11 +11,14 @@ use chassis::problem::Problem;
 
 use super::call::Call;
 use super::check_request::{self, parse_status, reject_scripts, truncate_output, validate_id};
-use super::error::{bad_request, not_implemented};
+use super::error::{bad_request, failed, not_implemented};
 use super::fields::{Fields, read_json};
+use super::known_fields;
+use crate::consul::Host;
+use crate::registry;
 use crate::store::consul::{
-    AGENT, CatalogRegistration, Check, CheckKind, CheckRegistration, ConsulCommand, Health,
-    NodeDefinition, Removal, SERF_HEALTH, Service, ServiceAddress, Weights,
+    AGENT, CatalogRegistration, Check, CheckKind, CheckRegistration, ConsulCommand, ConsulReply,
+    Health, NodeDefinition, Removal, SERF_HEALTH, Service, ServiceAddress, Takeover, Weights,
 };
 
 const MAX_ADDRESS_BYTES: usize = 255;
@@ -26,12 +29,13 @@ const MAX_META_VALUE_BYTES: usize = 512;
 
 pub(super) async fn register_service(call: Call, request: Request) -> Result<(), Problem> {
     let body = read_json(request).await?;
-    let (fields, client) = (Fields::of(&body)?, remote_client(&call));
+    let (fields, host) = (Fields::of(&body)?, call.host()?);
+    known_fields::of_service(fields)?;
     let mut service = parse_service(fields, fields.text("Name")?)?;
     // Only the catalog API takes zero weights for the default, because the Go client sends them.
     fields.object("Weights")?.map(parse_weights).transpose()?;
     if service.is_address_implied {
-        service.address = client.map_or_else(|| call.agent().address.clone(), |it| it.to_string());
+        service.address.clone_from(&host.address);
     }
     let definitions = check_definitions(fields)?;
     let mut checks = Vec::new();
@@ -39,7 +43,7 @@ pub(super) async fn register_service(call: Call, request: Request) -> Result<(),
         let suffix = if definitions.len() > 1 { format!(":{}", at + 1) } else { String::new() };
         let id = or_else(fields.text("CheckID")?, || format!("service:{}{suffix}", service.id));
         let name = or_else(fields.text("Name")?, || format!("Service '{}' check", service.name));
-        let check = check_request::parse(*fields, id, name, client)?;
+        let check = check_request::parse(*fields, id, name, host.remote_address)?;
         checks.push(CheckRegistration { service_id: service.id.clone(), check });
     }
     let registration = CatalogRegistration {
@@ -48,20 +52,22 @@ pub(super) async fn register_service(call: Call, request: Request) -> Result<(),
         replaces_checks: call.params.boolean("replace-existing-checks")?.unwrap_or(false),
         ..CatalogRegistration::default()
     };
-    register(&call, registration).await
+    register_on_host(&call, &host, registration).await
 }
 
 pub(super) async fn register_check(call: Call, request: Request) -> Result<(), Problem> {
     let body = read_json(request).await?;
-    let fields = Fields::of(&body)?;
+    let (fields, host) = (Fields::of(&body)?, call.host()?);
+    known_fields::of_check(fields)?;
     let name = fields.text("Name")?;
     if name.is_empty() {
         return Err(bad_request("Missing check name"));
     }
     let id = fields.first_text(&["ID", "CheckID", "Name"])?;
-    let check = check_request::parse(fields, id, name, remote_client(&call))?;
+    let check = check_request::parse(fields, id, name, host.remote_address)?;
     let checks = vec![CheckRegistration { service_id: fields.text("ServiceID")?, check }];
-    register(&call, CatalogRegistration { checks, ..CatalogRegistration::default() }).await
+    register_on_host(&call, &host, CatalogRegistration { checks, ..CatalogRegistration::default() })
+        .await
 }
 
 pub(super) async fn catalog_register(call: Call, request: Request) -> Result<Response, Problem> {
@@ -73,7 +79,8 @@ pub(super) async fn catalog_register(call: Call, request: Request) -> Result<Res
     let parse = |fields: Fields<'_>| parse_service(fields, fields.text("Service")?);
     let mut service = fields.object("Service")?.map(parse).transpose()?;
     if let Some(service) = service.as_mut().filter(|service| service.is_address_implied) {
-        service.address = or_else(definition.address.clone(), || call.agent().address.clone());
+        service.address =
+            or_else(definition.address.clone(), || call.agent().member_address.clone());
     }
     let checks = fields.object("Check")?.into_iter().chain(fields.objects("Checks")?);
     let mut checks: Vec<_> =
@@ -89,12 +96,13 @@ pub(super) async fn catalog_register(call: Call, request: Request) -> Result<Res
         checks,
         replaces_checks: false,
     };
-    register(&call, registration).await.map(|()| call.json(&true))
+    register(&call, registration, false).await.map(|()| call.json(&true))
 }
 
 pub(super) async fn catalog_deregister(call: Call, request: Request) -> Result<Response, Problem> {
     let body = read_json(request).await?;
     let fields = Fields::of(&body)?;
+    known_fields::of_deregistration(fields)?;
     let node = call.agent().stored_name(&node_name(fields)?);
     let removal = match (fields.text("ServiceID")?, fields.text("CheckID")?) {
         (service, _) if !service.is_empty() => Removal::Service(service),
@@ -111,14 +119,36 @@ pub(super) async fn catalog_deregister(call: Call, request: Request) -> Result<R
     Ok(call.json(&true))
 }
 
-async fn register(call: &Call, registration: CatalogRegistration) -> Result<(), Problem> {
-    call.apply(ConsulCommand::Register(Box::new(registration))).await.map(drop)
+pub(super) async fn register_on_host(
+    call: &Call,
+    host: &Host,
+    registration: CatalogRegistration,
+) -> Result<(), Problem> {
+    let (node, definition) = (host.node.clone(), host.definition());
+    let is_host = definition.is_some();
+    register(call, CatalogRegistration { node, definition, ..registration }, is_host).await
 }
 
-/// Returns the client's address if it is on another host. With an agent on that host, it would be
-/// the address of the node.
-fn remote_client(call: &Call) -> Option<IpAddr> {
-    call.client.filter(|address| !address.is_loopback())
+async fn register(
+    call: &Call,
+    registration: CatalogRegistration,
+    is_host: bool,
+) -> Result<(), Problem> {
+    if let Some(service) = &registration.service {
+        registry::authorize_spelling(call.app.coordinator(), &service.name)
+            .await
+            .map_err(failed)?;
+    }
+    let command = ConsulCommand::RegisterV8 { registration: Box::new(registration), is_host };
+    if let ConsulReply::TookOver(Takeover { id, previous_address }) = call.apply(command).await? {
+        tracing::warn!(
+            id,
+            previous_address,
+            "a registration has taken over the service or check ID of an instance at another \
+             address; set consul.host_nodes, or use IDs that are unique in the cluster"
+        );
+    }
+    Ok(())
 }
 
 fn or_else(text: String, default: impl FnOnce() -> String) -> String {

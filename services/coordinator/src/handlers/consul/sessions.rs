@@ -28,6 +28,9 @@ const MAX_LOCK_DELAY_SECONDS: u64 = 1000;
 const MAX_CHECKS: usize = 64;
 
 pub(super) async fn create(call: Call, request: Request) -> Result<Response, Problem> {
+    // The client of a forwarded request is not on a host of this datacenter.
+    let is_forwarded = request.headers().contains_key(api::headers::FORWARDED_BY);
+    let host = if is_forwarded { None } else { call.host()?.definition() };
     let body = read_json(request).await?;
     let fields = Fields::of(&body)?;
     let behavior = match fields.text("Behavior")?.as_str() {
@@ -45,10 +48,15 @@ pub(super) async fn create(call: Call, request: Request) -> Result<Response, Pro
     let node_checks = fields.texts("NodeChecks")?.unwrap_or_else(default);
     let service_checks = fields.objects("ServiceChecks")?.into_iter().map(|check| check.text("ID"));
     let (node, ttl) = (fields.text("Node")?, fields.text("TTL")?);
+    let host = host.filter(|host| node.is_empty() || node.eq_ignore_ascii_case(&host.name));
     let session = Session {
         id: uuid::Uuid::new_v4().to_string(),
         name: fields.text("Name")?,
-        node: if node.is_empty() { AGENT.to_owned() } else { call.agent().stored_name(&node) },
+        node: match &host {
+            Some(host) => host.name.clone(),
+            None if node.is_empty() => AGENT.to_owned(),
+            None => call.agent().stored_name(&node),
+        },
         behavior,
         lock_delay_ns: u64::try_from(lock_delay(fields)?.as_nanos()).unwrap_or(u64::MAX),
         ttl_ms: ttl_ms(&ttl)?,
@@ -63,7 +71,11 @@ pub(super) async fn create(call: Call, request: Request) -> Result<Response, Pro
         return Err(bad_request(format!("a session can depend on at most {MAX_CHECKS} checks")));
     }
     let response = call.json(&json!({"ID": session.id}));
-    call.apply(ConsulCommand::CreateSession(Box::new(session))).await?;
+    let command = match host {
+        Some(host) => ConsulCommand::CreateHostSession(Box::new(session), Box::new(host)),
+        None => ConsulCommand::CreateSession(Box::new(session)),
+    };
+    call.apply(command).await?;
     Ok(response)
 }
 

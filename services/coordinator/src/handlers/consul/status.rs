@@ -3,13 +3,16 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use axum::response::Response;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
 use chassis::problem::Problem;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use super::call::Call;
-use crate::consul::{Agent, Server};
+use crate::consul::{Agent, Server, duration};
 
 /// The Consul release whose behavior this API is tested against.
 const CONSUL_VERSION: &str = "1.7.3";
@@ -32,6 +35,8 @@ pub(super) async fn peers(call: Call) -> Result<Response, Problem> {
 
 pub(super) async fn raft_configuration(call: Call) -> Result<Response, Problem> {
     call.authenticate().await?;
+    // As in Consul, only `?stale` shows a configuration that may be outdated.
+    call.snapshot().await?;
     let describe = |server: &Server| {
         json!({
             "ID": server.id,
@@ -44,6 +49,47 @@ pub(super) async fn raft_configuration(call: Call) -> Result<Response, Problem> 
     };
     let servers: Vec<_> = call.servers().await?.iter().map(describe).collect();
     Ok(call.json(&json!({"Servers": servers, "Index": call.app.coordinator().applied_index()})))
+}
+
+/// Responds with 429 unless there is a leader and this member reaches all others.
+pub(super) async fn autopilot_health(call: Call) -> Result<Response, Problem> {
+    call.authenticate().await?;
+    let servers = call.servers().await?;
+    let last_contact = format!("{}ms", duration::millis(call.consul.servers.last_contact()));
+    let describe = |server: &Server| {
+        let since =
+            OffsetDateTime::from_unix_timestamp((server.stable_since_ms / 1000).cast_signed());
+        json!({
+            "ID": server.id,
+            "Name": server.name,
+            "Address": server.address(),
+            "SerfStatus": if server.is_reachable { "alive" } else { "failed" },
+            "Version": CONSUL_VERSION,
+            "Leader": server.is_leader,
+            "LastContact": match server.is_reachable {
+                true if server.member_id == call.app.member_id() => &last_contact,
+                true => "0s",
+                // Consul's value for an unknown time.
+                false => "-1ns",
+            },
+            "LastTerm": call.app.coordinator().term(),
+            "LastIndex": server.last_index,
+            "Healthy": server.is_reachable,
+            "Voter": server.is_voter,
+            "StableSince": since.ok().and_then(|since| since.format(&Rfc3339).ok()),
+        })
+    };
+    let voters = || servers.iter().filter(|server| server.is_voter);
+    let healthy_voters = voters().filter(|server| server.is_reachable).count();
+    let is_healthy =
+        servers.iter().all(|it| it.is_reachable) && servers.iter().any(|it| it.is_leader);
+    let body = call.json(&json!({
+        "Healthy": is_healthy,
+        "FailureTolerance": healthy_voters.saturating_sub(voters().count() / 2 + 1),
+        "Servers": servers.iter().map(describe).collect::<Vec<_>>(),
+    }));
+    Ok((if is_healthy { StatusCode::OK } else { StatusCode::TOO_MANY_REQUESTS }, body)
+        .into_response())
 }
 
 pub(super) async fn members(call: Call) -> Result<Response, Problem> {
@@ -59,16 +105,27 @@ pub(super) async fn agent_self(call: Call) -> Result<Response, Problem> {
     let local = servers.iter().find(|server| server.member_id == call.app.member_id());
     let mut own = match local {
         Some(server) => member(agent, server).await,
-        None => json!({"Addr": agent.address, "Status": ALIVE, "Tags": {}}),
+        None => json!({"Addr": agent.member_address, "Status": ALIVE, "Tags": {}}),
     };
-    // Clients take the name of the agent's node from either field.
-    own["Name"] = json!(agent.node_name);
+    let (name, id, address) = match call.host()?.definition() {
+        Some(host) => {
+            own["Addr"] =
+                resolve(&host.address).await.map_or_else(|| own["Addr"].take(), |it| json!(it));
+            (host.name, host.id, host.address)
+        }
+        None => {
+            let id = Agent::node_id(call.app.coordinator().cluster_id());
+            (agent.node_name.clone(), id, agent.member_address.clone())
+        }
+    };
+    // Clients take the name of their node from either field.
+    own["Name"] = json!(name);
     let leader = servers.iter().find(|server| server.is_leader).map(Server::address);
     let config = json!({
         "Datacenter": &*agent.datacenter,
         "PrimaryDatacenter": &*agent.datacenter,
-        "NodeName": agent.node_name,
-        "NodeID": Agent::node_id(call.app.coordinator().cluster_id()),
+        "NodeName": name,
+        "NodeID": id,
         "Revision": format!("quartet-{}", chassis::VERSION),
         "Server": true,
         "Version": CONSUL_VERSION,
@@ -81,7 +138,7 @@ pub(super) async fn agent_self(call: Call) -> Result<Response, Problem> {
     });
     Ok(call.json(&json!({
         "Config": config,
-        "DebugConfig": {"AdvertiseAddrLAN": agent.address, "DNSDomain": "consul."},
+        "DebugConfig": {"AdvertiseAddrLAN": address, "DNSDomain": agent.domain.join(".") + "."},
         "Member": own,
         "Stats": {"consul": stats},
         "Meta": {},

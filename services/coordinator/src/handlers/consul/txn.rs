@@ -12,6 +12,7 @@ use chassis::problem::Problem;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::blocking::Freshness;
 use super::call::Call;
 use super::error::{bad_request, not_implemented, rejected};
 use super::fields::{Fields, MAX_BODY_BYTES, parse_json};
@@ -39,17 +40,18 @@ pub(super) async fn run(call: Call, request: Request) -> Result<Response, Proble
     };
     call.app.check_len(ops.iter().map(|op| op.key.len() + op.value.len()).sum())?;
     let coordinator = call.app.coordinator();
-    let (results, revision) = if ops.iter().all(|op| op.verb.is_read()) {
+    let is_read = ops.iter().all(|op| op.verb.is_read());
+    let (results, revision) = if is_read {
         let store = call.snapshot().await?;
         (coordinator.read_consul(&store, ops), store.revision())
     } else {
-        let results = coordinator.consul(ConsulCommand::Kv(ops)).await.map(|reply| match reply {
+        let results = coordinator.consul(ConsulCommand::kv(ops)).await.map(|reply| match reply {
             ConsulReply::Entries(entries) => entries,
             reply => unreachable!("the reply does not match the command: {reply:?}"),
         });
         (results, coordinator.recent().await.revision())
     };
-    let response = match results {
+    let mut response = match results {
         Ok(entries) => Document::new(&call)
             .text(r#"{"Results":"#)
             .array(entries.into_iter().map(|entry| OpResult { entry: EntryJson(entry) }))
@@ -61,8 +63,8 @@ pub(super) async fn run(call: Call, request: Request) -> Result<Response, Proble
         ),
         Err(error) => return Err(rejected(error)),
     };
-    Ok(([("x-consul-knownleader", "true"), ("x-consul-lastcontact", "0")], response)
-        .into_response())
+    if is_read { call.freshness()? } else { Freshness::LINEARIZABLE }.add_to(&mut response);
+    Ok(response)
 }
 
 /// The position and the error text of each failed operation.

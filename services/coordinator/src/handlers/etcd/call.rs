@@ -28,9 +28,10 @@ pub(super) struct Call {
     /// The JSON path below `/v3`.
     pub(super) path: &'static str,
     pub(super) messages: fn() -> Messages,
+    /// The gRPC path. A second JSON path of a call has none.
+    pub(super) method: Option<&'static str>,
     json: MethodRouter<App>,
-    /// The gRPC path and its route. A second JSON path of a call has none.
-    grpc: Option<(&'static str, MethodRouter<App>)>,
+    grpc: MethodRouter<App>,
     /// The routes under `/v3` and of gRPC, if the fast path serves them.
     fast: Option<RouteTable<App>>,
     is_audited: bool,
@@ -43,9 +44,9 @@ impl Call {
         handler: BoxedHandler<App>,
         messages: fn() -> Messages,
     ) -> Self {
-        let grpc = method.map(|method| (method, post(GrpcMethod(handler.clone()))));
+        let grpc = post(GrpcMethod(handler.clone()));
         let json = post(handler).or_options(preflight);
-        Self { path, messages, json, grpc, fast: None, is_audited: false }
+        Self { path, messages, method, json, grpc, fast: None, is_audited: false }
     }
 
     /// Marks an administrative call that changes state, for the audit log.
@@ -66,8 +67,8 @@ impl Call {
             return routes.merge(fast);
         }
         let routes = routes.route(&format!("/v3{}", self.path), json);
-        match self.grpc {
-            Some((method, route)) => routes.route(method, audited(route)),
+        match self.method {
+            Some(method) => routes.route(method, audited(self.grpc)),
             None => routes,
         }
     }
@@ -101,7 +102,7 @@ where
         .fast(&Method::POST, method, GrpcMethod(handler.clone()))
         .fast(&Method::POST, path, handler.clone())
         .route(path, options(preflight));
-    Call { fast: Some(routes), ..unary(path.trim_start_matches("/v3"), None, handler) }
+    Call { fast: Some(routes), ..unary(path.trim_start_matches("/v3"), method, handler) }
 }
 
 /// Defines a streaming call with request `Q` and response `R`, which its handler's signature does

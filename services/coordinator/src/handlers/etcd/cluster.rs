@@ -24,7 +24,7 @@ pub(super) async fn member_list(
     if request.linearizable {
         app.coordinator().snapshot().await?;
     }
-    credentials::require(&app).await?;
+    credentials::require_for_grpc(&app).await?;
     Ok(app.reply(list_response(&app, app.members().list().await?)))
 }
 

@@ -1,7 +1,5 @@
 //! The Lease service.
 
-use std::sync::Arc;
-
 use api::etcd::{
     Blob, HeaderOnly, Int, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse,
     LeaseLeasesResponse, LeaseRequest, LeaseStatus, LeaseTimeToLiveRequest,
@@ -125,17 +123,14 @@ pub(super) async fn keep_alive(
     EtcdClient(app): EtcdClient,
     request: Request,
 ) -> Result<Response, EtcdError> {
-    let mut requests =
-        RequestStream::new(request.into_body(), app.protocol, app.max_request_bytes());
+    let bearer = chassis::Caller::of(request.extensions());
+    let mut requests = RequestStream::of(request.into_body(), &app);
     let first = requests.first::<LeaseRequest>(&app).await?;
-    // On `/v3`, a renewal needs no user, but a node with a tokens file requires credentials. They
-    // are checked once, because a stream may outlive the token of a user.
-    if app.inner.has_tokens_file {
-        authenticated(&app).await?;
+    // JSON clients authenticate again only if the call itself fails.
+    if app.protocol == Protocol::Json && app.coordinator().requires_auth() {
+        let id = first.as_ref().map_or(LeaseId::NONE, |request| LeaseId(request.id.0));
+        app.coordinator().may_renew(&*app.coordinator().snapshot().await?, id)?;
     }
-    // Without valid credentials, the first renewal fails.
-    let user: Option<Arc<str>> = credentials::require(&app).await.ok().flatten().map(Arc::from);
-
     let rest = stream::try_unfold((app.clone(), requests), async |(app, mut requests)| {
         let next = app.draining().run_until_cancelled(requests.next()).await;
         Ok(next.ok_or(error::STOPPED)??.map(|request| (request, (app, requests))))
@@ -143,7 +138,10 @@ pub(super) async fn keep_alive(
     let renewer = app.clone();
     let messages = stream::iter(first.map(Ok))
         .chain(rest)
-        .map(move |request| renew(renewer.clone(), user.clone(), request))
+        .map(move |request| match bearer.is_revoked() {
+            true => renew(renewer.clone(), Err(error::INVALID_AUTH_TOKEN)),
+            false => renew(renewer.clone(), request),
+        })
         .buffered(MAX_CONCURRENT_RENEWALS);
     // A JSON client usually sends one renewal per request, and a gRPC client keeps its stream.
     Ok(match app.protocol {
@@ -152,19 +150,11 @@ pub(super) async fn keep_alive(
     })
 }
 
-async fn renew(
-    app: App,
-    user: Option<Arc<str>>,
-    request: Result<LeaseRequest, EtcdError>,
-) -> Result<Bytes, EtcdError> {
+async fn renew(app: App, request: Result<LeaseRequest, EtcdError>) -> Result<Bytes, EtcdError> {
     let (coordinator, request) = (app.coordinator(), request?);
     // Read the revision before the renewal, so that a successful renewal never reports a revision
     // later than the lease's revocation.
-    let (store, id) = (coordinator.snapshot().await?, LeaseId(request.id.0));
-    credentials::may_renew(&app, user.as_deref(), &store, store.leases.get(id))?;
-    let revision = store.revision();
-    // The clone would make every write copy the nodes that it touches.
-    drop(store);
+    let (revision, id) = (coordinator.snapshot().await?.revision(), LeaseId(request.id.0));
     let ttl = match coordinator.keep_alive(id).await {
         Ok(lease) => lease.ttl_seconds,
         Err(CommandError::Refused(_not_found)) => 0,

@@ -27,20 +27,23 @@ pub(super) async fn status(
     EtcdClient(app): EtcdClient,
     _: NoMessage,
 ) -> Result<Reply<StatusResponse>, EtcdError> {
-    credentials::require(&app).await?;
+    credentials::require_for_grpc(&app).await?;
     let store = app.read(true).await?;
     let applied = app.coordinator().applied_index();
     let group = app.coordinator().status().await?;
     let size = Int(store.charged_bytes().cast_signed());
+    let leader = app.coordinator().leader();
+    let mut errors = Vec::from_iter((leader == 0).then(|| error::NO_LEADER.message.into_owned()));
+    errors.extend(alarms(&app, &store, Alarm::None).iter().map(AlarmMember::to_string));
     Ok(app.reply(StatusResponse {
         header: app.header(store.revision()),
         version: ETCD_VERSION.to_owned(),
         db_size: size,
-        leader: Uint(app.coordinator().leader()),
+        leader: Uint(leader),
         raft_index: Uint(group.commit.0.max(applied)),
         raft_term: Uint(app.coordinator().term()),
         raft_applied_index: Uint(applied),
-        errors: alarms(&app, &store, Alarm::None).iter().map(AlarmMember::to_string).collect(),
+        errors,
         db_size_in_use: size,
         is_learner: group.role == RoleName::Learner,
     }))
@@ -54,7 +57,7 @@ pub(super) async fn alarm(
     let requested = AlarmMember { member_id: Uint(member), alarm: Enum(alarm) };
     let listed = match (request.action.0, convert::alarm_kind(alarm)) {
         (AlarmAction::Get, _) => {
-            credentials::require(&app).await?;
+            credentials::require_for_grpc(&app).await?;
             None
         }
         (AlarmAction::Activate, Some(kind)) => {

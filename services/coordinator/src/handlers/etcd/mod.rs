@@ -47,11 +47,13 @@ use axum::response::{IntoResponse, Response};
 use chassis::RouteTable;
 use chassis::limit_overrides::LimitOverride;
 use chassis::routing::{MethodRouterExt as _, get, post};
+use telemetry::metrics::Registry;
 
 use super::App;
 use call::{Call, fast, stream, unary};
 pub(crate) use error::EtcdError;
 use grpc::GrpcMethod;
+pub(super) use grpc::metrics::GrpcMetrics;
 pub(super) use openapi::document;
 pub(super) use protocol::Protocol;
 pub(crate) use rejection::register_error_formats;
@@ -79,6 +81,11 @@ pub(crate) fn routes(app: &App) -> RouteTable<App> {
         .route(method::HEALTH_CHECK, post(GrpcMethod(grpc::health::check)))
         .route(method::HEALTH_WATCH, post(GrpcMethod(grpc::health::watch)));
     calls().fold(routes, |routes, call| call.register(routes, app))
+}
+
+pub(super) fn grpc_metrics(registry: &Registry) -> GrpcMetrics {
+    let paths = calls().filter_map(|call| call.method);
+    GrpcMetrics::new(registry, paths.chain([method::HEALTH_CHECK, method::HEALTH_WATCH]))
 }
 
 fn calls() -> impl Iterator<Item = Call> {

@@ -76,7 +76,13 @@ pub(super) async fn read_grpc<T: protobuf::Message>(
     if expected != Some(received.len()) {
         return Err(frame::TRUNCATED);
     }
-    frame::decode(&received)
+    app.inner.grpc_metrics.received_bytes.add(received.len() as u64);
+    let plain = frame::decompress(&received, app.max_request_bytes())?;
+    if plain.len() > received.len() && plain.len() as u64 > SMALL_BYTES {
+        chassis::budget::reserve(plain.len() as u64)?;
+        Box::pin(authenticate(&parts, app)).await?;
+    }
+    frame::decode(&plain)
 }
 
 /// An empty body is the default message, and anything after the first document is ignored.

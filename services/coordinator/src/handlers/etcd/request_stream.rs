@@ -10,6 +10,7 @@ use axum::body::{Body, BodyDataStream};
 use chassis::budget::{Charge, SMALL_BYTES};
 use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
+use telemetry::metrics::Counter;
 
 use super::super::App;
 use super::error::{self, EtcdError};
@@ -22,6 +23,7 @@ pub(super) struct RequestStream {
     charge: Charge,
     ended: bool,
     max_bytes: usize,
+    received_bytes: Option<Counter>,
 }
 
 enum Splitter {
@@ -68,14 +70,27 @@ impl Splitter {
 }
 
 impl RequestStream {
+    pub(super) fn of(body: Body, app: &App) -> Self {
+        let counter = &app.inner.grpc_metrics.received_bytes;
+        let received_bytes = (app.protocol == Protocol::Grpc).then(|| counter.clone());
+        Self { received_bytes, ..Self::new(body, app.protocol, app.max_request_bytes()) }
+    }
+
     /// A single message may be up to `max_bytes` long.
-    pub(super) fn new(body: Body, protocol: Protocol, max_bytes: usize) -> Self {
+    fn new(body: Body, protocol: Protocol, max_bytes: usize) -> Self {
         let splitter = match protocol {
             Protocol::Json => Splitter::Json(JsonSplitter::default()),
             Protocol::Grpc => Splitter::Grpc(FrameSplitter::default()),
         };
         let charge = Charge::current();
-        Self { body: body.into_data_stream(), splitter, charge, ended: false, max_bytes }
+        Self {
+            body: body.into_data_stream(),
+            splitter,
+            charge,
+            ended: false,
+            max_bytes,
+            received_bytes: None,
+        }
     }
 
     /// Waits for the first JSON message, until the node drains. An invalid one fails the call before
@@ -112,7 +127,10 @@ impl RequestStream {
             let is_large = pending > SMALL_BYTES;
             self.charge.resize(pending)?;
             match self.body.next().await {
-                Some(Ok(bytes)) => self.splitter.push(&bytes),
+                Some(Ok(bytes)) => {
+                    self.received_bytes.iter().for_each(|counter| counter.add(bytes.len() as u64));
+                    self.splitter.push(&bytes);
+                }
                 Some(Err(error)) => match chassis::extract::unreadable(&error) {
                     problem if problem.code() == Code::TooLarge => return Err(problem.into()),
                     problem if problem.code() == Code::RequestTimeout => {

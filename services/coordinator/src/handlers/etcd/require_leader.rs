@@ -1,8 +1,7 @@
 //! etcd's `hasleader` metadata, which its Go client sends for `WithRequireLeader`.
 //!
-//! As in etcd, a request that carries it fails immediately on a node without a leader, and its
-//! stream ends only after several election timeouts. Streams without it stay open, unless the disk
-//! is stalled.
+//! As in etcd, a request that carries it fails on a node without a leader, and its stream ends only
+//! after several election timeouts. Streams without it stay open, unless the disk is stalled.
 
 use axum::extract::FromRequestParts;
 use axum::http::HeaderName;
@@ -31,9 +30,24 @@ impl FromRequestParts<App> for EtcdClient {
         let requires_leader = parts.headers.get(header).is_some_and(|value| value == "true");
         if requires_leader && (!app.coordinator().has_leader() || app.progress().stall().is_some())
         {
-            return Err(error::NO_LEADER);
+            Box::pin(wait_for_election(app)).await?;
         }
         Ok(Self(App { requires_leader, protocol, ..app.acting_for(actor(app, parts)) }))
+    }
+}
+
+/// Waits for a leader, unless the node is stalled.
+///
+/// An etcd member believes in a failed leader until its election timeout, so the clients of that
+/// leader can resume their watches with it. This node notices the failure at once, and rejecting
+/// those clients would end their watches.
+async fn wait_for_election(app: &App) -> Result<(), EtcdError> {
+    let mut leadership = app.coordinator().leadership();
+    tokio::select! {
+        biased;
+        _ = app.progress().stalled() => Err(error::NO_LEADER),
+        Ok(_) = leadership.wait_for(|it| it.leader.is_some()) => Ok(()),
+        () = tokio::time::sleep(app.inner.election_timeout * 2) => Err(error::NO_LEADER),
     }
 }
 

@@ -27,6 +27,7 @@ use super::require_leader::EtcdClient;
 use super::watcher::Watcher;
 use super::{EtcdError, error::GrpcCode};
 use crate::error::Failure;
+use crate::state_machine::recent_history::HistoryReader;
 use crate::store::{Access, HistoryCompacted, Revision, Rights, Snapshot, Store};
 
 /// Maximum watches per stream.
@@ -49,8 +50,7 @@ pub(super) async fn watch(
     EtcdClient(app): EtcdClient,
     request: Request,
 ) -> Result<Response, EtcdError> {
-    let mut requests =
-        RequestStream::new(request.into_body(), app.protocol, app.max_request_bytes());
+    let mut requests = RequestStream::of(request.into_body(), &app);
     let first = requests.first::<WatchRequest>(&app).await?;
     let mut watches = WatchStream::new(app.clone(), requests);
     if first.is_some() {
@@ -71,6 +71,7 @@ struct WatchStream {
     /// Total length of the keys in `watchers`.
     key_bytes: usize,
     changes: watch::Receiver<Snapshot>,
+    history: HistoryReader,
     /// Encoded messages that are not sent yet, from at most one batch.
     output: VecDeque<Bytes>,
     /// The linearizable read for a progress request. Events are sent while it is in flight.
@@ -83,8 +84,8 @@ struct WatchStream {
     /// The ID of the watch that read last.
     last_read_id: i64,
     next_id: i64,
-    /// The user that opened the stream. The stream may outlive the user's token, but not its
-    /// permissions.
+    /// The user that created the watches. As in etcd, a new watch needs a valid token, and an
+    /// existing one does not. It ends with the user's permission.
     user: Option<String>,
     /// The auth version at the last permission check.
     rights: Option<Rights>,
@@ -109,6 +110,7 @@ impl WatchStream {
             user: None,
             rights: None,
             changes: app.coordinator().subscribe(),
+            history: app.coordinator().history_reader(),
             app,
             requests: Some(requests),
             watchers: BTreeMap::new(),
@@ -167,7 +169,7 @@ impl WatchStream {
         if watcher.is_caught_up(&store) {
             return Err(HistoryCompacted { oldest: store.revision() });
         }
-        self.output.extend(watcher.read(&self.app, &store)?);
+        self.output.extend(watcher.read(&self.app, &self.history, &store)?);
         Ok(true)
     }
 
@@ -179,7 +181,7 @@ impl WatchStream {
         let Some((&id, _)) = behind else { return false };
         self.last_read_id = id;
         let Some(watcher) = self.watchers.get_mut(&id) else { return false };
-        match watcher.read(&self.app, store) {
+        match watcher.read(&self.app, &self.history, store) {
             Ok(messages) => self.output.extend(messages),
             Err(HistoryCompacted { oldest }) => {
                 let message = watcher.message(&self.app, store);
@@ -337,7 +339,7 @@ impl WatchStream {
         }
         let is_automatic = request.watch_id.0 == 0;
         let id = if is_automatic { self.free_id() } else { request.watch_id.0 };
-        let watcher = Watcher::new(id, request, store.revision(), self.app.protocol);
+        let watcher = Watcher::new(id, request, store, self.app.protocol);
         self.authorize(&watcher, store)?;
         if watcher.range().is_empty() {
             return Err(EMPTY_RANGE);
@@ -358,16 +360,14 @@ impl WatchStream {
     }
 
     fn authorize(&mut self, watcher: &Watcher, store: &Store) -> Result<(), EtcdError> {
-        if self.user.is_none() {
-            self.user = match self.app.coordinator().user(store) {
-                Ok(user) => user.map(str::to_owned),
-                // By this reason, a gRPC client knows that it must authenticate again.
-                Err(failure) if self.app.protocol == Protocol::Grpc => {
-                    return Err(cancel_reason(&failure.into()));
-                }
-                Err(_) => None,
-            };
-        }
+        self.user = match self.app.coordinator().user(store) {
+            Ok(user) => user.map(str::to_owned),
+            // By this reason, a gRPC client knows that it must authenticate again.
+            Err(failure) if self.app.protocol == Protocol::Grpc => {
+                return Err(cancel_reason(&failure.into()));
+            }
+            Err(_) => return Err(denied()),
+        };
         self.recheck_permissions(store);
         if self.may_watch(watcher, store) { Ok(()) } else { Err(denied()) }
     }

@@ -10,6 +10,7 @@ use super::convert;
 use super::grpc::frame::MAX_RESPONSE_BYTES;
 use super::protocol::Protocol;
 use super::watch_message;
+use crate::state_machine::recent_history::HistoryReader;
 use crate::store::{Event, HistoryCompacted, KeyRange, Position, Revision, Store, WatchFilter};
 use crate::watch::cache::{Encoding, Read, WatchSpec, read_batch};
 
@@ -23,6 +24,8 @@ pub(super) struct Watcher {
     next: Position,
     /// The revision of the store when the watch was created.
     created_at: Revision,
+    /// Its first revision was not compacted at that time.
+    has_valid_start: bool,
     fragment: bool,
     /// The bytes that a gRPC message has announced and that are not encoded yet.
     announced_bytes: usize,
@@ -32,11 +35,11 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    /// Creates a watch. `now` is the store's revision when the client requested it.
+    /// Creates a watch. `store` is the state in which the client requested it.
     pub(super) fn new(
         id: i64,
         request: WatchCreateRequest,
-        now: Revision,
+        store: &Store,
         protocol: Protocol,
     ) -> Self {
         // As in etcd, an empty key means the smallest possible key.
@@ -54,13 +57,13 @@ impl Watcher {
             Protocol::Json => Encoding::Message { watch_id: id },
             Protocol::Grpc => Encoding::Grpc { watch_id: id },
         };
+        let from = convert::revision(request.start_revision).unwrap_or(store.revision().next());
         Self {
             id,
             spec: Arc::new(WatchSpec { filter, encoding }),
-            next: Position::start_of(
-                convert::revision(request.start_revision).unwrap_or(now.next()),
-            ),
-            created_at: now,
+            next: Position::start_of(from),
+            created_at: store.revision(),
+            has_valid_start: store.mvcc.check_watch(from).is_ok(),
             fragment: request.fragment,
             announced_bytes: 0,
             progress_notify: request.progress_notify,
@@ -91,8 +94,11 @@ impl Watcher {
     pub(super) fn read(
         &mut self,
         app: &App,
+        history: &HistoryReader,
         store: &Store,
     ) -> Result<Vec<Bytes>, HistoryCompacted> {
+        let earlier = history.before_compaction(self.next.revision, store);
+        let store = earlier.as_deref().filter(|_| self.has_valid_start).unwrap_or(store);
         let encode = |events: &[Event]| self.encode_message(app, store, events, false);
         // A cached chunk is smaller than a fragment.
         match app.watch_cache().read(&self.spec, self.next, store, encode)? {

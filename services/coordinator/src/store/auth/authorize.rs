@@ -7,9 +7,9 @@ use super::super::ids::{KeyRange, LeaseId};
 use super::super::txn::{Op, Txn};
 use super::super::wait_queue::waiter_keys;
 use super::super::{Lease, Store};
-use super::permission::{Access, Permission, cover};
+use super::permission::{Access, Permission, cover, end_of_access};
 use super::token::TokenDigest;
-use super::{Auth, Needed, ROOT};
+use super::{Auth, Needed, ROOT, User};
 
 /// The client for which the node acts.
 #[derive(Clone, Debug)]
@@ -156,14 +156,33 @@ impl Auth {
         if user.roles.contains(ROOT) {
             return Ok(());
         }
-        let permissions = user
-            .roles
-            .iter()
-            .filter_map(|role| self.roles.get(role))
-            .flatten()
+        let permissions = (self.permissions_of(user))
             .filter(|permission| permission.grants(access))
             .map(|Permission { range, .. }| range);
         if cover(permissions, range) { Ok(()) } else { Err(Denied::Forbidden) }
+    }
+
+    fn permissions_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a Permission> {
+        user.roles.iter().filter_map(|role| self.roles.get(role)).flatten()
+    }
+
+    /// Returns the permissions of a client that is not an administrator.
+    fn permissions<'a>(&'a self, identity: Identity<'a>) -> impl Iterator<Item = &'a Permission> {
+        let (user, granted) = match identity {
+            Identity::User(name) => (self.users.get(name), &[][..]),
+            Identity::Granted(granted) => (None, &granted.permissions[..]),
+            Identity::Unlimited | Identity::Anonymous => (None, &[][..]),
+        };
+        user.into_iter().flat_map(|user| self.permissions_of(user)).chain(granted)
+    }
+
+    fn is_administrator(&self, identity: Identity<'_>) -> bool {
+        match identity {
+            Identity::Unlimited => true,
+            Identity::Anonymous => false,
+            Identity::User(name) => self.is_root(name),
+            Identity::Granted(granted) => granted.is_root,
+        }
     }
 
     fn is_root(&self, user: &str) -> bool {
@@ -185,41 +204,35 @@ impl Auth {
         checked.map_err(|denied| Needed::Keys(access, range).explain(identity, denied))
     }
 
-    /// Fails unless the client has `access` to every key of a lease.
+    /// Fails unless the client has `access` to every key of a lease. It checks one key per
+    /// permission, so the cost does not depend on the number of keys.
     pub(crate) fn check_lease(
         &self,
         identity: Identity<'_>,
         access: Access,
         lease: &Lease,
     ) -> Result<(), Denied> {
-        let mut keys = lease.keys.iter();
-        keys.try_for_each(|key| self.check(identity, access, &KeyRange::One(key.clone())))
-            .map_err(|denied| Needed::LeaseKeys(access).explain(identity, denied))
+        let mut next = lease.keys.get_min().filter(|_| !self.is_administrator(identity));
+        while let Some(key) = next {
+            self.check(identity, access, &KeyRange::One(key.clone()))
+                .map_err(|denied| Needed::LeaseKeys(access).explain(identity, denied))?;
+            let end = end_of_access(self.permissions(identity), access, key);
+            next = end.and_then(|end| lease.keys.range(end..).next());
+        }
+        Ok(())
     }
 
     /// Fails unless the client may write at least one key.
     pub(in crate::store) fn check_any_write(&self, identity: Identity<'_>) -> Result<(), Denied> {
-        let allows_write = |permission: &Permission| permission.grants(Access::Write);
-        let is_writer = match identity {
-            Identity::Unlimited | Identity::Anonymous => false,
-            Identity::User(name) => (self.users.get(name).into_iter())
-                .flat_map(|user| user.roles.iter().filter_map(|role| self.roles.get(role)))
-                .flatten()
-                .any(allows_write),
-            Identity::Granted(granted) => granted.permissions.iter().any(allows_write),
-        };
+        let is_writer = self.permissions(identity).any(|it| it.grants(Access::Write));
         if is_writer { Ok(()) } else { self.check_root(identity) }
     }
 
     pub(crate) fn check_root(&self, identity: Identity<'_>) -> Result<(), Denied> {
         match identity {
-            Identity::Unlimited => Ok(()),
+            _ if self.is_administrator(identity) => Ok(()),
             Identity::Anonymous => Err(Denied::NoToken),
-            Identity::User(name) if self.is_root(name) => Ok(()),
-            Identity::Granted(granted) if granted.is_root => Ok(()),
-            Identity::User(_) | Identity::Granted(_) => {
-                Err(Needed::Root.explain(identity, Denied::Forbidden))
-            }
+            _ => Err(Needed::Root.explain(identity, Denied::Forbidden)),
         }
     }
 }
@@ -253,7 +266,7 @@ impl Store {
         if !is_node && self.is_blocked_by_alarm(command) {
             return Err(Denied::Corrupt);
         }
-        // As in etcd, a keepalive needs no credentials: it only extends a lease.
+        // Logs contain keepalives without credentials, so the proposer authorizes them.
         if !self.auth.enabled || is_node || matches!(command, Command::KeepAlive { .. }) {
             return Ok(());
         }

@@ -70,6 +70,17 @@ pub(super) fn cover<'a>(
     false
 }
 
+/// Returns the exclusive end of the longest permitted range that contains `key`, or `None` if that
+/// range has no end. Some permission must allow `access` to the key.
+pub(super) fn end_of_access<'a>(
+    permissions: impl Iterator<Item = &'a Permission>,
+    access: Access,
+    key: &Bytes,
+) -> Option<Bytes> {
+    let mut ends = permissions.filter(|it| it.grants(access) && it.range.contains(key));
+    ends.try_fold(key.clone(), |furthest, it| Some(furthest.max(span(&it.range).1?)))
+}
+
 /// Returns the first key and the exclusive end.
 fn span(range: &KeyRange) -> (Bytes, Option<Bytes>) {
     match range {

@@ -1,7 +1,7 @@
 //! The index of instances, nodes, sessions and locks, in decoded form.
 //!
-//! **Invariant:** the index is a function of the retained records. It is not part of a snapshot,
-//! and it is the same whether the records were applied or loaded.
+//! **Invariant:** all that a command reads from the index is a function of the retained records.
+//! It is not part of a snapshot, and it is the same whether the records were applied or loaded.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 
 use super::check::Check;
+use super::compacted::CompactedDeletes;
 use super::instance::Instance;
 use super::keys;
 use super::kv::Attributes;
@@ -22,6 +23,8 @@ use crate::store::mvcc::Record;
 /// The estimated memory of a decoded record in the index, besides its text.
 const ENTRY_BYTES: u64 = 768;
 const STRING_BYTES: u64 = 32;
+/// The number of services without instances whose last changes outlast a compaction.
+const MAX_REMOVED_SERVICES: usize = 10_000;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalog {
@@ -35,11 +38,14 @@ pub(crate) struct Catalog {
     sessions: OrdMap<String, Arc<Session>>,
     /// The IDs of sessions, by node and check ID.
     session_checks: Links<String>,
+    /// The IDs of sessions, by node.
+    session_nodes: Links<String>,
     /// Session IDs with the Consul keys that they have locked.
     locks: OrdSet<(String, Bytes)>,
-    /// The last changes since the compaction, by service name in lowercase.
+    /// The last changes, by service name in lowercase.
     changes: OrdMap<String, LastChanges>,
     all_changes: LastChanges,
+    pub(crate) compacted_deletes: CompactedDeletes,
     heap_bytes: u64,
 }
 
@@ -139,6 +145,11 @@ impl Catalog {
         self.sessions.values()
     }
 
+    /// Returns the IDs of the sessions on a node.
+    pub(super) fn sessions_on<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a String> {
+        self.session_nodes.get(node, None)
+    }
+
     /// Returns the IDs of the sessions that depend on a check.
     pub(super) fn sessions_of_check<'a>(
         &'a self,
@@ -163,8 +174,8 @@ impl Catalog {
             .map(|lock| &lock.1)
     }
 
-    /// Returns the last changes of one service, or of all. Revisions up to the compacted one may be
-    /// missing.
+    /// Returns the last changes of one service, or of all. Revisions up to the
+    /// [floor](CompactedDeletes::floor) may be missing.
     pub(crate) fn last_changes(&self, service: Option<&str>) -> LastChanges {
         match service {
             Some(name) => self.changes.get(&name.to_lowercase()).copied().unwrap_or_default(),
@@ -236,6 +247,7 @@ impl Catalog {
         let new = new.filter(|session| session.id == id).map(Arc::new);
         for (session, is_linked) in [(self.sessions.remove(id), false), (new.clone(), true)] {
             let Some(session) = session else { continue };
+            self.session_nodes.set(&session.node, "", &session.id, is_linked);
             for check in session.stored_checks() {
                 self.session_checks.set(&session.node, check, &session.id, is_linked);
             }
@@ -243,10 +255,13 @@ impl Catalog {
         self.sessions.extend(new.map(|session| (id.to_owned(), session)));
     }
 
-    /// Forgets the changes that the compacted revision stands for from now on.
+    /// Ends a compaction at `at`, and forgets the removed services if there are too many.
     pub(in crate::store) fn compact(&mut self, at: Revision) {
-        let changes = std::mem::take(&mut self.changes);
-        self.changes = changes.into_iter().filter(|(_, changes)| changes.any > at).collect();
+        if self.changes.len() > self.services.len() + MAX_REMOVED_SERVICES {
+            let changes = std::mem::take(&mut self.changes);
+            self.changes = changes.into_iter().filter(|(_, changes)| changes.any > at).collect();
+            self.compacted_deletes.clear();
+        }
     }
 }
 

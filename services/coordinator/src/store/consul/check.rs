@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::ids::Revision;
 
-/// The check that the agent's node always has. It always passes and is not stored.
+/// The check that the agent's node and every host have. It always passes, and is stored only for
+/// a host.
 pub(crate) const SERF_HEALTH: &str = "serfHealth";
 
 /// The status of a check, from best to worst.
@@ -60,6 +61,15 @@ impl Check {
             deregister_after_ms: 0,
             create_index: Revision::FIRST,
             modify_index: Revision::FIRST,
+        }
+    }
+
+    /// Returns the passing [`SERF_HEALTH`] check.
+    pub(crate) fn serf_health() -> Self {
+        let (name, kind) = ("Serf Health Status", CheckKind::External { type_name: String::new() });
+        Self {
+            output: "Agent alive and reachable".to_owned(),
+            ..Self::new(SERF_HEALTH.to_owned(), name.to_owned(), Health::Passing, kind)
         }
     }
 

@@ -12,7 +12,7 @@ use super::keys;
 use super::kv::KvEntry;
 use super::node::{AGENT, Node};
 use super::session::Session;
-use super::timers::Timer;
+use super::timers::{CheckKey, Timer};
 use crate::store::Store;
 use crate::store::auth::{Access, Denied, Identity};
 use crate::store::ids::{KeyRange, LeaseId, Revision};
@@ -30,12 +30,16 @@ pub(super) struct Draft<'a> {
     pub(super) nodes: BTreeMap<String, Option<Node>>,
     pub(super) sessions: BTreeMap<String, Option<Session>>,
     pub(super) timers: BTreeMap<Timer, Option<u64>>,
+    pub(super) deferred_output: Option<(CheckKey, String)>,
+    /// The pending instances get a [`Routing`](super::instance::Routing) if they have none.
+    pub(super) adds_routing: bool,
 }
 
 /// The keys and timers that a command changes. `None` removes one.
 pub(super) struct Changes {
     writes: Vec<(Bytes, Option<Bytes>)>,
     timers: BTreeMap<Timer, Option<u64>>,
+    deferred_output: Option<(CheckKey, String)>,
 }
 
 impl Changes {
@@ -78,6 +82,8 @@ impl<'a> Draft<'a> {
             nodes: BTreeMap::new(),
             sessions: BTreeMap::new(),
             timers: BTreeMap::new(),
+            deferred_output: None,
+            adds_routing: false,
         })
     }
 
@@ -184,6 +190,7 @@ impl<'a> Draft<'a> {
     /// Encodes everything that differs from the stored state.
     pub(super) fn finish(mut self) -> Changes {
         self.derive_health();
+        self.remove_empty_hosts();
         let (catalog, revision, mut writes) = (self.catalog(), self.revision, Vec::new());
         for (key, entry) in self.entries {
             KvEntry::write(&self.store.mvcc, &key, entry, &mut writes);
@@ -201,7 +208,7 @@ impl<'a> Draft<'a> {
         for (id, session) in self.sessions {
             writes.push((keys::join(keys::SESSIONS, id), session.as_ref().map(to_json)));
         }
-        Changes { writes, timers: self.timers }
+        Changes { writes, timers: self.timers, deferred_output: self.deferred_output }
     }
 }
 
@@ -221,6 +228,9 @@ impl Store {
         writer.finish();
         for (timer, deadline_ms) in changes.timers {
             self.timers.set(timer, deadline_ms);
+        }
+        if let Some((key, output)) = changes.deferred_output {
+            self.timers.defer_output(key, output);
         }
     }
 }

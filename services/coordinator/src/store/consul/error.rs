@@ -31,6 +31,11 @@ pub(crate) enum ConsulError {
     NoTtl(String),
     #[error("instance {0:?} was registered through the native API; change it under /v1/services")]
     NativeInstance(String),
+    #[error(
+        "check ID {0:?} belongs to an instance on another host, and both would share its \
+         heartbeats; use an ID that is unique in the cluster, or set consul.host_nodes"
+    )]
+    CheckOfOtherHost(String),
     #[error("a service or a node can have at most {0} checks; deregister unused ones")]
     TooManyChecks(usize),
     #[error("the transaction would return more than {0} keys; read them with ?recurse")]

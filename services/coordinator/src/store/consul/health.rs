@@ -7,14 +7,15 @@ use serde::{Deserialize, Serialize};
 use super::check::{Check, CheckKind, Health, ProbeDefinition};
 use super::draft::{Draft, Owner};
 use super::error::ConsulError;
+use super::instance::Routing;
 use super::node::{AGENT, Node};
-use super::timers::Timer;
+use super::timers::{CheckKey, Timer};
 
 /// Maximum timers, and maximum invalid sessions, that one command processes.
 const MAX_EXPIRED: usize = 500;
 const TTL_EXPIRED: &str = "TTL expired";
 
-/// A new result of a check on the agent's node.
+/// A new result of a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CheckUpdate {
     pub(crate) id: String,
@@ -31,34 +32,58 @@ pub(crate) enum UpdateSource {
     Probe(Box<ProbeDefinition>),
 }
 
+impl Check {
+    /// Returns true if this TTL check is critical because its heartbeats have stopped.
+    pub(super) fn has_expired(&self) -> bool {
+        self.is_critical() && self.output.starts_with(TTL_EXPIRED)
+    }
+}
+
 impl Draft<'_> {
-    pub(super) fn update_check(&mut self, update: CheckUpdate) -> Result<(), ConsulError> {
+    /// A change of only the output is stored after `output_delay_ms`, so that it wakes no query.
+    pub(super) fn update_check(
+        &mut self,
+        node: &str,
+        update: CheckUpdate,
+        output_delay_ms: u64,
+    ) -> Result<(), ConsulError> {
         let CheckUpdate { id, status, output, source } = update;
-        let Some((owner, check)) = self.find_check(AGENT, &id) else {
+        let Some((owner, check)) = self.find_check(node, &id) else {
             return Err(ConsulError::UnknownCheck(id));
         };
         self.may_change(&owner)?;
         self.reject_native(&owner)?;
-        let has_changed = (check.status, &check.output) != (status, &output);
+        let (has_status, has_output) = (check.status == status, check.output == output);
+        let may_defer = has_status && output_delay_ms > 0 && !check.has_expired();
         match (source, &check.kind) {
             (UpdateSource::Heartbeat, CheckKind::Ttl { ttl_ms }) => {
-                self.start_timer(Timer::CheckTtl(id.clone()), *ttl_ms);
+                self.start_timer(Timer::check_ttl(node, &id), *ttl_ms);
             }
             (UpdateSource::Heartbeat, _) => return Err(ConsulError::NoTtl(id)),
             (UpdateSource::Probe(probed), CheckKind::Probe(current)) if probed == *current => {}
             (UpdateSource::Probe(_), _) => return Ok(()),
         }
-        if has_changed {
-            self.set_status(&owner, &id, status, output);
+        let key = CheckKey::new(node, &id);
+        if has_status && has_output {
+            self.cancel_timer(Timer::Output(key));
+        } else if may_defer {
+            let timer = Timer::Output(key.clone());
+            if self.deadline_ms(&timer).is_none() {
+                self.start_timer(timer, output_delay_ms);
+            }
+            self.deferred_output = Some((key, output));
+        } else {
+            self.set_status(&owner, key, status, output);
         }
         Ok(())
     }
 
-    fn set_status(&mut self, owner: &Owner, id: &str, status: Health, output: String) {
+    fn set_status(&mut self, owner: &Owner, key: CheckKey, status: Health, output: String) {
         let revision = self.revision;
-        if let Some(check) = self.checks_mut(owner).iter_mut().find(|check| check.id == id) {
+        if let Some(check) = self.checks_mut(owner).iter_mut().find(|check| check.id == key.id) {
             (check.status, check.output, check.modify_index) = (status, output, revision);
         }
+        self.cancel_timer(Timer::Output(key));
     }
 
     pub(super) fn expire(&mut self) -> Result<(), ConsulError> {
@@ -71,8 +96,11 @@ impl Draft<'_> {
         for timer in due {
             match timer {
                 Timer::Session(id) => self.end_session(id),
-                Timer::CheckTtl(id) => self.expire_ttl(id),
-                Timer::Deregistration(id) => self.remove_critical_instance(id),
+                Timer::CheckTtl(id) => self.expire_ttl(AGENT, id),
+                Timer::HostCheckTtl(key) => self.expire_ttl(&key.node, &key.id),
+                Timer::Deregistration(id) => self.remove_critical_instance(AGENT, id),
+                Timer::HostDeregistration(key) => self.remove_critical_instance(&key.node, &key.id),
+                Timer::Output(key) => self.store_output(key),
                 Timer::LockDelay(_) => {}
             }
         }
@@ -82,21 +110,29 @@ impl Draft<'_> {
         Ok(())
     }
 
-    fn expire_ttl(&mut self, id: &str) {
-        let Some((owner, check)) = self.find_check(AGENT, id) else { return };
-        let has_expired = check.is_critical() && check.output.starts_with(TTL_EXPIRED);
-        if has_expired || !matches!(check.kind, CheckKind::Ttl { .. }) {
+    fn expire_ttl(&mut self, node: &str, id: &str) {
+        let Some((owner, check)) = self.find_check(node, id) else { return };
+        if check.has_expired() || !matches!(check.kind, CheckKind::Ttl { .. }) {
             return;
         }
-        let output = match check.output.as_str() {
+        let output = match self.store.timers.deferred_output(node, id).unwrap_or(&check.output) {
             "" => TTL_EXPIRED.to_owned(),
             last => format!("{TTL_EXPIRED} (last output before timeout follows): {last}"),
         };
-        self.set_status(&owner, id, Health::Critical, output);
+        self.set_status(&owner, CheckKey::new(node, id), Health::Critical, output);
     }
 
-    fn remove_critical_instance(&mut self, id: &str) {
-        if let Some((Owner::Instance(key), check)) = self.find_check(AGENT, id)
+    fn store_output(&mut self, key: &CheckKey) {
+        if let Some((owner, check)) = self.find_check(&key.node, &key.id)
+            && !check.has_expired()
+            && let Some(output) = self.store.timers.deferred_output(&key.node, &key.id)
+        {
+            self.set_status(&owner, key.clone(), check.status, output.to_owned());
+        }
+    }
+
+    fn remove_critical_instance(&mut self, node: &str, id: &str) {
+        if let Some((Owner::Instance(key), check)) = self.find_check(node, id)
             && is_due_for_deregistration(check)
         {
             self.instances.insert(key, None);
@@ -106,7 +142,7 @@ impl Draft<'_> {
     /// Adds everything that follows from the pending nodes and instances.
     pub(super) fn derive_health(&mut self) {
         for (node, id) in self.affected_checks() {
-            self.follow_check(&node, id);
+            self.follow_check(&node, &id);
         }
         self.include_instances_of_changed_nodes();
         let (catalog, mut instances) = (self.catalog(), std::mem::take(&mut self.instances));
@@ -115,6 +151,12 @@ impl Draft<'_> {
             let critical = instance.checks.iter().find(|check| check.is_critical());
             let critical = critical.or_else(|| node.and_then(Node::critical_check));
             instance.failure = critical.map(|check| format!("check `{}` is critical", check.id));
+            if self.adds_routing || instance.routing.is_some() {
+                let has_passed = instance.routing.is_none_or(|routing| routing.has_passed)
+                    || Routing::of(instance.checks.iter()).has_passed;
+                let checks = node.into_iter().flat_map(|node| &node.checks).chain(&instance.checks);
+                instance.routing = Some(Routing { has_passed, ..Routing::of(checks) });
+            }
             let service = &mut instance.service;
             if let Some(node) =
                 node.filter(|_| service.is_address_implied && instance.node != AGENT)
@@ -156,8 +198,8 @@ impl Draft<'_> {
     }
 
     /// Brings the sessions and timers of a check in line with its new state.
-    fn follow_check(&mut self, node: &str, id: String) {
-        let found = self.find_check(node, &id);
+    fn follow_check(&mut self, node: &str, id: &str) {
+        let found = self.find_check(node, id);
         let check = found.as_ref().map(|(_, check)| *check);
         let has_failed = check.is_none_or(Check::is_critical);
         let has_ttl = check.is_some_and(|check| matches!(check.kind, CheckKind::Ttl { .. }));
@@ -168,17 +210,15 @@ impl Draft<'_> {
             _ => None,
         };
         if has_failed {
-            for session in self.catalog().sessions_of_check(node, &id) {
+            for session in self.catalog().sessions_of_check(node, id) {
                 self.end_session(session);
             }
         }
-        if node != AGENT {
-            return;
-        }
         if !has_ttl {
-            self.cancel_timer(Timer::CheckTtl(id.clone()));
+            self.cancel_timer(Timer::check_ttl(node, id));
+            self.cancel_timer(Timer::Output(CheckKey::new(node, id)));
         }
-        let timer = Timer::Deregistration(id);
+        let timer = Timer::deregistration(node, id);
         match deregister_after_ms {
             Some(_) if self.deadline_ms(&timer).is_some() => {}
             Some(after_ms) => self.start_timer(timer, after_ms),
@@ -186,20 +226,26 @@ impl Draft<'_> {
         }
     }
 
-    /// An instance stores its node's address and failure, because gateways read only instances.
+    /// An instance stores its node's address and health, because gateways read only instances.
     fn include_instances_of_changed_nodes(&mut self) {
-        let catalog = self.catalog();
-        let inherited = |node: Option<&Node>| {
+        let (catalog, mut keys) = (self.catalog(), Vec::new());
+        let status = |node: Option<&Node>| {
             let address = node.map(|node| node.definition.address.clone()).unwrap_or_default();
             (address, node.and_then(Node::critical_check).map(|check| check.id.clone()))
         };
-        let changed = self.nodes.iter().filter(|(name, new)| {
-            inherited(new.as_ref()) != inherited(catalog.node(name).map(AsRef::as_ref))
-        });
-        for node in changed.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            for instance in catalog.instances_on(&node, None).filter(|it| !it.is_native) {
-                self.instance_mut(&instance.key);
+        let routing = |node: Option<&Node>| Routing::of(node.into_iter().flat_map(|it| &it.checks));
+        for (name, new) in &self.nodes {
+            let (old, new) = (catalog.node(name).map(AsRef::as_ref), new.as_ref());
+            let has_new_status = status(old) != status(new);
+            if has_new_status || routing(old) != routing(new) {
+                let instances = catalog.instances_on(name, None).filter(|it| {
+                    !it.is_native && (has_new_status || self.adds_routing || it.routing.is_some())
+                });
+                keys.extend(instances.map(|instance| instance.key.clone()));
             }
+        }
+        for key in keys {
+            self.instance_mut(&key);
         }
     }
 }

@@ -55,6 +55,28 @@ impl Default for Weights {
     }
 }
 
+/// The state of an instance and its node that gateways need besides the native status. Only
+/// commands of version 8 add it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Routing {
+    /// False from the registration of a critical check until none of its checks is critical.
+    pub(super) has_passed: bool,
+    pub(super) has_warning: bool,
+    pub(super) is_in_maintenance: bool,
+}
+
+impl Routing {
+    /// Returns the state that follows from these checks alone.
+    pub(super) fn of<'a>(checks: impl Iterator<Item = &'a Check> + Clone) -> Self {
+        let is_maintenance = |check: &Check| check.kind == CheckKind::Maintenance;
+        Self {
+            has_passed: checks.clone().all(|check| !check.is_critical() || is_maintenance(check)),
+            has_warning: checks.clone().any(|check| check.status == Health::Warning),
+            is_in_maintenance: checks.into_iter().any(is_maintenance),
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Instance {
     pub(crate) key: Bytes,
@@ -64,6 +86,7 @@ pub(crate) struct Instance {
     pub(crate) checks: Vec<Check>,
     /// The reason for the native status `failing`.
     pub(crate) failure: Option<String>,
+    pub(crate) routing: Option<Routing>,
     /// It was registered through another API. The checks of the agent's node do not apply to it.
     pub(crate) is_native: bool,
     pub(crate) create_index: Revision,
@@ -120,6 +143,8 @@ struct StoredConsul {
     modify_index: Revision,
     /// The revision that wrote this field. A later one means that another API changed the value.
     revision: Revision,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    routing: Option<Routing>,
 }
 
 impl Instance {
@@ -137,6 +162,7 @@ impl Instance {
             service: Service { id, name, address, port, tags, meta, ..Service::default() },
             checks: Vec::new(),
             failure: (status == InstanceStatus::Failing).then(|| valid(reason).unwrap_or_default()),
+            routing: None,
             is_native: true,
             create_index: record.create_revision,
             modify_index: record.mod_revision,
@@ -157,7 +183,7 @@ impl Instance {
         service.weights = stored.weights;
         service.enable_tag_override = stored.enable_tag_override;
         (self.node, self.checks, self.is_native) = (stored.node, stored.checks, false);
-        self.create_index = stored.create_index;
+        (self.create_index, self.routing) = (stored.create_index, stored.routing);
         if stored.revision == self.modify_index {
             self.modify_index = stored.modify_index.min(self.modify_index);
         }
@@ -182,7 +208,7 @@ impl Instance {
 
     /// Returns the value to store at `revision`.
     pub(super) fn encode(self, revision: Revision) -> Bytes {
-        let Self { node, service, checks, failure, create_index, modify_index, .. } = self;
+        let Self { node, service, checks, failure, routing, create_index, modify_index, .. } = self;
         let consul = StoredConsul {
             node,
             id: service.id,
@@ -194,6 +220,7 @@ impl Instance {
             create_index,
             modify_index,
             revision,
+            routing,
         };
         let is_failing = failure.is_some();
         super::draft::to_json(&Stored {

@@ -19,6 +19,14 @@ pub(crate) const ATTRIBUTES: &str = "quartet/consul/attributes/";
 pub(crate) const SESSIONS: &str = "quartet/consul/sessions/";
 pub(crate) const NODES: &str = "quartet/consul/nodes/";
 
+/// The names of Quartet's own services, and that under which Consul's API lists the members.
+const RESERVED_SERVICES: [&str; 5] = ["broker", "consul", "coordinator", "gateway", "replica"];
+
+/// Returns true if a service name in lowercase is reserved.
+pub(crate) fn is_reserved(service: &str) -> bool {
+    RESERVED_SERVICES.contains(&service)
+}
+
 /// Characters of an ID that an instance name keeps before its hash.
 const READABLE_CHARS: usize = 100;
 

@@ -14,15 +14,18 @@
 mod catalog;
 mod check;
 mod command;
+mod compacted;
 mod draft;
 mod error;
 mod health;
+mod host;
 mod instance;
 pub(crate) mod keys;
 mod kv;
 mod node;
 mod registration;
 mod session;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -31,7 +34,7 @@ pub(crate) use catalog::Catalog;
 pub(crate) use check::{
     Check, CheckKind, Endpoint, Health, HttpRequest, ProbeDefinition, SERF_HEALTH, TlsOptions,
 };
-pub(crate) use command::{ConsulAuthor, ConsulCommand, ConsulReply, VERSION};
+pub(crate) use command::{ConsulAuthor, ConsulCommand, ConsulReply, FIRST_VERSION, VERSION};
 pub(crate) use error::{ConsulError, KvError};
 pub(crate) use health::{CheckUpdate, UpdateSource};
 pub(crate) use instance::{Instance, Service, ServiceAddress, Weights};
@@ -39,4 +42,5 @@ pub(crate) use kv::{KvEntry, KvOp, KvVerb};
 pub(crate) use node::{AGENT, Node, NodeDefinition};
 pub(crate) use registration::{CatalogRegistration, CheckRegistration, Removal};
 pub(crate) use session::{Behavior, Session};
+pub(crate) use takeover::Takeover;
 pub(crate) use timers::Timers;

@@ -29,6 +29,9 @@ pub(crate) struct Node {
     pub(crate) create_index: Revision,
     /// The revision at which the definition last changed.
     pub(crate) modify_index: Revision,
+    /// A call to the agent API created the node, and it is removed once it is empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_host: bool,
 }
 
 impl Node {

@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 use super::check::{Check, CheckKind};
 use super::draft::{Draft, Owner};
 use super::error::ConsulError;
-use super::instance::{Instance, Service};
+use super::instance::{Instance, Routing, Service};
 use super::keys;
 use super::node::{AGENT, NodeDefinition};
+use super::takeover::Takeover;
 use super::timers::Timer;
 
 /// The checks of an instance or node share one record, which every status change rewrites.
@@ -46,6 +47,38 @@ pub(crate) enum Removal {
 }
 
 impl Draft<'_> {
+    pub(super) fn register_v8(
+        &mut self,
+        mut registration: CatalogRegistration,
+        is_host: bool,
+    ) -> Result<Option<Takeover>, ConsulError> {
+        let node = registration.node.clone();
+        self.adds_routing = true;
+        if let Some(host) = registration.definition.take_if(|_| is_host) {
+            self.add_host(&node, host)?;
+        }
+        let takeover = if node == AGENT { self.free_ids(&registration)? } else { None };
+        let is_new = |id: &str| self.find_check(&node, id).is_none();
+        let checks =
+            registration.checks.iter().filter(|it| it.check.kind != CheckKind::Maintenance);
+        let checks: Vec<_> = checks.map(|it| (it.check.id.clone(), is_new(&it.check.id))).collect();
+        self.register(registration)?;
+        for (id, is_new) in checks {
+            let Some((Owner::Instance(key), check)) = self.find_check(&node, &id) else { continue };
+            let (is_critical, after_ms) = (check.is_critical(), check.deregister_after_ms);
+            if is_critical && after_ms > 0 {
+                self.start_timer(Timer::deregistration(&node, &id), after_ms);
+            }
+            if is_critical
+                && is_new
+                && let Some(instance) = self.instance_mut(&key)
+            {
+                instance.routing = Some(Routing { has_passed: false, ..Routing::default() });
+            }
+        }
+        Ok(takeover)
+    }
+
     pub(super) fn register(
         &mut self,
         registration: CatalogRegistration,
@@ -84,7 +117,7 @@ impl Draft<'_> {
         Ok(Owner::Instance(key))
     }
 
-    fn register_check(
+    pub(super) fn register_check(
         &mut self,
         node: &str,
         CheckRegistration { service_id, mut check }: CheckRegistration,
@@ -105,8 +138,8 @@ impl Draft<'_> {
                 self.checks_mut(&old_owner).retain(|old| old.id != check.id);
             }
         }
-        if let (AGENT, CheckKind::Ttl { ttl_ms }) = (node, &check.kind) {
-            self.start_timer(Timer::CheckTtl(check.id.clone()), *ttl_ms);
+        if let CheckKind::Ttl { ttl_ms } = check.kind {
+            self.start_timer(Timer::check_ttl(node, &check.id), ttl_ms);
         }
         let checks = self.checks_mut(&owner);
         match checks.binary_search_by(|other| other.id.cmp(&check.id)) {
@@ -154,9 +187,7 @@ impl Draft<'_> {
         for instance in catalog.instances_on(node, None) {
             self.remove_instance(instance.key.clone())?;
         }
-        for session in catalog.sessions().filter(|session| session.node == node) {
-            self.end_session(&session.id);
-        }
+        catalog.sessions_on(node).for_each(|id| self.end_session(id));
         self.nodes.insert(node.to_owned(), None);
         Ok(())
     }

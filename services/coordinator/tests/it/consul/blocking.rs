@@ -72,11 +72,13 @@ async fn unrelated_changes_move_no_index() {
     assert!(!before.contains(&0));
     consul.put("kv/apple", "1").await;
     consul.put("kv/app/a", "1").await;
-    consul.put("agent/check/pass/service:w1", "").await;
+    consul.put("agent/check/pass/service:w1?note=another", "").await;
     consul
         .put("catalog/register", json!({"Node": "n", "Address": "h", "Service": {"Service": "db"}}))
         .await;
-    consul.server.put("/v1/kv/app/a", "native").await;
+    let revision = consul.server.put("/v1/kv/app/a", "native").await.json()["revision"].take();
+    let compacted = consul.server.post("/v1/compact", json!({ "revision": revision })).await;
+    assert_eq!(compacted.status, 200);
     assert_eq!(indexes(&queries).await, before);
 
     let definitions = ["catalog/services", "catalog/service/web"];

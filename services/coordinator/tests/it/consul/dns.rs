@@ -115,5 +115,24 @@ async fn response_fits_its_transport() {
     assert_eq!(size(consul.tcp(name, RecordType::SRV).await), (30, 30, false));
     let (answers, additionals, is_truncated) =
         size(consul.udp(name, RecordType::SRV, Some(600)).await);
-    assert!((1..30).contains(&answers) && additionals == answers && is_truncated);
+    assert!((1..30).contains(&answers) && additionals == answers && !is_truncated);
+}
+
+#[tokio::test]
+async fn domain_ttl_and_truncation_follow_settings() {
+    let settings =
+        json!({"dns_domain": "Corp.Example.", "dns_ttl_seconds": 30, "dns_enable_truncate": true});
+    let consul = Consul::start_with(coordinator::Config::default(), settings).await;
+    for at in 1..=4 {
+        let address = format!("127.0.1.{at}");
+        consul.register(json!({"Name": "web", "ID": at.to_string(), "Address": address})).await;
+    }
+    for (bytes, answers, is_truncated) in [(None, 3, true), (Some(1232), 4, false)] {
+        let response = consul.udp("web.service.corp.example.", RecordType::SRV, bytes).await;
+        assert_eq!((response.answers.len(), response.metadata.truncation), (answers, is_truncated));
+        assert!(data(&response.answers).iter().all(|it| it.ends_with(".addr.dc1.corp.example.")));
+        assert!(response.answers.iter().chain(&response.additionals).all(|it| it.ttl == 30));
+    }
+    let other = consul.udp("web.service.consul.", RecordType::A, None).await;
+    assert_eq!(other.metadata.response_code, ResponseCode::ServFail);
 }

@@ -12,6 +12,16 @@ async fn bad_request_gets_status_and_plain_text() {
     for (line, body, status, text) in [
         ("PUT kv/", "", 400, "Missing key name"),
         ("PUT kv/a", &large, 413, "524288"),
+        ("PUT kv/a", &large.repeat(8), 413, "too large"),
+        ("GET kv/a?max_stale=soon", "", 400, "Invalid max_stale"),
+        ("PUT agent/service/register", r#"{"Name":"a","Chek":{"TTL":"1s"}}"#, 400, "unknown field"),
+        (
+            "PUT agent/check/register",
+            r#"{"Name":"a","TTL":"1s","Stats":"x"}"#,
+            400,
+            "unknown field",
+        ),
+        ("PUT catalog/deregister", r#"{"Node":"n","Service":"a"}"#, 400, "unknown field"),
         ("PUT kv/a?cas=1&acquire=s", "", 400, "Conflicting flags"),
         ("PUT kv/a?flags=-1", "", 400, "Invalid flags"),
         ("PUT kv/a?acquire=s", "", 500, "invalid session \"s\""),
@@ -62,7 +72,7 @@ async fn bad_request_gets_status_and_plain_text() {
 #[tokio::test]
 async fn body_is_accepted_as_clients_and_editors_write_it() {
     let consul = Consul::start().await;
-    let body = "\u{feff}{\r\n\"name\": \"web\", \"TAGS\": null, \"enable_tag_override\": true, \"Check\": {}, \"New\": 1}\r\n";
+    let body = "\u{feff}{\r\n\"name\": \"web\", \"TAGS\": null, \"enable_tag_override\": true, \"Check\": {}, \"New\": null}\r\n";
     consul.put("agent/service/register/", body).await;
     assert_eq!(consul.get("agent/services").await.json()["web"]["EnableTagOverride"], true);
 }

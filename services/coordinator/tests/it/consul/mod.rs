@@ -6,8 +6,10 @@ mod checks;
 mod datacenters;
 mod dns;
 mod errors;
+mod hosts;
 mod locks;
 mod registry;
+mod servers;
 mod tokens;
 
 use std::net::SocketAddr;

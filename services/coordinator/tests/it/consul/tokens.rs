@@ -65,6 +65,8 @@ async fn roles_and_prefixes_limit_keys_and_services() {
         ("reader", "PUT session/create", "", 403),
         ("reader", "PUT agent/service/deregister/web", "", 403),
         ("writer", "PUT agent/service/register", r#"{"Name":"broker"}"#, 403),
+        ("writer", "PUT agent/service/register", r#"{"Name":"Broker"}"#, 403),
+        ("app", "PUT agent/service/register", r#"{"Name":"WEB"}"#, 403),
     ] {
         let response = consul.server.send(consul.request(line).bearer_auth(token).body(body)).await;
         assert_eq!(response.status, status, "{token}: {line}: {}", response.text());

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::differential::generator::Call;
 use crate::differential::normalize;
 
-pub(super) fn connect(url: &str) -> GrpcClient {
+pub(crate) fn connect(url: &str) -> GrpcClient {
     GrpcClient::new(url, Arc::default()).unwrap()
 }
 
@@ -101,7 +101,7 @@ async fn first<R: Message + Send + Sync + 'static>(
 }
 
 /// Returns the response, or the code and text of the status.
-pub(super) async fn send(client: &GrpcClient, call: &Call) -> Value {
+pub(crate) async fn send(client: &GrpcClient, call: &Call) -> Value {
     let sent = tokio::time::timeout(testkit::TIMEOUT, dispatch(client, call)).await;
     let outcome = sent.unwrap_or_else(|_elapsed| panic!("no response to {call:?}"));
     outcome.unwrap_or_else(

@@ -2,7 +2,7 @@
 //!
 //! `ETCD_3_7` is the path of the etcd program, and `DIFFERENTIAL_SEEDS` the number of seeds.
 
-mod endpoint;
+pub(crate) mod endpoint;
 mod pair;
 mod watches;
 
@@ -136,6 +136,43 @@ async fn random_calls_of_users_match_etcd() {
             pair.call_as(user, (path, json!({}))).await;
             pair.call_as("u", ("auth/status", json!({}))).await;
         }
+        pair.finish();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs etcd 3.7: scripts/test-etcd"]
+async fn watch_stream_follows_compactions_and_credentials_as_in_etcd() {
+    let create = || json!({ "create_request": { "key": base64("a") } });
+    for change in [
+        ("auth/user/changepw", json!({ "name": "u", "password": "q" })),
+        ("auth/user/changepw", json!({ "name": "v", "password": "q" })),
+        ("auth/user/add", json!({ "name": "w", "password": "p" })),
+    ] {
+        let mut pair = Pair::start(0).await;
+        let perm = json!({ "permType": "READ", "key": base64("a"), "range_end": base64("z") });
+        let grants = [
+            ("auth/role/add", json!({ "name": "watcher" })),
+            ("auth/role/grant", json!({ "name": "watcher", "perm": perm })),
+        ];
+        let logins = [login("root", "p"), login("u", "p")];
+        for call in grants.into_iter().chain(enable_auth()).chain(logins) {
+            pair.call(call).await;
+        }
+        pair.call_as("root", ("auth/user/grant", json!({ "user": "u", "role": "watcher" }))).await;
+        pair.open_watches_as("u").await;
+        for _ in 0..100 {
+            pair.watch_request(create()).await;
+        }
+        for _ in 0..3 {
+            let mut put = pair.call_as("root", ("kv/put", json!({ "key": base64("a") }))).await;
+            let revision = put["header"]["revision"].take();
+            pair.call_as("root", ("kv/compaction", json!({ "revision": revision }))).await;
+        }
+        pair.call_as("root", change).await;
+        pair.watch_request(create()).await;
+        pair.call_as("root", ("kv/put", json!({ "key": base64("a") }))).await;
+        pair.settle_watches().await;
         pair.finish();
     }
 }

@@ -98,6 +98,13 @@ impl Pair {
         outcomes.0
     }
 
+    /// Replaces the watch stream with one that has the last token of `user`.
+    pub(super) async fn open_watches_as(&mut self, user: &str) {
+        for side in &mut self.sides {
+            side.watches = Some(Watches::open(&side.clients[user]).await);
+        }
+    }
+
     /// Compares the responses to a request on the watch stream, and then the events.
     pub(super) async fn watch_request(&mut self, request: Value) {
         let [etcd, coordinator] = &mut self.sides;
@@ -112,7 +119,8 @@ impl Pair {
     /// Compares all events so far. A write first creates a revision for which no progress response
     /// can be in flight.
     pub(super) async fn settle_watches(&mut self) {
-        self.call(("kv/put", json!({ "key": base64("tick") }))).await;
+        let user = if self.sides[0].clients.contains_key("root") { "root" } else { ANONYMOUS };
+        self.call_as(user, ("kv/put", json!({ "key": base64("tick") }))).await;
         let ([etcd, coordinator], revision) = (&mut self.sides, self.generator.newest);
         let outcomes = (
             etcd.watches().await.settle(revision).await,

@@ -46,7 +46,7 @@ async fn invalid_message_is_rejected_and_changes_nothing() {
         (method::PUT, put.repeat(2), 13, "only one request message"),
         (method::PUT, frame(b"\x0a\x03key\x12\x09value"), 13, "error unmarshalling request"),
         (method::PUT, frame(br#"{"key":"YQ=="}"#), 13, "error unmarshalling request"),
-        (method::PUT, with_flag(1), 12, "compressed"),
+        (method::PUT, with_flag(1), 12, "not valid gzip"),
         (method::PUT, with_flag(7), 13, "payload format 7"),
         (method::RANGE, frame(b"\x0a\x01a\x28\x09"), 3, "etcdserver: invalid sort option"),
         (method::TXN, frame(&b"\x12\x00".repeat(500_000)), 3, "too many operations"),

@@ -9,6 +9,7 @@ use api::etcd::{
 use client::etcd::{GrpcClient, GrpcCode};
 use futures_util::stream;
 
+use super::bad_input::{framed, raw};
 use super::{
     WatchStream, all_keys, assert_status, blob, connect, put, put_request, read_all, watch_all,
 };
@@ -75,7 +76,7 @@ async fn lock_wait_ends_at_grpc_timeout_and_election_is_observed() {
     let client = connect(&server.url(""));
     let lock = || LockRequest { name: blob("lock"), ..LockRequest::default() };
     client.call::<LockResponse>(method::LOCK, lock()).await.unwrap();
-    let request = super::bad_input::raw(&server, method::LOCK, super::bad_input::framed(&lock()));
+    let request = raw(&server, method::LOCK, framed(&lock()));
     let timed_out = request.header("grpc-timeout", "50m").send().await.unwrap();
     assert_eq!(timed_out.headers()["grpc-status"], "4");
 
@@ -129,4 +130,55 @@ async fn token_metadata_authenticates_calls_and_watches() {
     let mut watches = WatchStream::watching(&root, watch_all()).await;
     put(&root, "a", vec![0; 1 << 20]).await;
     assert_eq!(watches.next().await.events.len(), 1);
+}
+
+#[tokio::test]
+async fn gzip_request_is_accepted() {
+    use std::io::Read as _;
+    let server = Server::start().await;
+    let (plain, mut compressed) = (framed(&put_request("key", [7; 100_000])), Vec::new());
+    let mut encoder = flate2::bufread::GzEncoder::new(&plain[5..], flate2::Compression::fast());
+    let len = u32::try_from(encoder.read_to_end(&mut compressed).unwrap()).unwrap();
+    let body = [&[1][..], &len.to_be_bytes(), &compressed].concat();
+    server.send(raw(&server, method::PUT, body).header("grpc-encoding", "gzip")).await;
+    assert_eq!(server.get("/v1/kv/key").await.body, [7; 100_000]);
+}
+
+/// The names are those that the dashboard and the alert rules of etcd's monitoring mixin query.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn metrics_of_etcd_dashboard_and_alerts_exist() {
+    let nodes = crate::cluster_fixture::three_nodes().await;
+    nodes[0].put("key").await;
+    let names = [
+        "etcd_disk_backend_commit_duration_seconds_bucket{",
+        "etcd_disk_wal_fsync_duration_seconds_bucket{",
+        "etcd_mvcc_db_total_size_in_bytes ",
+        "etcd_mvcc_db_total_size_in_use_in_bytes ",
+        "etcd_network_client_grpc_received_bytes_total ",
+        "etcd_network_client_grpc_sent_bytes_total ",
+        "etcd_network_peer_received_bytes_total{From=",
+        "etcd_network_peer_round_trip_time_seconds_count{To=",
+        "etcd_network_peer_sent_bytes_total{To=",
+        "etcd_network_peer_sent_failures_total{To=",
+        "etcd_server_has_leader 1",
+        "etcd_server_leader_changes_seen_total ",
+        "etcd_server_proposals_applied_total ",
+        "etcd_server_proposals_committed_total ",
+        "etcd_server_proposals_failed_total ",
+        "etcd_server_proposals_pending ",
+        "etcd_server_quota_backend_bytes ",
+        "grpc_server_handling_seconds_bucket{",
+        "grpc_server_started_total{",
+        r#"grpc_server_handled_total{grpc_type="unary",grpc_service="etcdserverpb.KV",grpc_method="Put",grpc_code="OK"} "#,
+    ];
+    testkit::eventually("the members export every series", async || {
+        let mut metrics = String::new();
+        for node in &nodes {
+            put(&connect(&node.url("")), "key", "v").await;
+            metrics += &crate::cluster_fixture::send(node.get("/metrics")).await.1;
+        }
+        let absent = names.iter().find(|name| !metrics.lines().any(|it| it.starts_with(*name)));
+        absent.map_or(Ok(()), |name| Err((*name).to_owned()))
+    })
+    .await;
 }

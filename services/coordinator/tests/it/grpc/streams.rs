@@ -3,13 +3,14 @@
 use api::etcd::{
     DeleteRangeRequest, DeleteRangeResponse, Empty, Enum, HealthCheckRequest, HealthCheckResponse,
     Int, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
-    LeaseRequest, ServingStatus, WatchCancelRequest, WatchCreateRequest, WatchEvents,
-    WatchProgressRequest, WatchRequest, method,
+    LeaseRequest, ServingStatus, StatusResponse, WatchCancelRequest, WatchCreateRequest,
+    WatchEvents, WatchProgressRequest, WatchRequest, method,
 };
 use chassis::progress::Cause;
 use client::etcd::GrpcCode;
 use futures_util::future::join_all;
 use futures_util::stream;
+use serde_json::json;
 use testkit::eventually;
 
 use super::{Duplex, WatchStream, assert_status, blob, connect, put, watch_all};
@@ -46,6 +47,31 @@ async fn watches_of_one_stream_are_separate_and_cancel_ends_one() {
     put(&client, "b", "2").await;
     let changed = watches.next().await;
     assert_eq!((changed.response.watch_id, &changed.events[0].kv.value), (Int(1), &blob("2")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compaction_at_current_revision_cancels_no_watch() {
+    let server = Server::start().await;
+    let client = connect(&server.url(""));
+    let key = |key| WatchCreateRequest { key: blob(key), prev_kv: true, ..Default::default() };
+    let mut streams = Vec::new();
+    for name in ["busy", "idle"].repeat(100) {
+        streams.push((name, WatchStream::watching(&client, key(name)).await));
+    }
+    for _ in 0..10 {
+        put(&client, "busy", "").await;
+        let request = json!({ "revision": put(&client, "busy", "").await });
+        assert_eq!(server.post("/v1/compact", request).await.status, 200);
+    }
+    put(&client, "idle", "").await;
+    for (name, mut stream) in streams {
+        let mut missing = if name == "busy" { 20 } else { 1 };
+        while missing > 0 {
+            let message = stream.next().await;
+            assert!(!message.response.canceled, "{name}: {:?}", message.response);
+            missing -= message.events.len();
+        }
+    }
 }
 
 #[tokio::test]
@@ -221,4 +247,6 @@ async fn only_streams_with_hasleader_end_without_quorum() {
     assert_eq!(plain.next().await.events[0].kv.key, blob("key"));
     let reopened = WatchStream::open(&strict, method::WATCH).await.map(|_stream| ());
     assert_status(reopened, GrpcCode::Unavailable, no_leader);
+    let status: StatusResponse = client.call(method::STATUS, Empty {}).await.unwrap();
+    assert_eq!(status.errors, [no_leader]);
 }

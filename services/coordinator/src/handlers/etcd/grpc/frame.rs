@@ -1,9 +1,13 @@
 //! gRPC's message framing: a compression flag, a 4-byte big-endian length, and the message.
 
+use std::borrow::Cow;
+use std::io::Read as _;
+
 use api::etcd::protobuf::{DecodeError, Message};
 use api::etcd::{ProtoEnum as _, SortOrder, SortTarget};
 use bytes::{Buf as _, Bytes, BytesMut};
 use chassis::budget::SMALL_BYTES;
+use flate2::bufread::MultiGzDecoder;
 
 use super::super::super::object_limit::MAX_OBJECTS;
 use super::super::error::{self, EtcdError, GrpcCode};
@@ -21,9 +25,9 @@ pub(in super::super) const TRUNCATED: EtcdError =
     EtcdError::new(GrpcCode::InvalidMessage, "grpc: the request message is missing or incomplete");
 pub(in super::super) const EXTRA_MESSAGE: EtcdError =
     EtcdError::new(GrpcCode::InvalidMessage, "grpc: this method takes only one request message");
-const COMPRESSED: EtcdError = EtcdError::new(
+const NOT_GZIP: EtcdError = EtcdError::new(
     GrpcCode::Unimplemented,
-    "grpc: compressed messages are not supported; disable compression in the client",
+    "grpc: the compressed message is not valid gzip; use gzip, or disable compression in the client",
 );
 
 /// Returns the prefix of a message of less than 4 GiB.
@@ -56,8 +60,7 @@ pub(in super::super) fn frame_len(
             format_args!("grpc: received message larger than max ({len} vs. {max_received})"),
         )),
         0 if len > max_bytes => Err(error::TOO_LARGE),
-        0 => Ok(Some(PREFIX_BYTES + len)),
-        1 => Err(COMPRESSED),
+        0 | 1 => Ok(Some(PREFIX_BYTES + len)),
         _ => Err(EtcdError::with_text(
             GrpcCode::InvalidMessage,
             format_args!("grpc: received unexpected payload format {flag}"),
@@ -65,7 +68,25 @@ pub(in super::super) fn frame_len(
     }
 }
 
-/// Decodes a complete frame.
+/// Returns a complete frame without compression. Its message may have up to `max_bytes`.
+pub(in super::super) fn decompress(
+    frame: &[u8],
+    max_bytes: usize,
+) -> Result<Cow<'_, [u8]>, EtcdError> {
+    if frame[0] == 0 {
+        return Ok(Cow::Borrowed(frame));
+    }
+    let mut plain = vec![0; PREFIX_BYTES];
+    let mut decoder = MultiGzDecoder::new(&frame[PREFIX_BYTES..]).take(max_bytes as u64 + 1);
+    let len = decoder.read_to_end(&mut plain).map_err(|_invalid| NOT_GZIP)?;
+    if len > max_bytes {
+        return Err(error::TOO_LARGE);
+    }
+    plain[..PREFIX_BYTES].copy_from_slice(&prefix(len));
+    Ok(Cow::Owned(plain))
+}
+
+/// Decodes a complete frame without compression.
 pub(in super::super) fn decode<T: Message>(frame: &[u8]) -> Result<T, EtcdError> {
     T::decode_limited(&frame[PREFIX_BYTES..], MAX_OBJECTS).map_err(|error| match error {
         DecodeError::TooManyMessages => error::TOO_MANY_OPS,
@@ -103,7 +124,7 @@ impl FrameSplitter {
     ) -> Result<Option<T>, EtcdError> {
         let len = frame_len(&self.pending, max_bytes)?;
         let Some(frame) = len.and_then(|len| self.pending.get(..len)) else { return Ok(None) };
-        let (message, len) = (decode(frame)?, frame.len());
+        let (message, len) = (decode(&decompress(frame, max_bytes)?)?, frame.len());
         self.pending.advance(len);
         if self.pending.is_empty() || len as u64 > SMALL_BYTES {
             // An idle stream must not keep the buffer of an earlier message.
@@ -135,12 +156,26 @@ mod tests {
     }
 
     #[test]
-    fn prefix_alone_decides_on_size_and_compression() {
+    fn prefix_alone_decides_on_size() {
         assert_eq!(frame_len(&prefix(100), 100), Ok(Some(105)));
         assert_eq!(frame_len(&prefix(101), 100), Err(error::TOO_LARGE));
         let far_too_large = frame_len(&prefix(101 + ETCD_OVERHEAD_BYTES), 100).unwrap_err();
         assert_eq!(far_too_large.code, GrpcCode::ResourceExhausted);
-        assert_eq!(frame_len(&[1, 0, 0, 0, 1], 100), Err(COMPRESSED));
+        assert_eq!(frame_len(&[1, 0, 0, 0, 1], 100), Ok(Some(6)));
         assert_eq!(frame_len(&[0, 0, 0, 0], 100), Ok(None));
+    }
+
+    #[test]
+    fn size_limit_applies_to_decompressed_message() {
+        let mut compressed = vec![1, 0, 0, 0, 0];
+        let mut encoder =
+            flate2::bufread::GzEncoder::new(&[7; 1000][..], flate2::Compression::fast());
+        encoder.read_to_end(&mut compressed).unwrap();
+        assert_eq!(
+            decompress(&compressed, 1000).unwrap(),
+            [&prefix(1000)[..], &[7; 1000]].concat()
+        );
+        assert_eq!(decompress(&compressed, 999), Err(error::TOO_LARGE));
+        assert_eq!(decompress(&compressed[..compressed.len() - 1], 1000), Err(NOT_GZIP));
     }
 }

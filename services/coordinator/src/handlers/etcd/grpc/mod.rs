@@ -10,6 +10,7 @@ pub(super) mod frame;
 mod fuzz;
 pub(super) mod health;
 pub(super) mod kv;
+pub(super) mod metrics;
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -56,18 +57,25 @@ impl<H: Handler<T, App>, T> Handler<T, App> for GrpcMethod<H> {
                 trace::annotate_request("rpc.method", request.uri().path()[1..].to_owned());
             }
             let is_lock_or_election = request.uri().path().starts_with("/v3");
-            let mut response = self.0.call(request, app).await;
-            let Some(error) = response.extensions_mut().remove::<EtcdError>() else {
-                return response;
-            };
-            // etcd implements these services with a client, which loses the code of a denial.
-            let is_denial = [USER_EMPTY, INVALID_AUTH_TOKEN, PERMISSION_DENIED].contains(&error);
-            let error = if is_lock_or_election && is_denial { error.as_unknown() } else { error };
-            let mut status = error_response(&error);
-            status.extensions_mut().extend(std::mem::take(response.extensions_mut()));
-            status
+            let call = app.inner.grpc_metrics.start(request.uri().path());
+            let response = with_status(self.0.call(request, app).await, is_lock_or_election);
+            match call {
+                Some(call) => call.finish_with(response),
+                None => response,
+            }
         })
     }
+}
+
+/// Replaces the JSON response for an error with a gRPC status.
+fn with_status(mut response: Response, is_lock_or_election: bool) -> Response {
+    let Some(error) = response.extensions_mut().remove::<EtcdError>() else { return response };
+    // etcd implements these services with a client, which loses the code of a denial.
+    let is_denial = [USER_EMPTY, INVALID_AUTH_TOKEN, PERMISSION_DENIED].contains(&error);
+    let error = if is_lock_or_election && is_denial { error.as_unknown() } else { error };
+    let mut status = error_response(&error);
+    status.extensions_mut().extend(std::mem::take(response.extensions_mut()));
+    status
 }
 
 /// Returns the trailers-only response for an error.

@@ -1,3 +1,5 @@
+mod hosts;
+
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -308,8 +310,8 @@ fn every_command() -> Vec<ConsulCommand> {
 /// Existing logs and snapshots contain the bytes of these fixtures.
 #[test]
 fn command_version_6_and_snapshot_version_5_are_stable() {
-    let commands = include_bytes!("../../../tests/fixtures/commands-v6.bin");
-    let snapshot = include_bytes!("../../../tests/fixtures/snapshot-v5.bin");
+    let commands = include_bytes!("../../../../tests/fixtures/commands-v6.bin");
+    let snapshot = include_bytes!("../../../../tests/fixtures/snapshot-v5.bin");
     let (mut store, mut log) = (Store::default(), Vec::new());
     for (now_ms, command) in (1..).zip(every_command()) {
         apply(&mut store, now_ms, &command).unwrap();
@@ -351,7 +353,7 @@ proptest! {
     /// A member that loads a snapshot before every command must not diverge from one that does not.
     #[test]
     fn member_that_loads_snapshots_agrees_and_invariants_hold(
-        steps in prop::collection::vec((any_command(), 0..4000_u64, prop::bool::weighted(0.1)), 0..40),
+        steps in prop::collection::vec((prop_oneof![any_command(), hosts::any_command()], 0..4000_u64, prop::bool::weighted(0.1)), 0..40),
     ) {
         let (mut live, mut loaded, mut now_ms) = (Store::default(), Store::default(), 0);
         for (command, pause_ms, compacts) in steps {
@@ -375,9 +377,11 @@ proptest! {
             for holder in ["a", "b"].into_iter().filter_map(|key| holder(&live, key)) {
                 prop_assert!(catalog.session(&holder).is_some());
             }
-            let node_checks = || catalog.node(AGENT).into_iter().flat_map(|node| &node.checks);
             for instance in catalog.instances() {
-                let is_critical = node_checks().chain(&instance.checks).any(Check::is_critical);
+                let node = catalog.node(&instance.node);
+                prop_assert!(node.is_some() || instance.node == AGENT);
+                let node_checks = node.into_iter().flat_map(|node| &node.checks);
+                let is_critical = node_checks.chain(&instance.checks).any(Check::is_critical);
                 prop_assert_eq!(instance.failure.is_some(), is_critical);
             }
         }

@@ -1,0 +1,118 @@
+//! Encodes a response with as many answers as Consul sends for the client's buffer size.
+//!
+//! hickory compresses only the first 120 names of a message, which would halve the answers that fit.
+//! This module therefore writes the names of the records itself.
+
+use std::collections::HashSet;
+
+use hickory_proto::ProtoError;
+use hickory_proto::op::Message;
+use hickory_proto::rr::{Name, RData, Record};
+use hickory_proto::serialize::binary::{BinEncodable as _, BinEncoder};
+
+use super::records::Answer;
+use super::{HEADER_BYTES, PLAIN_UDP_BYTES, Transport};
+
+/// Consul's limit for a buffer of 512 bytes, with or without EDNS.
+const PLAIN_UDP_ANSWERS: usize = 3;
+/// The largest payload of a UDP datagram over IPv4.
+const MAX_UDP_BYTES: usize = 65_507;
+/// The priority, weight and port before the target of an SRV record.
+const SRV_NUMBERS_BYTES: usize = 6;
+/// Marks an offset as a compressed name. Only an offset without these bits can be used.
+const POINTER: u16 = 0xc000;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ResponseEncoder {
+    pub(super) ttl_seconds: u32,
+    /// A UDP response that lacks some answers has the truncation bit. HAProxy discards those.
+    pub(super) marks_truncation: bool,
+}
+
+impl ResponseEncoder {
+    /// `head` has the header, the question and the EDNS options, which repeat the client's buffer size.
+    pub(super) fn encode(
+        self,
+        mut head: Message,
+        answer: &Answer,
+        transport: Transport,
+    ) -> Option<Vec<u8>> {
+        let (all, buffer) = (answer.records.len(), usize::from(head.max_payload()));
+        let (max_answers, max_bytes) = match transport {
+            Transport::Udp if buffer <= PLAIN_UDP_BYTES => (PLAIN_UDP_ANSWERS, PLAIN_UDP_BYTES),
+            Transport::Udp => (all, buffer.min(MAX_UDP_BYTES)),
+            Transport::Tcp => (all, usize::from(u16::MAX)),
+        };
+        let fits = |head: &Message, count| {
+            self.encode_first(head, answer, count).ok().filter(|it| it.len() <= max_bytes)
+        };
+        let most = all.min(max_answers);
+        if let Some(complete) = (most == all).then(|| fits(&head, all)).flatten() {
+            return Some(complete);
+        }
+        let counts: Vec<_> = (1..=most).collect();
+        let count = counts.partition_point(|count| fits(&head, *count).is_some());
+        head.metadata.truncation =
+            count == 0 || self.marks_truncation && transport == Transport::Udp;
+        fits(&head, count).or_else(|| head.to_vec().ok())
+    }
+
+    /// Encodes a response with the first `count` answers and the addresses of their targets.
+    fn encode_first(
+        self,
+        head: &Message,
+        answer: &Answer,
+        count: usize,
+    ) -> Result<Vec<u8>, ProtoError> {
+        let mut start = head.clone();
+        let edns = start.edns.take();
+        let (mut message, query) = (Vec::new(), &head.queries[0].name);
+        let (mut encoder, mut names, mut additionals) =
+            (BinEncoder::new(&mut message), HashSet::new(), Vec::new());
+        encoder.emit_vec(&start.to_vec()?)?;
+        let question = |name: &Name| (name == query).then_some(HEADER_BYTES);
+        for (record, additional) in &answer.records[..count] {
+            let data = emit(&mut encoder, record, question(&record.name), self.ttl_seconds)?;
+            let target = matches!(record.data, RData::SRV(_)).then_some(data + SRV_NUMBERS_BYTES);
+            additionals.extend(
+                additional.iter().filter(|it| names.insert(&it.name)).map(|it| (it, target)),
+            );
+        }
+        // A negative answer is not cached, so that a new service resolves immediately.
+        if let Some(record) = &answer.authority {
+            emit(&mut encoder, record, None, 0)?;
+        }
+        for (record, name_at) in &additionals {
+            emit(&mut encoder, record, *name_at, self.ttl_seconds)?;
+        }
+        edns.iter().try_for_each(|edns| edns.emit(&mut encoder))?;
+        let counts = [count, answer.authority.iter().len(), additionals.len() + edns.iter().len()];
+        for (field, count) in message[6..HEADER_BYTES].chunks_mut(2).zip(counts) {
+            field.copy_from_slice(&u16::try_from(count).unwrap_or(u16::MAX).to_be_bytes());
+        }
+        Ok(message)
+    }
+}
+
+/// Appends a record whose name is at the offset `name_at`, if that is known. Returns the offset of
+/// its data.
+fn emit(
+    encoder: &mut BinEncoder<'_>,
+    record: &Record,
+    name_at: Option<usize>,
+    ttl_seconds: u32,
+) -> Result<usize, ProtoError> {
+    match name_at.and_then(|at| u16::try_from(at).ok()).filter(|at| at & POINTER == 0) {
+        Some(at) => encoder.emit_u16(POINTER | at)?,
+        None => record.name.emit(encoder)?,
+    }
+    record.record_type().emit(encoder)?;
+    record.dns_class.emit(encoder)?;
+    encoder.emit_u32(ttl_seconds)?;
+    let place = encoder.place::<u16>()?;
+    let start = encoder.offset();
+    record.data.emit(encoder)?;
+    let len = u16::try_from(encoder.len_since_place(&place)).unwrap_or(u16::MAX);
+    place.replace(encoder, len)?;
+    Ok(start)
+}
