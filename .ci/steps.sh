@@ -47,7 +47,8 @@ step full etcd "programs go npm" "All gRPC clients of etcd" scripts/test-etcd --
 step full kubernetes "programs go" "kube-apiserver on the coordinator: faults and migration from etcd" \
     scripts/test-etcd --only kubernetes,migration
 step full differential "programs go" "The differential test against etcd 3.7" scripts/test-etcd --only differential
-step full consul "programs go" "All Consul clients, and the differential test against Consul" scripts/test-consul
+step full consul "programs go haproxy nginx unbound" "All Consul clients, and the differential test against Consul" \
+    scripts/test-consul
 step full patroni "programs postgresql" "A PostgreSQL failover under Patroni, through etcd's API" scripts/test-patroni
 step full proxy "programs nginx npm git openssl" "Applications behind the gateway, compared with nginx and direct calls" \
     scripts/test-proxy

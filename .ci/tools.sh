@@ -56,7 +56,7 @@ provide() {
     case "$1" in
         programs) export QUARTET_BIN="$bin" ;;
         etcd) debian_program etcd etcd-server ;;
-        chromium | debootstrap | faketime | gdb | git | openssl) debian_program "$1" "$1" ;;
+        chromium | debootstrap | faketime | gdb | git | haproxy | openssl | unbound) debian_program "$1" "$1" ;;
         nginx) debian_program nginx nginx-light ;;
         certutil) debian_program certutil libnss3-tools ;;
         fault-tools)

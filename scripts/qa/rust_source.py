@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 STRING = r'"((?:[^"\\]|\\.)*)"'
+ALIAS = re.compile(r'Alias::new\("(\w+)", "(\w+)"\)(?:\s*\.with_label\("(\w+)", "(\w+)"\))?')
 METRIC = re.compile(
     rf'\b(counter|gauge|histogram)(s?)\(\s*"([a-z0-9_]+)",\s*{STRING}(?:,\s*(&\[[^\]]*\]|\w+))?',
     re.DOTALL,
@@ -45,9 +46,10 @@ def problems(root: Path) -> list[Problem]:
 
 def metrics(root: Path) -> list[Metric]:
     """Finds each registration with a literal name. `/metrics` omits those without a series yet."""
-    found = []
+    found, aliases = [], []
     for path in sorted([*root.glob("crates/*/src/**/*.rs"), *root.glob("services/*/src/**/*.rs")]):
         source = inline_metric_arguments(production_code(path), path)
+        aliases += [(*alias, path.relative_to(root).parts[1]) for alias in ALIAS.findall(source)]
         for kind, plural, name, text, labels in METRIC.findall(source):
             if plural and not labels:
                 # A local closure such as `counters` supplies the labels.
@@ -61,6 +63,11 @@ def metrics(root: Path) -> list[Metric]:
                     path.relative_to(root).parts[1],
                 )
             )
+    for source_name, name, old_label, new_label, crate in aliases:
+        original = next(metric for metric in found if metric.name.removesuffix("_total") == source_name)
+        labels = [new_label if label == old_label else label for label in original.labels]
+        suffix = original.name.removeprefix(source_name)
+        found.append(Metric(name + suffix, original.kind, labels, f"Same as `{original.name}`", crate))
     return found
 
 

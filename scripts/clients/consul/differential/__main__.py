@@ -6,11 +6,19 @@ import shutil
 import signal
 import sys
 import tempfile
+from contextlib import ExitStack
+from functools import partial
+from itertools import chain, islice
 from pathlib import Path
 
+from .client import Client
+from .messages import HOSTS
 from .mutants import MUTANTS, is_detected
-from .runner import Runner
-from .servers import consul_command, coordinator_command, running
+from .runner import Round, Runner
+from .scenarios import compare_hosts, compare_sizes
+from .servers import agent_command, consul_command, coordinator_command, running
+
+MAX_SCENARIO_DIFFERENCES = 20
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -54,6 +62,22 @@ def run_mutants(runner: Runner) -> bool:
     return not missed
 
 
+def run_scenarios(directory: Path, seeds: range) -> bool:
+    with ExitStack() as stack:
+        consul = stack.enter_context(running(consul_command, directory / "consul"))
+        candidate = stack.enter_context(running(partial(coordinator_command, host_nodes=True), directory / "candidate"))
+        hosts = []
+        for host in HOSTS:
+            agent = stack.enter_context(running(partial(agent_command, consul, host), directory / host, host))
+            hosts.append(Round(agent, Client(candidate.ports, is_consul=False, host=host), Client.send))
+        servers = Round(consul, candidate, Client.send)
+        found = chain(compare_hosts(hosts, seeds), compare_sizes(servers))
+        differences = list(islice(found, MAX_SCENARIO_DIFFERENCES))
+    compared = sum(pair.compared for pair in [servers, *hosts])
+    print(*differences, f"hosts and sizes: {compared} responses compared, {len(differences)} differences", sep="\n")
+    return not differences
+
+
 def main() -> int:
     arguments = parse_arguments()
     # Exiting by an exception stops the servers.
@@ -66,7 +90,8 @@ def main() -> int:
     ):
         runner = Runner(consul, candidate)
         seeds = range(arguments.first_seed, arguments.first_seed + arguments.seeds)
-        return 0 if run_seeds(runner, seeds, arguments.history) and run_mutants(runner) else 1
+        is_equal = run_seeds(runner, seeds, arguments.history) and run_mutants(runner)
+        return 0 if is_equal and (arguments.two_consuls or run_scenarios(Path(directory, "hosts"), seeds)) else 1
 
 
 if __name__ == "__main__":

@@ -2,7 +2,8 @@
 
 The workload does not contain these requests, whose results differ on purpose:
 
-- Unknown fields, and the verb `get-or-empty`: 1.7.3 rejects them, but current clients send them.
+- Fields that later versions have added, and the verb `get-or-empty`: 1.7.3 rejects them, but current clients send them.
+- A new address for an instance on the shared node: it comes from another host, so its checks keep no status.
 - Transactions on nodes, services and checks, and the endpoints that the coordinator rejects with 501.
 - A transaction that writes a key's current value: Consul returns a `ModifyIndex` that it does not store.
 - A rejected registration that would have ended a session: Consul keeps the session, but starts its lock delay.
@@ -17,7 +18,7 @@ The workload does not contain these requests, whose results differ on purpose:
 import json
 from typing import Any
 
-from .messages import AGENT_NODE, Request, Response
+from .messages import AGENT_NODE, HOSTS, Request, Response, host_node
 
 LOCKED_AND_WRITTEN_KEY = "lock/shared"
 """A plain write resets `LockIndex` in Consul and keeps it here, so it is not compared for this key."""
@@ -72,6 +73,9 @@ def normalize(request: Request, response: Response) -> Any:
     is_health_report = request.endpoint.startswith("agent/health/") and response.status in (429, 503)
     if response.status not in (200, 409) and not is_health_report:
         return significant_error(response)
+    if request.endpoint == "agent/health/service/name" and response.body == "maintenance":
+        # Consul reports a random one of the instances that are critical or in maintenance.
+        return "critical"
     body = normalize_value(response.body)
     if request.endpoint == "catalog/services":
         # Consul returns the tags of a service in random order.
@@ -91,8 +95,8 @@ def normalize_value(value: Any) -> Any:
         ignored.append("LockIndex")
     if "CheckID" in value and value.get("ServiceID") in RETAGGED_INSTANCES:
         ignored.append("ServiceTags")
-    if value.get("Node") == AGENT_NODE and "Address" in value:
-        # The identity of the agent's node.
+    if value.get("Node") in (AGENT_NODE, *map(host_node, HOSTS)) and "Address" in value:
+        # The identity of an agent's node.
         ignored += ["ID", "Meta", "NodeMeta", "TaggedAddresses"]
     if "Services" in value:
         # The service `consul` describes the servers themselves.

@@ -3,6 +3,7 @@
 import json
 import time
 from collections.abc import Callable
+from contextlib import closing
 from http.client import HTTPConnection
 from typing import Any
 from urllib.parse import quote
@@ -12,7 +13,7 @@ import dns.message
 import dns.query
 import dns.rrset
 
-from .messages import AGENT_NODE, KeyIndex, Request, Response, SessionId
+from .messages import AGENT_NODE, KeyIndex, Request, Response, SessionId, host_node
 
 TIMEOUT_SECONDS = 60
 UNKNOWN_SESSION = "00000000-0000-4000-8000-000000000000"
@@ -27,15 +28,27 @@ def wait_until(what: str, condition: Callable[[], bool]) -> None:
 
 
 class Client:
-    def __init__(self, http_port: int, dns_port: int, *, is_consul: bool) -> None:
+    def __init__(self, ports: list[int], *, is_consul: bool, host: str | None = None) -> None:
+        """`ports` start with those of HTTP and DNS. `host` is the client's address if it has a node of its own."""
         self.is_consul = is_consul
-        self.http_port = http_port
-        self.dns_port = dns_port
+        self.ports = ports
+        self.host = host
+        self.node = host_node(host) if host else AGENT_NODE
         self.sessions: dict[SessionId, str] = {}
         self.connection = self.connect()
 
     def connect(self) -> HTTPConnection:
-        return HTTPConnection("127.0.0.1", self.http_port, timeout=TIMEOUT_SECONDS)
+        return HTTPConnection("127.0.0.1", self.ports[0], TIMEOUT_SECONDS, (self.host or "127.0.0.1", 0))
+
+    def compact(self) -> None:
+        """Discards the coordinator's history through its native API."""
+        with closing(HTTPConnection("127.0.0.1", self.ports[2], TIMEOUT_SECONDS)) as connection:
+            connection.request("GET", "/v1/cluster")
+            revision = self.read(connection).body["revision"]
+            connection.request("POST", "/v1/compact", json.dumps({"revision": revision}))
+            # The status 410 means that nothing has changed since the last compaction.
+            if (response := self.read(connection)).status not in (200, 410):
+                raise RuntimeError(f"the compaction returned {response.status}: {response.body}")
 
     def send(self, request: Request) -> Response:
         if request.method == "DNS":
@@ -96,9 +109,9 @@ class Client:
     def query_dns(self, request: Request) -> Response:
         query = dns.message.make_query(str(request.subject), request.endpoint)
         if request.has("edns"):
-            query.use_edns(payload=4096)
+            query.use_edns(payload=int(str(dict(request.parameters)["edns"] or 4096)))
         exchange = dns.query.tcp if request.has("tcp") else dns.query.udp
-        reply = exchange(query, "127.0.0.1", TIMEOUT_SECONDS, self.dns_port, one_rr_per_rrset=True)
+        reply = exchange(query, "127.0.0.1", TIMEOUT_SECONDS, self.ports[1], one_rr_per_rrset=True)
 
         def records(section: list[dns.rrset.RRset]) -> list[str]:
             return [record.to_text() for record in section]
@@ -123,10 +136,10 @@ class Client:
 
         service = "ID Service Tags Address TaggedAddresses Port Meta Weights"
         check = "CheckID Name Status Output Notes ServiceID"
-        services = self.get("catalog/node", AGENT_NODE)["Services"].values()
+        services = (self.get("catalog/node", self.node) or {"Services": {}})["Services"].values()
         if summary(services, service) != summary(self.get("agent/services").values(), service):
             return False
-        return summary(self.get("health/node", AGENT_NODE), check) == summary(self.get("agent/checks").values(), check)
+        return summary(self.get("health/node", self.node), check) == summary(self.get("agent/checks").values(), check)
 
     def reset(self) -> None:
         """Removes all sessions, keys, services, checks and catalog nodes."""

@@ -7,6 +7,12 @@ from dataclasses import dataclass
 from typing import Any
 
 AGENT_NODE = "quartet"
+HOSTS = ("127.0.4.1", "127.0.4.2", "127.0.4.3")
+
+
+def host_node(address: str) -> str:
+    """The name of the node of a client with this address."""
+    return "ip-" + address.replace(".", "-")
 
 
 @dataclass(frozen=True)

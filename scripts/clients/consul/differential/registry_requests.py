@@ -11,6 +11,7 @@ SERVICES = ["web", "db", "web-admin"]
 HOST_NAME_SERVICE = "external"
 """Has at most one instance: with several, Consul picks between a CNAME and addresses at random."""
 INSTANCES = {"web": "web", "web-1": "web", "web-2": "web", "web:3@x": "web", "db-1": "db", "db-2": "DB"}
+ADDRESSES = ["127.0.1.1", "127.0.1.2", "127.0.1.3", "127.0.1.4", "::1", ""]
 CATALOG_NODES = ["n1", "n2"]
 NODE_CHECKS = ["disk", "load"]
 TAGS = ["primary", "v1", "V2", "a.b", "traefik.enable=true"]
@@ -18,8 +19,10 @@ STATUSES = ["passing", "passing", "warning", "critical"]
 
 
 class RegistryRequests:
-    def __init__(self, choices: Choices) -> None:
+    def __init__(self, choices: Choices, *, has_host_nodes: bool = False) -> None:
         self.choices = choices
+        self.fixed_addresses = {} if has_host_nodes else {instance: choices.choice(ADDRESSES) for instance in INSTANCES}
+        """On the shared node, another address means another host; see `accepted`."""
         self.tags = {instance: self.random_tags() for instance in INSTANCES}
         self.checks = [*NODE_CHECKS]
         """The IDs of the agent's checks that have been requested so far."""
@@ -45,9 +48,11 @@ class RegistryRequests:
         fields |= choices.some_fields(0.2, TaggedAddresses={"wan": {"Address": "127.0.8.1", "Port": 80}})
         if node != AGENT_NODE:
             fields |= choices.some_fields(0.2, EnableTagOverride=True)
+        fields |= choices.some_fields(0.6, Address=choices.choice(ADDRESSES))
+        if node == AGENT_NODE and instance in self.fixed_addresses:
+            fields["Address"] = self.fixed_addresses[instance]
         return fields | choices.some_fields(
             0.6,
-            Address=choices.choice(["127.0.1.1", "127.0.1.2", "127.0.1.3", "127.0.1.4", "::1", ""]),
             Meta=choices.some_fields(0.6, version=choices.choice(["1", "12", ""]), **{"a-b": "é"}),
             Weights={"Passing": choices.randint(1, 9), "Warning": choices.randint(0, 2)},
         )

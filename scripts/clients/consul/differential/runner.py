@@ -14,6 +14,8 @@ from .messages import Request, Response
 from .session_requests import LOCK_DELAY_SECONDS
 
 ROUND_ATTEMPTS = 3
+WRITES_PER_COMPACTION = 10
+COMPACTION = Request("POST", "compact", is_no_op=True)
 
 Mutation = Callable[[Client, Request], Response]
 """Sends a request to the candidate. `mutants` replaces it to inject bugs."""
@@ -58,6 +60,9 @@ class Round:
                     self.consul.wait_for_catalog()
                     self.candidate.wait_for_catalog()
                 yield from self.observe(watches, request)
+                if len(self.writes) % WRITES_PER_COMPACTION == 0 and not self.candidate.is_consul:
+                    self.candidate.compact()
+                    yield from self.observe(watches, COMPACTION)
         finally:
             for watch in watches:
                 watch.waiter.close()

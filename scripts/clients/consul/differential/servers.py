@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from .client import Client, wait_until
-from .messages import AGENT_NODE, Request
+from .messages import AGENT_NODE, Request, host_node
 
 START_ATTEMPTS = 3
 
@@ -30,7 +30,7 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
-def consul_command(ports: list[int]) -> list[str]:
+def consul_flags(ports: list[int]) -> list[str]:
     settings = {
         "disable_update_check": "true",
         # Otherwise the agent delays writing a check's output to the catalog.
@@ -38,17 +38,32 @@ def consul_command(ports: list[int]) -> list[str]:
         "performance": "{ raft_multiplier = 1 }",
         "ports": "{{ http = {}, dns = {}, server = {}, serf_lan = {}, serf_wan = -1 }}".format(*ports),
     }
-    flags = ["-server", "-bootstrap", "-data-dir=data", "-bind=127.0.0.1", f"-node={AGENT_NODE}"]
-    return ["consul", "agent", *flags, *(f"-hcl={name} = {value}" for name, value in settings.items())]
+    return ["-data-dir=data", *(f"-hcl={name} = {value}" for name, value in settings.items())]
 
 
-def coordinator_command(ports: list[int]) -> list[str]:
+def consul_command(ports: list[int]) -> list[str]:
+    return ["consul", "agent", "-server", "-bootstrap", "-bind=127.0.0.1", f"-node={AGENT_NODE}", *consul_flags(ports)]
+
+
+def agent_command(server: Client, host: str, ports: list[int]) -> list[str]:
+    """A Consul agent on another host, which joins `server`."""
+    flags = [f"-bind={host}", f"-node={host_node(host)}", f"-join=127.0.0.1:{server.ports[3]}"]
+    return ["consul", "agent", *flags, *consul_flags(ports)]
+
+
+def coordinator_command(ports: list[int], *, host_nodes: bool = False) -> list[str]:
     http, dns, native, peer = (f"127.0.0.1:{port}" for port in ports)
-    settings = [f"consul.listen={http}", f"consul.dns_listen={dns}", f"consul.node_name={AGENT_NODE}"]
+    settings = {
+        "listen": http,
+        "dns_listen": dns,
+        "node_name": AGENT_NODE,
+        "check_update_interval_seconds": 0,
+        "host_nodes": json.dumps(host_nodes),
+    }
     return [
         str(Path(os.environ["QUARTET_BIN"], "quartet-coordinator").resolve()),
         *("--data-dir", "data", "--listen", native, "--peer-listen", peer),
-        *(f"--set={setting}" for setting in settings),
+        *(f"--set=consul.{name}={value}" for name, value in settings.items()),
     ]
 
 
@@ -62,13 +77,13 @@ def is_ready(client: Client) -> bool:
 
 
 @contextmanager
-def running(command: Callable[[list[int]], list[str]], directory: Path) -> Iterator[Client]:
+def running(command: Callable[[list[int]], list[str]], directory: Path, host: str | None = None) -> Iterator[Client]:
     """Starts a server and kills it at the end. Retries if it exits, since another process can take its ports."""
     for attempt in range(START_ATTEMPTS):
         home = directory / str(attempt)
         home.mkdir(parents=True)
         ports = free_ports(4)
-        client = Client(ports[0], ports[1], is_consul=command is consul_command)
+        client = Client(ports, is_consul=command(ports)[0] == "consul", host=host)
         with (home / "log").open("wb") as log:
             environment = {"PATH": os.environ["PATH"]}
             process = subprocess.Popen(command(ports), cwd=home, env=environment, stdout=log, stderr=log)

@@ -58,6 +58,8 @@ func (c *Cluster) coordinatorSettings() ([]string, error) {
 	}
 	settings := []string{
 		"cluster.initial_peers=" + toJSON(peers),
+		// As for Consul in these tests.
+		"consul.check_update_interval_seconds=0",
 		"consul.datacenter=" + c.options.Datacenter,
 		"consul.datacenters=" + toJSON(datacenters),
 	}
