@@ -1,0 +1,443 @@
+//! The members of one group, and their rebalances.
+//!
+//! ```text
+//! Stable ──a member joins, leaves or expires──▶ Joining ──all have joined──▶ Syncing ─▶ Stable
+//! ```
+//!
+//! Only a stable generation is stored. After a failover in a rebalance, the members of the previous
+//! generation join again.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::types::{
+    Description, GroupReply, Join, Joined, MemberDescription, MemberRef, Outcome, State,
+};
+use super::{MAX_NAME_BYTES, Ticket};
+use crate::ErrorCode;
+
+const MAX_MEMBERS: usize = 1_000;
+/// Maximum size of the subscriptions of a group, and of its assignments.
+const MAX_METADATA_BYTES: usize = 4 << 20;
+const MAX_PROTOCOLS: usize = 32;
+const MIN_SESSION_TIMEOUT_MS: i32 = 1_000;
+const MAX_SESSION_TIMEOUT_MS: i32 = 1_800_000;
+/// The memory of a member besides its names and metadata.
+const MEMBER_BYTES: usize = 512;
+
+/// The time, and the effects of one step of a group.
+#[derive(Debug, Default)]
+pub(super) struct Step {
+    pub(super) now_ms: u64,
+    pub(super) replies: Vec<(Ticket, Outcome)>,
+    /// The replies that must wait until the group's current generation is durable.
+    pub(super) durable_replies: Vec<(Ticket, Outcome)>,
+    pub(super) must_store: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Stable,
+    Joining {
+        not_before_ms: u64,
+        deadline_ms: u64,
+    },
+    Syncing {
+        deadline_ms: u64,
+    },
+}
+
+/// Its encoding is part of the stored format.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Membership {
+    generation: i32,
+    pub(super) protocol_type: String,
+    protocol: String,
+    leader: String,
+    members: BTreeMap<String, Member>,
+    /// The time at which the last member left.
+    pub(super) empty_since_ms: u64,
+    #[serde(skip)]
+    phase: Phase,
+    /// The IDs that were given to clients that have not joined yet, with their expiry times.
+    #[serde(skip)]
+    offered_ids: BTreeMap<String, u64>,
+}
+
+/// Its encoding is part of the stored format.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Member {
+    join: Join,
+    assignment: Bytes,
+    #[serde(skip)]
+    last_contact_ms: u64,
+    /// Its join or sync request that has no reply yet, depending on the phase.
+    #[serde(skip)]
+    waiting: Option<Ticket>,
+}
+
+impl Join {
+    fn size(&self) -> usize {
+        let names = [&self.client_id, &self.client_host, &self.protocol_type].map(String::len);
+        let protocols = self.protocols.iter().map(|(name, metadata)| name.len() + metadata.len());
+        MEMBER_BYTES + names.into_iter().chain(protocols).sum::<usize>()
+    }
+
+    fn metadata(&self, protocol: &str) -> Option<&Bytes> {
+        self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, metadata)| metadata)
+    }
+
+    fn session_timeout_ms(&self) -> u64 {
+        self.session_timeout_ms.unsigned_abs().into()
+    }
+}
+
+impl Member {
+    /// Ends the request that the member waits for, if there is one.
+    fn interrupt(&mut self, error: ErrorCode, step: &mut Step) {
+        if let Some(ticket) = self.waiting.take() {
+            self.last_contact_ms = step.now_ms;
+            step.replies.push((ticket, Err(error)));
+        }
+    }
+}
+
+impl Membership {
+    pub(super) fn has_members(&self) -> bool {
+        !self.members.is_empty()
+    }
+
+    /// Returns true if the group has timers.
+    pub(super) fn is_active(&self) -> bool {
+        self.has_members() || !self.offered_ids.is_empty()
+    }
+
+    /// Returns true once a member has joined.
+    pub(super) fn is_used(&self) -> bool {
+        self.has_members() || self.generation > 0
+    }
+
+    pub(super) fn size(&self) -> usize {
+        let members = self.members.values().map(|it| it.join.size() + it.assignment.len());
+        members.sum::<usize>() + self.offered_ids.len() * MEMBER_BYTES
+    }
+
+    /// Gives the members of a loaded group a full session.
+    pub(super) fn restart_sessions(&mut self, now_ms: u64) {
+        self.members.values_mut().for_each(|member| member.last_contact_ms = now_ms);
+    }
+
+    /// `new_id` is for a new member. The first one waits `initial_delay_ms` for others.
+    pub(super) fn join(
+        &mut self,
+        ticket: Ticket,
+        mut join: Join,
+        (new_id, initial_delay_ms): (String, u64),
+        step: &mut Step,
+    ) -> Result<(), ErrorCode> {
+        let previous_id = self.admit(&join)?;
+        if join.member_id.is_empty() && join.instance_id.is_none() && join.can_repeat_with_id {
+            self.offered_ids.insert(new_id.clone(), step.now_ms + join.session_timeout_ms());
+            step.replies.push((ticket, Ok(GroupReply::MemberIdRequired(new_id))));
+            return Ok(());
+        }
+        let id = Some(std::mem::take(&mut join.member_id)).filter(|id| !id.is_empty());
+        let (id, is_first) = (id.unwrap_or(new_id), !self.has_members());
+        self.offered_ids.remove(&id);
+        let mut member =
+            previous_id.as_ref().and_then(|id| self.members.remove(id)).unwrap_or_default();
+        let is_replacement = previous_id.as_ref().is_some_and(|previous| *previous != id);
+        let error = if is_replacement {
+            ErrorCode::FencedInstanceId
+        } else {
+            ErrorCode::RebalanceInProgress
+        };
+        member.interrupt(error, step);
+        let is_unchanged = member.join.protocols == join.protocols;
+        self.protocol_type.clone_from(&join.protocol_type);
+        self.members.insert(id.clone(), Member { join, last_contact_ms: step.now_ms, ..member });
+
+        let keeps_generation = match self.phase {
+            Phase::Stable if is_replacement => self.select_protocol() == self.protocol,
+            // The leader joins again when it has a reason for a new assignment.
+            Phase::Stable => is_unchanged && id != self.leader,
+            Phase::Syncing { .. } => is_unchanged && !is_replacement,
+            Phase::Joining { .. } => false,
+        };
+        // A static member that replaces the leader learns the old ID, so that it assigns nothing.
+        let reply = keeps_generation.then(|| Ok(GroupReply::Joined(self.joined(&id))));
+        if previous_id.as_ref() == Some(&self.leader) {
+            self.leader.clone_from(&id);
+        }
+        if let Some(reply) = reply {
+            step.must_store |= is_replacement;
+            step.durable_replies.push((ticket, reply));
+            return Ok(());
+        }
+        self.start_rebalance(if is_first { initial_delay_ms } else { 0 }, step);
+        self.members.entry(id).and_modify(|member| member.waiting = Some(ticket));
+        Ok(())
+    }
+
+    /// Validates a join. Returns the ID under which the client is a member already.
+    fn admit(&self, join: &Join) -> Result<Option<String>, ErrorCode> {
+        if !(MIN_SESSION_TIMEOUT_MS..=MAX_SESSION_TIMEOUT_MS).contains(&join.session_timeout_ms) {
+            return Err(ErrorCode::InvalidSessionTimeout);
+        }
+        if join.instance_id.as_ref().is_some_and(|id| id.len() > MAX_NAME_BYTES) {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        let previous_id = match join.member_id.as_str() {
+            "" => self.static_member(join.instance_id.as_ref()).cloned(),
+            id if self.offered_ids.contains_key(id) && join.instance_id.is_none() => None,
+            id => self.check_id(id, join.instance_id.as_ref()).map(|()| Some(id.to_owned()))?,
+        };
+        let others = || {
+            let others = self.members.iter().filter(|(id, _)| Some(*id) != previous_id.as_ref());
+            others.map(|(_, member)| &member.join)
+        };
+        let is_shared =
+            |(name, _): &(String, Bytes)| others().all(|it| it.metadata(name).is_some());
+        if join.protocol_type.is_empty()
+            || join.protocols.len() > MAX_PROTOCOLS
+            || !join.protocols.iter().any(is_shared)
+            || others().any(|other| other.protocol_type != join.protocol_type)
+        {
+            return Err(ErrorCode::InconsistentGroupProtocol);
+        }
+        let offered = if join.member_id.is_empty() { self.offered_ids.len() } else { 0 };
+        let size = others().chain([join]).map(Join::size).sum::<usize>();
+        if others().count().max(offered) >= MAX_MEMBERS || size > MAX_METADATA_BYTES {
+            return Err(ErrorCode::GroupMaxSizeReached);
+        }
+        Ok(previous_id)
+    }
+
+    fn static_member(&self, instance_id: Option<&String>) -> Option<&String> {
+        let instance_id = Some(instance_id?);
+        let mut members = self.members.iter();
+        members.find(|(_, it)| it.join.instance_id.as_ref() == instance_id).map(|(id, _)| id)
+    }
+
+    fn check_id(&self, id: &str, instance_id: Option<&String>) -> Result<(), ErrorCode> {
+        match self.static_member(instance_id) {
+            Some(current) if current != id => Err(ErrorCode::FencedInstanceId),
+            _ if self.members.contains_key(id) => Ok(()),
+            _ => Err(ErrorCode::UnknownMemberId),
+        }
+    }
+
+    /// Checks that the sender is a member of the current generation, and extends its session.
+    fn contact(&mut self, sender: &MemberRef, now_ms: u64) -> Result<&mut Member, ErrorCode> {
+        self.check_id(&sender.id, sender.instance_id.as_ref())?;
+        if sender.generation != self.generation {
+            return Err(ErrorCode::IllegalGeneration);
+        }
+        let member = self.members.get_mut(&sender.id).ok_or(ErrorCode::UnknownMemberId)?;
+        member.last_contact_ms = now_ms;
+        Ok(member)
+    }
+
+    pub(super) fn heartbeat(&mut self, sender: &MemberRef, now_ms: u64) -> Result<(), ErrorCode> {
+        self.contact(sender, now_ms)?;
+        match self.phase {
+            Phase::Joining { .. } => Err(ErrorCode::RebalanceInProgress),
+            Phase::Stable | Phase::Syncing { .. } => Ok(()),
+        }
+    }
+
+    /// Members commit while a rebalance is prepared. A client outside the group may commit only
+    /// while it is empty.
+    pub(super) fn check_commit(
+        &mut self,
+        sender: &MemberRef,
+        now_ms: u64,
+    ) -> Result<(), ErrorCode> {
+        if sender.generation < 0 && !self.has_members() {
+            return Ok(());
+        }
+        self.contact(sender, now_ms)?;
+        match self.phase {
+            Phase::Syncing { .. } => Err(ErrorCode::RebalanceInProgress),
+            Phase::Stable | Phase::Joining { .. } => Ok(()),
+        }
+    }
+
+    pub(super) fn sync(
+        &mut self,
+        ticket: Ticket,
+        sender: &MemberRef,
+        assignments: Vec<(String, Bytes)>,
+        step: &mut Step,
+    ) -> Result<(), ErrorCode> {
+        self.heartbeat(sender, step.now_ms)?;
+        if assignments.iter().map(|(_, it)| it.len()).sum::<usize>() > MAX_METADATA_BYTES {
+            return Err(ErrorCode::GroupMaxSizeReached);
+        }
+        let member = self.contact(sender, step.now_ms)?;
+        member.interrupt(ErrorCode::RebalanceInProgress, step);
+        member.waiting = Some(ticket);
+        if self.phase != Phase::Stable {
+            if sender.id != self.leader {
+                return Ok(());
+            }
+            let mut assignments = BTreeMap::from_iter(assignments);
+            for (id, member) in &mut self.members {
+                member.assignment = assignments.remove(id).unwrap_or_default();
+            }
+            (self.phase, step.must_store) = (Phase::Stable, true);
+        }
+        for member in self.members.values_mut() {
+            if let Some(ticket) = member.waiting.take() {
+                member.last_contact_ms = step.now_ms;
+                let reply = Ok(GroupReply::Assigned(member.assignment.clone()));
+                step.durable_replies.push((ticket, reply));
+            }
+        }
+        Ok(())
+    }
+
+    /// An administrator names a static member only by its instance ID.
+    pub(super) fn leave(&mut self, member: &MemberRef, step: &mut Step) -> Result<(), ErrorCode> {
+        let by_instance = self.static_member(member.instance_id.as_ref());
+        let id = by_instance.filter(|_| member.id.is_empty()).unwrap_or(&member.id).clone();
+        if self.offered_ids.remove(&id).is_none() {
+            self.check_id(&id, member.instance_id.as_ref())?;
+            self.remove(|other, _| other == id, step);
+        }
+        Ok(())
+    }
+
+    /// Removes the members that match, and starts a rebalance if there were any.
+    fn remove(&mut self, matches: impl Fn(&str, &Member) -> bool, step: &mut Step) {
+        let removed: Vec<_> =
+            self.members.extract_if(.., |id, member| matches(id, member)).collect();
+        if !removed.is_empty() {
+            self.start_rebalance(0, step);
+        }
+        removed.into_iter().for_each(|(_, mut it)| it.interrupt(ErrorCode::UnknownMemberId, step));
+    }
+
+    fn rebalance_deadline_ms(&self, now_ms: u64) -> u64 {
+        let timeouts = self.members.values().map(|member| member.join.rebalance_timeout_ms);
+        now_ms + timeouts.max().and_then(|longest| u64::try_from(longest).ok()).unwrap_or(0)
+    }
+
+    fn start_rebalance(&mut self, delay_ms: u64, step: &mut Step) {
+        if matches!(self.phase, Phase::Joining { .. }) {
+            return;
+        }
+        for member in self.members.values_mut() {
+            member.interrupt(ErrorCode::RebalanceInProgress, step);
+        }
+        let deadline_ms = self.rebalance_deadline_ms(step.now_ms);
+        let not_before_ms = deadline_ms.min(step.now_ms + delay_ms);
+        self.phase = Phase::Joining { not_before_ms, deadline_ms };
+    }
+
+    /// Removes the members that have missed a deadline, and completes a join that is ready.
+    pub(super) fn advance(&mut self, step: &mut Step) {
+        let (now_ms, phase) = (step.now_ms, self.phase);
+        self.offered_ids.retain(|_, expiry_ms| now_ms < *expiry_ms);
+        let is_late = |member: &Member| match phase {
+            // A static member keeps its partitions until its session expires.
+            Phase::Joining { deadline_ms, .. } => {
+                deadline_ms <= now_ms && member.join.instance_id.is_none()
+            }
+            Phase::Syncing { deadline_ms } => deadline_ms <= now_ms,
+            Phase::Stable => false,
+        };
+        let has_expired = |it: &Member| it.last_contact_ms + it.join.session_timeout_ms() <= now_ms;
+        self.remove(|_, it| it.waiting.is_none() && (has_expired(it) || is_late(it)), step);
+
+        let Phase::Joining { not_before_ms, deadline_ms } = self.phase else { return };
+        let joined = self.members.values().filter(|member| member.waiting.is_some()).count();
+        if !self.has_members() {
+            let (generation, protocol_type) =
+                (self.generation.saturating_add(1), self.protocol_type.clone());
+            let offered_ids = std::mem::take(&mut self.offered_ids);
+            *self = Self {
+                generation,
+                protocol_type,
+                empty_since_ms: now_ms,
+                offered_ids,
+                ..Self::default()
+            };
+            step.must_store = true;
+        } else if joined == self.members.len() && not_before_ms <= now_ms
+            || joined > 0 && deadline_ms <= now_ms
+        {
+            self.start_generation(step);
+        }
+    }
+
+    fn start_generation(&mut self, step: &mut Step) {
+        (self.generation, self.protocol) =
+            (self.generation.saturating_add(1), self.select_protocol());
+        self.phase = Phase::Syncing {
+            deadline_ms: self.rebalance_deadline_ms(step.now_ms).max(step.now_ms + 1),
+        };
+        let mut joined = Vec::new();
+        for (id, member) in &mut self.members {
+            if let Some(ticket) = member.waiting.take() {
+                member.last_contact_ms = step.now_ms;
+                joined.push((id.clone(), ticket));
+            }
+        }
+        if let Some((first, _)) = joined.first()
+            && joined.iter().all(|(id, _)| *id != self.leader)
+        {
+            self.leader.clone_from(first);
+        }
+        for (id, ticket) in joined {
+            step.replies.push((ticket, Ok(GroupReply::Joined(self.joined(&id)))));
+        }
+    }
+
+    /// Each member votes for its first protocol that all members support.
+    fn select_protocol(&self) -> String {
+        let joins = || self.members.values().map(|member| &member.join);
+        let names = joins().take(1).flat_map(|join| &join.protocols).map(|(name, _)| name);
+        let shared = names.filter(|name| joins().all(|join| join.metadata(name).is_some()));
+        let mut votes: BTreeMap<_, usize> = shared.map(|name| (name, 0)).collect();
+        for join in joins() {
+            if let Some((name, _)) = join.protocols.iter().find(|it| votes.contains_key(&it.0)) {
+                *votes.entry(name).or_default() += 1;
+            }
+        }
+        votes.into_iter().max_by_key(|(_, votes)| *votes).map(|it| it.0.clone()).unwrap_or_default()
+    }
+
+    fn joined(&self, id: &str) -> Joined {
+        Joined {
+            generation: self.generation,
+            protocol: self.protocol.clone(),
+            leader: self.leader.clone(),
+            member_id: id.to_owned(),
+            members: if id == self.leader { self.describe().members } else { Vec::new() },
+        }
+    }
+
+    pub(super) fn describe(&self) -> Description {
+        let state = match self.phase {
+            Phase::Stable if self.has_members() => State::Stable,
+            Phase::Stable => State::Empty,
+            Phase::Joining { .. } => State::PreparingRebalance,
+            Phase::Syncing { .. } => State::CompletingRebalance,
+        };
+        let members =
+            self.members.iter().map(|(id, Member { join, assignment, .. })| MemberDescription {
+                id: id.clone(),
+                instance_id: join.instance_id.clone(),
+                client_id: join.client_id.clone(),
+                client_host: join.client_host.clone(),
+                metadata: join.metadata(&self.protocol).cloned().unwrap_or_default(),
+                assignment: if state == State::Stable { assignment.clone() } else { Bytes::new() },
+            });
+        let (protocol_type, protocol) = (self.protocol_type.clone(), self.protocol.clone());
+        Description { state, protocol_type, protocol, members: members.collect() }
+    }
+}

@@ -1,0 +1,231 @@
+use bytes::Bytes;
+use proptest::prelude::*;
+
+use super::*;
+
+const SESSION_MS: u64 = 10_000;
+const REBALANCE_MS: u64 = 30_000;
+
+/// A coordinator of the group `g`, with its log.
+#[derive(Default)]
+struct Fixture {
+    coordinator: Coordinator,
+    log: Vec<StoredRecord>,
+    replies: BTreeMap<Ticket, Outcome>,
+    tickets: Ticket,
+    now_ms: u64,
+}
+
+impl Fixture {
+    fn start(&mut self, request: GroupRequest) -> Ticket {
+        self.tickets += 1;
+        self.coordinator.handle(self.tickets, "g", request, self.now_ms);
+        self.tickets
+    }
+
+    fn flush(&mut self) {
+        for write in self.coordinator.take_writes() {
+            self.log.extend_from_slice(write.records());
+            self.coordinator.complete(write, self.now_ms);
+        }
+        for (ticket, outcome) in self.coordinator.take_replies() {
+            assert_eq!(self.replies.insert(ticket, outcome), None, "a second reply");
+        }
+    }
+
+    fn reply(&mut self, ticket: Ticket) -> Option<Outcome> {
+        self.flush();
+        self.replies.get(&ticket).cloned()
+    }
+
+    fn call(&mut self, request: GroupRequest) -> Outcome {
+        let ticket = self.start(request);
+        self.reply(ticket).unwrap()
+    }
+
+    fn advance(&mut self, ms: u64) {
+        self.now_ms += ms;
+        self.coordinator.tick(self.now_ms);
+        self.flush();
+    }
+
+    fn fail_over(&mut self) {
+        self.coordinator = Coordinator::new(self.tickets, 0);
+        for (key, value) in &self.log {
+            self.coordinator.load(key, value, self.now_ms).unwrap();
+        }
+    }
+
+    fn member(&mut self, join: Ticket) -> MemberRef {
+        let Some(Ok(GroupReply::Joined(joined))) = self.reply(join) else { panic!("not joined") };
+        MemberRef { generation: joined.generation, id: joined.member_id, instance_id: None }
+    }
+
+    /// Makes a member the only one of the group, with the assignment `all`.
+    fn sole_member(&mut self, instance_id: Option<&str>) -> MemberRef {
+        let ticket = self.start(join("", instance_id));
+        let member = MemberRef { instance_id: instance_id.map(Into::into), ..self.member(ticket) };
+        let sync = GroupRequest::Sync(member.clone(), vec![(member.id.clone(), "all".into())]);
+        assert_eq!(self.call(sync), assigned("all"));
+        member
+    }
+
+    fn offsets(&mut self) -> Vec<i64> {
+        let Ok(GroupReply::Offsets(offsets)) = self.call(GroupRequest::Offsets) else { panic!() };
+        offsets.iter().map(|(_, committed)| committed.offset).collect()
+    }
+
+    fn state(&mut self) -> State {
+        let Ok(GroupReply::Described(group)) = self.call(GroupRequest::Describe) else { panic!() };
+        group.state
+    }
+}
+
+fn join(member_id: &str, instance_id: Option<&str>) -> GroupRequest {
+    GroupRequest::Join(Box::new(Join {
+        member_id: member_id.into(),
+        instance_id: instance_id.map(Into::into),
+        session_timeout_ms: SESSION_MS.try_into().unwrap(),
+        rebalance_timeout_ms: REBALANCE_MS.try_into().unwrap(),
+        protocol_type: "consumer".into(),
+        protocols: vec![("range".into(), "topics".into())],
+        ..Join::default()
+    }))
+}
+
+fn commit(member: &MemberRef, offset: i64) -> GroupRequest {
+    let committed = Committed { offset, ..Committed::default() };
+    GroupRequest::Commit(member.clone(), vec![(("t".into(), 0), committed)])
+}
+
+fn heartbeat(member: &MemberRef) -> GroupRequest {
+    GroupRequest::Heartbeat(member.clone())
+}
+
+fn assigned(assignment: &'static str) -> Outcome {
+    Ok(GroupReply::Assigned(Bytes::from(assignment)))
+}
+
+#[test]
+fn new_member_starts_rebalance_that_fences_old_generation() {
+    let mut group = Fixture::default();
+    let old = group.sole_member(None);
+    let second = group.start(join("", None));
+    assert_eq!(group.call(heartbeat(&old)), Err(ErrorCode::RebalanceInProgress));
+    assert_eq!((group.call(commit(&old, 5)), group.reply(second)), (Ok(GroupReply::Done), None));
+
+    let first = group.start(join(&old.id, None));
+    let (leader, follower) = (group.member(first), group.member(second));
+    assert_eq!(group.call(commit(&old, 6)), Err(ErrorCode::IllegalGeneration));
+    assert_eq!(group.call(commit(&leader, 6)), Err(ErrorCode::RebalanceInProgress));
+    let waiting = group.start(GroupRequest::Sync(follower.clone(), Vec::new()));
+    group.start(GroupRequest::Sync(leader, vec![(follower.id, "half".into())]));
+    assert_eq!(group.coordinator.take_replies(), [], "the generation is not durable yet");
+    assert_eq!((group.reply(waiting), group.offsets()), (Some(assigned("half")), vec![5]));
+}
+
+#[test]
+fn generation_and_offsets_survive_failover_until_session_expires() {
+    let mut group = Fixture::default();
+    let member = group.sole_member(None);
+    group.call(commit(&member, 7)).unwrap();
+    group.advance(SESSION_MS - 1);
+    group.fail_over();
+    group.advance(SESSION_MS - 1);
+    assert_eq!((group.call(heartbeat(&member)), group.offsets()), (Ok(GroupReply::Done), vec![7]));
+    assert_eq!(group.call(commit(&MemberRef::default(), 0)), Err(ErrorCode::UnknownMemberId));
+    assert_eq!(group.call(GroupRequest::Delete), Err(ErrorCode::NonEmptyGroup));
+
+    group.advance(SESSION_MS);
+    group.fail_over();
+    assert_eq!(group.call(heartbeat(&member)), Err(ErrorCode::UnknownMemberId));
+    group.call(commit(&MemberRef::default(), 0)).unwrap();
+    assert_eq!((group.state(), group.offsets()), (State::Empty, vec![0]));
+    group.call(GroupRequest::Delete).unwrap();
+    group.fail_over();
+    assert_eq!((group.state(), group.coordinator.bytes), (State::Dead, 0));
+}
+
+#[test]
+fn static_member_returns_without_rebalance_and_fences_its_predecessor() {
+    let mut group = Fixture::default();
+    let old = group.sole_member(Some("a"));
+    let ticket = group.start(join("", Some("a")));
+    let new = group.member(ticket);
+    group.fail_over();
+    assert_eq!(new.generation, old.generation);
+    assert_eq!(group.call(GroupRequest::Sync(new, Vec::new())), assigned("all"));
+    assert_eq!(group.call(commit(&old, 1)), Err(ErrorCode::FencedInstanceId));
+}
+
+#[test]
+fn member_that_does_not_join_again_is_removed_at_rebalance_timeout() {
+    let mut group = Fixture::default();
+    let stuck = group.sole_member(None);
+    let second = group.start(join("", None));
+    for _ in 0..6 {
+        assert_eq!(group.call(heartbeat(&stuck)), Err(ErrorCode::RebalanceInProgress));
+        assert_eq!(group.reply(second), None);
+        group.advance(REBALANCE_MS / 6);
+    }
+    assert_eq!(group.member(second).generation, 2);
+    assert_eq!(group.call(heartbeat(&stuck)), Err(ErrorCode::UnknownMemberId));
+}
+
+#[test]
+fn expiry_spares_group_with_members_but_not_its_deleted_topics() {
+    let mut group = Fixture::default();
+    let member = group.sole_member(None);
+    for (is_deleted, expected) in [(false, &[1][..]), (true, &[])] {
+        group.call(commit(&member, 1)).unwrap();
+        group.coordinator.expire(u64::MAX, |_, _| is_deleted);
+        group.flush();
+        assert_eq!(group.offsets(), expected);
+    }
+    group.advance(SESSION_MS);
+    for (before_ms, expected) in [(SESSION_MS, State::Empty), (SESSION_MS + 1, State::Dead)] {
+        group.coordinator.expire(before_ms, |_, _| false);
+        group.flush();
+        assert_eq!(group.state(), expected);
+    }
+}
+
+/// Existing logs contain these bytes.
+#[test]
+fn stored_format_1_is_stable() {
+    let mut group = Fixture { now_ms: 9, ..Fixture::default() };
+    let member = group.sole_member(Some("a"));
+    group.call(commit(&member, 7)).unwrap();
+    let generation = b"\x01\x02\x08consumer\x05range\x14a-0000000000000000-1\x01\
+        \x14a-0000000000000000-1\x00\x01\x01a\x00\x00\xa0\x9c\x01\xe0\xd4\x03\x08consumer\
+        \x01\x05range\x06topics\x00\x03all\x00";
+    let expected = [("g/g", &generation[..]), ("o/t/0/g", b"\x01\x0e\x00\x00\x09")];
+    assert_eq!(group.log, expected.map(|(key, value)| (key.to_owned(), value.to_vec())));
+    assert_eq!(group.coordinator.load("g/g", b"\x02", 0), Err(UnknownFormat));
+}
+
+proptest! {
+    #[test]
+    fn every_request_gets_one_reply(
+        steps in prop::collection::vec((0..7, any::<prop::sample::Index>(), 0..6_000_u64), 0..60),
+    ) {
+        let mut group = Fixture::default();
+        for (kind, pick, pause_ms) in steps {
+            let joined = group.replies.iter().filter(|(_, it)| matches!(it, Ok(GroupReply::Joined(_))));
+            let recent: Vec<_> = joined.rev().take(3).map(|(ticket, _)| *ticket).collect();
+            let member = if recent.is_empty() { MemberRef::default() } else { group.member(*pick.get(&recent)) };
+            group.start(match kind {
+                0 => join("", None),
+                1 => join("", Some(*pick.get(&["a", "b"]))),
+                2 => join(&member.id, None),
+                3 | 4 => GroupRequest::Sync(member, Vec::new()),
+                5 => GroupRequest::Leave(vec![member]),
+                _ => commit(&member, 1),
+            });
+            group.advance(pause_ms);
+        }
+        (0..10).for_each(|_| group.advance(REBALANCE_MS));
+        prop_assert_eq!(group.replies.len() as u64, group.tickets);
+        prop_assert!(!group.coordinator.has_timers());
+    }
+}

@@ -1,0 +1,23 @@
+//! The server side of the Kafka protocol, <https://kafka.apache.org/protocol>, without I/O.
+//!
+//! - [`messages`]: decodes requests and encodes responses, for the versions in [`messages::APIS`].
+//! - [`batch`]: record batches of format version 2.
+//! - [`group`]: the coordinator of consumer groups, for the classic group protocol.
+//!
+//! The crate does not use `kafka-protocol`. Its release 0.18 has 91,000 lines without a feature per
+//! API, drops repeated record headers, and allocates any array length that a client claims.
+//!
+//! **Invariant:** the memory for decoding is proportional to the bytes that were received, or to a
+//! limit that the caller passes.
+
+pub mod batch;
+mod compression;
+mod error;
+pub mod group;
+pub mod messages;
+mod partitioner;
+mod wire;
+
+pub use error::{Error, ErrorCode};
+pub use partitioner::partition_for_key;
+pub use wire::DecodeError;
