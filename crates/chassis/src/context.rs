@@ -28,6 +28,7 @@ use crate::health::Health;
 use crate::limit_overrides::LimitOverrides;
 use crate::mutex::lock;
 use crate::progress::Progress;
+use crate::raw_handler::{RawHandler, RawStream};
 use crate::start_error::StartError;
 
 /// The settings and shared facilities that a service's start function receives.
@@ -254,12 +255,13 @@ pub struct Listeners {
     routers: Mutex<BTreeMap<&'static str, Router>>,
     conventions: Mutex<BTreeMap<&'static str, ConventionsSlot>>,
     traffic: Mutex<(Router, FastPath)>,
+    raw_handlers: Mutex<BTreeMap<&'static str, RawHandler>>,
 }
 
 impl Listeners {
     pub(crate) fn new(endpoints: Vec<Endpoint>) -> Self {
-        let (routers, conventions, traffic) = Default::default();
-        Self { endpoints, routers, conventions, traffic }
+        let (routers, conventions, traffic, raw_handlers) = Default::default();
+        Self { endpoints, routers, conventions, traffic, raw_handlers }
     }
 
     /// Makes the listener `name` follow the conventions of a compatible API. Call it first in the
@@ -278,6 +280,21 @@ impl Listeners {
         lock(&self.routers).insert(name, router);
     }
 
+    /// Makes `serve` serve each connection of the [raw listener](crate::config::Listener::raw) `name`.
+    /// It also gets the client's address, and must return soon after the drain has started. Only the
+    /// first call has an effect.
+    pub fn serve_raw(
+        &self,
+        name: &'static str,
+        serve: impl Fn(Box<dyn RawStream>, SocketAddr) -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) {
+        let _ = self.raw_handler(name).0.set(Box::new(serve));
+    }
+
+    pub(crate) fn raw_handler(&self, name: &'static str) -> RawHandler {
+        lock(&self.raw_handlers).entry(name).or_default().clone()
+    }
+
     /// Sets the routes of the client listener of a service that has a
     /// [`Listener::ADMIN`](crate::config::Listener::ADMIN).
     pub fn serve_traffic(&self, router: Router, fast_path: FastPath) {
@@ -291,7 +308,8 @@ impl Listeners {
     /// Returns the bound addresses of the listener `name`, with their actual ports.
     #[must_use]
     pub fn addresses(&self, name: &'static str) -> Vec<SocketAddr> {
-        let named = self.endpoints.iter().filter(|it| it.purpose == Purpose::Named(name));
+        let purposes = [Purpose::Named(name), Purpose::Raw(name)];
+        let named = self.endpoints.iter().filter(|it| purposes.contains(&it.purpose));
         named.map(|endpoint| endpoint.address).collect()
     }
 

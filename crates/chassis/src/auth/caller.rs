@@ -45,7 +45,8 @@ impl Caller {
     }
 
     /// Returns a future that resolves when the token [is revoked](Self::is_revoked).
-    pub(crate) fn revocation(&self) -> Option<WaitForCancellationFutureOwned> {
+    #[must_use]
+    pub fn revocation(&self) -> Option<WaitForCancellationFutureOwned> {
         self.0.as_ref().map(|grant| grant.revoked.clone().cancelled_owned())
     }
 

@@ -93,6 +93,19 @@ struct Shared {
 }
 
 impl Budget {
+    /// Creates an empty charge, for a buffer of a protocol that the middleware does not serve.
+    #[must_use]
+    pub fn charge(&self) -> Charge {
+        Charge::new(self.clone())
+    }
+
+    /// Runs `work` as if it were an HTTP handler, so that [`reserve`] and [`Charge::current`] apply.
+    /// Its reservations end when it returns.
+    pub async fn scoped<T>(&self, mut work: impl Future<Output = T> + Unpin) -> T {
+        let mut scope = Scope::new(self.clone());
+        std::future::poll_fn(|cx| scope.enter(|| std::pin::Pin::new(&mut work).poll(cx))).await
+    }
+
     /// Creates a budget of `limit` bytes and registers its metrics.
     pub(crate) fn new(limit: u64, metrics: &Registry) -> Self {
         let rejections = metrics.counter(

@@ -17,6 +17,7 @@ const EXTRA_PEER_LISTEN: &str = "extra_peer_listen";
 pub struct Listener {
     name: &'static str,
     addresses: Vec<String>,
+    is_raw: bool,
 }
 
 impl Listener {
@@ -34,7 +35,19 @@ impl Listener {
     /// `http://` or `https://`.
     #[must_use]
     pub fn new(name: &'static str, addresses: impl IntoIterator<Item = String>) -> Self {
-        Self { name, addresses: addresses.into_iter().collect() }
+        Self { name, addresses: addresses.into_iter().collect(), is_raw: false }
+    }
+
+    /// Declares a listener for another protocol than HTTP, which the service serves with
+    /// [`Listeners::serve_raw`](crate::Listeners::serve_raw). It shares only the connection limits,
+    /// the TLS settings and the drain. The service must authenticate its clients.
+    #[must_use]
+    pub fn raw(name: &'static str, addresses: impl IntoIterator<Item = String>) -> Self {
+        Self { is_raw: true, ..Self::new(name, addresses) }
+    }
+
+    const fn purpose(&self) -> Purpose {
+        if self.is_raw { Purpose::Raw(self.name) } else { Purpose::Named(self.name) }
     }
 }
 
@@ -45,6 +58,8 @@ pub(crate) enum Purpose {
     Peers,
     /// Those of the [`Listener`] with this name.
     Named(&'static str),
+    /// None, because the [`Listener`] with this name has another protocol.
+    Raw(&'static str),
 }
 
 /// One address on which the node listens.
@@ -61,7 +76,12 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     pub(crate) fn scheme(&self) -> &'static str {
-        if self.is_tls { "https" } else { "http" }
+        match (self.purpose, self.is_tls) {
+            (Purpose::Raw(_), true) => "tls",
+            (Purpose::Raw(_), false) => "tcp",
+            (_, true) => "https",
+            (_, false) => "http",
+        }
     }
 }
 
@@ -89,7 +109,7 @@ pub(super) fn endpoints(
         (EXTRA_PEER_LISTEN, Purpose::Peers, &base.extra_peer_listen),
         (Listener::METRICS, Purpose::Named(Listener::METRICS), &base.metrics_listen),
     ];
-    let own = listeners.iter().map(|it| (it.name, Purpose::Named(it.name), &it.addresses));
+    let own = listeners.iter().map(|it| (it.name, it.purpose(), &it.addresses));
     for (key, purpose, addresses) in shared.into_iter().chain(own) {
         for text in addresses {
             let (address, is_tls) =
@@ -108,6 +128,9 @@ fn parse(text: &str, purpose: Purpose, base: &BaseSettings) -> Result<(SocketAdd
         _ => ("tls", base.tls.is_on()),
     };
     let (address, is_tls) = match text.split_once("://") {
+        Some((scheme, _)) if matches!(purpose, Purpose::Raw(_)) => {
+            return Err(format!("remove `{scheme}://` from `{text}`; the listener follows [tls]"));
+        }
         Some(("https", _)) if !has_tls => {
             return Err(format!("`{text}` requires {table}.certificate_file"));
         }

@@ -9,6 +9,7 @@ mod body_prefetch;
 mod certificate;
 mod connection;
 mod connection_state;
+pub(crate) mod raw;
 mod rejection;
 mod response_body;
 pub(crate) mod routes;

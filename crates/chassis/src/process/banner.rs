@@ -42,7 +42,9 @@ fn banner(server: &Server, tracing: &str) -> String {
             Purpose::Peers => "peers",
             Purpose::Named(Listener::METRICS) => "metrics",
             Purpose::Named(Listener::ADMIN) => "admin",
-            Purpose::Named(name) => name.strip_suffix(".listen").unwrap_or(name),
+            Purpose::Named(name) | Purpose::Raw(name) => {
+                name.strip_suffix(".listen").unwrap_or(name)
+            }
         };
         line(name, &format!("{}://{}", endpoint.scheme(), endpoint.address));
     }

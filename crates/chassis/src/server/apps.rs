@@ -73,14 +73,25 @@ impl AppBuilder {
         let traffic = has_admin.then(|| Arc::new(traffic()));
         let (public, mut named) = (self.app(), BTreeMap::new());
         for Socket { endpoint, listener } in sockets {
+            let settings = self.listen_settings(tls.filter(|_| endpoint.is_tls).cloned());
             let app = match endpoint.purpose {
+                Purpose::Raw(name) => {
+                    let handler = context.listeners().raw_handler(name);
+                    listen::raw::spawn(
+                        &context.tasks,
+                        listener,
+                        handler,
+                        settings,
+                        shutdown.clone(),
+                    );
+                    continue;
+                }
                 Purpose::Named(Listener::ADMIN) => &public,
                 Purpose::Named(name) => named
                     .entry(name)
                     .or_insert_with(|| self.for_listener(context.listeners(), name).named_app()),
                 _ => traffic.as_ref().unwrap_or(&public),
             };
-            let settings = self.listen_settings(tls.filter(|_| endpoint.is_tls).cloned());
             let (app, shutdown) = (Arc::clone(app), shutdown.clone());
             listen::spawn(&context.tasks, listener, endpoint.purpose, app, settings, shutdown);
         }
