@@ -24,11 +24,14 @@ use crate::ids::Millis;
 
 /// The newest version of commands that this code writes and applies. No command has version 5,
 /// which brokers announced for a peer protocol feature.
-pub const VERSION: u8 = 8;
+pub const VERSION: u8 = 9;
 /// The oldest entry version that this release reads.
 pub const OLDEST: u8 = 3;
 /// Length of the version and the stamp.
 const HEADER_LEN: usize = 9;
+
+/// Follows an envelope without a dead-letter note if the body is only padding.
+const PADDED: u8 = 0xff;
 
 /// A command in a group's log.
 pub trait Command: Serialize {
@@ -146,6 +149,16 @@ impl Records {
         self.sizes.push(RecordSize { envelope, body: to_u32(body.len()) });
     }
 
+    /// Appends a record whose body reads as empty, but which a compacted partition does not take for a
+    /// tombstone. It must not be a dead letter, and needs entry version 9 on every broker.
+    pub fn push_empty(&mut self, envelope: &Envelope) {
+        self.push(envelope, &[]);
+        self.bytes.extend([PADDED, 0]);
+        if let Some(size) = self.sizes.last_mut() {
+            (size.envelope, size.body) = (size.envelope + 1, 1);
+        }
+    }
+
     /// Returns the encoded length in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
@@ -234,6 +247,8 @@ pub fn record(payload: &Bytes, at: usize, size: RecordSize) -> Option<Record> {
         postcard::take_from_bytes(&payload[at..body_at]).ok()?;
     if let Some(note) = &mut envelope.dead_letter {
         note.priority = rest.first().copied();
+    } else if rest == [PADDED] {
+        return Some(Record { envelope, body: Bytes::new() });
     }
     Some(Record { envelope, body: payload.slice(body_at..end) })
 }

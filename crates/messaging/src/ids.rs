@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Milliseconds since the Unix epoch. Always supplied by the caller; this crate reads no clock.
 pub type Millis = u64;
 
-/// A validated topic, subscription or queue name: 1 to 80 characters of `A-Z a-z 0-9 . _ -`, other
+/// A validated topic, subscription or queue name: 1 to 249 characters of `A-Z a-z 0-9 . _ -`, other
 /// than `.` and `..`. Names are case-sensitive, as in SQS.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -13,24 +13,26 @@ pub struct Name(String);
 
 /// A name has an invalid character or length.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid name `{shown}`: use 1 to 80 characters from A-Z, a-z, 0-9, `.`, `_` and `-`")]
+#[error("invalid name `{shown}`: use 1 to 249 characters from A-Z, a-z, 0-9, `.`, `_` and `-`")]
 pub struct InvalidName {
     shown: String,
 }
 
 impl Name {
-    /// Longest name, in bytes.
+    /// Longest name of a queue, in bytes.
     pub const MAX_BYTES: usize = 80;
+    /// Longest name of a topic, in bytes, as in Kafka.
+    pub const MAX_TOPIC_BYTES: usize = 249;
 
-    /// Returns true if the name is valid for a topic or subscription: at most 64 bytes and no upper
-    /// case. Only queues need the wider rule, for SQS clients.
+    /// Returns true if the name is valid for a subscription: at most 64 bytes and no upper case. A
+    /// topic with another name needs entry version 9.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         self.0.len() <= 64 && !self.0.bytes().any(|c| c.is_ascii_uppercase())
     }
 }
 
-names::impl_name!(Name, InvalidName, Name::MAX_BYTES);
+names::impl_name!(Name, InvalidName, Name::MAX_TOPIC_BYTES);
 
 /// The position of a message in its partition. The first is 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -71,10 +73,10 @@ mod tests {
 
     #[test]
     fn name_rejects_invalid_characters_and_lengths() {
-        for valid in ["a", "orders.created", "x_1-2", "Orders.fifo", &"a".repeat(80)] {
+        for valid in ["a", "orders.created", "x_1-2", "Orders.fifo", &"a".repeat(249)] {
             assert!(valid.parse::<Name>().is_ok(), "{valid}");
         }
-        for bad in ["", ".", "..", "a/b", "a b", "ä", "a\0", &"a".repeat(81)] {
+        for bad in ["", ".", "..", "a/b", "a b", "ä", "a\0", &"a".repeat(250)] {
             assert!(bad.parse::<Name>().is_err(), "{bad}");
         }
     }

@@ -15,6 +15,8 @@ pub(crate) const WITH_GAPS: u8 = 6;
 pub(crate) const EXTENDED: u8 = 7;
 /// A partition whose oldest span is partly purged: the purged prefix, then an [`EXTENDED`] snapshot.
 pub(crate) const PURGED: u8 = 8;
+/// A catalog with state for Kafka clients: that state, then a snapshot of an earlier version.
+pub(crate) const WITH_KAFKA: u8 = 9;
 
 pub(crate) fn encode(version: u8, state: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(state, vec![version]).expect("encoding state into a Vec cannot fail")
@@ -51,7 +53,7 @@ pub enum SnapshotError {
     /// The snapshot version is not supported.
     #[error(
         "unsupported snapshot version {version}: this release reads versions {VERSION} to \
-         {PURGED}; run the release that wrote the data directory"
+         {WITH_KAFKA}; run the release that wrote the data directory"
     )]
     Version {
         /// The version of the snapshot.

@@ -12,6 +12,7 @@ use crate::backup::Backups;
 use crate::catalog::CatalogAdmin;
 use crate::cluster::{ClusterAdmin, Member};
 use crate::config::{Limits, Settings};
+use crate::consumer_groups::ConsumerGroups;
 use crate::node::Node;
 use crate::peer_ops::PeerOps;
 use crate::queues::Queues;
@@ -33,6 +34,7 @@ pub(crate) struct Broker {
     pub(crate) catalog: Arc<CatalogAdmin>,
     pub(crate) topics: Topics,
     pub(crate) subscriptions: Subscriptions,
+    pub(crate) consumer_groups: ConsumerGroups,
     pub(crate) queues: Queues,
     pub(crate) request_reply: RequestReply,
     pub(crate) streams: Arc<Streams>,
@@ -76,6 +78,7 @@ impl Broker {
         Self {
             topics: Topics::new(&router),
             subscriptions: Subscriptions::new(&router, correlation),
+            consumer_groups: ConsumerGroups::new(&router, catalog.clone(), &config.kafka),
             request_reply: RequestReply::new(&router, catalog.clone(), queues.clone(), correlation),
             streams: Arc::new(Streams::new(&router, catalog.clone(), limits.max_waiters)),
             webhooks: Arc::new(Webhooks::new(&router, catalog.clone(), webhook_caller, config)),
@@ -101,6 +104,7 @@ impl Broker {
             catalog: self.catalog.clone(),
             backup_sessions: self.backups.sessions.clone(),
             endpoints: self.webhooks.endpoints.clone(),
+            shards: self.consumer_groups.shards.clone(),
         }
     }
 }

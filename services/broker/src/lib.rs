@@ -10,6 +10,7 @@
 //!
 //! - `start`: opens the data directory, builds the features and spawns the background tasks.
 //! - `handlers`: the native, SQS and Durable Streams HTTP APIs, and the peer listener.
+//! - `kafka`: the Kafka listener.
 //! - `broker`: one instance of each feature, as the state of the handlers.
 //! - `peer_ops`: the dispatch table for the requests of other brokers.
 //! - `cluster`: membership, reconciliation, replica placement and recovery.
@@ -17,6 +18,7 @@
 //! - `backlog`: the backlog gauges.
 //! - `maintenance`: the leader tasks of queues and partitions, including dead-lettering.
 //! - `webhooks`: push delivery of subscriptions.
+//! - `consumer_groups`: the coordinators of Kafka's consumer groups.
 //! - `streams`: Durable Streams.
 //! - `request_reply`: request-reply over queues.
 //! - `subscriptions`: pull, settle and seek.
@@ -32,7 +34,7 @@
 //! - `storage`: the state machines, and reads of messages from the WAL.
 //! - `sqs`: the I/O-free rules of the SQS protocol.
 //! - `trace`: messaging spans.
-//! - `encoding`: incoming messages, CloudEvents, JSON payloads and timestamps.
+//! - `encoding`: incoming messages, CloudEvents, Kafka records, JSON payloads and timestamps.
 //! - `error`: the shared error types and their problem codes.
 //! - `config_facade`: the released [`Config`], which [`start()`] converts into the settings.
 //! - `config`: the settings.
@@ -53,11 +55,13 @@ mod catalog;
 mod cluster;
 mod config;
 mod config_facade;
+mod consumer_groups;
 mod delivery;
 mod directory;
 mod encoding;
 mod error;
 mod handlers;
+mod kafka;
 mod maintenance;
 mod metrics;
 mod node;

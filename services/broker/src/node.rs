@@ -114,15 +114,17 @@ impl Node {
         Ok(self.catalog.query(|machine| machine.state.clone()).await?)
     }
 
+    /// Returns the directory once it has every acknowledged change of the catalog.
+    pub(crate) async fn current_directory(&self) -> Result<Arc<Directory>, LogError> {
+        self.wait_for_revision(self.catalog.query(|machine| machine.state.revision()).await?)
+            .await?;
+        Ok(self.directory())
+    }
+
     /// Fails unless every broker has announced this command version. The catalog then admits no older
     /// broker again.
     pub(crate) async fn require_version(&self, version: u8) -> Result<(), AdminError> {
-        let catalog = self.local_catalog().await?;
-        let mut brokers = catalog.brokers().values().map(|broker| &broker.announced);
-        match brokers.find(|broker| broker.version < u32::from(version)) {
-            Some(outdated) => Err(AdminError::Outdated { broker: outdated.name.clone() }),
-            None => Ok(()),
-        }
+        require_version(&self.local_catalog().await?, version)
     }
 
     /// Commits a cluster management command to the catalog, even if the disk is full.
@@ -148,5 +150,14 @@ impl Node {
     /// Encodes a command without records as a log entry, stamped with the current time.
     pub(crate) fn payload(&self, command: &impl frame::Command) -> Bytes {
         frame::encode(self.now_ms(), command, &Records::default())
+    }
+}
+
+/// See [`Node::require_version`].
+pub(crate) fn require_version(catalog: &Catalog, version: u8) -> Result<(), AdminError> {
+    let mut brokers = catalog.brokers().values().map(|broker| &broker.announced);
+    match brokers.find(|broker| broker.version < u32::from(version)) {
+        Some(outdated) => Err(AdminError::Outdated { broker: outdated.name.clone() }),
+        None => Ok(()),
     }
 }

@@ -12,12 +12,15 @@ use telemetry::trace::{Span, Value};
 use crate::backup::{Sessions, SourceRequest};
 use crate::catalog::{CatalogAdmin, CatalogWrite, configure};
 use crate::cluster::{RecoverReplica, TransferLeadership};
+use crate::consumer_groups::lag::CountFrom;
+use crate::consumer_groups::{GroupCall, Shards};
 use crate::delivery::span_links;
 use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::replicas::CompletenessQuery;
 use crate::route::peer_probe::TimeResponse;
 use crate::route::{GroupHandle as _, Op, OpKind, Propose, Router, wire};
+use crate::topics::batches;
 use crate::webhooks::{self, Endpoints};
 use crate::{queues, request_reply, streams, subscriptions, topics, trace};
 
@@ -27,6 +30,7 @@ pub(crate) struct PeerOps {
     pub(crate) catalog: Arc<CatalogAdmin>,
     pub(crate) backup_sessions: Arc<Sessions>,
     pub(crate) endpoints: Arc<Endpoints>,
+    pub(crate) shards: Arc<Shards>,
 }
 
 fn undecodable(part: &str) -> Problem {
@@ -40,8 +44,12 @@ impl PeerOps {
         let reject = |detail| Problem::new(Code::InvalidRequest, detail);
         let (header, op) = wire::decode_header(body).ok_or_else(|| undecodable("request"))?;
         self.router.check_header(&header).map_err(reject)?;
-        let group = header.group;
-        let reply = match header.kind {
+        self.execute(header.kind, header.group, op).await.ok_or_else(|| undecodable("operation"))
+    }
+
+    /// Returns `None` if the operation cannot be decoded.
+    async fn execute(&self, kind: OpKind, group: GroupId, op: &[u8]) -> Option<Vec<u8>> {
+        match kind {
             OpKind::ProposeToQueue => self.run::<Propose<QueueHandle>>(group, op).await,
             OpKind::ProposeToPartition => self.run::<Propose<PartitionHandle>>(group, op).await,
             OpKind::ConfigureQueue => self.run::<configure::ConfigureQueue>(group, op).await,
@@ -97,11 +105,18 @@ impl PeerOps {
             }
             OpKind::OldestLook => self.run::<topics::stats::OldestMessageQuery>(group, op).await,
             OpKind::Purge => self.run::<topics::purge::PurgePartition>(group, op).await,
+            OpKind::ReadBatches => self.run::<batches::ReadBatches>(group, op).await,
+            OpKind::WaitOnLeader => self.run::<batches::WaitOnLeader>(group, op).await,
+            OpKind::FindOffset => self.run::<batches::FindOffset>(group, op).await,
+            OpKind::FindLeader => self.run::<batches::FindLeader>(group, op).await,
+            OpKind::CountFrom => self.run::<CountFrom>(group, op).await,
+            OpKind::GroupCall => {
+                self.run_with::<_, GroupCall>(group, op, self.shards.clone()).await
+            }
             OpKind::WriteCatalog => self.write_catalog(op).await,
             OpKind::Backup => self.backup(group, op).await,
             OpKind::RecoverReplica => self.recover_replica(group, op).await,
-        };
-        reply.ok_or_else(|| undecodable("operation"))
+        }
     }
 
     /// Returns the reply to a peer's liveness probe.

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use chassis::auth::Rule;
-use chassis::config::{AuthSettings, BaseSettings};
+use chassis::config::{AuthSettings, BaseSettings, Listener};
 use chassis::{Context, Service, ServiceSettings, StartError, browser};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -13,7 +13,7 @@ use raft_node::{ClusterIdSource, MemberInfo};
 
 use crate::broker::Broker;
 use crate::cluster::{self, Member, Planner, Reconciler, ReplicaMover};
-use crate::config::Settings;
+use crate::config::{KafkaSettings, Settings};
 use crate::config_facade::Config;
 use crate::metrics::Metrics;
 use crate::node::Node;
@@ -38,6 +38,10 @@ impl ServiceSettings for Settings {
         self.auth.clone()
     }
 
+    fn listeners(&self) -> Vec<Listener> {
+        vec![Listener::raw(KafkaSettings::LISTENER, self.kafka.listen.clone())]
+    }
+
     fn browser_rules(&self) -> browser::Rules {
         let origins = self.broker.streams.origins.clone();
         let mut rules = browser::Rules::default();
@@ -51,6 +55,7 @@ impl ServiceSettings for Settings {
     fn validate(&self) -> Result<(), String> {
         self.broker.validate()?;
         self.scrub.validate()?;
+        self.kafka.validate(&self.base.advertise)?;
         self.cluster.validate(&self.base.node)
     }
 
@@ -78,8 +83,25 @@ pub(crate) async fn start_service(context: Context<Settings>) -> Result<Service,
     let member = Member::open(&context, serve_peers).await?;
     let (broker, failed) = open(&context, member, webhook_caller).await?;
     peer_ops.get_or_init(|| broker.peer_ops());
+    start_kafka(&context, &broker)?;
     let (public, fast_path) = handlers::public(broker);
     Ok(Service { peer: None, front: Some(fast_path), public, openapi: handlers::openapi(), failed })
+}
+
+/// Serves Kafka clients. A broker without the listener still coordinates consumer groups.
+fn start_kafka(context: &Context<Settings>, broker: &Arc<Broker>) -> Result<(), StartError> {
+    let (config, stop) = (&context.config, || context.stop.clone());
+    let bound = context.listeners().addresses(KafkaSettings::LISTENER).first().copied();
+    let address = bound.map(|bound| config.kafka.advertised(bound, &config.base.advertise));
+    let advertise = cluster::advertise_kafka(
+        broker.node.clone(),
+        address.transpose().map_err(StartError::new)?,
+    );
+    context.tasks.spawn(stop().run_until_cancelled_owned(advertise));
+    let report = broker.consumer_groups.clone().report(context.metrics.clone());
+    context.tasks.spawn(stop().run_until_cancelled_owned(report));
+    crate::kafka::serve(context, broker);
+    Ok(())
 }
 
 /// Starts everything except the routes. Returns the broker and the future of [`Service::failed`].

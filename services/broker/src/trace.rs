@@ -67,6 +67,19 @@ pub(crate) fn publish<'a>(
     })
 }
 
+/// The span of a Kafka producer's batch of `count` records. The request has no trace context, so the
+/// span continues the trace of the first record that has one, and links to the others.
+pub(crate) fn produce(topic: &Name, count: usize, traced: &[Envelope]) -> OperationSpan {
+    let context = |envelope: &Envelope| creation_context(&envelope.attributes);
+    let Some(parent) = traced.iter().find(|it| context(it).is_some_and(|it| it.sampled)) else {
+        return OperationSpan::child(|| Span::internal("publish"));
+    };
+    let span = child_of_message(Span::internal("publish"), parent);
+    let span =
+        Destination::named(topic).describe(span, "publish", "send").attr(MESSAGE_COUNT, count);
+    OperationSpan::start(traced.iter().filter_map(context).fold(span, Span::link))
+}
+
 /// The span of a receive or pull.
 pub(crate) fn receive(from: Destination<'_>) -> OperationSpan {
     OperationSpan::child(|| receive_span(Span::internal("receive"), from))

@@ -8,6 +8,7 @@ use serde_json::value::RawValue;
 
 mod backup;
 mod cluster;
+mod consumer_groups;
 mod dry_run;
 mod messages;
 mod queues;
@@ -25,6 +26,7 @@ pub use cluster::{
     Broker, BrokerAddRequest, BrokerAdded, Cluster, ClusterResponse, GroupMove, GroupStayed,
     GroupView, Groups, RecoverRequest, RecoverResponse, TransferRequest, Transferred,
 };
+pub use consumer_groups::{ConsumerGroup, ConsumerGroupList, GroupMember, GroupOffset, GroupReset};
 pub use dry_run::{WouldDeliver, WouldPublish, WouldSend};
 pub use messages::{
     Appended, DeadLetter, Deliveries, Delivery, Message, Messages, PublishLine, SendLine, Sent,
@@ -46,7 +48,7 @@ pub use subscriptions::{
     SubscriptionStats, SubscriptionView,
 };
 pub use topics::{
-    PartitionView, Retention, TopicList, TopicPurgeRequest, TopicPurgeResponse, TopicSpec,
+    KeyHash, PartitionView, Retention, TopicList, TopicPurgeRequest, TopicPurgeResponse, TopicSpec,
     TopicView,
 };
 pub use webhooks::{
@@ -57,6 +59,7 @@ pub use webhooks::{
 pub mod latest {
     pub use super::queues::latest::*;
     pub use super::subscriptions::latest::*;
+    pub use super::topics::latest::*;
 }
 
 /// Downloads a backup of the whole cluster.
@@ -77,6 +80,12 @@ pub const MEMBER_UNDRAIN: &str = "/v1/cluster/members/{id}/undrain";
 pub const TRANSFER: &str = "/v1/cluster/transfer";
 /// Recovers groups that have permanently lost their majority.
 pub const RECOVER: &str = "/v1/cluster/recover";
+/// All consumer groups of Kafka clients.
+pub const CONSUMER_GROUPS: &str = "/v1/consumer-groups";
+/// One consumer group.
+pub const CONSUMER_GROUP: &str = "/v1/consumer-groups/{group}";
+/// Sets the offsets of a consumer group.
+pub const CONSUMER_GROUP_RESET: &str = "/v1/consumer-groups/{group}/reset";
 /// All topics.
 pub const TOPICS: &str = "/v1/topics";
 /// One topic.

@@ -4,32 +4,94 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::GroupView;
+use crate::extensible::extensible;
 
-/// Topic settings. With `PUT`, omitted fields take their defaults. With `PATCH`, omitted fields
-/// keep their values.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schema(example = json!({"partitions": 3, "retention": {"seconds": 604800}}))]
-pub struct TopicSpec {
-    /// Number of partitions, 1 to 64. Default: 1 for a new topic, unchanged for an existing one.
-    /// The number can only grow, and consumers read added partitions from their start. Adding
-    /// partitions remaps keys, idempotency keys and producer ids: a retry of an earlier publish may
-    /// be stored twice, and an idempotent producer must start a new epoch.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub partitions: Option<u32>,
-    /// Target number of replicas per partition, 1 to 7. Default: `broker.default_replicas` for a
-    /// new topic, unchanged for an existing one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub replicas: Option<u32>,
-    /// Retention limits. Default: messages are kept forever.
-    #[serde(skip_serializing_if = "Retention::is_unlimited")]
-    pub retention: Retention,
-    /// If true, the topic keeps the latest message of each key and removes older ones 1 minute
-    /// after they are superseded. Every message then needs a key, and a message without a body
-    /// deletes its key. This setting, and the partition count of a compacted topic, are fixed at
-    /// creation. Default: false for a new topic, unchanged for an existing one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub compact_by_key: Option<bool>,
+extensible! {
+    /// Topic settings. With `PUT`, omitted fields take their defaults. With `PATCH`, omitted fields
+    /// keep their values.
+    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+    #[serde(default, deny_unknown_fields)]
+    #[schema(example = json!({"partitions": 3, "retention": {"seconds": 604800}}))]
+    pub struct TopicSpec {
+        /// Number of partitions, 1 to 64. Default: 1 for a new topic, unchanged for an existing one.
+        /// The number can only grow, and consumers read added partitions from their start. Adding
+        /// partitions remaps keys, idempotency keys and producer ids: a retry of an earlier publish may
+        /// be stored twice, and an idempotent producer must start a new epoch.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub partitions: Option<u32>,
+        /// Target number of replicas per partition, 1 to 7. Default: `broker.default_replicas` for a
+        /// new topic, unchanged for an existing one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub replicas: Option<u32>,
+        /// Retention limits. Default: messages are kept forever.
+        #[serde(skip_serializing_if = "Retention::is_unlimited")]
+        pub retention: Retention,
+        /// If true, the topic keeps the latest message of each key and removes older ones 1 minute
+        /// after they are superseded. Every message then needs a key, and a message without a body
+        /// deletes its key. This setting, and the partition count of a compacted topic, are fixed at
+        /// creation. Default: false for a new topic, unchanged for an existing one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub compact_by_key: Option<bool>,
+    } added {
+        /// The hash function that selects the partition of a key. It is fixed at creation. Default:
+        /// `fnv` for a new topic, unchanged for an existing one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub key_hash: Option<KeyHash>,
+    }
+
+    /// A topic with its settings and statistics.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+    pub struct TopicView {
+        /// Topic name.
+        pub name: String,
+        /// Number of partitions.
+        pub partitions: u32,
+        /// Target number of replicas per partition; `placement` lists the current ones.
+        pub replicas: u32,
+        /// Retention limits.
+        pub retention: Retention,
+        /// True if the topic is compacted: it keeps the latest message of each key.
+        #[serde(default)]
+        pub compact_by_key: bool,
+        /// Creation time (RFC 3339, UTC).
+        pub created_at: String,
+        /// Names of the topic's subscriptions.
+        pub subscriptions: Vec<String>,
+        /// Number of stored messages, summed over all partitions.
+        pub messages: u64,
+        /// Total size in bytes, including attributes.
+        pub bytes: u64,
+        /// Statistics per partition, ordered by partition number.
+        pub partition_stats: Vec<PartitionView>,
+        /// Age of the oldest message, in seconds. Absent if the topic is empty, and omitted in lists.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub oldest_age_seconds: Option<f64>,
+        /// Leader and replicas per partition, ordered by partition number. Omitted in lists.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pub placement: Vec<GroupView>,
+    } added {
+        /// The hash function that selects the partition of a key. Absent for `fnv`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub key_hash: Option<KeyHash>,
+    }
+
+    /// All topics.
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+    pub struct TopicList {
+        /// The topics, ordered by name.
+        pub topics: Vec<TopicView>,
+    }
+}
+
+/// The hash function that selects the partition of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum KeyHash {
+    /// The default of a topic that is created over REST.
+    Fnv,
+    /// That of Kafka's Java client, and of a topic that a Kafka client creates.
+    Murmur2,
 }
 
 /// Retention limits of a topic. They also remove messages that were not consumed.
@@ -52,38 +114,6 @@ impl Retention {
     }
 }
 
-/// A topic with its settings and statistics.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct TopicView {
-    /// Topic name.
-    pub name: String,
-    /// Number of partitions.
-    pub partitions: u32,
-    /// Target number of replicas per partition; `placement` lists the current ones.
-    pub replicas: u32,
-    /// Retention limits.
-    pub retention: Retention,
-    /// True if the topic is compacted: it keeps the latest message of each key.
-    #[serde(default)]
-    pub compact_by_key: bool,
-    /// Creation time (RFC 3339, UTC).
-    pub created_at: String,
-    /// Names of the topic's subscriptions.
-    pub subscriptions: Vec<String>,
-    /// Number of stored messages, summed over all partitions.
-    pub messages: u64,
-    /// Total size in bytes, including attributes.
-    pub bytes: u64,
-    /// Statistics per partition, ordered by partition number.
-    pub partition_stats: Vec<PartitionView>,
-    /// Age of the oldest message, in seconds. Absent if the topic is empty, and omitted in lists.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub oldest_age_seconds: Option<f64>,
-    /// Leader and replicas per partition, ordered by partition number. Omitted in lists.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub placement: Vec<GroupView>,
-}
-
 /// Statistics of one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PartitionView {
@@ -98,13 +128,6 @@ pub struct PartitionView {
     pub messages: u64,
     /// Total size in bytes, including attributes.
     pub bytes: u64,
-}
-
-/// All topics.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct TopicList {
-    /// The topics, ordered by name.
-    pub topics: Vec<TopicView>,
 }
 
 /// Request to delete the oldest messages of a topic.

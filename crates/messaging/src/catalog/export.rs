@@ -37,6 +37,7 @@ impl Catalog {
     /// ids, to which dead letters refer.
     #[must_use]
     pub fn into_restored(mut self, node: NodeId, now: Millis) -> RestoredCatalog {
+        self.kafka.brokers.clear();
         let state = &mut self.state;
         state.next_group = state.next_group.saturating_add(ID_GAP).max(now);
         state.next_subscription += SUBSCRIPTION_GAP;

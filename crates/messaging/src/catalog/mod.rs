@@ -20,6 +20,7 @@ mod changes;
 mod command;
 mod export;
 mod groups;
+mod kafka;
 mod salvage;
 mod settings;
 mod webhook;
@@ -44,6 +45,7 @@ pub use command::{CatalogCommand, ReplicationFactor};
 pub use export::RestoredCatalog;
 pub use groups::{COMEBACK_MS, MAX_REPLICAS};
 pub use groups::{Kind, Load, Move, Placement, Replica, ReplicaStart, Share};
+pub use kafka::{KafkaBroker, KafkaCommand, KeyHash};
 pub use settings::{QueueEntry, StreamsEntry, SubscriptionEntry, Topic};
 pub use webhook::{MAX_PUSH_URL, NewPush, Push, PushFormat, Secret};
 
@@ -115,12 +117,13 @@ pub struct Catalog {
     moving: OrdSet<GroupId>,
     changes: Changes,
     deleted_topics: DeletedNames,
+    kafka: kafka::KafkaState,
 }
 
 /// Compares only the replicated state.
 impl PartialEq for Catalog {
     fn eq(&self, other: &Self) -> bool {
-        self.state == other.state
+        self.state == other.state && self.kafka == other.kafka
     }
 }
 
@@ -225,18 +228,28 @@ impl Catalog {
     /// Captures the state and returns a closure that encodes it, for use on another thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let (state, deleted) = (self.state.clone(), self.deleted_topics.clone());
+        let kafka = Some(self.kafka.clone()).filter(|kafka| *kafka != kafka::KafkaState::default());
         move || {
             let compacted = state.topics.iter().filter(|(_, topic)| topic.compacted);
             let compacted: Vec<&Name> = compacted.map(|(name, _)| name).collect();
-            match compacted.is_empty() {
+            let rest = match compacted.is_empty() {
                 true => snapshot::encode(snapshot::VERSION, &(&state, deleted)),
                 false => snapshot::encode(snapshot::WITH_MORE, &(&state, compacted, deleted)),
+            };
+            match kafka {
+                Some(kafka) => [snapshot::encode(snapshot::WITH_KAFKA, &kafka), rest].concat(),
+                None => rest,
             }
         }
     }
 
     /// Replaces the state with a snapshot.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
+        let (kafka, snapshot) = match snapshot.strip_prefix(&[snapshot::WITH_KAFKA]) {
+            Some(bytes) => postcard::take_from_bytes(bytes)
+                .map_err(|source| snapshot::SnapshotError::Malformed { source })?,
+            None => (kafka::KafkaState::default(), snapshot),
+        };
         let (mut state, compacted, deleted_topics): (State, Vec<Name>, _) =
             match snapshot::decode_version(snapshot::WITH_MORE, snapshot)? {
                 Some(with_compacted) => with_compacted,
@@ -252,7 +265,7 @@ impl Catalog {
         state.groups.values().for_each(|placement| load.add(placement));
         let moving = state.groups.iter().filter(|(_, placement)| placement.move_.is_some());
         let moving = moving.map(|(group, _)| *group).collect();
-        *self = Self { state, load, moving, changes: Changes::default(), deleted_topics };
+        *self = Self { state, load, moving, changes: Changes::default(), deleted_topics, kafka };
         Ok(())
     }
 

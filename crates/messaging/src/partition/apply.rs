@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::producers::{Fenced, Producer, SequenceCheck};
 use super::{
-    IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord, Offsets, Partition, PartitionCommand, State,
+    IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord, Offsets, Partition, PartitionCommand,
+    RecordSequence, State,
 };
 use crate::config::{Retention, SubscriptionConfig};
 use crate::dedup::IdempotentResult;
@@ -63,6 +64,15 @@ enum Batch<'a> {
     Keyed(&'a [KeyedRecord], usize),
 }
 
+impl Batch<'_> {
+    const fn count(self) -> u64 {
+        match self {
+            Self::Plain(sizes) => sizes.len() as u64,
+            Self::Keyed(records, _) => records.len() as u64,
+        }
+    }
+}
+
 impl Partition {
     /// Applies one log entry, deterministically.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> PartitionReply {
@@ -77,12 +87,12 @@ impl Partition {
                 self.publish(index, key, Batch::Plain(&sizes))
             }
             PartitionCommand::PublishAs { producer, sizes } => {
-                self.publish_as(index, &producer, Batch::Plain(&sizes))
+                self.publish_as(index, payload, &producer, Batch::Plain(&sizes))
             }
             PartitionCommand::PublishKeyed { idempotency_key, producer, records } => {
                 let batch = Batch::Keyed(&records, at);
                 match producer {
-                    Some(producer) => self.publish_as(index, &producer, batch),
+                    Some(producer) => self.publish_as(index, payload, &producer, batch),
                     None => {
                         let sizes = records.iter().map(|record| record.size);
                         let key =
@@ -171,11 +181,16 @@ impl Partition {
     fn publish_as(
         &mut self,
         index: Index,
+        payload: &[u8],
         producer: &Producer,
         batch: Batch<'_>,
     ) -> PartitionReply {
-        let state = &mut self.state;
-        match state.producers.check(producer, state.now) {
+        let (state, sequence) = (&mut self.state, RecordSequence::of(producer, payload));
+        let check = match sequence {
+            Some(sequence) => state.producers.check_records(sequence, batch.count()),
+            None => state.producers.check(producer, state.now),
+        };
+        match check {
             SequenceCheck::Append => {}
             // The entry has records that were not appended, so no span may cover it.
             SequenceCheck::Duplicate { result, highest } => {
@@ -192,7 +207,10 @@ impl Partition {
             Err(rejection) => return rejection,
         };
         let state = &mut self.state;
-        state.producers.record(producer, published, state.now);
+        match sequence {
+            Some(sequence) => state.producers.record_records(sequence, published, state.now),
+            None => state.producers.record(producer, published, state.now),
+        }
         self.trim();
         PartitionReply::Published(published)
     }

@@ -10,6 +10,7 @@ mod extension;
 mod producers;
 mod purge;
 mod salvage;
+mod sequence;
 mod skip;
 mod snapshot;
 
@@ -36,6 +37,7 @@ pub use export::PartitionDraft;
 use extension::{Extension, with_redriven_entries};
 use producers::Producers;
 pub use producers::{Fenced, MAX_PRODUCER_NUMBER, MAX_PRODUCERS, PRODUCER_WINDOW_MS, Producer};
+pub use sequence::RecordSequence;
 use snapshot::PartitionSnapshot;
 
 /// The time for which the result of a publish is stored under its `Idempotency-Key`.
@@ -231,6 +233,13 @@ impl Partition {
             Some(keyed) => keyed.len() as u64,
             None => offsets.count(offsets.earliest, offsets.next),
         }
+    }
+
+    /// Returns the number of messages at or after `offset`. O(messages) in a compacted partition.
+    #[must_use]
+    pub fn messages_from(&self, offset: Offset) -> u64 {
+        let offsets = self.offsets();
+        offsets.count(offset.0.clamp(offsets.earliest, offsets.next), offsets.next)
     }
 
     /// Returns the size of the retained messages.

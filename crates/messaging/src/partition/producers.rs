@@ -10,7 +10,8 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use super::Published;
+use super::sequence::MODULUS;
+use super::{Published, RecordSequence};
 use crate::ids::Millis;
 
 /// Maximum number of producers tracked per partition.
@@ -140,6 +141,47 @@ impl Producers {
         {
             self.by_id.remove(&oldest);
         }
+    }
+
+    /// Like [`Self::check`], for a batch of `count` records of a producer that numbers its records.
+    pub(super) fn check_records(&self, sequence: RecordSequence, count: u64) -> SequenceCheck {
+        let (epoch, first) = (u64::from(sequence.epoch), u64::from(sequence.first));
+        let gap = |expected| SequenceCheck::Fenced(Fenced::Gap { expected });
+        let state = match self.by_id.get(sequence.id().as_str()) {
+            Some(state) if epoch < state.epoch => {
+                return SequenceCheck::Fenced(Fenced::Stale { known: state.epoch });
+            }
+            Some(state) if epoch == state.epoch => state,
+            None if sequence.may_start => return SequenceCheck::Append,
+            _ => return if first == 0 { SequenceCheck::Append } else { gap(0) },
+        };
+        let expected = (state.seq + 1) % MODULUS;
+        let behind = (expected + MODULUS - first) % MODULUS;
+        if behind == 0 {
+            return SequenceCheck::Append;
+        }
+        if behind < count || behind > MODULUS / 2 {
+            return gap(expected);
+        }
+        let mut later = 0;
+        let result = state.results.iter().rev().copied().find(|result| {
+            later += result.count;
+            (later, result.count) == (behind, count)
+        });
+        SequenceCheck::Duplicate { result, highest: state.seq }
+    }
+
+    /// Like [`Self::record`], for a producer that numbers its records. Every start of a Kafka client
+    /// has a new ID, so such a producer can be evicted immediately.
+    pub(super) fn record_records(
+        &mut self,
+        sequence: RecordSequence,
+        published: Published,
+        now: Millis,
+    ) {
+        let seq = (u64::from(sequence.first) + MODULUS + published.count - 1) % MODULUS;
+        let producer = Producer { id: sequence.id(), epoch: sequence.epoch.into(), seq };
+        self.record(&producer, published, now.saturating_sub(PRODUCER_WINDOW_MS));
     }
 
     /// Returns true if a new producer can be tracked.

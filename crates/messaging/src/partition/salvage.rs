@@ -7,7 +7,7 @@ use consensus::Index;
 
 use super::{
     Fenced, MAX_IDEMPOTENCY_KEYS, Partition, PartitionCommand, PartitionReply, Producer, Published,
-    Span,
+    RecordSequence, Span,
 };
 use crate::dedup::Window;
 use crate::frame::{self, RecordSize};
@@ -44,9 +44,13 @@ impl Partition {
         if let PartitionReply::Fenced(Fenced::Gap { .. }) = self.apply(index, payload)
             && let Some((_, Some(producer))) = publish_of(payload)
         {
-            let previous = Producer { seq: producer.seq - 1, ..producer };
-            let nothing = Published { first: self.next(), count: 0 };
-            self.state.producers.record(&previous, nothing, self.state.now);
+            let (nothing, now) = (Published { first: self.next(), count: 0 }, self.state.now);
+            if let Some(sequence) = RecordSequence::of(&producer, payload) {
+                self.state.producers.record_records(sequence, nothing, now);
+            } else {
+                let previous = Producer { seq: producer.seq - 1, ..producer };
+                self.state.producers.record(&previous, nothing, now);
+            }
             self.apply(index, payload);
         }
     }

@@ -11,15 +11,20 @@ pub(crate) mod upgrade;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::problem::Code;
+use bytes::Bytes;
 use consensus::GroupId;
 use futures_util::future::try_join_all;
-use messaging::catalog::{Catalog, CatalogCommand, CatalogRejection, Changed, ReplicationFactor};
+use messaging::catalog::{
+    Catalog, CatalogCommand, CatalogRejection, Changed, KafkaCommand, ReplicationFactor,
+};
 use messaging::config::QueueConfig;
 use messaging::ids::Name;
 use tokio::sync::{RwLock, Semaphore};
 
-use crate::error::{AdminError, MessageError};
-use crate::node::Node;
+use crate::directory::GROUPS_TOPIC;
+use crate::error::{AdminError, MessageError, Rejection};
+use crate::node::{Node, require_version};
 use crate::route::Router;
 use crate::sqs::check_queue_type;
 use configure::{ConfigurePartition, ConfigureQueue};
@@ -146,13 +151,35 @@ impl CatalogAdmin {
         let Ok(_permit) = self.permits.try_acquire() else {
             return Err(AdminError::Overloaded);
         };
+        check_name(&self.node.local_catalog().await?, &write.command)?;
         let applied = Box::pin(self.write_catalog(&write)).await?;
         self.node.wait_for_revision(applied.revision).await?;
-        match self.configure_groups(&write.command, applied.revision).await {
-            Ok(()) => Ok(applied.changed),
-            Err(error) if error.is_outage() => Err(AdminError::Incomplete(error)),
-            Err(error) => Err(error.into()),
+        self.configure_groups(&write.command, applied.revision).await.map_err(incomplete)?;
+        Ok(applied.changed)
+    }
+
+    /// Applies a [`KafkaCommand::CreateTopic`], and waits until the partitions have their settings.
+    pub(crate) async fn create_topic(&self, command: &KafkaCommand) -> Result<Changed, AdminError> {
+        let _permit = self.permits.try_acquire().map_err(|_| AdminError::Overloaded)?;
+        self.node.require_version(KafkaCommand::VERSION).await?;
+        let changed = self.node.catalog.propose(command.payload(self.node.now_ms())).await?.reply?;
+        let revision = self.node.local_catalog().await?.revision();
+        self.node.wait_for_revision(revision).await?;
+        if let KafkaCommand::CreateTopic { name, .. } = command {
+            self.configure_topic(name, revision).await.map_err(incomplete)?;
         }
+        Ok(changed)
+    }
+
+    /// Returns the effect that a log entry would have on the catalog.
+    pub(crate) async fn dry_run(&self, payload: &Bytes) -> Result<Changed, AdminError> {
+        Ok(self.node.current_catalog().await?.apply(payload)?)
+    }
+
+    async fn configure_topic(&self, name: &Name, revision: u64) -> Result<(), MessageError> {
+        let Some(topic) = self.node.directory().topics.get(name).cloned() else { return Ok(()) };
+        let configure = |partition| self.router.run(partition, ConfigurePartition { revision });
+        try_join_all(topic.partitions.iter().map(configure)).await.map(drop)
     }
 
     /// Waits until the groups that `command` affects have applied the new settings.
@@ -171,12 +198,45 @@ impl CatalogAdmin {
             | CatalogCommand::PutTopicAs { name: topic, .. }
             | CatalogCommand::PutSubscription { topic, .. }
             | CatalogCommand::DeleteSubscription { topic, .. } => {
-                let Ok(topic) = directory.topic(topic) else { return Ok(()) };
-                let configure =
-                    |partition| self.router.run(partition, ConfigurePartition { revision });
-                try_join_all(topic.partitions.iter().map(configure)).await.map(drop)
+                self.configure_topic(topic, revision).await
             }
             _ => Ok(()),
         }
+    }
+}
+
+/// Converts the error of a group that has not applied a committed change.
+fn incomplete(error: MessageError) -> AdminError {
+    if error.is_outage() { AdminError::Incomplete(error) } else { error.into() }
+}
+
+/// Rejects a command for a name that its kind of resource cannot have.
+pub(crate) fn check_name(catalog: &Catalog, command: &CatalogCommand) -> Result<(), AdminError> {
+    use CatalogCommand::{
+        DeleteTopic, PutQueue, PutQueueAs, PutSubscription, PutTopic, PutTopicAs,
+    };
+    let invalid =
+        |detail| Err(AdminError::Rejected(Rejection { code: Code::InvalidRequest, detail }));
+    match command {
+        PutQueue { name, .. } | PutQueueAs { name, .. }
+            if name.as_str().len() > Name::MAX_BYTES =>
+        {
+            invalid(format!(
+                "invalid name `{name}`: a queue name has 1 to {} characters",
+                Name::MAX_BYTES
+            ))
+        }
+        PutTopic { name, .. }
+        | PutTopicAs { name, .. }
+        | DeleteTopic { name }
+        | PutSubscription { topic: name, .. }
+            if name.as_str() == GROUPS_TOPIC =>
+        {
+            invalid(format!("the topic name `{name}` is reserved"))
+        }
+        PutTopic { name, .. } | PutTopicAs { name, .. } if !name.is_plain() => {
+            require_version(catalog, KafkaCommand::VERSION)
+        }
+        _ => Ok(()),
     }
 }

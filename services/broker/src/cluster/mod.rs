@@ -12,6 +12,7 @@
 mod catalog_startup;
 pub(crate) mod catch_up;
 mod force;
+mod kafka_address;
 mod leader_transfer;
 mod lost;
 mod member;
@@ -33,6 +34,7 @@ use crate::node::Node;
 use crate::route::Router;
 
 pub(crate) use force::recover_groups;
+pub(crate) use kafka_address::advertise as advertise_kafka;
 pub(crate) use leader_transfer::{TransferLeadership, TransferSummary};
 pub(crate) use lost::check_no_lost_groups;
 pub(crate) use member::{Member, check_data_dir};

@@ -23,8 +23,8 @@ use super::catalog_startup::START_BYTES;
 use crate::admission::BatchAdmission;
 use crate::backup::Sessions;
 use crate::directory::{
-    AnyGroup, Directory, GroupRoute, InitialGap, LocalReplica, PartitionHandle, QueueHandle,
-    ReplicaFault, StreamsHandle, SubscriptionHandle, TopicHandle, WaitQueue,
+    AnyGroup, BrokerView, Directory, GroupRoute, InitialGap, LocalReplica, PartitionHandle,
+    QueueHandle, ReplicaFault, StreamsHandle, SubscriptionHandle, TopicHandle, WaitQueue,
 };
 use crate::error::AdminError;
 use crate::maintenance::{PartitionMaintenance, QueueMaintenance};
@@ -137,6 +137,7 @@ impl Reconciler {
         if changes.iter().any(|item| matches!(item, ChangedItem::Broker(_))) {
             let brokers = catalog.brokers().iter();
             let urls = brokers.map(|(node, entry)| (*node, entry.announced.peer_url.clone()));
+            directory.brokers = Arc::new(BrokerView::all(&catalog));
             router.node.groups.set_peer_urls(urls.collect()).await;
         }
         let groups = changes.iter().filter_map(|item| match item {
@@ -237,7 +238,8 @@ impl Reconciler {
                 directory.groups.remove(&partition.route.id);
             }
         }
-        let topic = self.topic_handle(name, entry, partitions, before.as_ref());
+        let mut topic = self.topic_handle(name, entry, partitions, before.as_ref());
+        topic.key_hash = catalog.key_hash(name);
         directory.topics.insert(name.clone(), Arc::new(topic));
     }
 

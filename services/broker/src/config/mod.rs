@@ -1,6 +1,7 @@
 //! Broker settings: `deploy/config/broker.toml`, then `QUARTET_*` variables, then flags.
 
 mod cluster;
+mod kafka;
 
 use chassis::config::{AuthSettings, BaseSettings};
 use chassis::scrub::ScrubSettings;
@@ -8,6 +9,7 @@ use messaging::catalog::MAX_REPLICAS;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use cluster::Cluster;
+pub(crate) use kafka::KafkaSettings;
 
 /// Every field has a default, so an empty file is a working single-node broker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -25,6 +27,8 @@ pub(crate) struct Settings {
     pub broker: Limits,
     /// Cluster membership and replica placement.
     pub cluster: Cluster,
+    /// The listener for Kafka clients.
+    pub kafka: KafkaSettings,
 }
 
 /// The `[broker]` settings: request limits and protocol options.
@@ -139,6 +143,7 @@ impl Default for Settings {
             scrub: ScrubSettings::default(),
             broker: Limits::default(),
             cluster: Cluster::default(),
+            kafka: KafkaSettings::default(),
         }
     }
 }

@@ -11,7 +11,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use consensus::{GroupId, NodeId, Term};
 use imbl::OrdMap;
-use messaging::catalog::{Placement, QueueEntry, StreamsEntry, SubscriptionEntry, Topic};
+use messaging::catalog::{
+    Catalog, KafkaBroker, KeyHash, Placement, QueueEntry, StreamsEntry, SubscriptionEntry, Topic,
+};
 use messaging::dispatch::LeasedMessage;
 use messaging::ids::{Epoch, Name, SubscriptionId};
 use tokio::sync::{OnceCell, Semaphore};
@@ -26,6 +28,10 @@ pub(crate) use group_route::{
     GroupRoute, GroupVersion, LeaderTerm, LocalReplica, ReplicaFault, RouteTarget,
 };
 
+/// The internal topic that stores consumer groups. No earlier release could create a topic with upper
+/// case letters.
+pub(crate) const GROUPS_TOPIC: &str = "__Consumer_Groups";
+
 /// A snapshot of all topics, queues and groups. Clones are cheap, because they share structure.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Directory {
@@ -33,12 +39,34 @@ pub(crate) struct Directory {
     pub(crate) revision: u64,
     /// A subscription with a lower id is either in this directory or deleted.
     pub(crate) next_subscription: SubscriptionId,
+    /// Includes [`GROUPS_TOPIC`].
     pub(crate) topics: OrdMap<Name, Arc<TopicHandle>>,
     pub(crate) queues: OrdMap<Name, Arc<QueueHandle>>,
     /// The stream groups, indexed by the hash of a stream's path. Empty before the first stream.
     pub(crate) streams: Arc<[Arc<StreamsHandle>]>,
     pub(crate) groups: OrdMap<GroupId, AnyGroup>,
+    /// Empty until a broker has a Kafka listener.
+    pub(crate) brokers: Arc<BTreeMap<NodeId, BrokerView>>,
     pub(crate) caught_up: CaughtUp,
+}
+
+/// A broker as Kafka clients see it.
+#[derive(Debug)]
+pub(crate) struct BrokerView {
+    pub(crate) kafka: KafkaBroker,
+    pub(crate) zone: String,
+    pub(crate) is_up: bool,
+}
+
+impl BrokerView {
+    pub(crate) fn all(catalog: &Catalog) -> BTreeMap<NodeId, Self> {
+        let views = catalog.brokers().iter().filter_map(|(node, entry)| {
+            let (kafka, zone) =
+                (catalog.kafka_broker(*node)?.clone(), entry.announced.zone.clone());
+            Some((*node, Self { kafka, zone, is_up: entry.up }))
+        });
+        views.collect()
+    }
 }
 
 /// Set once this broker has applied everything that was acknowledged before it started. Until then
@@ -73,6 +101,7 @@ pub(crate) enum AnyGroup {
 pub(crate) struct TopicHandle {
     pub(crate) name: Name,
     pub(crate) entry: Arc<Topic>,
+    pub(crate) key_hash: KeyHash,
     pub(crate) partitions: Vec<Arc<PartitionHandle>>,
     pub(crate) subscriptions: BTreeMap<Name, Arc<SubscriptionHandle>>,
     pub(crate) metrics: Destination,
@@ -160,7 +189,12 @@ impl Directory {
 
     pub(crate) fn topic(&self, name: &Name) -> Result<Arc<TopicHandle>, NotFound> {
         let unknown = || self.caught_up.or_not_caught_up(NotFound::Topic(name.clone()));
-        self.topics.get(name).cloned().ok_or_else(unknown)
+        self.topics.get(name).filter(|_| name.as_str() != GROUPS_TOPIC).cloned().ok_or_else(unknown)
+    }
+
+    /// Returns the topics that clients can see, by name.
+    pub(crate) fn user_topics(&self) -> impl Iterator<Item = &Arc<TopicHandle>> {
+        self.topics.values().filter(|topic| topic.name.as_str() != GROUPS_TOPIC)
     }
 
     pub(crate) fn queue(&self, name: &Name) -> Result<Arc<QueueHandle>, NotFound> {
@@ -297,7 +331,17 @@ impl TopicHandle {
     ) -> Self {
         let round_robin = AtomicU32::new(0);
         let admission = BatchAdmission::default();
-        Self { name, entry, partitions, subscriptions, metrics, admission, round_robin, caught_up }
+        Self {
+            name,
+            entry,
+            key_hash: KeyHash::default(),
+            partitions,
+            subscriptions,
+            metrics,
+            admission,
+            round_robin,
+            caught_up,
+        }
     }
 
     pub(crate) fn subscription(&self, name: &Name) -> Result<Arc<SubscriptionHandle>, NotFound> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod cloudevents;
 pub(crate) mod inline_json;
+pub(crate) mod kafka;
 pub(crate) mod message;
 pub(crate) mod outgoing;
 pub(crate) mod timestamp;

@@ -12,6 +12,7 @@ mod settings;
 mod cloudevents;
 mod cluster;
 mod consume;
+mod consumer_groups;
 mod messages;
 mod node_header;
 mod patch;
@@ -63,9 +64,10 @@ const DESCRIPTION: &str = "Durable topics, subscriptions and queues over HTTP. A
     use the error formats of their protocols.";
 
 /// The sections of the API reference, in order.
-const TAGS: [(&str, &str); 6] = [
+const TAGS: [(&str, &str); 7] = [
     ("topics", "Partitioned, append-only logs that any number of clients can read by offset."),
     ("subscriptions", "Durable consumer groups of a topic, with pull or webhook delivery."),
+    ("consumer-groups", "The members, offsets and lag of the groups of Kafka clients."),
     ("queues", "Work queues with priorities, delays, dead letters and request-reply."),
     ("sqs", "The Amazon SQS JSON protocol, served from the same queues."),
     ("streams", "The Durable Streams protocol: append-only byte or JSON streams at any path."),
@@ -80,6 +82,7 @@ pub(crate) fn public(broker: Arc<Broker>) -> (Router, FastPath) {
         .merge(subjects::router())
         .merge(subscriptions::router())
         .merge(webhooks::router())
+        .merge(consumer_groups::router())
         .merge(queues::router())
         .merge(patch::router())
         .merge(plan::router())
@@ -115,6 +118,7 @@ pub(crate) fn openapi() -> OpenApi {
     document.merge(subjects::Api::openapi());
     document.merge(subscriptions::Api::openapi());
     document.merge(webhooks::Api::openapi());
+    document.merge(consumer_groups::Api::openapi());
     document.merge(queues::Api::openapi());
     document.merge(patch::Api::openapi());
     document.merge(plan::Api::openapi());

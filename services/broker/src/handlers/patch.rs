@@ -6,10 +6,8 @@
 
 use std::sync::Arc;
 
-use api::broker::latest::{QueueView, SubscriptionView};
-use api::broker::{
-    QUEUE, QueueSpec, Retry, SUBSCRIPTION, SubscriptionSpec, TOPIC, TopicSpec, TopicView,
-};
+use api::broker::latest::{QueueView, SubscriptionView, TopicSpec, TopicView};
+use api::broker::{QUEUE, QueueSpec, Retry, SUBSCRIPTION, SubscriptionSpec, TOPIC};
 use axum::Router;
 use axum::extract::State;
 use chassis::Caller;
@@ -59,7 +57,9 @@ async fn patch_topic(
             replicas: Some(topic.replicas.into()),
             retention: settings::retention_spec(topic.retention),
             compact_by_key: None,
+            key_hash: None,
         })?;
+        topics::creation(&broker, catalog, &name, &spec)?;
         topics::command(&broker, name.clone(), &spec)
     };
     broker.catalog.update(edit).await?;

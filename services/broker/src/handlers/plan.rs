@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use api::auth::Role;
-use api::broker::{QueueSpec, TopicSpec};
+use api::broker::QueueSpec;
+use api::broker::latest::TopicSpec;
 use api::plan::{
     HIDDEN, PLAN, PlanRequest, PlanResponse, PlanResult, PlannedResource, ResourceKind,
 };
@@ -72,6 +73,12 @@ fn put(
         return Ok(PlanResult::accepted(Some(before), before));
     }
     let command = target.command(broker, caller, catalog, json)?;
+    crate::catalog::check_name(catalog, &command)?;
+    if let Target::Topic(name) = &target
+        && let Some(create) = topics::creation(broker, catalog, name, &decode_json(json)?)?
+    {
+        catalog.apply(&create.payload(broker.node.now_ms())).map_err(AdminError::Catalog)?;
+    }
     catalog.apply(&broker.node.payload(&command)).map_err(AdminError::Catalog)?;
     let mut after = target.settings(catalog).unwrap_or_default();
     if target.secret(catalog).is_some_and(|secret| Some(secret) != old_secret) {
@@ -129,10 +136,7 @@ impl Target {
                 }
                 Ok(CatalogCommand::PutQueue { name: name.clone(), config, copies })
             }
-            Self::Topic(name) => {
-                settings::check_name(name)?;
-                topics::command(broker, name.clone(), &decode_json(json)?)
-            }
+            Self::Topic(name) => topics::command(broker, name.clone(), &decode_json(json)?),
             Self::Subscription { topic, name } => {
                 settings::check_name(name)?;
                 let new = NewSettings::validate(broker, caller, decode_json(json)?)?;
@@ -155,6 +159,7 @@ impl Target {
                     replicas: Some(topic.replicas.into()),
                     retention: settings::retention_spec(topic.retention),
                     compact_by_key: Some(topic.compacted),
+                    key_hash: topics::key_hash_field(catalog.key_hash(name)),
                 })
             }
             Self::Subscription { .. } => {

@@ -77,13 +77,13 @@ pub(super) fn count(
     }
 }
 
-/// Validates the name of a new topic or subscription.
+/// Validates the name of a new subscription.
 pub(super) fn check_name(name: &Name) -> Result<(), Problem> {
     if name.is_plain() {
         return Ok(());
     }
     Err(invalid(format!(
-        "invalid name `{name}`: topic and subscription names use 1 to 64 characters from a-z, 0-9, \
+        "invalid name `{name}`: subscription names use 1 to 64 characters from a-z, 0-9, \
          `.`, `_` and `-`"
     )))
 }

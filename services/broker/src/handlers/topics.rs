@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use api::broker::{PartitionView, TOPIC, TOPICS, TopicList, TopicSpec, TopicView};
+use api::broker::latest::{TopicList, TopicSpec, TopicView};
+use api::broker::{PartitionView, TOPIC, TOPICS};
+use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use chassis::extract::{Json, Path, Query, Replacement};
@@ -10,7 +12,7 @@ use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, put as put_method};
 use http::StatusCode;
-use messaging::catalog::CatalogCommand;
+use messaging::catalog::{Catalog, CatalogCommand, Changed, KafkaCommand, KeyHash};
 use messaging::ids::Name;
 
 use super::params::TopicParam;
@@ -45,22 +47,30 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// an edited response to `GET`.
 #[utoipa::path(put, path = "/v1/topics/{topic}", tag = "topics",
     params(
-        ("topic" = String, Path, description = "Topic name: 1 to 64 characters from a-z, 0-9, `.`, \
-            `_` and `-`.", example = "orders")),
+        ("topic" = String, Path, description = "Topic name: 1 to 249 characters from A-Z, a-z, 0-9, \
+            `.`, `_` and `-`.", example = "orders")),
     request_body = TopicSpec,
     responses(
         (status = 201, body = TopicView, description = "The topic was created."),
         (status = 200, body = TopicView,
             description = "The topic existed and now has these settings."),
-        (status = 409, description = "`conflict`: partitions cannot be removed, and compaction is \
-            fixed at creation.")))]
+        (status = 409, description = "`conflict`: partitions cannot be removed, and compaction and \
+            the key hash are fixed at creation.")))]
 async fn put(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
     body: Replacement,
 ) -> Result<(StatusCode, Json<TopicView>), Problem> {
-    settings::check_name(&topic)?;
     let spec: TopicSpec = body.settings(&[("name", topic.as_str())], READ_ONLY)?;
+    // The loop repeats if another request creates the topic first.
+    while spec.key_hash.is_some()
+        && let Some(create) =
+            creation(&broker, &broker.node.current_catalog().await?, &topic, &spec)?
+    {
+        if broker.catalog.create_topic(&create).await? == Changed::Created {
+            return Ok((StatusCode::CREATED, Json(view(&broker, &topic).await?)));
+        }
+    }
     let changed = broker.catalog.change(command(&broker, topic.clone(), &spec)?).await?;
     Ok((put_status(changed), Json(view(&broker, &topic).await?)))
 }
@@ -95,7 +105,7 @@ async fn list(
 ) -> Result<Json<Paged<TopicList>>, Problem> {
     let mut topics = Vec::new();
     let directory = broker.node.complete_directory()?;
-    let mut page: Vec<_> = directory.topics.values().collect();
+    let mut page: Vec<_> = directory.user_topics().collect();
     let cursor = query.page(&mut page, |topic| topic.name.to_string())?;
     // Starts the grace periods of all failed partitions together.
     for partition in page.iter().flat_map(|topic| &topic.partitions) {
@@ -138,6 +148,38 @@ pub(super) fn command(
     })
 }
 
+/// Returns the command that must precede [`command`] to create a topic with Kafka's key hash. Fails
+/// if the topic exists with a key hash other than the requested one.
+pub(super) fn creation(
+    broker: &Broker,
+    catalog: &Catalog,
+    name: &Name,
+    spec: &TopicSpec,
+) -> Result<Option<KafkaCommand>, Problem> {
+    let is_murmur2 = spec.key_hash == Some(api::broker::KeyHash::Murmur2);
+    if catalog.topics().contains_key(name) {
+        if spec.key_hash.is_some() && is_murmur2 != (catalog.key_hash(name) == KeyHash::Murmur2) {
+            return Err(Problem::new(Code::Conflict, "key_hash is fixed when a topic is created"));
+        }
+        return Ok(None);
+    }
+    crate::catalog::check_name(catalog, &command(broker, name.clone(), spec)?)?;
+    let create = KafkaCommand::CreateTopic {
+        name: name.clone(),
+        partitions: spec.partitions.unwrap_or(1),
+        retention: settings::retention(spec.retention)?,
+        copies: broker.catalog.replica_request(settings::replicas(spec.replicas)?),
+        compacted: spec.compact_by_key.unwrap_or(false),
+        key_hash: KeyHash::Murmur2,
+    };
+    Ok(is_murmur2.then_some(create))
+}
+
+/// Returns the field `key_hash` of a response, which omits the default.
+pub(super) fn key_hash_field(hash: KeyHash) -> Option<api::broker::KeyHash> {
+    (hash == KeyHash::Murmur2).then_some(api::broker::KeyHash::Murmur2)
+}
+
 pub(super) async fn view(broker: &Broker, topic: &Name) -> Result<TopicView, Problem> {
     let topic = broker.node.directory().topic(topic)?;
     let mut stats = broker.topics.topic_stats(&topic).await;
@@ -170,6 +212,7 @@ fn describe(
         replicas: topic.entry.replicas.into(),
         retention: settings::retention_spec(topic.entry.retention),
         compact_by_key: topic.entry.compacted,
+        key_hash: key_hash_field(topic.key_hash),
         created_at: broker.node.timestamp(topic.entry.created_ms),
         subscriptions: topic.subscriptions.keys().map(Name::to_string).collect(),
         messages: partition_stats.iter().map(|stats| stats.messages).sum(),

@@ -120,6 +120,12 @@ pub(crate) enum OpKind {
     PauseQuery,
     PrepareStream,
     Purge,
+    ReadBatches,
+    WaitOnLeader,
+    FindOffset,
+    FindLeader,
+    CountFrom,
+    GroupCall,
 }
 
 /// The replica that can execute an operation.

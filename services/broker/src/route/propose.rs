@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use consensus::Term;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use messaging::frame;
 use raft_node::{Group, ProposeError, StateMachine};
 use serde::de::DeserializeOwned;
@@ -40,6 +42,22 @@ pub(crate) async fn propose_leading<M: StateMachine>(
     on_full_disk: OnFullDisk,
 ) -> Result<M::Reply, ProposeError> {
     Ok(group.propose_leading(term, payload, on_full_disk == OnFullDisk::Allow).await?.reply)
+}
+
+/// Like [`propose_leading`], but submits the command before it returns. Commands are therefore in the
+/// log in the order of the calls, whenever their futures are polled.
+pub(crate) fn propose_in_order<M: StateMachine>(
+    group: Group<M>,
+    term: Term,
+    payload: Bytes,
+    on_full_disk: OnFullDisk,
+) -> BoxFuture<'static, Result<M::Reply, ProposeError>> {
+    let mut proposal =
+        async move { propose_leading(&group, term, payload, on_full_disk).await }.boxed();
+    match (&mut proposal).now_or_never() {
+        Some(outcome) => std::future::ready(outcome).boxed(),
+        None => proposal,
+    }
 }
 
 /// A command from a broker that has no usable replica of the group.

@@ -5,7 +5,7 @@ use api::broker::{WouldDeliver, WouldPublish};
 use messaging::frame::Envelope;
 
 use super::Topics;
-use super::publish::{check_keys, check_retention_of, partition_for_key};
+use super::publish::{check_keys, check_retention_of, partition_for_key, partition_of};
 use crate::directory::TopicHandle;
 use crate::encoding::message::NewMessage;
 use crate::error::MessageError;
@@ -28,8 +28,7 @@ impl Topics {
         check_retention_of(topic, &messages, keyless)?;
         let results = messages.into_iter().map(|message| {
             let by_key = message.key.is_some();
-            let partition =
-                message.key.as_deref().map_or(keyless, |key| partition_for_key(key, partitions));
+            let partition = partition_of(topic, &message).unwrap_or(keyless);
             let route = &topic.partition(partition)?.route;
             let subscriptions = subscription_matches(topic, message);
             Ok(WouldPublish {

@@ -1,5 +1,6 @@
 //! Topics: publish, paged reads, SSE fan-out, purge and statistics.
 
+pub(crate) mod batches;
 mod dry_run;
 pub(crate) mod fanout;
 pub(crate) mod outage;

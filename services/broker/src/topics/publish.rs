@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
-use messaging::frame::{self, Records};
+use messaging::catalog::KeyHash;
+use messaging::frame::{self, RecordSize, Records};
 use messaging::ids::{Offset, stable_hash};
 use messaging::partition::keyed::MAX_KEYS;
 use messaging::partition::{
@@ -15,6 +16,7 @@ use telemetry::trace::TraceContext;
 use super::Topics;
 use crate::catalog::configure::confirm_gap;
 use crate::directory::{RouteTarget, TopicHandle};
+use crate::encoding::kafka::key_bytes;
 use crate::encoding::message::{Creator, NewMessage};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::route::served_by::ServedBy;
@@ -122,17 +124,7 @@ impl Topics {
         let mut payloads = parts.into_iter().map(|part| {
             let Part { partition, mut records, keys } = part;
             let sizes = std::mem::take(&mut records.sizes);
-            let (idempotency_key, producer) = (idempotency_key.clone(), producer.clone());
-            let command = if topic.entry.compacted {
-                let keyed =
-                    keys.into_iter().zip(sizes).map(|(key, size)| KeyedRecord { key, size });
-                let records = keyed.collect();
-                PartitionCommand::PublishKeyed { idempotency_key, producer, records }
-            } else if let Some(producer) = producer {
-                PartitionCommand::PublishAs { producer, sizes }
-            } else {
-                PartitionCommand::Publish { idempotency_key, sizes }
-            };
+            let command = command(topic, keys, sizes, idempotency_key.clone(), producer.clone());
             (partition, frame::encode(now, &command, &records))
         });
         if is_single_partition && let Some((partition, payload)) = payloads.next() {
@@ -263,11 +255,6 @@ impl Topics {
         served_by: &mut ServedBy,
     ) -> Result<(Appended, Option<u64>), MessageError> {
         let handle = topic.partition(partition)?;
-        let appended = |published: Published| Appended {
-            partition,
-            first: published.first.0,
-            count: published.count,
-        };
         if let Some(gap) = &handle.initial_gap
             && !gap.is_confirmed.load(Ordering::Relaxed)
         {
@@ -285,19 +272,45 @@ impl Topics {
                 self.router.propose(handle, payload, OnFullDisk::Reject, served_by).await
             }
         };
-        match reply? {
-            PartitionReply::Published(published) => Ok((appended(published), None)),
-            PartitionReply::Repeated { result, highest } => {
-                let result = result.unwrap_or(Published { first: Offset(0), count: 0 });
-                Ok((appended(result), Some(highest)))
-            }
-            PartitionReply::OtherMessages => Err(MessageError::IdempotencyMismatch),
-            PartitionReply::Fenced(fenced) => Err(MessageError::Fenced { partition, fenced }),
-            PartitionReply::TooManyKeys => {
-                Err(MessageError::TooManyKeys { partition, max: MAX_KEYS })
-            }
-            _ => Err(LogError::UnexpectedReply.into()),
+        published(partition, reply?)
+    }
+}
+
+/// Builds the publish of records with these sizes. `keys` has their compaction keys, if they need any.
+pub(crate) fn command(
+    topic: &TopicHandle,
+    keys: Vec<Key>,
+    sizes: Vec<RecordSize>,
+    idempotency_key: Option<String>,
+    producer: Option<Producer>,
+) -> PartitionCommand {
+    if topic.entry.compacted {
+        let records = keys.into_iter().zip(sizes).map(|(key, size)| KeyedRecord { key, size });
+        PartitionCommand::PublishKeyed { idempotency_key, producer, records: records.collect() }
+    } else if let Some(producer) = producer {
+        PartitionCommand::PublishAs { producer, sizes }
+    } else {
+        PartitionCommand::Publish { idempotency_key, sizes }
+    }
+}
+
+/// Interprets the reply to a publish. For a duplicate, also returns the producer's highest sequence
+/// number.
+pub(crate) fn published(
+    partition: u32,
+    reply: PartitionReply,
+) -> Result<(Appended, Option<u64>), MessageError> {
+    let appended = |Published { first, count }| Appended { partition, first: first.0, count };
+    match reply {
+        PartitionReply::Published(published) => Ok((appended(published), None)),
+        PartitionReply::Repeated { result, highest } => {
+            let result = result.unwrap_or(Published { first: Offset(0), count: 0 });
+            Ok((appended(result), Some(highest)))
         }
+        PartitionReply::OtherMessages => Err(MessageError::IdempotencyMismatch),
+        PartitionReply::Fenced(fenced) => Err(MessageError::Fenced { partition, fenced }),
+        PartitionReply::TooManyKeys => Err(MessageError::TooManyKeys { partition, max: MAX_KEYS }),
+        _ => Err(LogError::UnexpectedReply.into()),
     }
 }
 
@@ -308,7 +321,7 @@ pub(super) fn check_keys(topic: &TopicHandle, messages: &[NewMessage]) -> Result
 }
 
 /// Rejects records for one partition that retention would remove as soon as they are stored.
-fn check_retention(topic: &TopicHandle, bytes: usize) -> Result<(), MessageError> {
+pub(crate) fn check_retention(topic: &TopicHandle, bytes: usize) -> Result<(), MessageError> {
     let bytes = bytes as u64;
     match topic.entry.retention.bytes {
         Some(max) if bytes > max => {
@@ -329,13 +342,22 @@ pub(super) fn check_retention_of(
     parts.iter().try_for_each(|part| check_retention(topic, part.records.len()))
 }
 
-pub(crate) fn partition_for_key(key: &str, partitions: u32) -> u32 {
-    let partition = stable_hash(key.as_bytes()) % u64::from(partitions);
+/// Returns the partition of a message that has a key.
+pub(super) fn partition_of(topic: &TopicHandle, message: &NewMessage) -> Option<u32> {
+    let key = key_bytes(message.key.as_deref()?, &message.attributes);
+    Some(match topic.key_hash {
+        KeyHash::Murmur2 => kafka::partition_for_key(&key, topic.partition_count()),
+        _ => partition_for_key(key, topic.partition_count()),
+    })
+}
+
+pub(crate) fn partition_for_key(key: impl AsRef<[u8]>, partitions: u32) -> u32 {
+    let partition = stable_hash(key.as_ref()) % u64::from(partitions);
     u32::try_from(partition).expect("at most 64 partitions")
 }
 
 /// Returns the digest under which a compacted partition stores a key. It must never change.
-fn compaction_key(key: &str) -> Key {
+pub(crate) fn compaction_key(key: &[u8]) -> Key {
     let digest = Sha256::digest(key);
     Key(*digest.first_chunk().expect("a SHA-256 digest has 32 bytes"))
 }
@@ -357,9 +379,6 @@ fn split(
     creator: &Creator,
 ) -> Vec<Part> {
     let partitions = topic.partition_count();
-    let partition_of = |message: &NewMessage| {
-        message.key.as_deref().map_or(keyless, |key| partition_for_key(key, partitions))
-    };
     let part = |partition| Part { partition, records: Records::default(), keys: Vec::new() };
     let mut parts: Vec<_> = (0..partitions).map(part).collect();
     // Keys spread the messages over the partitions. Messages without one all go to the same.
@@ -367,11 +386,16 @@ fn split(
     let is_keyed = messages.iter().any(|message| message.key.is_some());
     let capacity = if is_keyed { bytes / messages.len().min(parts.len()) } else { bytes };
     for message in messages {
-        let partition = partition_of(&message);
+        let partition = partition_of(topic, &message).unwrap_or(keyless);
         let (envelope, body) = message.envelope(creator);
         let Part { records, keys, .. } = &mut parts[partition as usize];
         if topic.entry.compacted {
-            keys.extend(envelope.key.as_deref().map(compaction_key));
+            keys.extend(
+                envelope
+                    .key
+                    .as_deref()
+                    .map(|key| compaction_key(&key_bytes(key, &envelope.attributes))),
+            );
         }
         if records.is_empty() {
             *records = Records::with_capacity(capacity);

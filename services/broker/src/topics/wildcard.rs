@@ -124,8 +124,12 @@ impl WildcardSubscriber {
     ) -> Result<(), MessageError> {
         let is_new =
             |name: &Name| !self.positions.contains_key(name) && self.pattern.matches(name.as_str());
-        let names: Vec<Name> =
-            directory.topics.keys().filter(|name| is_new(name)).cloned().collect();
+        let names: Vec<Name> = directory
+            .user_topics()
+            .map(|topic| &topic.name)
+            .filter(|name| is_new(name))
+            .cloned()
+            .collect();
         if self.positions.len() + names.len() > MAX_TOPICS {
             return Err(MessageError::TooManyTopics { max: MAX_TOPICS });
         }

@@ -13,7 +13,16 @@ type Case = (&'static str, &'static str, &'static str, &'static [u8], u16, &'sta
 
 const CASES: &[Case] = &[
     // Settings.
-    ("PUT", "/v1/topics/UPPER", JSON, b"{}", 400, "invalid-request"),
+    ("PUT", "/v1/topics/a+b", JSON, b"{}", 400, "invalid-request"),
+    ("PUT", "/v1/topics/__Consumer_Groups", JSON, b"{}", 400, "invalid-request"),
+    (
+        "PUT",
+        "/v1/topics/__Consumer_Groups",
+        JSON,
+        br#"{"key_hash":"murmur2"}"#,
+        400,
+        "invalid-request",
+    ),
     ("PUT", "/v1/topics/%ff%fe", JSON, b"{}", 400, "invalid-request"),
     ("PUT", "/v1/topics/a", JSON, b"{", 400, "invalid-json"),
     ("PUT", "/v1/topics/a", JSON, b"7", 400, "invalid-json"),

@@ -26,6 +26,9 @@ impl Catalog {
             let entry = BrokerEntry { announced, up: true, since_ms, draining };
             self.state.brokers.insert(node, entry);
             self.raise_version();
+            if !self.kafka.brokers.is_empty() {
+                self.assign_kafka_ids();
+            }
             self.touch(ChangedItem::Broker(node));
         }
         Ok(changed)
@@ -109,6 +112,7 @@ impl Catalog {
         }
         self.abandon_removals(node);
         self.state.brokers.remove(&node);
+        self.kafka.brokers.remove(&node);
         self.state.forgotten.push_back(node);
         if self.state.forgotten.len() > MAX_FORGOTTEN {
             self.state.forgotten.pop_front();

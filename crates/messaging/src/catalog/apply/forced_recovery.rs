@@ -40,6 +40,7 @@ impl Catalog {
         let brokers: Vec<NodeId> = self.state.brokers.keys().copied().collect();
         for node in brokers.into_iter().filter(|node| *node != survivor) {
             self.state.brokers.remove(&node);
+            self.kafka.brokers.remove(&node);
             self.state.forgotten.push_back(node);
             self.touch(ChangedItem::Broker(node));
         }

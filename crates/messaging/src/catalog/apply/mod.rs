@@ -39,7 +39,7 @@ impl Catalog {
     /// Applies one log entry, deterministically.
     pub fn apply(&mut self, payload: &Bytes) -> CatalogReply {
         let Ok(Decoded { stamp, command, .. }) = frame::decode(payload) else {
-            return Err(CatalogRejection::NotUnderstood);
+            return self.apply_kafka(payload);
         };
         self.state.now = self.state.now.max(stamp);
         match command {

@@ -12,7 +12,7 @@ use crate::ids::{Name, SubscriptionId};
 
 impl Catalog {
     /// Creates or updates a topic. `compacted: None` keeps the current setting.
-    pub(super) fn put_topic(
+    pub(in crate::catalog) fn put_topic(
         &mut self,
         name: Name,
         partitions: Option<u32>,
@@ -80,6 +80,7 @@ impl Catalog {
         };
         topic.partitions.iter().for_each(|group| self.delete_group(*group));
         self.deleted_topics.insert(name.as_str());
+        self.kafka.murmur2_topics.remove(&name);
         self.touch(ChangedItem::Topic(name));
         Ok(Changed::Deleted)
     }

@@ -32,12 +32,22 @@ impl Locations {
     /// Locates up to `max` messages from the offset `from`, limited to the size of one response. Also
     /// returns the offset at which to start reading, because a span may start with purged messages.
     pub(crate) fn page(machine: &PartitionMachine, from: u64, max: usize) -> (u64, Self) {
+        Self::page_of(machine, from, max, MAX_RESPONSE_BYTES)
+    }
+
+    /// Like [`Self::page`], for a response of about `max_bytes`.
+    pub(crate) fn page_of(
+        machine: &PartitionMachine,
+        from: u64,
+        max: usize,
+        max_bytes: u64,
+    ) -> (u64, Self) {
         let from = from.max(machine.state.earliest().0);
         let mut bytes = 0;
         let mut fits = |more: u64| {
             let is_first = bytes == 0;
             bytes += more.max(1);
-            is_first || bytes <= MAX_RESPONSE_BYTES
+            is_first || bytes <= max_bytes
         };
         if let Some(keyed) = machine.state.keyed() {
             let page = keyed.from(Offset(from)).take(max);

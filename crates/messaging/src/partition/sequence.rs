@@ -1,0 +1,148 @@
+//! Kafka's idempotent producers, whose sequence numbers count records.
+//!
+//! Their publishes are the commands of [`Producer`], with entry version 9 and an ID that starts
+//! with a NUL character. Readers of the log therefore need no further command.
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::{PartitionCommand, Producer};
+use crate::catalog::KafkaCommand;
+use crate::frame::{self, Records};
+use crate::ids::Millis;
+
+/// Sequence numbers wrap from `MODULUS - 1` to 0.
+pub(super) const MODULUS: u64 = 1 << 31;
+const ID_PREFIX: char = '\0';
+
+/// The position of a batch in the records that a producer sends to one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordSequence {
+    pub(super) producer_id: u64,
+    pub(super) epoch: u16,
+    /// The sequence number of the first record.
+    pub(super) first: u32,
+    pub(super) may_start: bool,
+}
+
+impl RecordSequence {
+    /// A partition that does not know the producer accepts the batch if `first` is 0 or `may_start`
+    /// is set. Set it unless an earlier batch of the producer may still be sent again.
+    #[must_use]
+    pub const fn new(producer_id: u64, epoch: u16, first: u32, may_start: bool) -> Self {
+        Self { producer_id, epoch, first, may_start }
+    }
+
+    /// Encodes the publish that `command` builds for this producer.
+    pub fn payload(
+        self,
+        stamp: Millis,
+        command: impl FnOnce(Producer) -> PartitionCommand,
+        records: &Records,
+    ) -> Bytes {
+        let seq = u64::from(self.first) % MODULUS + if self.may_start { MODULUS } else { 0 };
+        let producer = Producer { id: self.id(), epoch: self.epoch.into(), seq };
+        frame::encode(stamp, &Sequenced(command(producer)), records)
+    }
+
+    pub(super) fn id(self) -> String {
+        format!("{ID_PREFIX}{:x}", self.producer_id)
+    }
+
+    /// Returns `None` for a producer whose sequence numbers count requests.
+    pub(super) fn of(producer: &Producer, payload: &[u8]) -> Option<Self> {
+        let id =
+            producer.id.strip_prefix(ID_PREFIX).filter(|_| payload[0] >= KafkaCommand::VERSION)?;
+        Some(Self {
+            producer_id: u64::from_str_radix(id, 16).ok()?,
+            epoch: producer.epoch.try_into().ok()?,
+            first: (producer.seq % MODULUS).try_into().ok()?,
+            may_start: producer.seq >= MODULUS,
+        })
+    }
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Sequenced(PartitionCommand);
+
+impl frame::Command for Sequenced {
+    fn since(&self) -> u8 {
+        KafkaCommand::VERSION
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use consensus::Index;
+
+    use super::super::{Fenced, MAX_PRODUCERS, Partition, PartitionReply, Published};
+    use super::*;
+    use crate::frame::Envelope;
+    use crate::ids::Offset;
+
+    const NOW: Millis = 1_800_000_000_000;
+
+    fn entry(sequence: RecordSequence, count: usize) -> Bytes {
+        let mut records = Records::default();
+        (0..count).for_each(|_| records.push(&Envelope::default(), b"x"));
+        let sizes = records.sizes.clone();
+        sequence.payload(NOW, |producer| PartitionCommand::PublishAs { producer, sizes }, &records)
+    }
+
+    fn published(first: u64, count: u64) -> Published {
+        Published { first: Offset(first), count }
+    }
+
+    #[test]
+    fn records_are_stored_once_and_in_order_across_wrap_and_snapshots() {
+        const LAST: u32 = i32::MAX.cast_unsigned();
+        let stored = |first, count| PartitionReply::Published(published(first, count));
+        let repeated = |result, highest| PartitionReply::Repeated { result, highest };
+        let gap = |expected| PartitionReply::Fenced(Fenced::Gap { expected });
+        let mut partition = Partition::new();
+        for (index, (epoch, first, may_start, count, expected)) in (1..).zip([
+            (0, LAST - 1, false, 3, gap(0)),
+            (0, LAST - 1, true, 3, stored(0, 3)),
+            (0, 2, true, 1, gap(1)),
+            (0, 1, false, 2, stored(3, 2)),
+            (0, LAST - 1, false, 3, repeated(Some(published(0, 3)), 2)),
+            (0, 1, false, 2, repeated(Some(published(3, 2)), 2)),
+            (0, 1, false, 3, gap(3)),
+            (0, LAST - 9, false, 2, repeated(None, 2)),
+            (1, 3, true, 1, gap(0)),
+            (1, 0, false, 1, stored(5, 1)),
+            (0, 3, false, 1, PartitionReply::Fenced(Fenced::Stale { known: 1 })),
+        ]) {
+            let entry = entry(RecordSequence::new(7, epoch, first, may_start), count);
+            assert_eq!(partition.apply(Index(index), &entry), expected, "{index}");
+            partition.restore(&partition.snapshot()()).unwrap();
+        }
+    }
+
+    #[test]
+    fn many_producers_neither_evict_nor_block_one_that_counts_requests() {
+        let request = |id: &str, seq| {
+            let producer = Producer { id: id.into(), epoch: 0, seq };
+            let command = PartitionCommand::PublishAs { producer, sizes: vec![Default::default()] };
+            frame::encode(NOW, &command, &Records::default())
+        };
+        let ids = 0..=MAX_PRODUCERS as u64;
+        let many = ids.map(|id| entry(RecordSequence::new(id, 0, 0, false), 1));
+        let entries =
+            [request("a", 0)].into_iter().chain(many).chain([request("a", 1), request("b", 0)]);
+        let mut partition = Partition::new();
+        for (index, entry) in (1..).zip(entries) {
+            assert!(matches!(partition.apply(Index(index), &entry), PartitionReply::Published(_)));
+        }
+    }
+
+    /// Existing logs contain these bytes.
+    #[test]
+    fn entry_version_9_is_stable() {
+        let expected =
+            b"\x09\x00\x50\x5c\x18\xa3\x01\x00\x00\x08\x03\x001f\x02\x83\x80\x80\x80\x08\
+            \x01\x04\x01\x00\x00\x00\x00x";
+        assert_eq!(entry(RecordSequence::new(31, 2, 3, true), 1), expected[..]);
+    }
+}

@@ -1,0 +1,234 @@
+//! One connection: a loop that reads requests, and one that writes their responses in order.
+//!
+//! The reader proposes each batch without waiting for its commit, so a producer can pipeline. Every
+//! other request runs when the writer reaches it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut as _, Bytes};
+use chassis::budget::{Charge, SMALL_BYTES};
+use chassis::{Caller, RawStream};
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, ready};
+use kafka::messages::{self, Request, Response};
+use kafka::{Error, ErrorCode};
+use telemetry::trace::WithContext as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, BufWriter, ReadHalf, WriteHalf};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::auth::Sasl;
+use super::produce::Producer;
+use super::{Client, Server};
+
+/// Maximum size of a request.
+const MAX_FRAME_BYTES: usize = 32 << 20;
+/// Maximum number of requests of one connection that have no response yet.
+const MAX_IN_FLIGHT: usize = 32;
+/// Kafka's default of `connections.max.idle.ms`, which clients expect.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The time for the remaining responses after the client has closed its side.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const BUDGET_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// A frame's buffer starts with this size, and then doubles as its bytes arrive.
+const FIRST_READ_BYTES: usize = 128 << 10;
+
+type Stream = Box<dyn RawStream>;
+/// Resolves to the bytes to send, or to `None` if the connection must close.
+type Pending = BoxFuture<'static, Option<Vec<u8>>>;
+
+pub(super) async fn serve(server: Arc<Server>, stream: Stream, address: SocketAddr) {
+    struct Counted(telemetry::metrics::Gauge);
+    impl Drop for Counted {
+        fn drop(&mut self) {
+            self.0.dec();
+        }
+    }
+    server.connections.inc();
+    let _counted = Counted(server.connections.clone());
+    let ((input, output), (sender, queue)) =
+        (tokio::io::split(stream), mpsc::channel(MAX_IN_FLIGHT));
+    let mut reader = Reader {
+        input: BufReader::new(input),
+        client: Client {
+            server: server.clone(),
+            address,
+            caller: Caller::default(),
+            is_java: false,
+        },
+        sasl: Sasl::NotStarted,
+        producer: Producer::default(),
+        opened: Instant::now(),
+    };
+    let reading = async {
+        reader.run(sender).await;
+        // A socket with unread data sends a reset, which would discard the last responses.
+        let _ = tokio::io::copy(&mut reader.input, &mut tokio::io::sink()).await;
+        sleep(CLOSE_TIMEOUT).await;
+    };
+    let writing = async {
+        write(&server, BufWriter::new(output), queue).await;
+        sleep(CLOSE_TIMEOUT).await;
+    };
+    tokio::select! {
+        () = reading.untraced() => {}
+        () = writing.untraced() => {}
+    }
+}
+
+async fn write(
+    server: &Server,
+    mut output: BufWriter<WriteHalf<Stream>>,
+    mut queue: mpsc::Receiver<Pending>,
+) {
+    let limit = server.transfer_timeout;
+    loop {
+        let mut next = Box::pin(async { queue.recv().await?.await });
+        let bytes = match (&mut next).now_or_never() {
+            Some(bytes) => bytes,
+            // Responses that are ready together share one write.
+            None if matches!(timeout(limit, output.flush()).await, Ok(Ok(()))) => next.await,
+            None => return,
+        };
+        let Some(bytes) = bytes else { break };
+        let mut charge = server.budget.charge();
+        if charge.wait_for(bytes.len() as u64).await.is_err()
+            || !matches!(timeout(limit, output.write_all(&bytes)).await, Ok(Ok(())))
+        {
+            return;
+        }
+    }
+    let _ = timeout(limit, output.shutdown()).await;
+}
+
+struct Reader {
+    input: BufReader<ReadHalf<Stream>>,
+    client: Client,
+    sasl: Sasl,
+    producer: Producer,
+    opened: Instant,
+}
+
+impl Reader {
+    /// Reads until the client or the broker ends the connection.
+    async fn run(&mut self, queue: mpsc::Sender<Pending>) {
+        let draining = self.client.broker().node.draining.clone();
+        while let Ok(slot) = queue.reserve().await {
+            let revoked = self.client.caller.revocation();
+            let frame = tokio::select! {
+                biased;
+                () = draining.cancelled() => None,
+                Some(()) = futures_util::future::OptionFuture::from(revoked) => None,
+                frame = self.read_frame() => frame,
+            };
+            let Some((frame, charge)) = frame else { return };
+            match self.start(frame, charge).await {
+                Ok(pending) => slot.send(pending),
+                Err((error, last_response)) => {
+                    self.client.count(&error);
+                    return slot.send(Box::pin(ready(last_response)));
+                }
+            }
+        }
+    }
+
+    fn is_admitted(&self) -> bool {
+        self.sasl == Sasl::Complete
+            || self.sasl == Sasl::NotStarted && self.client.server.tokens.is_none()
+    }
+
+    async fn read_frame(&mut self) -> Option<(Bytes, Charge)> {
+        let limit = self.client.server.transfer_timeout;
+        let (idle, max) = match self.is_admitted() {
+            true => (IDLE_TIMEOUT, MAX_FRAME_BYTES),
+            false => (limit.checked_sub(self.opened.elapsed())?, SMALL_BYTES as usize),
+        };
+        let len = timeout(idle, self.input.read_u32()).await.ok()?.ok()? as usize;
+        if len > max {
+            let message = format_args!("the request has {len} bytes, but the limit is {max}");
+            self.client.count(&ErrorCode::InvalidRequest.with(message));
+            return None;
+        }
+        let (mut frame, mut charge) = (Vec::new(), self.client.server.budget.charge());
+        let read = async {
+            while frame.len() < len {
+                if frame.len() == frame.capacity() {
+                    let capacity = len.min(FIRST_READ_BYTES.max(2 * frame.len()));
+                    // The client waits until other requests have released their memory.
+                    while charge.resize(capacity as u64).is_err() {
+                        sleep(BUDGET_RETRY_DELAY).await;
+                    }
+                    frame.reserve_exact(capacity - frame.len());
+                }
+                let missing = len.min(frame.capacity()) - frame.len();
+                self.input
+                    .read_buf(&mut (&mut frame).limit(missing))
+                    .await
+                    .ok()
+                    .filter(|it| *it > 0)?;
+            }
+            Some(())
+        };
+        timeout(limit, read).await.ok()??;
+        Some((frame.into(), charge))
+    }
+
+    /// Starts a request. An error ends the connection, after the response that it may have.
+    async fn start(
+        &mut self,
+        frame: Bytes,
+        mut charge: Charge,
+    ) -> Result<Pending, (Error, Option<Vec<u8>>)> {
+        if self.sasl == Sasl::AwaitsFrame {
+            self.client.authenticate(&mut self.sasl, &frame).map_err(|error| (error, None))?;
+            return Ok(Box::pin(ready(Some(vec![0; 4]))));
+        }
+        let invalid = |error| (ErrorCode::InvalidRequest.with(error), None);
+        let ((header, request), started) =
+            (messages::decode(&frame).map_err(invalid)?, Instant::now());
+        drop(frame);
+        let sasl_step = |result: Result<(), Error>, respond: fn(_) -> Response| match result {
+            Ok(()) => Ok(ready(Some(respond(Ok(())))).boxed()),
+            Err(error) => Err((error.clone(), Some(header.encode(&respond(Err(error)))))),
+        };
+        let mut is_silent = false;
+        let response = match request {
+            Request::ApiVersions(software) => {
+                self.client.is_java |= software == "apache-kafka-java";
+                ready(Some(Response::ApiVersions)).boxed()
+            }
+            Request::SaslHandshake(mechanism) => {
+                sasl_step(self.sasl.handshake(&mechanism, header.version), Response::SaslHandshake)?
+            }
+            Request::SaslAuthenticate(message) => sasl_step(
+                self.client.authenticate(&mut self.sasl, &message),
+                Response::SaslAuthenticate,
+            )?,
+            _ if !self.is_admitted() => {
+                return Err((
+                    ErrorCode::IllegalSaslState.with("the client has not authenticated"),
+                    None,
+                ));
+            }
+            Request::Produce { acks, batches } => {
+                is_silent = acks == 0;
+                self.producer.start(&self.client, acks, batches, &mut charge).await
+            }
+            request => {
+                let client = self.client.clone();
+                async move { client.server.budget.scoped(Box::pin(client.respond(request))).await }
+                    .boxed()
+            }
+        };
+        let (duration, caller) =
+            (self.client.server.durations.with(&[header.api]), self.client.caller.clone());
+        Ok(Box::pin(async move {
+            let response = response.await.filter(|_| !caller.is_revoked())?;
+            drop(charge);
+            duration.observe(started.elapsed().as_secs_f64());
+            Some(if is_silent { Vec::new() } else { header.encode(&response) })
+        }))
+    }
+}
