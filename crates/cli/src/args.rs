@@ -9,6 +9,7 @@ use crate::cluster::plan::OtlpArgs;
 use crate::cluster::{Cluster, Node, Service};
 use crate::commands::bench::BenchArgs;
 use crate::commands::broker::BrokerCommand;
+use crate::commands::consumer_group::ConsumerGroupCommand;
 use crate::commands::coordinator::CoordinatorCommand;
 use crate::commands::definitions::apply::ApplyArgs;
 use crate::commands::definitions::export::ExportArgs;
@@ -112,8 +113,9 @@ pub(crate) enum Command {
     /// Runs until Ctrl-C unless --detach is given. Processes that are already running are left
     /// alone. The service programs are looked up next to `quartet`, then on PATH.
     ///
-    /// The first coordinator also serves Consul's HTTP API on port 8500 and DNS on port 8600. If one
-    /// of these ports is in use, the cluster starts without that listener.
+    /// The first coordinator also serves Consul's HTTP API on port 8500 and DNS on port 8600, and the
+    /// first broker serves Kafka clients on port 9092. If one of these ports is in use, the cluster
+    /// starts without that listener.
     Up(UpArgs),
     /// Stop the local cluster.
     Down {
@@ -142,6 +144,9 @@ pub(crate) enum Command {
     /// Manage subscriptions, and pull and acknowledge messages.
     #[command(subcommand)]
     Sub(SubCommand),
+    /// Show Kafka's consumer groups and reset their offsets.
+    #[command(subcommand)]
+    ConsumerGroup(ConsumerGroupCommand),
     /// Manage queues, and send, receive and acknowledge messages.
     #[command(subcommand)]
     Queue(QueueCommand),

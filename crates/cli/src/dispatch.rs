@@ -7,12 +7,12 @@ use anyhow::{Context, ensure};
 use clap::CommandFactory;
 
 use crate::args::{Args, Command, GlobalArgs, UpArgs};
-use crate::cluster::{Cluster, consul, down, status, up};
+use crate::cluster::{Cluster, down, listeners, status, up};
 use crate::commands::definitions::{apply, export};
 use crate::commands::replica::ReplicaCommand;
 use crate::commands::{
-    Session, bench, broker, coordinator, doctor, election, gateway, kv, lease, lock, queue,
-    raw_request, replica, rpc, safe_to_stop, service, sub, token, top, topic, trace,
+    Session, bench, broker, consumer_group, coordinator, doctor, election, gateway, kv, lease,
+    lock, queue, raw_request, replica, rpc, safe_to_stop, service, sub, token, top, topic, trace,
 };
 use crate::endpoints::Endpoints;
 use crate::experiment;
@@ -44,6 +44,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Kv(args) => kv::run(&session()?, args).await,
         Command::Topic(command) => topic::run(&session()?, command).await,
         Command::Sub(command) => sub::run(&session()?, command).await,
+        Command::ConsumerGroup(command) => consumer_group::run(&session()?, command).await,
         Command::Queue(command) => queue::run(&session()?, command).await,
         Command::Broker(command) => broker::run(&session()?, command).await,
         Command::Replica(command) => replica::run(&session()?, command).await,
@@ -166,7 +167,7 @@ async fn up(args: UpArgs, port_offset: u16, output: Output) -> anyhow::Result<()
     let mut plan = up::Plan::new(args.nodes, args.replicas, &args.only)?;
     plan.otlp = args.otlp.endpoint;
     let cluster = Cluster::new(&args.data.data, port_offset)?;
-    plan.consul = consul::select(&cluster, &plan.nodes);
+    plan.listeners = listeners::select(&cluster, &plan.nodes);
     up::run(&cluster, &plan, args.detach, output).await
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::consul::Api;
+use super::listeners::Api;
 use super::plan::Plan;
 use super::{Cluster, Node, Service, process};
 use crate::output::{Output, say};
@@ -34,18 +34,22 @@ fn describe(cluster: &Cluster, plan: &Plan, node: Node) -> serde_json::Value {
         "pid": process::running(cluster, node).map(|pid| pid.as_raw_nonzero().get()),
         "log": cluster.log_file(node),
     });
-    if let Some(address) = plan.consul_address(node, Api::Http) {
+    if let Some(address) = plan.listener_address(node, Api::Http) {
         process["consul_url"] = format!("http://{address}").into();
     }
-    if let Some(address) = plan.consul_address(node, Api::Dns) {
+    if let Some(address) = plan.listener_address(node, Api::Dns) {
         process["consul_dns"] = address.into();
+    }
+    if let Some(address) = plan.listener_address(node, Api::Kafka) {
+        process["kafka"] = address.into();
     }
     process
 }
 
 /// Returns the line with a node's Consul addresses, if it has any.
 fn consul_line(plan: &Plan, node: Node) -> Option<String> {
-    let (http, dns) = (plan.consul_address(node, Api::Http), plan.consul_address(node, Api::Dns));
+    let (http, dns) =
+        (plan.listener_address(node, Api::Http), plan.listener_address(node, Api::Dns));
     http.or(dns)?;
     let url = http.map_or_else(|| "HTTP: off".to_owned(), |address| format!("http://{address}"));
     Some(format!("    {:<12} {url:<24} DNS:  {}", "Consul API", dns.unwrap_or("off")))
@@ -57,6 +61,8 @@ fn text(cluster: &Cluster, plan: &Plan, detached: bool) -> String {
         let url = cluster.url(node);
         lines.push(format!("  {:<14} {url:<24} docs: {url}/docs", node.name()));
         lines.extend(consul_line(plan, node));
+        let kafka = plan.listener_address(node, Api::Kafka);
+        lines.extend(kafka.map(|address| format!("    {:<12} {address}", "Kafka")));
     }
     lines.push(String::new());
     lines.push(match &plan.otlp {

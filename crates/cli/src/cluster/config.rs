@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::consul::Api;
+use super::listeners::Api;
 use super::plan::Plan;
 use super::process::write;
 use super::{Cluster, Node, Service};
@@ -36,7 +36,7 @@ fn text(cluster: &Cluster, node: Node, plan: &Plan) -> String {
         Service::Gateway => String::new(),
     };
     text.push_str(&members);
-    text.push_str(&consul(node, plan));
+    text.push_str(&listeners(node, plan));
     if node.service != Service::Coordinator {
         let endpoints: Vec<String> = plan
             .nodes
@@ -68,13 +68,14 @@ fn initial_peers(cluster: &Cluster, service: Service, nodes: &[Node]) -> String 
     text
 }
 
-/// Returns the `[consul]` section, if the node has such a listener.
-fn consul(node: Node, plan: &Plan) -> String {
+/// Returns the `[consul]` or `[kafka]` section, if the node has such a listener.
+fn listeners(node: Node, plan: &Plan) -> String {
     let setting = |api: Api| {
-        Some(format!("{} = [{}]\n", api.setting(), quoted(plan.consul_address(node, api)?)))
+        Some(format!("{} = [{}]\n", api.setting(), quoted(plan.listener_address(node, api)?)))
     };
-    let settings: String = Api::ALL.into_iter().filter_map(setting).collect();
-    if settings.is_empty() { settings } else { format!("\n[consul]\n{settings}") }
+    let (apis, table) = Api::of(node.service);
+    let settings: String = apis.iter().copied().filter_map(setting).collect();
+    if settings.is_empty() { settings } else { format!("\n[{table}]\n{settings}") }
 }
 
 /// Returns the `[replication]` section, which a single node does not need.

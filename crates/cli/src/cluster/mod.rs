@@ -9,8 +9,8 @@
 pub(crate) mod banner;
 pub(crate) mod cleanup;
 pub mod config;
-pub(crate) mod consul;
 pub(crate) mod down;
+pub(crate) mod listeners;
 pub(crate) mod plan;
 pub mod ports;
 pub(crate) mod process;

@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 
-use super::consul::{Api, Listener};
+use super::listeners::{Api, Listener};
 use super::{Node, Service};
 
 /// The validated set of processes to run.
@@ -12,8 +12,8 @@ pub struct Plan {
     /// The OTLP endpoint. It is written to the configuration files, so that a process that is
     /// started manually also exports traces.
     pub(crate) otlp: Option<String>,
-    /// The Consul listeners of the coordinators.
-    pub(crate) consul: Vec<Listener>,
+    /// The Consul and Kafka listeners.
+    pub(crate) listeners: Vec<Listener>,
 }
 
 impl Plan {
@@ -32,12 +32,12 @@ impl Plan {
                 Service::Gateway => node.number == 1,
             })
             .collect();
-        Ok(Self { nodes, otlp: None, consul: Vec::new() })
+        Ok(Self { nodes, otlp: None, listeners: Vec::new() })
     }
 
-    /// Returns the `host:port` of a node's Consul listener, if that is enabled.
-    pub(crate) fn consul_address(&self, node: Node, api: Api) -> Option<&str> {
-        let listener = self.consul.iter().find(|it| it.node == node && it.api == api)?;
+    /// Returns the `host:port` of a node's listener, if that is enabled.
+    pub(crate) fn listener_address(&self, node: Node, api: Api) -> Option<&str> {
+        let listener = self.listeners.iter().find(|it| it.node == node && it.api == api)?;
         Some(&listener.address)
     }
 }

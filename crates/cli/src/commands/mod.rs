@@ -2,6 +2,7 @@
 
 pub(crate) mod bench;
 pub(crate) mod broker;
+pub(crate) mod consumer_group;
 pub(crate) mod coordinator;
 pub(crate) mod definitions;
 pub(crate) mod doctor;

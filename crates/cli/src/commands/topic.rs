@@ -115,6 +115,10 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
     compact_by_key: Option<bool>,
+    /// Hash function that selects the partition of a key; murmur2 is that of Kafka's Java client.
+    /// Cannot be changed after the topic is created.
+    #[arg(long, value_name = "HASH", value_parser = ["fnv", "murmur2"])]
+    key_hash: Option<String>,
     /// Reset settings to their defaults, by flag name (comma-separated), as in --unset retention-bytes.
     #[arg(long, value_name = "SETTING", value_delimiter = ',')]
     unset: Vec<String>,
@@ -126,6 +130,7 @@ const FLAGS: Flags = &[
     ("retention-seconds", "/retention/seconds"),
     ("retention-bytes", "/retention/bytes"),
     ("compact-by-key", "/compact_by_key"),
+    ("key-hash", "/key_hash"),
 ];
 
 async fn create(session: &Session, args: &CreateArgs) -> anyhow::Result<()> {
@@ -135,11 +140,14 @@ async fn create(session: &Session, args: &CreateArgs) -> anyhow::Result<()> {
     patch.set("retention-seconds", args.retention_seconds);
     patch.set("retention-bytes", args.retention_bytes);
     patch.set("compact-by-key", args.compact_by_key);
+    patch.set("key-hash", args.key_hash.as_deref());
     patch.unset(&args.unset)?;
     let resource = Resource {
         requests: session.broker()?.topic(&args.topic),
         label: format!("topic {}", args.topic),
-        settings: |view| only(view, &["partitions", "replicas", "retention", "compact_by_key"]),
+        settings: |view| {
+            only(view, &["partitions", "replicas", "retention", "compact_by_key", "key_hash"])
+        },
         required: &[],
     };
     show(session, &resource.apply(&patch, None).await?)

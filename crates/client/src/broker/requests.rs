@@ -5,11 +5,11 @@ use std::time::Duration;
 use api::broker::latest::{QueueList, QueueView, SubscriptionList, SubscriptionView};
 use api::broker::{
     self as wire, AckRequest, Appended, BeginRedrive, BrokerAddRequest, BrokerAdded,
-    ClusterResponse, Deliveries, ExtendRequest, Groups, Messages, NackRequest, Peeked, PublishLine,
-    PullRequest, Purged, PushTested, QueueSpec, RedriveList, RedriveRequest, RedriveView, Redriven,
-    Replied, ReplyRequest, Requested, RotateSecretRequest, RotatedSecret, SeekRequest, SendLine,
-    Sent, Settled, Sought, SubscriptionSpec, TopicList, TopicPurgeRequest, TopicPurgeResponse,
-    TopicSpec, TopicView, TransferRequest, Transferred,
+    ClusterResponse, ConsumerGroup, ConsumerGroupList, Deliveries, ExtendRequest, Groups, Messages,
+    NackRequest, Peeked, PublishLine, PullRequest, Purged, PushTested, QueueSpec, RedriveList,
+    RedriveRequest, RedriveView, Redriven, Replied, ReplyRequest, Requested, RotateSecretRequest,
+    RotatedSecret, SeekRequest, SendLine, Sent, Settled, Sought, SubscriptionSpec, TopicList,
+    TopicPurgeRequest, TopicPurgeResponse, TopicSpec, TopicView, TransferRequest, Transferred,
 };
 use api::headers;
 use resilience::retry::Repeat;
@@ -22,6 +22,36 @@ use crate::request::{NoContent, Request, RequestFactory, Resource};
 /// Builds the requests of a broker. See [`crate::request`].
 #[derive(Clone, Debug)]
 pub struct BrokerRequests(pub(super) RequestFactory);
+
+/// Kafka's consumer groups.
+impl BrokerRequests {
+    /// Lists the consumer groups.
+    pub fn consumer_groups(&self) -> Request<ConsumerGroupList> {
+        self.0.get(wire::CONSUMER_GROUPS, &[])
+    }
+
+    /// Reads the members, offsets and lag of a consumer group.
+    pub fn consumer_group(&self, group: &str) -> Request<ConsumerGroup> {
+        self.0.get(wire::CONSUMER_GROUP, &[group])
+    }
+
+    /// Sets the offsets of a consumer group without members; see [`wire::GroupReset`].
+    pub fn reset_consumer_group(
+        &self,
+        group: &str,
+        topic: &str,
+        to: &str,
+    ) -> Request<ConsumerGroup> {
+        let mut reset = wire::GroupReset::default();
+        (reset.topic, reset.to) = (topic.to_owned(), to.to_owned());
+        self.0.post(wire::CONSUMER_GROUP_RESET, &[group]).json(&reset)
+    }
+
+    /// Deletes a consumer group without members, and its offsets.
+    pub fn delete_consumer_group(&self, group: &str) -> Request<NoContent> {
+        self.0.delete(wire::CONSUMER_GROUP, &[group])
+    }
+}
 
 /// Topics.
 impl BrokerRequests {

@@ -77,7 +77,7 @@ impl Document {
         }
         for topic in list(broker.topics(), &Kind::TOPIC).await? {
             let name = name_of(&topic);
-            let settings = ["partitions", "replicas", "retention", "compact_by_key"];
+            let settings = ["partitions", "replicas", "retention", "compact_by_key", "key_hash"];
             self.add(&Kind::TOPIC, &[name], portable(only(topic.clone(), &settings)));
             if topic["subscriptions"] == json!([]) {
                 continue;

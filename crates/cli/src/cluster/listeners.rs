@@ -1,7 +1,7 @@
-//! The Consul-compatible listeners of a local cluster's coordinators.
+//! The Consul listeners of a local cluster's coordinators, and the Kafka listeners of its brokers.
 //!
-//! They are optional: a real Consul often runs on the same machine, so a listener whose port is in
-//! use is left out.
+//! They are optional: a real Consul or Kafka often runs on the same machine, so a listener whose port
+//! is in use is left out.
 
 use std::fs;
 
@@ -14,29 +14,38 @@ use crate::output::note;
 pub(crate) enum Api {
     Http,
     Dns,
+    Kafka,
 }
 
 impl Api {
-    pub(crate) const ALL: [Self; 2] = [Self::Http, Self::Dns];
+    /// Returns the APIs of a service, and the table of their settings.
+    pub(crate) const fn of(service: Service) -> (&'static [Self], &'static str) {
+        match service {
+            Service::Coordinator => (&[Self::Http, Self::Dns], "consul"),
+            Service::Broker => (&[Self::Kafka], "kafka"),
+            Service::Replica | Service::Gateway => (&[], ""),
+        }
+    }
 
-    /// The key in the coordinator's `[consul]` table.
+    /// The key in the table.
     pub(crate) const fn setting(self) -> &'static str {
         match self {
-            Self::Http => "listen",
+            Self::Http | Self::Kafka => "listen",
             Self::Dns => "dns_listen",
         }
     }
 
     const fn name(self) -> &'static str {
         match self {
-            Self::Http => "HTTP",
-            Self::Dns => "DNS",
+            Self::Http => "Consul HTTP",
+            Self::Dns => "Consul DNS",
+            Self::Kafka => "Kafka",
         }
     }
 
     const fn transports(self) -> &'static [Transport] {
         match self {
-            Self::Http => &[Transport::Tcp],
+            Self::Http | Self::Kafka => &[Transport::Tcp],
             Self::Dns => &[Transport::Tcp, Transport::Udp],
         }
     }
@@ -45,12 +54,13 @@ impl Api {
         let ports: [u16; Node::MAX_PER_SERVICE as usize] = match self {
             Self::Http => [8500, 18500, 28500],
             Self::Dns => [8600, 18600, 28600],
+            Self::Kafka => [9092, 19092, 29092],
         };
         ports[usize::from(node.number) - 1] + cluster.port_offset
     }
 }
 
-/// An enabled listener of one coordinator.
+/// An enabled listener of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listener {
     pub node: Node,
@@ -59,13 +69,13 @@ pub(crate) struct Listener {
     pub address: String,
 }
 
-/// Selects the listeners of the coordinators among `nodes`, and reports each one that is left out.
-/// A coordinator that is already running keeps the listeners that it was started with.
+/// Selects the listeners of `nodes`, and reports each one that is left out.
+/// A node that is already running keeps the listeners that it was started with.
 pub(crate) fn select(cluster: &Cluster, nodes: &[Node]) -> Vec<Listener> {
     let mut listeners = Vec::new();
-    for &node in nodes.iter().filter(|node| node.service == Service::Coordinator) {
+    for &node in nodes {
         let is_running = process::running(cluster, node).is_some();
-        for api in Api::ALL {
+        for &api in Api::of(node.service).0 {
             let address = match is_running {
                 true => configured_address(cluster, node, api).ok_or_else(|| {
                     "the node is already running without it; restart it with `quartet down` and \
@@ -78,7 +88,7 @@ pub(crate) fn select(cluster: &Cluster, nodes: &[Node]) -> Vec<Listener> {
                 Ok(address) => listeners.push(Listener { node, api, address }),
                 Err(reason) => {
                     note!(
-                        "warning: the Consul {} listener of {} is off: {reason}",
+                        "warning: the {} listener of {} is off: {reason}",
                         api.name(),
                         node.name()
                     );
@@ -101,7 +111,7 @@ fn free_address(port: u16, api: Api) -> Result<String, String> {
 /// Returns the address of the listener in the node's existing configuration file.
 fn configured_address(cluster: &Cluster, node: Node, api: Api) -> Option<String> {
     let file: toml::Table = fs::read_to_string(cluster.config_file(node)).ok()?.parse().ok()?;
-    Some(file.get("consul")?.get(api.setting())?.get(0)?.as_str()?.to_owned())
+    Some(file.get(Api::of(node.service).1)?.get(api.setting())?.get(0)?.as_str()?.to_owned())
 }
 
 #[cfg(test)]
@@ -112,27 +122,30 @@ mod tests {
 
     use super::*;
 
-    /// Returns the ports that the nodes of a cluster need, and its Consul ports.
+    /// Returns the ports that the nodes of a cluster need, and its optional ports.
     fn all_ports(offset: u16) -> (BTreeSet<u16>, BTreeSet<u16>) {
         let cluster = Cluster::new(Path::new("data"), offset).unwrap();
         let needed = Node::all().flat_map(|node| [cluster.port(node), cluster.peer_port(node)]);
-        let coordinators = Node::all().filter(|node| node.service == Service::Coordinator);
-        let consul = coordinators.flat_map(|node| Api::ALL.map(|api| api.port(&cluster, node)));
-        (needed.collect(), consul.collect())
+        let listeners =
+            Node::all().flat_map(|node| Api::of(node.service).0.iter().map(move |api| (node, api)));
+        (needed.collect(), listeners.map(|(node, api)| api.port(&cluster, node)).collect())
     }
 
     #[test]
     fn ports_follow_offset_and_stay_in_range() {
-        assert_eq!(all_ports(0).1, [8500, 8600, 18_500, 18_600, 28_500, 28_600].into());
-        assert_eq!(all_ports(Cluster::MAX_PORT_OFFSET).1.last(), Some(&61_600));
+        assert_eq!(
+            all_ports(0).1,
+            [8500, 8600, 9092, 18_500, 18_600, 19_092, 28_500, 28_600, 29_092].into()
+        );
+        assert_eq!(all_ports(Cluster::MAX_PORT_OFFSET).1.last(), Some(&62_092));
     }
 
     #[test]
     fn clusters_at_documented_offsets_share_no_port() {
         let mut used = BTreeSet::new();
         for offset in (0..=9_000).step_by(1_000) {
-            let (needed, consul) = all_ports(offset);
-            for port in needed.into_iter().chain(consul) {
+            let (needed, optional) = all_ports(offset);
+            for port in needed.into_iter().chain(optional) {
                 assert!(used.insert(port), "port {port} at offset {offset}");
             }
         }
@@ -142,7 +155,7 @@ mod tests {
     fn dns_listener_needs_tcp_and_udp_port() {
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = tcp.local_addr().unwrap().port();
-        for api in Api::ALL {
+        for api in [Api::Http, Api::Dns] {
             let reason = free_address(port, api).unwrap_err();
             assert!(reason.starts_with(&format!("TCP port {port} is in use")), "{reason}");
         }

@@ -1,0 +1,82 @@
+//! `quartet consumer-group`: shows Kafka's consumer groups and resets their offsets.
+
+use api::broker::ConsumerGroup;
+use clap::Subcommand;
+use client::request::Request;
+
+use super::Session;
+use crate::output::{Listing, count, say};
+use crate::url::Segment;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConsumerGroupCommand {
+    /// List consumer groups with their lag.
+    Ls,
+    /// Show a group's offsets, lag and members.
+    Show {
+        /// Group ID.
+        group: Segment,
+    },
+    /// Set a group's offsets in one topic. The group must have no members.
+    Reset {
+        /// Group ID.
+        group: Segment,
+        /// Topic name.
+        topic: Segment,
+        /// New position: earliest, latest, an offset, PARTITION:OFFSET,..., or a time such as
+        /// 2026-01-31T12:00:00Z.
+        #[arg(long, value_name = "POSITION")]
+        to: String,
+    },
+    /// Delete a group and its offsets. The group must have no members.
+    Rm {
+        /// Group ID.
+        group: Segment,
+    },
+}
+
+pub(crate) async fn run(session: &Session, command: ConsumerGroupCommand) -> anyhow::Result<()> {
+    let broker = session.broker()?;
+    match command {
+        ConsumerGroupCommand::Ls => {
+            let Some(list) = session.call(broker.consumer_groups()).await? else { return Ok(()) };
+            Listing::of(&list.groups)
+                .column("GROUP", |group| &group.name)
+                .column("STATE", |group| &group.state)
+                .column("MEMBERS", |group| group.members.len())
+                .column("LAG", |group| group.lag)
+                .print();
+            Ok(())
+        }
+        ConsumerGroupCommand::Show { group } => show(session, broker.consumer_group(&group)).await,
+        ConsumerGroupCommand::Reset { group, topic, to } => {
+            show(session, broker.reset_consumer_group(&group, &topic, &to)).await
+        }
+        ConsumerGroupCommand::Rm { group } => {
+            let done = format!("deleted consumer group {group}");
+            session.execute(broker.delete_consumer_group(&group), &done).await
+        }
+    }
+}
+
+async fn show(session: &Session, request: Request<ConsumerGroup>) -> anyhow::Result<()> {
+    let Some(group) = session.call(request).await? else { return Ok(()) };
+    let known = |number: Option<u64>| number.map_or_else(|| "down".to_owned(), |it| it.to_string());
+    say!("consumer group {}: {}, lag of {}", group.name, group.state, count(group.lag, "message"));
+    Listing::of(&group.offsets)
+        .column("TOPIC", |offset| &offset.topic)
+        .column("PARTITION", |offset| offset.partition)
+        .column("COMMITTED", |offset| offset.committed)
+        .column("NEXT", |offset| known(offset.next))
+        .column("LAG", |offset| known(offset.lag))
+        .print();
+    if !group.members.is_empty() {
+        Listing::of(&group.members)
+            .column("MEMBER", |member| member.instance_id.as_ref().unwrap_or(&member.id))
+            .column("CLIENT", |member| &member.client_id)
+            .column("HOST", |member| &member.host)
+            .column("PARTITIONS", |member| member.partitions.join(", "))
+            .print();
+    }
+    Ok(())
+}
