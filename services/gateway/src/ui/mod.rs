@@ -7,6 +7,7 @@
 //! **Invariant:** only a form from this origin changes anything.
 //! **Invariant:** reads are untraced, and do not count in the rates that the pages show.
 
+mod consumer_groups;
 mod coordinator;
 mod overview;
 mod queues;
@@ -142,6 +143,7 @@ pub(crate) fn router(dashboard: Dashboard) -> Router {
         .route("/ui/topics", get(topics::list).or_post(topics::create))
         .route("/ui/topics/{topic}", get(topics::detail))
         .route("/ui/topics/{topic}/publish", post(topics::publish))
+        .route("/ui/topics/{topic}/reset", post(consumer_groups::reset))
         .route("/ui/store", get(store::page).or_post(store::put))
         .route("/ui/store/delete", post(store::delete))
         .route("/ui/keys", get(coordinator::keys::page))

@@ -45,6 +45,7 @@ pub(super) enum FormOutcome {
     Purged,
     Redriven,
     Forgotten,
+    Reset,
 }
 
 /// Query parameters that select the flash message after a form submission.
@@ -66,6 +67,7 @@ impl FlashQuery {
             FormOutcome::Stored => "Key stored.".to_owned(),
             FormOutcome::Deleted => "Key deleted.".to_owned(),
             FormOutcome::Forgotten => "Node forgotten.".to_owned(),
+            FormOutcome::Reset => "Offsets reset.".to_owned(),
             FormOutcome::Purged => format!("Messages purged: {}.", format::count(count)),
             FormOutcome::Redriven => format!("Messages redriven: {}.", format::count(count)),
         };

@@ -1,7 +1,7 @@
 //! The topic pages: partitions, subscription lag, recent messages, and a form to publish.
 
 use api::broker::latest::SubscriptionList;
-use api::broker::{TopicList, TopicView};
+use api::broker::{CONSUMER_GROUPS, ConsumerGroupList, TopicList, TopicView};
 use api::headers::KEY;
 use axum::response::Response;
 use chassis::extract::{Path, Query};
@@ -15,7 +15,7 @@ use super::form::Form;
 use super::history::Series;
 use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
 use super::recent::{self, RecentMessages};
-use super::{Dashboard, chart, format, redact};
+use super::{Dashboard, chart, consumer_groups, format, redact};
 use crate::rpc::template::encode;
 
 const SERVICE: &str = "broker";
@@ -77,7 +77,8 @@ pub(super) async fn detail(
     let broker = context.reader(SERVICE).await?;
     let topic: TopicView = broker.get(&path_of(&name)).await?;
     let subscriptions = format!("{}/subscriptions", path_of(&name));
-    let (subscriptions, messages) = tokio::join!(
+    let (groups, subscriptions, messages) = tokio::join!(
+        broker.get::<ConsumerGroupList>(CONSUMER_GROUPS),
         broker.get::<SubscriptionList>(&subscriptions),
         recent::read(&broker, &topic, &before),
     );
@@ -97,10 +98,17 @@ pub(super) async fn detail(
         Ok(list) => subscription_table(list),
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
+    let groups = match groups {
+        Ok(list) => consumer_groups::section(&name, &list),
+        // An older broker has no such route, and a token may lack the role.
+        Err(problem) if problem.details().status < 500 => Markup::default(),
+        Err(problem) => html! { p.problem { (problem.details().detail) } },
+    };
     let main = html! {
         h1 { "Topic " (topic.name) }
         (live("partitions", "Partitions", &partitions(&topic, &series)))
         (live("subscriptions", "Subscriptions", &subscriptions))
+        (groups)
         (live("messages", "Messages, newest first", &messages))
         h2 { "Publish" }
         form method="post" action={ (page_of(&name)) "/publish" } {
