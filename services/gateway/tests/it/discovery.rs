@@ -98,7 +98,9 @@ async fn consul_instances_get_traffic_by_weight_and_none_in_maintenance_or_befor
     for _ in 0..40 {
         *counts.entry(get(&gateway, "/broker/x").await.1).or_default() += 1;
     }
-    assert_eq!(counts, [("passing".to_owned(), 36), ("warning".to_owned(), 4)].into());
+    assert_eq!(counts.keys().collect::<Vec<_>>(), ["passing", "warning"]);
+    // A tenth, but the rotation restarts when the gateway applies the first health checks.
+    assert!((2..=8).contains(&counts["warning"]), "{counts:?}");
 }
 
 #[tokio::test]
