@@ -23,6 +23,8 @@ concurrent_step default etcd-client "programs etcd-client" "etcd's gRPC API with
     scripts/test-etcd --only node
 concurrent_step default consul-client "programs consul-client" "Consul's API with its Python clients" \
     scripts/test-consul --only python
+concurrent_step default kafka-client "programs openssl kafka-client" "The Kafka listener with librdkafka and kafka-python" \
+    scripts/test-kafka --only python
 concurrent_step default sqs-client programs "The SQS API with boto3" scripts/test-sqs --boto3
 concurrent_step default streams-client "programs npm" "The short form of the Durable Streams conformance suite" \
     scripts/test-streams --short
@@ -47,6 +49,7 @@ step full etcd "programs go npm" "All gRPC clients of etcd" scripts/test-etcd --
 step full kubernetes "programs go" "kube-apiserver on the coordinator: faults and migration from etcd" \
     scripts/test-etcd --only kubernetes,migration
 step full differential "programs go" "The differential test against etcd 3.7" scripts/test-etcd --only differential
+step full kafka "programs go npm java openssl" "All Kafka clients, and their faults" scripts/test-kafka
 step full consul "programs go haproxy nginx unbound" "All Consul clients, and the differential test against Consul" \
     scripts/test-consul
 step full patroni "programs postgresql" "A PostgreSQL failover under Patroni, through etcd's API" scripts/test-patroni

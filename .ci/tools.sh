@@ -78,6 +78,8 @@ provide() {
         npm) has npm || find_conda_package nodejs 22 ;;
         go) has go || find_conda_package go 1.26 go-nocgo ;;
         etcd-client) provide npm && scripts/test-etcd --only node --install ;;
+        java) debian_program javac default-jdk-headless && debian_program mvn maven ;;
+        kafka-client) scripts/test-kafka --only python --install ;;
         consul-client) scripts/test-consul --only python --install ;;
         *) die "no rule installs '$1'; add one to .ci/tools.sh" ;;
     esac
