@@ -25,7 +25,7 @@ const FIELDS: &str = "\
     cancel capacity check compact_by_key compress content_type cors data data_base64 data_schema \
     dead_letter dedup_window_seconds dns else endpoints exact_path failed failure_statuses fifo \
     filter health_check health_path http_method id idempotent idle_timeout_seconds if \
-    keep_seconds learner lenient_paths lost max_body_bytes max_deliveries max_in_flight \
+    keep_seconds key_hash learner lenient_paths lost max_body_bytes max_deliveries max_in_flight \
     max_priority message_ttl_seconds method name op operations ordered_by_key overflow owner \
     partitions path peer_url policy port protocol push queue rate_per_second reason rebalance \
     recreate_empty redirect replicas retention retry rewrite secret slots sticky streams \
