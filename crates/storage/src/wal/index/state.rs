@@ -255,7 +255,14 @@ impl State {
         payload: Option<Entry>,
     ) {
         let is_live = match self.groups.get_mut(&group) {
-            Some(log) if entry.index <= log.base => log.refill(entry, segment),
+            Some(log) if entry.index <= log.base => {
+                let is_new = log.refill(entry, segment);
+                if is_new {
+                    // The cache may still hold the entry that a compaction removed at this index.
+                    self.cache.advance(&mut log.tail, entry.index + 1);
+                }
+                is_new
+            }
             _ => {
                 let log = self.groups.entry(group).or_default();
                 log.add(entry, segment);
