@@ -42,6 +42,13 @@ impl EntryBuffer {
         self.entries.is_empty() || self.bytes.saturating_add(len) <= self.max_bytes
     }
 
+    /// Returns the size of the next read after a record header that announces `len` bytes.
+    fn read_bytes(&self, len: usize) -> usize {
+        // A record that crosses the end of a read is read again, so large ones are read singly.
+        let wanted = if len > READ_MAX / 4 { 0 } else { self.max_bytes.saturating_sub(self.bytes) };
+        wanted.clamp(READ_MIN, READ_MAX)
+    }
+
     pub(crate) fn push(&mut self, entry: Entry) {
         self.bytes += entry.payload.len();
         self.entries.push(entry);
@@ -86,14 +93,14 @@ impl ReadPlan {
         &self,
         into: &mut EntryBuffer,
     ) -> Result<Option<ResumePoint>, SegmentReadError> {
-        let chunk = into.max_bytes.saturating_sub(into.bytes).clamp(READ_MIN, READ_MAX);
-        let mut window = Window { plan: self, chunk, start: 0, bytes: Bytes::new() };
+        let mut window = Window { plan: self, chunk: READ_MIN, start: 0, bytes: Bytes::new() };
         let mut at = self.at;
         for want in self.wanted.iter().flat_map(|span| span.start..=span.end) {
             loop {
                 let header = window.header(at)?;
                 let payload_at = at + RECORD_HEADER as u64;
                 let record = at;
+                window.chunk = into.read_bytes(header.len as usize);
                 at += header.size();
                 if header.kind != Kind::Entry || header.group != self.group.0 || header.index < want
                 {
@@ -141,7 +148,7 @@ impl Window<'_> {
         }
         if at < self.start || end > self.start + self.bytes.len() as u64 {
             let left = usize::try_from(self.plan.limit - at).unwrap_or(usize::MAX);
-            let mut buffer = vec![0; len.max(self.chunk).min(left)];
+            let mut buffer = vec![0; (len + RECORD_HEADER).max(self.chunk).min(left)];
             let read =
                 self.plan.open.file.read_at(&mut buffer, at).map_err(SegmentReadError::Io)?;
             if read < len {
