@@ -77,7 +77,7 @@ fn summary(plan: &Plan) -> BackupSummary {
     BackupSummary {
         taken_ms: skew.to_wall(now_ms),
         clock_skew_ms: skew.ms(),
-        topics: plan.catalog.topics().len(),
+        topics: crate::directory::user_topic_count(&plan.catalog),
         queues: plan.catalog.queues().len(),
         stale: plan.is_stale,
         missing: missing.map(|(_, placement)| placement.kind.to_string()).collect(),

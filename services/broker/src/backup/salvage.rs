@@ -61,7 +61,8 @@ impl BrokerData {
             stored.extend(entries.keys());
         }
         let catalog = recover_catalog(&open, Vec::from_iter(stored), &mut report.lost)?;
-        let (topics, queues) = (catalog.topics().len(), catalog.queues().len());
+        let (topics, queues) =
+            (crate::directory::user_topic_count(&catalog), catalog.queues().len());
         report.kept = format!("{} and {}", count(topics, "topic"), count(queues, "queue"));
 
         let now = Clock::system().unix_ms().max(catalog.now());

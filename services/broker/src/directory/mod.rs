@@ -32,6 +32,11 @@ pub(crate) use group_route::{
 /// case letters.
 pub(crate) const GROUPS_TOPIC: &str = "__Consumer_Groups";
 
+/// Returns the number of topics other than [`GROUPS_TOPIC`].
+pub(crate) fn user_topic_count(catalog: &Catalog) -> usize {
+    catalog.topics().keys().filter(|name| name.as_str() != GROUPS_TOPIC).count()
+}
+
 /// A snapshot of all topics, queues and groups. Clones are cheap, because they share structure.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Directory {
