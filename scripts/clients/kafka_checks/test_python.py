@@ -2,6 +2,7 @@
 
 import base64
 import socket
+import struct
 import time
 
 import kafka
@@ -94,6 +95,31 @@ class Records(ClusterTest):
         for offset in (1, 5):
             consumer.assign([TopicPartition("timed", 0, offset)])
             self.assertIn("Offset out of range", consumer.poll(60).error().str())
+
+    def test_backlog_is_complete_and_omits_records_deleted_between_fetches(self):
+        values = [b"%05d" % number * 200 for number in range(3000)]
+        self.produce("backlog", [{"value": value} for value in values], batch_size=50_000)
+        consumer = self.consumer("backlog", "backlog", max_partition_fetch_bytes=70_000)
+        self.assertEqual([message.value() for message in self.consume(consumer, len(values))], values)
+
+        # The broker reads ahead after the first fetch.
+        metadata = self.admin().list_topics("backlog", 60)
+        leader = metadata.brokers[metadata.topics["backlog"].partitions[0].leader]
+        with (
+            socket.create_connection((leader.host, leader.port), 60) as connection,
+            connection.makefile("rb") as responses,
+        ):
+
+            def fetch(offset):
+                # Fetch version 4, with space for one record.
+                request = struct.pack(">hhihiiiib", 1, 4, 0, 0, -1, 0, 1, 1500, 0)
+                request += struct.pack(">ih7siiqi", 1, 7, b"backlog", 1, 0, offset, 1500)
+                connection.sendall(struct.pack(">i", len(request)) + request)
+                return responses.read(int.from_bytes(responses.read(4)))[29:31]
+
+            self.assertEqual(fetch(0), b"\0\0")
+            result(self.admin().delete_records([TopicPartition("backlog", 0, 100)]))
+            self.assertEqual(fetch(1), b"\0\1", "OFFSET_OUT_OF_RANGE")
 
     def test_rejected_batch_stores_nothing(self):
         self.create("table", 1, {"cleanup.policy": "compact"})

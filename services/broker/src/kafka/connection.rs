@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::auth::Sasl;
 use super::produce::Producer;
+use super::read_ahead::ReadAhead;
 use super::{Client, Server};
 
 /// Maximum size of a request.
@@ -57,6 +58,7 @@ pub(super) async fn serve(server: Arc<Server>, stream: Stream, address: SocketAd
             address,
             caller: Caller::default(),
             is_java: false,
+            read_ahead: ReadAhead::default(),
         },
         sasl: Sasl::NotStarted,
         producer: Producer::default(),

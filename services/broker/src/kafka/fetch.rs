@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use super::{Client, errors};
 use crate::delivery::long_poll::{POLL_TIMEOUT_MS, RETRY_DELAY};
 use crate::directory::{GroupVersion, PartitionHandle, TopicHandle};
-use crate::error::LogError;
+use crate::error::{LogError, MessageError};
 use crate::route::served_by::ServedBy;
 use crate::storage::log::MAX_RESPONSE_BYTES;
-use crate::topics::batches::{FindOffset, ReadBatches, WaitOnLeader};
+use crate::topics::batches::{Batches, FindOffset, ReadBatches, WaitOnLeader};
 
 /// The progress of a fetch in one partition.
 struct Cursor {
@@ -111,18 +111,41 @@ impl Client {
             needs_one,
         };
         let started = broker.node.clock.now();
-        let batches = broker.router.run(partition, read).await.map_err(errors::of_read)?;
+        let batches = self.batches(partition, read).await.map_err(errors::of_read)?;
         let (next, len) = (batches.next.ok_or(ErrorCode::OffsetOutOfRange)?, batches.bytes.len());
         chassis::budget::reserve(len as u64).map_err(|_| errors::of_read(LogError::Overloaded))?;
         if len > 0 {
             cursor.topic.metrics.consumed(batches.messages, broker.node.clock.now() - started);
             cursor.fetched.batches.push(batches.bytes);
+            if next < batches.end {
+                let following = ReadBatches { from: next, needs_one: false, ..read };
+                self.read_ahead.start(&self.server, partition, following);
+            }
         }
         (cursor.from, cursor.seen) = (next, batches.seen);
         cursor.remaining_bytes = cursor.remaining_bytes.saturating_sub(len);
         (cursor.fetched.start, cursor.fetched.end) =
             (batches.start.cast_signed(), batches.end.cast_signed());
         Ok(len)
+    }
+
+    async fn batches(
+        &self,
+        partition: &Arc<PartitionHandle>,
+        read: ReadBatches,
+    ) -> Result<Batches, MessageError> {
+        let router = &self.broker().router;
+        if let Some(Batches { next, bytes, messages, .. }) =
+            self.read_ahead.take(partition.route.id, read).await
+        {
+            // The messages may have been deleted since.
+            let only_bounds = ReadBatches { max_bytes: 0, needs_one: false, ..read };
+            let bounds = router.run(partition, only_bounds).await?;
+            if bounds.start <= read.from {
+                return Ok(Batches { next, bytes, messages, ..bounds });
+            }
+        }
+        router.run(partition, read).await
     }
 
     /// Returns true when a partition may have new messages, and false at the end of the wait.

@@ -12,6 +12,7 @@ mod fetch;
 mod groups;
 mod metadata;
 mod produce;
+mod read_ahead;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -92,6 +93,7 @@ struct Client {
     caller: Caller,
     /// It has identified itself as Kafka's Java client.
     is_java: bool,
+    read_ahead: read_ahead::ReadAhead,
 }
 
 impl Client {
