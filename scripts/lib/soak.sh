@@ -2,11 +2,12 @@
 # The command `scripts/chaos soak`. docs/design/soak-testing.md describes the run.
 
 soak() {
-    local usage="usage: scripts/chaos soak [--minutes N] [--seed S] [--only SERVICE:FAULT,...]"
-    local minutes=20 seed=$((RANDOM * 32768 + RANDOM)) only=
+    local usage="usage: scripts/chaos soak [--minutes N] [--seed S] [--only SERVICE:FAULT,...] [--rest-only]"
+    local minutes=20 seed=$((RANDOM * 32768 + RANDOM)) only="" protocols=(kafka) protocol
     while [ $# -gt 0 ]; do
         case $1 in
             -h | --help) echo "$usage" && return ;;
+            --rest-only) protocols=() && shift && continue ;;
             --*=*) set -- "${1%%=*}" "${1#*=}" "${@:2}" && continue ;;
             --minutes) minutes=${2:-} ;;
             --seed) seed=${2:-} ;;
@@ -19,6 +20,10 @@ soak() {
     [[ $minutes =~ ^[0-9]{1,6}$ && $seed =~ ^[0-9]{1,18}$ ]] || die "--minutes and --seed take whole numbers; $usage"
     [ -n "$built" ] || build
     [ -z "$only" ] || export SOAK_ONLY=$only
+    for protocol in "${protocols[@]}"; do
+        "scripts/test-$protocol" --only python --install >/dev/null
+        export "SOAK_${protocol^^}_PYTHON=$(realpath "$target")/tools/$protocol-clients/python/bin/python3"
+    done
     echo "seed $seed, $minutes minutes"
     SOAK_MINUTES=$minutes QUARTET_SIM_SEED=$seed cargo_test --quiet --workspace --test faults -- \
         --ignored --nocapture --exact soak::mixed_faults_keep_services_safe_and_live ||

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use super::libraries::Libraries;
 use crate::cluster::Cluster;
 use crate::member::{Location, Member, program};
 use crate::network::{Kind, MEMBERS};
@@ -36,8 +37,9 @@ impl Service {
     }
 }
 
-/// Prepares the cluster without starting it. `directory` receives the files that the nodes share.
-pub(super) async fn prepare(directory: &Path) -> Cluster {
+/// Prepares the cluster without starting it, and returns it with a token. `directory` receives the
+/// files that the nodes share.
+pub(super) async fn prepare(directory: &Path, libraries: &Libraries) -> (Cluster, String) {
     let new_token = |name, scope: &[&str]| {
         let mut command = Command::new(program("quartet"));
         command.args(["token", "new", name]).args(scope);
@@ -57,7 +59,8 @@ pub(super) async fn prepare(directory: &Path) -> Cluster {
     let has_scrub = run(Command::new(program("quartet-broker")).arg("--help")).contains("salvage");
     let settings = |locations: &[Location], node| {
         let scrub = if has_scrub && node != GATEWAY { SCRUB } else { "" };
-        format!("{scrub}{}", settings(directory, locations, node))
+        let listener = libraries.setting(node, &locations[node]);
+        format!("{scrub}{}{}", listener.unwrap_or_default(), settings(directory, locations, node))
     };
     let mut cluster = Cluster::with_settings(Kind::Cuttable, &services, settings).await;
     for member in &mut cluster.members {
@@ -67,7 +70,7 @@ pub(super) async fn prepare(directory: &Path) -> Cluster {
             ("SLOW_SYNC_FILE", sync_delay_file(member).display().to_string()),
         ]);
     }
-    cluster
+    (cluster, admin.trim().to_owned())
 }
 
 /// Failure detection has its default timing. Retention and snapshots run far more often.

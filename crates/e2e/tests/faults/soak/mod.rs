@@ -9,6 +9,7 @@ mod clients;
 mod deployment;
 mod faults;
 mod http;
+mod libraries;
 mod liveness;
 mod picture;
 mod recovery;
@@ -33,6 +34,7 @@ use crate::record::{Evidence, Recorder};
 use clients::{BULK_TOPIC, COMPACTED_TOPIC, Clients};
 use deployment::{GATEWAY, Service};
 use faults::{FAULTS, Fault};
+use libraries::Libraries;
 use liveness::{EXPIRING_QUEUE, TTL_SECONDS};
 use picture::Picture;
 use timeline::{FaultPeriod, Timeline};
@@ -44,6 +46,7 @@ const FAULT_SHARE: f64 = 0.85;
 struct Soak {
     tasks: JoinSet<()>,
     messages: broker::load::Load,
+    libraries: Libraries,
     _evidence: Evidence,
     _picture: Picture,
     cluster: Cluster,
@@ -63,7 +66,8 @@ struct Step {
 impl Soak {
     async fn start(seed: u64, needs_disks: bool) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut cluster = deployment::prepare(directory.path()).await;
+        let mut libraries = Libraries::new();
+        let (mut cluster, token) = deployment::prepare(directory.path(), &libraries).await;
         if needs_disks {
             cluster.give_disks_of("size=1g");
         }
@@ -83,6 +87,7 @@ impl Soak {
             broker::put(&brokers[0], path, settings).await;
         }
         let messages = broker::load::Load::start(brokers, Intensity::Light, &mut rng);
+        libraries.start(&cluster.network.locations(), &token).await;
 
         let (timeline, mut tasks) = (Arc::new(Timeline::new()), JoinSet::new());
         for (endpoint, member) in endpoints.iter().zip(&cluster.members) {
@@ -93,7 +98,18 @@ impl Soak {
         let gates = Default::default();
         let clients = Arc::new(Clients { endpoints, recorder, timeline: timeline.clone(), gates });
         clients.start(&mut tasks, &mut rng);
-        Self { tasks, messages, _evidence, _picture, cluster, clients, timeline, directory, rng }
+        Self {
+            tasks,
+            messages,
+            libraries,
+            _evidence,
+            _picture,
+            cluster,
+            clients,
+            timeline,
+            directory,
+            rng,
+        }
     }
 
     async fn step(&mut self, Step { service, name, fault }: Step, is_mixed: bool) {
@@ -149,6 +165,8 @@ impl Soak {
     }
 
     async fn check_history(&mut self, service: Service) {
+        self.libraries.check_and_suspend(service).await;
+        self.libraries.resume(service).await;
         if service != Service::Broker {
             return self.clients.check_store(service).await;
         }
@@ -170,6 +188,7 @@ impl Soak {
         self.check_growth(quiet_since).await;
         assert!(self.tasks.try_join_next().is_none(), "a client has stopped");
         self.tasks.shutdown().await;
+        self.libraries.stop();
         self.messages.drain(&self.clients.endpoints[Service::Broker.nodes().start]).await;
         self.check_idle().await;
         for member in &self.cluster.members {

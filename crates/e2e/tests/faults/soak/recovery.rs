@@ -19,6 +19,7 @@ impl Soak {
     pub(super) async fn recover(&mut self, fault: Fault, service: Service, node: usize) {
         let clients = Arc::clone(&self.clients);
         let _suspended = clients.gates[service as usize].write().await;
+        self.libraries.check_and_suspend(service).await;
         if service == Service::Broker {
             self.messages.drain(&clients.endpoints[node]).await;
         }
@@ -46,6 +47,7 @@ impl Soak {
         if service == Service::Broker {
             self.messages.resume(&mut self.rng);
         }
+        self.libraries.resume(service).await;
     }
 
     async fn restore(&mut self, service: Service, node: usize, backup: &[u8]) {
