@@ -1,0 +1,54 @@
+//! The Redis protocol (RESP2 and RESP3) and the semantics of its commands, without I/O.
+//!
+//! A [`Session`] turns the bytes of one connection into a [`Batch`] of pipelined commands. A batch
+//! runs against a [`Store`], and yields the replies and the changes. The caller logs the changes as
+//! one entry, and sends the replies once that entry is durable.
+//!
+//! Redis keys are the replica's own records, so no stored format belongs to this crate. Database 0
+//! has the keys of the REST API, and database N those that start with the byte 0xFF and `dbN/`. A
+//! collection is one record with a reserved content type.
+//!
+//! The codec is ours because it is 200 lines that enforce limits before they allocate. The crate
+//! `redis-protocol` has 16,500.
+//!
+//! **Invariant:** a command, a transaction or a script that exceeds a limit changes nothing.
+
+mod batch;
+mod commands;
+mod error;
+mod glob;
+mod keyspace;
+mod number;
+mod reply;
+mod request;
+mod resources;
+mod script;
+mod session;
+mod shared;
+#[cfg(test)]
+mod tests;
+
+pub use batch::{Batch, Flush, Output};
+pub use commands::Kind;
+pub use error::Error;
+pub use keyspace::{Access, Store};
+pub use reply::{Protocol, Reply};
+pub use session::{Member, Node, Session, Topology};
+pub use shared::Shared;
+
+/// The number of databases.
+pub const DATABASES: u8 = 16;
+/// Maximum size of a key. In a database other than 0, its prefix counts too.
+pub const MAX_KEY_BYTES: usize = 1024;
+/// Maximum size of a string.
+pub const MAX_VALUE_BYTES: usize = 4 << 20;
+/// Maximum size of the record of a hash, a list, a set or a sorted set. Every change rewrites it.
+pub const MAX_COLLECTION_BYTES: usize = 1 << 20;
+/// Maximum size of a request, and of the queued commands of a transaction.
+const MAX_REQUEST_BYTES: usize = 16 << 20;
+/// Maximum size of the changes of one command, transaction or script.
+const MAX_WRITE_BYTES: usize = 6 << 20;
+/// Maximum size of one reply.
+const MAX_REPLY_BYTES: usize = 32 << 20;
+/// The memory of an argument or of an element of a reply, besides its bytes.
+const ITEM_BYTES: usize = 32;

@@ -1,0 +1,57 @@
+//! What commands need from a node besides its store: a clock, `SCAN` cursors and random numbers.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use bytes::Bytes;
+
+/// The number of recent `SCAN` cursors that a node remembers.
+const MAX_CURSORS: usize = 8192;
+
+pub(crate) type Clock = Arc<dyn Fn() -> Instant + Send + Sync>;
+
+pub(crate) struct Resources {
+    pub(crate) clock: Clock,
+    /// The number of the oldest cursor, and the last key that each cursor has passed.
+    cursors: Mutex<(u64, VecDeque<Bytes>)>,
+    random: AtomicU64,
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Resources {
+    pub(crate) fn new(clock: Clock, seed: u64) -> Self {
+        // Lua formats 14 digits, and a script must be able to pass a cursor on.
+        let cursors = Mutex::new(((seed >> 20) + 1, VecDeque::new()));
+        Self { clock, cursors, random: seed.into() }
+    }
+
+    pub(crate) fn new_cursor(&self, last: Bytes) -> u64 {
+        let (oldest, keys) = &mut *lock(&self.cursors);
+        if keys.len() == MAX_CURSORS {
+            keys.pop_front();
+            *oldest += 1;
+        }
+        keys.push_back(last);
+        *oldest + keys.len() as u64 - 1
+    }
+
+    /// An unknown cursor, as after a failover, restarts its scan. A scan may repeat keys, but it
+    /// must not miss any.
+    pub(crate) fn cursor(&self, number: u64) -> Option<Bytes> {
+        let (oldest, keys) = &*lock(&self.cursors);
+        keys.get(number.checked_sub(*oldest)?.try_into().ok()?).cloned()
+    }
+
+    /// Returns a number below `bound`, by SplitMix64.
+    pub(crate) fn random(&self, bound: usize) -> usize {
+        let mut bits = self.random.fetch_add(0x9e37_79b9_7f4a_7c15, Relaxed);
+        bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (bits ^ bits >> 31) as usize % bound
+    }
+}

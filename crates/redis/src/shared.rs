@@ -1,0 +1,26 @@
+//! The state that the connections of one node share. None of it is replicated.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use crate::resources::Resources;
+use crate::script::Scripts;
+
+/// The scripts and the `SCAN` cursors of a node.
+pub struct Shared {
+    pub(crate) resources: Resources,
+    /// `None` if scripts are turned off.
+    pub(crate) scripts: Option<Mutex<Scripts>>,
+}
+
+impl Shared {
+    /// `seed` must differ between processes. Without `script_timeout`, scripts are turned off.
+    pub fn new(
+        clock: impl Fn() -> Instant + Send + Sync + 'static,
+        seed: u64,
+        script_timeout: Option<Duration>,
+    ) -> Self {
+        let scripts = script_timeout.map(|timeout| Mutex::new(Scripts::new(timeout)));
+        Self { resources: Resources::new(Arc::new(clock), seed), scripts }
+    }
+}

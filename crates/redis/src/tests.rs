@@ -1,0 +1,429 @@
+//! Limits, permissions and the sandbox. `scripts/test-redis` compares the commands with Redis.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use proptest::collection::vec;
+use proptest::prelude::*;
+use replication::command::{Command, Record};
+
+use crate::error::Result;
+use crate::*;
+
+#[derive(Default)]
+struct Memory {
+    records: BTreeMap<Bytes, Record>,
+    puts: BTreeMap<Bytes, Arc<AtomicU64>>,
+    now_ms: u64,
+    is_replica: bool,
+}
+
+impl Store for Memory {
+    fn time_ms(&self) -> (u64, u64) {
+        (self.now_ms + 5_000, self.now_ms + 1_000_000)
+    }
+
+    fn is_writable(&self) -> bool {
+        !self.is_replica
+    }
+
+    fn get(&mut self, key: &Bytes) -> Result<Option<Record>> {
+        Ok(self.records.get(key).filter(|it| it.is_live(self.time_ms().0)).cloned())
+    }
+
+    fn list(
+        &mut self,
+        prefix: &Bytes,
+        start: Bound<Bytes>,
+        limit: usize,
+    ) -> Result<(Vec<(Bytes, Record)>, bool)> {
+        let mut found =
+            self.records.range((start, Bound::Unbounded)).take_while(|it| it.0.starts_with(prefix));
+        let page = found.by_ref().take(limit).map(|(key, it)| (key.clone(), it.clone())).collect();
+        Ok((page, found.next().is_some()))
+    }
+
+    fn watch(&mut self, key: &Bytes) -> Arc<AtomicU64> {
+        self.puts.entry(key.clone()).or_default().clone()
+    }
+
+    fn reserve(&mut self, _: usize) -> bool {
+        true
+    }
+}
+
+impl Memory {
+    fn apply(&mut self, changes: Vec<replication::command::Change>) {
+        for (key, record) in (Command::Write { changes }).mutations(Default::default()) {
+            self.watch(&key).fetch_add(record.is_some().into(), Relaxed);
+            _ = self.records.remove(&key);
+            self.records.extend(record.map(|record| (key, record)));
+        }
+    }
+}
+
+/// A token is `ROLES PREFIX...`.
+struct Tokens;
+
+impl Node for Tokens {
+    fn authenticate(&mut self, token: &[u8]) -> Result<Access> {
+        let words: Vec<_> = String::from_utf8_lossy(token).split(' ').map(str::to_owned).collect();
+        Ok(Access::new(words[0].contains('r'), words[0].contains('w'), &words[1..]))
+    }
+
+    fn topology(&self) -> Topology {
+        Topology::default()
+    }
+}
+
+struct Server {
+    store: Memory,
+    shared: Shared,
+    session: Session,
+    input: BytesMut,
+}
+
+fn open_session() -> Session {
+    Session::new(1, Some(Access::new(true, true, &[])))
+}
+
+impl Server {
+    /// The clock advances by `step` whenever it is read.
+    fn with_clock(step: Duration) -> Self {
+        #[expect(clippy::disallowed_methods, reason = "an instant has no other constructor")]
+        let (start, reads) = (Instant::now(), AtomicU64::default());
+        let clock = move || start + step * reads.fetch_add(1, Relaxed) as u32;
+        let shared = Shared::new(clock, 7, Some(Duration::from_millis(250)));
+        Self { store: Memory::default(), shared, session: open_session(), input: BytesMut::new() }
+    }
+
+    fn new() -> Self {
+        Self::with_clock(Duration::ZERO)
+    }
+
+    /// Returns the replies, with spaces for line ends.
+    fn feed(&mut self, bytes: &[u8]) -> String {
+        self.input.extend(bytes);
+        let mut replies = Vec::new();
+        while let Some(batch) = self.session.next_batch(&mut self.input, &mut Tokens) {
+            let mut done = 0;
+            while done < batch.names().len() {
+                let output = batch.run(done, &mut self.store, &self.shared);
+                done += output.count;
+                replies.extend(output.replies);
+                self.store.apply(output.changes);
+            }
+        }
+        String::from_utf8_lossy(&replies).trim_end().replace("\r\n", " ")
+    }
+
+    /// Sends inline commands, separated by semicolons, as one pipeline.
+    fn send(&mut self, commands: &str) -> String {
+        self.feed(format!("{}\r\n", commands.replace(';', "\n")).as_bytes())
+    }
+
+    fn call(&mut self, arguments: &[&str]) -> String {
+        let mut request = Vec::new();
+        Reply::Array(arguments.iter().map(Reply::text).collect())
+            .encode(Protocol::Resp2, &mut request);
+        self.feed(&request)
+    }
+
+    fn eval(&mut self, script: &str) -> String {
+        self.call(&["eval", script, "0"])
+    }
+}
+
+#[track_caller]
+fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "`{part}` is not in `{}`", &text[..text.len().min(300)]);
+}
+
+proptest! {
+    #[test]
+    fn replies_do_not_depend_on_how_input_is_split(
+        parts in vec(prop_oneof![
+            r"\*[0-3]\r\n", r"\$[0-4]\r\n[a-z]{0,4}\r\n", Just("$3\r\nget\r\n".to_owned()),
+            r#"(set|echo|lpush) [a"'\\ x0]{0,8}\r?\n"#, r"[*$]-?[0-9]{0,22}\r?\n?", "(?s).{0,3}",
+        ], 0..12),
+        step in 1..9_usize,
+    ) {
+        let (input, mut split) = (parts.concat().into_bytes(), Server::new());
+        let replies = input.chunks(step).map(|chunk| split.feed(chunk)).filter(|it| !it.is_empty());
+        let words = |text: String| Vec::from_iter(text.split_whitespace().map(str::to_owned));
+        prop_assert_eq!(words(Vec::from_iter(replies).join(" ")), words(Server::new().feed(&input)));
+    }
+
+    #[test]
+    fn every_command_gets_one_reply(
+        commands in vec((any::<prop::sample::Index>(), vec(prop_oneof![
+            "[ab]", "-?[0-2]", "-?922337203685477580[78]", "-?inf|nan|1e308|\\(1|\\*|",
+            "ex|pxat|nx|count|match|limit|rev|left|withscores|byscore|incr",
+        ], 0..5)), 1..60),
+    ) {
+        let (mut server, all) = (Server::new(), Vec::from_iter(commands::all().map(|it| it.name)));
+        for (index, arguments) in &commands {
+            let request = [vec![*index.get(&all)], arguments.iter().map(|it| &**it).collect()].concat();
+            prop_assert!(server.call(&request).starts_with(['+', '-', ':', '$', '*']));
+        }
+    }
+}
+
+#[test]
+fn malformed_or_oversized_input_closes_connection_and_changes_nothing() {
+    for input in [
+        &b"*3\r\n$3\r\nset\r\n$1\r\na\r\n$99999999\r\n"[..],
+        b"*3\r\n$3\r\nset\r\n$1\r\na\r\n$1\r\nxx\r\n",
+        b"*99999999999\r\n",
+        b"*1\r\n$-1\r\n",
+        b"*1\r\n:1\r\n",
+        b"set a \"b\r\n",
+        &[b'a'; 70_000],
+        b"POST / HTTP/1.1\r\n\r\n",
+        b"PUT / HTTP/1.1\r\nHost: localhost\r\n\r\n",
+    ] {
+        let mut server = Server::new();
+        assert_contains(&server.feed(&[input, b"set a b\r\n"].concat()), "-ERR");
+        assert!(server.session.is_closed() && server.store.records.is_empty());
+    }
+}
+
+#[test]
+fn anonymous_client_can_only_authenticate() {
+    let mut server = Server { session: Session::new(1, None), ..Server::new() };
+    assert_eq!(
+        server.send("get a; hello 3; sentinel masters; multi").matches("-NOAUTH").count(),
+        4
+    );
+    assert_eq!(server.send("auth user rw; set a 1"), "+OK +OK");
+    server.session = Session::new(2, None);
+    assert_contains(&server.feed(b"*2\r\n$4\r\nauth\r\n$20000\r\n"), "exceeds 16384");
+}
+
+#[test]
+fn token_limits_commands_transactions_scripts_and_scans() {
+    let mut server = Server::new();
+    server.send("mset a:1 1 b:1 2 c:1 3; auth 'rw c: a: a:1'");
+    for denied in [
+        "get b:1",
+        "mset a:2 1 b:2 1",
+        "rename a:1 b:2",
+        "multi; set a:2 1; del b:1; exec",
+        r#"eval "redis.call('set', 'a:2', 1) pcall(redis.pcall, 'get', 'b:1')" 0"#,
+    ] {
+        assert_contains(&server.send(denied), "-NOPERM");
+    }
+    assert_eq!(server.send("keys *; dbsize; keys b*"), "*2 $3 a:1 $3 c:1 :2 *0");
+    assert_eq!(server.send("flushall; auth r; keys *"), "+OK +OK *1 $3 b:1");
+    assert_eq!(server.send("del b:1; flushdb; eval 'return 1' 0").matches("-NOPERM").count(), 3);
+    assert_eq!(
+        server.send("auth w; getdel b:1; set b:1 1 get; rename b:1 x").matches("-NOPERM").count(),
+        3
+    );
+}
+
+#[test]
+fn databases_are_separate() {
+    let mut server = Server::new();
+    server.send(r#"mset a 0 "\xffz" 0; select 1; mset a 1 b 1; select 10; set a 10; select 0"#);
+    assert_eq!(server.send("dbsize; flushdb; select 1; dbsize; get a"), ":2 +OK +OK :2 $1 1");
+    assert_eq!(server.send(r#"select 0; get "\xffdb1/a""#), "+OK $-1");
+    assert_contains(&server.send(r#"set "\xffdb1/a" 2"#), "belong to other databases");
+    let keys = Vec::from_iter(server.store.records.keys());
+    assert_eq!(keys, [&b"k\xffdb1/a"[..], b"k\xffdb1/b", b"k\xffdb10/a"]);
+}
+
+#[test]
+fn collections_keep_their_stored_format() {
+    let mut server = Server::new();
+    server.send("hset h f v; rpush l b a; sadd s b a; zadd z 2 a 1.5 b");
+    let stored =
+        |it: &Record| format!("{} {}", it.content_type.as_ref().unwrap(), it.value.escape_ascii());
+    assert_eq!(
+        Vec::from_iter(server.store.records.values().map(stored)),
+        [
+            r"application/vnd.quartet.redis-hash *2\r\n$1\r\nf\r\n$1\r\nv\r\n",
+            r"application/vnd.quartet.redis-list *2\r\n$1\r\nb\r\n$1\r\na\r\n",
+            r"application/vnd.quartet.redis-set *2\r\n$1\r\na\r\n$1\r\nb\r\n",
+            r"application/vnd.quartet.redis-zset *4\r\n$1\r\nb\r\n$3\r\n1.5\r\n$1\r\na\r\n$1\r\n2\r\n",
+        ]
+    );
+    server.store.records.values_mut().for_each(|record| record.value.truncate(9));
+    assert_eq!(
+        server
+            .send("hlen h; llen l; scard s; zcard z")
+            .matches("is not what its content type")
+            .count(),
+        4
+    );
+}
+
+#[test]
+fn exceeded_limit_changes_nothing() {
+    let (mut server, half) = (Server::new(), "x".repeat(MAX_VALUE_BYTES / 2 + 1));
+    server.call(&["set", "big", &half]);
+    let before = server.store.records.clone();
+    for request in [
+        &["append", "big", &half][..],
+        &["mset", "a", &half, "b", &half, "c", &half],
+        &["mset", "a", "1", &"k".repeat(MAX_KEY_BYTES + 1), "1"],
+        &["mset", "a", "1", "", "1"],
+        &["hset", "h", "f", &half],
+        &["setrange", "a", "9223372036854775807", "x"],
+        &[&["mget"][..], &["big"; 17]].concat(),
+        &[
+            "eval",
+            "redis.call('set', 'a', 1) redis.pcall('rpush', 'l', redis.call('get', 'big'))",
+            "0",
+        ],
+    ] {
+        assert_contains(&server.call(request)[..4], "-ERR");
+    }
+    assert_contains(
+        &server.send("multi; set a 1; setrange big 5000000 x; exec"),
+        "nothing was changed",
+    );
+    assert!(server.store.records == before);
+}
+
+#[test]
+fn expiry_follows_store_time_and_shows_as_wall_time() {
+    let mut server = Server::new();
+    assert_eq!(server.send("set a 1 pxat 1000500; pttl a; pexpiretime a"), "+OK :500 :1000500");
+    server.store.now_ms = 500;
+    assert_eq!(server.send("incr a; ttl a"), ":1 :-1");
+}
+
+#[test]
+fn watch_sees_key_that_came_and_went_or_expired() {
+    for (change, elapsed_ms, expected) in [
+        ("set absent 1; del absent", 0, "*-1"),
+        ("set expiring 1 px 10", 0, "*-1"),
+        ("ping", 10, "*-1"),
+        ("select 1; set absent 1", 0, "*1 :1"),
+    ] {
+        let mut server = Server::new();
+        server.send("set expiring 1 px 10; watch absent expiring; multi; incr n");
+        let watching = std::mem::replace(&mut server.session, open_session());
+        change.split(';').for_each(|command| drop(server.send(command)));
+        (server.session, server.store.now_ms) = (watching, elapsed_ms);
+        assert_eq!(server.send("exec"), expected, "{change}");
+    }
+    assert_contains(&Server::new().send("watch a; set a 1; multi; get a; exec"), "*-1");
+}
+
+#[test]
+fn replica_serves_only_reads() {
+    let mut server = Server::new();
+    server.send("set a 1");
+    server.store.is_replica = true;
+    let replies = server
+        .send("get a; incr a; flushdb; watch a; unwatch; multi; del a; exec; eval 'return 1' 0");
+    assert_eq!((&replies[..4], replies.matches("-READONLY").count()), ("$1 1", 5));
+}
+
+#[test]
+fn scan_returns_every_remaining_key_also_with_unknown_cursor() {
+    let mut server = Server::new();
+    server.send("mset a 1 b 1 c 1");
+    assert_eq!(server.send("scan 0 count 1; del a"), "*2 $1 1 *1 $1 a :1");
+    assert_eq!(server.send("scan 1; scan 77"), ["*2 $1 0 *2 $1 b $1 c"; 2].join(" "));
+}
+
+#[test]
+fn script_that_exceeds_its_time_changes_nothing() {
+    let mut server = Server::with_clock(Duration::from_millis(1));
+    let huge = "local t = setmetatable({}, {__index = function() return 1 end, __len = function() return 2^30 end})";
+    for endless in [
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "xpcall(function() while true do end end, function() while true do end end)",
+        "pcall(string.find, ('a'):rep(5000), ('.-'):rep(30) .. 'b')",
+        "string.gsub(('a'):rep(5000), ('a*'):rep(30) .. 'b', '')",
+        "while true do string.rep('', 2^50) end",
+        &format!("{huge} table.insert(t, 1, 1)"),
+        &format!("{huge} table.sort(t, rawequal)"),
+    ] {
+        assert_contains(
+            &server.eval(&format!("redis.call('set', 'a', 1) {endless}")),
+            "time limit",
+        );
+        assert_eq!(server.send("exists a; eval 'return 1' 0"), ":0 :1");
+    }
+}
+
+#[test]
+fn script_that_exceeds_its_memory_changes_nothing() {
+    let mut server = Server::new();
+    for greedy in [
+        "local s = 'x' while true do s = s .. s end",
+        "pcall(string.rep, 'x', 2^30)",
+        "local t = {} while true do t[#t + 1] = ('x'):rep(1e6) end",
+        "redis.call('setrange', 'b', 4e6, 'x') local t = {} while true do t[#t + 1] = {pcall(redis.call, 'get', 'b')} end",
+        "local t, u = {}, {} for i = 1, 2e5 do t[i] = 'a' end for i = 1, 40 do u[i] = ('x'):rep(5e5) end \
+         redis.call('exists', unpack(t)) return ('x'):rep(2^30)",
+        "local t = {('x'):rep(1e5)} for i = 1, 40 do t = {t, t} end return t",
+    ] {
+        assert_contains(
+            &server.eval(&format!("redis.call('set', 'a', 1) {greedy}")),
+            "nothing was changed",
+        );
+        assert_eq!(server.send("exists a; eval 'return #(\"x\"):rep(8e6)' 0"), ":0 :8000000");
+    }
+}
+
+#[test]
+fn script_has_no_files_bytecode_or_shared_state() {
+    let mut server = Server::new();
+    for name in
+        "io os debug package require load loadstring loadfile dofile collectgarbage coroutine print"
+            .split(' ')
+    {
+        assert_contains(&server.eval(&format!("return {name}")), "nonexistent global");
+    }
+    for script in [
+        "\x1bLuaT",
+        "return string.dump(pcall)",
+        "return ('x').dump(pcall)",
+        "shared = 1",
+        "redis.call = nil",
+        "rawset(_G, 'shared', 1)",
+        "table.insert(math, 1)",
+        "setmetatable(_G, nil)",
+        "getmetatable('').__index = {}",
+        "setmetatable({}, {__gc = pcall})",
+        "local x < --[[ ]] close > = nil",
+        "local function f() return 1 + f() end return f()",
+        "return redis.call('eval', 'return 1', 0)",
+    ] {
+        assert_contains(&server.eval(script)[..4], "-ERR");
+    }
+    let rebinding = "local reply = redis.call('incr', 'n') _ENV = {} return reply";
+    assert_eq!([server.eval(rebinding), server.eval(rebinding)], [":1", ":2"]);
+}
+
+#[test]
+fn scripts_can_be_turned_off() {
+    let mut server = Server::new();
+    server.shared.scripts = None;
+    assert_eq!(
+        server.send("eval 'return 1' 0; script load 'return 1'").matches("redis.scripts").count(),
+        2
+    );
+}
+
+#[test]
+fn client_decodes_reply_only_when_complete() {
+    let encoded = b"*4\r\n$2\r\na\n\r\n$-1\r\n*1\r\n:-5\r\n+OK\r\n";
+    for len in 0..encoded.len() {
+        assert_eq!(Reply::decode(&mut encoded[..len].into()), Ok(None));
+    }
+    let expected =
+        vec![Reply::text("a\n"), Reply::Null, Reply::Array(vec![Reply::Integer(-5)]), Reply::OK];
+    assert_eq!(Reply::decode(&mut encoded[..].into()), Ok(Some(Reply::Array(expected))));
+    assert!(Reply::decode(&mut b"HTTP/1.1 400"[..].into()).is_err());
+}
