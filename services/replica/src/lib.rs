@@ -3,6 +3,7 @@
 //! Modules, from the top layer down:
 //!
 //! - `handlers`: the public and peer HTTP APIs.
+//! - `redis`: the listener for Redis clients.
 //! - `stream`: both ends of the replication stream.
 //! - `divergence`: digest comparison, and repair of a diverged node.
 //! - `repair`: the scrub, and repair of the log.
@@ -47,6 +48,7 @@ mod handlers;
 mod log;
 mod migration;
 mod peer;
+mod redis;
 mod repair;
 mod replica;
 mod restore;
@@ -110,7 +112,11 @@ pub fn start(context: Context<Config>) -> impl Future<Output = Result<Service, S
 async fn start_service(mut context: Context<Settings>) -> Result<Service, StartError> {
     context.check_options(&["/v1/"]);
     let (tasks, trust) = (context.tasks.clone(), Arc::clone(&context.peer_trust));
-    let connector = PeerConnector { tasks, trust, process: peer::Process::new(&context.config) };
+    let bound = context.listeners().addresses(config::RedisSettings::LISTENER).first().copied();
+    let redis_address = bound.map(|bound| context.config.advertised_redis(bound));
+    let redis_address = redis_address.transpose().map_err(StartError::new)?;
+    let process = peer::Process::new(&context.config, redis_address.clone());
+    let connector = PeerConnector { tasks, trust, process };
     // Set before `prepare` narrows the member list, so that old members can still connect and learn
     // that they are fenced.
     let hosts = context.config.replication.hosts();
@@ -149,6 +155,9 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     jobs.spawn("compaction", |job| {
         replica::compaction::run(replica.clone(), context.tasks.clone(), job)
     });
+    if let Some(address) = redis_address {
+        redis::serve(&context, &replica, address);
+    }
     let peer = handlers::peer(&replica, checker.clone(), &context.tasks, &context.draining);
     let (public, fast_path) = handlers::public(replica, checker, context.draining.clone());
     Ok(Service {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use replication::command::{Change, Record};
 use serde::{Deserialize, Serialize};
 
-use crate::write::{Effects, Lookup, Procedure, WriteError};
+use crate::write::{Effects, Procedure, State, WriteError};
 
 /// Length of `i64::MIN` in decimal.
 const MAX_INTEGER_BYTES: usize = 20;
@@ -89,8 +89,8 @@ impl Procedure for Update {
         std::slice::from_ref(&self.key)
     }
 
-    fn run(&self, lookup: &mut Lookup<'_>, now_ms: u64) -> Result<Effects, WriteError> {
-        let (change, reply) = self.evaluate(lookup(&self.key)?, now_ms);
+    fn run(&self, state: &mut dyn State, now_ms: u64) -> Result<Effects, WriteError> {
+        let (change, reply) = self.evaluate(state.get(&self.key)?, now_ms);
         Ok(Effects { changes: Vec::from_iter(change), reply: reply.encode() })
     }
 }

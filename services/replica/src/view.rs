@@ -11,7 +11,7 @@ use replication::slots::{Slot, Table};
 use replication::{Epoch, Epochs, Hash, Head, Index, MemberId, Position, Progress};
 
 use crate::config::Role;
-use crate::store::engine::{Engine, EngineError};
+use crate::store::engine::{Engine, EngineError, Snapshot};
 use crate::store::overlay::Overlay;
 
 /// A consistent snapshot of this node's state.
@@ -213,6 +213,21 @@ impl View {
         }
     }
 
+    /// Like [`Self::get`], but consistent with the other reads of `snapshot`, which is of the engine.
+    pub(crate) fn get_in(
+        &self,
+        snapshot: &dyn Snapshot,
+        key: &Bytes,
+    ) -> Result<(Option<Record>, Option<Index>), EngineError> {
+        match self.overlay.get(key, self.visible.index) {
+            // The engine may have overtaken the overlay, and then takes precedence.
+            Some((index, record)) if index > snapshot.applied().head.index() => {
+                Ok((record.cloned(), Some(index)))
+            }
+            Some(_) | None => Ok((snapshot.get(key)?, None)),
+        }
+    }
+
     /// Reads those of `keys` that are live at `now_ms`, consistent at the returned position. The
     /// page is incomplete if their values exceed `max_bytes`.
     pub(crate) fn get_many(
@@ -225,11 +240,7 @@ impl View {
         let at = snapshot.applied().head.position;
         let (mut page, mut bytes) = (Page::default(), 0);
         for key in keys {
-            let record = match self.overlay.get(&key, self.visible.index) {
-                // The engine may have overtaken the overlay, and then takes precedence.
-                Some((index, record)) if index > at.index => record.cloned(),
-                Some(_) | None => snapshot.get(&key)?,
-            };
+            let (record, _) = self.get_in(&*snapshot, &key)?;
             let Some(record) = record.filter(|record| record.is_live(now_ms)) else { continue };
             bytes += record.value.len();
             if bytes > max_bytes {

@@ -1,6 +1,7 @@
 //! A write, its path back to the client, and its outcomes.
 
 use std::fmt;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -8,6 +9,9 @@ use replication::command::{Change, Record};
 use replication::slots::{self, Slot};
 use replication::{AckLevel, Epoch, Position};
 use tokio::sync::oneshot;
+
+use crate::store::engine::EngineError;
+use crate::view::{Page, Range};
 
 /// Changes that are applied atomically if all conditions hold. Keys include their key space.
 #[derive(Clone, Debug)]
@@ -57,11 +61,18 @@ pub(crate) trait Procedure: fmt::Debug + Send + Sync {
     fn keys(&self) -> &[Bytes];
 
     /// Computes the effects. It blocks the driver, and they must fit in one log entry.
-    fn run(&self, lookup: &mut Lookup<'_>, now_ms: u64) -> Result<Effects, WriteError>;
+    fn run(&self, state: &mut dyn State, now_ms: u64) -> Result<Effects, WriteError>;
 }
 
-/// Returns the live record of a key.
-pub(crate) type Lookup<'a> = dyn FnMut(&[u8]) -> Result<Option<Record>, WriteError> + 'a;
+/// The records that a [`Procedure`] reads. None of them has expired.
+pub(crate) trait State {
+    fn get(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError>;
+
+    fn list(&mut self, range: &Range) -> Result<Page, EngineError>;
+
+    /// Returns a counter that increases with each later put of `key`, and with each new epoch.
+    fn count_puts(&mut self, key: &Bytes) -> Arc<AtomicU64>;
+}
 
 /// The result of a [`Procedure`].
 pub(crate) struct Effects {
@@ -230,7 +241,7 @@ pub(crate) enum WriteError {
     #[error(transparent)]
     Slots(#[from] slots::Refused),
     #[error(transparent)]
-    Engine(#[from] crate::store::engine::EngineError),
+    Engine(#[from] EngineError),
     #[error("the node is shutting down; retry on another node")]
     Stopped,
 }

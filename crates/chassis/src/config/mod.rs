@@ -12,6 +12,7 @@
 //! **Invariant:** a value is parsed as the type of its key. Types are never inferred from the text.
 
 mod address;
+mod advertised;
 mod base;
 mod check;
 mod default_file;
@@ -33,6 +34,7 @@ mod tls;
 
 pub use crate::text_file::read_text;
 pub use address::resolve as resolve_address;
+pub use advertised::advertised_address;
 pub use base::{
     AuthSettings, BaseSettings, CoordinatorSettings, Correlation, LimitSettings, LogFormat,
     MessagingSettings, Secret, TelemetrySettings,

@@ -1,8 +1,8 @@
 //! The `[kafka]` settings.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
-use messaging::catalog::{MAX_BROKER_TEXT, MAX_PARTITIONS};
+use messaging::catalog::MAX_PARTITIONS;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,32 +62,8 @@ impl KafkaSettings {
         bound: SocketAddr,
         node_address: &str,
     ) -> Result<(String, u16), String> {
-        match self.advertise.trim() {
-            "" if !bound.ip().is_unspecified() => Ok((bound.ip().to_string(), bound.port())),
-            "" => {
-                host_and_port(node_address).map(|(host, _)| (host, bound.port())).ok_or_else(|| {
-                    format!(
-                        "kafka.listen = {bound} has no host that clients can connect to; set \
-                     kafka.advertise to HOST:PORT"
-                    )
-                })
-            }
-            text => host_and_port(text).ok_or_else(|| {
-                format!("kafka.advertise must be HOST:PORT, such as broker-1:9092, not `{text}`")
-            }),
-        }
+        chassis::config::advertised_address("kafka", &self.advertise, bound, node_address)
     }
-}
-
-fn host_and_port(text: &str) -> Option<(String, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    let host = host.trim_matches(['[', ']']);
-    let is_name = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    let is_valid = match host.parse::<IpAddr>() {
-        Ok(address) => !address.is_unspecified(),
-        Err(_) => (1..=MAX_BROKER_TEXT).contains(&host.len()) && host.chars().all(is_name),
-    };
-    Some((host.to_owned(), port.parse().ok().filter(|port| is_valid && *port != 0)?))
 }
 
 #[cfg(test)]

@@ -1,17 +1,20 @@
 //! Replica settings: `deploy/config/replica.toml`, then `QUARTET_*` variables, then flags.
 
 mod authz;
+mod redis;
 pub(crate) mod restore_options;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chassis::auth::Rule;
-use chassis::config::{AuthSettings, BaseSettings, CoordinatorSettings};
+use chassis::config::{AuthSettings, BaseSettings, CoordinatorSettings, Listener};
 use chassis::scrub::ScrubSettings;
 use chassis::{ServiceSettings, StartError};
 use replication::slots::GroupTag;
 use serde::{Deserialize, Serialize};
+
+pub(crate) use self::redis::RedisSettings;
 
 /// Idle timeout of a replication stream. Heartbeats and reports are far more frequent.
 pub(crate) const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,6 +36,8 @@ pub(crate) struct Settings {
     pub store: Store,
     /// The background check of the stored files.
     pub scrub: ScrubSettings,
+    /// The listener for Redis clients.
+    pub redis: RedisSettings,
 }
 
 /// Membership, failover and timing of a replication group.
@@ -154,6 +159,7 @@ impl Default for Settings {
             replication: Replication::default(),
             store: Store::default(),
             scrub: ScrubSettings::default(),
+            redis: RedisSettings::default(),
         }
     }
 }
@@ -358,6 +364,10 @@ impl ServiceSettings for Settings {
         self.auth.clone()
     }
 
+    fn listeners(&self) -> Vec<Listener> {
+        vec![Listener::raw(RedisSettings::LISTENER, self.redis.listen.clone())]
+    }
+
     fn browser_rules(&self) -> chassis::browser::Rules {
         let mut rules = chassis::browser::Rules::default();
         rules.unsafe_reads = &["/v1/snapshot", "/v1/replication/verify"];
@@ -395,6 +405,7 @@ impl ServiceSettings for Settings {
 
     fn validate(&self) -> Result<(), String> {
         self.scrub.validate()?;
+        self.validate_redis()?;
         let Replication { group, role, members, heartbeat_ms, .. } = &self.replication;
         if group.is_empty() || group.len() > 64 {
             return Err("replication.group must be 1 to 64 bytes long".to_owned());

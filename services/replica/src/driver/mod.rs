@@ -5,6 +5,7 @@
 //! that it publishes.
 //! **Invariant:** everything that is visible in a view is durable in the log.
 
+mod appended;
 mod conflict;
 mod core;
 mod disk_space;
@@ -19,6 +20,7 @@ mod roles;
 mod slots;
 
 use std::collections::VecDeque;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,6 +69,8 @@ const INBOX_MAX: usize = 4096;
 const BURST_MAX: usize = 512;
 /// Size at which a burst is submitted early. Well below the capacity of the WAL's queue.
 const BURST_BYTES: usize = 2 * 1024 * 1024;
+/// Time after which the rest of a burst waits for the next iteration. Scripts can take long.
+const BURST_TIME: Duration = Duration::from_millis(50);
 /// Minimum interval between apply batches, unless a batch is full.
 const APPLY_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -99,6 +103,7 @@ pub(crate) struct Driver {
     inbox: mpsc::Receiver<Input>,
     writes: mpsc::Receiver<Proposal>,
     tail: Tail,
+    put_counters: appended::PutCounters,
     slots: Option<SlotTables>,
     pub(crate) tail_cache: TailCache,
     engine: Arc<dyn Engine>,
@@ -152,11 +157,12 @@ impl Driver {
         // A primary starts its epoch first.
         self.execute_effects(&stop).await?;
         loop {
-            let is_accepting = self.accepts_proposals();
+            let (is_accepting, is_idle) = (self.accepts_proposals(), proposals.is_empty());
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 _ = self.durable.changed() => (),
-                received = self.writes.recv_many(&mut proposals, BURST_MAX), if is_accepting => {
+                () = ready(()), if is_accepting && !is_idle => (),
+                received = self.writes.recv_many(&mut proposals, BURST_MAX), if is_accepting && is_idle => {
                     if received == 0 {
                         return Ok(());
                     }
@@ -175,13 +181,7 @@ impl Driver {
                 self.handle(input)?;
             }
             self.start_leadership_check();
-            let now_ms = self.time.now_ms();
-            for next in proposals.drain(..) {
-                self.propose(next, now_ms)?;
-                if self.as_primary.unlogged_bytes >= BURST_BYTES {
-                    self.execute_effects(&stop).await?;
-                }
-            }
+            self.propose_burst(&mut proposals, &stop).await?;
             self.execute_effects(&stop).await?;
             self.change_roles(&stop).await?;
             // Publish before applying: the engine must not get ahead of the latest view.
@@ -189,7 +189,32 @@ impl Driver {
             self.as_primary.send_replies();
             self.send_apply_batch();
             self.send_report();
+            if !proposals.is_empty() {
+                tokio::task::yield_now().await;
+            }
         }
+    }
+
+    /// Removes and evaluates proposals until none is left or [`BURST_TIME`] has passed.
+    async fn propose_burst(
+        &mut self,
+        proposals: &mut Vec<Proposal>,
+        stop: &CancellationToken,
+    ) -> Result<()> {
+        let (now_ms, end) = (self.time.now_ms(), self.clock.now() + BURST_TIME);
+        let mut rest = proposals.drain(..);
+        for next in &mut rest {
+            self.propose(next, now_ms)?;
+            if self.as_primary.unlogged_bytes >= BURST_BYTES {
+                self.execute_effects(stop).await?;
+            }
+            if self.clock.now() > end {
+                break;
+            }
+        }
+        let rest = Vec::from_iter(rest);
+        proposals.extend(rest);
+        Ok(())
     }
 
     /// Adds all other ready events to this iteration, because each published view wakes other
@@ -420,6 +445,7 @@ impl Driver {
     }
 
     fn publish(&mut self) {
+        self.put_counters.enter(self.core.epoch());
         self.as_replica.lag.visible(self.core.durable());
         if *self.epochs != *self.core.epochs() {
             self.epochs = Arc::new(self.core.epochs().clone());

@@ -128,6 +128,7 @@ pub(crate) fn open(
         published: watch::Sender::new(Arc::new(View::empty(Arc::clone(&engine)))),
         signals: watch::Sender::default(),
         pins: LogPins::new(clock.clone()),
+        put_counters: Default::default(),
         tail_cache: TailCache::default(),
         config,
         node,

@@ -13,6 +13,7 @@ use storage::SubmitError;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use super::appended::Appended;
 use super::{Core, Driver, JoinContext, Proposal, Result, StreamSession};
 use crate::config::Settings;
 use crate::log;
@@ -246,21 +247,12 @@ impl Driver {
         Ok(())
     }
 
-    /// Returns the live record of `key` after all appended entries, durable or not.
-    fn current(&mut self, key: &[u8], now_ms: u64) -> Result<Option<Record>, WriteError> {
-        let record = match self.tail.newest(key) {
-            Some((_, record)) => record.cloned(),
-            None => self.engine.get(key)?,
-        };
-        Ok(record.filter(|record| record.is_live(now_ms)))
-    }
-
     /// Computes and appends the changes of a write whose conditions hold.
     fn execute(&mut self, write: Write, now_ms: u64) -> Result<AcceptedWrite, WriteError> {
         let Effects { mut changes, reply } = match write.action {
             Action::Apply(changes) => Effects { changes, reply: Bytes::new() },
             Action::Run(procedure) => {
-                procedure.run(&mut |key| self.current(key, now_ms), now_ms)?
+                procedure.run(&mut Appended { driver: self, now_ms }, now_ms)?
             }
         };
         if let Some(request) = &write.request {
@@ -316,6 +308,7 @@ impl Driver {
         if let Some(slots) = &mut self.slots {
             slots.record(&decoded);
         }
+        self.put_counters.count(&decoded.mutations);
         self.tail.push(decoded, bytes);
         self.as_primary.unlogged_bytes += bytes;
         Ok(position)

@@ -6,7 +6,7 @@ pub(crate) mod snapshot;
 use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
-use replication::Index;
+use replication::{AckLevel, Index};
 
 /// Percent-decodes `text`. Returns `None` if a `%` is not followed by two hex digits.
 pub(crate) fn percent_decode(text: &str) -> Option<Vec<u8>> {
@@ -29,5 +29,15 @@ pub(crate) const fn from_wire(position: api::replica::Position) -> replication::
     replication::Position {
         epoch: replication::Epoch(position.epoch),
         index: Index(position.index),
+    }
+}
+
+/// Converts an acknowledgement level from its API type.
+pub(crate) const fn level(ack: api::replica::AckLevel) -> AckLevel {
+    match ack {
+        api::replica::AckLevel::Async => AckLevel::Async,
+        api::replica::AckLevel::Semi => AckLevel::Semi,
+        api::replica::AckLevel::Quorum => AckLevel::Quorum,
+        api::replica::AckLevel::All => AckLevel::All,
     }
 }

@@ -19,8 +19,8 @@ use chassis::problem::Problem;
 use http::request::Parts;
 use http::{HeaderMap, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use replication::Position;
 use replication::slots::GroupTag;
-use replication::{AckLevel, Position};
 use serde::Deserialize;
 
 use super::Result;
@@ -345,15 +345,6 @@ pub(super) fn check_value(value: &[u8]) -> Result<()> {
         value.len()
     );
     Err(Problem::new(Code::TooLarge, detail).with("max_bytes", MAX_VALUE_BYTES))
-}
-
-pub(super) const fn level(ack: WireAck) -> AckLevel {
-    match ack {
-        WireAck::Async => AckLevel::Async,
-        WireAck::Semi => AckLevel::Semi,
-        WireAck::Quorum => AckLevel::Quorum,
-        WireAck::All => AckLevel::All,
-    }
 }
 
 pub(super) fn invalid(detail: &str) -> Problem {

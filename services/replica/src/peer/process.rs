@@ -15,13 +15,16 @@ pub(crate) struct Process {
     pub(crate) instance: u64,
     /// The node's `peer_url` in its own configuration; empty if it is not a member.
     pub(crate) peer_url: String,
+    /// The advertised host and port of its Redis listener.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) redis: Option<(String, u16)>,
 }
 
 impl Process {
-    pub(crate) fn new(config: &Settings) -> Self {
+    pub(crate) fn new(config: &Settings, redis: Option<(String, u16)>) -> Self {
         let own = config.replication.members.iter().find(|it| it.name == config.base.node);
         let peer_url = own.map(|member| member.peer_url.clone()).unwrap_or_default();
-        Self { instance: rand::random(), peer_url }
+        Self { instance: rand::random(), peer_url, redis }
     }
 
     pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Self> {

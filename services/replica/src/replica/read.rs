@@ -192,7 +192,11 @@ impl ReplicaHandle {
     }
 
     /// Waits for a view that satisfies `freshness`.
-    async fn wait_for_freshness(&self, freshness: Freshness, deadline: Instant) -> ViewResult {
+    pub(crate) async fn wait_for_freshness(
+        &self,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> ViewResult {
         let view = self.view();
         if let Some(quarantine) = view.quarantine {
             return Err(ReadError::Quarantined(quarantine));

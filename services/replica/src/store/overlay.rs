@@ -17,6 +17,8 @@ use super::engine::DecodedEntry;
 
 /// Number of layers above which they are merged. The engine rarely lags that far.
 const LAYERS_MAX: usize = 8;
+/// Number of recent changes that the driver searches one by one, which is cheaper than a layer each.
+const SEARCHED_CHANGES_MAX: usize = 64;
 
 /// An entry's index and the key's record after that entry; `None` if it was deleted.
 pub(crate) type Version<'a> = (Index, Option<&'a Record>);
@@ -132,6 +134,7 @@ pub(crate) struct Tail {
     entries: VecDeque<(Arc<DecodedEntry>, usize)>,
     /// Number of entries at the back that are in no layer yet.
     unlayered: usize,
+    unlayered_changes: usize,
     bytes: usize,
 }
 
@@ -140,6 +143,7 @@ impl Tail {
     pub(crate) fn push(&mut self, entry: DecodedEntry, bytes: usize) {
         self.bytes += bytes;
         self.unlayered += 1;
+        self.unlayered_changes += entry.mutations.len();
         self.entries.push_back((Arc::new(entry), bytes));
     }
 
@@ -150,7 +154,7 @@ impl Tail {
         }
         let unlayered = self.entries.range(self.entries.len() - self.unlayered..);
         let entries = unlayered.map(|(entry, _)| Arc::clone(entry)).collect();
-        self.unlayered = 0;
+        (self.unlayered, self.unlayered_changes) = (0, 0);
         let layers = Arc::make_mut(&mut self.overlay.layers);
         layers.push(Arc::new(Layer::new(entries)));
         if layers.len() > LAYERS_MAX {
@@ -163,8 +167,15 @@ impl Tail {
 
     /// Returns the newest version of `key`, durable or not.
     pub(crate) fn newest(&mut self, key: &[u8]) -> Option<Version<'_>> {
-        self.seal_layer();
-        self.overlay.get(key, Index(u64::MAX))
+        if self.unlayered_changes > SEARCHED_CHANGES_MAX {
+            self.seal_layer();
+        }
+        let mut unlayered = self.entries.iter().rev().take(self.unlayered);
+        let found = unlayered.find_map(|(entry, _)| {
+            let (_, record) = entry.mutations.iter().rfind(|(changed, _)| changed == key)?;
+            Some((entry.head.index(), record.as_ref()))
+        });
+        found.or_else(|| self.overlay.get(key, Index(u64::MAX)))
     }
 
     /// Returns at most `limit` entries after `from`, up to and including `through`.

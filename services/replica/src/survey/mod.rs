@@ -45,6 +45,8 @@ struct State {
     instances: BTreeMap<MemberId, u64>,
     /// The process that was last rejected under each member's name.
     duplicates: BTreeMap<MemberId, u64>,
+    /// The last known address of each member's Redis listener, and whether the member responds.
+    redis: BTreeMap<MemberId, ((String, u16), bool)>,
     replaces: BTreeSet<String>,
     findings: Findings,
     health: Option<chassis::health::Health>,
@@ -116,6 +118,21 @@ impl Survey {
         let mut warnings = self.state().findings.warnings.clone();
         warnings.extend(self.isolation());
         warnings
+    }
+
+    /// Returns the name and address of each other member with a Redis listener, and whether it responds.
+    pub(crate) fn redis_listeners(&self) -> Vec<(String, (String, u16), bool)> {
+        let listener = |(member, (address, responds)): (&MemberId, &((String, u16), bool))| {
+            (self.shared.members.name(*member).to_owned(), address.clone(), *responds)
+        };
+        self.state().redis.iter().map(listener).collect()
+    }
+
+    fn record_redis_listener(&self, member: MemberId, reply: &Reply) {
+        let listeners = &mut self.state().redis;
+        let known = listeners.remove(&member).map(|(address, _)| address);
+        let address = reply.report().map_or(known, |it| it.profile.process.redis.clone());
+        listeners.extend(address.map(|address| (member, (address, reply.is_response()))));
     }
 
     fn view(&self) -> Arc<View> {

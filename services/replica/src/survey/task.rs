@@ -128,6 +128,7 @@ impl SurveyTask {
                     self.dir.add_replaced(report.replaces.iter().cloned());
                 }
             }
+            self.survey.record_redis_listener(member, &reply);
             self.peers[member.0 as usize].record(reply);
         }
         self.survey.state().replaces = self.dir.replaced_histories();

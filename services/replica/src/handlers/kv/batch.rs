@@ -94,7 +94,7 @@ pub(crate) async fn batch(
         compares: batch.compares.iter().map(compare).collect::<Result<_, _>>()?,
         action: Action::Apply(changes(&batch.operations, now_ms)?),
         request: idempotent_request(&parts, &[b"batch", &content])?,
-        ack: input::level(query.ack),
+        ack: crate::encoding::level(query.ack),
         slot: None,
     };
     let call = Call::new(&replica, &parts);

@@ -25,6 +25,7 @@ use serde::Deserialize;
 
 use super::merged_list::{self, is_local};
 use super::response::{SESSION, SLOTS, set};
+use crate::encoding::level;
 use crate::forward::Forwarder;
 use crate::groups::{Group, Groups};
 use crate::handlers::forward::{
@@ -210,7 +211,7 @@ impl Deletion<'_> {
         let mut writes = Vec::new();
         for (slot, changes) in by_slot {
             let count = changes.len() as u64;
-            let (ack, action) = (input::level(ack), Action::Apply(changes));
+            let (ack, action) = (level(ack), Action::Apply(changes));
             let write = Write { compares: Vec::new(), action, request: None, ack, slot };
             writes.push(async move { (slot, count, replica.write(write, deadline).await) });
         }

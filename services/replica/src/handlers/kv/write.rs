@@ -15,7 +15,7 @@ use super::response::{
     ACKED_BY, ROLE, SESSION, json_body, new_response, quoted, set, set_served_by,
 };
 use super::{delete_prefix, spans};
-use crate::encoding::to_wire;
+use crate::encoding::{level, to_wire};
 use crate::handlers::forward::{forward_to_primary, is_replica, with_retries};
 use crate::handlers::input::{self, Call, DeleteQuery, Key, OwnedParts, WriteQuery};
 use crate::handlers::openapi::{
@@ -111,7 +111,7 @@ pub(super) fn single_key_write(
         compares: conditions.into_iter().map(compare).collect(),
         action,
         request,
-        ack: input::level(ack),
+        ack: level(ack),
         slot: None,
     })
 }

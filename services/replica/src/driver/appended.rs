@@ -1,0 +1,86 @@
+//! The primary's state after all appended entries, durable or not, as procedures read it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use bytes::Bytes;
+use replication::Epoch;
+use replication::command::{Mutation, Record};
+
+use super::Driver;
+use crate::store::engine::EngineError;
+use crate::view::{Page, Range, View};
+use crate::write::State;
+
+/// Counts the puts of the keys that clients watch. A version would miss a key that came and went.
+#[derive(Default)]
+pub(super) struct PutCounters {
+    counters: BTreeMap<Bytes, Arc<AtomicU64>>,
+    epoch: Epoch,
+    /// The number of counters at which those without a client are dropped.
+    limit: usize,
+}
+
+impl PutCounters {
+    fn counter(&mut self, key: &Bytes) -> Arc<AtomicU64> {
+        if self.counters.len() >= self.limit {
+            self.counters.retain(|_, counter| Arc::strong_count(counter) > 1);
+            self.limit = 2 * self.counters.len() + 64;
+        }
+        Arc::clone(self.counters.entry(key.clone()).or_default())
+    }
+
+    pub(super) fn count(&self, mutations: &[Mutation]) {
+        let puts = mutations.iter().filter(|(_, record)| record.is_some());
+        puts.filter_map(|(key, _)| self.counters.get(key)).for_each(increment);
+    }
+
+    /// Another primary may have written any key before a new epoch.
+    pub(super) fn enter(&mut self, epoch: Epoch) {
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            std::mem::take(&mut self.counters).values().for_each(increment);
+        }
+    }
+}
+
+fn increment(counter: &Arc<AtomicU64>) {
+    counter.fetch_add(1, Relaxed);
+}
+
+pub(super) struct Appended<'a> {
+    pub(super) driver: &'a mut Driver,
+    pub(super) now_ms: u64,
+}
+
+impl State for Appended<'_> {
+    fn get(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError> {
+        self.driver.current(key, self.now_ms)
+    }
+
+    fn list(&mut self, range: &Range) -> Result<Page, EngineError> {
+        let Driver { tail, core, engine, .. } = &mut *self.driver;
+        let (overlay, visible) = (tail.overlay(), core.head().position);
+        let view = View { overlay, visible, ..View::empty(Arc::clone(engine)) };
+        Ok(view.list(range, self.now_ms)?.0)
+    }
+
+    fn count_puts(&mut self, key: &Bytes) -> Arc<AtomicU64> {
+        self.driver.put_counters.counter(key)
+    }
+}
+
+impl Driver {
+    /// Returns the live record of `key`.
+    pub(super) fn current(
+        &mut self,
+        key: &[u8],
+        now_ms: u64,
+    ) -> Result<Option<Record>, EngineError> {
+        let record = match self.tail.newest(key) {
+            Some((_, record)) => record.cloned(),
+            None => self.engine.get(key)?,
+        };
+        Ok(record.filter(|record| record.is_live(now_ms)))
+    }
+}

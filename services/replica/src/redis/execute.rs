@@ -1,0 +1,276 @@
+//! Runs a batch of commands, and waits until its replies may be sent.
+//!
+//! **Invariant:** clients retry after `READONLY`, `TRYAGAIN` and `MASTERDOWN`, so those errors are
+//! only for commands that changed nothing. An unknown outcome is `INDETERMINATE`.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use chassis::budget::Charge;
+use chassis::operation_span::OperationSpan;
+use redis::{Batch, Error, Kind, Output, Reply};
+use replication::{AckLevel, Index};
+use telemetry::trace::{Span, Value};
+
+use super::Server;
+use super::store::{Published, Store};
+use crate::config::Role;
+use crate::encoding::level;
+use crate::replica::read::{Freshness, ReadError};
+use crate::store::engine::EngineError;
+use crate::view::View;
+use crate::write::{Action, Effects, Procedure, State, Write, WriteError};
+
+const RETRY_DELAY: Duration = Duration::from_millis(5);
+
+fn read_error(error: ReadError) -> Error {
+    match error {
+        ReadError::NoPrimary | ReadError::Fenced { .. } => {
+            Error::new(format_args!("MASTERDOWN {error}"))
+        }
+        ReadError::Unconfirmed { .. } => {
+            Error::new("MASTERDOWN a quorum did not confirm the latest state in time")
+        }
+        ReadError::Quarantined(_) => Error::new(format_args!("TRYAGAIN {error}")),
+        _ => Error::new(format_args!("ERR {error}")),
+    }
+}
+
+fn indeterminate(what: &str) -> Error {
+    Error::new(format_args!("INDETERMINATE {what}"))
+}
+
+fn write_error(error: WriteError) -> Error {
+    use WriteError as E;
+    match error {
+        E::Indeterminate { .. } => indeterminate(
+            "the outcome is unknown: the command was not confirmed in time and may still take effect",
+        ),
+        E::NoPrimary | E::Fenced { .. } | E::SwitchingOver | E::Stopped => Error::read_only(),
+        E::NotOpen | E::Quarantined | E::Overloaded | E::TailFull { .. } => {
+            Error::new(format_args!("TRYAGAIN {error}"))
+        }
+        E::DiskFull => Error::new(format_args!("OOM {error}")),
+        _ => Error::new(format_args!("ERR {error}")),
+    }
+}
+
+/// The commands of a batch from one index on, as a procedure of the driver.
+struct Commands {
+    server: Arc<Server>,
+    batch: Arc<Batch>,
+    from: usize,
+    /// The result of the latest run, and the charge for its replies.
+    output: Mutex<Option<(Output, Charge)>>,
+}
+
+impl std::fmt::Debug for Commands {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.batch.names().skip(self.from)).finish()
+    }
+}
+
+impl Procedure for Commands {
+    fn name(&self) -> &'static str {
+        "REDIS"
+    }
+
+    /// The listener does not serve a sharded store.
+    fn keys(&self) -> &[Bytes] {
+        &[]
+    }
+
+    fn run(&self, state: &mut dyn State, now_ms: u64) -> Result<Effects, WriteError> {
+        let mut store = Store { is_writable: true, ..self.server.store(state, now_ms) };
+        let mut output = self.batch.run(self.from, &mut store, &self.server.shared);
+        store.failure.map_or(Ok(()), Err)?;
+        let changes = std::mem::take(&mut output.changes);
+        *self.output.lock().unwrap_or_else(PoisonError::into_inner) = Some((output, store.charge));
+        Ok(Effects { changes, reply: Bytes::new() })
+    }
+}
+
+impl Server {
+    /// Runs at least one command of `batch`, starting with that at the index `from`.
+    pub(super) async fn execute(self: &Arc<Self>, batch: &Arc<Batch>, from: usize) -> Output {
+        if batch.kind() == Kind::Local {
+            return batch.answer(from, &Reply::Null);
+        }
+        let (clock, mut span) = (&self.replica.shared.clock, self.span(batch, from));
+        let started = clock.now();
+        let deadline = started + self.replica.shared.config.replication.wait_timeout();
+        let result = span.instrument(self.run(batch, from, deadline)).await;
+        self.metrics.observe(batch.kind(), clock.now() - started);
+        if let (Some(span), Err(error)) = (span.recorded(), &result) {
+            span.fail_with(error.code(), error);
+        }
+        span.succeed();
+        result.unwrap_or_else(|error| batch.answer(from, &Reply::Error(error)))
+    }
+
+    /// RESP carries no trace context, so the span starts a trace.
+    fn span(&self, batch: &Batch, from: usize) -> OperationSpan {
+        let count = batch.names().len() - from;
+        let name = batch.names().nth(from).filter(|_| count == 1).unwrap_or("pipeline");
+        let span = Span::server(name)
+            .attr("db.system.name", Value::constant("redis"))
+            .attr("db.operation.name", Value::constant(name))
+            .attr("db.namespace", u32::from(batch.database()))
+            .attr("quartet.node.id", &self.replica.shared.node);
+        OperationSpan::start(if count > 1 {
+            span.attr("db.operation.batch.size", count)
+        } else {
+            span
+        })
+    }
+
+    async fn run(
+        self: &Arc<Self>,
+        batch: &Arc<Batch>,
+        from: usize,
+        deadline: Instant,
+    ) -> Result<Output, Error> {
+        let (role, is_primary) = {
+            let view = self.replica.shared.view.borrow();
+            (view.role, self.is_primary(&view))
+        };
+        match batch.kind() {
+            Kind::Write | Kind::Flush if role == Role::Primary && !is_primary => {
+                Err(Error::read_only())
+            }
+            Kind::Write if is_primary => {
+                let (server, batch, output) =
+                    (Arc::clone(self), Arc::clone(batch), Mutex::default());
+                let commands = Arc::new(Commands { server, batch, from, output });
+                self.write(Action::Run(Arc::clone(&commands) as _), deadline).await?;
+                let output = commands.output.lock().unwrap_or_else(PoisonError::into_inner).take();
+                Ok(output.expect("an acknowledged procedure has run").0)
+            }
+            Kind::Flush if is_primary => Box::pin(self.flush(batch)).await,
+            Kind::Scan => {
+                let batch = Arc::clone(batch);
+                Box::pin(self.scan(move |store, shared| batch.run(from, store, shared))).await
+            }
+            _ => {
+                let view = self.fresh_view(deadline).await?;
+                let read = self.read(&view, !batch.reads_one_key(), |store, shared| {
+                    batch.run(from, store, shared)
+                });
+                self.confirm(&view, read, deadline).await
+            }
+        }
+    }
+
+    fn store<'a>(&self, state: &'a mut dyn State, now_ms: u64) -> Store<'a> {
+        let time_ms = (now_ms, self.replica.shared.time.skew().to_wall(now_ms));
+        Store { state, is_writable: false, time_ms, charge: self.budget.charge(), failure: None }
+    }
+
+    fn ack(&self) -> AckLevel {
+        level(self.replica.shared.config.redis.ack)
+    }
+
+    async fn write(&self, action: Action, deadline: Instant) -> Result<(), Error> {
+        let write =
+            Write { compares: Vec::new(), action, request: None, ack: self.ack(), slot: None };
+        let shared = &self.replica.shared;
+        loop {
+            match self.replica.write(write.clone(), deadline).await {
+                Err(
+                    WriteError::NotOpen
+                    | WriteError::SwitchingOver
+                    | WriteError::Overloaded
+                    | WriteError::TailFull { .. },
+                ) if shared.clock.now() + 2 * RETRY_DELAY < deadline => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                result => return result.map(drop).map_err(write_error),
+            }
+        }
+    }
+
+    /// The weaker levels must work without a quorum, which a strong read needs.
+    fn reads_strongly(&self, view: &View) -> bool {
+        view.role == Role::Primary && self.ack() >= AckLevel::Quorum
+    }
+
+    async fn fresh_view(&self, deadline: Instant) -> Result<Arc<View>, Error> {
+        let view = self.replica.view();
+        if view.role == Role::Replica
+            && let Some(stall) = self.replica.shared.progress.stall()
+        {
+            return Err(Error::new(format_args!("MASTERDOWN {}", stall.reason)));
+        }
+        let freshness = if self.reads_strongly(&view) {
+            Freshness::Strong { session: None }
+        } else {
+            Freshness::Eventual
+        };
+        self.replica.wait_for_freshness(freshness, deadline).await.map_err(read_error)
+    }
+
+    /// Returns the result of `work`, and the newest entry that it depends on.
+    fn read<T>(
+        &self,
+        view: &View,
+        needs_snapshot: bool,
+        work: impl FnOnce(&mut Store<'_>, &redis::Shared) -> T,
+    ) -> Result<(T, Index), EngineError> {
+        let (snapshot, now_ms) =
+            (needs_snapshot.then(|| view.engine.snapshot()).transpose()?, self.replica.now_ms());
+        let mut state = Published { view, snapshot, now_ms, newest: Index::ZERO };
+        let mut store = self.store(&mut state, now_ms);
+        let result = work(&mut store, &self.shared);
+        store.failure.map_or(Ok(()), Err).map(|()| (result, state.newest))
+    }
+
+    /// Waits until a failover can no longer undo what was read.
+    async fn confirm<T>(
+        &self,
+        view: &View,
+        read: Result<(T, Index), EngineError>,
+        deadline: Instant,
+    ) -> Result<T, Error> {
+        let (result, newest) =
+            read.map_err(|error| read_error(self.replica.read_error(&view.engine, error)))?;
+        if newest > view.commit && self.reads_strongly(view) {
+            self.replica.committed(view, newest, deadline).await.map_err(read_error)?;
+        }
+        Ok(result)
+    }
+
+    /// Runs a read that can take long on a blocking thread.
+    async fn scan<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&mut Store<'_>, &redis::Shared) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let view = self.fresh_view(self.replica.deadline_or_default(None)).await?;
+        let (server, pinned) = (Arc::clone(self), Arc::clone(&view));
+        let read =
+            self.replica.shared.read_limits.page(move || server.read(&pinned, false, work)).await;
+        self.confirm(&view, read, self.replica.deadline_or_default(None)).await
+    }
+
+    async fn flush(self: &Arc<Self>, batch: &Batch) -> Result<Output, Error> {
+        let (mut flush, mut has_started) = (Some(batch.flush()?), false);
+        while let Some(mut current) = flush.take() {
+            let step = async {
+                let (changes, rest) =
+                    self.scan(move |store, shared| (current.step(store, shared), current)).await?;
+                let Some(changes) = changes? else { return Ok(false) };
+                flush = Some(rest);
+                let has_changes = !changes.is_empty();
+                self.write(Action::Apply(changes), self.replica.deadline_or_default(None)).await?;
+                Ok::<_, Error>(has_changes)
+            };
+            has_started |= step.await.map_err(|error| match has_started {
+                true => indeterminate(&format!(
+                    "only some keys were deleted; send the command again: {error}"
+                )),
+                false => error,
+            })?;
+        }
+        Ok(batch.answer(0, &Reply::Status("OK".into())))
+    }
+}

@@ -1,0 +1,77 @@
+//! The Redis listener. The crate `redis` has the protocol and the commands, and this module connects
+//! them to the replica.
+//!
+//! Commands that write run in the driver, as one [procedure](crate::write::Procedure) per pipeline.
+//! Commands that only read use the published view, as strong reads on the primary.
+
+mod connection;
+mod execute;
+mod metrics;
+mod store;
+mod topology;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use chassis::Context;
+use chassis::auth::TokenVerifier;
+use chassis::budget::Budget;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::{RedisSettings, Settings};
+use crate::replica::ReplicaHandle;
+use metrics::Metrics;
+
+/// The state that all connections share.
+struct Server {
+    replica: ReplicaHandle,
+    shared: redis::Shared,
+    /// The advertised host and port.
+    address: (String, u16),
+    /// `None` without authentication.
+    tokens: Option<TokenVerifier>,
+    budget: Budget,
+    /// The limit on authentication, and on a pause within a request or a reply.
+    transfer_timeout: Duration,
+    draining: CancellationToken,
+    /// The primary, as far as this node knows.
+    primary: watch::Sender<Option<redis::Member>>,
+    metrics: Metrics,
+    last_id: AtomicU64,
+    connections: AtomicU64,
+}
+
+/// Serves the listener, which clients reach at `address`.
+pub(crate) fn serve(context: &Context<Settings>, replica: &ReplicaHandle, address: (String, u16)) {
+    let (config, clock) = (&context.config, context.clock.clone());
+    let server = Arc::new(Server {
+        replica: replica.clone(),
+        shared: redis::Shared::new(
+            move || clock.now(),
+            rand::random(),
+            config.redis.script_timeout(),
+        ),
+        address,
+        tokens: context.token_verifier(),
+        budget: context.budget().clone(),
+        transfer_timeout: Duration::from_secs(config.base.limits.body_timeout_seconds),
+        draining: context.draining.clone(),
+        primary: watch::Sender::default(),
+        metrics: Metrics::new(&context.metrics),
+        last_id: AtomicU64::default(),
+        connections: AtomicU64::default(),
+    });
+    // The listeners belong to the context, which the replica's tasks keep alive.
+    let weak = Arc::downgrade(&server);
+    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(server.follow_primary()));
+    context.listeners().serve_raw(RedisSettings::LISTENER, move |stream, address| {
+        let server = weak.upgrade();
+        Box::pin(async move {
+            if let Some(server) = server {
+                connection::serve(server, stream, address).await;
+            }
+        })
+    });
+}

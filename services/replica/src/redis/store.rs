@@ -1,0 +1,98 @@
+//! The two stores that Redis commands run against: the driver's state, and a published view.
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use bytes::Bytes;
+use chassis::budget::Charge;
+use redis::Error;
+use replication::Index;
+use replication::command::Record;
+
+use crate::store::engine::{EngineError, Snapshot};
+use crate::view::{Page, Range, View};
+use crate::write::State;
+
+/// Adapts a [`State`]. A failure of the engine fails the whole run.
+pub(super) struct Store<'a> {
+    pub(super) state: &'a mut dyn State,
+    pub(super) is_writable: bool,
+    /// The group's time and the wall clock.
+    pub(super) time_ms: (u64, u64),
+    pub(super) charge: Charge,
+    pub(super) failure: Option<EngineError>,
+}
+
+impl Store<'_> {
+    fn check<T>(&mut self, result: Result<T, EngineError>) -> Result<T, Error> {
+        result.map_err(|error| {
+            self.failure.get_or_insert(error);
+            Error::fatal("ERR the storage engine failed")
+        })
+    }
+}
+
+impl redis::Store for Store<'_> {
+    fn time_ms(&self) -> (u64, u64) {
+        self.time_ms
+    }
+
+    fn is_writable(&self) -> bool {
+        self.is_writable
+    }
+
+    fn get(&mut self, key: &Bytes) -> Result<Option<Record>, Error> {
+        let record = self.state.get(key);
+        self.check(record)
+    }
+
+    fn list(
+        &mut self,
+        prefix: &Bytes,
+        start: Bound<Bytes>,
+        limit: usize,
+    ) -> Result<(Vec<(Bytes, Record)>, bool), Error> {
+        let page = self.state.list(&Range::keys(prefix.clone(), start, limit));
+        self.check(page).map(|page| (page.records, page.more))
+    }
+
+    fn watch(&mut self, key: &Bytes) -> Arc<AtomicU64> {
+        self.state.count_puts(key)
+    }
+
+    fn reserve(&mut self, bytes: usize) -> bool {
+        self.charge.try_overdraw(bytes as u64)
+    }
+}
+
+/// The state of a view.
+pub(super) struct Published<'a> {
+    pub(super) view: &'a View,
+    /// Makes the reads of several keys consistent with each other.
+    pub(super) snapshot: Option<Arc<dyn Snapshot>>,
+    pub(super) now_ms: u64,
+    /// The newest entry that a read has depended on.
+    pub(super) newest: Index,
+}
+
+impl State for Published<'_> {
+    fn get(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError> {
+        let (record, written_at) = match &self.snapshot {
+            Some(snapshot) => self.view.get_in(&**snapshot, key)?,
+            None => self.view.get(key)?,
+        };
+        self.newest = self.newest.max(written_at.unwrap_or_default());
+        Ok(record.filter(|record| record.is_live(self.now_ms)))
+    }
+
+    fn list(&mut self, range: &Range) -> Result<Page, EngineError> {
+        self.newest = self.view.visible.index;
+        Ok(self.view.list(range, self.now_ms)?.0)
+    }
+
+    /// Commands watch keys only in the driver.
+    fn count_puts(&mut self, _: &Bytes) -> Arc<AtomicU64> {
+        Arc::default()
+    }
+}
