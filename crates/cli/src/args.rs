@@ -113,9 +113,9 @@ pub(crate) enum Command {
     /// Runs until Ctrl-C unless --detach is given. Processes that are already running are left
     /// alone. The service programs are looked up next to `quartet`, then on PATH.
     ///
-    /// The first coordinator also serves Consul's HTTP API on port 8500 and DNS on port 8600, and the
-    /// first broker serves Kafka clients on port 9092. If one of these ports is in use, the cluster
-    /// starts without that listener.
+    /// The first coordinator also serves Consul's HTTP API on port 8500 and DNS on port 8600. The
+    /// first broker serves Kafka clients on port 9092, and the first replica node Redis clients on port
+    /// 6379. If one of these ports is in use, the cluster starts without that listener.
     Up(UpArgs),
     /// Stop the local cluster.
     Down {

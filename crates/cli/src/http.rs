@@ -32,7 +32,7 @@ pub(crate) const UNEXPECTED_RESPONSE: &str =
 pub(crate) struct Http {
     /// The `Authorization` header of every request.
     authorization: Option<HeaderValue>,
-    trust: Arc<TlsConfig>,
+    pub(crate) trust: Arc<TlsConfig>,
     clients: Arc<Mutex<BTreeMap<String, Client>>>,
 }
 
@@ -162,6 +162,10 @@ impl Http {
         config.retry.retries_max = u32::try_from(attempts - 1).unwrap_or(u32::MAX);
         config.budget.floor_per_second = u32::MAX;
         Ok(Client::following(config, source)?)
+    }
+
+    pub(crate) fn token(&self) -> Option<&[u8]> {
+        self.authorization.as_ref()?.as_bytes().strip_prefix(b"Bearer ")
     }
 
     /// Returns a fetcher for [`diagnosis`] with the same token, CAs and timeout.

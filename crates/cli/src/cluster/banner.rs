@@ -43,6 +43,9 @@ fn describe(cluster: &Cluster, plan: &Plan, node: Node) -> serde_json::Value {
     if let Some(address) = plan.listener_address(node, Api::Kafka) {
         process["kafka"] = address.into();
     }
+    if let Some(address) = plan.listener_address(node, Api::Redis) {
+        process["redis"] = address.into();
+    }
     process
 }
 
@@ -61,8 +64,10 @@ fn text(cluster: &Cluster, plan: &Plan, detached: bool) -> String {
         let url = cluster.url(node);
         lines.push(format!("  {:<14} {url:<24} docs: {url}/docs", node.name()));
         lines.extend(consul_line(plan, node));
-        let kafka = plan.listener_address(node, Api::Kafka);
-        lines.extend(kafka.map(|address| format!("    {:<12} {address}", "Kafka")));
+        for (name, api) in [("Kafka", Api::Kafka), ("Redis", Api::Redis)] {
+            let address = plan.listener_address(node, api);
+            lines.extend(address.map(|address| format!("    {name:<12} {address}")));
+        }
     }
     lines.push(String::new());
     lines.push(match &plan.otlp {

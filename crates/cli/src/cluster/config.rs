@@ -68,7 +68,7 @@ fn initial_peers(cluster: &Cluster, service: Service, nodes: &[Node]) -> String 
     text
 }
 
-/// Returns the `[consul]` or `[kafka]` section, if the node has such a listener.
+/// Returns the `[consul]`, `[kafka]` or `[redis]` section, if the node has such a listener.
 fn listeners(node: Node, plan: &Plan) -> String {
     let setting = |api: Api| {
         Some(format!("{} = [{}]\n", api.setting(), quoted(plan.listener_address(node, api)?)))

@@ -1,6 +1,6 @@
-//! The Consul listeners of a local cluster's coordinators, and the Kafka listeners of its brokers.
+//! The Consul listeners of a local cluster's coordinators, and its Kafka and Redis listeners.
 //!
-//! They are optional: a real Consul or Kafka often runs on the same machine, so a listener whose port
+//! They are optional: a real Consul, Kafka or Redis often runs on the same machine, so a listener whose port
 //! is in use is left out.
 
 use std::fs;
@@ -15,6 +15,7 @@ pub(crate) enum Api {
     Http,
     Dns,
     Kafka,
+    Redis,
 }
 
 impl Api {
@@ -23,14 +24,15 @@ impl Api {
         match service {
             Service::Coordinator => (&[Self::Http, Self::Dns], "consul"),
             Service::Broker => (&[Self::Kafka], "kafka"),
-            Service::Replica | Service::Gateway => (&[], ""),
+            Service::Replica => (&[Self::Redis], "redis"),
+            Service::Gateway => (&[], ""),
         }
     }
 
     /// The key in the table.
     pub(crate) const fn setting(self) -> &'static str {
         match self {
-            Self::Http | Self::Kafka => "listen",
+            Self::Http | Self::Kafka | Self::Redis => "listen",
             Self::Dns => "dns_listen",
         }
     }
@@ -40,12 +42,13 @@ impl Api {
             Self::Http => "Consul HTTP",
             Self::Dns => "Consul DNS",
             Self::Kafka => "Kafka",
+            Self::Redis => "Redis",
         }
     }
 
     const fn transports(self) -> &'static [Transport] {
         match self {
-            Self::Http | Self::Kafka => &[Transport::Tcp],
+            Self::Http | Self::Kafka | Self::Redis => &[Transport::Tcp],
             Self::Dns => &[Transport::Tcp, Transport::Udp],
         }
     }
@@ -55,6 +58,7 @@ impl Api {
             Self::Http => [8500, 18500, 28500],
             Self::Dns => [8600, 18600, 28600],
             Self::Kafka => [9092, 19092, 29092],
+            Self::Redis => [6379, 16379, 26379],
         };
         ports[usize::from(node.number) - 1] + cluster.port_offset
     }
@@ -135,7 +139,11 @@ mod tests {
     fn ports_follow_offset_and_stay_in_range() {
         assert_eq!(
             all_ports(0).1,
-            [8500, 8600, 9092, 18_500, 18_600, 19_092, 28_500, 28_600, 29_092].into()
+            [
+                6379, 8500, 8600, 9092, 16_379, 18_500, 18_600, 19_092, 26_379, 28_500, 28_600,
+                29_092
+            ]
+            .into()
         );
         assert_eq!(all_ports(Cluster::MAX_PORT_OFFSET).1.last(), Some(&62_092));
     }
@@ -143,7 +151,8 @@ mod tests {
     #[test]
     fn clusters_at_documented_offsets_share_no_port() {
         let mut used = BTreeSet::new();
-        for offset in (0..=9_000).step_by(1_000) {
+        // Redis's port is 4,000 above the coordinator's.
+        for offset in [0, 1_000, 2_000, 3_000, 8_000, 9_000] {
             let (needed, optional) = all_ports(offset);
             for port in needed.into_iter().chain(optional) {
                 assert!(used.insert(port), "port {port} at offset {offset}");

@@ -12,7 +12,7 @@ pub struct Plan {
     /// The OTLP endpoint. It is written to the configuration files, so that a process that is
     /// started manually also exports traces.
     pub(crate) otlp: Option<String>,
-    /// The Consul and Kafka listeners.
+    /// The Consul, Kafka and Redis listeners.
     pub(crate) listeners: Vec<Listener>,
 }
 

@@ -2,6 +2,7 @@
 //! and listings are handled by `quartet kv --store replica`.
 
 mod batch;
+mod import_redis;
 mod keys;
 mod sharded_snapshot;
 mod snapshot;
@@ -83,6 +84,10 @@ pub(crate) enum ReplicaCommand {
         #[arg(long, value_name = "GROUP")]
         group: Option<String>,
     },
+    /// Copy the keys of a running Redis with their TTLs, and verify the copy.
+    ///
+    /// Prints each key that it cannot copy, and then exits with 1. It never writes to the source.
+    ImportRedis(import_redis::ImportArgs),
     /// Make a node the primary.
     ///
     /// If the current primary is healthy, it steps down first. Writes wait during the switchover.
@@ -150,6 +155,7 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
             say!("{digest} at {at}");
             Ok(())
         }
+        ReplicaCommand::ImportRedis(args) => Box::pin(import_redis::run(session, args)).await,
         ReplicaCommand::Batch(args) => batch::run(session, args).await,
         ReplicaCommand::Get(args) => keys::get(session, args).await,
         ReplicaCommand::Increment(args) => keys::increment(session, args).await,
