@@ -25,6 +25,8 @@ concurrent_step default consul-client "programs consul-client" "Consul's API wit
     scripts/test-consul --only python
 concurrent_step default kafka-client "programs openssl kafka-client" "The Kafka listener with librdkafka and kafka-python" \
     scripts/test-kafka --only python
+concurrent_step default redis-client "programs openssl redis-client" "The Redis listener with redis-py, and next to Redis" \
+    scripts/test-redis --only python,differential --short
 concurrent_step default sqs-client programs "The SQS API with boto3" scripts/test-sqs --boto3
 concurrent_step default streams-client "programs npm" "The short form of the Durable Streams conformance suite" \
     scripts/test-streams --short
@@ -50,6 +52,7 @@ step full kubernetes "programs go" "kube-apiserver on the coordinator: faults an
     scripts/test-etcd --only kubernetes,migration
 step full differential "programs go" "The differential test against etcd 3.7" scripts/test-etcd --only differential
 step full kafka "programs go npm java openssl" "All Kafka clients, and their faults" scripts/test-kafka
+step full redis "programs go npm openssl" "All Redis clients and frameworks, and the import" scripts/test-redis
 step full consul "programs go haproxy nginx unbound" "All Consul clients, and the differential test against Consul" \
     scripts/test-consul
 step full patroni "programs postgresql" "A PostgreSQL failover under Patroni, through etcd's API" scripts/test-patroni

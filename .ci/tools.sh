@@ -80,6 +80,7 @@ provide() {
         etcd-client) provide npm && scripts/test-etcd --only node --install ;;
         java) debian_program javac default-jdk-headless && debian_program mvn maven ;;
         kafka-client) scripts/test-kafka --only python --install ;;
+        redis-client) scripts/test-redis --only differential --install ;;
         consul-client) scripts/test-consul --only python --install ;;
         *) die "no rule installs '$1'; add one to .ci/tools.sh" ;;
     esac

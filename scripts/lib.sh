@@ -118,6 +118,9 @@ find_kubernetes() { find_conda_package kubernetes 1.34 kubernetes-server; }
 # Puts consul, which is both the server and the command, first on PATH.
 find_consul() { find_conda_package consul 1.7.3; }
 
+# Puts redis-server, redis-cli and redis-benchmark first on PATH.
+find_redis_server() { find_conda_package redis-server 8.8.0; }
+
 # traced_services JAEGER TRACE: the services that a trace crosses, sorted; empty while Jaeger has none of it.
 traced_services() {
     curl -fsS -m 5 "$1/api/v3/traces/$2" 2>/dev/null | jq -r '[.result.resourceSpans[]

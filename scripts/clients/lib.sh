@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Argument parsing and the main loop that test-etcd and test-consul share. Sourced after scripts/lib.sh.
+# Argument parsing and the main loop that the scripts for clients share. Sourced after scripts/lib.sh.
 #
 # The script sets `all_parts`, and defines `install_tool PART` and `run_part PART`.
 
@@ -33,6 +33,13 @@ parse_client_arguments() {
     for part in "${parts[@]}"; do
         [[ " ${all_parts[*]} " == *" $part "* ]] || die "unknown part '$part'; use any of: ${all_parts[*]}"
     done
+}
+
+# install_python_packages DIRECTORY PACKAGE...: creates a virtual environment with these packages, once.
+install_python_packages() {
+    [ "$(cat "$1/complete" 2>/dev/null)" != "${*:2}" ] || return 0
+    python3 -m venv --clear "$1" && "$1/bin/pip" install --quiet --disable-pip-version-check "${@:2}" &&
+        echo "${*:2}" >"$1/complete"
 }
 
 # build_go_checks MODULE OUTPUT: lints a Go module and compiles its tests, once. Fails if Go or the modules are not

@@ -3,7 +3,7 @@
 
 soak() {
     local usage="usage: scripts/chaos soak [--minutes N] [--seed S] [--only SERVICE:FAULT,...] [--rest-only]"
-    local minutes=20 seed=$((RANDOM * 32768 + RANDOM)) only="" protocols=(kafka) protocol
+    local minutes=20 seed=$((RANDOM * 32768 + RANDOM)) only="" protocols=(kafka redis) protocol
     while [ $# -gt 0 ]; do
         case $1 in
             -h | --help) echo "$usage" && return ;;

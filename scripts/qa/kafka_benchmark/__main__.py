@@ -73,7 +73,7 @@ def measure_failover(client: Client, cluster: Cluster, runs: int) -> list[float]
 def compare(client: Client, nodes: int, arguments: argparse.Namespace) -> None:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        columns = {}
+        columns: dict[str, Cluster] = {}
         for system in ["Quartet"] if arguments.alone else FIRST_PORTS:
             cluster = stack.enter_context(closing(Cluster(system, nodes, directory)))
             cluster.start(*cluster.ports)

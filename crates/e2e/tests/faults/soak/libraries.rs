@@ -7,6 +7,7 @@
 //! - `resume`: continues the writes.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::process::Stdio;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
@@ -16,7 +17,7 @@ use super::deployment::Service;
 use crate::member::Location;
 
 /// The name of each protocol, which is also that of its settings, and the service that has it.
-const PROTOCOLS: [(&str, Service); 1] = [("kafka", Service::Broker)];
+const PROTOCOLS: [(&str, Service); 2] = [("kafka", Service::Broker), ("redis", Service::Replica)];
 
 #[derive(Default)]
 pub(super) struct Libraries {
@@ -27,9 +28,9 @@ pub(super) struct Libraries {
 
 /// Returns the protocol of a service, and the interpreter that `scripts/chaos soak` has installed
 /// its client into.
-fn client_of(service: Service) -> Option<(&'static str, String)> {
+fn client_of(service: Service) -> Option<(&'static str, OsString)> {
     let (protocol, _) = PROTOCOLS.into_iter().find(|(_, owner)| *owner == service)?;
-    Some((protocol, std::env::var(format!("SOAK_{}_PYTHON", protocol.to_uppercase())).ok()?))
+    Some((protocol, std::env::var_os(format!("SOAK_{}_PYTHON", protocol.to_uppercase()))?))
 }
 
 impl Libraries {

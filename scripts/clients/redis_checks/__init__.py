@@ -1,0 +1,1 @@
+"""Checks of the Redis listener with real clients, and next to Redis."""

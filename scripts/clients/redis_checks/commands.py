@@ -1,0 +1,113 @@
+"""The commands and scripts of the differential test.
+
+A word in capitals stands for one of its `VALUES`. Alternatives are separated by `|`, and `+` joins the words of one.
+"""
+
+VALUES = {
+    "KEY": ["s1", "s2", "n1", "h1", "l1", "z1", "t1", b"\xff\r\n"],
+    "STR": ["s1", "s2", "n1"] * 5 + ["h1"],
+    "HASH": ["h1", "h2"] * 7 + ["s1"],
+    "LIST": ["l1", "l2"] * 7 + ["t1"],
+    "SET": ["t1", "t2", "t3"] * 5 + ["z1"],
+    "ZSET": ["z1", "z2"] * 7 + ["l1"],
+    "TEXT": ["a", "b", "c", "", "7", "-3", "1.5", "007", "+1", " 1", "9223372036854775807", b"\x00\r\n"],
+    "FIELD": ["a", "b", "c", "d", "1", "", b"\xfe"],
+    "INT": [0, 1, 2, 3, -1, -2, -5, 10] * 3 + ["x", "1.0", "9223372036854775807", "-9223372036854775808"],
+    "INDEX": [0, 1, 2, -1, -2, -100, 100] * 3 + ["x"],
+    "FLOAT": [0, 1, -2, 0.5, 1.25, "1e2"] * 3 + ["x", "nan", "inf"],
+    "SCORE": [0, 1, 2, -2, 0.5, 0.1, 1700000000.123, "1e17", "1e30", "1e-9", "inf", "-inf"] * 2 + ["x", "nan"],
+    "BOUND": ["-inf", "+inf", 0, "(0", 1, "(1", 2, "(inf"] * 2 + ["x"],
+    "LEX": ["-", "+", "[a", "(a", "[c", "(c", "a"],
+    "GLOB": ["*", "s*", "?1", "[a-h]*", "[^s]?", "\\s1", "*1*", "[1a", "a", "[z-l]1"],
+}
+
+TEMPLATES = """
+get STR; getdel STR; getset STR TEXT; strlen STR; mget KEY STR; append STR TEXT; setnx STR TEXT; set STR TEXT
+set STR TEXT nx|xx|get|keepttl|ex+SECONDS|px+MILLIS|exat+UNIX|pxat+UNIXMS|ex+0|ex nx|xx|get|keepttl|ex+SECONDS||
+setex STR SECONDS|0|x TEXT; psetex STR MILLIS|-1 TEXT; getex STR ex+SECONDS|pxat+UNIXMS|exat+1|persist|px+0|nx|
+mset STR TEXT STR+TEXT|STR|; msetnx STR TEXT STR+TEXT|; getrange STR INDEX INDEX; setrange STR 0|3|-1 TEXT
+incr n1|STR; decr n1|STR; incrby n1|STR INT; decrby n1|STR INT; incrbyfloat f1|h1 FLOAT
+del KEY KEY|; unlink KEY; exists KEY KEY; touch KEY; type KEY; rename KEY r1; renamenx r1|KEY r2|r1; persist KEY
+expire KEY SECONDS|SECONDS|-1|9223372036854775807 nx|xx|gt|lt|| xx|gt|x|||; pexpire KEY MILLIS nx|gt|lt|
+expireat KEY UNIX|UNIX|1 xx|gt|lt|; pexpireat KEY UNIXMS; ttl KEY; pttl KEY; expiretime KEY; pexpiretime KEY
+keys GLOB; dbsize; scan 0 count 1000 match+GLOB|type+string|type+zset|count+0|x|
+hset HASH FIELD TEXT FIELD+TEXT|FIELD|; hmset HASH FIELD TEXT; hsetnx HASH FIELD TEXT; hget HASH FIELD; hlen HASH
+hmget HASH FIELD FIELD; hgetall HASH; hkeys HASH; hvals HASH; hdel HASH FIELD FIELD; hexists HASH FIELD
+hstrlen HASH FIELD; hincrby HASH FIELD INT; hincrbyfloat HASH f FLOAT; hscan HASH 0 match+GLOB|novalues|
+lpush LIST FIELD FIELD; rpush LIST FIELD FIELD FIELD; lpushx LIST FIELD; rpushx LIST FIELD; llen LIST
+lpop LIST 0|2|-1||; rpop LIST 0|2|x||; lindex LIST INDEX; lrange LIST INDEX INDEX; lset LIST INDEX FIELD
+ltrim LIST INDEX INDEX; lrem LIST INDEX FIELD; linsert LIST before|AFTER|x FIELD FIELD; rpoplpush LIST LIST
+lmove LIST LIST left|right left|right|up
+sadd SET FIELD FIELD FIELD; srem SET FIELD FIELD; scard SET; smembers SET; sismember SET FIELD; smove SET SET FIELD
+smismember SET FIELD FIELD; spop SET 0|99|-1; srandmember SET 0|99; sscan SET 0 match+GLOB|; spop none
+sunion SET SET; sinter SET SET; sdiff SET SET; sunionstore SET SET SET; sinterstore SET SET SET; sdiffstore SET SET SET
+zadd ZSET SCORE FIELD SCORE FIELD; zadd ZSET nx|xx|gt|lt| ch|incr|xx| SCORE FIELD SCORE+FIELD|SCORE||
+zincrby ZSET SCORE FIELD; zrem ZSET FIELD FIELD; zcard ZSET; zscore ZSET FIELD; zmscore ZSET FIELD FIELD
+zcount ZSET BOUND BOUND; zrank ZSET FIELD withscore|; zrevrank ZSET FIELD withscore|; zscan ZSET 0 match+GLOB|
+zrange ZSET INDEX INDEX rev| withscores| limit+0+1|||; zrevrange ZSET INDEX INDEX withscores|
+zrange ZSET BOUND BOUND byscore rev| withscores| limit+INDEX+INDEX|; zrangebyscore ZSET BOUND BOUND withscores|
+zrevrangebyscore ZSET BOUND BOUND limit+INDEX+INDEX|; zadd x1 0 FIELD; zrangebylex x1 LEX LEX limit+1+2|
+zrange x1 LEX LEX bylex rev| withscores|||; zremrangebyrank ZSET INDEX INDEX; zremrangebyscore ZSET BOUND BOUND
+zpopmin ZSET 0|2|-1|; zpopmax ZSET 2|
+ping TEXT|; echo TEXT; get; hset HASH; unwatch
+"""
+
+CONTROL = """
+select 0|0|0|1|15|16|x; watch KEY KEY; exec; discard; flushdb sync|x; flushall async|x+y
+client setname+app|setname+FIELD|getname; script exists 0123
+"""
+
+# Each must give the same result as in Lua 5.1. An indented line continues a script.
+SCRIPTS = r"""
+return {KEYS[1], ARGV[1], #KEYS, #ARGV, true, false, 3.99, -3.99, {1, {2}}, nil, 5}
+return {10 / 2 .. '', 'a' .. 1 .. 2.5 .. 1e15 .. 'b', tostring(2^53), tostring(7 / 1), '10' + 1 .. '',
+    7 % -3, 1/3 .. ''}
+return {1700000000 * 1000000 .. '', math.floor(7 / 2) .. '', math.pow(2, 3) .. '', tonumber('0x10'), tonumber('z', 36)}
+return {string.format('%d %s %5.2f %x %% %q', 7 / 2, 4 / 2, 1 / 3, 255, 'a"'), ('x'):rep(5 / 2), ('abc'):sub(4 / 2)}
+return {table.concat({1, 4 / 2, 'x'}, ','), table.getn({1, 2}), table.maxn({[5] = 1}),
+    select('#', unpack({1, 2, 3}, 2))}
+local t = {3, 1, 2} table.insert(t, 4) table.insert(t, 1, 9) table.remove(t, 2) table.sort(t)
+    return {t, table.remove(t)}
+local t = {3, 1, 2} table.sort(t, function(a, b) return a > b end) return t
+return {'a..b', "c\"..", [==[ .. ]] ]==], '\.\-\65\n', (function(...) return ... end)(1) --[[ .. ]] .. 2} -- ..
+return {string.find('a.b', '.', 1, true), string.match('k:12:x', '(%a+):(%d+)'), string.match('abc', '()b()')}
+return {(string.gsub('a b c', '%s', '_', 1)), (string.gsub('abc', '%w', '%0%0')), string.gsub('abc', '', '-')}
+return {(string.gsub('a=1,b=2', '(%w)=(%w)', '%2%%%1')), (string.gsub('ab', '.', {a = 1})),
+    string.gsub('ab', '^a', string.upper)}
+local t = {} for a, b in string.gmatch('a=1, b=2', '(%w+)=(%w+)') do t[#t + 1] = a .. b end return t
+local t = {} for a in ('a,,b'):gmatch('[^,]*') do t[#t + 1] = a end return {t, ('f(a(b))c'):match('%b()')}
+return {cjson.encode({1, 'a/"\n', {x = 4 / 2}, {}, true, cjson.null}), cjson.decode('{"a":[1,2.5,"x"]}').a}
+return {cjson.decode('null') == cjson.null, (pcall(cjson.decode, '{')), cjson.decode('7') .. ''}
+return {bit.band(0xff, 0x0f, 6), bit.bor(1, 2), bit.bxor(5, 1), bit.bnot(0), bit.lshift(1, 31), bit.rshift(-1, 28)}
+redis.call('set', KEYS[1], 10 / 2, 'px', 1e12 / 2) return {redis.call('incrby', KEYS[1], 6 / 3),
+    redis.call('get', KEYS[1])}
+redis.call('set', KEYS[1], 0.1) return {redis.call('get', KEYS[1]), redis.call('get', 'none') == false}
+return {redis.call('set', KEYS[1], ARGV[1]), redis.call('type', KEYS[1]).ok, redis.pcall('lpush', KEYS[1], 1).err}
+redis.call('set', KEYS[1], 'kept') redis.call('lpush', KEYS[1], 1) redis.call('del', KEYS[1])
+redis.call('zadd', 'z9', 1.5, 'a') return {redis.call('zrange', 'z9', 0, -1, 'withscores'),
+    redis.call('zscore', 'z9', 'a')}
+redis.call('set', 'k9', 1) local found = redis.call('keys', 'k?') redis.call('del', 'k9') return {found,
+    redis.call('keys', 'k?')}
+return {pcall(error, 'plain', 0)}
+return {select(2, pcall(redis.call, 'incr')) ~= nil, xpcall(function() error({}) end, type)}
+return {redis.status_reply('FINE'), redis.sha1hex(''), #redis.call('time'), redis.replicate_commands(),
+    redis.call('ping')}
+return redis.error_reply('CUSTOM problem')
+return redis.call('set', KEYS[1], {})
+return undefined
+error('failed')
+return (
+"""
+
+
+def templates(text):
+    return [template.split() for template in text.strip().replace("\n", ";").split(";")]
+
+
+def expand(template, random):
+    # Times are far apart and far from now, so that no reply depends on the clock.
+    seconds = random.randrange(1, 10**5) * 10**4
+    unix = 4 * 10**9 + seconds
+    times = {"SECONDS": [seconds], "MILLIS": [seconds * 1000], "UNIX": [unix], "UNIXMS": [unix * 1000]}
+    words = [word for it in template for word in random.choice(it.split("|")).split("+") if word]
+    return [random.choice((VALUES | times).get(word, [word])) for word in words]

@@ -1,0 +1,61 @@
+import subprocess
+import unittest
+
+import redis
+from qa.servers import request, wait_until
+
+from .cluster import Cluster
+
+REDIS_PORT = 29280
+
+
+class ClusterTest(unittest.TestCase):
+    """Tests that share three nodes with tokens. Each starts without keys."""
+
+    @classmethod
+    def new_cluster(cls):
+        cluster = Cluster()
+        cluster.require_token()
+        return cluster
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = cls.new_cluster()
+        cls.addClassCleanup(cls.cluster.close)
+        cls.cluster.start()
+
+    def setUp(self):
+        self.await_members()
+        self.client = self.cluster.client()
+        self.client.flushall()
+
+    def connect(self, node=None, **options):
+        client = redis.Redis.from_url(self.cluster.url(node), socket_timeout=60, **options)
+        self.addCleanup(client.close)
+        return client
+
+    def await_members(self):
+        """Waits until every node is ready, and knows the others as running."""
+        for node in self.cluster.nodes:
+            wait_until("the node is ready", lambda node=node: request(node.port, "GET", "/readyz").status == 200)
+
+            def knows_others(node=node):
+                with redis.Redis.from_url(self.cluster.url(node), protocol=2) as client:
+                    others = client.execute_command("SENTINEL", "sentinels", "main")
+                return sum(b"sentinel" in other for other in others) == len(self.cluster.nodes) - 1
+
+            wait_until("the node knows the others", knows_others)
+
+    def run_through_failover(self, *command):
+        """Runs a program that prints a line, and then waits for one while the primary is killed."""
+        primary, ports = self.cluster.primary(), [str(port) for _, port in self.cluster.addresses]
+        arguments = [*command, self.cluster.url(primary), self.cluster.token, *ports]
+        with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+            self.addCleanup(process.kill)
+            self.assertEqual(process.stdout.readline(), "ready\n")
+            self.cluster.kill(primary.name)
+            self.addCleanup(self.cluster.start, primary)
+            try:
+                self.assertEqual(process.communicate("\n", 120)[0], "done\n")
+            finally:
+                process.kill()

@@ -1,0 +1,104 @@
+"""Cuts off the primary together with a client, and counts the acknowledged writes that are lost.
+
+It needs a private network namespace. As a program, it is that client: `partition.py HOST:PORT...`.
+"""
+
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from typing import Any
+
+import redis
+from qa.servers import wait_until
+
+from .cluster import Cluster, Processes, accepts_writes, find_primary
+
+MINORITY, MAJORITY = "10.9.0.2", "10.9.0.1"
+HOSTS = (MINORITY, MAJORITY, MAJORITY)
+BEFORE_SECONDS, CUT_SECONDS, AFTER_SECONDS = 3, 15, 20
+# The shortest detection time that Sentinel's documentation shows.
+SENTINEL = f"sentinel monitor main {MINORITY} 6379 2\nsentinel down-after-milliseconds main 5000\n"
+SYNCED = "appendonly yes\nappendfsync always\n"
+
+
+def ip(arguments: str, launcher: Sequence[str] = ()) -> None:
+    subprocess.run([*launcher, "ip", *arguments.split()], check=True)
+
+
+@contextmanager
+def minority() -> Iterator[list[str]]:
+    """Yields the command that runs a program on the other side of the link `cable`."""
+    with subprocess.Popen(
+        ["unshare", "--net", "cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as holder:
+        assert holder.stdout is not None
+        print(file=holder.stdin, flush=True)
+        holder.stdout.readline()
+        launcher = ["nsenter", f"--net=/proc/{holder.pid}/ns/net"]
+        ip(f"link add cable type veth peer name cable netns {holder.pid}")
+        for host, side in ((MAJORITY, []), (MINORITY, launcher)):
+            for arguments in (f"address add {host}/24 dev cable", "link set cable up", "link set lo up"):
+                ip(arguments, side)
+        yield launcher
+        ip("link delete cable")
+
+
+def count_lost(sentinels: list[tuple[str, int]], launcher: list[str]) -> tuple[int, int]:
+    """Returns the numbers of the acknowledged writes and of the lost ones."""
+    client = find_primary(sentinels)
+    wait_until("the group has a primary", lambda: accepts_writes(client))
+    command = [*launcher, sys.executable, "-m", __name__, *(f"{host}:{port}" for host, port in sentinels)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as writer:
+        time.sleep(BEFORE_SECONDS)
+        ip("link set cable down")
+        time.sleep(CUT_SECONDS)
+        ip("link set cable up")
+        acknowledged = writer.communicate()[0].split()
+    client = find_primary(sentinels[::-1])
+    return len(acknowledged), list(client.mget(acknowledged)).count(None)
+
+
+def of_quartet() -> tuple[int, int]:
+    with minority() as launcher, closing(Cluster(HOSTS)) as cluster:
+        first = cluster.nodes[0]
+        cluster.launchers[first.name] = launcher
+        cluster.start()
+        promote = ["quartet", f"--endpoint=http://{MINORITY}:{first.port}", "replica", "promote"]
+        wait_until(
+            "the first node leads", lambda: subprocess.run(promote, capture_output=True, check=False).returncode == 0
+        )
+        return count_lost(cluster.addresses, launcher)
+
+
+def of_redis(settings: str) -> tuple[int, int]:
+    with minority() as launcher, closing(Processes()) as servers:
+        sentinels = [(host, 26379 + number) for number, host in enumerate(HOSTS)]
+        for number, host in enumerate(HOSTS):
+            role = f"replicaof {MINORITY} 6379\n" if number else "repl-diskless-sync-delay 0\n"
+            servers.start_redis(6379 + number, SYNCED + role + settings, host, [] if number else launcher)
+        wait_until("the replicas follow", lambda: redis.Redis(MINORITY).info()["connected_slaves"] == 2)
+        for host, port in sentinels:
+            servers.start_redis(port, SENTINEL, host, launcher if host == MINORITY else [])
+        states: list[Any] = [redis.Redis(*address).sentinel_master for address in sentinels]
+        wait_until(
+            "the Sentinels know each other", lambda: all(it("main")["num-other-sentinels"] == 2 for it in states)
+        )
+        return count_lost(sentinels, launcher)
+
+
+def write() -> None:
+    client = find_primary([(host, int(port)) for host, port in (it.split(":") for it in sys.argv[1:])])
+    end = time.monotonic() + BEFORE_SECONDS + CUT_SECONDS + AFTER_SECONDS
+    while (now := time.monotonic()) < end:
+        try:
+            client.set(str(now), 1)
+            print(now)
+        except redis.RedisError:
+            client.connection_pool.disconnect()
+        time.sleep(0.01)
+
+
+if __name__ == "__main__":
+    write()

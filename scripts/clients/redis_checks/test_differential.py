@@ -1,0 +1,107 @@
+"""Sends the same seeded commands to Redis and to the replica, and compares every reply."""
+
+import hashlib
+import os
+import re
+from random import Random
+
+from .cluster import REDIS_PORT_OFFSET
+from .commands import CONTROL, SCRIPTS, TEMPLATES, expand, templates
+from .fixture import REDIS_PORT, ClusterTest
+from .wire import Connection
+
+SEEDS = int(os.environ.get("REDIS_SEEDS", "2"))
+PIPELINES = 150
+UNORDERED = {"keys", "smembers", "sunion", "sinter", "sdiff", "spop", "srandmember"}
+# The replies of these describe the server, and test_python.py checks them.
+NOT_COMPARED = (
+    "auth command config hello info psubscribe punsubscribe quit role sentinel subscribe time unsubscribe wait"
+)
+TTL_TOLERANCES = {"ttl": 100, "expiretime": 100, "pttl": 10**5, "pexpiretime": 10**5}
+
+
+class Near:
+    def __init__(self, number, tolerance):
+        self.number, self.tolerance = int(number), tolerance
+
+    def __eq__(self, other):
+        return isinstance(other, Near) and abs(self.number - other.number) < self.tolerance
+
+    def __repr__(self):
+        return f"~{self.number}"
+
+
+def normalize(command, reply):
+    name, (kind, value) = command[0], reply
+    if kind == "-" and name.startswith("eval"):
+        return kind, value.split()[0]
+    if name in UNORDERED and isinstance(value, list):
+        return kind, sorted(value)
+    if name in ("scan", "sscan") and kind == "*":
+        return kind, [value[0], sorted(value[1][1])]
+    if name == "zscan" and kind == "*":
+        return kind, [float(it) if at % 2 else it for at, (_, it) in enumerate(value[1][1])]
+    if name in TTL_TOLERANCES and kind == ":" and int(value) >= 0:
+        return kind, Near(value, TTL_TOLERANCES[name])
+    return reply
+
+
+class Differential(ClusterTest):
+    maxDiff = None
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.cluster.start_redis(REDIS_PORT, f"requirepass {cls.cluster.token}")
+
+    def pair(self, protocol):
+        pair = Connection(REDIS_PORT), Connection(self.cluster.primary().port + REDIS_PORT_OFFSET)
+        for connection in pair:
+            self.addCleanup(connection.close)
+            connection.call("hello", protocol, "auth", "default", self.cluster.token)
+            self.assertEqual(connection.call("flushall"), ("+", b"OK"))
+        return pair
+
+    def compare(self, pair, commands):
+        for connection in pair:
+            connection.send(*commands)
+        for command in commands:
+            replies = [connection.receive() for connection in pair]
+            if command == ["exec"] and all(isinstance(value, list) for _, value in replies):
+                replies = [
+                    (kind, [normalize(*it) for it in zip(commands[1:-1], value, strict=True)])
+                    for kind, value in replies
+                ]
+            self.assertEqual(*[normalize(command, reply) for reply in replies], f"{command} in {commands}")
+
+    def test_random_commands_have_same_replies(self):
+        data, control = templates(TEMPLATES), templates(CONTROL)
+        for seed, protocol in [(seed, protocol) for seed in range(SEEDS) for protocol in (2, 3)]:
+            with self.subTest(seed=seed, protocol=protocol):
+                random, pair = Random(2 * seed + protocol), self.pair(protocol)
+                for _ in range(PIPELINES):
+                    commands = [expand(random.choice(data), random) for _ in range(random.choice([1, 5, 60]))]
+                    if random.random() < 0.2:
+                        commands = [["multi"], *commands[:8], [random.choice(["exec", "exec", "discard"])]]
+                    self.compare(pair, commands)
+                    if random.random() < 0.3:
+                        self.compare(pair, [expand(random.choice(control), random)])
+
+    def test_scripts_have_same_replies(self):
+        for protocol in (2, 3):
+            pair = self.pair(protocol)
+            for script in re.split(r"\n(?! )", SCRIPTS.strip()):
+                inputs, sha = [1, "key", "argument"], hashlib.sha1(script.encode()).hexdigest()
+                with self.subTest(script=script, protocol=protocol):
+                    self.compare(pair, [["script", "flush"], ["evalsha", sha, *inputs], ["eval", script, *inputs]])
+                    self.compare(pair, [["get", "key"], ["script", "exists", sha], ["evalsha", sha.upper(), *inputs]])
+                    self.compare(pair, [["eval_ro", script, *inputs], ["evalsha_ro", sha, *inputs]])
+
+    def test_decimal_fractions_add_as_in_redis(self):
+        self.compare(self.pair(2), [["incrbyfloat", "sum", it] for it in ("0.1", "0.2", "10.3", "-10.6", "5.0e3")])
+
+    def test_every_command_is_compared(self):
+        compared = {template[0] for template in templates(TEMPLATES) + templates(CONTROL)}
+        compared |= {"multi", "eval", "evalsha", "eval_ro", "evalsha_ro"}
+        supported = {name.decode() for _, name in self.pair(2)[1].call("command", "list")[1]}
+        self.assertEqual(sorted(supported - compared), NOT_COMPARED.split())

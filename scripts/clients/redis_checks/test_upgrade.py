@@ -1,0 +1,48 @@
+"""A rolling upgrade from the release whose programs are in `OTHER_VERSION_BIN`."""
+
+import os
+import re
+import unittest
+from dataclasses import replace
+from unittest import mock
+
+import redis
+from qa.servers import request, succeed, wait_until
+
+from .cluster import Cluster
+from .test_operations import contents, fill
+
+
+class Upgrade(unittest.TestCase):
+    def restart(self, node, is_old):
+        if node.name in self.cluster.processes:
+            wait_until("the node is ready", lambda: request(node.port, "GET", "/readyz").status == 200)
+            self.cluster.kill(node.name)
+        with mock.patch.dict(os.environ, PATH=os.environ["OTHER_VERSION_BIN" if is_old else "PATH"]):
+            self.cluster.start(replace(node, settings=re.sub("redis.*", "", node.settings)) if is_old else node)
+
+    def promote(self, node):
+        wait_until("the node leads", lambda: request(node.port, "POST", "/v1/replication/promote", {}).status == 200)
+
+    def test_data_survives_old_primary_and_rollback(self):
+        self.cluster = Cluster()
+        self.addCleanup(self.cluster.close)
+        first, second, _ = self.cluster.nodes
+        for node in self.cluster.nodes:
+            self.restart(node, is_old=True)
+        wait_until("a key is written", lambda: request(first.port, "PUT", "/v1/kv/old", b"1").status < 300)
+
+        self.restart(first, is_old=False)
+        self.promote(first)
+        self.assertEqual(self.cluster.client().incr("old"), 2)
+        client = redis.Redis.from_url(self.cluster.url(), db=3)
+        fill(client)
+        expected = contents(client)
+
+        self.promote(second)
+        self.restart(first, is_old=True)
+        self.assertIn(b'"equal":true', succeed(second.port, "GET", "/v1/replication/verify").body)
+        for node in self.cluster.nodes:
+            self.restart(node, is_old=False)
+        self.promote(second)
+        self.assertEqual(contents(redis.Redis.from_url(self.cluster.url(), db=3)), expected)
