@@ -25,13 +25,14 @@ concurrent_step default consul-client "programs consul-client" "Consul's API wit
     scripts/test-consul --only python
 concurrent_step default kafka-client "programs openssl kafka-client" "The Kafka listener with librdkafka and kafka-python" \
     scripts/test-kafka --only python
-concurrent_step default redis-client "programs openssl redis-client" "The Redis listener with redis-py, and next to Redis" \
-    scripts/test-redis --only python,differential --short
 concurrent_step default sqs-client programs "The SQS API with boto3" scripts/test-sqs --boto3
 concurrent_step default streams-client "programs npm" "The short form of the Durable Streams conformance suite" \
     scripts/test-streams --short
 concurrent_step default python-client programs "A Python client generated from the OpenAPI documents" \
     scripts/test-openapi --clients python
+# Beside other steps, its primary could lose the lease.
+step default redis-client "programs openssl redis-client" "The Redis listener with redis-py, and next to Redis" \
+    scripts/test-redis --only python,differential --short
 step default browser "programs npm chromium openssl certutil" "The dashboard and the TLS recipe in Chromium" \
     scripts/test-ui
 step default test "$test_tools" "Rust tests, short fault runs, compatibility, the manual and the tutorial" scripts/test

@@ -1,5 +1,6 @@
 """redis-py: the rules of the listener, and the keys that it shares with the REST API."""
 
+import http.server
 import json
 import signal
 import socket
@@ -202,3 +203,29 @@ class Limits(ClusterTest):
             self.assertEqual(connection.recv(1), b"")
         self.assertEqual(self.cluster.processes[node.name].wait(60), 0)
         self.cluster.start()
+
+
+class Tracing(ClusterTest):
+    spans = ""
+
+    @classmethod
+    def new_cluster(cls):
+        class Collector(http.server.BaseHTTPRequestHandler):
+            def do_POST(self):
+                cls.spans += self.rfile.read(int(self.headers["content-length"])).decode()
+                self.send_response_only(200)
+                self.end_headers()
+
+        collector = http.server.HTTPServer((LOOPBACK, 0), Collector)
+        threading.Thread(target=collector.serve_forever, daemon=True).start()
+        cluster = Cluster([LOOPBACK])
+        endpoint = f"OTEL_EXPORTER_OTLP_ENDPOINT=http://{LOOPBACK}:{collector.server_port}"
+        variables = endpoint, "OTEL_EXPORTER_OTLP_PROTOCOL=http/json", "OTEL_TRACES_SAMPLER=always_on"
+        cluster.launchers[cluster.nodes[0].name] = ["env", *variables]
+        return cluster
+
+    def test_command_has_span_without_its_data(self):
+        self.client.append("secret", "secret")
+        wait_until("the span is exported", lambda: '"append"' in self.spans)
+        self.assertIn("db.system.name", self.spans)
+        self.assertNotIn("secret", self.spans)

@@ -19,7 +19,6 @@ use chassis::{Caller, RawStream};
 use futures_util::future::{Either, pending};
 use redis::{Access, Batch, Error, Member, Node, Protocol, Reply, Session, Topology};
 use telemetry::metrics::Counter;
-use telemetry::trace::WithContext as _;
 use tokio::io::{AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tokio_util::io::poll_read_buf;
@@ -27,6 +26,8 @@ use tokio_util::io::poll_read_buf;
 use super::Server;
 
 const READ_BYTES: usize = 4 << 10;
+/// The size of the input at which its commands run, although more may have arrived.
+const PIPELINE_BYTES: usize = 512 << 10;
 /// An empty buffer is released if it is larger than this.
 const KEPT_BYTES: usize = 16 << 10;
 /// No command runs while this many bytes of replies wait for the client.
@@ -118,7 +119,7 @@ pub(super) async fn serve(server: Arc<Server>, stream: Box<dyn RawStream>, addre
         primary: server.topology().primary_member().cloned(),
         counters: BTreeMap::new(),
     };
-    if connection.run(&server).untraced().await.is_ok() {
+    if connection.run(&server).await.is_ok() {
         let _ = timeout(CLOSE_TIMEOUT, connection.close()).await;
     }
 }
@@ -238,11 +239,7 @@ impl Connection {
             if is_sent && (is_blocked || !may_read) {
                 return Poll::Ready(Ok(()));
             }
-            if may_read
-                && let Poll::Ready(len) =
-                    poll_read_buf(Pin::new(&mut self.stream), context, &mut self.input)
-            {
-                self.has_input_ended = len? == 0;
+            if may_read && self.poll_receive(context)?.is_ready() {
                 return Poll::Ready(Ok(()));
             }
             let is_authenticated = self.session.is_authenticated();
@@ -261,6 +258,22 @@ impl Connection {
             expired.map(|()| Err(io::ErrorKind::TimedOut.into()))
         })
         .await
+    }
+
+    /// Reads what has arrived of a pipeline, so that its commands share a log entry.
+    fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut result = Poll::Pending;
+        while let Poll::Ready(len) =
+            poll_read_buf(Pin::new(&mut self.stream), context, &mut self.input)
+        {
+            (self.has_input_ended, result) = (len? == 0, Poll::Ready(Ok(())));
+            let may_have_more =
+                self.input.len() == self.input.capacity() && self.session.is_authenticated();
+            if !may_have_more || self.input.len() >= PIPELINE_BYTES || !self.reserve() {
+                break;
+            }
+        }
+        result
     }
 
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
