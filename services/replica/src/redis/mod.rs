@@ -6,6 +6,7 @@
 
 mod connection;
 mod execute;
+mod lanes;
 mod metrics;
 mod store;
 mod topology;
@@ -22,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::{RedisSettings, Settings};
 use crate::replica::ReplicaHandle;
+use lanes::Lanes;
 use metrics::Metrics;
 
 /// The state that all connections share.
@@ -38,6 +40,7 @@ struct Server {
     draining: CancellationToken,
     /// The primary, as far as this node knows.
     primary: watch::Sender<Option<redis::Member>>,
+    lanes: Lanes,
     metrics: Metrics,
     last_id: AtomicU64,
     connections: AtomicU64,
@@ -59,6 +62,7 @@ pub(crate) fn serve(context: &Context<Settings>, replica: &ReplicaHandle, addres
         transfer_timeout: Duration::from_secs(config.base.limits.body_timeout_seconds),
         draining: context.draining.clone(),
         primary: watch::Sender::default(),
+        lanes: Lanes::start(&context.tasks),
         metrics: Metrics::new(&context.metrics),
         last_id: AtomicU64::default(),
         connections: AtomicU64::default(),
@@ -67,11 +71,7 @@ pub(crate) fn serve(context: &Context<Settings>, replica: &ReplicaHandle, addres
     let weak = Arc::downgrade(&server);
     context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(server.follow_primary()));
     context.listeners().serve_raw(RedisSettings::LISTENER, move |stream, address| {
-        let server = weak.upgrade();
-        Box::pin(async move {
-            if let Some(server) = server {
-                connection::serve(server, stream, address).await;
-            }
-        })
+        let Some(server) = weak.upgrade() else { return Box::pin(async {}) };
+        server.lanes.run(Box::pin(connection::serve(Arc::clone(&server), stream, address)))
     });
 }
