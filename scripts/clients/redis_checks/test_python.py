@@ -136,6 +136,19 @@ class Listener(ClusterTest):
         self.assertRegex(connection.call("incr", "a")[1], b"^INDETERMINATE")
 
 
+class Settings(ClusterTest):
+    @classmethod
+    def new_cluster(cls):
+        return Cluster(settings='redis.ack = "all"\nredis.scripts = false')
+
+    def test_level_and_scripts_follow_settings(self):
+        self.assertEqual(self.client.wait(2, 0), 2)
+        self.assertRaisesRegex(redis.ResponseError, "redis.scripts", self.client.eval, "return 1", 0)
+        primary = self.cluster.primary()
+        self.cluster.kill(next(node.name for node in self.cluster.nodes if node != primary))
+        self.assertRaisesRegex(redis.ResponseError, "^INDETERMINATE", self.client.set, "a", 1)
+
+
 class Security(ClusterTest):
     @classmethod
     def setUpClass(cls):

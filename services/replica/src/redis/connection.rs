@@ -173,12 +173,12 @@ impl Connection {
 
     /// Runs the commands that have arrived. Returns true if it has stopped before the last one.
     async fn execute(&mut self, server: &Arc<Server>) -> bool {
-        let mut is_first = true;
+        let mut is_in_pipeline = false;
         loop {
             // A long pipeline must not outlast its token or the drain.
             let must_stop =
-                self.client.caller.is_revoked() || !is_first && server.draining.is_cancelled();
-            if self.output.len() >= MAX_OUTPUT_BYTES || must_stop {
+                self.client.caller.is_revoked() || is_in_pipeline && server.draining.is_cancelled();
+            if self.output.len() >= self.limit(MAX_OUTPUT_BYTES) || must_stop {
                 return true;
             }
             let Some((batch, from)) = self.running.take().or_else(|| self.next_batch()) else {
@@ -190,11 +190,16 @@ impl Connection {
             if from + output.count < batch.names().len() {
                 self.running = Some((batch, from + output.count));
             }
-            is_first = self.input.is_empty() && self.running.is_none();
-            if !is_first {
+            is_in_pipeline = !self.input.is_empty() || self.running.is_some();
+            if is_in_pipeline {
                 tokio::task::coop::consume_budget().await;
             }
         }
+    }
+
+    /// A client without a token must not be able to exhaust the memory budget.
+    const fn limit(&self, bytes: usize) -> usize {
+        if self.session.is_authenticated() { bytes } else { 2 * KEPT_BYTES }
     }
 
     fn next_batch(&mut self) -> Option<(Arc<Batch>, usize)> {
@@ -213,7 +218,7 @@ impl Connection {
         }
         let held = self.session.bytes() + self.output.len();
         // The buffer doubles when it is full.
-        let may_read = self.input.len() < MAX_INPUT_BYTES
+        let may_read = self.input.len() < self.limit(MAX_INPUT_BYTES)
             && self.charge.resize((held + 2 * self.input.len()) as u64).is_ok();
         match may_read {
             true => self.input.reserve(READ_BYTES),

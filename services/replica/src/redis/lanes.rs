@@ -1,8 +1,7 @@
 //! Serves many connections in one task.
 //!
-//! A command takes a few microseconds, which is less than waking another thread for it. With a task
-//! for each connection, a node served a quarter fewer commands. The lanes use half of the threads,
-//! and leave the others to the driver, replication and HTTP.
+//! A command takes a few microseconds, which is less than waking another thread for it. The lanes
+//! use half of the threads, and leave the others to the driver, replication and HTTP.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
