@@ -28,8 +28,8 @@ const MAX_MEMORY_BYTES: usize = 32 << 20;
 const COMPILED_BYTES: usize = 512 << 10;
 /// Maximum size of the argument of `cjson.decode`, whose memory is not the interpreter's.
 const MAX_JSON_BYTES: usize = 1 << 20;
-/// One instruction can copy many megabytes, so the time is checked often.
-const INSTRUCTIONS_PER_CHECK: u32 = 128;
+/// One instruction can take more than 100 ms, as a comparison of long strings of zero bytes does.
+const INSTRUCTIONS_PER_CHECK: u32 = 4;
 
 /// The deadline of the running script.
 #[derive(Clone, Default)]
