@@ -89,11 +89,12 @@ def memory(keys: int) -> None:
 
 def lost_writes() -> None:
     print("| Primary cut off with its client | Acknowledged | Lost |\n| --- | --- | --- |")
-    for name, measure in {
+    systems: dict[str, Callable[[], tuple[int, int]]] = {
         "Quartet": partition.of_quartet,
         "Redis with Sentinel": lambda: partition.of_redis(""),
         "The same with `min-replicas-to-write 1`": lambda: partition.of_redis("min-replicas-to-write 1\n"),
-    }.items():
+    }
+    for name, measure in systems.items():
         print("| {} | {:,} | {:,} |".format(name, *measure()), flush=True)
 
 
