@@ -113,14 +113,14 @@ services:
 
   replica-2:
     <<: *replica
-    environment: { <<: *replica-environment, QUARTET_NODE: replica-2, QUARTET_ADVERTISE: "replica-2:6300", QUARTET_REDIS__ADVERTISE: "127.0.0.1:16379" }
-    ports: ["127.0.0.1:16300:6300", "127.0.0.1:16379:6379"]
+    environment: { <<: *replica-environment, QUARTET_NODE: replica-2, QUARTET_ADVERTISE: "replica-2:6300", QUARTET_REDIS__ADVERTISE: "127.0.0.1:16479" }
+    ports: ["127.0.0.1:16300:6300", "127.0.0.1:16479:6379"]
     volumes: ["replica-2:/data", "./docker/replica.toml:/etc/quartet/replica.toml:ro"]
 
   replica-3:
     <<: *replica
-    environment: { <<: *replica-environment, QUARTET_NODE: replica-3, QUARTET_ADVERTISE: "replica-3:6300", QUARTET_REDIS__ADVERTISE: "127.0.0.1:26379" }
-    ports: ["127.0.0.1:26300:6300", "127.0.0.1:26379:6379"]
+    environment: { <<: *replica-environment, QUARTET_NODE: replica-3, QUARTET_ADVERTISE: "replica-3:6300", QUARTET_REDIS__ADVERTISE: "127.0.0.1:26479" }
+    ports: ["127.0.0.1:26300:6300", "127.0.0.1:26479:6379"]
     volumes: ["replica-3:/data", "./docker/replica.toml:/etc/quartet/replica.toml:ro"]
 
   gateway:

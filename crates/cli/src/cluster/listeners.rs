@@ -58,7 +58,7 @@ impl Api {
             Self::Http => [8500, 18500, 28500],
             Self::Dns => [8600, 18600, 28600],
             Self::Kafka => [9092, 19092, 29092],
-            Self::Redis => [6379, 16379, 26379],
+            Self::Redis => [6379, 16479, 26479],
         };
         ports[usize::from(node.number) - 1] + cluster.port_offset
     }
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(
             all_ports(0).1,
             [
-                6379, 8500, 8600, 9092, 16_379, 18_500, 18_600, 19_092, 26_379, 28_500, 28_600,
+                6379, 8500, 8600, 9092, 16_479, 18_500, 18_600, 19_092, 26_479, 28_500, 28_600,
                 29_092
             ]
             .into()
@@ -149,15 +149,14 @@ mod tests {
     }
 
     #[test]
-    fn clusters_at_documented_offsets_share_no_port() {
-        let mut used = BTreeSet::new();
-        // Redis's port is 4,000 above the coordinator's.
-        for offset in [0, 1_000, 2_000, 3_000, 8_000, 9_000] {
+    fn clusters_at_documented_offsets_share_only_redis_port() {
+        let (mut used, mut shared) = (BTreeSet::new(), Vec::new());
+        for offset in (0..=9_000).step_by(1_000) {
             let (needed, optional) = all_ports(offset);
-            for port in needed.into_iter().chain(optional) {
-                assert!(used.insert(port), "port {port} at offset {offset}");
-            }
+            shared.extend(needed.into_iter().chain(optional).filter(|port| !used.insert(*port)));
         }
+        // Redis's standard port is 4,000 above the coordinator's.
+        assert_eq!(shared, [6379, 7379, 8379, 9379, 10_379, 11_379]);
     }
 
     #[test]
