@@ -1,7 +1,7 @@
 //! The coordinator of some consumer groups, as a state machine without I/O.
 //!
 //! The caller [loads](Coordinator::load) the stored records, passes in requests and time, and
-//! carries out the [writes](Coordinator::take_writes) in order. If a write fails, it discards the
+//! executes the [writes](Coordinator::take_writes) in order. If a write fails, it discards the
 //! coordinator and loads a new one.
 //!
 //! **Invariant:** no reply shows an offset or an assignment before it is durable.
