@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import os
 import re
-import subprocess
 import sys
 import tempfile
 import threading
@@ -19,11 +18,10 @@ from pathlib import Path
 from statistics import median
 
 from qa.servers import Node, start, succeed, wait_until_ready
+from qa.wrk import Load, cpu_seconds, nginx
 
 PORT = 21200
 UPSTREAM_PORT = 21210
-CONNECTIONS = 64
-BODY = "x" * 256
 SAMPLING = {"off": None, "1%": 0.01, "100%": 1.0}
 
 
@@ -78,39 +76,6 @@ class QuietServer(ThreadingHTTPServer):
         """Every run ends with SIGKILL, which resets the exporter's connection."""
 
 
-@contextmanager
-def upstream(directory: Path) -> Iterator[None]:
-    (directory / "nginx.conf").write_text(
-        "daemon off; master_process off; pid nginx.pid; events {} http { access_log off; keepalive_requests 100000000;"
-        + "".join(f" {kind}_temp_path .;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-        + f' server {{ listen 127.0.0.1:{UPSTREAM_PORT}; return 200 "{BODY}"; }} }}'
-    )
-    with subprocess.Popen(["nginx", "-p", str(directory), "-c", "nginx.conf", "-e", "stderr"]) as process:
-        try:
-            yield
-        finally:
-            process.kill()
-
-
-def load(workload: Workload, port: int, seconds: int, directory: Path) -> tuple[int, float]:
-    """Returns the number of requests and their rate. Fails if any request failed."""
-    body = "" if workload.method == "GET" else f'wrk.body = "{BODY}"'
-    script = directory / "request.lua"
-    script.write_text(f'wrk.method = "{workload.method}"\n{body}\n')
-    url = f"http://127.0.0.1:{port}{workload.path}"
-    command = ["wrk", "-t1", f"-c{CONNECTIONS}", f"-d{seconds}", "--timeout", "30", "-s", str(script), url]
-    output = subprocess.run(command, check=True, capture_output=True, text=True).stdout
-    result = re.search(r"(\d+) requests in .*Requests/sec:\s*([\d.]+)", output, re.DOTALL)
-    if result is None or "Non-2xx" in output or "Socket errors" in output:
-        raise RuntimeError(f"requests failed:\n{output}")
-    return int(result[1]), float(result[2])
-
-
-def cpu_seconds(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 def dropped_share(port: int) -> float:
     metrics = succeed(port, "GET", "/metrics").body.decode()
     dropped, exported = (
@@ -128,9 +93,10 @@ class Server:
     directory: Path
 
     def measure(self, seconds: int) -> Sample:
-        before = cpu_seconds(self.pid)
-        requests, rate = load(self.workload, self.port, seconds, self.directory)
-        return Sample(rate, (cpu_seconds(self.pid) - before) * 1e6 / requests, dropped_share(self.port))
+        load = Load(self.workload.method, f"http://127.0.0.1:{self.port}{self.workload.path}")
+        before = sum(cpu_seconds(self.pid))
+        requests, rate = load.run(seconds, self.directory)
+        return Sample(rate, (sum(cpu_seconds(self.pid)) - before) * 1e6 / requests, dropped_share(self.port))
 
 
 @contextmanager
@@ -217,7 +183,7 @@ def main() -> int:
     settings = {
         mode: f"{endpoint}telemetry.sample_ratio = {ratio}\n" if ratio else "" for mode, ratio in SAMPLING.items()
     }
-    with tempfile.TemporaryDirectory() as directory, upstream(Path(directory)):
+    with nginx(UPSTREAM_PORT):
         (compare_paired if arguments.paired else compare_in_turn)(arguments, paths, settings)
     return 0
 

@@ -90,12 +90,11 @@ class Upstream:
 class Client:
     """Keep-alive connections to the server `pid`. If the server is a proxy, `upstream` is its backend."""
 
-    def __init__(self, port: int, pid: int, upstream: Upstream | None, resources: ExitStack) -> None:
+    def __init__(self, address: tuple[str, int], pid: int, upstream: Upstream | None, resources: ExitStack) -> None:
         self.pid = pid
         self.upstream = upstream
         self.connections = [
-            resources.enter_context(socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS))
-            for _ in range(CONNECTIONS)
+            resources.enter_context(socket.create_connection(address, TIMEOUT_SECONDS)) for _ in range(CONNECTIONS)
         ]
         if upstream:
             for connection in self.connections:

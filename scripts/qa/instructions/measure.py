@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
-from qa.servers import TIMEOUT_SECONDS, Node, start, succeed, wait_until_ready
+from qa.servers import Node, start, succeed, wait_until_ready
 
 from .callgrind import Callgrind
 from .lockstep import CONNECTIONS, Client, Upstream
@@ -23,14 +23,15 @@ def measure(path: HotPath, directory: Path, simulate_cache: bool) -> Path:
     """Returns a Callgrind file in `directory` with the cost of `COUNTED_REQUESTS` requests."""
     callgrind = Callgrind(directory, simulate_cache)
     with ExitStack() as resources:
-        upstream = Upstream(VALUE, resources) if path.proxied else None
-        node = Node(path.service, path.service, free_port_pair(), route_to(upstream, directory) if upstream else "")
+        upstream = Upstream(VALUE, resources) if path.route else None
+        settings = path.all_settings(upstream.port if upstream else 0, directory)
+        node = Node(path.service, path.service, free_port_pair(), settings)
         process = resources.enter_context(start(node, directory, [*on_one_core(), *callgrind.launcher()]))
         resources.callback(process.kill)
         wait_until_ready(node, process, directory)
         if path.create:
             succeed(node.port, "PUT", path.create, {})
-        client = Client(node.port, process.pid, upstream, resources)
+        client = Client((path.host, node.port), process.pid, upstream, resources)
         random = Random(0)
         # Valgrind translates the code again after this call. The warm-up absorbs that delay, during which timers fire.
         callgrind.instrument()
@@ -55,15 +56,6 @@ def on_one_core() -> list[str]:
     thread that woke it.
     """
     return ["taskset", "--cpu-list", str(max(os.sched_getaffinity(0))), "chrt", "--batch", "0"]
-
-
-def route_to(upstream: Upstream, directory: Path) -> str:
-    """Writes a routes file, and returns the gateway's settings for it."""
-    (directory / "routes.toml").write_text(
-        f'[routes.bench]\nmatch = {{ path_prefix = "/bench" }}\nendpoints = ["http://127.0.0.1:{upstream.port}"]\n'
-    )
-    # Under Valgrind, opening the connections can exceed the default timeout. No counted request opens one.
-    return f'routes_file = "routes.toml"\npool.connect_timeout_ms = {TIMEOUT_SECONDS * 1000}\n'
 
 
 def free_port_pair() -> int:

@@ -6,9 +6,10 @@ import json
 from base64 import b64encode
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 from random import Random
 
-from qa.servers import Response
+from qa.servers import TIMEOUT_SECONDS, Response
 
 from .lockstep import Request
 
@@ -24,12 +25,25 @@ class HotPath:
     """Checks the body of a 2xx response."""
     create: str | None = None
     """A resource to create with `PUT` before the first request."""
-    proxied: bool = False
-    """The service forwards the requests to an upstream, which responds with `VALUE`."""
+    route: Callable[[int, Path], str] | None = None
+    """For a proxy: returns the settings that forward to an upstream's port. It may write files to the directory."""
+    settings: str = ""
+    host: str = "127.0.0.1"
 
     @property
     def program(self) -> str:
         return f"quartet-{self.service}"
+
+    def all_settings(self, upstream_port: int, directory: Path) -> str:
+        return self.settings + (self.route(upstream_port, directory) if self.route else "")
+
+
+def gateway_route(upstream_port: int, directory: Path) -> str:
+    (directory / "routes.toml").write_text(
+        f'[routes.bench]\nmatch = {{ path_prefix = "/bench" }}\nendpoints = ["http://127.0.0.1:{upstream_port}"]\n'
+    )
+    # Under Valgrind, opening the connections can exceed the default timeout. No counted request opens one.
+    return f'routes_file = "routes.toml"\npool.connect_timeout_ms = {TIMEOUT_SECONDS * 1000}\n'
 
 
 def random_key(random: Random) -> str:
@@ -46,7 +60,7 @@ PATHS = {
         "gateway",
         lambda _: Request("GET", "/bench/small"),
         lambda response: response.body == VALUE,
-        proxied=True,
+        route=gateway_route,
     ),
     "publish": HotPath(
         "broker",
