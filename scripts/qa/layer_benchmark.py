@@ -106,8 +106,7 @@ def main() -> None:
     with nginx(UPSTREAM_PORT, on_core(choose_last=False)):
         # The steps alternate, so that a slow change in the machine's speed affects all of them.
         runs = [
-            [microseconds(step.path, arguments.seconds, arguments.connections) for step in STEPS]
-            for _ in range(RUNS)
+            [microseconds(step.path, arguments.seconds, arguments.connections) for step in STEPS] for _ in range(RUNS)
         ]
     print("| Layer | Instructions | In user space | CPU time |\n| --- | --- | --- | --- |")
     for step, samples in zip(STEPS, zip(*runs, strict=True), strict=True):
