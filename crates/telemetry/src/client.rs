@@ -104,15 +104,15 @@ impl Attempt {
     fn finish(self, status: u16, error: &'static str) {
         let seconds = now().duration_since(self.start).as_secs_f64();
         let key = Key { method: self.method, status, error };
-        self.peer.0.histogram(key).observe_for(seconds, self.context);
+        self.peer.0.observe(key, seconds, self.context);
     }
 }
 
 impl PeerState {
-    fn histogram(&self, key: Key) -> Histogram {
+    fn observe(&self, key: Key, seconds: f64, context: Option<TraceContext>) {
         let series = self.series.read().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, histogram)) = series.iter().find(|(existing, _)| *existing == key) {
-            return histogram.clone();
+            return histogram.observe_for(seconds, context);
         }
         drop(series);
         let histogram = self.with_values(key, |values| DURATIONS.with(values));
@@ -120,7 +120,7 @@ impl PeerState {
         if !series.iter().any(|(existing, _)| *existing == key) {
             series.push((key, histogram.clone()));
         }
-        histogram
+        histogram.observe_for(seconds, context);
     }
 
     fn with_values<T>(&self, key: Key, then: impl FnOnce(&[&str]) -> T) -> T {

@@ -45,6 +45,7 @@ pub use logs::check_level;
 pub use method::known_method;
 pub use process::register_process_metrics;
 pub use server::{
-    Failure, Lookup, Observer, ServerFuture, ServerLayer, ServerTrace, Undelivered, found_route,
+    Failure, Lookup, Observation, Observer, ServerFuture, ServerLayer, ServerTrace, Undelivered,
+    found_route,
 };
 pub use settings::{InitError, Settings, redact_url};

@@ -1,9 +1,20 @@
 //! Normalization of HTTP methods for span names and metric labels.
 
+use http::Method;
+
 /// Returns the `http.request.method` value: a standard method, or `_OTHER` to bound cardinality.
 #[must_use]
-pub fn known_method(method: &http::Method) -> &'static str {
-    const STANDARD: [&str; 9] =
-        ["GET", "PUT", "POST", "DELETE", "HEAD", "PATCH", "OPTIONS", "CONNECT", "TRACE"];
-    STANDARD.into_iter().find(|standard| *standard == method.as_str()).unwrap_or("_OTHER")
+pub fn known_method(method: &Method) -> &'static str {
+    match *method {
+        Method::GET => "GET",
+        Method::PUT => "PUT",
+        Method::POST => "POST",
+        Method::DELETE => "DELETE",
+        Method::HEAD => "HEAD",
+        Method::PATCH => "PATCH",
+        Method::OPTIONS => "OPTIONS",
+        Method::CONNECT => "CONNECT",
+        Method::TRACE => "TRACE",
+        _ => "_OTHER",
+    }
 }

@@ -112,7 +112,7 @@ impl Histogram {
     pub fn observe_for(&self, value: f64, context: Option<TraceContext>) {
         let exemplar = context
             .filter(|context| Exemplars::accepts(*context))
-            .map(|context| [("trace_id", context.trace_id.to_string())]);
+            .map(|context| [("trace_id", context.trace_id.text())]);
         self.0.observe(value, exemplar, None);
     }
 }

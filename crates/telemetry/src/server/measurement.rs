@@ -2,11 +2,14 @@
 //!
 //! A request whose connection closes before the response is reported with status 499, as in nginx.
 
-use http::{Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
 use super::metrics::ActiveRequest;
 use crate::metrics::now;
-use crate::trace::{self, ActiveSpan, TraceContext};
+use crate::trace::{self, ActiveSpan, Scope, TraceContext};
+
+/// The response header with the request's trace ID.
+const X_TRACE_ID: HeaderName = HeaderName::from_static("x-trace-id");
 
 /// The status and problem code of a request whose client received no response.
 const CANCELLED_STATUS: u16 = 499;
@@ -16,30 +19,51 @@ const CANCELLED_CODE: &str = "cancelled";
 #[derive(Clone, Copy, Debug)]
 pub struct Undelivered;
 
-/// A request in flight. Dropping it reports the request as cancelled.
+/// A request that is being traced and measured. Dropping it reports the request as cancelled.
 #[derive(Debug)]
-pub(crate) struct Measurement {
-    pub(crate) context: TraceContext,
+pub struct Observation {
+    context: TraceContext,
+    scope: Scope,
     /// `None` if the span is not recorded.
     span: Option<ActiveSpan>,
     /// `None` if the request is not measured or has been reported.
     progress: Option<ActiveRequest>,
+    /// A response that already has `x-trace-id` keeps it.
+    keeps_header: bool,
 }
 
-impl Measurement {
-    pub(crate) fn new(span: ActiveSpan, progress: ActiveRequest) -> Self {
-        let context = span.context();
-        Self { context, span: span.is_recorded().then_some(span), progress: Some(progress) }
+impl Observation {
+    pub(crate) fn new(span: ActiveSpan, progress: ActiveRequest, keeps_header: bool) -> Self {
+        let (context, scope) = (span.context(), span.scope().clone());
+        let span = span.is_recorded().then_some(span);
+        Self { context, scope, span, progress: Some(progress), keeps_header }
     }
 
     /// For a request that is neither traced nor counted.
-    pub(crate) fn disabled(context: TraceContext) -> Self {
-        Self { context, span: None, progress: None }
+    pub(crate) fn untraced(keeps_header: bool) -> Self {
+        let scope = Scope::untraced();
+        let context = scope.context.expect("an untraced scope has a context");
+        Self { context, scope, span: None, progress: None, keeps_header }
     }
 
-    /// Reports the response, or a 500 if the service failed without one. Returns the span if it is
-    /// recorded and still open.
-    pub(crate) fn finish<R>(&mut self, response: Option<&Response<R>>) -> Option<ActiveSpan> {
+    /// The trace context of the request.
+    #[must_use]
+    pub const fn context(&self) -> TraceContext {
+        self.context
+    }
+
+    /// Calls `work` within the server span.
+    pub fn in_scope<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        trace::run_in(&mut self.scope, work)
+    }
+
+    /// Sets `x-trace-id` and reports the response, or a 500 if the service failed without one. Returns
+    /// the span if it is recorded, so that the caller can keep it open while the body is sent.
+    pub fn finish<R>(&mut self, mut response: Option<&mut Response<R>>) -> Option<ActiveSpan> {
+        if let Some(response) = &mut response {
+            self.set_trace_id(response.headers_mut());
+        }
+        let response = response.as_deref();
         if response.is_some_and(|it| it.extensions().get::<Undelivered>().is_some()) {
             self.cancel();
             return None;
@@ -49,6 +73,15 @@ impl Measurement {
         let mut span = self.span.take()?;
         record_response(&mut span, status, response.and_then(|it| it.extensions().get()));
         Some(span)
+    }
+
+    fn set_trace_id(&self, headers: &mut HeaderMap) {
+        let id = HeaderValue::from_bytes(&self.context.trace_id.hex());
+        let id = id.expect("hex digits are a valid header value");
+        match self.keeps_header {
+            true => _ = headers.entry(X_TRACE_ID).or_insert(id),
+            false => _ = headers.insert(X_TRACE_ID, id),
+        }
     }
 
     fn cancel(&mut self) {
@@ -63,7 +96,7 @@ impl Measurement {
     }
 }
 
-impl Drop for Measurement {
+impl Drop for Observation {
     fn drop(&mut self) {
         self.cancel();
     }

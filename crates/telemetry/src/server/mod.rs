@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use http::uri::Authority;
-use http::{Extensions, HeaderName, HeaderValue, Request, Response, StatusCode, header};
+use http::{Extensions, HeaderValue, Request, Response, StatusCode, header};
 use opentelemetry::trace::SpanKind;
 use pin_project_lite::pin_project;
 use tower::{Layer, Service};
@@ -17,12 +17,9 @@ use tower::{Layer, Service};
 use self::metrics::{HttpMetrics, Route};
 use crate::method::known_method;
 use crate::metrics::{Registry, now};
-use crate::trace::{self, ActiveSpan, InContext, Scope, Span, TraceContext, Value};
-pub use measurement::{Failure, Undelivered};
-use measurement::{Measurement, record_response};
-
-/// The response header with the request's trace ID.
-const X_TRACE_ID: HeaderName = HeaderName::from_static("x-trace-id");
+use crate::trace::{self, ActiveSpan, Scope, Span, TraceContext, Value};
+use measurement::record_response;
+pub use measurement::{Failure, Observation, Undelivered};
 
 /// Accessors that the web framework supplies, so that this crate does not depend on one.
 #[derive(Clone, Copy, Debug)]
@@ -126,23 +123,19 @@ impl Observer {
     where
         F: Future<Output = Result<Response<R>, E>>,
     {
+        let mut observation = self.start(&request);
+        ServerFuture { inner: observation.in_scope(|| handler(request)), observation }
+    }
+
+    /// Starts the server span and the measurement of a request.
+    pub fn start<B>(&self, request: &Request<B>) -> Observation {
         let Self { lookup, metrics, route: cache, keeps_header } = self;
-        let keeps_header = *keeps_header;
         if (lookup.is_quiet)(request.uri().path()) {
-            let scope = Scope::untraced();
-            let context = scope.context.expect("an untraced scope has a context");
-            let inner = InContext::new(handler(request), scope);
-            return ServerFuture {
-                inner,
-                measurement: Measurement::disabled(context),
-                keeps_header,
-            };
+            return Observation::untraced(*keeps_header);
         }
         let route = (lookup.route)(request.extensions());
-        let span = server_span(&request, route, *lookup);
-        let progress = metrics.start(request.method(), route, cache, now());
-        let inner = InContext::start(span.scope().clone(), || handler(request));
-        ServerFuture { inner, measurement: Measurement::new(span, progress), keeps_header }
+        let span = server_span(request, route, *lookup);
+        Observation::new(span, metrics.start(request.method(), route, cache, now()), *keeps_header)
     }
 
     /// Reports a request that was rejected before it was parsed, so its method and route are unknown.
@@ -240,9 +233,8 @@ pin_project! {
     #[derive(Debug)]
     pub struct ServerFuture<F> {
         #[pin]
-        inner: InContext<F>,
-        measurement: Measurement,
-        keeps_header: bool,
+        inner: F,
+        observation: Observation,
     }
 }
 
@@ -250,7 +242,7 @@ impl<F> ServerFuture<F> {
     /// The trace context of the request.
     #[must_use]
     pub fn context(&self) -> TraceContext {
-        self.measurement.context
+        self.observation.context()
     }
 }
 
@@ -265,16 +257,8 @@ where
         cx: &mut Context<'_>,
     ) -> Poll<(F::Output, Option<ActiveSpan>)> {
         let this = self.project();
-        let mut outcome = std::task::ready!(this.inner.poll(cx));
-        let span = this.measurement.finish(outcome.as_ref().ok());
-        if let Ok(response) = &mut outcome {
-            let id = HeaderValue::from_bytes(&this.measurement.context.trace_id.hex());
-            let id = id.expect("hex digits are a valid header value");
-            match *this.keeps_header {
-                true => _ = response.headers_mut().entry(X_TRACE_ID).or_insert(id),
-                false => _ = response.headers_mut().insert(X_TRACE_ID, id),
-            }
-        }
+        let mut outcome = std::task::ready!(this.observation.in_scope(|| this.inner.poll(cx)));
+        let span = this.observation.finish(outcome.as_mut().ok());
         Poll::Ready((outcome, span))
     }
 }
@@ -329,7 +313,7 @@ mod tests {
             .header("authorization", "Bearer hunter2");
         let registry = Registry::default();
         let response = send(&registry, request.body(()).unwrap(), 503).await;
-        assert_eq!(response.headers()[X_TRACE_ID], caller.trace_id.to_string());
+        assert_eq!(response.headers()["x-trace-id"], caller.trace_id.to_string());
 
         let spans = recorder.trace(caller.trace_id);
         let [span] = spans.as_slice() else { panic!("{spans:?}") };
@@ -412,7 +396,7 @@ mod tests {
     async fn probes_are_neither_traced_nor_counted_but_have_trace_id() {
         let registry = Registry::default();
         let response = send(&registry, Request::get("/livez").body(()).unwrap(), 200).await;
-        assert_eq!(response.headers()[X_TRACE_ID].len(), 32);
+        assert_eq!(response.headers()["x-trace-id"].len(), 32);
         assert!(!registry.encode(Format::OpenMetrics).contains("_count"));
     }
 }

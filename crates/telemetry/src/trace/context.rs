@@ -7,6 +7,9 @@ use opentelemetry::trace::{SpanContext, TraceFlags, TraceState};
 
 use super::propagate;
 
+/// The length of a `traceparent` of version 00.
+pub(super) const TRACEPARENT_LEN: usize = 55;
+
 /// Sixteen bytes, not all zero. Displayed as 32 hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TraceId(pub [u8; 16]);
@@ -53,7 +56,12 @@ impl TraceContext {
     pub fn text(&self) -> String {
         let (trace_id, span_id) = (hex(&self.trace_id.0), hex(&self.span_id.0));
         let flags = if self.sampled { "-01" } else { "-00" };
-        ["00-", trace_id.as_str(), "-", span_id.as_str(), flags].concat()
+        String::with_capacity(TRACEPARENT_LEN)
+            + "00-"
+            + trace_id.as_str()
+            + "-"
+            + span_id.as_str()
+            + flags
     }
 
     pub(crate) fn of(context: &SpanContext) -> Self {
@@ -73,7 +81,9 @@ impl TraceContext {
 
 /// Formats an ID without `fmt`, which would cost more than the rest of an unsampled span.
 fn hex<const N: usize>(id: &[u8; N]) -> const_hex::Buffer<N> {
-    const_hex::Buffer::new().const_format(id)
+    let mut digits = const_hex::Buffer::new();
+    digits.format(id);
+    digits
 }
 
 impl FromStr for TraceContext {
@@ -101,6 +111,11 @@ impl TraceId {
     #[must_use]
     pub fn hex(&self) -> [u8; 32] {
         *hex(&self.0).as_byte_array()
+    }
+
+    /// Like `to_string`, but several times faster.
+    pub(crate) fn text(&self) -> String {
+        hex(&self.0).as_str().to_owned()
     }
 
     pub(crate) fn to_sdk(self) -> opentelemetry::TraceId {

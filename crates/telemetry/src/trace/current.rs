@@ -144,7 +144,11 @@ pub(crate) fn recording() -> Option<Arc<Recording>> {
 }
 
 pub(crate) fn scope() -> Scope {
-    CURRENT.with_borrow(Clone::clone)
+    with_scope(Clone::clone)
+}
+
+pub(crate) fn with_scope<T>(read: impl FnOnce(&Scope) -> T) -> T {
+    CURRENT.with_borrow(read)
 }
 
 /// Runs a future in a trace context.
@@ -182,12 +186,6 @@ impl<F> InContext<F> {
     pub(crate) fn new(inner: F, scope: Scope) -> Self {
         Self { inner, scope }
     }
-
-    /// Like [`Self::new`], but also creates the future within the scope.
-    pub(crate) fn start(mut scope: Scope, create: impl FnOnce() -> F) -> Self {
-        let inner = run_in(&mut scope, create);
-        Self { inner, scope }
-    }
 }
 
 impl<F: Future> Future for InContext<F> {
@@ -200,7 +198,7 @@ impl<F: Future> Future for InContext<F> {
 }
 
 /// Calls `work` with `scope` as the current scope.
-fn run_in<T>(scope: &mut Scope, work: impl FnOnce() -> T) -> T {
+pub(crate) fn run_in<T>(scope: &mut Scope, work: impl FnOnce() -> T) -> T {
     let recording = scope.recording.clone();
     // Entering the `tracing` span attaches log events to it.
     let _span = recording.as_deref().map(Recording::enter);

@@ -29,7 +29,7 @@ pub use span::{ActiveSpan, InSpan, MAX_LINKS, PROBLEM_CODE, Span, is_failure};
 pub use user_data::{record_keys, records_keys, redact_path};
 pub use value::Value;
 
-pub(crate) use current::{Scope, recording};
+pub(crate) use current::{Scope, recording, run_in};
 pub(crate) use ids::Ids;
 pub(crate) use propagate::extract;
 pub(crate) use recording::{TARGET, export_layer, install, kind_name};

@@ -13,7 +13,8 @@ use opentelemetry::trace::{SpanContext, TraceContextExt as _, TraceFlags, TraceS
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 
 use super::TraceContext;
-use super::current::{Scope, TraceExtras, scope};
+use super::context::TRACEPARENT_LEN;
+use super::current::{Scope, TraceExtras, with_scope};
 use super::tracestate::VendorState;
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -80,7 +81,7 @@ impl Injector for Fields<String> {
 
 /// Parses a `traceparent`. Unknown flags are dropped.
 pub(super) fn parse(traceparent: &str) -> Option<SpanContext> {
-    let (fixed, extension) = traceparent.split_at_checked(55)?;
+    let (fixed, extension) = traceparent.split_at_checked(TRACEPARENT_LEN)?;
     let has_shape = fixed.bytes().enumerate().all(|(at, byte)| match at {
         2 | 35 | 52 => byte == b'-',
         _ => matches!(byte, b'0'..=b'9' | b'a'..=b'f'),
@@ -173,18 +174,18 @@ fn limited_baggage(mut list: String) -> Option<HeaderValue> {
 /// The `traceparent` value of the current span, with all trace flags.
 #[must_use]
 pub fn traceparent() -> Option<String> {
-    format(&scope())
+    with_scope(format)
 }
 
 /// The `tracestate` value of the current trace, unless it is empty.
 #[must_use]
 pub fn tracestate() -> Option<String> {
-    scope().state()?.header.to_str().ok().map(str::to_owned)
+    with_scope(|scope| scope.state()?.header.to_str().ok().map(str::to_owned))
 }
 
 /// Writes the current context into the headers of an outgoing request.
 pub fn inject(headers: &mut HeaderMap) {
-    write(&scope(), headers);
+    with_scope(|scope| write(scope, headers));
 }
 
 /// Writes only the `traceparent` of the current span, with all trace flags. A proxy uses it, because

@@ -26,7 +26,9 @@ pub fn records_keys() -> bool {
 /// no route and requests under any gateway prefix.
 #[must_use]
 pub fn redact_path(path: &str) -> Cow<'_, str> {
-    let starts = KEY_MARKERS.iter().filter_map(|marker| Some(path.find(marker)? + marker.len()));
+    // `contains` is much faster than `find`, and few paths have a marker.
+    let found = KEY_MARKERS.iter().filter(|marker| path.contains(**marker));
+    let starts = found.filter_map(|marker| Some(path.find(marker)? + marker.len()));
     match starts.min() {
         Some(start) if start < path.len() && !records_keys() => {
             format!("{}REDACTED", &path[..start]).into()
