@@ -85,7 +85,8 @@ impl OutlierDetector {
 
     /// Returns the remaining ejection time, or `None` if the endpoint is not ejected.
     pub(super) fn ejected_for(&self, stats: &OutlierStats, now: Instant) -> Option<Duration> {
-        let remaining_ms = stats.ejected_until.load(Acquire).checked_sub(self.millis(now))?;
+        let until = Some(stats.ejected_until.load(Acquire)).filter(|until| *until > 0)?;
+        let remaining_ms = until.checked_sub(self.millis(now))?;
         (remaining_ms > 0).then(|| Duration::from_millis(remaining_ms))
     }
 
