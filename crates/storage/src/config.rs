@@ -14,8 +14,8 @@ pub struct Config {
     pub batch_bytes: usize,
     /// Capacity of the tail cache, for all groups together.
     pub cache_bytes: usize,
-    /// Maximum number of hot (arrival-order) segments. Beyond it, the oldest are rewritten into a
-    /// cold segment even if they are fully live. Bounds the scan at startup.
+    /// Maximum number of hot (arrival-order) segments. Beyond it, the oldest become cold: they get
+    /// an index file, or are rewritten. Bounds the scan at startup.
     pub hot_segments: usize,
     /// A sealed segment is rewritten once at most this percentage of it is live.
     pub rewrite_live_percent: u8,

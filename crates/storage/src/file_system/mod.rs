@@ -76,6 +76,14 @@ pub trait File: Send + Sync {
     /// end of the file.
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize>;
 
+    /// Like [`read_at`](Self::read_at), into a new buffer of at most `len` bytes.
+    fn read_vec(&self, len: usize, position: u64) -> io::Result<Vec<u8>> {
+        let mut buffer = vec![0; len];
+        let read = self.read_at(&mut buffer, position)?;
+        buffer.truncate(read);
+        Ok(buffer)
+    }
+
     /// Writes all of `bytes` at `position`, extending the file if necessary.
     fn write_at(&self, bytes: &[u8], position: u64) -> io::Result<()>;
 

@@ -126,6 +126,21 @@ pub(super) fn lock_file(file: fs::File) -> io::Result<Option<Box<dyn Lock>>> {
 }
 
 impl File for RealFile {
+    /// Does not fill the buffer with zeros first.
+    fn read_vec(&self, len: usize, position: u64) -> io::Result<Vec<u8>> {
+        let mut buffer = Vec::with_capacity(len);
+        while buffer.len() < len {
+            let at = position + buffer.len() as u64;
+            match rustix::io::pread(&self.file, rustix::buffer::spare_capacity(&mut buffer), at) {
+                Ok(0) => break,
+                Ok(_) | Err(Errno::INTR) => (),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        buffer.truncate(len);
+        Ok(buffer)
+    }
+
     #[cfg(target_os = "linux")]
     fn evict(&self) {
         // Without the hint, reads are still correct.

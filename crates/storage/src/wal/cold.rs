@@ -116,7 +116,7 @@ fn index_entry(contents: &mut Contents, segment: u64, record: &RecordHeader, at:
     runs.last_mut().expect("just pushed").add(record.index, at, size);
 }
 
-fn encode_footer(contents: &Contents) -> Vec<u8> {
+pub(crate) fn encode_footer(contents: &Contents) -> Vec<u8> {
     let mut encoder = Encoder::default();
     encoder.list(contents, |encoder, (group, runs)| {
         encoder.number(group.0);
@@ -128,7 +128,7 @@ fn encode_footer(contents: &Contents) -> Vec<u8> {
     encoder.into_bytes()
 }
 
-fn decode_footer(payload: &[u8]) -> Option<Contents> {
+pub(crate) fn decode_footer(payload: &[u8]) -> Option<Contents> {
     let mut decoder = Decoder::new(payload);
     decoder.list(|decoder| {
         let group = GroupId(decoder.number()?);

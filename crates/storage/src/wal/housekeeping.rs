@@ -1,4 +1,5 @@
-//! Background jobs, off the write path: preallocating, recycling and rewriting segments.
+//! Background jobs, off the write path: preallocating, recycling, indexing and rewriting
+//! segments.
 //!
 //! The log issues one job at a time. Its owner runs the job, on any thread, and returns the result.
 //! A job never touches the active segment. A rewrite can take seconds, so during one the owner
@@ -18,9 +19,10 @@ use tokio::sync::oneshot;
 use super::admission::WriteClass;
 use super::format::file_name;
 use super::index::state::Segment;
+use super::index_file::{Indexed, Indexing, index_name};
 use super::log::Log;
 use super::repair::Replacement;
-use super::rewrite::{Rewrite, Rewritten};
+use super::rewrite::{self, Rewrite, Rewritten};
 use super::segments::{Spare, spare_name};
 use crate::error::{Fault, SubmitError, WriteError};
 use crate::file_system::{File, FileSystem};
@@ -149,6 +151,8 @@ pub(crate) enum Work {
     Prepare { number: u64, size: u64, write_zeros: bool },
     /// Recycle (with a new name) or remove dead segments.
     Discard { files: Vec<Discard> },
+    /// Write the index file of a hot segment.
+    Index(Indexing),
     /// Move live entries to a cold segment.
     Rewrite(Rewrite),
 }
@@ -166,6 +170,7 @@ pub struct JobDone {
 
 enum Outcome {
     Spares { spares: Vec<Spare>, freed: bool },
+    Indexed(Indexed),
     Rewritten(Box<Rewritten>),
     Cancelled,
 }
@@ -186,6 +191,9 @@ impl Job {
                 self.prepare(*number, *size, write_zeros.then_some(control))
             }
             Work::Discard { files } => self.discard(files),
+            Work::Index(indexing) => {
+                indexing.run(&*self.file_system, &self.dir).map(Outcome::Indexed)
+            }
             Work::Rewrite(rewrite) => rewrite
                 .run(&*self.file_system, &self.dir, cancel)
                 .map(|moved| moved.map_or(Outcome::Cancelled, |m| Outcome::Rewritten(Box::new(m)))),
@@ -301,7 +309,7 @@ impl Log {
         {
             return Ok(());
         }
-        let hot = self.view.state().segments.values().filter(|segment| !segment.cold).count();
+        let hot = self.view.state().segments.values().filter(|segment| segment.is_hot()).count();
         if hot > 2 * self.config.hot_segments {
             return Ok(());
         }
@@ -339,9 +347,9 @@ impl Log {
         if !std::mem::take(&mut self.housekeeping.mostly_dead) {
             return None;
         }
-        let rewrite = Rewrite::choose(self, self.housekeeping.next_number)?;
-        self.housekeeping.next_number += 1;
-        Some(Work::Rewrite(rewrite))
+        let work = rewrite::choose(self, self.housekeeping.next_number)?;
+        self.housekeeping.next_number += u64::from(matches!(work, Work::Rewrite(_)));
+        Some(work)
     }
 
     /// Seals the active segment if it is to be replaced and a spare is ready.
@@ -397,6 +405,9 @@ impl Log {
         let mut files = Vec::new();
         for (number, segment) in std::mem::take(&mut housekeeping.dead) {
             let name = file_name(number, segment.cold);
+            if segment.is_indexed {
+                files.push(Discard { name: index_name(number), recycle: None });
+            }
             // A file that a reader has open must not be overwritten, so it is removed instead.
             let recycle = segment.open.map(|open| open.file).filter(|file| {
                 !segment.cold
@@ -428,6 +439,7 @@ impl Log {
                 housekeeping.retry |= freed;
                 housekeeping.spares.extend(spares);
             }
+            Ok(Outcome::Indexed(indexed)) => self.finish_indexing(indexed),
             Ok(Outcome::Rewritten(moved)) => {
                 self.housekeeping.full = false;
                 self.finish_rewrite(*moved);

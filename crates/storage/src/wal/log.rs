@@ -278,19 +278,17 @@ impl Log {
     /// only to [`Wal`](super::Wal).
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let state = self.view.state();
-        let mut stats = Stats { queue_bytes: self.batch.len() as u64, ..self.stats.clone() };
-        for segment in state.segments.values() {
-            let count =
-                if segment.cold { &mut stats.cold_segments } else { &mut stats.hot_segments };
-            *count += 1;
-            stats.disk_bytes += segment.size;
-            stats.live_bytes += segment.live_bytes;
+        self.counters().with_segments(&self.view.state())
+    }
+
+    /// The part of [`stats`](Self::stats) whose cost does not grow with the number of segments.
+    pub(crate) fn counters(&self) -> Stats {
+        Stats {
+            queue_bytes: self.batch.len() as u64,
+            disk_bytes: self.housekeeping.spare_bytes(),
+            disk_full: self.space_for(WriteClass::Grow) == Err(SubmitError::DiskFull),
+            ..self.stats.clone()
         }
-        stats.disk_bytes += self.housekeeping.spare_bytes();
-        stats.cached_bytes = state.cache.bytes() as u64;
-        stats.disk_full = self.space_for(WriteClass::Grow) == Err(SubmitError::DiskFull);
-        stats
     }
 
     /// The data directory.

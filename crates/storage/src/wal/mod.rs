@@ -2,7 +2,7 @@
 //!
 //! - Write path: `writer` (group commit), `admission`, `log`, `batch`, `direct_io`, `segments`.
 //! - Read path: `view`, `index`, `read`.
-//! - Background work: `housekeeping`, `rewrite`, `repair`.
+//! - Background work: `housekeeping`, `index_file`, `rewrite`, `repair`.
 //! - Startup: `recovery`, `durable_mark`, `loss_marker`, `newest_marker`, `source`.
 //! - On-disk format: `format`, `checkpoint`, `cold`, `codec`.
 
@@ -14,6 +14,7 @@ mod admission;
 mod segments;
 
 mod housekeeping;
+mod index_file;
 mod repair;
 mod rewrite;
 
@@ -161,13 +162,19 @@ impl Wal {
 
     /// Atomically queues writes and returns the token that [`durable`](Self::durable) reports once
     /// they are synced. Never waits for the disk. Readers see the writes when they are durable.
-    pub fn submit(&self, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
-        self.threads.shared.submit(writes, false)
+    pub fn submit(&self, mut writes: Vec<Write>) -> Result<IoToken, SubmitError> {
+        self.threads.shared.submit(&mut writes, false)
     }
 
     /// Like [`submit`](Self::submit), for space-reclaiming entries such as acks and deletes. They
     /// are accepted on a full disk while the reserve lasts, so keep them small.
-    pub fn submit_freeing(&self, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
+    pub fn submit_freeing(&self, mut writes: Vec<Write>) -> Result<IoToken, SubmitError> {
+        self.try_submit_freeing(&mut writes)
+    }
+
+    /// Like [`submit_freeing`](Self::submit_freeing), but leaves rejected writes to the caller for a
+    /// retry. `writes` is empty if they are accepted.
+    pub fn try_submit_freeing(&self, writes: &mut Vec<Write>) -> Result<IoToken, SubmitError> {
         self.threads.shared.submit(writes, true)
     }
 
@@ -305,7 +312,7 @@ impl Wal {
         self.threads.shared.keep_free(bytes);
     }
 
-    /// Counters and sizes, as of the last batch.
+    /// Counters and sizes, as of the last batch. It takes time in proportion to the number of segments.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.threads.shared.stats()

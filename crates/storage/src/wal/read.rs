@@ -4,12 +4,14 @@
 //! the requested group and index.
 
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 use consensus::{Entry, GroupId, Index, Term};
 
 use super::format::{Kind, RECORD_HEADER, RecordHeader};
 use super::index::ranges::Span;
+use super::index::runs::{POINT_BYTES, Point};
 use super::index::state::OpenFile;
 use crate::mutants::{self, Mutant};
 
@@ -64,6 +66,8 @@ pub(crate) struct ReadPlan {
     pub(crate) open: OpenFile,
     /// A record at or before the first wanted entry.
     pub(crate) at: u64,
+    /// Later entries of the run, to which the reader skips over those of other groups.
+    pub(crate) points: Vec<Point>,
     /// The end of the segment's durable data.
     pub(crate) limit: u64,
     /// The indexes to read, all of which are live.
@@ -94,13 +98,23 @@ impl ReadPlan {
         into: &mut EntryBuffer,
     ) -> Result<Option<ResumePoint>, SegmentReadError> {
         let mut window = Window { plan: self, chunk: READ_MIN, start: 0, bytes: Bytes::new() };
-        let mut at = self.at;
+        let (mut at, mut points, mut max_read) = (self.at, self.points.iter().peekable(), READ_MAX);
         for want in self.wanted.iter().flat_map(|span| span.start..=span.end) {
+            while let Some(point) = points.next_if(|point| point.index <= want) {
+                // After a gap, the run's entries are probably followed by another one.
+                max_read = if u64::from(point.at) > at + POINT_BYTES {
+                    POINT_BYTES as usize
+                } else {
+                    READ_MAX
+                };
+                window.chunk = window.chunk.min(max_read);
+                at = at.max(point.at.into());
+            }
             loop {
                 let header = window.header(at)?;
                 let payload_at = at + RECORD_HEADER as u64;
                 let record = at;
-                window.chunk = into.read_bytes(header.len as usize);
+                window.chunk = into.read_bytes(header.len as usize).min(max_read);
                 at += header.size();
                 if header.kind != Kind::Entry || header.group != self.group.0 || header.index < want
                 {
@@ -137,28 +151,32 @@ struct Window<'a> {
 
 impl Window<'_> {
     fn header(&mut self, at: u64) -> Result<RecordHeader, SegmentReadError> {
-        let bytes = self.get(at, RECORD_HEADER)?;
-        RecordHeader::decode(&bytes, self.plan.open.salt).ok_or(SegmentReadError::Corrupt(at))
+        let range = self.load(at, RECORD_HEADER)?;
+        RecordHeader::decode(&self.bytes[range], self.plan.open.salt)
+            .ok_or(SegmentReadError::Corrupt(at))
     }
 
     fn get(&mut self, at: u64, len: usize) -> Result<Bytes, SegmentReadError> {
+        self.load(at, len).map(|range| self.bytes.slice(range))
+    }
+
+    /// Returns the position of `len` bytes of the file within the window, after reading them if needed.
+    fn load(&mut self, at: u64, len: usize) -> Result<Range<usize>, SegmentReadError> {
         let end = at + len as u64;
         if end > self.plan.limit {
             return Err(SegmentReadError::Corrupt(at));
         }
         if at < self.start || end > self.start + self.bytes.len() as u64 {
             let left = usize::try_from(self.plan.limit - at).unwrap_or(usize::MAX);
-            let mut buffer = vec![0; (len + RECORD_HEADER).max(self.chunk).min(left)];
-            let read =
-                self.plan.open.file.read_at(&mut buffer, at).map_err(SegmentReadError::Io)?;
-            if read < len {
+            let wanted = (len + RECORD_HEADER).max(self.chunk).min(left);
+            let buffer = self.plan.open.file.read_vec(wanted, at).map_err(SegmentReadError::Io)?;
+            if buffer.len() < len {
                 return Err(SegmentReadError::Corrupt(at));
             }
-            buffer.truncate(read);
             self.bytes = buffer.into();
             self.start = at;
         }
         let from = usize::try_from(at - self.start).expect("inside the window");
-        Ok(self.bytes.slice(from..from + len))
+        Ok(from..from + len)
     }
 }

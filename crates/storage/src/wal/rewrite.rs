@@ -1,8 +1,9 @@
 //! Segment garbage collection: copies live entries into a cold segment, so that their sources can
 //! be released.
 //!
-//! An entry normally moves once, from its hot segment to a cold one. A cold segment is rewritten
-//! only when most of it is dead, or to merge small ones, which limits write amplification.
+//! A hot segment that is mostly live normally gets an [index file](super::index_file) instead. Any
+//! other entry moves once, from its hot segment to a cold one. A cold segment is rewritten only when
+//! most of it is dead, or to merge small ones, which limits write amplification.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,8 +14,10 @@ use consensus::GroupId;
 
 use super::cold::{ColdWriter, Contents};
 use super::format::{HEADERS_LEN, file_name};
+use super::housekeeping::Work;
 use super::index::ranges::Span;
 use super::index::state::{Install, Op, OpenFile, Segment, State};
+use super::index_file::Indexing;
 use super::log::Log;
 use super::read::{EntryBuffer, ReadPlan, SegmentReadError};
 use super::repair::Copies;
@@ -57,33 +60,41 @@ pub(crate) struct Rewritten {
     is_repair: bool,
 }
 
-impl Rewrite {
-    /// Plans a rewrite into segment `number`, if one is worthwhile.
-    pub(crate) fn choose(log: &Log, number: u64) -> Option<Self> {
-        let state = log.view.state();
-        // The segments of a faulty group are preserved for diagnosis and repair.
-        let faulty = state.groups.values().filter(|group| group.fault.is_some());
-        let preserved: BTreeSet<u64> =
-            faulty.flat_map(|group| group.runs.iter().map(|run| run.segment)).collect();
-        let sealed = |(number, segment): &(&u64, &Segment)| {
-            **number != log.active.number
-                && segment.open.is_some()
-                && !preserved.contains(number)
-                && !(log.view.damage.has_session() && log.view.damage.contains(**number))
-        };
-        let sealed: Vec<(&u64, &Segment)> = state.segments.iter().filter(sealed).collect();
-        let sources = match log.is_full() {
-            true => choose_cheapest(&sealed, &log.config).into_iter().collect(),
-            false => choose_sources(&sealed, &log.config),
-        };
-        if sources.is_empty() {
-            return None;
+/// Plans an index file or a rewrite into segment `number`, if either is worthwhile.
+pub(crate) fn choose(log: &Log, number: u64) -> Option<Work> {
+    let state = log.view.state();
+    // The segments of a faulty group are preserved for diagnosis and repair.
+    let faulty = state.groups.values().filter(|group| group.fault.is_some());
+    let preserved: BTreeSet<u64> =
+        faulty.flat_map(|group| group.runs.iter().map(|run| run.segment)).collect();
+    let sealed = |(number, segment): &(&u64, &Segment)| {
+        **number != log.active.number
+            && segment.open.is_some()
+            && !preserved.contains(number)
+            && !(log.view.damage.has_session() && log.view.damage.contains(**number))
+    };
+    let sealed: Vec<(&u64, &Segment)> = state.segments.iter().filter(sealed).collect();
+    let sources = match (log.is_full(), excess_hot(&sealed, &log.config)) {
+        (true, _) => choose_cheapest(&sealed, &log.config).into_iter().collect(),
+        (false, excess) if excess.is_empty() => choose_garbage(&sealed, &log.config),
+        (false, mut excess) => {
+            let indexing = |number: &u64| Indexing::plan(log, &state, *number);
+            if let Some(oldest) = indexing(&excess[0]) {
+                return Some(Work::Index(oldest));
+            }
+            excess.retain(|number| indexing(number).is_none());
+            excess
         }
-        let plans = plans(&state, &sources);
-        let salt = (log.file_system.nonce() >> 32) as u32;
-        Some(Self { number, salt, sources, plans, copies: None })
+    };
+    if sources.is_empty() {
+        return None;
     }
+    let plans = plans(&state, &sources);
+    let salt = (log.file_system.nonce() >> 32) as u32;
+    Some(Work::Rewrite(Rewrite { number, salt, sources, plans, copies: None }))
+}
 
+impl Rewrite {
     /// Plans the rewrite of the damaged segment `source`, unless it has no entries to move.
     pub(crate) fn repair(log: &Log, number: u64, source: u64, mut copies: Copies) -> Option<Self> {
         copies.retain(|(group, index), copy| log.view.term(*group, *index) == Some(copy.term));
@@ -199,14 +210,23 @@ fn choose_cheapest(sealed: &[(&u64, &Segment)], config: &Config) -> Option<u64> 
     worthwhile.min_by_key(|(_, segment)| segment.live_bytes).map(|(number, _)| **number)
 }
 
-/// The segments to move, oldest first, if any.
-fn choose_sources(sealed: &[(&u64, &Segment)], config: &Config) -> Vec<u64> {
-    let hot: Vec<_> = sealed.iter().filter(|(_, segment)| !segment.cold).collect();
+/// The oldest hot segments, if there are more than `hot_segments`.
+fn excess_hot(sealed: &[(&u64, &Segment)], config: &Config) -> Vec<u64> {
+    let mut hot: Vec<u64> =
+        sealed.iter().filter(|(_, it)| it.is_hot()).map(|(number, _)| **number).collect();
     // The active segment counts too.
-    if hot.len() + 1 > config.hot_segments {
-        let count = hot.len().saturating_sub(YOUNG_SEGMENTS).clamp(1, MAX_SOURCES);
-        return hot[..count].iter().map(|(number, _)| **number).collect();
-    }
+    let is_over = hot.len() + 1 > config.hot_segments;
+    hot.truncate(if is_over {
+        hot.len().saturating_sub(YOUNG_SEGMENTS).clamp(1, MAX_SOURCES)
+    } else {
+        0
+    });
+    hot
+}
+
+/// The segments that are mostly dead, or else the small cold ones if there are many.
+fn choose_garbage(sealed: &[(&u64, &Segment)], config: &Config) -> Vec<u64> {
+    let hot: Vec<_> = sealed.iter().filter(|(_, segment)| segment.is_hot()).collect();
     let percent = u64::from(config.rewrite_live_percent);
     let dead = |segment: &Segment, percent: u64| {
         segment.live_bytes * 100 <= (segment.end - segment.start) * percent
@@ -217,7 +237,7 @@ fn choose_sources(sealed: &[(&u64, &Segment)], config: &Config) -> Vec<u64> {
         .filter(|(_, segment)| dead(segment, percent))
         .map(|(number, _)| **number)
         .collect();
-    let cold = || sealed.iter().filter(|(_, segment)| segment.cold);
+    let cold = || sealed.iter().filter(|(_, segment)| !segment.is_hot());
     sources.extend(cold().filter(|(_, s)| dead(s, percent / 2)).map(|(number, _)| **number));
     sources.truncate(MAX_SOURCES);
     if sources.is_empty() {
@@ -247,6 +267,7 @@ pub(crate) fn plans(state: &State, sources: &[u64]) -> Vec<ReadPlan> {
                 segment: run.segment,
                 open,
                 at: u64::from(point.at),
+                points: run.points_after(first).to_vec(),
                 limit: segment.end,
                 wanted,
             });
@@ -274,6 +295,7 @@ impl Log {
         }
         let segment = Segment {
             cold: true,
+            is_indexed: false,
             start: HEADERS_LEN,
             end: moved.end,
             size: moved.size,

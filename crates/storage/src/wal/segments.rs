@@ -34,6 +34,7 @@ impl ActiveSegment {
     pub(crate) fn segment(&self) -> Segment {
         Segment {
             cold: false,
+            is_indexed: false,
             start: self.start,
             end: self.position.at,
             size: self.size,

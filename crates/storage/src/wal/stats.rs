@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::index::state::State;
+
 /// Counters since the log was opened, and current sizes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Stats {
@@ -21,7 +23,7 @@ pub struct Stats {
     pub rewritten_bytes: u64,
     /// Segments in arrival order.
     pub hot_segments: u64,
-    /// Segments sorted by group.
+    /// Segments that recovery does not scan: those sorted by group, and those with an index file.
     pub cold_segments: u64,
     /// Bytes that all segments and spares occupy.
     pub disk_bytes: u64,
@@ -36,6 +38,19 @@ pub struct Stats {
 }
 
 impl Stats {
+    /// Adds the sizes of the segments and of the tail cache.
+    pub(crate) fn with_segments(mut self, state: &State) -> Self {
+        for segment in state.segments.values() {
+            let count =
+                if segment.is_hot() { &mut self.hot_segments } else { &mut self.cold_segments };
+            *count += 1;
+            self.disk_bytes += segment.size;
+            self.live_bytes += segment.live_bytes;
+        }
+        self.cached_bytes = state.cache.bytes() as u64;
+        self
+    }
+
     /// Returns the bytes written per payload byte accepted, or 0 if none was accepted.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "an approximate ratio")]

@@ -294,10 +294,14 @@ fn plan(state: &State, group: GroupId, log: &Group, requested: &Ranges, first: u
         segment: run.segment,
         open,
         at: u64::from(point.at),
+        points: run.points_after(first).iter().take(MAX_POINTS).copied().collect(),
         limit: segment.end,
         wanted,
     })
 }
+
+/// Maximum number of points per plan. They span at least 16 MiB, beyond which a reader scans.
+const MAX_POINTS: usize = 256;
 
 /// Maximum number of ranges per plan. A fragmented log needs several plans.
 const MAX_SPANS: usize = 1024;

@@ -72,6 +72,8 @@ struct Queue {
     /// Number of spares to keep; the owner of the log needs the space of the others.
     shrink_to: Option<usize>,
     replacement: Option<Replacement>,
+    /// The writer waits for [`Shared::wake`], and no submit has woken it yet.
+    is_writer_waiting: bool,
     stopping: bool,
     failed: bool,
     stats: Stats,
@@ -115,9 +117,10 @@ impl Shared {
             done: None,
             shrink_to: None,
             replacement: None,
+            is_writer_waiting: false,
             stopping: false,
             failed: false,
-            stats: log.stats(),
+            stats: log.counters(),
         };
         Self {
             view: log.view(),
@@ -137,8 +140,13 @@ impl Shared {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn submit(&self, writes: Vec<Write>, freeing: bool) -> Result<IoToken, SubmitError> {
-        let (bytes, max) = (encoded_len(&writes), self.config.queue_bytes);
+    /// Takes the writes if it accepts them.
+    pub(crate) fn submit(
+        &self,
+        writes: &mut Vec<Write>,
+        freeing: bool,
+    ) -> Result<IoToken, SubmitError> {
+        let (bytes, max) = (encoded_len(writes), self.config.queue_bytes);
         if bytes > max {
             return Err(SubmitError::TooLarge { bytes, max });
         }
@@ -149,14 +157,17 @@ impl Shared {
         if queue.bytes + bytes > max {
             return Err(SubmitError::QueueFull);
         }
-        queue.space.for_class(WriteClass::of(&writes, freeing))?;
-        queue.admission.admit(&writes)?;
+        queue.space.for_class(WriteClass::of(writes, freeing))?;
+        queue.admission.admit(writes)?;
         queue.bytes += bytes;
-        queue.submits.push_back((writes, bytes));
+        queue.submits.push_back((std::mem::take(writes), bytes));
         queue.token = IoToken(queue.token.0 + 1);
         let token = queue.token;
-        drop(queue);
-        self.wake.notify_one();
+        // A notification is a system call even if no thread waits.
+        if std::mem::take(&mut queue.is_writer_waiting) {
+            drop(queue);
+            self.wake.notify_one();
+        }
         Ok(token)
     }
 
@@ -177,7 +188,9 @@ impl Shared {
 
     pub(crate) fn stats(&self) -> Stats {
         let queue = self.queue();
-        Stats { queue_bytes: queue.bytes as u64, ..queue.stats.clone() }
+        let counters = Stats { queue_bytes: queue.bytes as u64, ..queue.stats.clone() };
+        drop(queue);
+        counters.with_segments(&self.view.state())
     }
 
     /// Rejects further submits and notifies all waiters.
@@ -301,6 +314,7 @@ impl Writer {
             if !idle || has_request || self.log.staged_bytes() > 0 {
                 break;
             }
+            queue.is_writer_waiting = true;
             let Some(max_wait) = max_wait else {
                 queue = self.shared.wake.wait(queue).unwrap_or_else(PoisonError::into_inner);
                 continue;
@@ -313,6 +327,7 @@ impl Writer {
                 break;
             }
         }
+        queue.is_writer_waiting = false;
         if let Some(spares) = queue.shrink_to.take() {
             self.log.release_spares(spares);
         }
@@ -372,7 +387,7 @@ impl Writer {
         self.log.replenish_spares(&self.shared.control)?;
         self.shared.control.hurry.store(self.log.needs_spare_urgently(), Ordering::Relaxed);
         let space = SpaceCheck::of(&self.log);
-        let stats = self.log.stats();
+        let stats = self.log.counters();
         let mut queue = self.shared.queue();
         queue.bytes -= written;
         queue.space = space;

@@ -52,7 +52,7 @@ fn confirmed(recorded: Recorded) -> Recorded {
     recorded
 }
 
-fn segments(disk: &SimDisk, extension: &str) -> Vec<PathBuf> {
+pub(crate) fn segments(disk: &SimDisk, extension: &str) -> Vec<PathBuf> {
     let files = disk.files().into_iter();
     files.filter(|path| path.extension().is_some_and(|e| e == extension)).collect()
 }

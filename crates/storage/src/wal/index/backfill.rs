@@ -84,7 +84,8 @@ impl State {
     /// Returns the groups with uncompacted entries in the oldest sealed hot segments, oldest first.
     pub(crate) fn pinning(&self, segments: usize) -> Vec<GroupId> {
         let sealed = |(number, segment): &(&u64, &Segment)| {
-            !segment.cold && self.segments.last_key_value().is_some_and(|(last, _)| last != *number)
+            segment.is_hot()
+                && self.segments.last_key_value().is_some_and(|(last, _)| last != *number)
         };
         let oldest: BTreeSet<u64> =
             self.segments.iter().filter(sealed).take(segments).map(|(number, _)| *number).collect();

@@ -64,6 +64,11 @@ impl Run {
         after.checked_sub(1).map(|at| self.points[at])
     }
 
+    /// Returns the points of the entries above `index`.
+    pub(crate) fn points_after(&self, index: u64) -> &[Point] {
+        &self.points[self.points.partition_point(|point| point.index <= index)..]
+    }
+
     /// Estimates the size of `live_entries` of its entries.
     pub(crate) fn live_bytes(&self, live_entries: u64) -> u64 {
         if live_entries >= self.entries {

@@ -209,7 +209,10 @@ pub(crate) struct OpenFile {
 
 /// A segment that holds live entries, or the one being written.
 pub(crate) struct Segment {
+    /// The file has the format of a cold segment.
     pub(crate) cold: bool,
+    /// It is in arrival order, but has an [index file](crate::wal::index_file).
+    pub(crate) is_indexed: bool,
     /// The offset of its first record.
     pub(crate) start: u64,
     /// The offset after its last durable record.
@@ -225,7 +228,12 @@ pub(crate) struct Segment {
 impl Segment {
     /// Creates the entry for a segment that is not open yet.
     pub(crate) fn listed(cold: bool, end: u64) -> Self {
-        Self { cold, start: 0, end, size: 0, live_bytes: 0, open: None }
+        Self { cold, is_indexed: false, start: 0, end, size: 0, live_bytes: 0, open: None }
+    }
+
+    /// Returns true if recovery has to scan the segment.
+    pub(crate) const fn is_hot(&self) -> bool {
+        !self.cold && !self.is_indexed
     }
 }
 

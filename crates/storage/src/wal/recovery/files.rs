@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::error::OpenError;
 use crate::file_system::{File, FileSystem};
 use crate::wal::format::{BadHeader, HEADERS_LEN, SegmentHeader, VERSION, file_name, parse_name};
+use crate::wal::index_file::index_name;
 use crate::wal::newest_marker::parse_marker;
 use crate::wal::segments::Spare;
 
@@ -17,6 +18,7 @@ pub(crate) struct Files {
     pub(crate) cold: Vec<u64>,
     /// The segment that the marker file names as the newest.
     pub(crate) marked: Option<u64>,
+    indexes: Vec<u64>,
     spares: Vec<String>,
     unfinished: Vec<String>,
     /// A number above that of every file.
@@ -32,6 +34,7 @@ impl Files {
                 (Some((number, cold)), _) => {
                     if cold { &mut files.cold } else { &mut files.hot }.push(number);
                 }
+                (None, Some(number)) if name == index_name(number) => files.indexes.push(number),
                 (None, Some(_)) if name.ends_with(".spare") => files.spares.push(name),
                 (None, Some(_)) if name.ends_with(".new") => files.unfinished.push(name),
                 _ if parse_marker(&name).is_some() => files.marked = files.marked.max(number),
@@ -52,8 +55,10 @@ impl Files {
         dir: &Path,
         spare_size: u64,
         is_referenced: impl Fn(u64, bool) -> bool,
+        is_indexed: impl Fn(u64) -> bool,
     ) -> Result<Vec<Spare>, OpenError> {
         let mut remove = self.unfinished.clone();
+        remove.extend(self.indexes.iter().copied().filter(|it| !is_indexed(*it)).map(index_name));
         let segments = self.hot.iter().map(|n| (*n, false));
         for (number, cold) in segments.chain(self.cold.iter().map(|n| (*n, true))) {
             if !is_referenced(number, cold) {

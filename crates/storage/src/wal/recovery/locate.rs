@@ -13,10 +13,11 @@ use super::scan::{ScannedRecord, scan};
 use crate::error::{Fault, OpenError};
 use crate::wal::batch::Position;
 use crate::wal::cold::{Contents, read_entries, read_footer};
-use crate::wal::format::{Kind, file_name};
+use crate::wal::format::{Kind, SegmentHeader, file_name};
 use crate::wal::index::ranges::{Ranges, Span};
 use crate::wal::index::runs::Run;
 use crate::wal::index::state::OpenFile;
+use crate::wal::index_file;
 use crate::wal::source::FileSource;
 
 /// Rebuilds the sparse indexes of runs and marks groups with missing entries as faulty.
@@ -66,9 +67,41 @@ impl<'a> Locator<'a> {
         segment.open = Some(OpenFile { file: Arc::clone(&opened.file), salt: opened.header.salt });
         segment.size = size;
         segment.start = opened.header.data_start();
+        if !cold && size >= end && self.locate_indexed(&opened.header) {
+            return Ok(());
+        }
         let located =
             if cold { self.locate_cold(opened, end) } else { self.locate_hot(opened, end) };
         located.map_err(io_error("read", &path))
+    }
+
+    /// Takes the points of a segment's runs from its index file. Returns false, and changes nothing,
+    /// unless that lists them all.
+    fn locate_indexed(&mut self, header: &SegmentHeader) -> bool {
+        let Recoverer { file_system, dir, state, .. } = &mut *self.recoverer;
+        let contents = index_file::read(&**file_system, dir, header.number, header.salt);
+        let Some(contents) = contents.map(BTreeMap::from_iter) else { return false };
+        let mut located = Vec::new();
+        for (group, log) in &mut state.groups {
+            for run in log.runs.iter_mut().filter(|run| run.segment == header.number) {
+                let is_same = |listed: &&Run| {
+                    (listed.term, listed.begin) == (run.term, run.begin)
+                        && listed.span.intersect(run.span) == Some(run.span)
+                };
+                let Some(listed) = contents.get(group).and_then(|it| it.iter().find(is_same))
+                else {
+                    return false;
+                };
+                located.push((*group, run, listed));
+            }
+        }
+        for (group, run, listed) in located {
+            run.points = listed.clipped(run.span).points;
+            // As in a cold segment, each entry is verified when it is read.
+            self.found.entry((group, run.span.start)).or_default().insert(run.span);
+        }
+        state.segments.get_mut(&header.number).expect("the segment exists").is_indexed = true;
+        true
     }
 
     fn locate_hot(&mut self, opened: OpenedSegment, end: u64) -> io::Result<()> {

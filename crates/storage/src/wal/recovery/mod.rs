@@ -358,8 +358,10 @@ impl Recoverer {
             keeps_all
                 || self.state.segments.get(&number).is_some_and(|segment| segment.cold == cold)
         };
+        let is_indexed = |number| self.state.segments.get(&number).is_some_and(|it| it.is_indexed);
         let needed = spare_size(self.config.segment_bytes, active.start);
-        let spares = files.clean_up(&*self.file_system, &self.dir, needed, is_referenced)?;
+        let spares =
+            files.clean_up(&*self.file_system, &self.dir, needed, is_referenced, is_indexed)?;
         let next_number = files.next_number.max(active.number) + 1;
         let confirmed = active.position.at == active.start;
         let log = Log {

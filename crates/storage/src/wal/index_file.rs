@@ -1,0 +1,177 @@
+//! Index files, with which a live segment becomes cold without being copied.
+//!
+//! Recovery scans a hot segment to find its entries. `NUMBER.index` lists them instead, as the footer
+//! of a cold segment does. The segment keeps its name and format, so a release that does not know index
+//! files scans it.
+//!
+//! ```text
+//! 0 magic   8 version   12 crc of 16..   16 salt   20 segment number   28 runs, as in a footer
+//! ```
+//!
+//! **Invariant:** an index file is only a cache. If it is missing, invalid or incomplete, recovery
+//! scans the segment, which is then hot again.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::cold::{Contents, decode_footer, encode_footer};
+use super::format::{file_name, u32_at};
+use super::index::runs::{POINT_BYTES, Run};
+use super::index::state::State;
+use super::log::Log;
+use crate::error::WriteError;
+use crate::file_system::{File, FileSystem};
+
+const MAGIC: [u8; 8] = *b"QTWALIDX";
+const VERSION: u32 = 1;
+/// The offset of the bytes that the checksum covers.
+const CHECKED_AT: usize = 16;
+
+/// A segment stays in arrival order only if replaying its groups one by one reads at most this many
+/// times their size. A rewrite sorts the entries of more finely interleaved groups.
+const MAX_READ_AMPLIFICATION: u64 = 4;
+
+pub(crate) fn index_name(number: u64) -> String {
+    format!("{number:016x}.index")
+}
+
+/// The fields that tie an index to one segment.
+fn identity(number: u64, salt: u32) -> Vec<u8> {
+    [&salt.to_le_bytes()[..], &number.to_le_bytes()].concat()
+}
+
+fn encode(number: u64, salt: u32, contents: &Contents) -> Vec<u8> {
+    let checked = [identity(number, salt), encode_footer(contents)].concat();
+    let crc = crc32c::crc32c(&checked);
+    [&MAGIC[..], &VERSION.to_le_bytes(), &crc.to_le_bytes(), &checked].concat()
+}
+
+fn decode(bytes: &[u8], number: u64, salt: u32) -> Option<Contents> {
+    let (header, checked) = bytes.split_at_checked(CHECKED_AT)?;
+    let is_intact = header.starts_with(&MAGIC)
+        && u32_at(header, 8) == VERSION
+        && u32_at(header, 12) == crc32c::crc32c(checked);
+    decode_footer(checked.strip_prefix(&identity(number, salt)[..]).filter(|_| is_intact)?)
+}
+
+/// Returns the runs that the index of a segment lists, or `None` if it has no valid index.
+pub(crate) fn read(
+    file_system: &dyn FileSystem,
+    dir: &Path,
+    number: u64,
+    salt: u32,
+) -> Option<Contents> {
+    let file = file_system.open(&dir.join(index_name(number))).ok()?;
+    let mut bytes = vec![0; usize::try_from(file.size().ok()?).ok()?];
+    file.read_at(&mut bytes, 0).ok()?;
+    decode(&bytes, number, salt)
+}
+
+/// A planned index file.
+pub(crate) struct Indexing {
+    number: u64,
+    bytes: Vec<u8>,
+}
+
+/// A segment whose index file is durable.
+pub(crate) struct Indexed {
+    number: u64,
+    /// A new handle of the segment, without the writer's descriptor for direct I/O.
+    file: Arc<dyn File>,
+}
+
+impl Indexing {
+    /// Plans the index of a sealed hot segment, unless it is better rewritten.
+    pub(crate) fn plan(log: &Log, state: &State, number: u64) -> Option<Self> {
+        let segment = &state.segments[&number];
+        let percent = u64::from(log.config.rewrite_live_percent);
+        if segment.live_bytes * 100 <= segment.size * percent || log.view.damage.contains(number) {
+            return None;
+        }
+        let contents = contents(state, number);
+        let runs = || contents.iter().flat_map(|(_, runs)| runs);
+        // A reader scans at most `POINT_BYTES` for the entries that follow a point.
+        let scanned =
+            |run: &Run| (run.points.len() as u64 * POINT_BYTES).min(segment.end - run.begin);
+        let is_local =
+            runs().map(scanned).sum::<u64>() <= MAX_READ_AMPLIFICATION * segment.live_bytes;
+        let salt = segment.open.as_ref()?.salt;
+        is_local.then(|| Self { number, bytes: encode(number, salt, &contents) })
+    }
+
+    pub(crate) fn run(
+        &self,
+        file_system: &dyn FileSystem,
+        dir: &Path,
+    ) -> Result<Indexed, WriteError> {
+        let path = dir.join(index_name(self.number));
+        let write = || -> io::Result<_> {
+            file_system.replace_file(&path, &self.bytes)?;
+            file_system.open(&dir.join(file_name(self.number, false)))
+        };
+        match write() {
+            Ok(file) => Ok(Indexed { number: self.number, file }),
+            Err(source) => Err(WriteError { action: "write", path, source }),
+        }
+    }
+}
+
+/// Returns the runs in a segment.
+fn contents(state: &State, number: u64) -> Contents {
+    let of_group = |runs: &[Run]| -> Vec<Run> {
+        runs.iter().filter(|run| run.segment == number).cloned().collect()
+    };
+    let groups = state.groups.iter().map(|(group, log)| (*group, of_group(&log.runs)));
+    groups.filter(|(_, runs)| !runs.is_empty()).collect()
+}
+
+impl Log {
+    pub(crate) fn finish_indexing(&mut self, Indexed { number, file }: Indexed) {
+        if let Some(segment) = self.view.state_mut().segments.get_mut(&number) {
+            segment.is_indexed = true;
+            // Recycling counts the references to one handle, so a reader's handle must stay in use.
+            if let Some(open) = segment.open.as_mut().filter(|it| Arc::strong_count(&it.file) == 1)
+            {
+                open.file = file;
+            }
+        }
+        self.housekeeping.note_change();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use consensus::GroupId;
+
+    use super::*;
+
+    /// The index of [`two_groups`] in segment 7 with salt 9.
+    const VERSION_1: &[u8] = include_bytes!("../../tests/fixtures/index-1");
+
+    fn two_groups() -> Contents {
+        let run = |term, first: u64, at: u64| {
+            let mut run = Run::new(term, 7, first);
+            (0..4).for_each(|n| run.add(first + n, at + n * 40_000, 20_000));
+            run
+        };
+        vec![(GroupId(1), vec![run(2, 1, 4096)]), (GroupId(5), vec![run(3, 100, 24_096)])]
+    }
+
+    #[test]
+    fn version_1_is_written_and_read() {
+        assert_eq!(encode(7, 9, &two_groups()), VERSION_1);
+        assert_eq!(decode(VERSION_1, 7, 9), Some(two_groups()));
+    }
+
+    #[test]
+    fn changed_shortened_or_foreign_index_is_ignored() {
+        for at in 0..VERSION_1.len() {
+            let mut changed = VERSION_1.to_vec();
+            changed[at] ^= 2;
+            assert_eq!(decode(&changed, 7, 9), None, "byte {at}");
+            assert_eq!(decode(&VERSION_1[..at], 7, 9), None, "length {at}");
+        }
+        assert_eq!((decode(VERSION_1, 8, 9), decode(VERSION_1, 7, 10)), (None, None));
+    }
+}
