@@ -22,20 +22,16 @@ impl Deadline {
         self.0.checked_duration_since(now).filter(|left| !left.is_zero())
     }
 
+    /// Returns true for a header that [`Self::from_headers`] reads.
+    pub(crate) fn is_header(name: &str) -> bool {
+        syntax(name).is_some()
+    }
+
     /// Reads `x-deadline-ms`, `x-request-timeout` and `grpc-timeout`. The shortest one applies.
     pub fn from_headers(headers: &HeaderMap, now: Instant) -> Result<Option<Self>, Problem> {
         let mut shortest: Option<Duration> = None;
         for (name, value) in headers {
-            let (parse, form): (fn(&str) -> _, _) = match name.as_str() {
-                headers::DEADLINE_MS => (parse_ms, "a number of milliseconds such as `1500`"),
-                headers::REQUEST_TIMEOUT => {
-                    (parse_timeout, "a duration such as `2` (seconds) or `500ms`")
-                }
-                headers::GRPC_TIMEOUT => {
-                    (parse_grpc, "up to 8 digits followed by one of the units H, M, S, m, u, n")
-                }
-                _ => continue,
-            };
+            let Some((parse, form)) = syntax(name.as_str()) else { continue };
             let Some(limit) = value.to_str().ok().and_then(|text| parse(text.trim())) else {
                 let detail = format!("invalid header {name}: expected {form}");
                 return Err(Problem::new(Code::InvalidRequest, detail));
@@ -55,6 +51,20 @@ impl<S: Sync> axum::extract::OptionalFromRequestParts<S> for Deadline {
     ) -> Result<Option<Self>, Problem> {
         Ok(parts.extensions.get::<Self>().copied())
     }
+}
+
+type Parser = fn(&str) -> Option<Duration>;
+
+/// Returns the parser of a timeout header and a description of its values.
+fn syntax(name: &str) -> Option<(Parser, &'static str)> {
+    Some(match name {
+        headers::DEADLINE_MS => (parse_ms, "a number of milliseconds such as `1500`"),
+        headers::REQUEST_TIMEOUT => (parse_timeout, "a duration such as `2` (seconds) or `500ms`"),
+        headers::GRPC_TIMEOUT => {
+            (parse_grpc, "up to 8 digits followed by one of the units H, M, S, m, u, n")
+        }
+        _ => return None,
+    })
 }
 
 fn parse_ms(text: &str) -> Option<Duration> {

@@ -6,9 +6,10 @@ use http::{HeaderMap, HeaderValue};
 ///
 /// A request has few headers, so a scan is cheaper than [`HeaderMap::get`], which parses, validates
 /// and hashes a string key.
+#[inline]
 #[must_use]
 pub fn find_header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
-    headers.iter().find(|(candidate, _)| candidate.as_str() == name).map(|(_, value)| value)
+    headers.get(headers.keys().find(|candidate| candidate.as_str() == name)?)
 }
 
 #[cfg(test)]

@@ -36,6 +36,7 @@ pub mod api_conventions;
 pub mod auth;
 pub mod browser;
 pub mod budget;
+pub mod chunk_reader;
 pub mod clock;
 pub mod clock_file;
 mod compat;
@@ -81,6 +82,7 @@ mod start_error;
 mod system_routes;
 pub mod testing;
 mod text_file;
+pub mod timer;
 pub mod wal_metrics;
 mod write_batching;
 

@@ -7,7 +7,7 @@ use api::problem::Code;
 use http::{HeaderName, Method, Request};
 
 use super::hosts::{AllowedHosts, host_of, is_loopback};
-use super::request::{Initiator, authority, is_from_browser, loads_script, may_be_link};
+use super::request::{Initiator, Signs, authority, loads_script, may_be_link};
 use super::settings::Browser;
 use super::{Checked, Client, Rules, Scope};
 use crate::cors::{self, ANY, Policy, Preflight, normalize};
@@ -54,7 +54,11 @@ impl Guard {
     }
 
     /// Admits or rejects a request, and marks it as [`Checked`] if it goes to another service.
-    pub(crate) fn check<B>(&self, request: &mut Request<B>) -> Result<Client, Problem> {
+    pub(crate) fn check<B>(
+        &self,
+        request: &mut Request<B>,
+        signs: Signs,
+    ) -> Result<Client, Problem> {
         if let Self::Configured(access) = self
             && access.is_exempt(request)
         {
@@ -65,7 +69,7 @@ impl Guard {
                 "the peer listener does not serve health checks; check the address in `listen`";
             return Err(Problem::new(Code::Forbidden, detail));
         }
-        if !is_from_browser(request.headers()) {
+        if !signs.is_browser() {
             let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
             return Ok(if is_read { Client::Reader } else { Client::Exempt });
         }

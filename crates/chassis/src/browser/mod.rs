@@ -22,6 +22,7 @@ pub(crate) mod settings;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 pub(crate) use guard::Guard;
+pub(crate) use request::Signs;
 pub(crate) use response::Client;
 
 /// Reports to a service which checks a gateway has made. Pages cannot set a header whose name starts
@@ -71,7 +72,7 @@ pub enum Checked {
 impl Checked {
     /// Marks a request that is proxied to one of our services, if it comes from a browser.
     pub fn mark(self, headers: &mut HeaderMap) {
-        if request::is_from_browser(headers) {
+        if Signs::of(headers).is_browser() {
             let value = HeaderValue::from_static(self.as_str());
             headers.insert(HeaderName::from_static(CHECKED), value);
         }

@@ -4,26 +4,42 @@
 //! A GET after DNS rebinding has neither, so it must be recognized by its other headers.
 
 use http::header::{HOST, ORIGIN, REFERER};
-use http::{HeaderMap, Method, Request};
+use http::{HeaderMap, HeaderValue, Method, Request};
 
 use crate::cors::normalize;
 
-/// Returns true if a browser sent the request. This runs for every request and does not allocate.
+/// The headers of a request that suggest a browser.
 ///
 /// `Sec-Fetch-Mode` and `Accept-Language` are not sufficient, because Node's `fetch` sends both. Firefox
 /// lets a script replace `User-Agent`, but also sends `Accept-Language` and `Priority`.
-pub(super) fn is_from_browser(headers: &HeaderMap) -> bool {
-    let (mut has_language, mut has_priority) = (false, false);
-    for (name, value) in headers {
-        match name.as_str() {
-            "origin" | "sec-fetch-site" => return true,
-            "user-agent" if is_browser_agent(value.as_bytes()) => return true,
-            "accept-language" => has_language = true,
-            "priority" => has_priority = true,
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Signs {
+    is_certain: bool,
+    has_language: bool,
+    has_priority: bool,
+}
+
+impl Signs {
+    pub(super) fn of(headers: &HeaderMap) -> Self {
+        let mut signs = Self::default();
+        headers.iter().for_each(|(name, value)| signs.add(name.as_str(), value));
+        signs
+    }
+
+    pub(crate) fn add(&mut self, name: &str, value: &HeaderValue) {
+        match name {
+            "origin" | "sec-fetch-site" => self.is_certain = true,
+            "user-agent" => self.is_certain |= is_browser_agent(value.as_bytes()),
+            "accept-language" => self.has_language = true,
+            "priority" => self.has_priority = true,
             _ => {}
         }
     }
-    has_language && has_priority
+
+    /// Returns true if a browser sent the request.
+    pub(super) const fn is_browser(self) -> bool {
+        self.is_certain || (self.has_language && self.has_priority)
+    }
 }
 
 /// PowerShell and many monitoring agents also start their name with `Mozilla/`.

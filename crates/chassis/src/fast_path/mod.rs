@@ -56,12 +56,7 @@ type ProxyMatcher = dyn Fn(&Request) -> Option<&'static str> + Send + Sync;
 
 #[derive(Clone)]
 enum Matcher {
-    Route {
-        method: &'static Method,
-        pattern: &'static str,
-        /// The pattern's literal suffix, which rules out most other paths cheaply.
-        suffix: &'static str,
-    },
+    Route { method: &'static Method, pattern: Pattern },
     Proxy(Arc<ProxyMatcher>),
     Application(Arc<dyn Fn(&Request) -> bool + Send + Sync>),
 }
@@ -89,8 +84,7 @@ impl FastPath {
         pattern: &'static str,
         handler: impl Fn(Request) -> ResponseFuture + Send + Sync + 'static,
     ) -> Self {
-        let suffix = pattern.rsplit('}').next().unwrap_or_default();
-        self.with(Matcher::Route { method, pattern, suffix }, handler)
+        self.with(Matcher::Route { method, pattern: Pattern::new(pattern) }, handler)
     }
 
     /// Adds a proxy route for every request for which `pattern` returns a route pattern. Metrics,
@@ -171,11 +165,10 @@ impl FastRoute {
         match &self.matcher {
             Matcher::Application(matches) => matches(request).then_some(APPLICATION),
             Matcher::Proxy(pattern) => pattern(request),
-            Matcher::Route { method, pattern, suffix } => {
+            Matcher::Route { method, pattern } => {
                 let path = request.uri().path();
-                let may_match = path.ends_with(suffix) && request.method() == *method;
-                (may_match && match_path(pattern, path, |_| ()) && !path.contains('%'))
-                    .then_some(*pattern)
+                let is_match = request.method() == *method && pattern.matches(path);
+                (is_match && !path.contains('%')).then_some(pattern.text)
             }
         }
     }
@@ -190,6 +183,29 @@ impl FastRoute {
 
     pub(crate) fn call(&self, request: Request) -> ResponseFuture {
         (self.handler)(request)
+    }
+}
+
+/// A route pattern without its literal start and end, which are compared first.
+#[derive(Clone)]
+struct Pattern {
+    text: &'static str,
+    prefix: &'static str,
+    /// The part from the first parameter to the last.
+    parameters: &'static str,
+    suffix: &'static str,
+}
+
+impl Pattern {
+    fn new(text: &'static str) -> Self {
+        let (prefix, rest) = text.split_at(text.find('{').unwrap_or(text.len()));
+        let (parameters, suffix) = rest.split_at(rest.rfind('}').map_or(0, |at| at + 1));
+        Self { text, prefix, parameters, suffix }
+    }
+
+    fn matches(&self, path: &str) -> bool {
+        let middle = path.strip_suffix(self.suffix).and_then(|rest| rest.strip_prefix(self.prefix));
+        middle.is_some_and(|middle| match_path(self.parameters, middle, |_| ()))
     }
 }
 
@@ -230,7 +246,7 @@ impl fmt::Debug for FastPath {
 impl fmt::Debug for FastRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.matcher {
-            Matcher::Route { method, pattern, .. } => write!(f, "{method} {pattern}"),
+            Matcher::Route { method, pattern } => write!(f, "{method} {}", pattern.text),
             Matcher::Proxy(_) => f.write_str("proxy"),
             Matcher::Application(_) => f.write_str("applications"),
         }

@@ -14,9 +14,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::IntoResponse as _;
 use bytes::Bytes;
-use futures_util::TryFutureExt as _;
+use futures_util::FutureExt as _;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::LengthLimitError;
 use pin_project_lite::pin_project;
@@ -26,6 +26,7 @@ use tower_http::body::Limited;
 use tower_http::limit::RequestBodyLimit;
 
 use crate::extract::{BodyError, MaxBody, too_large};
+use crate::fast_path::ResponseFuture;
 use crate::limit_overrides::UPLOAD_STEP_BYTES;
 use crate::mutex::lock;
 
@@ -60,14 +61,11 @@ impl BodyLimit {
     }
 
     /// Calls `handler` with the limited body, or responds with 413 if `Content-Length` is too large.
-    pub(super) fn call<F>(
+    pub(super) fn call(
         &self,
-        handler: &mut dyn FnMut(Request) -> F,
+        handler: &mut dyn FnMut(Request) -> ResponseFuture,
         request: Request,
-    ) -> impl Future<Output = Result<Response, Infallible>> + use<F>
-    where
-        F: Future<Output = Result<Response, Infallible>>,
-    {
+    ) -> ResponseFuture {
         let has_length = request.body().size_hint().exact().is_some();
         let mut is_accepted = false;
         let service = service_fn(|request: Request<Limited<axum::body::Body>>| {
@@ -75,14 +73,14 @@ impl BodyLimit {
             let limit = self.clone();
             let timed =
                 |inner| IdleTimeoutBody { inner, limit, has_length, step_bytes: 0, timer: None };
-            handler(request.map(timed).map(axum::body::Body::new))
+            handler(request.map(timed).map(axum::body::Body::new)).map(Ok::<_, Infallible>)
         });
         let max = self.max;
         let response = RequestBodyLimit::new(service, self.max_bytes()).call(request);
-        response.map_ok(move |response| match is_accepted {
+        Box::pin(response.map(move |Ok(response)| match is_accepted {
             true => response.map(axum::body::Body::new),
             false => too_large(max).into_response(),
-        })
+        }))
     }
 
     /// Limits a body whose declared length the caller has checked.
@@ -193,9 +191,9 @@ mod tests {
     /// The body that a handler receives with a limit of 8 bytes.
     async fn limited(body: axum::body::Body) -> axum::body::Body {
         let mut echo =
-            |request: Request| std::future::ready(Ok(Response::new(request.into_body())));
+            |request: Request| async { http::Response::new(request.into_body()) }.boxed();
         let limit = BodyLimit::new(MaxBody(8), IDLE_TIMEOUT);
-        limit.call(&mut echo, Request::new(body)).await.unwrap().into_body()
+        limit.call(&mut echo, Request::new(body)).await.into_body()
     }
 
     #[tokio::test]

@@ -26,11 +26,16 @@ pub(super) enum Coding {
     Deflate,
 }
 
+/// Returns true for a header that [`of`] reads.
+pub(super) fn is_header(name: &str) -> bool {
+    matches!(name, "content-encoding" | "transfer-encoding")
+}
+
 /// The coding of a request body, or 415 if it is not supported.
 pub(super) fn of(headers: &HeaderMap) -> Result<Option<Coding>, Problem> {
     let mut coding = None;
     for (name, value) in headers {
-        if name != CONTENT_ENCODING && name != TRANSFER_ENCODING {
+        if !is_header(name.as_str()) {
             continue;
         }
         for token in value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use http_body::Frame;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
+use super::handler::Handler;
 use super::in_flight::{InFlight, Permit};
 use crate::config::LimitSettings;
 use crate::limit_overrides::is_grpc;
@@ -95,19 +96,19 @@ impl LongPollLimit {
         }
     }
 
-    /// Polls a handler, and moves its request to this limit if it becomes a long poll or a stream.
+    /// Polls a handler, and moves its request to this limit if it becomes a long poll.
     pub(super) fn poll_handler(
         &self,
-        handler: Pin<&mut impl Future<Output = Response>>,
-        permit: &mut Option<RequestPermit>,
+        handler: &mut Handler,
+        permit: &mut RequestPermit,
         cx: &mut Context<'_>,
     ) -> Poll<Response> {
         let revoked = || Poll::Ready(auth::unauthenticated(REVOKED).into_response());
-        if permit.as_mut().is_some_and(|permit| permit.poll_revoked(cx)) {
+        if permit.poll_revoked(cx) {
             return revoked();
         }
         let (polled, is_long_poll) = long_poll::poll(|| handler.poll(cx));
-        if is_long_poll && let Some(permit @ RequestPermit::InFlight { .. }) = permit {
+        if is_long_poll && matches!(permit, RequestPermit::InFlight { .. }) {
             if let Err(problem) = self.exchange(permit) {
                 return Poll::Ready(problem.into_response());
             }
@@ -115,20 +116,21 @@ impl LongPollLimit {
                 return revoked();
             }
         }
-        polled.map(|response| self.admit_stream(response, permit))
+        polled
     }
 
     /// Moves the permit into the body of an endless response, or rejects it if the limit is reached.
-    fn admit_stream(&self, response: Response, permit: &mut Option<RequestPermit>) -> Response {
+    /// Any other response releases the permit.
+    pub(super) fn admit_stream(&self, response: &mut Response, mut permit: RequestPermit) {
         if response.extensions().get::<Endless>().is_none() {
-            return response;
+            return;
         }
-        let Some(mut permit) = permit.take() else { return response };
         match self.exchange(&mut permit) {
-            Err(problem) => problem.into_response(),
+            Err(problem) => *response = problem.into_response(),
             Ok(()) => {
                 let is_grpc = is_grpc(response.headers());
-                response.map(|body| Body::new(StreamBody { body: Some(body), permit, is_grpc }))
+                let body = Some(std::mem::take(response.body_mut()));
+                *response.body_mut() = Body::new(StreamBody { body, permit, is_grpc });
             }
         }
     }

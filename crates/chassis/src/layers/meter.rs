@@ -1,5 +1,6 @@
 //! Applies the [budget](crate::budget) to the bodies of one request.
 
+use std::mem::take;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
@@ -11,6 +12,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http::{Method, Version};
 use http_body::{Body as _, Frame, SizeHint};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Responder;
 use super::content_coding::{self, Coding};
@@ -64,6 +66,7 @@ impl BodyAdmission {
         request: &Request,
         responder: Responder,
         limit_override: Option<LimitOverride>,
+        has_coding: bool,
     ) -> Result<Meter, Problem> {
         let effect = match request.method() {
             _ if self.is_peer => Effect::Peer,
@@ -81,7 +84,7 @@ impl BodyAdmission {
             Version::HTTP_2 => Some(HTTP2_FREE_BYTES),
             _ => Some(SMALL_BYTES),
         };
-        let upload = self.upload(request, responder, limit_override)?;
+        let upload = self.upload(request, responder, limit_override, has_coding)?;
         Ok(Meter { scope: Scope::new(self.budget.clone()), upload, effect, responder, free_bytes })
     }
 
@@ -90,6 +93,7 @@ impl BodyAdmission {
         request: &Request,
         responder: Responder,
         limit_override: Option<LimitOverride>,
+        has_coding: bool,
     ) -> Result<Option<Arc<Upload>>, Problem> {
         if request.body().is_end_stream() {
             return Ok(None);
@@ -109,6 +113,7 @@ impl BodyAdmission {
             Responder::Upstream | Responder::Application => {
                 (Mode::Proxied { is_charged: !is_small }, Some(Tier::Medium))
             }
+            Responder::Local if is_small && !has_coding => return Ok(None),
             Responder::Local => match content_coding::of(request.headers())? {
                 Some(_) if is_endless => return Err(content_coding::not_on_streams()),
                 // The handler of an endless body charges what it buffers.
@@ -146,8 +151,7 @@ impl BodyAdmission {
 
 /// Identifies the route of a request without keeping its pattern.
 fn route_hash(request: &Request) -> u64 {
-    let pattern = route(request.extensions()).unwrap_or_default();
-    pattern.bytes().fold(0, |hash: u64, byte| hash.wrapping_mul(31).wrapping_add(byte.into()))
+    xxh3_64(route(request.extensions()).unwrap_or_default().as_bytes())
 }
 
 /// The budget state of an admitted request.
@@ -162,38 +166,39 @@ pub(super) struct Meter {
 
 impl Meter {
     /// Charges the request body as it is read, and decodes it if it is compressed.
-    pub(super) fn request(&self, request: Request) -> Request {
-        let Some(upload) = &self.upload else { return request };
-        let metered = |body| MeteredBody { body, upload: Arc::clone(upload), received: 0 };
-        let request = request.map(metered).map(Body::new);
-        let Mode::Buffered { coding: Some(coding) } = upload.mode else { return request };
+    pub(super) fn request(&self, request: &mut Request) {
+        let Some(upload) = &self.upload else { return };
+        let body = take(request.body_mut());
+        *request.body_mut() =
+            Body::new(MeteredBody { body, upload: Arc::clone(upload), received: 0 });
+        let Mode::Buffered { coding: Some(coding) } = upload.mode else { return };
         let upload = Arc::clone(upload);
-        content_coding::decode(request, coding, upload.max, move |bytes| {
+        *request = content_coding::decode(take(request), coding, upload.max, move |bytes| {
             lock(&upload.charge).resize(bytes)
-        })
+        });
     }
 
     /// Releases the request body and the reservations, and charges the response instead.
-    pub(super) fn response(self, response: Response, admission: &BodyAdmission) -> Response {
+    pub(super) fn response(self, response: &mut Response, admission: &BodyAdmission) {
         let Self { scope, upload, effect, responder, free_bytes } = self;
         let effect = if scope.is_read_only() && !admission.is_peer { Effect::None } else { effect };
         drop((scope, upload));
-        let Some(free_bytes) = free_bytes else { return response };
+        let Some(free_bytes) = free_bytes else { return };
         let budget = &admission.budget;
         let charged = match (response.body().size_hint().exact(), responder, effect) {
-            (Some(len), ..) if len <= free_bytes => return response,
-            (None, _, Effect::Peer) => return response,
+            (Some(len), ..) if len <= free_bytes => return,
+            (None, _, Effect::Peer) => return,
             (Some(len), Responder::Local, _) => {
-                response::buffered(budget, response, len.max(MIN_CHARGE_BYTES), effect)
+                response::buffered(budget, take(response), len.max(MIN_CHARGE_BYTES), effect)
             }
             (Some(len), _, Effect::None)
                 if len > SMALL_BYTES && !budget.has_capacity(SMALL_BYTES, Tier::Medium) =>
             {
                 Err(budget.reject())
             }
-            _ => Ok(response::streamed(budget, response, free_bytes)),
+            _ => Ok(response::streamed(budget, take(response), free_bytes)),
         };
-        charged.unwrap_or_else(Problem::into_response)
+        *response = charged.unwrap_or_else(Problem::into_response);
     }
 }
 

@@ -4,7 +4,6 @@
 //! adds a problem code: `cancelled` if the client disconnected, `unavailable` if the shutdown cut it, and
 //! otherwise `bad-gateway` or `internal`. A proxied gRPC call also reports the status in its trailers.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -13,14 +12,14 @@ use std::task::{Context, Poll, ready};
 
 use api::problem::Code;
 use axum::body::Body;
+use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use http::header::CONTENT_LENGTH;
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, Method, StatusCode};
 use http_body::{Body as _, Frame, SizeHint};
-use pin_project_lite::pin_project;
 use telemetry::trace::{self, ActiveSpan, TraceId};
-use telemetry::{Failure, Observer, ServerFuture, Undelivered};
+use telemetry::{Failure, Observation, Observer, Undelivered};
 
 use super::Responder;
 use crate::access_log::{AccessLog, Entry, Outcome};
@@ -65,49 +64,50 @@ impl Drop for PendingEntry {
     }
 }
 
-pin_project! {
-    /// The response future of a request, with the reporting of its body.
-    pub(super) struct ReportFuture<F> {
-        #[pin]
-        inner: ServerFuture<F>,
-        log: Option<PendingEntry>,
-        responder: Responder,
-        is_head: bool,
-        // `None` if nothing is reported.
-        drain: Option<Arc<DrainPeriod>>,
-    }
+/// The reporting of a request that has no response yet.
+pub(super) struct PendingReport {
+    observation: Observation,
+    log: Option<PendingEntry>,
+    responder: Responder,
+    is_head: bool,
 }
 
-impl<F> ReportFuture<F> {
-    pub(super) fn new(
-        inner: ServerFuture<F>,
-        entry: Option<Box<dyn Entry>>,
+impl PendingReport {
+    /// Starts the access log entry, the server span and the measurement of a request.
+    pub(super) fn start(
+        request: &mut Request,
         responder: Responder,
-        is_head: bool,
-        drain: &Arc<DrainPeriod>,
+        observer: &Observer,
+        log: &AccessLogSlot,
     ) -> Self {
-        let log = entry.map(|entry| {
-            let (code, trace_id) = (Code::Cancelled, inner.context().trace_id);
-            PendingEntry { entry, outcome: Outcome::problem(code, 0, trace_id) }
+        let log = log.get().filter(|_| !responder.is_probe(request.uri().path()));
+        let entry = log.map(|log| {
+            let (mut head, body) = std::mem::take(request).into_parts();
+            let entry = log.start(&mut head);
+            *request = Request::from_parts(head, body);
+            entry
         });
-        let drain = (log.is_some() || inner.context().sampled).then(|| Arc::clone(drain));
-        Self { inner, log, responder, is_head, drain }
+        let observation = observer.start(request);
+        let log = entry.map(|entry| {
+            let outcome = Outcome::problem(Code::Cancelled, 0, observation.context().trace_id);
+            PendingEntry { entry, outcome }
+        });
+        Self { observation, log, responder, is_head: request.method() == Method::HEAD }
     }
-}
 
-impl<F: Future<Output = Result<Response, Infallible>>> Future for ReportFuture<F> {
-    type Output = F::Output;
+    /// Calls `work` within the server span.
+    pub(super) fn in_scope<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        self.observation.in_scope(work)
+    }
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let this = self.project();
-        let (Ok(mut response), span) = ready!(this.inner.poll_response(cx));
-        grpc::finish(&mut response);
-        if span.is_none() && this.log.is_none() {
-            return Poll::Ready(Ok(response));
+    /// Reports the response headers, and makes the body report its end.
+    pub(super) fn finish(&mut self, response: &mut Response, drain: &Arc<DrainPeriod>) {
+        let span = self.observation.finish(Some(response));
+        grpc::finish(response);
+        if span.is_some() || self.log.is_some() {
+            let (log, drain) = (self.log.take(), Arc::clone(drain));
+            Report { span, log, responder: self.responder, drain }.follow(response, self.is_head);
         }
-        let (log, drain) = (this.log.take(), this.drain.take());
-        let report = Report { span, log, responder: *this.responder, drain };
-        Poll::Ready(Ok(report.follow(response, *this.is_head)))
     }
 }
 
@@ -116,14 +116,14 @@ struct Report {
     span: Option<ActiveSpan>,
     log: Option<PendingEntry>,
     responder: Responder,
-    drain: Option<Arc<DrainPeriod>>,
+    drain: Arc<DrainPeriod>,
 }
 
 impl Report {
     /// Records the response headers, and keeps the report open for as long as the body is sent.
-    fn follow(mut self, mut response: Response, is_head: bool) -> Response {
+    fn follow(mut self, response: &mut Response, is_head: bool) {
         if response.extensions().get::<Undelivered>().is_some() {
-            return response;
+            return;
         }
         let status = response.status();
         if let Some(PendingEntry { entry, outcome }) = &mut self.log {
@@ -149,9 +149,10 @@ impl Report {
             || remaining == Some(0)
             || response.body().is_end_stream();
         if has_no_body || (self.span.is_none() && self.log.is_none()) {
-            return response;
+            return;
         }
-        response.map(|body| Body::new(ReportBody { body, remaining, report: Some(self) }))
+        let body = std::mem::take(response.body_mut());
+        *response.body_mut() = Body::new(ReportBody { body, remaining, report: Some(self) });
     }
 
     fn fail(mut self, error: &axum::Error) {
@@ -190,7 +191,7 @@ impl Report {
 
     /// A client may stop reading a download or a stream at any time, so that is not an error.
     fn cancel(mut self) {
-        let is_cut = self.drain.as_ref().is_some_and(|drain| drain.expired.is_cancelled());
+        let is_cut = self.drain.expired.is_cancelled();
         let code = if is_cut { Code::Unavailable } else { Code::Cancelled };
         match &mut self.span {
             Some(span) if is_cut => {

@@ -1,10 +1,11 @@
 //! Serves one connection: TLS handshake, HTTP, timeouts and shutdown.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -15,17 +16,19 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use http::{HeaderValue, Request, StatusCode, Version, header};
 use http_body::Body as _;
 use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
+use tower::BoxError;
 
 use super::body_drain;
 use super::body_prefetch::{self, Prefetched};
 use super::connection_state::{ConnectionState, TimeoutStatus, TimeoutTracker};
+use super::protocol::{Builders, HttpConnection, HttpService};
 use super::rejection::Rejections;
 use super::response_body::{Framing, ResponseBody};
 use super::socket::HttpSocket;
@@ -59,7 +62,7 @@ const TICKS_PER_TIMEOUT: u32 = 8;
 /// The state that all connections of a listener share.
 pub(super) struct Server {
     app: Arc<App>,
-    http: auto::Builder<TokioExecutor>,
+    http: Builders,
     rejections: Arc<Rejections>,
     tls: Option<Arc<ServerTls>>,
     limits: LimitSettings,
@@ -72,9 +75,10 @@ impl Server {
         let Settings { limits, tls, is_proxy, .. } = settings;
         // `TimeoutTracker` replaces hyper's header timer, which is created for every request,
         // includes the idle time between requests, and closes the connection without a response.
-        let mut http = auto::Builder::new(TokioExecutor::new());
-        http.http1().header_read_timeout(None).max_buf_size(MAX_HEAD_BYTES);
-        http.http2()
+        let mut http1 = http1::Builder::new();
+        http1.header_read_timeout(None).max_buf_size(MAX_HEAD_BYTES);
+        let mut http2 = http2::Builder::new(TokioExecutor::new());
+        http2
             .timer(TokioTimer::new())
             .max_concurrent_streams(max_streams(&limits))
             .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
@@ -82,12 +86,13 @@ impl Server {
         if is_proxy {
             // The windows of stalled streams must not add up to that of the connection. There are no
             // pings, because a client that pauses a download cannot answer them.
-            http.http2()
+            http2
                 .initial_stream_window_size(PROXY_STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(i32::MAX.cast_unsigned());
         } else {
-            http.http2().keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
+            http2.keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
         }
+        let http = Builders { http1, http2 };
         Self { app, http, rejections: Arc::new(rejections), tls, limits, is_proxy }
     }
 
@@ -120,43 +125,37 @@ impl Server {
                 }
             };
             let state = Arc::new(ConnectionState::default());
-            let mut connection = pin!(self.connection(socket, address, &state));
+            let mut connection = self.connection(socket, address, &state);
             let mut signals = signals(graceful, abort);
             let (tick, mut timeouts) = self.timeouts();
-            let mut timer = Box::pin(sleep(tick));
-            let mut closing = false;
+            let mut next_tick = schedule_tick(&signals, tick);
             loop {
-                tokio::select! {
-                    biased;
-                    result = connection.as_mut() => {
-                        if let Err(error) = result {
-                            tracing::debug!(peer = %address, error, "connection closed with an error");
-                        }
+                let event = poll_fn(|cx| match connection.poll(next_tick, cx) {
+                    Poll::Ready(result) => Poll::Ready(Some(Signal::Closed(result.err()))),
+                    Poll::Pending => signals.poll_next_unpin(cx),
+                });
+                match event.await {
+                    Some(Signal::Closed(Some(error))) => {
+                        tracing::debug!(peer = %address, error, "connection closed with an error");
                         break;
                     }
-                    Some(signal) = signals.next() => match signal {
-                        Signal::Abort => break,
-                        Signal::Graceful => {
-                            closing = true;
-                            connection.as_mut().graceful_shutdown();
-                        }
-                    },
-                    () = timer.as_mut() => {
-                        timer.as_mut().reset(Instant::now() + tick);
+                    Some(Signal::Closed(None) | Signal::Abort) | None => break,
+                    Some(Signal::Graceful) => connection.close(),
+                    Some(Signal::Tick) => {
+                        next_tick = schedule_tick(&signals, tick);
+                        connection.allow_parking();
                         if state.unsent.tick(tick, self.limits.body_timeout()) {
                             tracing::debug!(peer = %address, "connection closed: response not read");
                             break;
                         }
                         match timeouts.tick(&state) {
-                            TimeoutStatus::IdleTimeout if state.allows_idle(tick * timeouts.idle_ticks()) => (),
+                            TimeoutStatus::IdleTimeout
+                                if state.allows_idle(tick * timeouts.idle_ticks()) => {}
                             TimeoutStatus::NotExpired => (),
-                            // The socket sends the 408 when hyper next reads from it.
+                            // The socket sends the 408 when it is next read.
                             TimeoutStatus::HeaderTimeout => state.set_header_timed_out(),
-                            TimeoutStatus::IdleTimeout if closing => break,
-                            TimeoutStatus::IdleTimeout => {
-                                closing = true;
-                                connection.as_mut().graceful_shutdown();
-                            }
+                            TimeoutStatus::IdleTimeout if connection.is_closing() => break,
+                            TimeoutStatus::IdleTimeout => connection.close(),
                         }
                     }
                 }
@@ -180,23 +179,12 @@ impl Server {
         let _ = stream.read(&mut [0; 4096]);
     }
 
-    /// Creates hyper's connection future, which detects the HTTP version.
-    fn connection(
-        &self,
+    fn connection<'a>(
+        &'a self,
         socket: Transport,
         address: SocketAddr,
-        state: &Arc<ConnectionState>,
-    ) -> auto::UpgradeableConnection<
-        '_,
-        TokioIo<HttpSocket>,
-        impl hyper::service::Service<
-            Request<Incoming>,
-            Response = Response<ResponseBody>,
-            Error = Infallible,
-            Future: Send + 'static,
-        > + use<>,
-        TokioExecutor,
-    > {
+        state: &'a Arc<ConnectionState>,
+    ) -> HttpConnection<'a, impl HttpService + use<>> {
         let is_secure = matches!(socket, Either::Right(_));
         let info = RequestInfo {
             address,
@@ -208,22 +196,17 @@ impl Server {
         // Boxed, because the size of the connection's future matters.
         let common_name = super::tls::common_name(&socket).map(Box::new);
         let io = HttpSocket::new(socket, Arc::clone(state), Arc::clone(&self.rejections));
-        let (app, state) = (Arc::clone(&self.app), Arc::clone(state));
+        let (app, shared) = (Arc::clone(&self.app), Arc::clone(state));
         let service = service_fn(move |mut request: Request<Incoming>| {
             if let Some(name) = common_name.as_deref() {
                 request.extensions_mut().insert(name.clone());
             }
-            state.start_handling();
-            // Each open stream holds one reference to the state.
-            let has_many_streams = Arc::strong_count(&state) > UNCHARGED_STREAMS;
-            handle(
-                Arc::clone(&app),
-                RequestInfo { has_many_streams, ..info },
-                Arc::clone(&state),
-                request,
-            )
+            shared.start_handling();
+            let info =
+                RequestInfo { has_many_streams: shared.exchanges() > UNCHARGED_STREAMS, ..info };
+            handle(Arc::clone(&app), info, Arc::clone(&shared), request)
         });
-        self.http.serve_connection_with_upgrades(TokioIo::new(io), service)
+        HttpConnection::new(io, service, &self.http, state)
     }
 
     /// Performs the TLS handshake. A client that sends plain HTTP gets a 400.
@@ -260,20 +243,30 @@ fn max_streams(limits: &LimitSettings) -> u32 {
     u32::try_from(streams).unwrap_or(u32::MAX)
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 enum Signal {
     /// Close after the current request.
     Graceful,
     /// Close immediately.
     Abort,
+    /// Check the timeouts.
+    Tick,
+    /// The connection has ended, possibly with an error.
+    Closed(Option<BoxError>),
 }
 
-/// Merges the two signals. `FuturesUnordered` polls a token only after a wakeup. Polling it
-/// directly would take a lock that all connections share, on every request.
-fn signals(
-    graceful: CancellationToken,
-    abort: CancellationToken,
-) -> FuturesUnordered<BoxFuture<'static, Signal>> {
+/// `FuturesUnordered` polls a signal only after its wakeup. Polling a token directly would take a lock
+/// that all connections share, and polling a timer costs 200 instructions, several times per request.
+type Signals = FuturesUnordered<BoxFuture<'static, Signal>>;
+
+/// Schedules the next tick and returns its time.
+fn schedule_tick(signals: &Signals, period: Duration) -> Instant {
+    let at = Instant::now() + period;
+    signals.push(sleep_until(at).map(|()| Signal::Tick).boxed());
+    at
+}
+
+fn signals(graceful: CancellationToken, abort: CancellationToken) -> Signals {
     FuturesUnordered::from_iter([
         graceful.cancelled_owned().map(|()| Signal::Graceful).boxed(),
         abort.cancelled_owned().map(|()| Signal::Abort).boxed(),
@@ -289,19 +282,16 @@ fn handle(
 ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + Send {
     let version = request.version();
     async move {
-        let (unread, pending) = match body_prefetch::read(&mut request).await {
-            Prefetched::Complete(body) => {
-                let info = RequestInfo { is_body_received: true, ..info };
-                (None, app.call(request.map(|_| Body::from(body)), info))
-            }
-            Prefetched::Partial(first) => {
-                let (request, unread) = body_drain::wrap(request, first);
-                (unread, app.call(request, info))
-            }
+        let prefetched = body_prefetch::read(&mut request).await;
+        let info =
+            RequestInfo { is_body_received: matches!(prefetched, Prefetched::Complete(_)), ..info };
+        let (request, unread) = match prefetched {
+            Prefetched::Complete(body) => (request.map(|_| Body::from(body)), None),
+            Prefetched::Partial(first) => body_drain::wrap(request, first),
         };
         let mut response = {
             let _in_progress = state.track_request();
-            pending.await?
+            app.call(request, info).await?
         };
         state.unsent.add(&response);
         if let Some(ReadTimeout(timeout)) = response.extensions().get() {
@@ -363,6 +353,6 @@ mod tests {
         let connection = Arc::new(server).serve(stream, address, &Shutdown::default(), ());
         // The runtime adds about 100 bytes, and the allocator rounds up to a size class.
         let bytes = size_of_val(&connection);
-        assert!(bytes <= 1920, "{bytes} bytes");
+        assert!(bytes <= 896, "{bytes} bytes");
     }
 }

@@ -3,6 +3,7 @@
 //! All three run in the connection's task, so the atomics need no ordering. The state has no
 //! timestamps: the timer counts ticks, and a request never reads the clock for it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -22,8 +23,8 @@ pub(super) enum Stage {
     Flushing,
     /// The response is flushed, and the next request may arrive.
     Idle,
-    /// HTTP/2, a tunnel or a discarded body: the bytes are not HTTP/1 requests. This stage is
-    /// final.
+    /// HTTP/2, a tunnel, a discarded body or a close: no further bytes are HTTP/1 requests. This stage
+    /// is final.
     Opaque,
 }
 
@@ -65,6 +66,17 @@ impl ConnectionState {
     /// Returns true if no request is being handled, so that any output comes from hyper itself.
     pub(super) fn is_between_requests(&self) -> bool {
         matches!(self.stage(), Stage::Opened | Stage::ReadingHeaders | Stage::Idle)
+    }
+
+    /// Returns true if an HTTP/1 connection has sent its last response and has no request.
+    pub(super) fn is_idle(self: &Arc<Self>) -> bool {
+        self.stage() == Stage::Idle && self.exchanges() == 0
+    }
+
+    /// Returns the number of requests and responses in progress. Each holds a reference to the state, as
+    /// do the task, the socket and the service.
+    pub(super) fn exchanges(self: &Arc<Self>) -> usize {
+        Arc::strong_count(self).saturating_sub(3)
     }
 
     /// Records bytes that were read from the socket.

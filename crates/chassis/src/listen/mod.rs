@@ -1,6 +1,6 @@
 //! The accept loop, which serves HTTP/1 and HTTP/2 (prior knowledge or ALPN) on one port.
 //!
-//! It uses hyper-util directly because `axum::serve` has no header timeout, connection limit or
+//! It uses hyper directly because `axum::serve` has no header timeout, connection limit or
 //! `TCP_NODELAY`, and its graceful shutdown has no deadline.
 
 mod background;
@@ -9,6 +9,7 @@ mod body_prefetch;
 mod certificate;
 mod connection;
 mod connection_state;
+mod protocol;
 pub(crate) mod raw;
 mod rejection;
 mod response_body;

@@ -6,9 +6,11 @@
 //! - If the client is still sending at close, it keeps reading for a while (lingering close). An
 //!   immediate close would send a reset, which can overtake the response.
 //! - It resets the connection if an HTTP/1.0 response is cut, because a close would complete it.
+//! - It reads the first bytes of a request for a [parked](super::protocol) connection.
 //! - It [batches](crate::write_batching) the writes of responses.
 
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,6 +32,9 @@ use crate::write_batching::BatchYield;
 /// The HTTP/2 connection preface (RFC 9113 §3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
+/// The size of the read that ends the wait of a parked connection, and of hyper's first read.
+const FIRST_READ_BYTES: usize = 8 * 1024;
+
 /// Maximum duration of a lingering close.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -43,6 +48,8 @@ pub(super) struct HttpSocket {
     /// The number of bytes that have matched the HTTP/2 preface, or `None` once the protocol is
     /// known.
     preface: Option<u8>,
+    /// Input that was read from the socket, and that hyper has yet to read.
+    unread: Bytes,
     batch_yield: BatchYield,
     /// The unwritten part of a problem response that replaces hyper's.
     rejection: Bytes,
@@ -66,6 +73,7 @@ impl HttpSocket {
             state,
             rejections,
             preface: Some(0),
+            unread: Bytes::new(),
             batch_yield: BatchYield::default(),
             rejection: Bytes::new(),
             lingering: None,
@@ -81,6 +89,49 @@ impl HttpSocket {
 
     fn peer(&self) -> Option<SocketAddr> {
         self.stream().peer_addr().ok()
+    }
+
+    /// Waits for the start of a request without a buffer, and on a new connection until its protocol is
+    /// known. Returns false if the client has closed the connection.
+    pub(super) fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
+        while self.unread.is_empty() || self.preface.is_some() {
+            let mut buffer = [MaybeUninit::uninit(); FIRST_READ_BYTES];
+            let mut buffer = ReadBuf::uninit(&mut buffer);
+            ready!(self.poll_socket(cx, &mut buffer))?;
+            if buffer.filled().is_empty() {
+                return Poll::Ready(Ok(false));
+            }
+            self.unread = [&self.unread, buffer.filled()].concat().into();
+        }
+        Poll::Ready(Ok(true))
+    }
+
+    /// Takes back input that hyper has read but not consumed. It starts the header timeout.
+    pub(super) fn unread(&mut self, bytes: &[u8]) {
+        if !bytes.is_empty() {
+            self.state.read(bytes);
+        }
+        self.unread = [bytes, &self.unread].concat().into();
+    }
+
+    fn poll_socket(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let read = Pin::new(&mut self.socket).poll_read(cx, buffer);
+        if read.is_pending() && self.state.has_header_timed_out() {
+            self.send_header_timeout(cx);
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        ready!(read)?;
+        let bytes = &buffer.filled()[before..];
+        if !bytes.is_empty() {
+            self.state.read(bytes);
+            self.detect_protocol(bytes);
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Matches the first bytes of the connection against the HTTP/2 preface.
@@ -122,6 +173,7 @@ impl HttpSocket {
         }
         let Some(code) = rejection_code(head, self.state.has_request_line()) else { return false };
         self.rejection = self.rejections.unparsable(code, self.peer());
+        self.state.set_opaque();
         self.state.linger();
         true
     }
@@ -177,18 +229,11 @@ impl AsyncRead for HttpSocket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let read = Pin::new(&mut self.socket).poll_read(cx, buffer);
-        if read.is_pending() && self.state.has_header_timed_out() {
-            self.send_header_timeout(cx);
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        if self.unread.is_empty() {
+            return self.poll_socket(cx, buffer);
         }
-        ready!(read)?;
-        let bytes = &buffer.filled()[before..];
-        if !bytes.is_empty() {
-            self.state.read(bytes);
-            self.detect_protocol(bytes);
-        }
+        let len = self.unread.len().min(buffer.remaining());
+        buffer.put_slice(&self.unread.split_to(len));
         Poll::Ready(Ok(()))
     }
 }
@@ -236,6 +281,7 @@ impl AsyncWrite for HttpSocket {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // hyper shuts the socket down only after a complete response.
         self.state.set_ends_by_close(false);
+        self.state.set_opaque();
         if self.lingering.is_none() {
             ready!(self.poll_rejection(cx))?;
             ready!(Pin::new(&mut self.socket).poll_shutdown(cx))?;

@@ -34,6 +34,7 @@ use percent_encoding::percent_decode_str;
 use crate::problem::Problem;
 use crate::request_info::{is_fast_path, route};
 pub(crate) use body::{BodyFields, UnreadBody};
+pub(crate) use names::is_header;
 use operation::Operation;
 pub(crate) use operation::Operations;
 
@@ -52,8 +53,11 @@ impl Operations {
     ///
     /// # Errors
     /// 400 if the request has an option that its operation does not support.
-    pub(crate) fn check(&self, request: &mut Request) -> Result<Option<Box<BodyCheck>>, Problem> {
-        let has_option_header = request.headers().keys().any(names::is_header);
+    pub(crate) fn check(
+        &self,
+        request: &mut Request,
+        has_option_header: bool,
+    ) -> Result<Option<Box<BodyCheck>>, Problem> {
         // Every hot route that is sent a body reads it.
         let has_body = || !request.body().is_end_stream() && !is_fast_path(request.extensions());
         if request.uri().query().is_none() && !has_option_header && !has_body() {
@@ -66,7 +70,7 @@ impl Operations {
         let mut unsupported = BTreeSet::new();
         if has_option_header {
             let is_dropped = |name: &&HeaderName| {
-                names::is_header(name) && !honours(operation, name, request.headers())
+                is_header(name.as_str()) && !honours(operation, name, request.headers())
             };
             let dropped = request.headers().keys().filter(is_dropped);
             unsupported.extend(dropped.map(ToString::to_string));

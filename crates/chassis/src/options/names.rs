@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use api::headers;
-use http::HeaderName;
 
 /// The query parameters, the headers in their form as parameters, and the names that users of other
 /// systems try for them.
@@ -59,8 +58,8 @@ pub(super) fn is_field(name: &str) -> bool {
 /// A server may ignore `Range` and `If-Range` (RFC 9110 §14.2), `If-Modified-Since` (§13.1.3) and
 /// `Prefer` (RFC 7240 §2), and the response shows that it has. The middleware honours
 /// `Content-Encoding` and the deadline headers on every route.
-pub(super) fn is_header(name: &HeaderName) -> bool {
-    match name.as_str() {
+pub(crate) fn is_header(name: &str) -> bool {
+    match name {
         "content-range"
         | "if-match"
         | "if-none-match"

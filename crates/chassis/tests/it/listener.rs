@@ -6,7 +6,7 @@ use axum::Router;
 use axum::routing::post;
 use chassis::extract::Body;
 use reqwest::Client;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
@@ -62,6 +62,20 @@ async fn http2_works_with_prior_knowledge() {
     let response = client.get(format!("{}/items/7", server.url)).send().await.unwrap();
     assert_eq!(response.version(), reqwest::Version::HTTP_2);
     assert_eq!(response.text().await.unwrap(), "7");
+}
+
+#[tokio::test]
+async fn http2_preface_may_arrive_in_parts() {
+    const SETTINGS_FRAME: u8 = 4;
+    let server = running(|_| ()).await;
+    let mut raw = Raw::connect(&server).await;
+    for part in ["P", "RI * HTTP/2.0\r\n\r\n", "SM\r\n\r\n"] {
+        raw.send(part.as_bytes()).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let mut header = [0; 9];
+    timeout(TIMEOUT, raw.0.read_exact(&mut header)).await.unwrap().unwrap();
+    assert_eq!(header[3], SETTINGS_FRAME);
 }
 
 #[tokio::test]

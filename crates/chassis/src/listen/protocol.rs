@@ -1,0 +1,235 @@
+//! The HTTP state of one connection, which has no buffers while it waits for a request.
+//!
+//! hyper's HTTP/1 connection keeps a read buffer and a write buffer of 8 KiB each for as long as it
+//! exists. It has no other state between two requests, so an idle connection is *parked*: the socket is
+//! taken back from hyper, and the next request gets a new hyper connection. A new connection is parked
+//! until its first bytes show whether it uses HTTP/2, whose state cannot be dropped.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use axum::response::Response;
+use http::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
+use hyper::service::Service;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::AsyncWrite as _;
+use tokio::time::Instant;
+use tower::BoxError;
+
+use super::connection_state::{ConnectionState, Stage};
+use super::response_body::ResponseBody;
+use super::socket::HttpSocket;
+use crate::timer::with_next_poll;
+
+/// The service of one connection.
+pub(super) trait HttpService:
+    Service<
+        Request<Incoming>,
+        Response = Response<ResponseBody>,
+        Error = Infallible,
+        Future: Send + 'static,
+    >
+{
+}
+
+impl<S> HttpService for S where
+    S: Service<
+            Request<Incoming>,
+            Response = Response<ResponseBody>,
+            Error = Infallible,
+            Future: Send + 'static,
+        >
+{
+}
+
+/// The settings of hyper's connections.
+pub(super) struct Builders {
+    pub(super) http1: http1::Builder,
+    pub(super) http2: http2::Builder<TokioExecutor>,
+}
+
+enum Protocol<S: HttpService> {
+    Parked(HttpSocket, S),
+    Http1(Box<http1::UpgradeableConnection<TokioIo<HttpSocket>, S>>),
+    Http2(Pin<Box<http2::Connection<TokioIo<HttpSocket>, S, TokioExecutor>>>),
+    /// A parked connection that is being shut down.
+    Closing(HttpSocket),
+    /// The connection is changing from one of the other states to another.
+    Moved,
+}
+
+/// Serves HTTP/1 or HTTP/2 on a socket.
+pub(super) struct HttpConnection<'a, S: HttpService> {
+    protocol: Protocol<S>,
+    builders: &'a Builders,
+    state: &'a Arc<ConnectionState>,
+    may_park: bool,
+    is_closing: bool,
+}
+
+impl<'a, S: HttpService> HttpConnection<'a, S> {
+    pub(super) const fn new(
+        socket: HttpSocket,
+        service: S,
+        builders: &'a Builders,
+        state: &'a Arc<ConnectionState>,
+    ) -> Self {
+        let protocol = Protocol::Parked(socket, service);
+        Self { protocol, builders, state, may_park: true, is_closing: false }
+    }
+
+    /// Serves requests until the connection has closed. The caller polls again at `next_tick`.
+    pub(super) fn poll(
+        &mut self,
+        next_tick: Instant,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), BoxError>> {
+        loop {
+            match &mut self.protocol {
+                Protocol::Http1(connection) => {
+                    let mut poll = |cx: &mut Context<'_>| Pin::new(&mut **connection).poll(cx);
+                    let polled = match self.is_closing {
+                        true => poll(cx),
+                        false => with_next_poll(next_tick, cx, poll),
+                    };
+                    if polled.is_ready() || !self.may_park || !self.state.is_idle() {
+                        return polled.map_err(Into::into);
+                    }
+                    self.park();
+                }
+                Protocol::Http2(connection) => {
+                    return connection.as_mut().poll(cx).map_err(Into::into);
+                }
+                Protocol::Parked(socket, _) => match ready!(socket.poll_input(cx))? {
+                    true => self.unpark(),
+                    false => self.close(),
+                },
+                Protocol::Closing(socket) => {
+                    return Pin::new(socket).poll_shutdown(cx).map_err(Into::into);
+                }
+                Protocol::Moved => unreachable!("every change of state is completed"),
+            }
+        }
+    }
+
+    /// Parks the connection when it is next idle. The caller allows that once per tick, so that a busy
+    /// connection does not allocate its buffers for every request.
+    pub(super) const fn allow_parking(&mut self) {
+        self.may_park = !self.is_closing;
+    }
+
+    pub(super) const fn is_closing(&self) -> bool {
+        self.is_closing
+    }
+
+    /// Closes the connection after its current requests.
+    pub(super) fn close(&mut self) {
+        (self.is_closing, self.may_park) = (true, false);
+        match &mut self.protocol {
+            Protocol::Http1(connection) => Pin::new(&mut **connection).graceful_shutdown(),
+            Protocol::Http2(connection) => connection.as_mut().graceful_shutdown(),
+            Protocol::Parked(..) => self.change(|socket, _| Protocol::Closing(socket)),
+            Protocol::Closing(_) | Protocol::Moved => (),
+        }
+    }
+
+    fn park(&mut self) {
+        self.may_park = false;
+        self.change(Protocol::Parked);
+    }
+
+    fn unpark(&mut self) {
+        let (Builders { http1, http2 }, stage) = (self.builders, self.state.stage());
+        self.change(|socket, service| match (TokioIo::new(socket), stage) {
+            (io, Stage::Opaque) => Protocol::Http2(Box::pin(http2.serve_connection(io, service))),
+            (io, _) => {
+                Protocol::Http1(Box::new(http1.serve_connection(io, service).with_upgrades()))
+            }
+        });
+    }
+
+    /// Moves the socket and the service of a parked or idle connection to another state.
+    fn change(&mut self, to: impl FnOnce(HttpSocket, S) -> Protocol<S>) {
+        self.protocol = match std::mem::replace(&mut self.protocol, Protocol::Moved) {
+            Protocol::Parked(socket, service) => to(socket, service),
+            Protocol::Http1(connection) => {
+                let parts = connection.into_parts().expect("an idle connection is not upgraded");
+                let mut socket = parts.io.into_inner();
+                // The client may have sent the start of its next request.
+                socket.unread(&parts.read_buf);
+                to(socket, parts.service)
+            }
+            other => other,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{poll_fn, ready};
+
+    use futures_util::FutureExt as _;
+    use hyper::service::service_fn;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio_util::either::Either;
+
+    use super::*;
+    use crate::listen::Settings;
+    use crate::listen::rejection::Rejections;
+    use crate::listen::response_body::Framing;
+
+    /// Sends bytes, and returns the response and whether the connection is parked after it.
+    async fn exchange(
+        connection: &mut HttpConnection<'_, impl HttpService>,
+        client: &mut TcpStream,
+        bytes: &str,
+    ) -> (String, bool) {
+        client.write_all(bytes.as_bytes()).await.unwrap();
+        let mut response = Vec::with_capacity(1024);
+        tokio::select! {
+            closed = poll_fn(|cx| connection.poll(Instant::now(), cx)) => panic!("{closed:?}"),
+            read = client.read_buf(&mut response) => read.unwrap(),
+        };
+        let body = String::from_utf8(response).unwrap().rsplit('\n').next().unwrap().to_owned();
+        (body, matches!(connection.protocol, Protocol::Parked(..)))
+    }
+
+    #[tokio::test]
+    async fn idle_connection_is_parked_once_per_tick_and_loses_no_input() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = &mut TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let stream = Either::Left(listener.accept().await.unwrap().0);
+        let state = Arc::new(ConnectionState::default());
+        let rejections = Arc::new(Rejections::new(&Settings::for_tests(), 1024));
+        let (socket, shared) =
+            (HttpSocket::new(stream, Arc::clone(&state), rejections), Arc::clone(&state));
+        let echo_path = service_fn(move |request: Request<Incoming>| {
+            shared.start_handling();
+            let body = request.uri().path().to_owned().into();
+            ready(Ok(Response::new(ResponseBody::new(body, Arc::clone(&shared), Framing::Http1))))
+        });
+        let mut builders = Builders {
+            http1: http1::Builder::new(),
+            http2: http2::Builder::new(TokioExecutor::new()),
+        };
+        builders.http1.header_read_timeout(None);
+        let connection = &mut HttpConnection::new(socket, echo_path, &builders, &state);
+
+        assert_eq!(
+            exchange(connection, client, "GET /a HTTP/1.1\r\n\r\n").await,
+            ("/a".into(), true)
+        );
+        let pipelined = "GET /b HTTP/1.1\r\n\r\nGET /c HT";
+        assert_eq!(exchange(connection, client, pipelined).await, ("/b".into(), false));
+        connection.allow_parking();
+        assert!(poll_fn(|cx| connection.poll(Instant::now(), cx)).now_or_never().is_none());
+        assert!(!connection.may_park, "the tick parks the connection, with a part of a request");
+        connection.allow_parking();
+        assert_eq!(exchange(connection, client, "TP/1.1\r\n\r\n").await, ("/c".into(), true));
+    }
+}
