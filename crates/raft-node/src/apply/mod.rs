@@ -191,10 +191,11 @@ impl ApplyTask {
         let mut disk_check =
             tokio::time::interval_at(Instant::now() + DISK_CHECK_INTERVAL, DISK_CHECK_INTERVAL);
         disk_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut stopped = std::pin::pin!(stop.cancelled());
         loop {
             tokio::select! {
                 biased;
-                () = stop.cancelled() => return,
+                () = &mut stopped => return,
                 _ = interval.tick() => self.snapshot_changed(),
                 _ = disk_check.tick() => {
                     self.snapshot_pinning();

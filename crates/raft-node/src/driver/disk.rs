@@ -119,6 +119,9 @@ impl Disk {
         &self,
         commands: Vec<PendingCommand>,
     ) -> (Vec<PendingCommand>, Vec<(PendingCommand, ProposeError)>) {
+        if self.check_capacity(commands.iter().map(PendingCommand::cost).sum(), false).is_ok() {
+            return (commands, Vec::new());
+        }
         let (mut admitted, mut rejected) = (Vec::with_capacity(commands.len()), Vec::new());
         let mut bytes = 0;
         for item in commands {
@@ -281,12 +284,12 @@ impl Disk {
     /// Submits the queued chunks until the WAL rejects one.
     pub(super) fn submit(&mut self) {
         self.has_rejected = false;
-        while let Some(chunk) = self.waiting.pop_front() {
+        while let Some(mut chunk) = self.waiting.pop_front() {
             if chunk.writes.is_empty() {
                 chunk.done.removed.into_iter().for_each(|done| drop(done.send(Ok(()))));
                 continue;
             }
-            match self.wal.submit_freeing(chunk.writes.clone()) {
+            match self.wal.try_submit_freeing(&mut chunk.writes) {
                 Ok(token) => self.in_flight.push_back((token, Instant::now(), chunk.done)),
                 Err(SubmitError::Faulty { group, fault }) => {
                     tracing::error!(%group, %fault, "Raft group stopped: log is corrupt");
@@ -360,6 +363,10 @@ impl Chunk {
 
 /// Splits entries into chunks of at most [`WRITE_BYTES`], and returns each with its size.
 fn split(entries: Vec<Entry>) -> Vec<(Vec<Entry>, usize)> {
+    let bytes = entries.iter().map(Entry::cost).sum();
+    if (1..=WRITE_BYTES).contains(&bytes) {
+        return vec![(entries, bytes)];
+    }
     let mut chunks: Vec<(Vec<Entry>, usize)> = Vec::new();
     for entry in entries {
         let cost = entry.cost();

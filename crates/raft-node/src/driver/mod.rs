@@ -26,6 +26,7 @@ mod spans;
 mod step_down;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 
 use consensus::{GroupId, Index, Message, Multi, NodeId, Output};
 use storage::Wal;
@@ -180,12 +181,17 @@ impl Driver {
         let apply = self.apply.clone();
         let mut inputs = Vec::with_capacity(BATCH_MAX);
         let mut frames = Vec::with_capacity(BATCH_MAX);
+        // These futures outlive an iteration, so that they are registered once. Registering a timer can
+        // also wake another thread.
+        let (mut stopped, mut apply_closed) = (pin!(stop.cancelled()), pin!(apply.closed()));
+        let mut timer = pin!(tokio::time::sleep_until(self.wake_at()));
         loop {
             let (wake, is_apply_full) = (self.wake_at(), !self.apply_backlog.is_empty());
+            timer.as_mut().reset(wake);
             let mut synced = None;
             tokio::select! {
-                () = stop.cancelled() => return,
-                () = apply.closed() => return,
+                () = &mut stopped => return,
+                () = &mut apply_closed => return,
                 changed = durable.changed() => {
                     let now = durable.borrow_and_update().clone();
                     if changed.is_err() || now.failed.is_some() {
@@ -203,10 +209,10 @@ impl Driver {
                     let Ok(permit) = permit else { return };
                     permit.send(self.apply_backlog.pop().expect("the apply backlog is not empty"));
                 }
-                () = tokio::time::sleep_until(wake) => {}
+                () = &mut timer => {}
             }
             self.driver_metrics.note_woken(wake, Instant::now());
-            if !inputs.is_empty() {
+            if !inputs.is_empty() && !self.is_lone_proposal(&inputs) {
                 // Let other ready tasks enqueue their proposals, so that they share this batch.
                 tokio::task::yield_now().await;
                 while inputs.len() < BATCH_MAX
@@ -232,6 +238,14 @@ impl Driver {
             self.update_gauges(now);
             self.flush();
         }
+    }
+
+    /// Returns true for a proposal of a client that has the node to itself, so that no other is about to
+    /// follow. A yield would poll the sockets and wake another thread for nothing.
+    fn is_lone_proposal(&self, inputs: &[Input]) -> bool {
+        matches!(inputs, [Input::Propose(_)])
+            && self.pending.follows_single()
+            && !self.disk.is_writing()
     }
 
     fn now_ms(&self) -> u64 {

@@ -45,6 +45,8 @@ pub(super) struct PendingProposals {
     since: Option<Instant>,
     /// The start time of the previous batch.
     previous_start: Option<Instant>,
+    /// The previous batch had one command.
+    was_single: bool,
     /// The last index of the previous batch in each group that this node leads.
     previous_ends: Vec<(GroupId, Index)>,
     /// The WAL write that was in flight when the first command arrived. Later writes are not
@@ -52,6 +54,13 @@ pub(super) struct PendingProposals {
     awaited_write: Option<IoToken>,
     /// The time at which to check the batch again. `None` while it waits for the disk.
     pub(super) wake: Option<Instant>,
+}
+
+impl PendingProposals {
+    /// Returns true if no command is waiting, and the last one was a batch by itself.
+    pub(super) const fn follows_single(&self) -> bool {
+        self.was_single && self.count == 0
+    }
 }
 
 /// A command that has not been appended or forwarded yet.
@@ -171,10 +180,10 @@ impl Driver {
     }
 
     fn dispatch_batch(&mut self) {
-        let previous_start = Some(Instant::now());
+        let (previous_start, was_single) = (Some(Instant::now()), self.pending.count == 1);
         let pending = std::mem::replace(
             &mut self.pending,
-            PendingProposals { previous_start, ..PendingProposals::default() },
+            PendingProposals { previous_start, was_single, ..PendingProposals::default() },
         );
         if !self.apply_backlog.is_empty() {
             let all = pending.by_group.into_values().flatten();
