@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::headers::{ATTEMPT, EVENT_STREAM, LAST_EVENT_ID};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use chassis::auth::TokenVerifier;
-use chassis::find_header;
 use chassis::long_poll::mark;
 use chassis::proxy::DrainPeriod;
 use http::request::Parts;
@@ -216,28 +216,32 @@ impl Gateway {
         let allowed = if is_chosen { timeouts.total } else { Duration::ZERO };
         // A protocol upgrade is never retried.
         let retries_max = if outbound.upgrade.is_some() { 0 } else { policy.retries };
+        let (mut downstream_retries, mut accepts_event_stream) = (false, false);
+        for (name, value) in &outbound.head.headers {
+            match name.as_str() {
+                ATTEMPT => downstream_retries = true,
+                LAST_EVENT_ID => accepts_event_stream = true,
+                "accept" => {
+                    accepts_event_stream |= value.to_str().is_ok_and(|it| it.contains(EVENT_STREAM))
+                }
+                _ => (),
+            }
+        }
         Plan {
             timeouts,
             retry: retry::Policy { retries_max, ..retry::Policy::default() },
             repeat: outbound.repeat,
-            downstream_retries: find_header(&outbound.head.headers, api::headers::ATTEMPT)
-                .is_some(),
+            downstream_retries,
             selection: policy.selection,
             is_service,
             failure_statuses: outbound.failure_statuses.clone(),
             hedge: policy.hedge,
             is_long_poll: outbound.is_long_poll,
             send_deadline: timeouts.client.is_some()
-                || !(outbound.is_untimed_grpc || accepts_event_stream(&outbound.head)),
+                || !(outbound.is_untimed_grpc || accepts_event_stream),
             idle_timeout: policy.idle_timeout.unwrap_or(self.shared.idle_timeout.max(allowed)),
             reports_endpoint: policy.has_cookie || self.shared.access_log.is_some(),
             drain: Arc::clone(&self.shared.drain),
         }
     }
-}
-
-fn accepts_event_stream(head: &Parts) -> bool {
-    let accept = head.headers.get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok());
-    find_header(&head.headers, api::headers::LAST_EVENT_ID).is_some()
-        || accept.is_some_and(|accept| accept.contains(api::headers::EVENT_STREAM))
 }

@@ -1,5 +1,6 @@
 //! A single attempt: sends the request to one endpoint over a pooled connection.
 
+use std::future::ready;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -8,7 +9,9 @@ use std::time::{Duration, Instant};
 use api::headers::{ATTEMPT, DEADLINE_MS, EVENT_STREAM, GRPC_TIMEOUT};
 use chassis::problem::chain;
 use chassis::sse::Endless;
+use chassis::timer::{timeout_at, without_timer};
 use client::http::NODE_STATE;
+use futures_util::future::Either;
 use h2::Reason;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName, TRANSFER_ENCODING, UPGRADE,
@@ -33,10 +36,10 @@ use crate::message::grpc;
 use crate::message::headers::{text, to_client};
 use crate::message::request_body::{InboundError, OutboundBody};
 use crate::spans::events::{Skipped, not_attempted};
-use crate::upstream::Pick;
 use crate::upstream::address::Address;
 use crate::upstream::pool::http2::{self, Sharing};
 use crate::upstream::pool::{CheckoutError, Connection, Freshness};
+use crate::upstream::{InFlight, Pick};
 
 const ATTEMPT_HEADER: HeaderName = HeaderName::from_static(ATTEMPT);
 const FIRST_ATTEMPT: HeaderValue = HeaderValue::from_static("1");
@@ -150,46 +153,72 @@ pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> Attem
     };
     let is_exclusive = upload.is_incomplete && !call.plan.is_service;
     let sharing = if is_exclusive { Sharing::Exclusive } else { Sharing::Shared };
-    let number = kind.number();
-    let in_flight = pick.endpoint.value.start_attempt();
-    let span = AttemptSpan::start(call, &pick.endpoint, kind);
-    let timer = pick.endpoint.value.peer.begin(&call.head.method);
-    let sent = AtomicBool::new(false);
-    let outcome = {
-        let mut sending = pin!(span.enter(send(call, &pick, number, sharing, start, &sent)));
-        let slow_at = start + remaining.min(SLOW_ATTEMPT);
-        match tokio::time::timeout_at(slow_at.into(), sending.as_mut()).await {
-            Ok(outcome) => outcome,
-            Err(_) => Box::pin(await_slow(call, &pick, start, &sent, sending)).await,
-        }
+    let started = Started {
+        number: kind.number(),
+        start,
+        in_flight: pick.endpoint.value.start_attempt(),
+        span: AttemptSpan::start(call, &pick.endpoint, kind),
+        timer: pick.endpoint.value.peer.begin(&call.head.method),
     };
-    match outcome {
-        Ok((mut response, connection)) => {
-            let (status, span) = (response.status(), span.responded());
-            timer.answered(status.as_u16());
-            let endpoint = Arc::clone(&pick.endpoint);
-            let reusable = !has_two_lengths(&response);
-            let mut exchange = Exchange { connection, reusable, endpoint, in_flight, span };
-            let mut peeked = None;
-            if exchange.span.is_recorded() && status.as_u16() >= 400 {
-                let upstream = call.upstream.name();
-                let record = record_error_response(upstream, &mut response, &mut exchange);
-                peeked = Box::pin(record).await;
+    let conclusion = {
+        let sent = AtomicBool::new(false);
+        let outcome = {
+            let mut sending =
+                pin!(started.span.enter(send(call, &pick, started.number, sharing, start, &sent)));
+            match without_timer((start + remaining).into(), sending.as_mut()).await {
+                Some(outcome) => outcome,
+                None => Box::pin(with_timer(call, &pick, start, &sent, sending)).await,
             }
-            finish_attempt(call, Responded { pick, number, start }, response, peeked, exchange)
-        }
+        };
+        conclude(call, pick, started, outcome)
+    };
+    conclusion.await
+}
+
+/// The measurements of an attempt that has no response yet.
+struct Started {
+    number: u32,
+    start: Instant,
+    in_flight: InFlight,
+    span: AttemptSpan,
+    timer: telemetry::client::Attempt,
+}
+
+/// Reports the outcome of an attempt. Only a recorded error response has to wait, for its first frame.
+/// An `async fn` would reserve space for the response in the future of every attempt.
+fn conclude(
+    call: &Call,
+    pick: Pick,
+    Started { number, start, in_flight, span, timer }: Started,
+    outcome: Result<(Response<Incoming>, Connection), AttemptError>,
+) -> impl Future<Output = AttemptResult> {
+    let (mut response, connection) = match outcome {
+        Ok(responded) => responded,
         Err(error) => {
             timer.failed(error.kind());
             span.fail(call.upstream.name(), &error);
             tracing::debug!(endpoint = %pick.endpoint.key.address.authority, %error, "attempt failed");
             Attribution::of_error(call, start, &error).record(call, pick, || chain(&error));
-            Err(error)
+            return Either::Left(ready(Err(error)));
         }
+    };
+    let (status, span) = (response.status(), span.responded());
+    timer.answered(status.as_u16());
+    let (endpoint, reusable) = (Arc::clone(&pick.endpoint), !has_two_lengths(&response));
+    let mut exchange = Exchange { connection, reusable, endpoint, in_flight, span };
+    let responded = Responded { pick, number, start };
+    if !exchange.span.is_recorded() || status.as_u16() < 400 {
+        return Either::Left(ready(finish_attempt(call, responded, response, None, exchange)));
     }
+    Either::Right(Box::pin(async move {
+        let peeked =
+            record_error_response(call.upstream.name(), &mut response, &mut exchange).await;
+        finish_attempt(call, responded, response, peeked, exchange)
+    }))
 }
 
 /// Waits for an attempt until its deadline, or until the drain period of a shutdown has expired.
-async fn await_slow<T>(
+async fn with_timer<T>(
     call: &Call,
     pick: &Pick,
     start: Instant,
@@ -197,14 +226,18 @@ async fn await_slow<T>(
     mut sending: Pin<&mut impl Future<Output = Result<T, AttemptError>>>,
 ) -> Result<T, AttemptError> {
     let deadline = || call.plan.timeouts.attempt_deadline(start, &call.body.upload());
+    let slow_at = deadline().at().min(start + SLOW_ATTEMPT);
+    if let Some(outcome) = timeout_at(slow_at.into(), sending.as_mut()).await {
+        return outcome;
+    }
     let timed = async {
         loop {
             let until = deadline();
-            match tokio::time::timeout_at(until.at().into(), sending.as_mut()).await {
-                Ok(outcome) => return outcome,
+            match timeout_at(until.at().into(), sending.as_mut()).await {
+                Some(outcome) => return outcome,
                 // The upload has restarted the timeout.
-                Err(_) if deadline() > until => (),
-                Err(_) => {
+                None if deadline() > until => (),
+                None => {
                     pick.endpoint.value.pool.on_timeout(SystemClock.now());
                     return Err(timed_out(call, pick, start, sent.load(Relaxed)));
                 }
@@ -370,7 +403,7 @@ fn set_framing(headers: &mut HeaderMap, request: &Request<OutboundBody>, is_http
 /// chunked encoding, but the connection must not be reused (request smuggling).
 fn has_two_lengths<B>(response: &Response<B>) -> bool {
     let headers = response.headers();
-    headers.contains_key(CONTENT_LENGTH) && headers.contains_key(TRANSFER_ENCODING)
+    headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH)
 }
 
 /// An attempt that has received response headers.

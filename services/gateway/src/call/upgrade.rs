@@ -8,6 +8,7 @@ use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use chassis::chunk_reader::read_chunk;
 use http::header::{CONNECTION, UPGRADE};
 use http::{HeaderValue, Response};
 use hyper::body::Incoming;
@@ -22,8 +23,6 @@ use crate::message::body::{BoxBody, full};
 use crate::message::headers::to_client;
 use crate::message::websocket::{CLOSE_TO_CLIENT, CLOSE_TO_SERVER, Frames};
 
-/// Size of the copy buffer in each direction.
-const CHUNK_BYTES: usize = 16 * 1024;
 /// Time for the peers to close a tunnel that the gateway has ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -128,21 +127,21 @@ impl Tunnel {
         mut to: impl AsyncWrite + Unpin,
         close: &[u8],
     ) {
-        let (mut chunk, mut frames) = (vec![0; CHUNK_BYTES], Frames::default());
+        let mut frames = Frames::default();
         let is_ended = loop {
-            let read = match self.ending.run_until_cancelled(from.read(&mut chunk)).await {
+            let read = match self.ending.run_until_cancelled(read_chunk(&mut from)).await {
                 Some(read) => read,
                 None if frames.missing() == 0 => break true,
                 // A Close frame cannot interrupt another frame.
-                None => (&mut from).take(frames.missing()).read(&mut chunk).await,
+                None => read_chunk((&mut from).take(frames.missing())).await,
             };
-            let Ok(len @ 1..) = read else { break false };
-            self.copied.fetch_add(len as u64, Relaxed);
+            let Some(chunk) = read.ok().filter(|chunk| !chunk.is_empty()) else { break false };
+            self.copied.fetch_add(chunk.len() as u64, Relaxed);
             if self.is_websocket {
-                frames.advance(&chunk[..len]);
+                frames.advance(&chunk);
             }
             // TLS holds back what the socket cannot take at once, until it is flushed.
-            if to.write_all(&chunk[..len]).await.is_err() || to.flush().await.is_err() {
+            if to.write_all(&chunk).await.is_err() || to.flush().await.is_err() {
                 break false;
             }
         };
@@ -152,7 +151,7 @@ impl Tunnel {
         }
         let _ = to.shutdown().await;
         // Unread bytes would turn the close into a reset, which can overtake the Close frame.
-        while is_ended && matches!(from.read(&mut chunk).await, Ok(1..)) {}
+        while is_ended && read_chunk(&mut from).await.is_ok_and(|chunk| !chunk.is_empty()) {}
     }
 
     /// Completes when no bytes were copied in either direction for the idle timeout.

@@ -87,10 +87,8 @@ pub(crate) fn remove_all(headers: &mut HeaderMap, is_match: impl Fn(&HeaderName)
 ///
 /// Every `Connection` header is read. `HeaderMap::remove` would return only the first.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
-    // These common tokens name no header, so they skip the allocation.
-    let names_header = |token: &&str| !matches!(*token, "keep-alive" | "close");
     let named: Vec<HeaderName> = connection_tokens(headers)
-        .filter(names_header)
+        .filter(|token| *token != "close")
         .filter_map(|token| HeaderName::from_bytes(token.as_bytes()).ok())
         .filter(|name| !is_protected(name))
         .collect();
@@ -98,6 +96,27 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
         headers.remove(name);
     }
     remove_all(headers, is_hop_by_hop);
+}
+
+/// Removes `Connection` and `Keep-Alive` if they are the only hop-by-hop headers and name no other
+/// header, as in most messages. Otherwise it changes nothing and returns false.
+fn strip_plain_hop_by_hop(headers: &mut HeaderMap) -> bool {
+    let (mut has_connection, mut has_keep_alive) = (false, false);
+    for (name, value) in &*headers {
+        match name.as_str() {
+            "connection" if value == "keep-alive" || value == "close" => has_connection = true,
+            "keep-alive" => has_keep_alive = true,
+            _ if is_hop_by_hop(name) => return false,
+            _ => (),
+        }
+    }
+    if has_connection {
+        headers.remove(CONNECTION);
+    }
+    if has_keep_alive {
+        headers.remove("keep-alive");
+    }
+    true
 }
 
 fn is_protected(name: &HeaderName) -> bool {
@@ -206,7 +225,7 @@ pub(crate) fn to_upstream(
     pseudonym: &Pseudonym,
     version: Version,
 ) {
-    if headers.keys().any(is_hop_by_hop) {
+    if !strip_plain_hop_by_hop(headers) {
         let te_trailers = accepts_trailers(headers);
         let announced = announced_trailers(headers);
         strip_hop_by_hop(headers);
@@ -263,7 +282,7 @@ fn joined<'a>(lines: impl Iterator<Item = &'a HeaderValue>, separator: &[u8]) ->
 
 /// Converts upstream response headers to downstream response headers.
 pub(crate) fn to_client(headers: &mut HeaderMap) {
-    if !headers.keys().any(is_hop_by_hop) {
+    if strip_plain_hop_by_hop(headers) {
         return;
     }
     let announced = announced_trailers(headers);
@@ -290,15 +309,14 @@ fn announce(headers: &mut HeaderMap, trailers: Vec<HeaderValue>) {
 /// Formats an address as a header value. IPv4 addresses bypass `fmt` for speed.
 fn address_value(address: IpAddr) -> HeaderValue {
     let IpAddr::V4(address) = address else { return text(&address.to_string()) };
-    let mut dotted = Vec::with_capacity("255.255.255.255".len());
+    let (mut dotted, mut len) = ([b'.'; "255.255.255.255".len()], 0);
     let mut number = itoa::Buffer::new();
     for octet in address.octets() {
-        if !dotted.is_empty() {
-            dotted.push(b'.');
-        }
-        dotted.extend_from_slice(number.format(octet).as_bytes());
+        let digits = number.format(octet).as_bytes();
+        dotted[len..len + digits.len()].copy_from_slice(digits);
+        len += digits.len() + 1;
     }
-    HeaderValue::try_from(dotted).expect("an IPv4 address is a valid header value")
+    HeaderValue::from_bytes(&dotted[..len - 1]).expect("an IPv4 address is a valid header value")
 }
 
 /// Converts text that is known to be printable ASCII to a header value.

@@ -84,7 +84,7 @@ impl RequestBody {
     pub(crate) fn attempt(&self) -> Option<OutboundBody> {
         match &self.0 {
             None => Some(OutboundBody(None)),
-            Some(inner) => inner.body.attempt().map(|body| OutboundBody(Some(body))),
+            Some(inner) => inner.body.attempt().map(|body| OutboundBody(Some(Box::new(body)))),
         }
     }
 
@@ -94,8 +94,8 @@ impl RequestBody {
     }
 }
 
-/// The body of one attempt.
-pub(crate) struct OutboundBody(Option<ReplayBody<Inbound>>);
+/// The body of one attempt. It is boxed, because hyper copies a request a dozen times.
+pub(crate) struct OutboundBody(Option<Box<ReplayBody<Inbound>>>);
 
 impl Body for OutboundBody {
     type Data = Bytes;
@@ -106,7 +106,7 @@ impl Body for OutboundBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match &mut self.0 {
-            Some(body) => Pin::new(body).poll_frame(cx),
+            Some(body) => Pin::new(&mut **body).poll_frame(cx),
             None => Poll::Ready(None),
         }
     }

@@ -66,11 +66,11 @@ pub(crate) fn host(
     version: Version,
     headers: &HeaderMap,
 ) -> Result<Target, TargetError> {
-    let lines = headers.get_all(HOST).iter().count();
-    if lines > 1 {
-        return Err(TargetError::HostRepeated { count: lines });
+    let mut lines = headers.get_all(HOST).iter();
+    let line = lines.next();
+    if lines.next().is_some() {
+        return Err(TargetError::HostRepeated { count: 2 + lines.count() });
     }
-    let line = headers.get(HOST);
     if uri.authority().is_none()
         && let Some((line, host)) = line.and_then(|line| Some((line, plain_host(line)?)))
     {

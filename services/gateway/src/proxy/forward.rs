@@ -73,10 +73,9 @@ pub(super) fn prepare(
     let repeat = Repeat::of(&head.method, &head.headers);
     let is_untimed_grpc =
         head.version == Version::HTTP_2 && !forwarding.has_route_timeout && is_grpc(&head.headers);
+    let is_traced = SERVICES.contains(&forwarding.upstream) || telemetry::trace::is_recorded();
     to_upstream(&mut head.headers, &client, &gateway.shared.pseudonym, head.version);
-    if chassis::find_header(&head.headers, api::headers::TRACESTATE).is_some()
-        && (SERVICES.contains(&forwarding.upstream) || telemetry::trace::is_recorded())
-    {
+    if is_traced && chassis::find_header(&head.headers, api::headers::TRACESTATE).is_some() {
         // Drops a `tracestate` that is invalid or belongs to an invalid `traceparent`.
         telemetry::trace::inject(&mut head.headers);
     }

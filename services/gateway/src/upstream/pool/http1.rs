@@ -2,8 +2,7 @@
 //!
 //! hyper requires a connection to be polled while it is active. A dedicated task would be woken for
 //! every request, response and body frame, often on another core. The request therefore polls the
-//! connection itself. An idle connection is not polled at all, and is checked for liveness at
-//! checkout.
+//! connection itself. An idle connection is not polled at all, except by the pool's sweep.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
@@ -93,6 +92,11 @@ impl Http1Connection {
             upgrade.as_mut().poll(cx)
         })
         .await
+    }
+
+    /// Like [`Self::is_ready`], for a connection that was just polled.
+    pub(crate) fn was_ready(&mut self) -> bool {
+        (self.connection.is_some() && self.sender.is_ready()) || self.is_ready()
     }
 
     /// Returns true if the connection can take a request. It cannot if the endpoint closed it, or

@@ -114,6 +114,8 @@ pub(crate) struct PoolStats {
 /// The connections that a checkout may return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Freshness {
+    /// The endpoint may have closed it. hyper then returns the request unwritten, and the caller must
+    /// send it again.
     Any,
     /// Only a connection opened after this time. An older one was just found dead, so others may be
     /// too.
@@ -160,7 +162,7 @@ impl Pool {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Returns the most recently used live connection, or opens a new one.
+    /// Returns the most recently used connection, or opens a new one.
     pub(crate) async fn checkout(
         &self,
         freshness: Freshness,
@@ -292,8 +294,8 @@ impl Pool {
                 idle.clear();
                 return None;
             }
-            let mut pooled = idle.pop()?;
-            if now < pooled.expires_at && pooled.open.connection.is_ready() {
+            let pooled = idle.pop()?;
+            if now < pooled.expires_at {
                 return Some(pooled);
             }
         }
@@ -427,7 +429,7 @@ impl Connection {
         // An HTTP/2 connection never leaves the pool.
         let Transport::Http1(mut open) = transport else { return };
         let is_usable = open.connection.many_headers || !pool.inner.many_headers.load(Relaxed);
-        if is_usable && open.connection.is_ready() {
+        if is_usable && open.connection.was_ready() {
             pool.put_idle(IdleConnection { open, expires_at, since: now });
         }
     }
