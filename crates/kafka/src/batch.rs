@@ -179,7 +179,7 @@ impl BatchWriter {
     /// Preallocates `bytes` for the batches.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
-        Self { writer: Writer { bytes: Vec::with_capacity(bytes), version: 0 }, open: None }
+        Self { writer: Writer::new(Vec::with_capacity(bytes), 0), open: None }
     }
 
     /// Appends a record, unless the batches would then have more than `max_bytes`.

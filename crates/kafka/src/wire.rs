@@ -154,9 +154,34 @@ impl<'a> Reader<'a> {
 pub(crate) struct Writer {
     pub(crate) bytes: Vec<u8>,
     pub(crate) version: i16,
+    /// Fields that are not copied, with their positions in `bytes`.
+    shared: Vec<(usize, Bytes)>,
 }
 
 impl Writer {
+    pub(crate) const fn new(bytes: Vec<u8>, version: i16) -> Self {
+        Self { bytes, version, shared: Vec::new() }
+    }
+
+    /// Writes bytes without a length, and without copying them.
+    pub(crate) fn shared(&mut self, bytes: &Bytes) -> &mut Self {
+        self.shared.push((self.bytes.len(), bytes.clone()));
+        self
+    }
+
+    /// Sets the length in the first four bytes, and returns the parts of the message in order.
+    pub(crate) fn into_frame(mut self) -> Vec<Bytes> {
+        let len = self.bytes.len() + self.shared.iter().map(|(_, it)| it.len()).sum::<usize>();
+        self.bytes[..4].copy_from_slice(&((len - 4) as u32).to_be_bytes());
+        let (own, mut parts, mut from) = (Bytes::from(self.bytes), Vec::new(), 0);
+        for (at, shared) in self.shared {
+            parts.extend([own.slice(from..at), shared]);
+            from = at;
+        }
+        parts.push(own.slice(from..));
+        parts
+    }
+
     /// Writes fields that exist from `version` on.
     pub(crate) fn since(
         &mut self,

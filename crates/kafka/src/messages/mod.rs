@@ -207,10 +207,11 @@ pub fn decode(frame: &Bytes) -> Result<(Header, Request), DecodeError> {
 }
 
 impl Header {
-    /// Encodes the response to this request, with its length prefix.
+    /// Encodes the response to this request, with its length prefix. Fetched batches are separate parts,
+    /// so that they are not copied.
     #[must_use]
-    pub fn encode(&self, response: &Response) -> Vec<u8> {
-        let mut writer = Writer { bytes: Vec::new(), version: self.version };
+    pub fn encode(&self, response: &Response) -> Vec<Bytes> {
+        let mut writer = Writer::new(Vec::new(), self.version);
         let out = writer.i32(0).i32(self.correlation_id);
         match response {
             Response::ApiVersions => cluster::write_api_versions(out),
@@ -252,8 +253,7 @@ impl Header {
                 out.throttle(0).array(results, |out, (it, result)| out.resource(it, result))
             }
         };
-        writer.set_len(0);
-        writer.bytes
+        writer.into_frame()
     }
 }
 
@@ -328,7 +328,7 @@ mod tests {
     #[test]
     fn newer_api_versions_request_gets_error_in_layout_of_version_0() {
         let (header, _) = decode(&frame(API_VERSIONS, 9, &[0xff])).unwrap();
-        let response = header.encode(&Response::ApiVersions);
+        let response = header.encode(&Response::ApiVersions).concat();
         assert_eq!(response[4..14], [0, 0, 0, 7, 0, 35, 0, 0, 0, 26]);
         assert_eq!(response.len(), 14 + 6 * APIS.len());
         let unsupported = DecodeError::Unsupported { key: 1, version: 12 };

@@ -71,8 +71,6 @@ pub(super) fn write_fetch<'a>(
     results: &Topics<Result<Fetched, Error>>,
 ) -> &'a mut Writer {
     let len = |batches: &[Bytes]| batches.iter().map(Bytes::len).sum::<usize>();
-    let fetched = results.iter().flat_map(|(_, it)| it).filter_map(|(_, it)| it.as_ref().ok());
-    out.bytes.reserve(fetched.map(|it| len(&it.batches) + 300).sum());
     out.throttle(0).since(7, |it| it.i16(0).i32(0));
     out.topics(results, |out, result| {
         let failed = Fetched { start: -1, end: -1, batches: Vec::new() };
@@ -80,7 +78,7 @@ pub(super) fn write_fetch<'a>(
         // Without transactions, the last stable offset is the end, and none is aborted.
         out.code(result).i64(*end).i64(*end).since(5, |it| it.i64(*start)).len(0);
         out.since(11, |it| it.i32(-1)).len(len(batches));
-        batches.iter().fold(out, |out, batch| out.raw(batch))
+        batches.iter().fold(out, |out, batch| out.shared(batch))
     })
 }
 

@@ -54,7 +54,7 @@ pub(super) fn messages(
         }
     }
     // The content type of an event in binary mode describes its data, so NDJSON is not a batch.
-    if !is_batch(request) || request.contains_key("ce-specversion") {
+    if !is_ndjson(&defaults.content_type) || request.contains_key("ce-specversion") {
         let mut message = NewMessage { body, ..defaults };
         // An event may have no data.
         if !cloudevents::binary(&mut message)? && !compacted {
@@ -153,6 +153,9 @@ pub(super) fn scoped_idempotency_key(
 
 /// Parses the headers of an idempotent producer, if present.
 pub(super) fn producer(request: &HeaderMap) -> Result<Option<Producer>, Problem> {
+    if !request.keys().any(|name| name.as_str().starts_with("x-producer-")) {
+        return Ok(None);
+    }
     let id = text(request, headers::PRODUCER_ID)?;
     let epoch: Option<u64> = number(request, headers::PRODUCER_EPOCH)?;
     let seq = number(request, headers::PRODUCER_SEQ)?;
@@ -394,5 +397,9 @@ fn number<N: std::str::FromStr>(request: &HeaderMap, name: &str) -> Result<Optio
 
 fn is_batch(request: &HeaderMap) -> bool {
     let content_type = request.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    content_type.is_some_and(|text| essence(text).eq_ignore_ascii_case(headers::NDJSON))
+    content_type.is_some_and(is_ndjson)
+}
+
+fn is_ndjson(content_type: &str) -> bool {
+    essence(content_type).eq_ignore_ascii_case(headers::NDJSON)
 }

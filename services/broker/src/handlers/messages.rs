@@ -22,7 +22,7 @@ use messaging::ids::Name;
 use serde::Deserialize;
 
 use super::params::{BinaryPayload, JsonPayload, TopicParam};
-use super::{incoming, node_header, position, settings, trace_headers};
+use super::{incoming, node_header, position, settings, stored_response};
 use crate::broker::Broker;
 use crate::delivery::long_poll::WaitLimit;
 use crate::topics::fanout::PartitionEvents;
@@ -127,8 +127,9 @@ pub(super) async fn publish(
         producer: incoming::producer(&request)?,
     };
     let (result, served_by) = broker.topics.publish(&topic, batch).await;
-    let response = result.map(publish_response).map_err(Problem::from).into_response();
-    Ok(node_header::set(response, &served_by))
+    let mut response = result.map_or_else(|it| Problem::from(it).into_response(), publish_response);
+    node_header::set(&mut response, &served_by);
+    Ok(response)
 }
 
 fn publish_response(Receipt { appended, repeated, creator }: Receipt) -> Response {
@@ -139,12 +140,11 @@ fn publish_response(Receipt { appended, repeated, creator }: Receipt) -> Respons
         last: it.first + it.count - 1,
     });
     let appended: Vec<_> = appended.collect();
-    let response = (trace_headers(creator), Json(appended));
     let Some(highest_seq) = repeated else {
-        return (StatusCode::CREATED, response).into_response();
+        return stored_response(StatusCode::CREATED, creator, appended);
     };
-    let seq = [(HeaderName::from_static(headers::PRODUCER_SEQ), HeaderValue::from(highest_seq))];
-    (StatusCode::OK, seq, response).into_response()
+    let seq = [(headers::PRODUCER_SEQ, HeaderValue::from(highest_seq))];
+    (seq, stored_response(StatusCode::OK, creator, appended)).into_response()
 }
 
 /// The query of [`read`], whose OpenAPI description explains the parameters.

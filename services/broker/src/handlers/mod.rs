@@ -39,11 +39,13 @@ use api::broker::{
     TOPIC_MESSAGES,
 };
 use axum::Router;
-use axum::response::IntoResponseParts;
+use axum::response::{IntoResponse as _, Response};
+use chassis::extract::Json;
 use chassis::{FastPath, RouteTable};
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use messaging::catalog::Changed;
 use messaging::ids::Millis;
+use serde::Serialize;
 use tower::layer::layer_fn;
 use utoipa::OpenApi as _;
 use utoipa::openapi::OpenApi;
@@ -159,13 +161,21 @@ const fn put_status(changed: Changed) -> StatusCode {
     }
 }
 
-/// Response headers with the creation context of the published messages, for the client to link to.
-fn trace_headers(creator: Creator) -> impl IntoResponseParts {
-    let header = |name, value: String| {
-        Some([(HeaderName::from_static(name), HeaderValue::try_from(value).ok()?)])
-    };
-    let tracestate = creator.tracestate.and_then(|state| header(api::headers::TRACESTATE, state));
-    (header(api::headers::TRACEPARENT, creator.traceparent), tracestate)
+/// The response to a publish or send. Its headers have the creation context of the messages, for the
+/// client to link to.
+fn stored_response(status: StatusCode, creator: Creator, body: impl Serialize) -> Response {
+    const TRACEPARENT: HeaderName = HeaderName::from_static(api::headers::TRACEPARENT);
+    const TRACESTATE: HeaderName = HeaderName::from_static(api::headers::TRACESTATE);
+    let mut response = Json(body).into_response();
+    *response.status_mut() = status;
+    for (name, value) in
+        [(TRACEPARENT, Some(creator.traceparent)), (TRACESTATE, creator.tracestate)]
+    {
+        if let Some(Ok(value)) = value.map(HeaderValue::try_from) {
+            response.headers_mut().insert(name, value);
+        }
+    }
+    response
 }
 
 fn age_seconds(broker: &Broker, since: Option<Millis>) -> Option<f64> {

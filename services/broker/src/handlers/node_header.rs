@@ -13,14 +13,15 @@ use http::{HeaderName, HeaderValue};
 use std::convert::Infallible;
 use tower::{Service, service_fn};
 
+const NODE: HeaderName = HeaderName::from_static(api::headers::NODE);
+
 /// Sets the header if exactly one broker served the request.
-pub(super) fn set(mut response: Response, served_by: &ServedBy) -> Response {
+pub(super) fn set(response: &mut Response, served_by: &ServedBy) {
     if let ServedBy::One(name) = served_by
         && let Ok(name) = HeaderValue::from_str(name)
     {
-        response.headers_mut().insert(HeaderName::from_static(api::headers::NODE), name);
+        response.headers_mut().insert(NODE, name);
     }
-    response
 }
 
 /// Router middleware that runs each request in a [`served_by::scope`] and sets the header from it.
@@ -46,6 +47,7 @@ impl<H: Handler<T, S>, T, S> Handler<T, S> for WithNodeHeader<H> {
 }
 
 async fn scoped(handler: impl Future<Output = Response>) -> Response {
-    let (response, served_by) = served_by::scope(handler).await;
-    set(response, &served_by)
+    let (mut response, served_by) = served_by::scope(handler).await;
+    set(&mut response, &served_by);
+    response
 }

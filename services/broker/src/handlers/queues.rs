@@ -23,7 +23,7 @@ use super::authz::{may_redrive, may_send_to};
 use super::messages::PublishQuery;
 use super::params::{BinaryPayload, DeliveryHeaders, JsonPayload, QueueParam};
 use super::placement::placements;
-use super::{age_seconds, incoming, put_status, redrives, settings, trace_headers};
+use super::{age_seconds, incoming, put_status, redrives, settings, stored_response};
 use crate::broker::Broker;
 use crate::directory::QueueHandle;
 use crate::queues::send::Batch;
@@ -172,7 +172,7 @@ pub(super) async fn send(
         ids: stored.iter().map(|reply| reply.id.0.to_string()).collect(),
         deduplicated: stored.iter().filter(|reply| reply.duplicate).count() as u64,
     };
-    Ok((StatusCode::CREATED, trace_headers(creator), Json(sent)).into_response())
+    Ok(stored_response(StatusCode::CREATED, creator, sent))
 }
 
 /// Redrive a batch of dead letters

@@ -3,19 +3,22 @@
 //! The reader proposes each batch without waiting for its commit, so a producer can pipeline. Every
 //! other request runs when the writer reaches it.
 
+use std::io;
+use std::mem::take;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut as _, Bytes};
+use bytes::{Buf as _, BufMut as _, Bytes};
 use chassis::budget::{Charge, SMALL_BYTES};
+use chassis::chunk_reader::ChunkReader;
 use chassis::{Caller, RawStream};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use kafka::messages::{self, Request, Response};
 use kafka::{Error, ErrorCode};
 use telemetry::trace::WithContext as _;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, BufWriter, ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -36,9 +39,12 @@ const BUDGET_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// A frame's buffer starts with this size, and then doubles as its bytes arrive.
 const FIRST_READ_BYTES: usize = 128 << 10;
 
+/// Responses are collected up to this size, so that those that are ready together share one write.
+const WRITE_BYTES: usize = 8 << 10;
+
 type Stream = Box<dyn RawStream>;
 /// Resolves to the bytes to send, or to `None` if the connection must close.
-type Pending = BoxFuture<'static, Option<Vec<u8>>>;
+type Pending = BoxFuture<'static, Option<Vec<Bytes>>>;
 
 pub(super) async fn serve(server: Arc<Server>, stream: Stream, address: SocketAddr) {
     struct Counted(telemetry::metrics::Gauge);
@@ -52,7 +58,7 @@ pub(super) async fn serve(server: Arc<Server>, stream: Stream, address: SocketAd
     let ((input, output), (sender, queue)) =
         (tokio::io::split(stream), mpsc::channel(MAX_IN_FLIGHT));
     let mut reader = Reader {
-        input: BufReader::new(input),
+        input: ChunkReader::new(input),
         client: Client {
             server: server.clone(),
             address,
@@ -71,7 +77,7 @@ pub(super) async fn serve(server: Arc<Server>, stream: Stream, address: SocketAd
         sleep(CLOSE_TIMEOUT).await;
     };
     let writing = async {
-        write(&server, BufWriter::new(output), queue).await;
+        write(&server, output, queue).await;
         sleep(CLOSE_TIMEOUT).await;
     };
     tokio::select! {
@@ -80,33 +86,56 @@ pub(super) async fn serve(server: Arc<Server>, stream: Stream, address: SocketAd
     }
 }
 
-async fn write(
-    server: &Server,
-    mut output: BufWriter<WriteHalf<Stream>>,
-    mut queue: mpsc::Receiver<Pending>,
-) {
-    let limit = server.transfer_timeout;
+async fn write(server: &Server, stream: WriteHalf<Stream>, mut queue: mpsc::Receiver<Pending>) {
+    let (limit, mut output) = (server.transfer_timeout, Output { stream, unsent: Vec::new() });
     loop {
         let mut next = Box::pin(async { queue.recv().await?.await });
-        let bytes = match (&mut next).now_or_never() {
-            Some(bytes) => bytes,
-            // Responses that are ready together share one write.
+        let parts = match (&mut next).now_or_never() {
+            Some(parts) => parts,
             None if matches!(timeout(limit, output.flush()).await, Ok(Ok(()))) => next.await,
             None => return,
         };
-        let Some(bytes) = bytes else { break };
+        let Some(parts) = parts else { break };
         let mut charge = server.budget.charge();
-        if charge.wait_for(bytes.len() as u64).await.is_err()
-            || !matches!(timeout(limit, output.write_all(&bytes)).await, Ok(Ok(())))
+        if charge.wait_for(parts.iter().map(|part| part.len() as u64).sum()).await.is_err()
+            || !matches!(timeout(limit, output.write(parts)).await, Ok(Ok(())))
         {
             return;
         }
     }
-    let _ = timeout(limit, output.shutdown()).await;
+    let _ =
+        timeout(limit, async { output.flush().await.and(output.stream.shutdown().await) }).await;
+}
+
+/// A buffered writer that has no buffer after a flush.
+struct Output {
+    stream: WriteHalf<Stream>,
+    unsent: Vec<u8>,
+}
+
+impl Output {
+    async fn write(&mut self, parts: Vec<Bytes>) -> io::Result<()> {
+        for part in parts {
+            match self.unsent.len() + part.len() <= WRITE_BYTES {
+                true => self.unsent.extend_from_slice(&part),
+                false => {
+                    self.stream
+                        .write_all_buf(&mut Bytes::from(take(&mut self.unsent)).chain(part))
+                        .await?
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        self.stream.write_all(&take(&mut self.unsent)).await?;
+        self.stream.flush().await
+    }
 }
 
 struct Reader {
-    input: BufReader<ReadHalf<Stream>>,
+    input: ChunkReader<ReadHalf<Stream>>,
     client: Client,
     sasl: Sasl,
     producer: Producer,
@@ -182,10 +211,10 @@ impl Reader {
         &mut self,
         frame: Bytes,
         mut charge: Charge,
-    ) -> Result<Pending, (Error, Option<Vec<u8>>)> {
+    ) -> Result<Pending, (Error, Option<Vec<Bytes>>)> {
         if self.sasl == Sasl::AwaitsFrame {
             self.client.authenticate(&mut self.sasl, &frame).map_err(|error| (error, None))?;
-            return Ok(Box::pin(ready(Some(vec![0; 4]))));
+            return Ok(Box::pin(ready(Some(vec![Bytes::from_static(&[0; 4])]))));
         }
         let invalid = |error| (ErrorCode::InvalidRequest.with(error), None);
         let ((header, request), started) =

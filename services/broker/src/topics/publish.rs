@@ -379,16 +379,23 @@ fn split(
     creator: &Creator,
 ) -> Vec<Part> {
     let partitions = topic.partition_count();
-    let part = |partition| Part { partition, records: Records::default(), keys: Vec::new() };
-    let mut parts: Vec<_> = (0..partitions).map(part).collect();
+    let mut parts: Vec<Part> = Vec::with_capacity(messages.len().min(partitions as usize));
     // Keys spread the messages over the partitions. Messages without one all go to the same.
     let bytes: usize = messages.iter().map(NewMessage::size_hint).sum();
     let is_keyed = messages.iter().any(|message| message.key.is_some());
-    let capacity = if is_keyed { bytes / messages.len().min(parts.len()) } else { bytes };
+    let capacity = if is_keyed { bytes / messages.len().min(partitions as usize) } else { bytes };
     for message in messages {
         let partition = partition_of(topic, &message).unwrap_or(keyless);
         let (envelope, body) = message.envelope(creator);
-        let Part { records, keys, .. } = &mut parts[partition as usize];
+        let at =
+            parts.binary_search_by_key(&partition, |part| part.partition).unwrap_or_else(|at| {
+                parts.insert(
+                    at,
+                    Part { partition, records: Records::with_capacity(capacity), keys: Vec::new() },
+                );
+                at
+            });
+        let Part { records, keys, .. } = &mut parts[at];
         if topic.entry.compacted {
             keys.extend(
                 envelope
@@ -397,11 +404,7 @@ fn split(
                     .map(|key| compaction_key(&key_bytes(key, &envelope.attributes))),
             );
         }
-        if records.is_empty() {
-            *records = Records::with_capacity(capacity);
-        }
         records.push(&envelope, &body);
     }
-    parts.retain(|part| !part.records.is_empty());
     parts
 }
