@@ -135,8 +135,8 @@ impl Command {
 
     /// Estimates the encoded size, to avoid reallocating the buffer.
     fn size_hint(&self) -> usize {
-        /// Typical size of a change's lengths, expiry and content type.
-        const OVERHEAD: usize = 32;
+        /// Enough for the lengths, expiry and content type of most changes.
+        const OVERHEAD: usize = 48;
         match self {
             Self::Found { .. } | Self::Begin | Self::Digest { .. } => OVERHEAD,
             Self::Write { changes } => changes.iter().map(|change| OVERHEAD + change.size()).sum(),

@@ -96,7 +96,8 @@ impl Position {
     #[must_use]
     pub fn text(self) -> String {
         let (mut epoch, mut index) = (itoa::Buffer::new(), itoa::Buffer::new());
-        [epoch.format(self.epoch), ":", index.format(self.index)].concat()
+        let (epoch, index) = (epoch.format(self.epoch), index.format(self.index));
+        String::with_capacity(epoch.len() + 1 + index.len()) + epoch + ":" + index
     }
 }
 

@@ -21,6 +21,7 @@ mod slots;
 
 use std::collections::VecDeque;
 use std::future::ready;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -156,10 +157,19 @@ impl Driver {
         let mut proposals = Vec::with_capacity(BURST_MAX);
         // A primary starts its epoch first.
         self.execute_effects(&stop).await?;
+        // These futures outlive an iteration, so that they are registered once. Registering a timer can
+        // also wake another thread.
+        let (mut stopped, mut batch_timer) =
+            (pin!(stop.cancelled()), pin!(sleep_until(self.last_batch_at)));
         loop {
             let (is_accepting, is_idle) = (self.accepts_proposals(), proposals.is_empty());
+            if self.is_batch_delayed
+                && batch_timer.deadline() != self.last_batch_at + APPLY_INTERVAL
+            {
+                batch_timer.as_mut().reset(self.last_batch_at + APPLY_INTERVAL);
+            }
             tokio::select! {
-                () = stop.cancelled() => return Ok(()),
+                () = &mut stopped => return Ok(()),
                 _ = self.durable.changed() => (),
                 () = ready(()), if is_accepting && !is_idle => (),
                 received = self.writes.recv_many(&mut proposals, BURST_MAX), if is_accepting && is_idle => {
@@ -173,7 +183,7 @@ impl Driver {
                     }
                 }
                 result = self.apply_results.recv() => self.on_apply_result(result.ok_or(DriverError::EngineGone)?)?,
-                () = sleep_until(self.last_batch_at + APPLY_INTERVAL), if self.is_batch_delayed => (),
+                () = &mut batch_timer, if self.is_batch_delayed => (),
                 _ = ticks.tick() => self.tick()?,
             }
             self.drain_ready_events(&mut burst)?;
@@ -478,11 +488,11 @@ impl Driver {
     /// its primary has accepted to reach the deletes that follow.
     async fn submit_when_ready(
         &mut self,
-        writes: Vec<storage::Write>,
+        mut writes: Vec<storage::Write>,
         stop: &CancellationToken,
     ) -> Result<storage::IoToken> {
         loop {
-            match self.log.wal().submit_freeing(writes.clone()) {
+            match self.log.wal().try_submit_freeing(&mut writes) {
                 Err(SubmitError::QueueFull | SubmitError::DiskFull) if !stop.is_cancelled() => {
                     self.wait_for_log().await?;
                 }

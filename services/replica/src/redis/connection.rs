@@ -15,6 +15,7 @@ use std::time::Duration;
 use api::auth::Role;
 use bytes::BytesMut;
 use chassis::budget::Charge;
+use chassis::chunk_reader::{CHUNK_BYTES, poll_chunk};
 use chassis::{Caller, RawStream};
 use futures_util::future::{Either, pending};
 use redis::{Access, Batch, Error, Member, Node, Protocol, Reply, Session, Topology};
@@ -28,8 +29,8 @@ use super::Server;
 const READ_BYTES: usize = 4 << 10;
 /// The size of the input at which its commands run, although more may have arrived.
 const PIPELINE_BYTES: usize = 512 << 10;
-/// An empty buffer is released if it is larger than this.
-const KEPT_BYTES: usize = 16 << 10;
+/// The limit on both the requests and the replies of a client that has not authenticated.
+const UNAUTHENTICATED_BYTES: usize = 32 << 10;
 /// No command runs while this many bytes of replies wait for the client.
 const MAX_OUTPUT_BYTES: usize = 1 << 20;
 /// The connection stops reading when this many bytes of requests wait.
@@ -199,7 +200,7 @@ impl Connection {
 
     /// A client without a token must not be able to exhaust the memory budget.
     const fn limit(&self, bytes: usize) -> usize {
-        if self.session.is_authenticated() { bytes } else { 2 * KEPT_BYTES }
+        if self.session.is_authenticated() { bytes } else { UNAUTHENTICATED_BYTES }
     }
 
     fn next_batch(&mut self) -> Option<(Arc<Batch>, usize)> {
@@ -213,7 +214,7 @@ impl Connection {
 
     /// Prepares the input buffer, and returns whether the budget allows a read.
     fn reserve(&mut self) -> bool {
-        if self.input.is_empty() && self.input.try_reclaim(KEPT_BYTES) {
+        if self.input.is_empty() {
             self.input = BytesMut::new();
         }
         let held = self.session.bytes() + self.output.len();
@@ -221,6 +222,7 @@ impl Connection {
         let may_read = self.input.len() < self.limit(MAX_INPUT_BYTES)
             && self.charge.resize((held + 2 * self.input.len()) as u64).is_ok();
         match may_read {
+            true if self.input.is_empty() => (),
             true => self.input.reserve(READ_BYTES),
             false => _ = self.charge.try_overdraw((held + self.input.capacity()) as u64),
         }
@@ -268,17 +270,26 @@ impl Connection {
     /// Reads what has arrived of a pipeline, so that its commands share a log entry.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut result = Poll::Pending;
-        while let Poll::Ready(len) =
-            poll_read_buf(Pin::new(&mut self.stream), context, &mut self.input)
-        {
-            (self.has_input_ended, result) = (len? == 0, Poll::Ready(Ok(())));
-            let may_have_more =
-                self.input.len() == self.input.capacity() && self.session.is_authenticated();
+        while let Poll::Ready(read) = self.poll_read(context) {
+            let (len, is_full) = read?;
+            (self.has_input_ended, result) = (len == 0, Poll::Ready(Ok(())));
+            let may_have_more = is_full && self.session.is_authenticated();
             if !may_have_more || self.input.len() >= PIPELINE_BYTES || !self.reserve() {
                 break;
             }
         }
         result
+    }
+
+    /// Returns the number of bytes read, and true if there was no room for more. A connection has no
+    /// buffer between two requests.
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<(usize, bool)>> {
+        if self.input.is_empty() {
+            self.input = ready!(poll_chunk(&mut self.stream, context))?.into();
+            return Poll::Ready(Ok((self.input.len(), self.input.len() == CHUNK_BYTES)));
+        }
+        let len = ready!(poll_read_buf(Pin::new(&mut self.stream), context, &mut self.input))?;
+        Poll::Ready(Ok((len, self.input.len() == self.input.capacity())))
     }
 
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -294,9 +305,7 @@ impl Connection {
             }
         }
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
-        self.output.clear();
-        self.output.shrink_to(KEPT_BYTES);
-        self.written = 0;
+        (self.output, self.written) = (Vec::new(), 0);
         Poll::Ready(Ok(()))
     }
 

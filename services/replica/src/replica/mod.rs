@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 
 use chassis::clock::Clock;
 use chassis::progress::Progress;
+use chassis::timer::timeout_at;
 use replication::ack::count;
 use replication::slots::GroupTag;
 use replication::{AckLevel, Index, Position};
 use tokio::sync::{mpsc, watch};
-use tokio::time::timeout_at;
 
 use crate::config::Settings;
 use crate::driver::{Input, Proposal};
@@ -161,7 +161,7 @@ impl ReplicaHandle {
         ack: AckLevel,
         deadline: Instant,
     ) -> Result<WriteReceipt, WriteError> {
-        let acked = timeout_at(deadline.into(), pending.acked).await.map(Result::ok).ok().flatten();
+        let acked = timeout_at(deadline.into(), pending.acked).await.and_then(Result::ok);
         let acked = acked.transpose()?;
         let Some(accepted) = pending.accepted.get() else {
             return Err(WriteError::Indeterminate { position: None, applied: false, acked: 0 });
@@ -216,7 +216,7 @@ impl ReplicaHandle {
         };
         let mut views = self.shared.view.clone();
         let decided = views.wait_for(|view| position.index <= view.commit || !is_in_history(view));
-        let survived = match timeout_at(deadline.into(), decided).await {
+        let survived = match tokio::time::timeout_at(deadline.into(), decided).await {
             Ok(Ok(view)) => is_in_history(&view),
             Ok(Err(_)) | Err(_) => false,
         };

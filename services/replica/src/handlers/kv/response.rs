@@ -36,7 +36,7 @@ pub(super) fn json_body(value: &impl serde::Serialize) -> Bytes {
 
 /// Formats a version as an entity tag.
 pub(super) fn quoted(version: &str) -> Bytes {
-    ["\"", version, "\""].concat().into()
+    (String::with_capacity(version.len() + 2) + "\"" + version + "\"").into()
 }
 
 /// Sets a header without copying its value. A value that is not valid in a header is omitted.

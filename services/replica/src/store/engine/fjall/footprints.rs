@@ -1,11 +1,10 @@
 //! Finds the footprints of the records that a batch replaces, in a cache or with parallel reads.
 
-use std::collections::HashMap;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
-use bytes::Bytes;
+use foldhash::{HashMap, HashMapExt as _};
 use replication::command::Record;
 use replication::digest::Digest;
 
@@ -25,7 +24,8 @@ const READS_PER_THREAD: usize = 128;
 /// and reading it costs more than the write.
 #[derive(Default)]
 pub(super) struct FootprintCache {
-    keys: HashMap<Bytes, Option<Footprint>>,
+    /// The keys are copies, because a slice of an entry would keep its value in memory too.
+    keys: HashMap<Box<[u8]>, Option<Footprint>>,
     bytes: usize,
 }
 
@@ -59,8 +59,8 @@ impl FootprintCache {
     pub(super) fn update(&mut self, batch: &Batch<'_>) {
         for (key, net) in &batch.changes {
             let footprint = net.new.map(|(_, footprint)| footprint);
-            if self.keys.insert((*key).clone(), footprint).is_none() {
-                self.bytes += key.len() + size_of::<(Bytes, Option<Footprint>)>();
+            if self.keys.insert(key[..].into(), footprint).is_none() {
+                self.bytes += key.len() + size_of::<(Box<[u8]>, Option<Footprint>)>();
             }
         }
         if self.bytes > CACHE_BYTES {
@@ -97,6 +97,7 @@ fn read_in_parallel<T: Send>(
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use replication::{Head, Position};
