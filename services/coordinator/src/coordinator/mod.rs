@@ -526,16 +526,17 @@ impl Coordinator {
     /// Appends an encoded command to the log and waits until it has been applied.
     async fn replicate(&self, encoded: Bytes, space: SpaceUse) -> Result<Outcome, Failure> {
         let group = &self.inner.group;
-        let proposed = async {
+        let proposed = std::pin::pin!(async {
             match space {
                 SpaceUse::Frees => group.propose_freeing(encoded).await,
                 SpaceUse::Grows if !self.has_disk_space() => Err(ProposeError::DiskFull),
                 SpaceUse::Grows | SpaceUse::Little => group.propose(encoded).await,
             }
-        };
-        let outcome = match tokio::time::timeout(COMMAND_TIMEOUT, proposed).await {
-            Ok(applied) => applied.map(|applied| applied.reply).map_err(Failure::from),
-            Err(_elapsed) => Err(Failure::Indeterminate),
+        });
+        let deadline = tokio::time::Instant::now() + COMMAND_TIMEOUT;
+        let outcome = match chassis::timer::timeout_at(deadline, proposed).await {
+            Some(applied) => applied.map(|applied| applied.reply).map_err(Failure::from),
+            None => Err(Failure::Indeterminate),
         };
         if outcome.is_err() {
             self.inner.metrics.proposals_failed.inc();

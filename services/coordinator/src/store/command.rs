@@ -216,10 +216,12 @@ impl Command {
 
     #[must_use]
     pub fn encode(&self, stamp: Stamp, caller: Caller) -> Bytes {
-        let buffer = vec![self.version()];
-        postcard::to_extend(&(stamp, caller, self), buffer)
-            .expect("serializing a command cannot fail")
-            .into()
+        let entry = (stamp, caller, self);
+        // Measuring costs less than growing the buffer, and the log's cache keeps no spare capacity.
+        let len = postcard::serialize_with_flavor(&entry, postcard::ser_flavors::Size::default());
+        let mut buffer = Vec::with_capacity(1 + len.unwrap_or(0));
+        buffer.push(self.version());
+        postcard::to_extend(&entry, buffer).expect("serializing a command cannot fail").into()
     }
 
     /// Returns the command version that a member must support to apply `bytes`, or 0 if every

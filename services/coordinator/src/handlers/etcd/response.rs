@@ -24,8 +24,8 @@ use super::protocol::Protocol;
 use super::{EtcdError, cors, require_leader};
 use crate::store::Revision;
 
-/// Initial buffer size, which is enough for most responses.
-const BODY_CAPACITY: usize = 1024;
+/// Initial buffer size, which is enough for the responses to most writes.
+const BODY_CAPACITY: usize = 256;
 
 /// The encoded response of a unary call whose message is a `T`.
 pub(super) struct Reply<T>(Response, PhantomData<fn() -> T>);
