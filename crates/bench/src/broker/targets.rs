@@ -12,9 +12,9 @@ use crate::target::{Target, at_least, zero};
 
 const ONE_NODE_RATE: f64 = 30_000.0;
 /// Rate of single publishes on one node, relative to Redis.
-const REDIS_RATIO: f64 = 1.2;
+const REDIS_RATIO: f64 = 0.9;
 /// Latency of accepted batches of 100 messages of 1 KiB.
-const LARGE_BATCH_P99_MS: f64 = 250.0;
+const LARGE_BATCH_P99_MS: f64 = 200.0;
 const CYCLE_RATIO: f64 = 3.0;
 /// Publish rate with many topics, relative to one topic.
 const TOPICS_RATIO: f64 = 0.7;
@@ -141,12 +141,12 @@ mod tests {
     }
 
     #[test]
-    fn redis_target_is_higher_only_for_single_messages() {
+    fn redis_target_is_lower_only_for_single_messages() {
         let rates = |quartet| [(System::Quartet, quartet), (System::Redis, 100.0)];
         let single = PublishCase { size: 1_024, ..SINGLE };
-        assert_eq!(with_rates(single, &rates(120.0)), [true]);
-        assert_eq!(with_rates(single, &rates(119.0)), [false]);
-        assert_eq!(with_rates(PublishCase { batch: 100, ..SINGLE }, &rates(100.0)), [true]);
+        assert_eq!(with_rates(single, &rates(90.0)), [true]);
+        assert_eq!(with_rates(single, &rates(89.0)), [false]);
+        assert_eq!(with_rates(PublishCase { batch: 100, ..SINGLE }, &rates(99.0)), [false]);
     }
 
     #[test]
@@ -171,7 +171,7 @@ mod tests {
                 let case = PublishCase { nodes, batch: 100, size: 1_024, ..SINGLE };
                 verdicts(case, vec![(System::Quartet, sample)])
             };
-            assert_eq!((with_p99(249.0), with_p99(250.0)), (vec![true], vec![false]));
+            assert_eq!((with_p99(199.0), with_p99(200.0)), (vec![true], vec![false]));
         }
     }
 

@@ -8,8 +8,8 @@ use crate::systems::System;
 use crate::target::{Target, at_least, at_most, below, zero};
 
 /// These three ratios are relative to etcd.
-const PUT_RATIO: f64 = 5.0;
-const GET_RATIO: f64 = 5.0;
+const PUT_RATIO: f64 = 6.0;
+const GET_RATIO: f64 = 6.0;
 const P99_RATIO: f64 = 0.5;
 /// Reads per second of CPU time, relative to nginx.
 const NGINX_RATIO: f64 = 0.5;
@@ -93,26 +93,26 @@ mod tests {
     }
 
     #[test]
-    fn put_target_is_5x_etcd_when_concurrent_and_1x_when_sequential() {
+    fn put_target_is_6x_etcd_when_concurrent_and_1x_when_sequential() {
         let with_rate = |connections, rate| {
             let baseline = row(Operation::Put, connections, System::Etcd, 100.0);
             verdicts(vec![row(Operation::Put, connections, System::Quartet, rate), baseline])
         };
         // The verdicts are for rate and p99. In these rows, p99 is inversely proportional to the
         // rate.
-        assert_eq!(with_rate(64, 500.0), [true, true]);
-        assert_eq!(with_rate(64, 490.0), [false, true]);
+        assert_eq!(with_rate(64, 600.0), [true, true]);
+        assert_eq!(with_rate(64, 590.0), [false, true]);
         assert_eq!(with_rate(1, 110.0), [true, false]);
         assert_eq!(with_rate(1, 90.0), [false, false]);
     }
 
     #[test]
-    fn linearizable_get_target_is_5x_etcd() {
+    fn linearizable_get_target_is_6x_etcd() {
         let with_rate = |rate| {
             let baseline = row(Operation::Get, 64, System::Etcd, 100.0);
             verdicts(vec![row(Operation::Get, 64, System::Quartet, rate), baseline])
         };
-        assert_eq!((with_rate(500.0), with_rate(490.0)), (vec![true], vec![false]));
+        assert_eq!((with_rate(600.0), with_rate(590.0)), (vec![true], vec![false]));
     }
 
     #[test]

@@ -10,13 +10,13 @@ use crate::table::mib;
 use crate::target::{Target, at_least, at_most, zero};
 
 /// CPU time per small request, relative to each of the other proxies.
-const CPU_RATIO: f64 = 1.0;
+const CPU_RATIO: f64 = 1.3;
 /// Rate of large responses, relative to nginx.
 const LARGE_RATIO: f64 = 0.9;
 /// CPU time with all policies, relative to the defaults.
 const ALL_POLICIES_RATIO: f64 = 1.15;
 const ADDED_LATENCY_US: f64 = 100.0;
-const IDLE_MIB: f64 = 200.0;
+const IDLE_MIB: f64 = 60.0;
 /// On a shared machine, a smaller ratio is indistinguishable from noise.
 const CHANGES_P99_RATIO: f64 = 1.25;
 
@@ -104,6 +104,6 @@ mod tests {
             compare(&mut rows);
             throughput(&rows)[0].met
         };
-        assert_eq!((with_cpu(20.0), with_cpu(21.0)), (true, false));
+        assert_eq!((with_cpu(25.0), with_cpu(27.0)), (true, false));
     }
 }

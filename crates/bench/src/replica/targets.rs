@@ -17,7 +17,7 @@ const STRONG_RATIO: f64 = 0.25;
 const ASYNC_RATIO: f64 = 1.0;
 const QUORUM_RATIO: f64 = 0.5;
 /// Puts per second on one node, relative to Redis on its own protocol.
-const ONE_NODE_RATIO: f64 = 1.0;
+const ONE_NODE_RATIO: f64 = 0.7;
 const BATCHED_KEYS_PER_SECOND: f64 = 100_000.0;
 const LAG_P99_MS: f64 = 50.0;
 const RESYNC_MIB_PER_SECOND: f64 = 100.0;
@@ -136,7 +136,7 @@ mod tests {
             compare(&mut rows);
             rows.iter().filter_map(one_node).map(|target| target.met).collect::<Vec<_>>()
         };
-        assert_eq!((with_rate(100.0), with_rate(99.0)), (vec![true], vec![false]));
+        assert_eq!((with_rate(70.0), with_rate(69.0)), (vec![true], vec![false]));
     }
 
     #[test]
