@@ -4,6 +4,8 @@
 //! disk space, deletes could no longer free any, so the node rejects puts before that happens.
 
 use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use storage::SpaceReserve;
 use storage::snapshot::SnapshotStore;
@@ -12,6 +14,10 @@ pub(crate) const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 pub(crate) const DEFAULT_MAX_REQUEST_BYTES: usize = 1536 * 1024;
 /// A store of this size fits into the node's [`SpaceReserve`], so the disk is not checked.
 const SMALL_STORE_BYTES: u64 = 16 << 20;
+/// While this much space is left beyond a snapshot, the disk is measured once per
+/// [`MEASUREMENT_INTERVAL`] and not for every put.
+const AMPLE_BYTES: u64 = 1 << 30;
+const MEASUREMENT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the maximum length of an etcd JSON request with `max_bytes` of keys and values, allowing
 /// for base64 and field names.
@@ -20,25 +26,43 @@ pub(crate) const fn encoded_bytes(max_bytes: usize) -> usize {
 }
 
 /// The space that the store may use.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Capacity {
     pub(crate) quota_bytes: u64,
-    pub(crate) data_dir: PathBuf,
+    data_dir: PathBuf,
+    /// The time of a recent measurement of the free bytes, and its result.
+    measured: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Capacity {
+    pub(crate) const fn new(quota_bytes: u64, data_dir: PathBuf) -> Self {
+        Self { quota_bytes, data_dir, measured: Mutex::new(None) }
+    }
+
     /// Returns true if the disk has space for a snapshot of a store of `used_bytes`.
     pub(crate) fn fits_snapshot(&self, used_bytes: u64) -> bool {
-        if used_bytes <= SMALL_STORE_BYTES {
+        if used_bytes <= SMALL_STORE_BYTES
+            || self.recent_free_bytes(Instant::now()).saturating_sub(used_bytes) >= AMPLE_BYTES
+        {
             return true;
         }
-        let free = || storage::free_bytes(&self.data_dir).unwrap_or(u64::MAX);
         // A snapshot that is being written replaces the previous one.
         let recoverable = || {
             SpaceReserve::new(&self.data_dir, 0).held_bytes()
                 + SnapshotStore::unfinished_bytes(&self.data_dir.join("snapshots"))
         };
-        free() >= used_bytes || recoverable().saturating_add(free()) >= used_bytes
+        self.free_bytes() >= used_bytes
+            || recoverable().saturating_add(self.free_bytes()) >= used_bytes
+    }
+
+    fn free_bytes(&self) -> u64 {
+        storage::free_bytes(&self.data_dir).unwrap_or(u64::MAX)
+    }
+
+    fn recent_free_bytes(&self, now: Instant) -> u64 {
+        let mut measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
+        measured.take_if(|(at, _)| now >= *at + MEASUREMENT_INTERVAL);
+        measured.get_or_insert_with(|| (now, self.free_bytes())).1
     }
 }
 
@@ -48,8 +72,16 @@ mod tests {
 
     #[test]
     fn store_larger_than_free_space_does_not_fit() {
-        let capacity = Capacity { quota_bytes: u64::MAX, data_dir: std::env::temp_dir() };
+        let capacity = Capacity::new(u64::MAX, std::env::temp_dir());
         assert!(capacity.fits_snapshot(SMALL_STORE_BYTES + 1));
         assert!(!capacity.fits_snapshot(u64::MAX));
+    }
+
+    #[test]
+    fn free_space_is_measured_once_per_interval() {
+        let (capacity, start) = (Capacity::new(u64::MAX, std::env::temp_dir()), Instant::now());
+        *capacity.measured.lock().unwrap() = Some((start, 1));
+        assert_eq!(capacity.recent_free_bytes(start + MEASUREMENT_INTERVAL / 2), 1);
+        assert!(capacity.recent_free_bytes(start + MEASUREMENT_INTERVAL) > 1);
     }
 }
