@@ -10,8 +10,8 @@ use replication::digest::Digest;
 
 use crate::store::engine::{Batch, DecodedEntry, Footprint, Result};
 
-/// Capacity of the [`FootprintCache`].
-const CACHE_BYTES: usize = 4 * 1024 * 1024;
+/// Capacity of the [`FootprintCache`], for about 200,000 short keys.
+const CACHE_BYTES: usize = 16 * 1024 * 1024;
 /// A batch with this many changes reads its records in parallel. Batches grow to this size when the
 /// engine falls behind, which it does if each read waits for the disk.
 const PARALLEL_MIN_KEYS: usize = 1024;
