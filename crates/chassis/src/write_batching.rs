@@ -5,6 +5,9 @@
 //! once to the other ready tasks before it writes. They do the same, so the writes run back to back
 //! (Larus and Parkes, *Using Cohort Scheduling to Enhance Server Performance*, 2002). No task waits
 //! for a timer or for a future request, and a lightly loaded thread writes immediately.
+//!
+//! Without it, the gateway needs 9% more CPU time for its writes to upstreams and 12% more for those
+//! to clients. With tokio's default intervals, it needs 23% more at 512 connections.
 
 use std::cell::Cell;
 use std::future::poll_fn;

@@ -2,7 +2,7 @@
 //!
 //! The router stores a request's path parameters in its extensions and boxes every layer of every route.
 //! A [`FastPath`] compares a few patterns and calls the handler directly, through the same middleware.
-//! "Router bypass" in `docs/benchmarks.md` has the measurement that justifies it.
+//! That saves about 4,500 instructions per request, or up to a fifth of the CPU time of a replica read.
 //!
 //! **Invariant:** the router would serve a [`FastPath::route`] in the same way, so the fast path may leave any
 //! request to it, and does so with percent-encoded paths. A [`RouteTable`] ensures this

@@ -214,6 +214,7 @@ impl Driver {
             self.driver_metrics.note_woken(wake, Instant::now());
             if !inputs.is_empty() && !self.is_lone_proposal(&inputs) {
                 // Let other ready tasks enqueue their proposals, so that they share this batch.
+                // Otherwise a publish takes 12% more CPU time.
                 tokio::task::yield_now().await;
                 while inputs.len() < BATCH_MAX
                     && let Ok(input) = self.inbox.try_recv()

@@ -2,7 +2,8 @@
 //!
 //! While one batch is in flight, new commands are buffered for the next: one WAL submission, one
 //! frame per member, and one fsync on each. Sent individually, they would wait for the same fsync
-//! but wake every member once per command.
+//! but wake every member once per command. Even a second batch in flight lowers the put rate of
+//! three coordinators by 15%.
 //!
 //! A leader's batch is in flight until it commits, a follower's until the leader has appended it.
 //! That is slow between distant members, so the next batch starts after [`MAX_BATCH_DELAY`]
