@@ -1,5 +1,5 @@
 //! Benchmark of fjall and redb under the replica's workload. The results are in
-//! `docs/benchmarks.md`.
+//! `docs/design/engine.md`.
 //!
 //! `cargo run --release -- [KEYS] [DIRECTORY]` prints a table; a million keys take three minutes
 //! and 3 GB of disk. Each engine runs in its own processes, to isolate its memory use and written
