@@ -120,7 +120,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
         published,
         Arc::clone(&subscribed),
         clock,
-        Capacity::new(config.quota_bytes, config.base.data_dir.clone()),
+        Capacity::new(config.quota_bytes, config.base.data_dir.clone(), context.clock.clone()),
         Metrics::new(&context.metrics),
     );
     Metrics::observe(&context.metrics, shared_store.clone(), &group, config.quota_bytes);

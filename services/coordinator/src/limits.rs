@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use chassis::clock::Clock;
 use storage::SpaceReserve;
 use storage::snapshot::SnapshotStore;
 
@@ -30,19 +31,20 @@ pub(crate) const fn encoded_bytes(max_bytes: usize) -> usize {
 pub(crate) struct Capacity {
     pub(crate) quota_bytes: u64,
     data_dir: PathBuf,
+    clock: Clock,
     /// The time of a recent measurement of the free bytes, and its result.
     measured: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Capacity {
-    pub(crate) const fn new(quota_bytes: u64, data_dir: PathBuf) -> Self {
-        Self { quota_bytes, data_dir, measured: Mutex::new(None) }
+    pub(crate) const fn new(quota_bytes: u64, data_dir: PathBuf, clock: Clock) -> Self {
+        Self { quota_bytes, data_dir, clock, measured: Mutex::new(None) }
     }
 
     /// Returns true if the disk has space for a snapshot of a store of `used_bytes`.
     pub(crate) fn fits_snapshot(&self, used_bytes: u64) -> bool {
         if used_bytes <= SMALL_STORE_BYTES
-            || self.recent_free_bytes(Instant::now()).saturating_sub(used_bytes) >= AMPLE_BYTES
+            || self.recent_free_bytes().saturating_sub(used_bytes) >= AMPLE_BYTES
         {
             return true;
         }
@@ -59,7 +61,8 @@ impl Capacity {
         storage::free_bytes(&self.data_dir).unwrap_or(u64::MAX)
     }
 
-    fn recent_free_bytes(&self, now: Instant) -> u64 {
+    fn recent_free_bytes(&self) -> u64 {
+        let now = self.clock.now();
         let mut measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
         measured.take_if(|(at, _)| now >= *at + MEASUREMENT_INTERVAL);
         measured.get_or_insert_with(|| (now, self.free_bytes())).1
@@ -72,16 +75,19 @@ mod tests {
 
     #[test]
     fn store_larger_than_free_space_does_not_fit() {
-        let capacity = Capacity::new(u64::MAX, std::env::temp_dir());
+        let capacity = Capacity::new(u64::MAX, std::env::temp_dir(), Clock::system());
         assert!(capacity.fits_snapshot(SMALL_STORE_BYTES + 1));
         assert!(!capacity.fits_snapshot(u64::MAX));
     }
 
     #[test]
     fn free_space_is_measured_once_per_interval() {
-        let (capacity, start) = (Capacity::new(u64::MAX, std::env::temp_dir()), Instant::now());
-        *capacity.measured.lock().unwrap() = Some((start, 1));
-        assert_eq!(capacity.recent_free_bytes(start + MEASUREMENT_INTERVAL / 2), 1);
-        assert!(capacity.recent_free_bytes(start + MEASUREMENT_INTERVAL) > 1);
+        let clock = Clock::manual(0);
+        let capacity = Capacity::new(u64::MAX, std::env::temp_dir(), clock.clone());
+        *capacity.measured.lock().unwrap() = Some((clock.now(), 1));
+        clock.advance(MEASUREMENT_INTERVAL / 2);
+        assert_eq!(capacity.recent_free_bytes(), 1);
+        clock.advance(MEASUREMENT_INTERVAL / 2);
+        assert!(capacity.recent_free_bytes() > 1);
     }
 }
