@@ -335,6 +335,38 @@ async fn no_member_campaigns_while_candidate_collects_promises() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn primary_promoted_while_other_member_acquires_lease_is_not_deposed() {
+    let etcd = FakeEtcd::start().await;
+    let relay = Relay::start(Some(&etcd.url)).await;
+    let url = relay.url.clone();
+    let mut cluster = Cluster::start(3, move |config| {
+        config.replication.failover = Failover::Lease;
+        config.replication.coordinator = vec![url.clone()];
+        config.replication.lease_ttl_seconds = LONG_TTL;
+    })
+    .await;
+    let old = primary(&cluster, &etcd).await;
+    let put = send(http().put(cluster.url(old, "/v1/kv/a?ack=all")).body("1")).await;
+    assert_eq!(put.status, StatusCode::OK, "{put:?}");
+
+    relay.set(Link::SlowResponses(Duration::from_secs(1)));
+    cluster.kill(old).await;
+    let holder = eventually("another member holds the lease", async || {
+        lease_holder(&etcd).map(|holder| number(&holder)).filter(|holder| *holder != old)
+    })
+    .await;
+    // The holder still waits for the coordinator's response.
+    let promoted = 3 - old - holder;
+    eventually("the third member is promoted", async || {
+        let url = cluster.url(promoted, "/v1/replication/promote");
+        send(http().post(url)).await.status == StatusCode::OK
+    })
+    .await;
+    relay.set(Link::Open);
+    assert_eq!(primary(&cluster, &etcd).await, promoted);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn non_member_follower_takes_no_part_in_lease_failover() {
     let (mut cluster, etcd) = start(SHORT_TTL).await;
     let old = primary(&cluster, &etcd).await;

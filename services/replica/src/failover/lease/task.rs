@@ -325,6 +325,7 @@ impl LeaseTask {
 
     /// Acquires the lease, then runs an election.
     async fn campaign(&mut self, observed: &KeyState, is_free: bool) -> Result<(), client::Error> {
+        let epoch = self.view.borrow().epoch;
         let Some(mut held) = self.key.take(observed).await? else {
             tracing::debug!("another member acquired the primary lease first");
             return Ok(());
@@ -334,6 +335,11 @@ impl LeaseTask {
             held.validity.from = self.clock.now() + self.key.timing.ttl;
         }
         self.held = Some(held);
+        if self.view.borrow().epoch != epoch {
+            // An election would depose the candidate that was promised this epoch in the meantime.
+            self.release().await;
+            return Ok(());
+        }
         self.publish_held(held);
         let former = observed.holder.as_deref();
         tracing::info!(former, "group has no primary; acquired the lease and starting an election");
