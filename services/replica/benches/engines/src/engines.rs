@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable as _};
 use redb::{Durability, ReadableDatabase as _, TableDefinition};
@@ -51,7 +52,7 @@ impl Engine for Fjall {
     }
 
     fn write(&self, batch: &Batch) {
-        memtables::make_room(&self.0, &self.1).unwrap();
+        memtables::make_room(&self.0, &self.1, &AtomicBool::new(false)).unwrap();
         let mut writes = self.0.batch();
         for (key, value) in batch {
             match value {
