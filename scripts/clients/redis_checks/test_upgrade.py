@@ -32,6 +32,8 @@ class Upgrade(unittest.TestCase):
             self.restart(node, is_old=True)
         wait_until("a key is written", lambda: request(first.port, "PUT", "/v1/kv/old", b"1").status < 300)
 
+        # Killing the primary would start an election that competes with the promotion.
+        self.promote(second)
         self.restart(first, is_old=False)
         self.promote(first)
         self.assertEqual(self.cluster.client().incr("old"), 2)
