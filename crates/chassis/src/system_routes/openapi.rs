@@ -116,6 +116,10 @@ fn shared_path(path: &str, summary: &str, description: &str) -> Value {
         "operationId": path[1..],
         "responses": { "200": { "content": { media_type: { "schema": { "type": kind } } } } },
     });
+    if path == "/metrics" {
+        let content = &mut get["responses"]["200"]["content"];
+        content["application/openmetrics-text"] = content["text/plain"].clone();
+    }
     if path == "/readyz" {
         get["parameters"] = json!([{
             "name": "verbose",
@@ -224,6 +228,8 @@ mod tests {
         assert_eq!(of("/v1/topics")["operationId"], "topics_show");
         assert_eq!(of("/openapi.json")["operationId"], "operations_openapi_json");
         assert_eq!(of("/livez")["responses"]["200"]["description"], "OK");
+        let metrics = &of("/metrics")["responses"]["200"]["content"];
+        assert_eq!(metrics["application/openmetrics-text"]["schema"]["type"], "string");
         assert_eq!(document["components"]["securitySchemes"]["bearer"]["scheme"], "bearer");
         assert_eq!(document["tags"][3]["name"], "operations");
         assert_eq!(queues["responses"]["404"]["content"], problem());

@@ -39,7 +39,8 @@ const CACHED: HeaderValue =
         ("if-none-match" = Option<String>, Header,
             description = "The `ETag` of an earlier response for the same range.")),
     responses(
-        (status = 200, content_type = "application/octet-stream", body = inline(BinaryPayload),
+        (status = 200, content((inline(BinaryPayload) = "application/octet-stream"),
+            (inline(BinaryPayload) = "*/*")),
             description = "The data, with the stream's content type. Headers: `Stream-Next-Offset`, \
             `Stream-Up-To-Date`, `Stream-Closed`, `Stream-Cursor`, `ETag`."),
         (status = 204, description = "No data arrived before the long poll ended."),
