@@ -56,7 +56,7 @@ func messaging() {
 		return broker.AckRequest{AckIds: []string{message.AckId}}
 	}
 	receive := func() broker.Delivery {
-		message := ok(c.QueuesReceiveWithResponse(ctx, "go", wait)).JSON200.Messages[0]
+		message := ok(c.QueuesReceiveWithResponse(ctx, "go", nil, wait)).JSON200.Messages[0]
 		equal(ok(c.QueuesAckJobsWithResponse(ctx, "go", nil, ack(message))).JSON200.Ok, 1)
 		return message
 	}
@@ -67,7 +67,7 @@ func messaging() {
 	equal[any](receive().Data, document)
 
 	pull := func() broker.Delivery {
-		message := ok(c.SubscriptionsPullWithResponse(ctx, "go", "s", wait)).JSON200.Messages[0]
+		message := ok(c.SubscriptionsPullWithResponse(ctx, "go", "s", nil, wait)).JSON200.Messages[0]
 		equal(ok(c.SubscriptionsAckMessagesWithResponse(ctx, "go", "s", nil, ack(message))).JSON200.Ok, 1)
 		return message
 	}
