@@ -43,9 +43,11 @@ pub(crate) use default_file::check_default_file;
 pub use duration::{milliseconds, seconds};
 pub use error::ConfigError;
 #[doc(inline)]
+pub use facade::service_config::ServiceConfig;
+#[doc(inline)]
 pub use facade::{
     Auth, Base, Coordinator, CoordinatorExtensions, Drain, Extensions, LimitExtensions, Limits,
-    Log, Messaging, PeerTls, ServiceConfig, Telemetry, TelemetryExtensions, Tls, TlsExtensions,
+    Log, Messaging, PeerTls, Telemetry, TelemetryExtensions, Tls, TlsExtensions,
 };
 pub use ineffective::IneffectiveSetting;
 pub(crate) use ineffective::setting_warnings;

@@ -9,7 +9,8 @@
 mod base;
 mod extensions;
 mod macros;
-mod service_config;
+// cargo-semver-checks takes a trait for sealed if this hidden module exports it too.
+pub(super) mod service_config;
 
 pub use clap::Command;
 use serde::Serialize;
@@ -21,7 +22,7 @@ pub use extensions::{
     CoordinatorExtensions, Extensions, LimitExtensions, TelemetryExtensions, TlsExtensions,
 };
 pub(crate) use service_config::Adapter;
-pub use service_config::ServiceConfig;
+use service_config::ServiceConfig;
 
 use super::schema::tree;
 use super::{BaseSettings, ServiceSettings, load};
