@@ -1,6 +1,12 @@
 //! The coordinator key that names the primary and is attached to its lease.
+//!
+//! A member *preempts* a lease by overwriting the key of a holder that may still be a primary. That
+//! holder relies on its last renewal for up to one TTL, and no later lease may be valid until then. The
+//! key therefore records the preemption, and is not deleted during that time.
 
+use std::ops::Not;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use chassis::clock::Clock;
@@ -13,10 +19,13 @@ use serde::{Deserialize, Serialize};
 use super::{LeaseTiming, Validity};
 
 /// The key's JSON value, which clients read to find the primary. Fields may only be added.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Holder {
-    pub(super) node: Arc<str>,
-    pub(super) url: String,
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Holder {
+    node: Arc<str>,
+    url: String,
+    /// Whether a preempted lease may have been valid when the key was written.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    preempting: bool,
 }
 
 /// The result of reading the key.
@@ -29,6 +38,8 @@ pub(super) struct KeyState {
     mod_revision: i64,
     /// The store's revision at the time of the read.
     revision: i64,
+    /// The time until which a lease that the holder preempted may be valid.
+    preempted_until: Option<Instant>,
 }
 
 impl KeyState {
@@ -47,33 +58,64 @@ pub(super) struct HeldLease {
 
 /// Reads, acquires and renews the key.
 pub(super) struct LeaseKey {
-    pub(super) etcd: Etcd,
+    etcd: Etcd,
     pub(super) name: String,
-    pub(super) holder: Holder,
+    pub(super) node: Arc<str>,
+    url: String,
     pub(super) timing: LeaseTiming,
-    pub(super) clock: Clock,
+    clock: Clock,
+    last_read: Option<KeyState>,
 }
 
 impl LeaseKey {
-    pub(super) async fn read(&self) -> Result<KeyState, client::Error> {
+    /// Returns the key `name`, as the member `node` with the client URL `url` uses it.
+    pub(super) fn new(
+        etcd: Etcd,
+        name: String,
+        (node, url): (&str, String),
+        timing: LeaseTiming,
+        clock: Clock,
+    ) -> Self {
+        Self { etcd, name, node: node.into(), url, timing, clock, last_read: None }
+    }
+
+    pub(super) async fn read(&mut self) -> Result<KeyState, client::Error> {
+        let mut observed = self.fetch().await?;
+        // The key has no timestamp, so the wait counts from this node's first read of the value.
+        if let Some(last) = &self.last_read
+            && (last.lease, last.mod_revision) == (observed.lease, observed.mod_revision)
+        {
+            observed.preempted_until = last.preempted_until;
+        }
+        self.last_read = Some(observed.clone());
+        Ok(observed)
+    }
+
+    async fn fetch(&self) -> Result<KeyState, client::Error> {
         let request = RangeRequest::key(&*self.name);
         let mut range = self.with_timeout(self.etcd.range(&request)).await?;
         let kv = range.kvs.pop().unwrap_or_default();
-        let holder = (kv.mod_revision != 0).then(|| {
-            let holder = serde_json::from_slice(&kv.value);
-            holder.map_or_else(|_| Arc::from(""), |holder: Holder| holder.node)
-        });
-        let (lease, mod_revision) = (kv.lease, kv.mod_revision);
-        Ok(KeyState { holder, lease, mod_revision, revision: range.header.revision })
+        let value: Holder = serde_json::from_slice(&kv.value).unwrap_or_default();
+        Ok(KeyState {
+            holder: (kv.mod_revision != 0).then_some(value.node),
+            lease: kv.lease,
+            mod_revision: kv.mod_revision,
+            revision: range.header.revision,
+            preempted_until: value.preempting.then(|| self.clock.now() + self.timing.ttl),
+        })
     }
 
     /// Acquires the key if it is unchanged since `observed`. Its previous lease expires by itself.
+    /// `is_free` is false if the observed holder may still be a primary.
     pub(super) async fn take(
         &self,
         observed: &KeyState,
+        is_free: bool,
     ) -> Result<Option<HeldLease>, client::Error> {
         let requested_at = self.clock.now();
-        let value = serde_json::to_vec(&self.holder).map(Bytes::from).unwrap_or_default();
+        let preempting = !is_free || observed.preempted_until > Some(requested_at);
+        let holder = Holder { node: Arc::clone(&self.node), url: self.url.clone(), preempting };
+        let value = serde_json::to_vec(&holder).map(Bytes::from).unwrap_or_default();
         let lease = self.with_timeout(self.etcd.grant(self.timing.ttl)).await?;
         let put = PutRequest::new(&*self.name, value).lease(lease.id);
         let txn = TxnRequest {
@@ -82,11 +124,9 @@ impl LeaseKey {
             failure: Vec::new(),
         };
         let taken = self.with_timeout(self.etcd.txn(&txn)).await?.succeeded;
+        let from = if preempting { self.clock.now() + self.timing.ttl } else { requested_at };
         let until = LeaseTiming::valid_until(requested_at, lease.ttl);
-        Ok(taken.then_some(HeldLease {
-            id: lease.id,
-            validity: Validity { from: requested_at, until },
-        }))
+        Ok(taken.then_some(HeldLease { id: lease.id, validity: Validity { from, until } }))
     }
 
     /// Renews the lease. Returns `None` if it has expired or another node has taken the key.
@@ -95,7 +135,7 @@ impl LeaseKey {
         // A lease outlives its key, so check the key too. The order does not matter: a node that
         // takes the key after this read waits for a whole TTL, which outlasts the validity.
         let (ttl, observed) =
-            tokio::join!(self.with_timeout(self.etcd.keepalive(held.id)), self.read());
+            tokio::join!(self.with_timeout(self.etcd.keepalive(held.id)), self.fetch());
         let Some(ttl) = ttl? else { return Ok(None) };
         let validity =
             Validity { until: LeaseTiming::valid_until(requested_at, ttl), ..held.validity };
@@ -103,10 +143,17 @@ impl LeaseKey {
     }
 
     /// Revokes the lease, so that the next primary need not wait for its expiry.
-    pub(super) async fn release(&self, held: HeldLease) {
+    ///
+    /// While a preempted lease may be valid, it renews the lease instead, and returns it for a later
+    /// release.
+    pub(super) async fn release(&self, held: HeldLease) -> Option<HeldLease> {
+        if self.clock.now() < held.validity.from {
+            return self.renew(held).await.unwrap_or(Some(held));
+        }
         if let Err(error) = self.with_timeout(self.etcd.revoke(held.id)).await {
             tracing::debug!(%error, "cannot revoke the primary lease; it will expire");
         }
+        None
     }
 
     /// Resolves when the key changes after `observed`. It never resolves if the coordinator hangs,
@@ -136,16 +183,71 @@ impl LeaseKey {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use testkit::FakeEtcd;
+
     use super::*;
 
-    #[test]
-    fn key_name_and_value_format_are_stable() {
+    const NAME: &str = "primary";
+    const TTL: Duration = Duration::from_secs(120);
+
+    /// Returns the key as each of three members uses it. The first member holds the lease.
+    async fn members(etcd: &FakeEtcd, clock: &Clock) -> [LeaseKey; 3] {
+        let mut members = ["a", "b", "c"].map(|node| {
+            let etcd = Etcd::new([etcd.url.parse().unwrap()]).unwrap();
+            let (member, timing) = ((node, format!("http://{node}")), LeaseTiming { ttl: TTL });
+            LeaseKey::new(etcd, NAME.into(), member, timing, clock.clone())
+        });
+        assert_eq!(take(&mut members[0], true).await.validity.from, clock.now());
+        members
+    }
+
+    async fn take(key: &mut LeaseKey, is_free: bool) -> HeldLease {
+        let observed = key.read().await.unwrap();
+        key.take(&observed, is_free).await.unwrap().expect("the key is unchanged")
+    }
+
+    #[tokio::test]
+    async fn key_name_and_value_format_are_stable() {
         assert_eq!(
             crate::config::Replication::default().lease_key(),
             "quartet/replication/main/primary"
         );
-        let holder = Holder { node: "replica-1".into(), url: "http://127.0.0.1:6300".into() };
-        let text = serde_json::to_string(&holder).unwrap();
-        assert_eq!(text, r#"{"node":"replica-1","url":"http://127.0.0.1:6300"}"#);
+        let etcd = FakeEtcd::start().await;
+        let [_, mut b, _] = members(&etcd, &Clock::manual(0)).await;
+        assert_eq!(etcd.get(NAME).unwrap(), r#"{"node":"a","url":"http://a"}"#);
+        take(&mut b, false).await;
+        assert_eq!(etcd.get(NAME).unwrap(), r#"{"node":"b","url":"http://b","preempting":true}"#);
+    }
+
+    #[tokio::test]
+    async fn key_is_not_released_while_preempted_lease_may_be_valid() {
+        let (etcd, clock) = (FakeEtcd::start().await, Clock::manual(0));
+        let [_, mut b, mut c] = members(&etcd, &clock).await;
+        let held = take(&mut b, false).await;
+        assert_eq!(held.validity.from, clock.now() + TTL);
+
+        clock.advance(TTL / 2);
+        let kept = b.release(held).await.expect("the release is postponed");
+        assert_eq!(c.read().await.unwrap().leased_by(), Some(&b.node));
+        clock.advance(TTL / 2);
+        assert_eq!(b.release(kept).await, None);
+        assert_eq!(c.read().await.unwrap().holder, None);
+    }
+
+    /// A key is free if its holder has exited, or if the holder itself takes it again.
+    #[tokio::test]
+    async fn next_holders_of_free_key_wait_for_preempted_lease() {
+        let (etcd, clock) = (FakeEtcd::start().await, Clock::manual(0));
+        let [mut a, mut b, mut c] = members(&etcd, &clock).await;
+        take(&mut b, false).await;
+        assert_eq!(take(&mut b, true).await.validity.from, clock.now() + TTL);
+        assert_eq!(take(&mut c, true).await.validity.from, clock.now() + TTL);
+
+        a.read().await.unwrap();
+        clock.advance(TTL);
+        assert_eq!(take(&mut a, true).await.validity.from, clock.now(), "the wait has passed");
+        assert_eq!(take(&mut b, true).await.validity.from, clock.now());
     }
 }

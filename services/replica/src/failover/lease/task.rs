@@ -10,7 +10,7 @@ use replication::Epoch;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::key::{HeldLease, Holder, KeyState, LeaseKey};
+use super::key::{HeldLease, KeyState, LeaseKey};
 use super::{Lease, LeaseState, LeaseTiming};
 use crate::config::{Failover, Member, Settings};
 use crate::failover::promotion::{ElectionOutlook, Promotion};
@@ -91,13 +91,13 @@ impl LeaseTask {
         };
         let own = replication.members.iter().find(|member| member.name == context.node);
         let url = own.map(|member| member.url.clone()).unwrap_or_default();
-        let key = LeaseKey {
+        let key = LeaseKey::new(
             etcd,
-            name: replication.lease_key(),
-            holder: Holder { node: context.node.as_str().into(), url },
-            timing: LeaseTiming { ttl: replication.lease_ttl() },
-            clock: context.clock.clone(),
-        };
+            replication.lease_key(),
+            (&context.node, url),
+            LeaseTiming { ttl: replication.lease_ttl() },
+            context.clock.clone(),
+        );
         let (state, lease) = watch::channel(LeaseState::default());
         let epoch = view.borrow().epoch;
         let task = Self {
@@ -233,7 +233,7 @@ impl LeaseTask {
         if !self.is_free(&observed).await {
             return Ok(Some(observed));
         }
-        self.held = self.key.take(&observed).await?;
+        self.held = self.key.take(&observed, true).await?;
         match self.held {
             Some(held) => {
                 tracing::info!(key = self.key.name, "acquired the primary lease");
@@ -312,7 +312,7 @@ impl LeaseTask {
     /// Returns whether the key has no holder that could still be a primary.
     async fn is_free(&self, observed: &KeyState) -> bool {
         let Some(holder) = observed.leased_by() else { return true };
-        if *holder == self.key.holder.node {
+        if *holder == self.key.node {
             // Left from before a restart, or from a request whose response was lost.
             return true;
         }
@@ -326,14 +326,10 @@ impl LeaseTask {
     /// Acquires the lease, then runs an election.
     async fn campaign(&mut self, observed: &KeyState, is_free: bool) -> Result<(), client::Error> {
         let epoch = self.view.borrow().epoch;
-        let Some(mut held) = self.key.take(observed).await? else {
+        let Some(held) = self.key.take(observed, is_free).await? else {
             tracing::debug!("another member acquired the primary lease first");
             return Ok(());
         };
-        if !is_free {
-            // The previous holder relies on its last renewal until that expires.
-            held.validity.from = self.clock.now() + self.key.timing.ttl;
-        }
         self.held = Some(held);
         if self.view.borrow().epoch != epoch {
             // An election would depose the candidate that was promised this epoch in the meantime.
@@ -375,7 +371,7 @@ impl LeaseTask {
 
     fn publish_held(&self, held: HeldLease) {
         self.state.send_replace(LeaseState {
-            holder: Some(Arc::clone(&self.key.holder.node)),
+            holder: Some(Arc::clone(&self.key.node)),
             validity: Some(held.validity),
             problem: None,
         });
@@ -397,7 +393,7 @@ impl LeaseTask {
     async fn release(&mut self) {
         self.clear_validity();
         if let Some(held) = self.held.take() {
-            self.key.release(held).await;
+            self.held = self.key.release(held).await;
         }
     }
 
