@@ -28,13 +28,26 @@ pub(crate) async fn start(ttl_seconds: u64) -> (Cluster, FakeEtcd) {
 
 pub(crate) async fn prepare(ttl_seconds: u64) -> (Cluster, FakeEtcd) {
     let etcd = FakeEtcd::start().await;
-    let url = etcd.url.clone();
+    (prepare_with_coordinator(etcd.url.clone(), ttl_seconds).await, etcd)
+}
+
+async fn prepare_with_coordinator(url: String, ttl_seconds: u64) -> Cluster {
     let cluster = Cluster::prepare(3, move |config| {
         config.replication.failover = Failover::Lease;
         config.replication.coordinator = vec![url.clone()];
         config.replication.lease_ttl_seconds = ttl_seconds;
     });
-    (cluster.await, etcd)
+    cluster.await
+}
+
+/// Starts a group that reaches the coordinator through a relay in the state `link`.
+async fn start_behind_relay(ttl_seconds: u64, link: Link) -> (Cluster, FakeEtcd, Relay) {
+    let etcd = FakeEtcd::start().await;
+    let relay = Relay::start(Some(&etcd.url)).await;
+    relay.set(link);
+    let mut cluster = prepare_with_coordinator(relay.url.clone(), ttl_seconds).await;
+    cluster.launch().await;
+    (cluster, etcd, relay)
 }
 
 pub(crate) fn number(name: &str) -> usize {
@@ -336,15 +349,7 @@ async fn no_member_campaigns_while_candidate_collects_promises() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn primary_promoted_while_other_member_acquires_lease_is_not_deposed() {
-    let etcd = FakeEtcd::start().await;
-    let relay = Relay::start(Some(&etcd.url)).await;
-    let url = relay.url.clone();
-    let mut cluster = Cluster::start(3, move |config| {
-        config.replication.failover = Failover::Lease;
-        config.replication.coordinator = vec![url.clone()];
-        config.replication.lease_ttl_seconds = LONG_TTL;
-    })
-    .await;
+    let (mut cluster, etcd, relay) = start_behind_relay(LONG_TTL, Link::Open).await;
     let old = primary(&cluster, &etcd).await;
     let put = send(http().put(cluster.url(old, "/v1/kv/a?ack=all")).body("1")).await;
     assert_eq!(put.status, StatusCode::OK, "{put:?}");
@@ -385,17 +390,9 @@ async fn non_member_follower_takes_no_part_in_lease_failover() {
 
 #[tokio::test]
 async fn lease_is_acquired_and_renewed_if_two_round_trips_exceed_request_timeout() {
-    let etcd = FakeEtcd::start().await;
-    let relay = Relay::start(Some(&etcd.url)).await;
     // The request timeout is 500 ms.
-    relay.set(Link::SlowResponses(Duration::from_millis(300)));
-    let url = relay.url.clone();
-    let cluster = Cluster::start(3, move |config| {
-        config.replication.failover = Failover::Lease;
-        config.replication.coordinator = vec![url.clone()];
-        config.replication.lease_ttl_seconds = SHORT_TTL;
-    })
-    .await;
+    let slow = Link::SlowResponses(Duration::from_millis(300));
+    let (cluster, etcd, _relay) = start_behind_relay(SHORT_TTL, slow).await;
     let primary = primary(&cluster, &etcd).await;
     let mut previous = None;
     eventually("a renewal extends the validity", async || {
