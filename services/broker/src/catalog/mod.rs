@@ -98,9 +98,6 @@ impl CatalogAdmin {
                     if retries < MAX_PUT_RETRIES =>
                 {
                     retries += 1;
-                    let revision =
-                        self.node.catalog.local(|machine| machine.state.revision()).await?;
-                    self.node.wait_for_revision(revision).await?;
                     tokio::time::sleep(PUT_RETRY_DELAY).await;
                 }
                 changed => return changed,
@@ -152,7 +149,12 @@ impl CatalogAdmin {
             return Err(AdminError::Overloaded);
         };
         check_name(&self.node.local_catalog().await?, &write.command)?;
-        let applied = Box::pin(self.write_catalog(&write)).await?;
+        let applied = Box::pin(self.write_catalog(&write)).await;
+        if let Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) = applied {
+            // The caller looks up the queue again, and must find the change that won.
+            Box::pin(self.node.current_directory()).await?;
+        }
+        let applied = applied?;
         self.node.wait_for_revision(applied.revision).await?;
         self.configure_groups(&write.command, applied.revision).await.map_err(incomplete)?;
         Ok(applied.changed)

@@ -1,5 +1,6 @@
 //! The wire format of the SQS-compatible API. `scripts/test-sqs` covers more, through boto3.
 
+use futures_util::future::join_all;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
@@ -55,6 +56,22 @@ async fn messages_cross_between_sqs_and_native_api() {
     let delete = json!({ "QueueUrl": url, "ReceiptHandle": output["ReceiptHandle"] });
     assert_eq!(call(&broker, "DeleteMessage", delete).await, json!({}));
     assert_eq!(broker.get("/v1/queues/Jobs").await["stats"]["acked"], 2);
+    broker.stop().await;
+}
+
+/// Celery's workers and producers all create their queue when they start.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_creations_of_one_queue_all_succeed() {
+    let broker = Broker::start().await;
+    for name in (0..20).map(|round| format!("q{round}")) {
+        let create_and_send = async |_| {
+            let queue = call(&broker, "CreateQueue", json!({ "QueueName": name })).await;
+            let message = json!({ "QueueUrl": queue["QueueUrl"], "MessageBody": "x" });
+            call(&broker, "SendMessage", message).await;
+        };
+        join_all((0..8).map(create_and_send)).await;
+        assert_eq!(broker.get(&format!("/v1/queues/{name}")).await["stats"]["messages"], 8);
+    }
     broker.stop().await;
 }
 

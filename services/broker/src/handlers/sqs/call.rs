@@ -141,9 +141,14 @@ impl Call {
                 result => return result.map(|_changed| ()).map_err(Fault::from),
             }
         }
-        let message = "The queue is being modified concurrently. Retry the request.";
-        Err(Fault::new(Code::ServiceUnavailable, message))
+        Err(modified_concurrently())
     }
+}
+
+/// The retryable error of a request that lost to other changes of its queue.
+pub(super) fn modified_concurrently() -> Fault {
+    let message = "The queue is being modified concurrently. Retry the request.";
+    Fault::new(Code::ServiceUnavailable, message)
 }
 
 fn denied(problem: &Problem) -> Fault {

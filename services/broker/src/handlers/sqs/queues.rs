@@ -10,7 +10,7 @@ use messaging::ids::Name;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::call::{Call, bounded, settings};
+use super::call::{Call, bounded, modified_concurrently, settings};
 use crate::directory::QueueHandle;
 use crate::error::{AdminError, NotFound};
 use crate::sqs::{COUNTS, Code, Fault, Settings, TIMES, no_such_queue};
@@ -62,7 +62,11 @@ pub(super) async fn create(call: &Call, request: Create) -> Result<Value, Fault>
     let metadata = requested.metadata.text();
     match call.broker.catalog.put_queue_as(name.clone(), None, requested.config, metadata).await {
         Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) => {
-            check_existing(call, &*call.broker.node.directory().queue(&name)?, &attributes)
+            match call.broker.node.directory().queue(&name) {
+                Ok(existing) => check_existing(call, &existing, &attributes),
+                // Another client has already deleted it again.
+                Err(_) => Err(modified_concurrently()),
+            }
         }
         Err(error) => Err(error.into()),
         Ok(_) => Ok(json!({ "QueueUrl": call.naming.url(&name) })),
