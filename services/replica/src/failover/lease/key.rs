@@ -68,17 +68,19 @@ pub(super) struct LeaseKey {
 }
 
 impl LeaseKey {
-    /// Returns the key `name`, as the member `node` with the client URL `url` uses it.
+    /// `name` is the key. `node` and `url` identify this member in the value that it writes.
     pub(super) fn new(
         etcd: Etcd,
         name: String,
-        (node, url): (&str, String),
+        node: &str,
+        url: String,
         timing: LeaseTiming,
         clock: Clock,
     ) -> Self {
         Self { etcd, name, node: node.into(), url, timing, clock, last_read: None }
     }
 
+    /// Reads the key. Unlike [`Self::fetch`], it remembers when it first saw the current value.
     pub(super) async fn read(&mut self) -> Result<KeyState, client::Error> {
         let mut observed = self.fetch().await?;
         // The key has no timestamp, so the wait counts from this node's first read of the value.
@@ -196,8 +198,8 @@ mod tests {
     async fn members(etcd: &FakeEtcd, clock: &Clock) -> [LeaseKey; 3] {
         let mut members = ["a", "b", "c"].map(|node| {
             let etcd = Etcd::new([etcd.url.parse().unwrap()]).unwrap();
-            let (member, timing) = ((node, format!("http://{node}")), LeaseTiming { ttl: TTL });
-            LeaseKey::new(etcd, NAME.into(), member, timing, clock.clone())
+            let (url, timing) = (format!("http://{node}"), LeaseTiming { ttl: TTL });
+            LeaseKey::new(etcd, NAME.into(), node, url, timing, clock.clone())
         });
         assert_eq!(take(&mut members[0], true).await.validity.from, clock.now());
         members

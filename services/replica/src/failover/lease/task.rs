@@ -94,7 +94,8 @@ impl LeaseTask {
         let key = LeaseKey::new(
             etcd,
             replication.lease_key(),
-            (&context.node, url),
+            &context.node,
+            url,
             LeaseTiming { ttl: replication.lease_ttl() },
             context.clock.clone(),
         );
@@ -230,10 +231,11 @@ impl LeaseTask {
         }
         let observed = self.key.read().await?;
         self.publish_holder(&observed);
-        if !self.is_free(&observed).await {
+        let is_free = self.is_free(&observed).await;
+        if !is_free {
             return Ok(Some(observed));
         }
-        self.held = self.key.take(&observed, true).await?;
+        self.held = self.key.take(&observed, is_free).await?;
         match self.held {
             Some(held) => {
                 tracing::info!(key = self.key.name, "acquired the primary lease");
