@@ -16,6 +16,7 @@ mod response_body;
 pub(crate) mod routes;
 mod socket;
 mod tls;
+mod tls_stream;
 
 use std::convert::Infallible;
 use std::sync::atomic::AtomicBool;

@@ -5,13 +5,11 @@
 //! taken back from hyper, and the next request gets a new hyper connection. A new connection is parked
 //! until its first bytes show whether it uses HTTP/2, whose state cannot be dropped.
 //!
-//! HTTP/2 and TLS connections keep buffers, which `docs/benchmarks.md` measures:
+//! HTTP/2 connections keep buffers, which `docs/benchmarks.md` measures:
 //!
 //! - h2 allocates 28 KiB for reads, writes and HPACK with the connection, and has no call that frees
 //!   them. A new h2 connection cannot take over the socket, because it would lack the HPACK tables and the
 //!   flow control windows.
-//! - rustls keeps a read buffer of 4 KiB. Only its unbuffered API avoids that, and tokio-rustls does not
-//!   use it. An idle TLS connection already takes less memory than one of nginx.
 
 use std::convert::Infallible;
 use std::pin::Pin;

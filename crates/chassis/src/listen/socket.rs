@@ -83,7 +83,7 @@ impl HttpSocket {
     fn stream(&self) -> &TcpStream {
         match &self.socket {
             Either::Left(stream) => stream,
-            Either::Right(tls) => tls.get_ref().0,
+            Either::Right(tls) => tls.socket(),
         }
     }
 

@@ -12,10 +12,10 @@ use rustls::server::{ClientHello, ResolvesServerCert, VerifierBuilderError, WebP
 use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 
 use super::certificate::{self, CommonName, RevokedSerials};
+use super::tls_stream::TlsStream;
 use crate::config::{PeerTlsSettings, TlsPolicy, TlsSettings};
 use crate::context::Members;
 use crate::mutex::lock;
@@ -24,7 +24,7 @@ use crate::mutex::lock;
 const HANDSHAKE: u8 = 22;
 
 /// A plain or encrypted connection.
-pub(super) type Transport = Either<TcpStream, Box<tokio_rustls::server::TlsStream<TcpStream>>>;
+pub(super) type Transport = Either<TcpStream, Box<TlsStream>>;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsError {
@@ -161,7 +161,7 @@ impl ServerTls {
             return Ok(Err(stream));
         }
         let (loaded, peer) = (Arc::clone(&lock(&self.current).1), stream.peer_addr()?);
-        let accepted = TlsAcceptor::from(Arc::clone(&loaded.config)).accept(stream).await;
+        let accepted = TlsStream::accept(stream, Arc::clone(&loaded.config)).await;
         let stream = accepted.inspect_err(|error| {
             let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
             if let Some(reason @ rustls::Error::InvalidCertificate(_)) = cause {
@@ -169,12 +169,11 @@ impl ServerTls {
                 tracing::warn!(%peer, %reason, setting, "rejected a client certificate");
             }
         })?;
-        if self.files.ca.is_some() {
-            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-            if let Err(reason) = self.authorize(chain, &loaded.revoked) {
-                tracing::warn!(%peer, reason, "rejected a client certificate");
-                return Err(io::ErrorKind::PermissionDenied.into());
-            }
+        if self.files.ca.is_some()
+            && let Err(reason) = self.authorize(stream.peer_certificates(), &loaded.revoked)
+        {
+            tracing::warn!(%peer, reason, "rejected a client certificate");
+            return Err(io::ErrorKind::PermissionDenied.into());
         }
         Ok(Ok(Either::Right(Box::new(stream))))
     }
@@ -208,7 +207,7 @@ impl ServerTls {
 /// Returns the common name of the connection's verified client certificate.
 pub(super) fn common_name(transport: &Transport) -> Option<CommonName> {
     let Either::Right(stream) = transport else { return None };
-    let name = certificate::common_name(stream.get_ref().1.peer_certificates()?.first()?)?;
+    let name = certificate::common_name(stream.peer_certificates().first()?)?;
     Some(CommonName(name.into()))
 }
 

@@ -1,0 +1,295 @@
+//! A server-side TLS stream that holds no buffers while it is idle.
+//!
+//! tokio-rustls uses rustls's buffered API, which keeps a read buffer of 4 KiB for each connection, or
+//! 40 MiB for 10,000. This stream drives the unbuffered API, and frees each buffer when it is empty.
+//! rustls still parses, verifies and encrypts every record.
+
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf as _, BytesMut};
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
+use rustls::unbuffered::{
+    ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic,
+};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_util::io::poll_read_buf;
+
+/// The largest plaintext of a record (RFC 8446 §5.1).
+const RECORD_BYTES: usize = 16 * 1024;
+
+/// An upper bound on the header, nonce and tag that rustls adds to a record.
+const RECORD_OVERHEAD_BYTES: usize = 32;
+
+/// The size of a read from the socket.
+const READ_BYTES: usize = 32 * 1024;
+
+/// Maximum bytes of the records that an incomplete handshake message is split into.
+const MAX_INCOMPLETE_BYTES: usize = 64 * 1024;
+
+/// Maximum plaintext that one write accepts.
+const MAX_WRITE_BYTES: usize = 64 * 1024;
+
+pub(super) struct TlsStream {
+    socket: TcpStream,
+    connection: UnbufferedServerConnection,
+    /// Received records that rustls has not consumed.
+    incoming: Vec<u8>,
+    /// Decrypted data that the caller has not read.
+    plaintext: BytesMut,
+    /// Records that the socket has not accepted.
+    outgoing: Vec<u8>,
+    has_peer_closed: bool,
+    /// The first protocol error. rustls must not process records after it.
+    error: Option<Box<rustls::Error>>,
+}
+
+/// The content of the records to send.
+#[derive(Clone, Copy)]
+enum Output<'a> {
+    Data(&'a [u8]),
+    CloseNotify,
+}
+
+impl TlsStream {
+    /// Performs the handshake. The error of a failed one contains the [`rustls::Error`].
+    pub(super) async fn accept(socket: TcpStream, config: Arc<ServerConfig>) -> io::Result<Self> {
+        let mut stream = Self {
+            socket,
+            connection: UnbufferedServerConnection::new(config).map_err(invalid_data)?,
+            incoming: Vec::new(),
+            plaintext: BytesMut::new(),
+            outgoing: Vec::new(),
+            has_peer_closed: false,
+            error: None,
+        };
+        while stream.connection.is_handshaking() {
+            if stream.has_peer_closed {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            poll_fn(|cx| stream.poll_receive(cx)).await?;
+            stream.check_error()?;
+            stream.flush().await?;
+        }
+        Ok(stream)
+    }
+
+    pub(super) const fn socket(&self) -> &TcpStream {
+        &self.socket
+    }
+
+    /// Returns the client's verified certificate chain, or nothing without mTLS.
+    pub(super) fn peer_certificates(&self) -> &[CertificateDer<'static>] {
+        self.connection.peer_certificates().unwrap_or_default()
+    }
+
+    fn check_error(&self) -> io::Result<()> {
+        self.error.as_deref().cloned().map_or(Ok(()), |error| Err(invalid_data(error)))
+    }
+
+    /// Reads from the socket once and processes the complete records.
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.socket.poll_read_ready(cx))?;
+        if self.incoming.len() >= MAX_INCOMPLETE_BYTES {
+            return Poll::Ready(Err(invalid_data("the TLS handshake message is too large")));
+        }
+        self.incoming.reserve(READ_BYTES);
+        let read = poll_read_buf(Pin::new(&mut self.socket), cx, &mut self.incoming);
+        if matches!(read, Poll::Ready(Ok(1..)))
+            && let Err(error) = self.process(None)
+        {
+            self.fail(error);
+        }
+        self.incoming.shrink_to_fit();
+        if ready!(read)? == 0 {
+            // An attacker could have truncated the data (RFC 8446 §6.1).
+            let message = "the client closed the connection without a TLS close_notify";
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, message)));
+        }
+        // A reader must not wait for the socket to be writable, because it would replace the waker of a
+        // writer in another task. The next flush sends the rest.
+        if !self.outgoing.is_empty()
+            && let Ok(written) = self.socket.try_write(&self.outgoing)
+        {
+            self.outgoing = self.outgoing.split_off(written);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Passes the incoming records to rustls until it needs more, and then encrypts `output`.
+    fn process(&mut self, output: Option<Output<'_>>) -> Result<(), rustls::Error> {
+        let mut consumed = 0;
+        loop {
+            let UnbufferedStatus { discard, state } =
+                self.connection.process_tls_records(&mut self.incoming[consumed..]);
+            consumed += discard;
+            match state? {
+                ConnectionState::ReadTraffic(mut traffic) => {
+                    while let Some(record) = traffic.next_record().transpose()? {
+                        consumed += record.discard;
+                        self.plaintext.extend_from_slice(record.payload);
+                    }
+                }
+                ConnectionState::EncodeTlsData(record) => encode(record, &mut self.outgoing),
+                ConnectionState::TransmitTlsData(records) => records.done(),
+                ConnectionState::PeerClosed => self.has_peer_closed = true,
+                ConnectionState::WriteTraffic(traffic) => {
+                    output.map(|it| encrypt(traffic, it, &mut self.outgoing)).transpose()?;
+                    break;
+                }
+                ConnectionState::BlockedHandshake | ConnectionState::Closed
+                    if !matches!(output, Some(Output::Data(_))) =>
+                {
+                    break;
+                }
+                other => return Err(rustls::Error::General(format!("unexpected state {other:?}"))),
+            }
+        }
+        self.incoming.drain(..consumed);
+        Ok(())
+    }
+
+    /// Records a protocol error, and queues the alert that reports it to the client.
+    fn fail(&mut self, error: rustls::Error) {
+        (self.error, self.incoming) = (Some(Box::new(error)), Vec::new());
+        while self.connection.wants_write()
+            && let Ok(ConnectionState::EncodeTlsData(alert)) =
+                self.connection.process_tls_records(&mut []).state
+        {
+            encode(alert, &mut self.outgoing);
+        }
+    }
+
+    fn queue(&mut self, output: Output<'_>) -> io::Result<()> {
+        self.check_error()?;
+        if let Err(error) = self.process(Some(output)) {
+            self.fail(error);
+        }
+        self.check_error()
+    }
+}
+
+fn encode(mut record: EncodeTlsData<'_, ServerConnectionData>, outgoing: &mut Vec<u8>) {
+    let start = outgoing.len();
+    while let Err(EncodeError::InsufficientSize(size)) = record.encode(&mut outgoing[start..]) {
+        outgoing.resize(start + size.required_size, 0);
+    }
+}
+
+fn encrypt(
+    mut traffic: WriteTraffic<'_, ServerConnectionData>,
+    output: Output<'_>,
+    outgoing: &mut Vec<u8>,
+) -> Result<(), rustls::Error> {
+    let start = outgoing.len();
+    let mut size = match output {
+        Output::Data(data) => {
+            data.len() + data.len().div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES
+        }
+        Output::CloseNotify => RECORD_OVERHEAD_BYTES,
+    };
+    loop {
+        outgoing.resize(start + size, 0);
+        let encrypted = match output {
+            Output::Data(data) => traffic.encrypt(data, &mut outgoing[start..]),
+            Output::CloseNotify => traffic.queue_close_notify(&mut outgoing[start..]),
+        };
+        outgoing.truncate(start + encrypted.as_ref().unwrap_or(&0));
+        match encrypted {
+            Ok(_) => return Ok(()),
+            // A key update precedes the data.
+            Err(EncryptError::InsufficientSize(error)) => size = error.required_size,
+            Err(EncryptError::EncryptExhausted) => return Err(rustls::Error::EncryptError),
+        }
+    }
+}
+
+fn invalid_data(error: impl Into<tower::BoxError>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+impl AsyncRead for TlsStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        while self.plaintext.is_empty() && !self.has_peer_closed {
+            self.check_error()?;
+            ready!(self.poll_receive(cx))?;
+        }
+        let len = self.plaintext.len().min(buffer.remaining());
+        buffer.put_slice(&self.plaintext[..len]);
+        match len == self.plaintext.len() {
+            true => self.plaintext = BytesMut::new(),
+            false => self.plaintext.advance(len),
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for TlsStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.as_mut().poll_flush(cx))?;
+        let len = bytes.len().min(MAX_WRITE_BYTES);
+        self.queue(Output::Data(&bytes[..len]))?;
+        // The data is accepted even if the socket is full. The next write or flush sends the rest.
+        let _ = self.poll_flush(cx)?;
+        Poll::Ready(Ok(len))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    /// Joins the slices, so that a response's headers and body share a record.
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if let [slice] = slices {
+            return self.poll_write(cx, slice);
+        }
+        ready!(self.as_mut().poll_flush(cx))?;
+        let len = slices.iter().map(|slice| slice.len()).sum::<usize>().min(MAX_WRITE_BYTES);
+        let mut joined = Vec::with_capacity(len);
+        for slice in slices {
+            joined.extend_from_slice(&slice[..slice.len().min(len - joined.len())]);
+        }
+        self.poll_write(cx, &joined)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { socket, outgoing, .. } = self.get_mut();
+        while !outgoing.is_empty() {
+            match ready!(Pin::new(&mut *socket).poll_write(cx, outgoing))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => *outgoing = outgoing.split_off(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // rustls sends at most one `close_notify`, and an alert has replaced it after an error.
+        if self.error.is_none() {
+            self.queue(Output::CloseNotify)?;
+        }
+        ready!(self.as_mut().poll_flush(cx))?;
+        Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests;
