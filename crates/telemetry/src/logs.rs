@@ -64,9 +64,14 @@ fn filter(level: &str, sdk_level: Option<LevelFilter>) -> Result<Targets, InitEr
         return Err(rejected());
     }
     let filter: Targets = level.parse().map_err(|_error| rejected())?;
-    let is_set = filter.iter().any(|(target, _)| target.starts_with("opentelemetry"));
-    let sdk_level = sdk_level.unwrap_or(LevelFilter::OFF);
-    Ok(if is_set { filter } else { filter.with_target("opentelemetry", sdk_level) })
+    let defaults = [
+        ("opentelemetry", "opentelemetry", sdk_level.unwrap_or(LevelFilter::OFF)),
+        // h2 warns of the late response to a ping that the listener sent on a parked connection.
+        ("h2", "h2::proto::ping_pong", LevelFilter::OFF),
+    ];
+    let is_set = |library| filter.iter().any(|(target, _)| target.starts_with(library));
+    let unset = defaults.into_iter().filter(|(library, ..)| !is_set(*library));
+    Ok(filter.clone().with_targets(unset.map(|(_, target, level)| (target, level))))
 }
 
 /// Formats the message and fields of a text line with control characters escaped. The default format
@@ -129,6 +134,18 @@ mod tests {
         check_level("info,hyper=warn").unwrap();
         assert!(check_level("info,hyper=loud").is_err());
         assert!(check_level("loud").is_err());
+    }
+
+    #[test]
+    fn muted_library_logs_only_if_filter_names_it() {
+        for (library, target) in
+            [("h2", "h2::proto::ping_pong"), ("opentelemetry", "opentelemetry")]
+        {
+            let logs = |level: &str| {
+                filter(level, None).unwrap().would_enable(target, &tracing::Level::WARN)
+            };
+            assert!(!logs("info") && logs(&format!("info,{library}=warn")), "{library}");
+        }
     }
 
     #[test]

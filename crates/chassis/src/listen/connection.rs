@@ -28,6 +28,7 @@ use tower::BoxError;
 use super::body_drain;
 use super::body_prefetch::{self, Prefetched};
 use super::connection_state::{ConnectionState, TimeoutStatus, TimeoutTracker};
+use super::http2::PING_INTERVAL;
 use super::protocol::{Builders, HttpConnection, HttpService};
 use super::rejection::Rejections;
 use super::response_body::{Framing, ResponseBody};
@@ -49,9 +50,6 @@ const UNCHARGED_STREAMS: usize = 256;
 /// Streams that a client may cancel before the server has accepted them. hyper's default of 20
 /// would close the connection of a gRPC client that cancels many calls together.
 const MAX_PENDING_RESETS: usize = 4096;
-
-/// The interval of HTTP/2 keepalive pings, which is also their timeout.
-const PING_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The flow control window of a proxied HTTP/2 stream, which is all that a stalled upload holds.
 const PROXY_STREAM_WINDOW_BYTES: u32 = 128 * 1024;
@@ -92,7 +90,7 @@ impl Server {
         } else {
             http2.keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
         }
-        let http = Builders { http1, http2 };
+        let http = Builders { http1, http2, has_pings: !is_proxy };
         Self { app, http, rejections: Arc::new(rejections), tls, limits, is_proxy }
     }
 
@@ -143,14 +141,15 @@ impl Server {
                     Some(Signal::Graceful) => connection.close(),
                     Some(Signal::Tick) => {
                         next_tick = schedule_tick(&signals, tick);
-                        connection.allow_parking();
                         if state.unsent.tick(tick, self.limits.body_timeout()) {
                             tracing::debug!(peer = %address, "connection closed: response not read");
                             break;
                         }
-                        match timeouts.tick(&state) {
-                            TimeoutStatus::IdleTimeout
-                                if state.allows_idle(tick * timeouts.idle_ticks()) => {}
+                        let status = timeouts.tick(&state);
+                        let idle = tick * timeouts.idle_ticks();
+                        connection.tick(idle);
+                        match status {
+                            TimeoutStatus::IdleTimeout if state.allows_idle(idle) => (),
                             TimeoutStatus::NotExpired => (),
                             // The socket sends the 408 when it is next read.
                             TimeoutStatus::HeaderTimeout => state.set_header_timed_out(),

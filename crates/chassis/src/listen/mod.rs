@@ -9,6 +9,7 @@ mod body_prefetch;
 mod certificate;
 mod connection;
 mod connection_state;
+mod http2;
 mod protocol;
 pub(crate) mod raw;
 mod rejection;

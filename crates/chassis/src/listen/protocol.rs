@@ -3,18 +3,13 @@
 //! hyper's HTTP/1 connection keeps a read buffer and a write buffer of 8 KiB each for as long as it
 //! exists. It has no other state between two requests, so an idle connection is *parked*: the socket is
 //! taken back from hyper, and the next request gets a new hyper connection. A new connection is parked
-//! until its first bytes show whether it uses HTTP/2, whose state cannot be dropped.
-//!
-//! HTTP/2 connections keep buffers, which `docs/benchmarks.md` measures:
-//!
-//! - h2 allocates 28 KiB for reads, writes and HPACK with the connection, and has no call that frees
-//!   them. A new h2 connection cannot take over the socket, because it would lack the HPACK tables and the
-//!   flow control windows.
+//! until its first bytes show whether it uses [HTTP/2](super::http2), which is parked in another way.
 
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use axum::response::Response;
 use http::Request;
@@ -27,6 +22,7 @@ use tokio::time::Instant;
 use tower::BoxError;
 
 use super::connection_state::{ConnectionState, Stage};
+use super::http2::{Http2Connection, PING_INTERVAL};
 use super::response_body::ResponseBody;
 use super::socket::HttpSocket;
 use crate::timer::with_next_poll;
@@ -56,12 +52,14 @@ impl<S> HttpService for S where
 pub(super) struct Builders {
     pub(super) http1: http1::Builder,
     pub(super) http2: http2::Builder<TokioExecutor>,
+    /// HTTP/2 connections send keepalive pings.
+    pub(super) has_pings: bool,
 }
 
-enum Protocol<S: HttpService> {
+enum Protocol<'a, S: HttpService> {
     Parked(HttpSocket, S),
     Http1(Box<http1::UpgradeableConnection<TokioIo<HttpSocket>, S>>),
-    Http2(Pin<Box<http2::Connection<TokioIo<HttpSocket>, S, TokioExecutor>>>),
+    Http2(Box<Http2Connection<'a, S>>),
     /// A parked connection that is being shut down.
     Closing(HttpSocket),
     /// The connection is changing from one of the other states to another.
@@ -70,7 +68,7 @@ enum Protocol<S: HttpService> {
 
 /// Serves HTTP/1 or HTTP/2 on a socket.
 pub(super) struct HttpConnection<'a, S: HttpService> {
-    protocol: Protocol<S>,
+    protocol: Protocol<'a, S>,
     builders: &'a Builders,
     state: &'a Arc<ConnectionState>,
     may_park: bool,
@@ -107,9 +105,7 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
                     }
                     self.park();
                 }
-                Protocol::Http2(connection) => {
-                    return connection.as_mut().poll(cx).map_err(Into::into);
-                }
+                Protocol::Http2(connection) => return connection.poll(cx),
                 Protocol::Parked(socket, _) => match ready!(socket.poll_input(cx))? {
                     true => self.unpark(),
                     false => self.close(),
@@ -122,14 +118,32 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
         }
     }
 
-    /// Parks the connection when it is next idle. The caller allows that once per tick, so that a busy
-    /// connection does not allocate its buffers for every request.
-    pub(super) const fn allow_parking(&mut self) {
+    /// Allows parking at a tick of the timer. `idle` is the duration of the whole ticks without I/O.
+    ///
+    /// An HTTP/1 connection is parked at most once per tick, so that a busy one does not allocate its
+    /// buffers for every request. A replay costs more, so an HTTP/2 connection must be idle for a tick.
+    pub(super) fn tick(&mut self, idle: Duration) {
         self.may_park = !self.is_closing;
+        if let Protocol::Http2(connection) = &mut self.protocol
+            && !idle.is_zero()
+        {
+            connection.allow_parking();
+            if self.builders.has_pings && idle >= PING_INTERVAL {
+                connection.ping();
+            }
+        }
     }
 
     pub(super) const fn is_closing(&self) -> bool {
         self.is_closing
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_parked(&self) -> bool {
+        match &self.protocol {
+            Protocol::Http2(connection) => connection.is_parked(),
+            other => matches!(other, Protocol::Parked(..)),
+        }
     }
 
     /// Closes the connection after its current requests.
@@ -137,7 +151,7 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
         (self.is_closing, self.may_park) = (true, false);
         match &mut self.protocol {
             Protocol::Http1(connection) => Pin::new(&mut **connection).graceful_shutdown(),
-            Protocol::Http2(connection) => connection.as_mut().graceful_shutdown(),
+            Protocol::Http2(connection) => connection.close(),
             Protocol::Parked(..) => self.change(|socket, _| Protocol::Closing(socket)),
             Protocol::Closing(_) | Protocol::Moved => (),
         }
@@ -149,17 +163,19 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
     }
 
     fn unpark(&mut self) {
-        let (Builders { http1, http2 }, stage) = (self.builders, self.state.stage());
-        self.change(|socket, service| match (TokioIo::new(socket), stage) {
-            (io, Stage::Opaque) => Protocol::Http2(Box::pin(http2.serve_connection(io, service))),
-            (io, _) => {
-                Protocol::Http1(Box::new(http1.serve_connection(io, service).with_upgrades()))
+        let (Builders { http1, http2, .. }, state) = (self.builders, self.state);
+        self.change(|socket, service| {
+            if state.stage() == Stage::Opaque {
+                Protocol::Http2(Box::new(Http2Connection::new(socket, service, http2, state)))
+            } else {
+                let connection = http1.serve_connection(TokioIo::new(socket), service);
+                Protocol::Http1(Box::new(connection.with_upgrades()))
             }
         });
     }
 
     /// Moves the socket and the service of a parked or idle connection to another state.
-    fn change(&mut self, to: impl FnOnce(HttpSocket, S) -> Protocol<S>) {
+    fn change(&mut self, to: impl FnOnce(HttpSocket, S) -> Protocol<'a, S>) {
         self.protocol = match std::mem::replace(&mut self.protocol, Protocol::Moved) {
             Protocol::Parked(socket, service) => to(socket, service),
             Protocol::Http1(connection) => {
@@ -202,7 +218,7 @@ mod tests {
             read = client.read_buf(&mut response) => read.unwrap(),
         };
         let body = String::from_utf8(response).unwrap().rsplit('\n').next().unwrap().to_owned();
-        (body, matches!(connection.protocol, Protocol::Parked(..)))
+        (body, connection.is_parked())
     }
 
     #[tokio::test]
@@ -222,6 +238,7 @@ mod tests {
         let mut builders = Builders {
             http1: http1::Builder::new(),
             http2: http2::Builder::new(TokioExecutor::new()),
+            has_pings: false,
         };
         builders.http1.header_read_timeout(None);
         let connection = &mut HttpConnection::new(socket, echo_path, &builders, &state);
@@ -232,10 +249,10 @@ mod tests {
         );
         let pipelined = "GET /b HTTP/1.1\r\n\r\nGET /c HT";
         assert_eq!(exchange(connection, client, pipelined).await, ("/b".into(), false));
-        connection.allow_parking();
+        connection.tick(Duration::ZERO);
         assert!(poll_fn(|cx| connection.poll(Instant::now(), cx)).now_or_never().is_none());
         assert!(!connection.may_park, "the tick parks the connection, with a part of a request");
-        connection.allow_parking();
+        connection.tick(Duration::ZERO);
         assert_eq!(exchange(connection, client, "TP/1.1\r\n\r\n").await, ("/c".into(), true));
     }
 }

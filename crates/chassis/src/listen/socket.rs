@@ -25,12 +25,10 @@ use tokio::time::{Sleep, sleep};
 use tokio_util::either::Either;
 
 use super::connection_state::{ConnectionState, Stage};
+use super::http2;
 use super::rejection::{Rejections, rejection_code};
 use super::tls::Transport;
 use crate::write_batching::BatchYield;
-
-/// The HTTP/2 connection preface (RFC 9113 §3.4).
-const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The size of the read that ends the wait of a parked connection, and of hyper's first read.
 const FIRST_READ_BYTES: usize = 8 * 1024;
@@ -114,6 +112,15 @@ impl HttpSocket {
         self.unread = [bytes, &self.unread].concat().into();
     }
 
+    /// Discards `bytes` if the input that [`Self::poll_input`] has read starts with them.
+    pub(super) fn skip_input(&mut self, bytes: &[u8]) -> bool {
+        let is_next = self.unread.starts_with(bytes);
+        if is_next {
+            drop(self.unread.split_to(bytes.len()));
+        }
+        is_next
+    }
+
     fn poll_socket(
         &mut self,
         cx: &mut Context<'_>,
@@ -137,7 +144,7 @@ impl HttpSocket {
     /// Matches the first bytes of the connection against the HTTP/2 preface.
     fn detect_protocol(&mut self, bytes: &[u8]) {
         let Some(matched) = &mut self.preface else { return };
-        let expected = &HTTP2_PREFACE[usize::from(*matched)..];
+        let expected = &http2::PREFACE[usize::from(*matched)..];
         let len = bytes.len().min(expected.len());
         *matched += len as u8;
         if bytes[..len] != expected[..len] {

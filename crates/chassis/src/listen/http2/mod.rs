@@ -1,0 +1,136 @@
+//! An HTTP/2 connection that holds no buffers while it has no streams.
+//!
+//! h2 allocates 28 KiB of buffers with each connection, and has no call that frees them. An idle
+//! connection is therefore *parked*: hyper's connection is dropped, and the client's next frame gets a
+//! new one. Unlike HTTP/1, HTTP/2 has state between requests, which h2 can neither export nor import.
+//! So the [socket] records that state in a [session] from the frames that pass through it, and a
+//! [replay] brings the new connection to the same state. The client sees none of the replay.
+//!
+//! hyper still validates every frame and serves every request. The session is only an observer.
+
+mod frame;
+mod header_table;
+mod replay;
+mod session;
+mod socket;
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use hyper::server::conn::http2::{Builder, Connection};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tower::BoxError;
+
+use super::connection_state::ConnectionState;
+use super::protocol::HttpService;
+use super::socket::HttpSocket;
+pub(super) use frame::PREFACE;
+use replay::ReplayService;
+use socket::SharedSocket;
+
+/// The interval of keepalive pings, which is also their timeout.
+pub(super) const PING_INTERVAL: Duration = Duration::from_secs(20);
+
+type HyperConnection<S> = Connection<TokioIo<SharedSocket>, ReplayService<S>, TokioExecutor>;
+
+pub(super) struct Http2Connection<'a, S: HttpService> {
+    /// `None` while the connection is parked.
+    hyper: Option<Pin<Box<HyperConnection<S>>>>,
+    socket: SharedSocket,
+    service: Arc<S>,
+    builder: &'a Builder<TokioExecutor>,
+    state: &'a Arc<ConnectionState>,
+    may_park: bool,
+    is_closing: bool,
+    has_ping_timed_out: bool,
+}
+
+impl<'a, S: HttpService> Http2Connection<'a, S> {
+    pub(super) fn new(
+        socket: HttpSocket,
+        service: S,
+        builder: &'a Builder<TokioExecutor>,
+        state: &'a Arc<ConnectionState>,
+    ) -> Self {
+        Self {
+            hyper: None,
+            socket: SharedSocket::new(socket),
+            service: Arc::new(service),
+            builder,
+            state,
+            may_park: false,
+            is_closing: false,
+            has_ping_timed_out: false,
+        }
+    }
+
+    /// Serves requests until the connection has closed.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        loop {
+            let Some(hyper) = &mut self.hyper else {
+                if self.has_ping_timed_out {
+                    return Poll::Ready(Err(io::Error::from(io::ErrorKind::TimedOut).into()));
+                }
+                // hyper also handles the end of the input, and sends the GOAWAY.
+                if !self.is_closing {
+                    ready!(self.socket.lock().poll_parked(cx))?;
+                }
+                self.unpark();
+                continue;
+            };
+            // The client would not receive a GOAWAY during the replay.
+            if self.is_closing && self.socket.lock().replay().is_none() {
+                hyper.as_mut().graceful_shutdown();
+            }
+            if let Poll::Ready(closed) = hyper.as_mut().poll(cx) {
+                return Poll::Ready(closed.map_err(Into::into));
+            }
+            let may_park = std::mem::take(&mut self.may_park) && !self.is_closing;
+            let mut socket = self.socket.lock();
+            if socket.replay().is_some() && socket.is_idle() {
+                socket.advance_replay();
+            } else if may_park && socket.is_idle() {
+                socket.park();
+                drop(socket);
+                self.hyper = None;
+            } else {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Parks the connection at the next poll, if it then has no streams.
+    pub(super) const fn allow_parking(&mut self) {
+        self.may_park = true;
+    }
+
+    /// Sends a keepalive ping if the connection is parked, because hyper then cannot. The connection
+    /// fails if the client has sent nothing since the previous ping.
+    pub(super) fn ping(&mut self) {
+        if self.is_parked() {
+            self.has_ping_timed_out = !self.socket.lock().ping();
+        }
+    }
+
+    /// Closes the connection after its current requests.
+    pub(super) const fn close(&mut self) {
+        self.is_closing = true;
+    }
+
+    pub(super) const fn is_parked(&self) -> bool {
+        self.hyper.is_none()
+    }
+
+    fn unpark(&mut self) {
+        let response = self.socket.lock().replay().and_then(|it| it.response(self.state));
+        let service = ReplayService::new(Arc::clone(&self.service), response);
+        let io = TokioIo::new(self.socket.clone());
+        self.hyper = Some(Box::pin(self.builder.serve_connection(io, service)));
+    }
+}
+
+#[cfg(test)]
+mod tests;
