@@ -105,7 +105,7 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
                     }
                     self.park();
                 }
-                Protocol::Http2(connection) => return connection.poll(cx),
+                Protocol::Http2(connection) => return connection.poll(&mut self.may_park, cx),
                 Protocol::Parked(socket, _) => match ready!(socket.poll_input(cx))? {
                     true => self.unpark(),
                     false => self.close(),
@@ -118,16 +118,16 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
         }
     }
 
-    /// Allows parking at a tick of the timer. `idle` is the duration of the whole ticks without I/O.
+    /// Reports a tick of the timer. `idle` is the duration of the whole ticks without I/O.
     ///
-    /// An HTTP/1 connection is parked at most once per tick, so that a busy one does not allocate its
-    /// buffers for every request. A replay costs more, so an HTTP/2 connection must be idle for a tick.
+    /// The connection is parked when it is next idle. That happens at most once per tick, so that a busy
+    /// connection does not allocate its buffers for every request.
     pub(super) fn tick(&mut self, idle: Duration) {
         self.may_park = !self.is_closing;
         if let Protocol::Http2(connection) = &mut self.protocol
             && !idle.is_zero()
         {
-            connection.allow_parking();
+            connection.expect_no_input();
             if self.builders.has_pings && idle >= PING_INTERVAL {
                 connection.ping();
             }

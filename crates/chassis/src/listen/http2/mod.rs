@@ -43,7 +43,6 @@ pub(super) struct Http2Connection<'a, S: HttpService> {
     service: Arc<S>,
     builder: &'a Builder<TokioExecutor>,
     state: &'a Arc<ConnectionState>,
-    may_park: bool,
     is_closing: bool,
     has_ping_timed_out: bool,
 }
@@ -61,22 +60,26 @@ impl<'a, S: HttpService> Http2Connection<'a, S> {
             service: Arc::new(service),
             builder,
             state,
-            may_park: false,
             is_closing: false,
             has_ping_timed_out: false,
         }
     }
 
-    /// Serves requests until the connection has closed.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+    /// Serves requests until the connection has closed. If `may_park` is set, the connection is parked as
+    /// soon as it is idle, which clears it.
+    pub(super) fn poll(
+        &mut self,
+        may_park: &mut bool,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), BoxError>> {
         loop {
             let Some(hyper) = &mut self.hyper else {
                 if self.has_ping_timed_out {
                     return Poll::Ready(Err(io::Error::from(io::ErrorKind::TimedOut).into()));
                 }
-                // hyper also handles the end of the input, and sends the GOAWAY.
-                if !self.is_closing {
-                    ready!(self.socket.lock().poll_parked(cx))?;
+                // Closing also needs hyper, for the GOAWAY.
+                if !self.is_closing && !ready!(self.socket.lock().poll_parked(cx))? {
+                    return Poll::Ready(Ok(()));
                 }
                 self.unpark();
                 continue;
@@ -88,23 +91,21 @@ impl<'a, S: HttpService> Http2Connection<'a, S> {
             if let Poll::Ready(closed) = hyper.as_mut().poll(cx) {
                 return Poll::Ready(closed.map_err(Into::into));
             }
-            let may_park = std::mem::take(&mut self.may_park) && !self.is_closing;
             let mut socket = self.socket.lock();
             if socket.replay().is_some() && socket.is_idle() {
                 socket.advance_replay();
-            } else if may_park && socket.is_idle() {
-                socket.park();
+            } else if *may_park && socket.park() {
                 drop(socket);
-                self.hyper = None;
+                (self.hyper, *may_park) = (None, false);
             } else {
                 return Poll::Pending;
             }
         }
     }
 
-    /// Parks the connection at the next poll, if it then has no streams.
-    pub(super) const fn allow_parking(&mut self) {
-        self.may_park = true;
+    /// Reports that the connection has had no I/O for a whole tick of the timer.
+    pub(super) fn expect_no_input(&self) {
+        self.socket.lock().expect_no_input();
     }
 
     /// Sends a keepalive ping if the connection is parked, because hyper then cannot. The connection

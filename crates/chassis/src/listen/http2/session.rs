@@ -24,6 +24,9 @@ pub(super) struct Session {
     pub(super) client: Endpoint,
     pub(super) server: Endpoint,
     pub(super) client_state: ClientState,
+    /// The client is about to send its first request, or may have frames in flight on a stream that the
+    /// server has reset. Only the connection that has sent the reset would ignore those frames.
+    pub(super) expects_input: bool,
     has_ended: bool,
 }
 
@@ -69,6 +72,7 @@ impl Session {
                 header_table: HeaderTable::default(),
                 partial_block: None,
             },
+            expects_input: true,
             has_ended: false,
         }
     }
@@ -85,12 +89,13 @@ impl Session {
     }
 
     pub(super) fn record_input(&mut self, bytes: &[u8]) {
-        let Self { input, client, server, client_state, has_ended, .. } = self;
+        let Self { input, client, server, client_state, expects_input, has_ended, .. } = self;
         input.scan(bytes, |frame| {
             if *has_ended {
                 return;
             }
             if frame.kind == frame::HEADERS && frame.stream > client_state.last_stream {
+                *expects_input &= client_state.last_stream > 0;
                 client_state.last_stream = frame.stream;
                 client.streams.insert(frame.stream);
                 server.streams.insert(frame.stream);
@@ -100,8 +105,11 @@ impl Session {
     }
 
     pub(super) fn record_output(&mut self, bytes: &[u8]) {
-        let Self { output, client, server, has_ended, .. } = self;
-        output.scan(bytes, |frame| *has_ended |= server.record(frame, client).is_none());
+        let Self { output, client, server, expects_input, has_ended, .. } = self;
+        output.scan(bytes, |frame| {
+            *expects_input |= frame.kind == frame::RST_STREAM;
+            *has_ended |= server.record(frame, client).is_none();
+        });
     }
 }
 

@@ -60,22 +60,34 @@ impl RecordingSocket {
         self.replay.as_ref()
     }
 
-    /// Replaces the session with its replay. The caller drops hyper's connection.
-    pub(super) fn park(&mut self) {
-        self.replay = Some(Replay::of(&self.session));
-        self.session = Session::new();
+    /// Records that the client has sent nothing for so long that no frames are in flight.
+    pub(super) const fn expect_no_input(&mut self) {
+        self.session.expects_input = false;
     }
 
-    /// Waits until the client of a parked connection sends a frame for hyper or closes the connection.
-    pub(super) fn poll_parked(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Replaces an idle session with its replay and returns true. The caller then drops hyper's
+    /// connection.
+    pub(super) fn park(&mut self) -> bool {
+        let can_park = self.is_idle() && !self.session.expects_input;
+        if can_park {
+            self.replay = Some(Replay::of(&self.session));
+            self.session = Session::new();
+        }
+        can_park
+    }
+
+    /// Waits until the client of a parked connection sends a frame for hyper. Returns false if the client
+    /// has closed the connection instead.
+    pub(super) fn poll_parked(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let _ = self.poll_own_frames(cx)?;
         let _ = Pin::new(&mut self.socket).poll_flush(cx)?;
-        while ready!(self.socket.poll_input(cx))?
-            && std::mem::take(&mut self.awaits_ping_ack)
-            && self.socket.skip_input(&frame::encode(frame::PING, frame::ACK, 0, PING_PAYLOAD))
-        {
+        while ready!(self.socket.poll_input(cx))? {
+            let ack = || frame::encode(frame::PING, frame::ACK, 0, PING_PAYLOAD);
+            if !(std::mem::take(&mut self.awaits_ping_ack) && self.socket.skip_input(&ack())) {
+                return Poll::Ready(Ok(true));
+            }
         }
-        Poll::Ready(Ok(()))
+        Pin::new(&mut self.socket).poll_shutdown(cx).map_ok(|()| false)
     }
 
     /// Queues a ping on a parked connection. Returns false if the previous one had no response.
@@ -95,6 +107,8 @@ impl RecordingSocket {
         let update = frame::window_update(self.session.client.window - replay.client_window);
         self.queue(&update);
         self.replay = None;
+        // The reset of the replay's own stream concerns no frames of the client.
+        self.expect_no_input();
     }
 
     fn queue(&mut self, frame: &[u8]) {

@@ -1,4 +1,5 @@
 use std::future::poll_fn;
+use std::sync::mpsc;
 
 use axum::response::Response;
 use bytes::Bytes;
@@ -35,10 +36,11 @@ const GET: &[u8] = b"\x82\x86\x84";
 struct Server<S: HttpService> {
     connection: HttpConnection<'static, S>,
     state: &'static ConnectionState,
+    unread_bodies: mpsc::Receiver<Incoming>,
 }
 
 /// Returns a connection whose responses have the request's headers, and a body of the length that the
-/// path names. The response to `/early` does not wait for the request's body.
+/// path names. The service responds to `/early` without reading the request's body.
 async fn connect() -> (Server<impl HttpService>, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
@@ -47,11 +49,13 @@ async fn connect() -> (Server<impl HttpService>, TcpStream) {
     let state: &Arc<ConnectionState> = Box::leak(Box::default());
     let rejections = Arc::new(Rejections::new(&Settings::for_tests(), 1024));
     let socket = HttpSocket::new(Either::Left(accepted), Arc::clone(state), rejections);
+    let (unread, unread_bodies) = mpsc::channel();
+    let unread = &*Box::leak(Box::new(unread));
     let echo = service_fn(move |request: Request<Incoming>| async move {
         let (parts, body) = request.into_parts();
-        let received = tokio::spawn(body.collect());
-        if parts.uri != "/early" {
-            received.await.unwrap().unwrap();
+        match parts.uri.path() {
+            "/early" => unread.send(body).unwrap(),
+            _ => drop(body.collect().await.unwrap()),
         }
         let body = vec![7; parts.uri.path()[1..].parse().unwrap_or(0)].into();
         let mut response = Response::new(ResponseBody::new(body, state.clone(), Framing::Http2));
@@ -63,7 +67,7 @@ async fn connect() -> (Server<impl HttpService>, TcpStream) {
     let builders =
         Builders { http1: hyper::server::conn::http1::Builder::new(), http2, has_pings: true };
     let connection = HttpConnection::new(socket, echo, Box::leak(Box::new(builders)), state);
-    (Server { connection, state }, client)
+    (Server { connection, state, unread_bodies }, client)
 }
 
 impl<S: HttpService> Server<S> {
@@ -119,6 +123,11 @@ impl<S: HttpService> Server<S> {
         })
         .await
     }
+}
+
+/// Returns the header block of a request.
+fn get(path: &str) -> Vec<u8> {
+    [&[0x82, 0x86, 0x04, path.len() as u8], path.as_bytes()].concat()
 }
 
 fn ping() -> Vec<u8> {
@@ -265,16 +274,14 @@ async fn response_announces_smallest_table_size_from_before_parking() {
 
 #[tokio::test]
 async fn connection_with_open_stream_is_not_parked() {
-    let get = |flags, path: &[u8]| {
-        encode(HEADERS, flags, 1, &[&[0x82, 0x86, 0x04, path.len() as u8], path].concat())
-    };
+    let get = |flags, path| encode(HEADERS, flags, 1, &get(path));
     let no_window = encode(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 1]);
     let cases = [
         // h2 holds the end of a response for which the client has no window.
-        ([no_window, get(END_REQUEST, b"/9")], DATA, encode(WINDOW_UPDATE, 0, 1, &[0, 0, 0, 9])),
+        ([no_window, get(END_REQUEST, "/9")], DATA, encode(WINDOW_UPDATE, 0, 1, &[0, 0, 0, 9])),
         // The service still reads a request that it has responded to.
-        ([ping(), get(END_HEADERS, b"/early")], HEADERS, encode(DATA, END_STREAM, 1, b"end")),
-        ([ping(), get(END_HEADERS, b"/early")], HEADERS, encode(RST_STREAM, 0, 1, &[0, 0, 0, 8])),
+        ([ping(), get(END_HEADERS, "/early")], HEADERS, encode(DATA, END_STREAM, 1, b"end")),
+        ([ping(), get(END_HEADERS, "/early")], HEADERS, encode(RST_STREAM, 0, 1, &[0, 0, 0, 8])),
     ];
     for (start, response, end) in cases {
         let (mut server, mut client) = connect_raw().await;
@@ -304,12 +311,43 @@ fn session_is_not_idle_within_frame_or_header_block_or_after_goaway() {
 }
 
 #[tokio::test]
-async fn connection_with_io_in_last_tick_is_not_parked() {
+async fn connection_is_parked_after_first_response_and_then_once_per_tick() {
     let (mut server, mut client) = connect_raw().await;
-    server.connection.tick(Duration::ZERO);
-    server.exchange(&mut client, &[ping()], PING).await;
+    assert!(!server.connection.is_parked(), "the first request is expected");
+    for (stream, has_ticked, is_parked) in [(1, false, true), (3, false, false), (5, true, true)] {
+        server
+            .exchange(&mut client, &[encode(HEADERS, END_HEADERS, stream, GET), ping()], PING)
+            .await;
+        if has_ticked {
+            server.connection.tick(Duration::ZERO);
+        }
+        server.exchange(&mut client, &[encode(DATA, END_STREAM, stream, &[])], HEADERS).await;
+        assert_eq!(server.connection.is_parked(), is_parked, "stream {stream}");
+    }
+}
+
+#[tokio::test]
+async fn frames_in_flight_after_reset_are_ignored() {
+    let (mut server, mut client) = connect_raw().await;
+    // Repeated pseudo-headers make the server reset the stream.
+    server
+        .exchange(&mut client, &[encode(HEADERS, END_HEADERS, 1, &GET.repeat(2))], RST_STREAM)
+        .await;
     assert!(!server.connection.is_parked());
+    let rest = [encode(DATA, 0, 1, b"data"), encode(HEADERS, END_REQUEST, 1, &[]), ping()];
+    assert_eq!(server.exchange(&mut client, &rest, PING).await.0, [PING]);
     assert!(server.tick());
+}
+
+#[tokio::test]
+async fn request_body_stays_readable_after_parking() {
+    let (mut server, mut client) = connect_raw().await;
+    let request =
+        [encode(HEADERS, END_HEADERS, 1, &get("/early")), encode(DATA, END_STREAM, 1, b"body")];
+    server.exchange(&mut client, &request, HEADERS).await;
+    server.park().await;
+    let body = server.unread_bodies.try_recv().unwrap();
+    assert_eq!(body.collect().await.unwrap().to_bytes(), "body");
 }
 
 #[tokio::test]
