@@ -261,6 +261,17 @@ async fn parked_connection_keeps_table_and_streams_and_hides_replay() {
 }
 
 #[tokio::test]
+async fn response_does_not_refer_to_field_of_replay() {
+    let (mut server, mut client) = connect_raw().await;
+    server.exchange(&mut client, &[encode(HEADERS, END_REQUEST, 1, GET)], HEADERS).await;
+    server.park().await;
+    // An empty date, like that of the replay's response.
+    let request = [encode(HEADERS, END_REQUEST, 3, &[GET, b"\xa1"].concat())];
+    let (_, block) = server.exchange(&mut client, &request, HEADERS).await;
+    assert_eq!(block, [0x88, 0x61, 0], "the status, and the date as a literal");
+}
+
+#[tokio::test]
 async fn response_announces_smallest_table_size_from_before_parking() {
     let (mut server, mut client) = connect_raw().await;
     let sizes = [0, 4096_u16].map(|size| [&[0, 1, 0, 0][..], &size.to_be_bytes()].concat());
