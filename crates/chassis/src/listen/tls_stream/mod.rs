@@ -36,6 +36,9 @@ const MAX_INCOMPLETE_BYTES: usize = 64 * 1024;
 /// Maximum plaintext that one write accepts.
 const MAX_WRITE_BYTES: usize = 64 * 1024;
 
+/// Maximum size of a write whose slices share a record. Above it, the copy costs more than a record.
+const MAX_JOINED_BYTES: usize = 4 * 1024;
+
 pub(super) struct TlsStream {
     socket: TcpStream,
     connection: UnbufferedServerConnection,
@@ -189,9 +192,7 @@ fn encrypt(
 ) -> Result<(), rustls::Error> {
     let start = outgoing.len();
     let mut size = match output {
-        Output::Data(data) => {
-            data.len() + data.len().div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES
-        }
+        Output::Data(data) => encrypted_len(data.len()),
         Output::CloseNotify => RECORD_OVERHEAD_BYTES,
     };
     loop {
@@ -208,6 +209,11 @@ fn encrypt(
             Err(EncryptError::EncryptExhausted) => return Err(rustls::Error::EncryptError),
         }
     }
+}
+
+/// Returns an upper bound on the size of the records for `len` bytes of data.
+const fn encrypted_len(len: usize) -> usize {
+    len + len.div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES
 }
 
 fn invalid_data(error: impl Into<tower::BoxError>) -> io::Error {
@@ -236,38 +242,40 @@ impl AsyncRead for TlsStream {
 
 impl AsyncWrite for TlsStream {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.as_mut().poll_flush(cx))?;
-        let len = bytes.len().min(MAX_WRITE_BYTES);
-        self.queue(Output::Data(&bytes[..len]))?;
-        // The data is accepted even if the socket is full. The next write or flush sends the rest.
-        let _ = self.poll_flush(cx)?;
-        Poll::Ready(Ok(len))
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    /// Joins the slices, so that a response's headers and body share a record.
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let [slice] = slices {
-            return self.poll_write(cx, slice);
-        }
         ready!(self.as_mut().poll_flush(cx))?;
         let len = slices.iter().map(|slice| slice.len()).sum::<usize>().min(MAX_WRITE_BYTES);
-        let mut joined = Vec::with_capacity(len);
-        for slice in slices {
-            joined.extend_from_slice(&slice[..slice.len().min(len - joined.len())]);
+        if slices.len() > 1 && len <= MAX_JOINED_BYTES {
+            let mut joined = Vec::with_capacity(len);
+            slices.iter().for_each(|slice| joined.extend_from_slice(slice));
+            self.queue(Output::Data(&joined))?;
+        } else {
+            self.outgoing.reserve(encrypted_len(len) + slices.len() * RECORD_OVERHEAD_BYTES);
+            let mut remaining = len;
+            for slice in slices {
+                let data = &slice[..slice.len().min(remaining)];
+                self.queue(Output::Data(data))?;
+                remaining -= data.len();
+            }
         }
-        self.poll_write(cx, &joined)
+        // The data is accepted even if the socket is full. The next write or flush sends the rest.
+        let _ = self.poll_flush(cx)?;
+        Poll::Ready(Ok(len))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -278,6 +286,7 @@ impl AsyncWrite for TlsStream {
                 written => *outgoing = outgoing.split_off(written),
             }
         }
+        outgoing.shrink_to_fit();
         Poll::Ready(Ok(()))
     }
 

@@ -49,7 +49,7 @@ async fn connect(version: &'static SupportedProtocolVersion) -> (TlsStream, Clie
     (server.unwrap(), client.unwrap())
 }
 
-/// Sends `data` in slices of different sizes, and checks that it arrives.
+/// Sends `data` in two slices, and checks that it arrives.
 async fn transfer(
     from: &mut (impl AsyncWrite + Unpin),
     to: &mut (impl AsyncRead + Unpin),
@@ -76,7 +76,9 @@ async fn idle_stream_holds_no_buffers_after_transfers_of_any_size() {
     let data: Vec<_> = (0..8_000_000_u32).map(|n| (n % 251) as u8).collect();
     for version in VERSIONS {
         let (mut server, mut client) = connect(version).await;
-        for len in [1, RECORD_BYTES, RECORD_BYTES + 1, MAX_WRITE_BYTES + 1, data.len()] {
+        for len in
+            [1, MAX_JOINED_BYTES, RECORD_BYTES, RECORD_BYTES + 1, MAX_WRITE_BYTES + 1, data.len()]
+        {
             transfer(&mut client, &mut server, &data[..len]).await;
             transfer(&mut server, &mut client, &data[..len]).await;
             assert!(server.read_u8().now_or_never().is_none());
