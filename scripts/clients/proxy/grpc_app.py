@@ -5,6 +5,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import grpc
 
@@ -22,6 +23,12 @@ def chat(messages: Iterator[bytes], context: grpc.ServicerContext) -> Iterator[b
         yield message
 
 
+def metadata(message: bytes, context: grpc.ServicerContext) -> bytes:
+    """Echoes the message and the call's own metadata."""
+    context.set_trailing_metadata(tuple((key, value) for key, value in context.invocation_metadata() if key == "note"))
+    return message
+
+
 def check(_request: bytes, _context: grpc.ServicerContext) -> bytes:
     """Returns a `HealthCheckResponse` with the status SERVING."""
     return b"\x08\x01"
@@ -29,8 +36,12 @@ def check(_request: bytes, _context: grpc.ServicerContext) -> bytes:
 
 def main() -> None:
     port, *tls = sys.argv[1:]
+    echo: dict[str, Any] = {
+        "Chat": grpc.stream_stream_rpc_method_handler(chat),
+        "Metadata": grpc.unary_unary_rpc_method_handler(metadata),
+    }
     handlers = [
-        grpc.method_handlers_generic_handler("test.Echo", {"Chat": grpc.stream_stream_rpc_method_handler(chat)}),
+        grpc.method_handlers_generic_handler("test.Echo", echo),
         grpc.method_handlers_generic_handler(
             "grpc.health.v1.Health", {"Check": grpc.unary_unary_rpc_method_handler(check)}
         ),

@@ -11,11 +11,16 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
+
+import grpc
 
 from .clients import Chat, channel, close_code, echoes, ending, request, seen, tls_context, websocket
 from .lanes import Lane
 
 LONG_SECONDS = 130
+# The gateway frees the buffers of an idle connection within 3.75 s.
+IDLE_SECONDS = 5
 UPLOAD = random.Random(1).randbytes(12_000_000)
 UPLOAD_HASH = hashlib.sha256(UPLOAD).hexdigest()
 ADDED = ["via", "x-attempt", "x-deadline-ms", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto"]
@@ -71,6 +76,15 @@ def curl_download(query: str, app: str, lane: Lane) -> object:
     return "cut" if result.returncode else f"{len(result.stdout)} bytes"
 
 
+def curl_with_pauses(lane: Lane) -> object:
+    """Returns the size of each response and the number of connections. Node.js closes one after 5 s."""
+    url = lane.url("node", "/node/?parts=1&size=[100000-300000:100000]")
+    command = ["curl", "-s", "--rate", "20/m", "-o", os.devnull, "-w", "%{size_download} %{num_connects} "]
+    result = subprocess.run([*command, "--cacert", lane.certificate, url], capture_output=True, check=True)
+    numbers = [int(word) for word in result.stdout.split()]
+    return numbers[::2], sum(numbers[1::2])
+
+
 def cut_http10(app: str, lane: Lane) -> object:
     connection = socket.create_connection(("127.0.0.1", lane.port(app)), timeout=60)
     if context := tls_context(lane):
@@ -106,6 +120,21 @@ def quiet_websocket(lane: Lane) -> object:
 def grpc_messages(messages: list[bytes], lane: Lane) -> object:
     chat = Chat(channel(lane))
     return all([chat.echoes(message) for message in messages]), chat.finish(), dict(chat.call.trailing_metadata())
+
+
+def grpc_calls_with_pauses(lane: Lane) -> object:
+    """Returns the results of calls on one channel, and whether it has ever lost its connection."""
+    states: list[grpc.ChannelConnectivity] = []
+    with channel(lane) as shared:
+        shared.subscribe(states.append)
+        method: Any = shared.unary_unary("/test.Echo/Metadata")
+        results = []
+        for number, size in enumerate((100, 3_000_000, 100, 3_000_000)):
+            time.sleep(IDLE_SECONDS if number else 0)
+            metadata = (("note", "repeated"), ("note", str(number % 2)))
+            response, call = method.with_call(UPLOAD[:size], metadata=metadata, timeout=60)
+            results.append(response == UPLOAD[:size] and call.trailing_metadata() == metadata)
+        return results, states[states.index(grpc.ChannelConnectivity.READY) + 1 :] != []
 
 
 def grpc_error(lane: Lane) -> object:
@@ -186,8 +215,10 @@ def quick() -> list[Scenario]:
             "closed",
             ("cut", "HTTP/1.0 client gets a reset"),
         ),
+        Scenario("node: curl with pauses on one connection", curl_with_pauses, ([100_000, 200_000, 300_000], 1)),
         Scenario("WebSocket: messages to a slow client", websocket_messages, ("chat", True, 4001)),
         Scenario("gRPC: messages and trailers", partial(grpc_messages, [b"", b"a", UPLOAD[:4_000_000]] * 4), ok),
+        Scenario("gRPC: calls with pauses on one connection", grpc_calls_with_pauses, ([True] * 4, False)),
         Scenario("gRPC: error status", grpc_error, ("NOT_FOUND", "100% missing")),
         Scenario("gRPC: deadline", grpc_deadline, "DEADLINE_EXCEEDED"),
         Scenario("gRPC: calls beside paused streams", grpc_beside_paused_streams, [True, True]),
