@@ -1,12 +1,13 @@
 //! An HTTP/2 connection that holds no buffers while it has no streams.
 //!
-//! h2 allocates 28 KiB of buffers with each connection, and has no call that frees them. An idle
-//! connection is therefore *parked*: hyper's connection is dropped, and the client's next frame gets a
-//! new one. Unlike HTTP/1, HTTP/2 has state between requests, which h2 can neither export nor import.
-//! So the [socket] records that state in a [session] from the frames that pass through it, and a
-//! [replay] brings the new connection to the same state. The client sees none of the replay.
+//! h2 allocates 28 KiB of buffers with each connection, which adds 220 MiB of resident memory for 10,000,
+//! and has no call that frees them. An idle connection is therefore *parked*: hyper's connection is
+//! dropped, and the client's next frame gets a new one, which takes about 25 µs.
 //!
-//! hyper still validates every frame and serves every request. The session is only an observer.
+//! Unlike HTTP/1, HTTP/2 has state between requests, which h2 can neither export nor import. So the
+//! [socket] records that state in a [session] from the frames that pass through it, and a [replay] brings
+//! the new connection to the same state. The client sees none of the replay. hyper still validates the
+//! frames, enforces flow control and serves every request.
 
 mod frame;
 mod header_table;

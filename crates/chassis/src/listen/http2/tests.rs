@@ -206,7 +206,7 @@ proptest! {
                 .initial_window_size(stream_window);
             let (client, mut connection) = client.handshake(socket).await.unwrap();
             let mut pings = connection.ping_pong().unwrap();
-            tokio::spawn(connection);
+            runtime.spawn(connection);
             for round in &rounds {
                 let exchanges = round.iter().map(|exchange| exchange.check(client.clone()));
                 server.serve(futures_util::future::join_all(exchanges)).await;
