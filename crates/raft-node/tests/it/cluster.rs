@@ -387,8 +387,7 @@ async fn leader_applies_own_size_limit_to_forwarded_proposal() {
 /// Covers the member lifecycle: add, join, promote, transfer leadership, remove.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_slot_belongs_to_first_claimant() {
-    // The long timeout prevents elections on a busy machine. A leader that is deposed while it
-    // removes itself reports an indeterminate outcome.
+    // The long timeout prevents elections on a busy machine.
     let stable = |config| Config { election_ms: LONG_ELECTION_MS, ..config };
     let (nodes, _dirs) = trio(stable).await;
     nodes[0].write("first").await;
@@ -435,13 +434,18 @@ async fn member_slot_belongs_to_first_claimant() {
     new.write("second").await;
     let maintenance = new.members().maintain(info, BTreeSet::new());
     let remove = MemberRequest::Remove { node, force: false };
-    let left = new.members().change(&remove).await.unwrap();
-    assert_eq!(left.list.members.len(), 3);
+    match new.members().change(&remove).await {
+        Ok(left) => assert_eq!(left.list.members.len(), 3),
+        // A follower campaigns as soon as its log has the membership without the leader. If it wins
+        // before the leader has the acknowledgments, the leader never learns of the commit.
+        Err(error) => assert_eq!(error, MemberError::Indeterminate),
+    }
     let removed =
         tokio::time::timeout(TIMEOUT, maintenance).await.expect("the removal is detected");
     assert_eq!(removed.node, node);
     nodes[1].write("third").await;
     assert_eq!(nodes[2].lines().await, ["first", "second", "third"]);
+    assert_eq!(nodes[2].members().list().await.unwrap().members.len(), 3);
     new.stop().await;
     for node in nodes {
         node.stop().await;
