@@ -171,6 +171,8 @@ class Security(ClusterTest):
 
     def test_token_limits_keys_until_it_is_removed(self):
         admin, app = self.connect(self.cluster.token), self.connect(self.token)
+        # The listener closes connections until the service has started.
+        wait_until("the node accepts writes", lambda: accepts_writes(admin))
         admin.mset({"app:a": 1, "other": 1})
         self.assertEqual((app.keys(), app.flushdb(), admin.keys()), ([b"app:a"], True, [b"other"]))
         self.assertRaises(redis.exceptions.NoPermissionError, app.eval, "return redis.call('get', 'other')", 0)
