@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import subprocess
 import tempfile
@@ -12,19 +11,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from qa.servers import Node, environment, request, running, succeed, wait_until
-
-# Response headers that describe stored data.
-STORED_HEADERS = ("content-type", "etag", "stream-next-offset", "stream-closed")
-
-
-@dataclass
-class Read:
-    port: int
-    method: str
-    path: str
-    body: Any = None
-    expected: Any = None
+from qa.compatibility.reads import Read, observe
+from qa.servers import Node, environment, running
 
 
 @dataclass
@@ -60,22 +48,6 @@ def opened(fixture: Fixture, archive: Path) -> Iterator[None]:
             yield
 
 
-def observe(read: Read) -> dict[str, Any]:
-    """Sends a read. A node that has just started may be unavailable at first."""
-    responses = []
-
-    def is_served() -> bool:
-        responses.append(request(read.port, read.method, read.path, read.body))
-        return responses[-1].status != 503
-
-    wait_until(f"{read.path} is available", is_served)
-    response = responses[-1]
-    headers = {name: response.headers[name] for name in STORED_HEADERS if name in response.headers}
-    is_json = headers.get("content-type") == "application/json"
-    body = response.json() if is_json else base64.b64encode(response.body).decode()
-    return {"status": response.status, "headers": headers, "body": body}
-
-
 def differences(expected: Any, actual: Any, where: str) -> Iterator[str]:
     """Compares two JSON values. `actual` may have additional fields, but no additional items."""
     if isinstance(expected, dict) and isinstance(actual, dict):
@@ -99,7 +71,9 @@ def check(manifest: Path) -> list[str]:
     failures: list[str] = []
     with opened(fixture, manifest.with_suffix(".tar.gz")):
         for read in fixture.reads:
-            failures += differences(read.expected, observe(read), f"{read.method} {read.path}: ")
+            failures += differences(read.expected, observe(read), f"{read}: ")
         if write := fixture.write:
-            succeed(write.port, write.method, write.path, write.body)
+            result = observe(write)
+            if result.get("status", 0) >= 300:
+                failures.append(f"{write} failed: {result}")
     return failures

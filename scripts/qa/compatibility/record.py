@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from qa.compatibility import surface, workloads
-from qa.compatibility.fixtures import Fixture, observe, opened
+from qa.compatibility.fixtures import Fixture, opened
+from qa.compatibility.reads import REJECTIONS, observe
 
 # Fields that describe the running process or the present time, not the stored data.
 VOLATILE = {"header", "oldest_age_seconds", "oldest_unacked_seconds", "placement", "position", "remaining_seconds"}
@@ -50,8 +51,9 @@ def save(fixture: Fixture, archive: Path, manifest: Path) -> None:
     with opened(fixture, archive):
         for read in fixture.reads:
             read.expected = without_volatile_fields(observe(read))
-            if read.expected["status"] >= 300:
-                raise RuntimeError(f"{read.method} {read.path} failed: {read.expected}")
+            status = read.expected.get("status", 0)
+            if status >= 300 and status not in REJECTIONS:
+                raise RuntimeError(f"{read} failed: {read.expected}")
     if fixture.restore:
         # Each restore generates a cluster ID and the next offsets, which the backup does not contain.
         with opened(fixture, archive):

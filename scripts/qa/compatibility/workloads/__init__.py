@@ -1,5 +1,16 @@
 """Workloads that write the data of the fixtures. Each node is killed, so its WAL has a tail."""
 
-from qa.compatibility.workloads import broker, consul, coordinator, gateway, replica
+from qa.compatibility.workloads import broker, consul, coordinator, gateway, kafka, redis, replica
 
-ALL = (coordinator.cluster, consul.cluster, replica.group, replica.sharded, gateway.cache, broker.cluster)
+ALL = (
+    coordinator.cluster,
+    consul.cluster,
+    replica.group,
+    replica.sharded,
+    redis.group,
+    gateway.cache,
+    gateway.protected_routes,
+    broker.cluster,
+    broker.cold_segments,
+    kafka.cluster,
+)

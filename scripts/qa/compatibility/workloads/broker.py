@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-from qa.compatibility.fixtures import Fixture, Read
+from qa.compatibility.fixtures import Fixture
+from qa.compatibility.reads import Read
 from qa.compatibility.workloads.common import (
     BINARY,
     JSON,
@@ -18,11 +19,13 @@ from qa.compatibility.workloads.common import (
     restored,
     save_backup,
 )
-from qa.servers import running, succeed, wait_until
+from qa.servers import Node, running, succeed, wait_until
 
 TOPIC = "/v1/topics/orders"
 # A Raft group with little traffic takes a snapshot every 300 seconds.
 SNAPSHOT_WAIT_SECONDS = 700
+# Zeros take no space in a sparse archive.
+FILLER = bytes(1_000_000)
 
 
 def write(suffix: str) -> None:
@@ -38,11 +41,22 @@ def write(suffix: str) -> None:
     succeed(PORT, "PUT", f"/v1/queues/created-{suffix}", {"max_deliveries": 7})
     succeed(PORT, "PATCH", f"/v1/queues/created-{suffix}", {"message_ttl_seconds": 3600})
     succeed(PORT, "PATCH", f"{TOPIC}/subscriptions/billing", {"max_deliveries": 10 + len(suffix)})
+    recreate_topic_and_stream(suffix)
     dead_before = dead_letters()
     settle(f"{TOPIC}/subscriptions/billing", "pull", "ack")
     settle("/v1/queues/jobs", "receive", "ack")
     settle("/v1/queues/jobs", "receive", "nack")
     wait_until("the message is a dead letter", lambda: dead_letters() > dead_before)
+
+
+def recreate_topic_and_stream(suffix: str) -> None:
+    """The broker remembers deleted names, so that their offsets never start again."""
+    for path in (f"/v1/topics/again-{suffix}", f"/streams/again-{suffix}"):
+        succeed(PORT, "PUT", path, {})
+        succeed(PORT, "DELETE", path)
+        succeed(PORT, "PUT", path, {})
+    for number in range(3):
+        succeed(PORT, "POST", f"/v1/topics/again-{suffix}/messages", {"number": number})
 
 
 def dead_letters() -> int:
@@ -65,10 +79,10 @@ def cluster(directory: Path) -> Recorded:
         succeed(PORT, "PUT", f"{TOPIC}/subscriptions/billing", {"dead_letter": "queue/dead"})
         succeed(PORT, "PUT", "/streams/log", b"", TEXT)
         write("old")
-        # The catalog, three partitions, three queues and the group of the stream.
+        # The catalog, four partitions, four queues and at least one group of streams.
         wait_until(
             "each group has a snapshot",
-            lambda: has_snapshots(nodes, directory, 8),
+            lambda: has_snapshots(nodes, directory, 10),
             SNAPSHOT_WAIT_SECONDS,
         )
         write("new")
@@ -81,6 +95,8 @@ def cluster(directory: Path) -> Recorded:
     for queue in ("jobs", "dead", "ordered"):
         reads += gets(PORT, f"/v1/queues/{queue}", f"/v1/queues/{queue}/peek?limit=100")
     reads += gets(PORT, f"{TOPIC}/subscriptions/billing")
+    for suffix in ("old", "new"):
+        reads += gets(PORT, f"/v1/topics/again-{suffix}/messages?from=earliest", f"/streams/again-{suffix}")
     fixture = Fixture(nodes, reads, write=Read(PORT, "POST", "/v1/queues/jobs/messages", "value"))
     yield "broker", (fixture, names(nodes))
     yield "broker-backup", backup(fixture)
@@ -94,3 +110,20 @@ def cluster(directory: Path) -> Recorded:
     yield "broker-restored", restored(fixture, directory, write_after_restore)
     yield "broker-restored-backup", backup(fixture)
     yield "broker-recovered", recovered(fixture, directory, lambda: write("recovered"))
+
+
+def cold_segments(directory: Path) -> Recorded:
+    """Writes so many messages that the oldest segment of the WAL gets an index file."""
+    node = Node("broker", "broker-1", PORT)
+    with running([node], directory):
+        succeed(PORT, "PUT", TOPIC, {})
+        succeed(PORT, "POST", f"{TOPIC}/messages", b"oldest", TEXT)
+
+        def fill() -> bool:
+            succeed(PORT, "POST", f"{TOPIC}/messages", FILLER, {"content-type": "application/octet-stream"})
+            return any((directory / node.name / "wal").glob("*.index"))
+
+        wait_until("a segment has an index file", fill, SNAPSHOT_WAIT_SECONDS)
+    reads = gets(PORT, TOPIC, f"{TOPIC}/messages?from=earliest&limit=1")
+    fixture = Fixture([node], reads, write=Read(PORT, "POST", f"{TOPIC}/messages", "value"))
+    yield "broker-cold", (fixture, [node.name])

@@ -5,7 +5,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from qa.compatibility.fixtures import Fixture, Read
+from qa.compatibility.fixtures import Fixture
+from qa.compatibility.reads import Read
 from qa.servers import Node, environment, running, succeed
 
 Archived = tuple[Fixture, list[str]]

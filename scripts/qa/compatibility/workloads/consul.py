@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-from qa.compatibility.fixtures import Fixture, Read
+from qa.compatibility.fixtures import Fixture
+from qa.compatibility.reads import Read
 from qa.compatibility.workloads import coordinator
 from qa.compatibility.workloads.common import (
     BINARY,
@@ -18,7 +19,8 @@ from qa.compatibility.workloads.common import (
 from qa.servers import running, succeed, wait_until
 
 CONSUL = PORT + 50
-LISTENER = f'[consul]\nlisten = ["127.0.0.1:{CONSUL}"]\n'
+LISTENER = f'[consul]\nlisten = ["127.0.0.1:{CONSUL}"]\nhost_nodes = true\n'
+HOST = {"x-quartet-host": "10.0.0.7"}
 
 
 def write(suffix: str) -> None:
@@ -32,6 +34,11 @@ def write(suffix: str) -> None:
     succeed(CONSUL, "PUT", "/v1/catalog/register", {**external, "Check": {"Name": "disk", "Status": "warning"}})
     session = succeed(CONSUL, "PUT", "/v1/session/create", {"Name": suffix, "TTL": "24h"}).json()["ID"]
     succeed(CONSUL, "PUT", f"/v1/kv/app/lock/{suffix}?acquire={session}", suffix.encode())
+    succeed(CONSUL, "PUT", "/v1/agent/service/register", {**service, "Name": "hosted", "Check": check}, HOST)
+    # The coordinator defers the second output, because the status does not change.
+    for note in ("first", "second"):
+        succeed(CONSUL, "PUT", f"/v1/agent/check/pass/service:{suffix}?note={note}", headers=HOST)
+    succeed(CONSUL, "PUT", "/v1/session/create", {"Name": f"host-{suffix}", "TTL": "24h"}, HOST)
 
 
 def cluster(directory: Path) -> Recorded:
@@ -45,7 +52,7 @@ def cluster(directory: Path) -> Recorded:
         succeed(CONSUL, "PUT", "/v1/agent/service/maintenance/old?enable=true&reason=upgrade")
         save_backup(directory)
     reads = gets(CONSUL, "/v1/kv/app?recurse", "/v1/session/list", "/v1/catalog/node/old")
-    reads += gets(CONSUL, "/v1/health/service/web", "/v1/health/service/db")
+    reads += gets(CONSUL, "/v1/health/service/web", "/v1/health/service/db", "/v1/catalog/service/hosted")
     fixture = Fixture(nodes, reads, write=Read(CONSUL, "PUT", "/v1/kv/app/added", "value"))
     yield "consul", (fixture, names(nodes))
     yield "consul-backup", backup(fixture, LISTENER)

@@ -3,7 +3,8 @@
 import base64
 from pathlib import Path
 
-from qa.compatibility.fixtures import Fixture, Read
+from qa.compatibility.fixtures import Fixture
+from qa.compatibility.reads import Read
 from qa.compatibility.workloads.common import (
     BINARY,
     PORT,
@@ -26,6 +27,7 @@ SETTINGS = "snapshot_entries = 40"
 def write(suffix: str) -> None:
     lease = succeed(PORT, "POST", "/v1/leases", {"ttl_seconds": 86400}).json()["id"]
     succeed(PORT, "PUT", f"/v1/kv/leased/{suffix}?lease={lease}", b"leased")
+    succeed(PORT, "PUT", f"/v1/kv/expiring/{suffix}?ttl_seconds=86400", b"expiring")
     succeed(PORT, "PUT", f"/v1/kv/binary/{suffix}", BINARY, {"idempotency-key": suffix})
     for number in range(10):
         succeed(PORT, "PUT", f"/v1/kv/keys/{number}", f"{suffix} {number} é".encode())

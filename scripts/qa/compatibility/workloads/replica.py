@@ -1,8 +1,11 @@
 """Keys in a replica group and in a sharded store."""
 
+import subprocess
+from dataclasses import replace
 from pathlib import Path
 
-from qa.compatibility.fixtures import Fixture, Read
+from qa.compatibility.fixtures import Fixture
+from qa.compatibility.reads import Read
 from qa.compatibility.workloads.common import (
     BINARY,
     PORT,
@@ -16,7 +19,7 @@ from qa.compatibility.workloads.common import (
     restored,
     save_backup,
 )
-from qa.servers import Node, request, running, succeed, wait_until
+from qa.servers import Node, environment, request, running, succeed, wait_until
 
 
 def members(nodes: list[Node]) -> str:
@@ -47,10 +50,15 @@ def reads() -> list[Read]:
     return gets(PORT, *(f"{path}?consistency=strong" for path in paths))
 
 
-def group(directory: Path) -> Recorded:
+def primary_and_replica() -> list[Node]:
     nodes = [Node("replica", f"replica-{index + 1}", PORT + 2 * index) for index in range(2)]
     for node, role in zip(nodes, ("primary", "replica"), strict=True):
         node.settings = f'[replication]\nrole = "{role}"\n{members(nodes)}'
+    return nodes
+
+
+def group(directory: Path) -> Recorded:
+    nodes = primary_and_replica()
     with running(nodes, directory):
         write()
         save_backup(directory)
@@ -71,8 +79,14 @@ def sharded(directory: Path) -> Recorded:
         succeed(PORT, "POST", "/v1/slots/move", {"slots": "512-1023", "to": "b"})
         wait_until("the slots have moved", lambda: has_moved(PORT) and has_moved(PORT + 2))
         overwrite()
+        snapshot = ["quartet", "replica", "snapshot", "backup", "--endpoint", f"http://127.0.0.1:{PORT}"]
+        subprocess.run(snapshot, cwd=directory, env=environment(), check=True, capture_output=True)
     fixture = Fixture(nodes, reads(), write=PUT_KEY)
     yield "replica-slots", (fixture, names(nodes))
+    # The restore creates a directory for each group, and the nodes have the names of their groups.
+    restored_nodes = [replace(node, flags=["--data-dir", f"restored/{node.name}"]) for node in nodes]
+    restore = ["quartet-replica", "restore", "--from", "backup", "--data-dir", "restored"]
+    yield "replica-slots-backup", (replace(fixture, nodes=restored_nodes, restore=restore), ["backup"])
 
 
 def has_moved(port: int) -> bool:

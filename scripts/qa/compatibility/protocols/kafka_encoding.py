@@ -1,0 +1,179 @@
+"""Kafka's primitive types and record batches (format 2)."""
+
+import gzip
+import io
+import struct
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+T = TypeVar("T")
+
+# Maps each byte to one character, so that JSON can hold binary keys, values and headers.
+ENCODING = "latin-1"
+CRC32C_POLYNOMIAL = 0x82F63B78
+FORMAT_VERSION = 2
+CODEC_MASK = 7
+GZIP = 1
+NONE = -1
+
+
+@dataclass
+class Record:
+    key: str | None
+    value: str | None
+    timestamp: int
+    headers: list[list[str | None]] = field(default_factory=list)
+    """Pairs of a name and a value."""
+    offset: int = NONE
+
+
+def int16(number: int) -> bytes:
+    return struct.pack(">h", number)
+
+
+def int32(number: int) -> bytes:
+    return struct.pack(">i", number)
+
+
+def int64(number: int) -> bytes:
+    return struct.pack(">q", number)
+
+
+def string(text: str | None) -> bytes:
+    return int16(NONE) if text is None else int16(len(text.encode())) + text.encode()
+
+
+def blob(data: bytes) -> bytes:
+    return int32(len(data)) + data
+
+
+def array(items: Sequence[bytes]) -> bytes:
+    return int32(len(items)) + b"".join(items)
+
+
+def varint(number: int) -> bytes:
+    zigzag = (number << 1) ^ (number >> 63)
+    encoded = bytearray()
+    while zigzag > 0x7F:
+        encoded.append(zigzag & 0x7F | 0x80)
+        zigzag >>= 7
+    return bytes([*encoded, zigzag])
+
+
+def record_field(text: str | None) -> bytes:
+    return varint(NONE) if text is None else varint(len(text)) + text.encode(ENCODING)
+
+
+def crc32c(data: bytes) -> int:
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = (crc >> 1) ^ (CRC32C_POLYNOMIAL if crc & 1 else 0)
+    return crc ^ 0xFFFFFFFF
+
+
+def encode_batch(records: list[Record], producer_id: int, base_sequence: int) -> bytes:
+    """Returns a gzip batch of an idempotent producer in its first epoch."""
+    base_timestamp = records[0].timestamp
+    encoded = b""
+    for offset_delta, record in enumerate(records):
+        attributes = b"\0"
+        body = attributes + varint(record.timestamp - base_timestamp) + varint(offset_delta)
+        body += record_field(record.key) + record_field(record.value) + varint(len(record.headers))
+        body += b"".join(record_field(name) + record_field(value) for name, value in record.headers)
+        encoded += varint(len(body)) + body
+    last_offset_delta = len(records) - 1
+    max_timestamp = max(record.timestamp for record in records)
+    producer_epoch = 0
+    checked = int16(GZIP) + int32(last_offset_delta) + int64(base_timestamp) + int64(max_timestamp)
+    checked += int64(producer_id) + int16(producer_epoch) + int32(base_sequence)
+    checked += int32(len(records)) + gzip.compress(encoded)
+    base_offset = 0
+    leader_epoch = NONE
+    header = int32(leader_epoch) + bytes([FORMAT_VERSION]) + struct.pack(">I", crc32c(checked))
+    return int64(base_offset) + blob(header + checked)
+
+
+class Reader:
+    def __init__(self, data: bytes) -> None:
+        self.size = len(data)
+        self.stream = io.BytesIO(data)
+
+    def is_done(self) -> bool:
+        return self.stream.tell() >= self.size
+
+    def integer(self, size: int) -> int:
+        return int.from_bytes(self.stream.read(size), signed=True)
+
+    def int8(self) -> int:
+        return self.integer(1)
+
+    def int16(self) -> int:
+        return self.integer(2)
+
+    def int32(self) -> int:
+        return self.integer(4)
+
+    def int64(self) -> int:
+        return self.integer(8)
+
+    def string(self) -> str:
+        return self.stream.read(max(self.int16(), 0)).decode()
+
+    def blob(self) -> bytes:
+        return self.stream.read(max(self.int32(), 0))
+
+    def array(self, read_item: Callable[[], T]) -> list[T]:
+        return [read_item() for _ in range(self.int32())]
+
+    def varint(self) -> int:
+        zigzag = 0
+        for shift in range(0, 70, 7):
+            (byte,) = self.stream.read(1)
+            zigzag |= (byte & 0x7F) << shift
+            if byte < 0x80:
+                break
+        return (zigzag >> 1) ^ -(zigzag & 1)
+
+    def record_field(self) -> str | None:
+        length = self.varint()
+        return None if length == NONE else self.stream.read(length).decode(ENCODING)
+
+
+def decode_batches(data: bytes) -> list[Record]:
+    """Returns the records, so that the result does not depend on how the broker batches or compresses them."""
+    batches = Reader(data)
+    records = []
+    while not batches.is_done():
+        base_offset = batches.int64()
+        records += decode_batch(Reader(batches.blob()), base_offset)
+    return records
+
+
+def decode_batch(batch: Reader, base_offset: int) -> list[Record]:
+    _leader_epoch = batch.int32()
+    _format_version = batch.int8()
+    _checksum = batch.int32()
+    codec = batch.int16() & CODEC_MASK
+    _last_offset_delta = batch.int32()
+    base_timestamp = batch.int64()
+    _max_timestamp = batch.int64()
+    _producer_id = batch.int64()
+    _producer_epoch = batch.int16()
+    _base_sequence = batch.int32()
+    count = batch.int32()
+    encoded = batch.stream.read()
+    reader = Reader(gzip.decompress(encoded) if codec == GZIP else encoded)
+    records = []
+    for _ in range(count):
+        _length = reader.varint()
+        _attributes = reader.int8()
+        timestamp = base_timestamp + reader.varint()
+        offset = base_offset + reader.varint()
+        key = reader.record_field()
+        value = reader.record_field()
+        headers = [[reader.record_field(), reader.record_field()] for _ in range(reader.varint())]
+        records.append(Record(key, value, timestamp, headers, offset))
+    return records

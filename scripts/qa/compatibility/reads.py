@@ -1,0 +1,84 @@
+"""The requests of a fixture, in HTTP and in the protocols of Kafka and Redis."""
+
+import base64
+import time
+from collections.abc import Callable
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+from qa.compatibility.protocols import kafka, redis
+from qa.compatibility.protocols.kafka_encoding import Record
+from qa.servers import TIMEOUT_SECONDS, request, wait_until
+
+# Response headers that describe stored data.
+STORED_HEADERS = ("content-type", "etag", "stream-next-offset", "stream-closed")
+# The statuses with which a protected route rejects a client.
+REJECTIONS = (401, 403)
+
+
+@dataclass
+class Read:
+    port: int
+    method: str
+    """An HTTP method, `KAFKA` or `REDIS`."""
+    path: str
+    """The path, the name of a Kafka operation in `call_kafka`, or the number of a Redis database."""
+    body: Any = None
+    """The body, the arguments of the Kafka operation, or the Redis command."""
+    expected: Any = None
+    headers: dict[str, str] = field(default_factory=dict)
+
+    def __str__(self) -> str:
+        return f"{self.method} {self.path}" + ("" if self.body is None else f" {self.body}")
+
+
+def observe(read: Read) -> dict[str, Any]:
+    """Sends a request and returns the part of its response that describes stored data."""
+    match read.method:
+        case "KAFKA":
+            return {"reply": until_served(lambda: call_kafka(read))}
+        case "REDIS":
+            return {"reply": until_served(lambda: redis.call(read.port, int(read.path), *read.body))}
+    return observe_http(read)
+
+
+def observe_http(read: Read) -> dict[str, Any]:
+    """A node that has just started may be unavailable at first."""
+    responses = []
+
+    def is_served() -> bool:
+        responses.append(request(read.port, read.method, read.path, read.body, read.headers))
+        return responses[-1].status != 503
+
+    wait_until(f"{read.path} is available", is_served)
+    response = responses[-1]
+    if response.status in REJECTIONS:
+        return {"status": response.status}
+    headers = {name: response.headers[name] for name in STORED_HEADERS if name in response.headers}
+    is_json = headers.get("content-type") == "application/json"
+    body = response.json() if is_json else base64.b64encode(response.body).decode()
+    return {"status": response.status, "headers": headers, "body": body}
+
+
+def call_kafka(read: Read) -> Any:
+    partition = kafka.Partition(read.body["topic"], read.body["partition"])
+    match read.path:
+        case "fetch":
+            return [asdict(record) for record in kafka.fetch_all(read.port, partition)]
+        case "committed":
+            return kafka.committed(read.port, read.body["group"], partition)
+        case "produce":
+            return kafka.produce(read.port, partition, [Record("key", "value", timestamp=0)])
+    raise ValueError(f"unknown Kafka operation: {read.path}")
+
+
+def until_served(call: Callable[[], Any]) -> Any:
+    """Retries a call while its listener is starting or a leader is being elected. Raises the last error."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while True:
+        try:
+            return call()
+        except (kafka.KafkaError, redis.RedisError, ConnectionError):
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.05)
