@@ -21,6 +21,7 @@ use crate::replicas::CompletenessQuery;
 use crate::route::peer_probe::TimeResponse;
 use crate::route::{GroupHandle as _, Op, OpKind, Propose, Router, wire};
 use crate::topics::batches;
+use crate::topics::producer_horizon::ProducerHorizonQuery;
 use crate::webhooks::{self, Endpoints};
 use crate::{queues, request_reply, streams, subscriptions, topics, trace};
 
@@ -113,6 +114,7 @@ impl PeerOps {
             OpKind::GroupCall => {
                 self.run_with::<_, GroupCall>(group, op, self.shards.clone()).await
             }
+            OpKind::ProducerHorizon => self.run::<ProducerHorizonQuery>(group, op).await,
             OpKind::WriteCatalog => self.write_catalog(op).await,
             OpKind::Backup => self.backup(group, op).await,
             OpKind::RecoverReplica => self.recover_replica(group, op).await,

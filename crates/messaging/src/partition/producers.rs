@@ -86,6 +86,25 @@ struct ProducerState {
     used: Millis,
 }
 
+impl ProducerState {
+    /// Returns the stored result of the batch of `count` records that starts `behind` records before
+    /// the next sequence number.
+    fn result_of(&self, behind: u64, count: u64) -> Option<Published> {
+        let mut distance = 0;
+        for result in self.results.iter().rev() {
+            // A salvage leaves an empty result in place of lost batches, whose sizes are unknown.
+            if result.count == 0 {
+                return None;
+            }
+            distance += result.count;
+            if distance == behind && result.count == count {
+                return Some(*result);
+            }
+        }
+        None
+    }
+}
+
 /// The producers of a partition. Cloning is O(1).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Producers {
@@ -144,6 +163,9 @@ impl Producers {
     }
 
     /// Like [`Self::check`], for a batch of `count` records of a producer that numbers its records.
+    ///
+    /// Such a producer can start at any sequence number. A duplicate without a result is therefore
+    /// not proof that the batch was stored.
     pub(super) fn check_records(&self, sequence: RecordSequence, count: u64) -> SequenceCheck {
         let (epoch, first) = (u64::from(sequence.epoch), u64::from(sequence.first));
         let gap = |expected| SequenceCheck::Fenced(Fenced::Gap { expected });
@@ -163,12 +185,18 @@ impl Producers {
         if behind < count || behind > MODULUS / 2 {
             return gap(expected);
         }
-        let mut later = 0;
-        let result = state.results.iter().rev().copied().find(|result| {
-            later += result.count;
-            (later, result.count) == (behind, count)
-        });
-        SequenceCheck::Duplicate { result, highest: state.seq }
+        SequenceCheck::Duplicate { result: state.result_of(behind, count), highest: state.seq }
+    }
+
+    /// Returns an upper bound on the time of the last batch of every evicted producer that numbers
+    /// its records, or `None` if no producer was evicted.
+    pub(super) fn evicted_until(&self) -> Option<Millis> {
+        // The table never shrinks, and it evicts in the order of `used`.
+        if self.by_id.len() < MAX_PRODUCERS {
+            return None;
+        }
+        let (oldest, _) = self.used.get_min()?;
+        Some(oldest.saturating_add(PRODUCER_WINDOW_MS))
     }
 
     /// Like [`Self::record`], for a producer that numbers its records. Every start of a Kafka client

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::{PartitionCommand, Producer};
+use super::{Partition, PartitionCommand, Producer};
 use crate::catalog::KafkaCommand;
 use crate::frame::{self, Records};
 use crate::ids::Millis;
@@ -27,7 +27,12 @@ pub struct RecordSequence {
 
 impl RecordSequence {
     /// A partition that does not know the producer accepts the batch if `first` is 0 or `may_start`
-    /// is set. Set it unless an earlier batch of the producer may still be sent again.
+    /// is set. Set it only if the partition may have lost the producer's state, and no earlier batch
+    /// is known to be pending.
+    ///
+    /// The earlier sequence numbers of such a producer get
+    /// [`Repeated`](super::PartitionReply::Repeated) without a result, although they may never have
+    /// been stored. The caller must not report that as a success.
     #[must_use]
     pub const fn new(producer_id: u64, epoch: u16, first: u32, may_start: bool) -> Self {
         Self { producer_id, epoch, first, may_start }
@@ -62,6 +67,23 @@ impl RecordSequence {
     }
 }
 
+impl Partition {
+    /// Returns an upper bound on the cluster time of the last batch of every evicted Kafka producer,
+    /// or `None` if the partition has evicted none.
+    #[must_use]
+    pub fn producers_evicted_until(&self) -> Option<Millis> {
+        self.state.producers.evicted_until()
+    }
+
+    /// Returns an upper bound on the Unix time of the last [`SkipIds`](crate::skip::SkipIds), or
+    /// `None` if there was none. The producers of the history before it may be lost.
+    #[must_use]
+    pub fn skipped_until(&self) -> Option<Millis> {
+        // A skip raises the offsets to at least the Unix time in microseconds.
+        self.has_skipped.then(|| self.next().0 / 1_000)
+    }
+}
+
 #[derive(Serialize)]
 #[serde(transparent)]
 struct Sequenced(PartitionCommand);
@@ -76,10 +98,11 @@ impl frame::Command for Sequenced {
 mod tests {
     use consensus::Index;
 
-    use super::super::{Fenced, MAX_PRODUCERS, Partition, PartitionReply, Published};
+    use super::super::{Fenced, MAX_PRODUCERS, PartitionReply, Published};
     use super::*;
     use crate::frame::Envelope;
     use crate::ids::Offset;
+    use crate::skip::SkipIds;
 
     const NOW: Millis = 1_800_000_000_000;
 
@@ -135,6 +158,39 @@ mod tests {
         for (index, entry) in (1..).zip(entries) {
             assert!(matches!(partition.apply(Index(index), &entry), PartitionReply::Published(_)));
         }
+    }
+
+    #[test]
+    fn eviction_bound_covers_evicted_producers_only() {
+        let mut partition = Partition::new();
+        for id in 0..MAX_PRODUCERS as u64 + 2 {
+            let is_full = id >= MAX_PRODUCERS as u64;
+            assert_eq!(partition.producers_evicted_until().is_some(), is_full);
+            let batch = entry(RecordSequence::new(id, 0, 0, false), 1);
+            partition.apply(Index(id + 1), &frame::restamp(batch, NOW + id));
+        }
+        // The producers 0 and 1 are evicted.
+        partition.restore(&partition.snapshot()()).unwrap();
+        assert_eq!(partition.producers_evicted_until(), Some(NOW + 2));
+    }
+
+    #[test]
+    fn skip_bound_is_time_of_skip() {
+        let mut partition = Partition::new();
+        assert_eq!(partition.skipped_until(), None);
+        partition.apply(Index(1), &SkipIds::payload(NOW, NOW));
+        partition.restore(&partition.snapshot()()).unwrap();
+        assert_eq!(partition.skipped_until(), Some(NOW));
+    }
+
+    #[test]
+    fn batch_lost_in_salvage_does_not_get_result_of_its_predecessor() {
+        let batch = |first| entry(RecordSequence::new(7, 0, first, false), 2);
+        let mut partition = Partition::new();
+        partition.apply(Index(1), &batch(0));
+        partition.apply_after_loss(Index(3), &batch(4));
+        let reply = partition.apply(Index(4), &batch(2));
+        assert_eq!(reply, PartitionReply::Repeated { result: None, highest: 5 });
     }
 
     /// Existing logs contain these bytes.

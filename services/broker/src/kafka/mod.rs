@@ -12,7 +12,9 @@ mod fetch;
 mod groups;
 mod metadata;
 mod produce;
+mod producer_ids;
 mod read_ahead;
+mod sequences;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,16 +25,21 @@ use chassis::budget::Budget;
 use chassis::{Caller, Context};
 use kafka::messages::{Request, Response};
 use kafka::{Error, ErrorCode};
+use messaging::ids::Millis;
 use telemetry::metrics::{Counter, Family, Gauge, Histogram, SECONDS};
 
 use crate::broker::Broker;
 use crate::config::{KafkaSettings, Settings};
+use producer_ids::ProducerIds;
 
 /// The state that all connections share.
 struct Server {
     broker: Arc<Broker>,
     settings: KafkaSettings,
     cluster_id: String,
+    /// The cluster time at which this broker started.
+    started_ms: Millis,
+    producer_ids: ProducerIds,
     /// `None` without authentication.
     tokens: Option<TokenVerifier>,
     budget: Budget,
@@ -53,6 +60,8 @@ pub(crate) fn serve(context: &Context<Settings>, broker: &Arc<Broker>) {
         broker: broker.clone(),
         settings: config.kafka.clone(),
         cluster_id: format!("quartet-{:x}", config.cluster.members.id()),
+        started_ms: broker.node.now_ms(),
+        producer_ids: ProducerIds::new(),
         tokens: context.token_verifier(),
         budget: context.budget().clone(),
         transfer_timeout: Duration::from_secs(config.base.limits.body_timeout_seconds),
@@ -123,10 +132,7 @@ impl Client {
             Request::InitProducerId { is_transactional: true } => {
                 Response::InitProducerId(Err(self.no_transactions()))
             }
-            // A random ID needs no coordination, and does not repeat after a restore.
-            Request::InitProducerId { .. } => {
-                Response::InitProducerId(Ok(rand::random_range(0..i64::MAX)))
-            }
+            Request::InitProducerId { .. } => Response::InitProducerId(Ok(self.new_producer_id())),
             Request::Fetch(fetch) => Response::Fetch(self.fetch(fetch).await),
             Request::ListOffsets(times) => Response::ListOffsets(self.list_offsets(times).await),
             Request::DeleteRecords(ends) => {
@@ -160,6 +166,12 @@ impl Client {
             }
             _ => return None,
         })
+    }
+
+    fn new_producer_id(&self) -> i64 {
+        // A broker that has just started does not know its ID yet.
+        let broker_id = self.own_id().unwrap_or_else(rand::random);
+        self.server.producer_ids.issue(self.broker().node.now_ms(), broker_id)
     }
 
     /// Returns an error that the client does not retry. The Java client shows the message only for

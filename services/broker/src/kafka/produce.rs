@@ -1,22 +1,21 @@
 //! `Produce`: converts each batch into one log entry. Every `acks` level commits it on a majority.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use api::auth::Role;
 use bytes::Bytes;
 use chassis::budget::Charge;
-use consensus::GroupId;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
-use kafka::batch::{Batch, Sequence};
+use kafka::batch::Batch;
 use kafka::messages::{Response, Topics};
 use kafka::{Error, ErrorCode};
 use messaging::frame::{self, Envelope, Records};
-use messaging::partition::{Key, PartitionReply, RecordSequence};
+use messaging::partition::{Fenced, Key, PartitionReply};
 use telemetry::trace::MAX_LINKS;
 
+use super::sequences::OldestBatches;
 use super::{Client, errors};
 use crate::catalog::configure::confirm_gap;
 use crate::directory::{PartitionHandle, RouteTarget, TopicHandle};
@@ -25,7 +24,7 @@ use crate::encoding::message::creation_traceparent;
 use crate::error::MessageError;
 use crate::route::served_by::ServedBy;
 use crate::route::{OnFullDisk, propose_in_order};
-use crate::topics::publish::{check_retention, command, compaction_key, published};
+use crate::topics::publish::{Appended, check_retention, command, compaction_key, published};
 use crate::trace;
 
 /// Maximum size of a batch after decompression, and of the records in its log entry.
@@ -39,9 +38,7 @@ type Append = BoxFuture<'static, Result<i64, Error>>;
 /// The state of a connection's idempotent producer.
 #[derive(Default)]
 pub(super) struct Producer {
-    /// For each partition, the oldest batch that may not be stored, and whether it is stored by now.
-    /// A partition that does not know the producer must not accept a later batch before that one.
-    oldest: HashMap<GroupId, (Sequence, Arc<AtomicBool>)>,
+    oldest: OldestBatches,
 }
 
 /// The records of a batch, encoded for the log.
@@ -110,56 +107,70 @@ impl Producer {
         batch: &Bytes,
         reserve: &mut impl FnMut(usize) -> bool,
     ) -> Result<Append, Error> {
-        let (broker, batch) = (client.broker(), Batch::decode(batch, MAX_BATCH_BYTES)?);
+        let broker = client.broker();
+        let batch = Batch::decode(batch, MAX_BATCH_BYTES)?;
         let started = broker.node.clock.now();
         let id = topic.partition(number.cast_unsigned()).map_err(errors::of_partition)?.route.id;
-        let (sequence, is_stored) = batch.sequence().map(|it| self.track(id, it)).unzip();
+        let tracked = batch.sequence().map(|sequence| self.oldest.track(id, sequence));
         let partition = client.served_partition(topic, number).await?;
         let Converted { mut records, keys, traced } =
             convert(&batch, topic, broker.limits.max_message_bytes)?;
         if !reserve(records.len()) {
             return Err(errors::of_partition(crate::error::LogError::Overloaded));
         }
-        let (sizes, now) = (std::mem::take(&mut records.sizes), broker.node.now_ms());
+        // The gap of a re-created topic decides which producers may start at any sequence number.
+        confirm_initial_gap(client, &partition).await.map_err(errors::of_partition)?;
+        let sizes = std::mem::take(&mut records.sizes);
         let command = |producer| command(topic, keys, sizes, None, producer);
-        let payload = match sequence {
-            Some(sequence) => sequence.payload(now, |producer| command(Some(producer)), &records),
-            None => frame::encode(now, &command(None), &records),
+        let payload = match &tracked {
+            Some(tracked) => {
+                let sequence = tracked.record_sequence(client, topic, &partition).await;
+                let sequence = sequence.map_err(errors::of_partition)?;
+                sequence.payload(broker.node.now_ms(), |producer| command(Some(producer)), &records)
+            }
+            None => frame::encode(broker.node.now_ms(), &command(None), &records),
         };
         let span = trace::produce(&topic.name, batch.count(), &traced);
         let proposal = span.instrument(propose(client, &partition, payload)).await;
-        let (topic, clock) = (topic.clone(), broker.node.clock.clone());
+        let topic = topic.clone();
+        let clock = broker.node.clock.clone();
         Ok(Box::pin(async move {
-            let result = proposal.await.and_then(|reply| published(partition.number, reply));
+            let result = proposal.await.and_then(|reply| stored_batch(partition.number, reply));
             trace::finish(span, &result);
             let (appended, repeated) = result.map_err(errors::of_partition)?;
-            is_stored.flatten().inspect(|it| it.store(true, Ordering::Relaxed));
+            if let Some(tracked) = tracked {
+                tracked.mark_stored();
+            }
             if repeated.is_none() {
                 topic.metrics.sent(appended.count, clock.now() - started);
             }
-            // Clients treat this code as a success without an offset.
-            let first = (appended.count > 0).then_some(appended.first.cast_signed());
-            first.ok_or_else(|| ErrorCode::DuplicateSequenceNumber.into())
+            Ok(appended.first.cast_signed())
         }))
     }
+}
 
-    /// Returns the sequence for the log, and a flag to set once the batch is stored.
-    fn track(
-        &mut self,
-        partition: GroupId,
-        batch: Sequence,
-    ) -> (RecordSequence, Option<Arc<AtomicBool>>) {
-        let follows_pending = self.oldest.get(&partition).is_some_and(|(oldest, is_stored)| {
-            (oldest.producer_id, oldest.epoch) == (batch.producer_id, batch.epoch)
-                && oldest.first != batch.first
-                && !is_stored.load(Ordering::Relaxed)
-        });
-        let is_stored = (!follows_pending).then(Arc::<AtomicBool>::default);
-        self.oldest.extend(is_stored.clone().map(|flag| (partition, (batch, flag))));
-        (
-            RecordSequence::new(batch.producer_id, batch.epoch, batch.first, !follows_pending),
-            is_stored,
-        )
+/// Like [`published`], but rejects a duplicate without a stored result, which may never have been
+/// appended. Clients would take DUPLICATE_SEQUENCE_NUMBER for a success.
+fn stored_batch(
+    partition: u32,
+    reply: PartitionReply,
+) -> Result<(Appended, Option<u64>), MessageError> {
+    if let PartitionReply::Repeated { result: None, highest } = reply {
+        let fenced = Fenced::Gap { expected: highest + 1 };
+        return Err(MessageError::Fenced { partition, fenced });
+    }
+    published(partition, reply)
+}
+
+async fn confirm_initial_gap(
+    client: &Client,
+    partition: &Arc<PartitionHandle>,
+) -> Result<(), MessageError> {
+    match &partition.initial_gap {
+        Some(gap) if !gap.is_confirmed.load(Ordering::Relaxed) => {
+            Box::pin(confirm_gap(&client.broker().router, partition, gap)).await
+        }
+        _ => Ok(()),
     }
 }
 
@@ -170,12 +181,6 @@ async fn propose(
     payload: Bytes,
 ) -> BoxFuture<'static, Result<PartitionReply, MessageError>> {
     let router = &client.broker().router;
-    if let Some(gap) =
-        partition.initial_gap.as_ref().filter(|it| !it.is_confirmed.load(Ordering::Relaxed))
-        && let Err(error) = Box::pin(confirm_gap(router, partition, gap)).await
-    {
-        return ready(Err(error)).boxed();
-    }
     if let Ok(RouteTarget::Leader { group, led }) = partition.route.resolve() {
         let proposal = propose_in_order(group, led.term, payload, OnFullDisk::Reject);
         return proposal.map(|reply| Ok(reply?)).boxed();

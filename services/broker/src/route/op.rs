@@ -126,6 +126,7 @@ pub(crate) enum OpKind {
     FindLeader,
     CountFrom,
     GroupCall,
+    ProducerHorizon,
 }
 
 /// The replica that can execute an operation.

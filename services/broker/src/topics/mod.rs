@@ -4,6 +4,7 @@ pub(crate) mod batches;
 mod dry_run;
 pub(crate) mod fanout;
 pub(crate) mod outage;
+pub(crate) mod producer_horizon;
 pub(crate) mod publish;
 pub(crate) mod purge;
 pub(crate) mod read;

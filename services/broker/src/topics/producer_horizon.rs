@@ -1,0 +1,37 @@
+//! The time up to which a partition may have lost the state of idempotent Kafka producers.
+
+use messaging::ids::Millis;
+use serde::{Deserialize, Serialize};
+
+use crate::directory::PartitionHandle;
+use crate::error::MessageError;
+use crate::route::{Op, OpContext, OpKind, RunsOn};
+use crate::storage::state_machine::PartitionMachine;
+
+/// Reads the horizon of a partition on its leader, in cluster time. The partition knows every producer
+/// that started later and has written to it. The reply is `None` if it has never lost a producer.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ProducerHorizonQuery;
+
+impl ProducerHorizonQuery {
+    /// The first command version whose brokers have this operation.
+    pub(crate) const VERSION: u8 = 10;
+}
+
+impl Op for ProducerHorizonQuery {
+    const KIND: OpKind = OpKind::ProducerHorizon;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
+    type On = PartitionHandle;
+    type Reply = Option<Millis>;
+
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Option<Millis>, MessageError> {
+        let skew = ctx.node().skew();
+        let horizon = move |machine: &mut PartitionMachine| {
+            let evicted = machine.state.producers_evicted_until();
+            let skipped = machine.state.skipped_until().map(|wall_ms| skew.to_service(wall_ms));
+            evicted.max(skipped)
+        };
+        Ok(ctx.group.local(horizon).await?)
+    }
+}
