@@ -14,6 +14,7 @@ FIRST_PORT = 29100
 KAFKA_PORT_OFFSET = 2
 TOOLS = Path(os.environ.get("KAFKA_TOOLS", ""))
 SOURCES = Path(__file__).parent
+JAVA = ["java", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", f"{TOOLS}/java/*"]
 
 
 class Cluster:

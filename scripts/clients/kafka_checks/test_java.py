@@ -1,6 +1,11 @@
 """The Java client, its command-line tools and Kafka Streams."""
 
-from .cluster import SOURCES, TOOLS
+import signal
+import subprocess
+
+from qa.servers import request, wait_until
+
+from .cluster import JAVA, SOURCES, TOOLS
 from .fixture import ClusterTest
 
 
@@ -49,3 +54,42 @@ class Java(ClusterTest):
         """Returns the messages of a tool, whose exit status does not always show an error."""
         command = f'java -cp "{TOOLS}/java/*" org.apache.kafka.tools.{name} --bootstrap-server {self.cluster.bootstrap}'
         return self.cluster.run("sh", "-c", f"{command} {arguments} 2>&1 || true")
+
+
+class StalledLeader(ClusterTest):
+    def test_second_batch_at_new_leader_does_not_overtake_first(self):
+        self.create("orders", 4)
+        wait_until("every partition has its preferred leader", self.has_preferred_leaders)
+        partitions = self.partitions()
+        leaders = [partition["leader"] for partition in partitions]
+        leader = max(leaders, key=leaders.count)
+        tested, neighbor = [partition["partition"] for partition in partitions if partition["leader"] == leader][:2]
+        others = [node for node in self.cluster.nodes if node.name != leader]
+
+        command = [*JAVA, SOURCES / "java/StalledLeader.java"]
+        arguments = [self.cluster.bootstrap, "orders", str(tested), str(neighbor)]
+        with subprocess.Popen(command + arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as java:
+            try:
+                self.assertEqual(java.stdout.readline(), f"connected to {self.address_of(leader)}\n")
+                self.cluster.processes[leader].send_signal(signal.SIGSTOP)
+                print(file=java.stdin, flush=True)
+                self.assertEqual(java.stdout.readline(), "sent\n")
+                wait_until("the new leader rejects the second batch", lambda: any(map(self.has_rejected, others)))
+                self.cluster.processes[leader].send_signal(signal.SIGCONT)
+                self.assertEqual(java.stdout.readline(), "offsets 0 1\n")
+            finally:
+                java.kill()
+        stored = self.cluster.rest("GET", f"topics/orders/messages?partition={tested}&from=earliest")["messages"]
+        self.assertEqual([message["data"] for message in stored], ["first", "second"])
+
+    def partitions(self):
+        return [group for group in self.cluster.rest("GET", "cluster/groups")["groups"] if group.get("topic")]
+
+    def has_preferred_leaders(self):
+        return all(partition.get("leader") == partition["preferred"] for partition in self.partitions())
+
+    def address_of(self, name):
+        return self.cluster.addresses[[node.name for node in self.cluster.nodes].index(name)]
+
+    def has_rejected(self, node):
+        return b'error="OutOfOrderSequenceNumber"' in request(node.port, "GET", "/metrics").body

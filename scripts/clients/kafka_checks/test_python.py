@@ -12,6 +12,7 @@ from qa.servers import request, wait_until
 
 from .cluster import Cluster
 from .fixture import ClusterTest, result
+from .raw_producer import OUT_OF_ORDER, RawProducer
 
 TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 RECORDS = [
@@ -172,6 +173,45 @@ class Records(ClusterTest):
         offsets = result(admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions("managed")]))
         self.assertEqual(offsets.topic_partitions, [])
         self.assertEqual([name for name in admin.list_topics(timeout=60).topics if name.startswith("_")], [])
+
+
+class Idempotence(ClusterTest):
+    REJECTED = (OUT_OF_ORDER, -1)
+
+    def test_new_producer_must_start_at_sequence_0(self):
+        producer = RawProducer(self.cluster.addresses, "young")
+        self.create("young", 1)
+        self.assertEqual([producer.send(sequence) for sequence in (1, 0, 1)], [self.REJECTED, (0, 0), (0, 1)])
+        self.assertEqual([producer.send(sequence, epoch=1) for sequence in (1, 0)], [self.REJECTED, (0, 2)])
+
+    def test_duplicate_succeeds_only_with_stored_result(self):
+        self.create("retried", 1)
+        # The age of this ID is unknown, so the producer may start at any sequence number.
+        producer = RawProducer(self.cluster.addresses, "retried", producer_id=2**63 - 1)
+        last = 2**31 - 1
+        sequences = [last - 1, last, 0, 1, 2, 3]
+        results = [(0, offset) for offset in range(6)]
+        self.assertEqual(producer.send(sequences[0]), results[0])
+        self.assertEqual(producer.send(last - 2), self.REJECTED)
+        self.assertEqual([producer.send(sequence) for sequence in sequences], results)
+        self.cluster.rest("POST", "topics/retried/purge", {"before": "latest"})
+        self.assertEqual([producer.send(sequence) for sequence in sequences], [self.REJECTED, *results[1:]])
+
+    def test_producer_continues_in_recreated_topic(self):
+        self.create("recreated", 1)
+        producer = RawProducer(self.cluster.addresses, "recreated")
+        self.assertEqual(producer.send(0), (0, 0))
+        self.cluster.rest("DELETE", "topics/recreated")
+        self.create("recreated", 1)
+        for node in self.cluster.nodes:
+            wait_until("the topic is new", lambda node=node: self.is_empty(node, "recreated"))
+        error, _ = producer.send(1)
+        self.assertEqual(error, 0)
+        self.assertEqual(producer.send(0), self.REJECTED)
+
+    def is_empty(self, node, topic):
+        response = request(node.port, "GET", f"/v1/topics/{topic}")
+        return response.status == 200 and response.json()["messages"] == 0
 
 
 class Groups(ClusterTest):
