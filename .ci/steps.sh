@@ -66,7 +66,7 @@ step full semver semver-checks "The public library items of every release" check
 step full long-tests "$test_tools" "Rust tests with all simulation seeds and the long fault runs" scripts/test --long
 step full explore programs "The state space of small Raft clusters" scripts/explore
 step full chaos "$fault_tools" "Random faults, two seeds for each kind of cluster" check_chaos
-step full soak "programs $fault_tools" "All four services under mixed faults for 20 minutes" scripts/chaos soak --seed 1
+step full soak "programs java $fault_tools" "All four services under mixed faults for 20 minutes" scripts/chaos soak --seed 1
 step full mistakes "$fault_tools" "Random operator mistakes, three seeds for each kind of cluster" \
     scripts/chaos mistakes all 3 1 2
 step full mutants "programs $fault_tools" "Injected bugs, each of which a test must detect" scripts/mutants

@@ -24,6 +24,11 @@ soak() {
         "scripts/test-$protocol" --only python --install >/dev/null
         export "SOAK_${protocol^^}_PYTHON=$(realpath "$target")/tools/$protocol-clients/python/bin/python3"
     done
+    if [ ${#protocols[@]} -gt 0 ]; then
+        scripts/test-kafka --only java --install >/dev/null
+        KAFKA_TOOLS=$(realpath "$target")/tools/kafka-clients
+        export KAFKA_TOOLS
+    fi
     echo "seed $seed, $minutes minutes"
     SOAK_MINUTES=$minutes QUARTET_SIM_SEED=$seed cargo_test --quiet --workspace --test faults -- \
         --ignored --nocapture --exact soak::mixed_faults_keep_services_safe_and_live ||

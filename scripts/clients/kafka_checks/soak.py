@@ -1,4 +1,4 @@
-"""An idempotent producer and a consumer group in the soak run: `soak.py ADDRESSES TOKEN`.
+"""Idempotent producers and a consumer group in the soak run: `soak.py ADDRESSES TOKEN`.
 
 `crates/e2e/tests/faults/soak/libraries.rs` describes the commands on standard input.
 """
@@ -10,6 +10,8 @@ from typing import Any
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from qa.servers import wait_until
+
+from . import pipelining
 
 TOPIC = "Soak.Numbers"
 PARTITIONS = 3
@@ -36,7 +38,10 @@ class Load:
             "log_level": 2,
         }
         admin = AdminClient(self.settings)
-        admin.create_topics([NewTopic(TOPIC, PARTITIONS)])[TOPIC].result(WAIT_SECONDS)
+        for topic in (TOPIC, pipelining.TOPIC, pipelining.CONNECTION_TOPIC):
+            admin.create_topics([NewTopic(topic, PARTITIONS)])[topic].result(WAIT_SECONDS)
+        self.java_producers = pipelining.PipeliningProducers(addresses, token)
+        self.java_producers.await_first_report(WAIT_SECONDS)
         self.producer = Producer(self.settings | {"enable.idempotence": True, "message.timeout.ms": 0})
         self.sent = 0
         self.acknowledged, self.consumed = new_log(), new_log()
@@ -86,10 +91,10 @@ class Load:
             if (offset := message.offset() or 0) < self.committed[message.partition() or 0]:
                 self.errors.append(f"the group received offset {offset} again after it committed {self.committed}")
 
-    def read_log(self) -> Log:
+    def read_log(self, topic: str) -> Log:
         log, ends = new_log(), set()
         reader = Consumer(self.settings | {"group.id": "-", "enable.auto.commit": False, "enable.partition.eof": True})
-        reader.assign([TopicPartition(TOPIC, partition, 0) for partition in range(PARTITIONS)])
+        reader.assign([TopicPartition(topic, partition, 0) for partition in range(PARTITIONS)])
 
         def has_reached_ends() -> bool:
             for message in reader.consume(100_000, 0.1):
@@ -112,15 +117,21 @@ class Load:
             raise TimeoutError("the producer has unacknowledged records")
         ends = [max(partition) + 1 for partition in self.acknowledged]
         wait_until(f"the group has committed {ends}", lambda: self.committed == ends, WAIT_SECONDS)
-        stored = self.read_log()
+        stored = self.read_log(TOPIC)
         for number, partition in enumerate(stored):
             if list(partition.values()) != [b"%d" % value for value in range(number, self.sent, PARTITIONS)]:
                 self.errors.append(f"partition {number} has lost, duplicated or reordered a record")
         if not stored == self.acknowledged == self.consumed:
             self.errors.append("the log differs from the acknowledgements, or from what the group has received")
+        self.java_producers.suspend(WAIT_SECONDS)
+        self.errors += self.java_producers.errors(self.read_log(pipelining.TOPIC))
         if self.errors:
             raise AssertionError("\n".join(self.errors[:20]))
-        return f"{self.sent} Kafka records"
+        return f"{self.sent} Kafka records, and {len(self.java_producers.acknowledged)} of pipelining producers"
+
+    def resume(self) -> None:
+        self.is_producing.set()
+        self.java_producers.resume()
 
 
 def main() -> None:
@@ -128,7 +139,7 @@ def main() -> None:
     print("started", flush=True)
     for command in sys.stdin:
         if command.strip() == "resume":
-            load.is_producing.set()
+            load.resume()
         print("resumed" if command.strip() == "resume" else load.suspend_and_check(), flush=True)
 
 
