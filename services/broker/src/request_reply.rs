@@ -8,6 +8,7 @@
 //!
 //! **Invariant:** a reply is durable before its request is acknowledged, so a request whose reply
 //! is lost is redelivered. Duplicate replies are stored once.
+//! **Invariant:** a request gets the stored reply of an earlier one only if their bodies are equal.
 //! **Invariant:** a reply reaches only the caller, and comes only from a client that may receive
 //! from the request's queue.
 
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use api::auth::Role;
 use api::broker::{CORRELATION_ID, REPLY_QUEUE, REPLY_SECONDS, REPLY_TO};
+use api::problem::Code;
 use chassis::Caller;
 use chassis::config::Correlation;
 use chassis::problem::Problem;
@@ -37,10 +39,29 @@ use crate::node::Node;
 use crate::queues::Queues;
 use crate::queues::peek::StoredMessage;
 use crate::queues::send::Batch;
-use crate::route::{OnFullDisk, Op, OpContext, OpKind, Router, RunsOn};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, Router, RunsOn, wire};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
 use crate::trace::{self, Destination};
+
+/// The attribute of a reply in the shared reply queue that has the [`body_digest`] of its request.
+const REQUEST_DIGEST: &str = "quartet.request-digest";
+
+fn body_digest(body: &[u8]) -> String {
+    let digest = Sha256::digest(body);
+    digest[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Returns true if `reply` is known to belong to a request with another body.
+fn is_for_other_request(reply: &StoredMessage, request_body: &[u8]) -> bool {
+    let digest = attribute(&reply.record.envelope.attributes, REQUEST_DIGEST);
+    digest.is_some_and(|digest| digest != body_digest(request_body))
+}
+
+fn without_digest(mut reply: StoredMessage) -> StoredMessage {
+    reply.record.envelope.attributes.retain(|(name, _)| name != REQUEST_DIGEST);
+    reply
+}
 
 /// Returns the stored correlation id, `/QUEUE/CALLER/ID`. It scopes `id` to the caller and the
 /// queue.
@@ -63,6 +84,9 @@ fn request_queue(correlation_id: &str) -> Option<&str> {
 pub(crate) struct ReplyAddress {
     pub(crate) reply_to: Option<String>,
     pub(crate) correlation_id: Option<String>,
+    /// The [`body_digest`] of the request. Brokers up to release 0.2.0 omit it.
+    #[serde(deserialize_with = "wire::default_if_absent")]
+    request_digest: Option<String>,
 }
 
 /// Sends requests through queues and matches them with their replies.
@@ -104,16 +128,28 @@ impl RequestReply {
         self.node.directory().queue(queue)?;
         let replies = self.reply_queue().await?;
         let id = job.correlation_id.take().unwrap_or_default();
-        if retention == ReplyRetention::Keep {
-            let found = self.await_reply(&replies, &id, WaitLimit::default(), retention).await?;
-            if found.is_some() {
-                return Ok(found);
+        let body = job.message.body.clone();
+        if retention == ReplyRetention::Keep
+            && let Some(reply) =
+                self.poll_reply(&replies, &id, WaitLimit::default(), retention).await?
+        {
+            if is_for_other_request(&reply, &body) {
+                let detail = "this Idempotency-Key or correlation id was recently used for a request \
+                    with a different body; use a new one for a new request";
+                return Err(Problem::new(Code::IdempotencyMismatch, detail));
             }
+            return Ok(Some(without_digest(reply)));
         }
         job.message.set(REPLY_TO, replies.to_string());
         job.message.set(CORRELATION_ID, id.clone());
         self.queues.send(queue, Batch { jobs: vec![job], idempotency_key }).await?;
-        Ok(self.await_reply(&replies, &id, wait_limit, retention).await?)
+        let reply = self.poll_reply(&replies, &id, wait_limit, retention).await?;
+        if reply.as_ref().is_some_and(|reply| is_for_other_request(reply, &body)) {
+            let detail = "the request was sent, but the reply with its correlation id belongs to a \
+                concurrent request with a different body; give each request its own correlation id";
+            return Err(Problem::new(Code::Conflict, detail));
+        }
+        Ok(reply.map(without_digest))
     }
 
     /// Returns the retained reply to an earlier [`Self::request`].
@@ -130,6 +166,18 @@ impl RequestReply {
 
     /// Waits for the message with this correlation id. Returns `None` if the wait limit passes.
     pub(crate) async fn await_reply(
+        &self,
+        queue: &Name,
+        correlation_id: &str,
+        wait_limit: WaitLimit,
+        retention: ReplyRetention,
+    ) -> Result<Option<StoredMessage>, MessageError> {
+        let reply = self.poll_reply(queue, correlation_id, wait_limit, retention).await?;
+        Ok(reply.map(without_digest))
+    }
+
+    /// Like [`Self::await_reply`], but the reply keeps its [`REQUEST_DIGEST`].
+    async fn poll_reply(
         &self,
         queue: &Name,
         correlation_id: &str,
@@ -166,7 +214,7 @@ impl RequestReply {
         &self,
         queue: &Name,
         id: AckId,
-        message: NewMessage,
+        mut message: NewMessage,
         caller: &Caller,
     ) -> Result<Option<(SettleOutcome, ReplyAddress)>, Problem> {
         let handle = self.node.directory().queue(queue)?;
@@ -187,10 +235,15 @@ impl RequestReply {
         } else if let Some(source) = request_queue(&correlation_id) {
             caller.may(Role::Consume, source)?;
         }
+        if to.as_str() == REPLY_QUEUE
+            && let Some(digest) = &address.request_digest
+        {
+            message.set(REQUEST_DIGEST, digest.clone());
+        }
         let job = NewJob {
             message,
-            // A redelivered request can be replied to twice.
-            dedup_id: Some(format!("reply:{correlation_id}")),
+            // A redelivered request can be replied to twice. Other requests can have its correlation id.
+            dedup_id: Some(format!("reply:{:x}.{:x}", id.group, id.message)),
             correlation_id: Some(correlation_id),
             ttl_ms: Some(REPLY_SECONDS * 1_000),
             ..NewJob::default()
@@ -318,8 +371,11 @@ impl Op for ReplyAddressQuery {
         let mut records = log::read_queued(&ctx.group, &[&stored], &ctx.node().entry_cache).await?;
         let record = records.pop().ok_or(LogError::Unreadable { source: None })?;
         let named = |name| attribute(&record.envelope.attributes, name).map(str::to_owned);
-        let address =
-            ReplyAddress { reply_to: named(REPLY_TO), correlation_id: named(CORRELATION_ID) };
+        let address = ReplyAddress {
+            reply_to: named(REPLY_TO),
+            correlation_id: named(CORRELATION_ID),
+            request_digest: Some(body_digest(&record.body)),
+        };
         Ok((SettleOutcome::Ok, address))
     }
 }

@@ -164,6 +164,36 @@ async fn idempotency_key_is_scoped_to_request_queue() {
 }
 
 #[tokio::test]
+async fn request_with_other_body_does_not_get_stored_reply() {
+    let broker = Broker::start().await;
+    broker.put("/v1/queues/q", json!({})).await;
+    for headers in [[("idempotency-key", "k")], [("x-correlation-id", "c")]] {
+        let request = broker.post_raw(REQUESTS, &headers, "1+1");
+        let (response, _) = tokio::join!(request, reply_to_next(&broker, json!(2)));
+        let first = read(response).await;
+        assert!(first["reply"]["attributes"]["quartet.request-digest"].is_null(), "{first}");
+        let other = problem(broker.post_raw(REQUESTS, &headers, "2+2").await, 422).await;
+        assert_eq!(other["code"], "idempotency-mismatch");
+        assert_eq!(read(broker.post_raw(REQUESTS, &headers, "1+1").await).await, first);
+    }
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn requests_with_same_correlation_id_each_store_their_reply() {
+    let broker = Broker::start().await;
+    broker.put("/v1/queues/q", json!({})).await;
+    broker.put("/v1/queues/results", json!({})).await;
+    let address = [("x-attr-reply-to", "results"), ("x-attr-correlation-id", "job-1")];
+    for part in ["first", "second"] {
+        read(broker.post_raw("/v1/queues/q/messages", &address, part).await).await;
+        assert_eq!(reply_to_next(&broker, json!(part)).await["result"], "ok");
+    }
+    assert_eq!(broker.get("/v1/queues/results").await["stats"]["messages"], 2);
+    broker.stop().await;
+}
+
+#[tokio::test]
 async fn request_with_stored_reply_is_not_enqueued_again() {
     let broker = Broker::start().await;
     broker.put("/v1/queues/q", json!({})).await;
