@@ -107,8 +107,11 @@ impl Op for SettleJobs {
         let (items, verdicts) = group.local(validate_all).await??;
         if !is_ack {
             wake(&queue.route);
+            return Ok(outcomes(&verdicts, None));
         }
-        if !is_ack || items.is_empty() {
+        if items.is_empty() {
+            // A deposed leader does not know newer deliveries, and would report them as settled or late.
+            ctx.confirm().await?;
             return Ok(outcomes(&verdicts, None));
         }
         let command = QueueCommand::Settle { why: queue::SettleReason::Acked, items };

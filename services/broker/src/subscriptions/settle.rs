@@ -120,8 +120,11 @@ impl Op for SettleMessages {
         let (items, verdicts, generation) = group.local(validate_all).await??;
         if !is_ack {
             wake(&partition.route);
+            return Ok(outcomes(&verdicts, None));
         }
-        if !is_ack || items.is_empty() {
+        if items.is_empty() {
+            // A deposed leader does not know newer deliveries, and would report them as settled or late.
+            ctx.confirm().await?;
             return Ok(outcomes(&verdicts, None));
         }
         let settle = Settle { generation, why: subscription::SettleReason::Acked, items };
