@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::frame::{self, RecordSize};
 use crate::ids::Millis;
 
 /// Recent results by key. At `max` entries the oldest is evicted early, which bounds memory under a
@@ -77,8 +78,8 @@ impl<V: Clone> Window<V> {
 
 /// The result stored under an `Idempotency-Key`, with a digest of the request.
 ///
-/// A node has digests only for entries that it applied itself. They affect replies but not state,
-/// and are not serialized, so snapshots stay compatible with releases that have no digests.
+/// Digests affect replies but not state. A snapshot stores them after its last field, where releases
+/// up to 0.2.0 ignore them. The results in a snapshot of such a release have no digest.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct IdempotentResult<R> {
     result: R,
@@ -95,6 +96,57 @@ impl<R> IdempotentResult<R> {
     /// Returns the result for a retry, or `None` if the key is reused with different messages.
     pub fn repeated(&self, digest: u64) -> Option<&R> {
         self.digest.is_none_or(|stored| stored == digest).then_some(&self.result)
+    }
+}
+
+impl<R: Clone> Window<IdempotentResult<R>> {
+    pub(crate) fn digests(&self) -> Digests {
+        Digests(self.results.values().map(|(_, result)| result.digest).collect())
+    }
+
+    /// Adds the digests that [`Self::digests`] returned for the same window.
+    pub(crate) fn restore_digests(&mut self, digests: Digests) {
+        let keys: Vec<_> = self.results.keys().cloned().collect();
+        for (key, digest) in keys.iter().zip(digests.0) {
+            if let Some((_, result)) = self.results.get_mut(key) {
+                result.digest = digest;
+            }
+        }
+    }
+}
+
+/// The digests of the results of a window, in the order of their keys. They take no bytes if the
+/// window is empty.
+#[derive(Debug, Default)]
+pub(crate) struct Digests(Vec<Option<u64>>);
+
+impl Digests {
+    const FORMAT_VERSION: u8 = 1;
+
+    /// Identifies the hash function, which can differ between platforms and compiler versions.
+    fn probe() -> u64 {
+        frame::digest(b"\x01\x01kbody", 0, [RecordSize { envelope: 3, body: 4 }].into_iter())
+    }
+}
+
+impl Serialize for Digests {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.0.is_empty() {
+            return serializer.serialize_unit();
+        }
+        (Self::FORMAT_VERSION, Self::probe(), &self.0).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Digests {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        match <(u8, u64, Vec<Option<u64>>)>::deserialize(deserializer) {
+            Ok((Self::FORMAT_VERSION, probe, digests)) if probe == Self::probe() => {
+                Ok(Self(digests))
+            }
+            // The snapshot ends here, or its digests would match no retry.
+            _ => Ok(Self::default()),
+        }
     }
 }
 

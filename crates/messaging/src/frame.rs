@@ -11,6 +11,8 @@
 //! The stamp is the time at which the leader accepted the command, in Unix milliseconds. Its offset
 //! is fixed so that the leader can overwrite it in a forwarded command.
 //!
+//! From version 10 on, a [`RequestId`] can precede the command: see [`with_request`].
+//!
 //! The command contains the lengths of its records, so applying it decodes neither envelopes nor
 //! bodies, and a body is delivered as a slice of the entry.
 
@@ -20,15 +22,18 @@ use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Millis;
+use crate::ids::{Millis, RequestId};
 
 /// The newest version of commands that this code writes and applies. No command has version 5,
 /// which brokers announced for a peer protocol feature.
-pub const VERSION: u8 = 9;
+pub const VERSION: u8 = 10;
 /// The oldest entry version that this release reads.
 pub const OLDEST: u8 = 3;
 /// Length of the version and the stamp.
 const HEADER_LEN: usize = 9;
+
+/// Precedes a [`RequestId`]. No command starts with this byte.
+const REQUEST_TAG: u8 = 124;
 
 /// Follows an envelope without a dead-letter note if the body is only padding.
 const PADDED: u8 = 0xff;
@@ -194,6 +199,56 @@ fn encode_entry(stamp: Millis, command: &impl Command, command_len: usize, body:
     Bytes::from(bytes)
 }
 
+/// Adds a request ID to an encoded entry, so that the group applies it at most once. Without an ID,
+/// the entry is returned unchanged.
+///
+/// # Panics
+///
+/// Panics if `payload` is shorter than the header of an entry.
+#[must_use]
+pub fn with_request(payload: Bytes, request: Option<RequestId>) -> Bytes {
+    let Some(request) = request else { return payload };
+    let (header, command) = payload.split_at(HEADER_LEN);
+    let mut bytes = request_header(header, request);
+    bytes.extend_from_slice(command);
+    Bytes::from(bytes)
+}
+
+/// Encodes an entry that has a request ID and a raw value in place of a command.
+pub(crate) fn encode_request_value(stamp: Millis, request: RequestId, value: &[u8]) -> Bytes {
+    let mut header = vec![RequestId::VERSION];
+    header.extend_from_slice(&stamp.to_le_bytes());
+    let mut bytes = request_header(&header, request);
+    bytes.extend_from_slice(value);
+    Bytes::from(bytes)
+}
+
+fn request_header(header: &[u8], request: RequestId) -> Vec<u8> {
+    let mut bytes = header.to_vec();
+    bytes[0] = bytes[0].max(RequestId::VERSION);
+    bytes.push(REQUEST_TAG);
+    postcard::to_extend(&request, bytes).expect("encoding a request ID into a Vec cannot fail")
+}
+
+/// An entry that has a request ID.
+pub(crate) struct RequestEntry<'a> {
+    pub(crate) stamp: Millis,
+    pub(crate) request: RequestId,
+    /// The bytes after the request ID.
+    pub(crate) rest: &'a [u8],
+}
+
+/// Returns `None` for an entry without a request ID.
+pub(crate) fn request_entry(payload: &[u8]) -> Option<RequestEntry<'_>> {
+    if *payload.first()? < RequestId::VERSION {
+        return None;
+    }
+    let stamp = stamp(payload).ok()?;
+    let tagged = payload[HEADER_LEN..].strip_prefix(&[REQUEST_TAG])?;
+    let (request, rest) = postcard::take_from_bytes(tagged).ok()?;
+    Some(RequestEntry { stamp, request, rest })
+}
+
 /// A decoded log entry, without its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decoded<C> {
@@ -204,11 +259,12 @@ pub struct Decoded<C> {
     pub records: usize,
 }
 
-/// Splits a payload into its parts.
+/// Splits a payload into its parts. It skips a request ID.
 pub fn decode<C: DeserializeOwned>(payload: &[u8]) -> Result<Decoded<C>, DecodeError> {
     let stamp = stamp(payload)?;
-    let (command, records) = postcard::take_from_bytes(&payload[HEADER_LEN..])
-        .map_err(|source| DecodeError::Malformed { source })?;
+    let encoded = request_entry(payload).map_or(&payload[HEADER_LEN..], |entry| entry.rest);
+    let (command, records) =
+        postcard::take_from_bytes(encoded).map_err(|source| DecodeError::Malformed { source })?;
     Ok(Decoded { stamp, command, records: payload.len() - records.len() })
 }
 
@@ -253,13 +309,16 @@ pub fn record(payload: &Bytes, at: usize, size: RecordSize) -> Option<Record> {
     Some(Record { envelope, body: payload.slice(body_at..end) })
 }
 
-/// Hashes the bodies of the records that start at byte `at`. Envelopes are excluded because they
-/// carry trace context, which differs between retries.
+/// Hashes the keys and bodies of the records that start at byte `at`. Attributes are excluded because
+/// they carry trace context, which differs between retries.
 #[must_use]
 pub fn digest(payload: &[u8], mut at: usize, sizes: impl Iterator<Item = RecordSize>) -> u64 {
     let mut hasher = DefaultHasher::new();
     for size in sizes {
         let body_at = at + size.envelope as usize;
+        let envelope = payload.get(at..body_at).unwrap_or_default();
+        // The key is the first field of an envelope.
+        postcard::from_bytes::<Option<&str>>(envelope).ok().hash(&mut hasher);
         at = body_at + size.body as usize;
         payload.get(body_at..at).hash(&mut hasher);
     }

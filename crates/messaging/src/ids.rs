@@ -5,6 +5,31 @@ use serde::{Deserialize, Serialize};
 /// Milliseconds since the Unix epoch. Always supplied by the caller; this crate reads no clock.
 pub type Millis = u64;
 
+/// Identifies one step of a client's request, which a group applies at most once. See
+/// [`request_results`](crate::request_results).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RequestId {
+    digest: [u8; 16],
+    step: u32,
+}
+
+impl RequestId {
+    /// The entry version that introduced request IDs.
+    pub const VERSION: u8 = 10;
+
+    /// Returns step 0 of the request with this digest.
+    #[must_use]
+    pub const fn new(digest: [u8; 16]) -> Self {
+        Self { digest, step: 0 }
+    }
+
+    /// Returns another step of the same request.
+    #[must_use]
+    pub const fn step(self, step: u32) -> Self {
+        Self { step, ..self }
+    }
+}
+
 /// A validated topic, subscription or queue name: 1 to 249 characters of `A-Z a-z 0-9 . _ -`, other
 /// than `.` and `..`. Names are case-sensitive, as in SQS.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

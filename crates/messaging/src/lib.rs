@@ -58,6 +58,7 @@
 //! - `offset_index`: maps the offsets of a partition to log entries.
 //! - `redrive_task`: the replicated record of a dead-letter redrive.
 //! - [`dedup`]: time-limited deduplication windows.
+//! - [`request_results`]: the stored results of commands that must be applied at most once.
 //! - [`filter`]: subscription filters on message attributes.
 //! - [`subject`]: wildcard patterns over topic names.
 //!
@@ -145,6 +146,7 @@ mod mutants;
 mod offset_index;
 pub mod ranges;
 mod redrive_task;
+pub mod request_results;
 pub mod salvage;
 pub mod skip;
 pub mod snapshot;

@@ -17,6 +17,9 @@ pub(crate) const EXTENDED: u8 = 7;
 pub(crate) const PURGED: u8 = 8;
 /// A catalog with state for Kafka clients: that state, then a snapshot of an earlier version.
 pub(crate) const WITH_KAFKA: u8 = 9;
+/// A group with [request results](crate::request_results): those, then a snapshot of an earlier
+/// version.
+pub(crate) const WITH_REQUESTS: u8 = 10;
 
 pub(crate) fn encode(version: u8, state: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(state, vec![version]).expect("encoding state into a Vec cannot fail")
@@ -31,16 +34,6 @@ pub(crate) fn decode_version<S: DeserializeOwned>(
     postcard::from_bytes(state).map(Some).map_err(|source| SnapshotError::Malformed { source })
 }
 
-/// Decodes a snapshot of the base version or of [`WITH_MORE`].
-pub(crate) fn decode_with<S: DeserializeOwned, M: DeserializeOwned>(
-    snapshot: &[u8],
-) -> Result<(S, Option<M>), SnapshotError> {
-    Ok(match decode_version(WITH_MORE, snapshot)? {
-        Some((state, more)) => (state, Some(more)),
-        None => (decode(snapshot)?, None),
-    })
-}
-
 /// Decodes a snapshot of the base version, and rejects any other.
 pub(crate) fn decode<S: DeserializeOwned>(snapshot: &[u8]) -> Result<S, SnapshotError> {
     let &version = snapshot.first().ok_or(SnapshotError::Empty)?;
@@ -53,7 +46,7 @@ pub enum SnapshotError {
     /// The snapshot version is not supported.
     #[error(
         "unsupported snapshot version {version}: this release reads versions {VERSION} to \
-         {WITH_KAFKA}; run the release that wrote the data directory"
+         {WITH_REQUESTS}; run the release that wrote the data directory"
     )]
     Version {
         /// The version of the snapshot.

@@ -13,6 +13,7 @@ use crate::catalog::CatalogAdmin;
 use crate::cluster::{ClusterAdmin, Member};
 use crate::config::{Limits, Settings};
 use crate::consumer_groups::ConsumerGroups;
+use crate::idempotency::Idempotency;
 use crate::node::Node;
 use crate::peer_ops::PeerOps;
 use crate::queues::Queues;
@@ -32,6 +33,7 @@ pub(crate) struct Broker {
     /// The URL that this broker advertises to clients.
     pub(crate) client_url: String,
     pub(crate) catalog: Arc<CatalogAdmin>,
+    pub(crate) idempotency: Idempotency,
     pub(crate) topics: Topics,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) consumer_groups: ConsumerGroups,
@@ -76,6 +78,7 @@ impl Broker {
         let catalog = Arc::new(CatalogAdmin::new(&router, limits.default_replicas));
         let queues = Queues::new(&router, correlation);
         Self {
+            idempotency: Idempotency::new(&node),
             topics: Topics::new(&router),
             subscriptions: Subscriptions::new(&router, correlation),
             consumer_groups: ConsumerGroups::new(&router, catalog.clone(), &config.kafka),

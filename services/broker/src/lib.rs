@@ -26,6 +26,7 @@
 //! - `topics`: publish, read and SSE fan-out.
 //! - `catalog`: creates, changes and deletes topics, subscriptions and queues.
 //! - `delivery`: long polls and settlement, shared by queues and subscriptions.
+//! - `idempotency`: `Idempotency-Key` for operations other than a publish or send.
 //! - `replicas`: the lifecycle of a local replica and its leader task.
 //! - `route`: executes an operation on the local replica or on a peer.
 //! - `node`: the local Raft groups, directory, clocks and task tracker.
@@ -61,6 +62,7 @@ mod directory;
 mod encoding;
 mod error;
 mod handlers;
+mod idempotency;
 mod kafka;
 mod maintenance;
 mod metrics;

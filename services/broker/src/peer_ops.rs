@@ -20,8 +20,10 @@ use crate::error::{LogError, MessageError};
 use crate::replicas::CompletenessQuery;
 use crate::route::peer_probe::TimeResponse;
 use crate::route::{GroupHandle as _, Op, OpKind, Propose, Router, wire};
+use crate::subscriptions::stats::SubscriptionStatsQuery;
 use crate::topics::batches;
 use crate::topics::producer_horizon::ProducerHorizonQuery;
+use crate::topics::stats::PartitionStatsQuery;
 use crate::webhooks::{self, Endpoints};
 use crate::{queues, request_reply, streams, subscriptions, topics, trace};
 
@@ -68,12 +70,8 @@ impl PeerOps {
                 self.run::<subscriptions::settle::SettleMessages>(group, op).await
             }
             OpKind::Seek => self.run::<subscriptions::seek::Seek>(group, op).await,
-            OpKind::SubscriptionLook => {
-                self.run::<subscriptions::stats::SubscriptionStatsQuery>(group, op).await
-            }
-            OpKind::PartitionLook => {
-                self.run::<topics::stats::PartitionStatsQuery>(group, op).await
-            }
+            OpKind::SubscriptionLook => self.run::<SubscriptionStatsQuery>(group, op).await,
+            OpKind::PartitionLook => self.run::<PartitionStatsQuery>(group, op).await,
             OpKind::Page => self.run::<topics::read::ReadPage>(group, op).await,
             OpKind::Grown => self.run::<topics::read::WaitForAppend>(group, op).await,
             OpKind::Locate => self.run::<topics::read::Locate>(group, op).await,

@@ -10,6 +10,7 @@ use imbl::OrdMap;
 use super::{Catalog, Kind, MAX_FORGOTTEN, Placement, Replica};
 use crate::export::{Export, ID_GAP};
 use crate::ids::Millis;
+use crate::request_results::RequestResults;
 
 /// Distance by which a restore advances the subscription id, which must stay below 2^32.
 const SUBSCRIPTION_GAP: u64 = 1 << 16;
@@ -23,10 +24,10 @@ pub struct RestoredCatalog {
 }
 
 impl Catalog {
-    /// The current state.
+    /// The current state, without the values of requests: the backup may lack their effects.
     #[must_use]
     pub fn export(&self) -> Export {
-        let encode = self.snapshot();
+        let encode = Self { requests: RequestResults::default(), ..self.clone() }.snapshot();
         Export::new(Vec::new(), move |writer| writer.write_all(&encode()))
     }
 

@@ -21,6 +21,7 @@ mod command;
 mod export;
 mod groups;
 mod kafka;
+mod requests;
 mod salvage;
 mod settings;
 mod webhook;
@@ -34,6 +35,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::deleted_names::DeletedNames;
 use crate::ids::{Millis, Name, SubscriptionId};
+use crate::request_results::RequestResults;
 use crate::snapshot;
 use changes::Changes;
 
@@ -118,12 +120,13 @@ pub struct Catalog {
     changes: Changes,
     deleted_topics: DeletedNames,
     kafka: kafka::KafkaState,
+    requests: RequestResults,
 }
 
 /// Compares only the replicated state.
 impl PartialEq for Catalog {
     fn eq(&self, other: &Self) -> bool {
-        self.state == other.state && self.kafka == other.kafka
+        self.state == other.state && self.kafka == other.kafka && self.requests == other.requests
     }
 }
 
@@ -229,6 +232,7 @@ impl Catalog {
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let (state, deleted) = (self.state.clone(), self.deleted_topics.clone());
         let kafka = Some(self.kafka.clone()).filter(|kafka| *kafka != kafka::KafkaState::default());
+        let requests = self.requests.clone();
         move || {
             let compacted = state.topics.iter().filter(|(_, topic)| topic.compacted);
             let compacted: Vec<&Name> = compacted.map(|(name, _)| name).collect();
@@ -236,15 +240,16 @@ impl Catalog {
                 true => snapshot::encode(snapshot::VERSION, &(&state, deleted)),
                 false => snapshot::encode(snapshot::WITH_MORE, &(&state, compacted, deleted)),
             };
-            match kafka {
+            requests.prepend_to(match kafka {
                 Some(kafka) => [snapshot::encode(snapshot::WITH_KAFKA, &kafka), rest].concat(),
                 None => rest,
-            }
+            })
         }
     }
 
     /// Replaces the state with a snapshot.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
+        let (requests, snapshot) = RequestResults::split_from(snapshot)?;
         let (kafka, snapshot) = match snapshot.strip_prefix(&[snapshot::WITH_KAFKA]) {
             Some(bytes) => postcard::take_from_bytes(bytes)
                 .map_err(|source| snapshot::SnapshotError::Malformed { source })?,
@@ -265,7 +270,15 @@ impl Catalog {
         state.groups.values().for_each(|placement| load.add(placement));
         let moving = state.groups.iter().filter(|(_, placement)| placement.move_.is_some());
         let moving = moving.map(|(group, _)| *group).collect();
-        *self = Self { state, load, moving, changes: Changes::default(), deleted_topics, kafka };
+        *self = Self {
+            state,
+            load,
+            moving,
+            changes: Changes::default(),
+            deleted_topics,
+            kafka,
+            requests,
+        };
         Ok(())
     }
 

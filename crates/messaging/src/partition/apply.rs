@@ -76,6 +76,23 @@ impl Batch<'_> {
 impl Partition {
     /// Applies one log entry, deterministically.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> PartitionReply {
+        self.requests.expire(self.state.now);
+        let Some(entry) = frame::request_entry(payload) else {
+            return self.apply_command(index, payload);
+        };
+        if let Some(reply) = self.requests.reply_to_retry(&entry, self.state.now) {
+            // The command is not applied, so no span may cover it.
+            self.state.spans.close();
+            return reply;
+        }
+        let reply = self.apply_command(index, payload);
+        if matches!(reply, PartitionReply::Published(_) | PartitionReply::Sought(_)) {
+            self.requests.insert_reply(entry.request, &reply, self.state.now);
+        }
+        reply
+    }
+
+    fn apply_command(&mut self, index: Index, payload: &Bytes) -> PartitionReply {
         let Ok(Decoded { stamp, command, records: at }) = frame::decode(payload) else {
             return self.apply_other(index, payload);
         };

@@ -25,6 +25,7 @@ use crate::dedup::{IdempotentResult, Window};
 use crate::frame::RecordSize;
 use crate::ids::{Epoch, Millis, Name, Offset, SubscriptionId};
 use crate::mutants::{self, Mutant};
+use crate::request_results::RequestResults;
 use crate::subscription::{Delivered, Position, Settle, Subscription};
 
 pub use crate::offset_index::keyed::{Key, Keyed, KeyedRecord, RetainedRecord};
@@ -153,8 +154,11 @@ pub struct Partition {
     keyed: Option<Box<Keyed>>,
     /// Set once a restore or forced recovery has skipped offsets. It selects the snapshot version.
     has_skipped: bool,
+    /// No skip has a later stamp. It is not replicated: after a restart it is the time of the snapshot.
+    skipped_by_ms: Millis,
     /// Present once the partition is upgraded. It selects snapshot version 7.
     extension: Option<Extension>,
+    requests: RequestResults,
     /// The leader epoch, while this node leads.
     epoch: Option<Epoch>,
 }
@@ -178,7 +182,15 @@ impl Partition {
             subscriptions: BTreeMap::new(),
             producers: Producers::default(),
         };
-        Self { state, keyed: None, has_skipped: false, extension: None, epoch: None }
+        Self {
+            state,
+            keyed: None,
+            has_skipped: false,
+            skipped_by_ms: 0,
+            extension: None,
+            requests: RequestResults::default(),
+            epoch: None,
+        }
     }
 
     /// Starts delivering messages as the leader of `epoch`. Call it after the state machine has
@@ -341,17 +353,24 @@ impl Partition {
     /// thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let snapshot = self.snapshot_with(self.state.clone());
-        move || postcard::to_stdvec(&snapshot).expect("encoding state into a Vec cannot fail")
+        let requests = self.requests.clone();
+        move || {
+            let encoded = postcard::to_stdvec(&snapshot);
+            requests.prepend_to(encoded.expect("encoding state into a Vec cannot fail"))
+        }
     }
 
     /// Replaces the state with a snapshot and discards the unreplicated state.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), crate::snapshot::SnapshotError> {
+        let (requests, snapshot) = RequestResults::split_from(snapshot)?;
         let PartitionSnapshot { state, keyed, has_skipped, extension } =
             PartitionSnapshot::decode(snapshot)?;
         self.state = state;
         self.extension = extension;
+        self.requests = requests;
         self.state.spans.find_gaps();
         self.has_skipped = has_skipped;
+        self.skipped_by_ms = self.state.now;
         self.keyed = keyed.map(|messages| Box::new(messages.into()));
         if mutants::is(Mutant::ResultsForgotten) {
             self.state.results = Window::new(MAX_IDEMPOTENCY_KEYS);

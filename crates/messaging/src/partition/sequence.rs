@@ -75,12 +75,15 @@ impl Partition {
         self.state.producers.evicted_until()
     }
 
-    /// Returns an upper bound on the Unix time of the last [`SkipIds`](crate::skip::SkipIds), or
+    /// Returns an upper bound on the cluster time of the last [`SkipIds`](crate::skip::SkipIds), or
     /// `None` if there was none. The producers of the history before it may be lost.
+    ///
+    /// Replicas can return different bounds. `to_cluster_time` converts a Unix time.
     #[must_use]
-    pub fn skipped_until(&self) -> Option<Millis> {
+    pub fn skipped_until(&self, to_cluster_time: impl FnOnce(Millis) -> Millis) -> Option<Millis> {
         // A skip raises the offsets to at least the Unix time in microseconds.
-        self.has_skipped.then(|| self.next().0 / 1_000)
+        let by_offsets = to_cluster_time(self.next().0 / 1_000);
+        self.has_skipped.then_some(by_offsets.min(self.skipped_by_ms))
     }
 }
 
@@ -177,10 +180,16 @@ mod tests {
     #[test]
     fn skip_bound_is_time_of_skip() {
         let mut partition = Partition::new();
-        assert_eq!(partition.skipped_until(), None);
+        let bound = |partition: &Partition| partition.skipped_until(|wall_ms| wall_ms);
+        assert_eq!(bound(&partition), None);
         partition.apply(Index(1), &SkipIds::payload(NOW, NOW));
+        let later_batch = entry(RecordSequence::new(7, 0, 0, false), 1);
+        partition.apply(Index(2), &frame::restamp(later_batch, NOW + 5));
         partition.restore(&partition.snapshot()()).unwrap();
-        assert_eq!(partition.skipped_until(), Some(NOW));
+        assert_eq!(bound(&partition), Some(NOW));
+        // A second skip moves the offsets more than an hour ahead of the clock.
+        partition.apply(Index(3), &SkipIds::payload(NOW + 9, NOW + 9));
+        assert_eq!(bound(&partition), Some(NOW + 9));
     }
 
     #[test]

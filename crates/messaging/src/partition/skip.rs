@@ -10,6 +10,7 @@ impl Partition {
         let Some(skip) = Skip::decode(payload, &mut self.state.now) else {
             return PartitionReply::NotUnderstood;
         };
+        self.skipped_by_ms = self.state.now;
         let next = Offset(skip.advance(self.next().0));
         let State { spans, subscriptions, .. } = &mut self.state;
         match &mut self.keyed {

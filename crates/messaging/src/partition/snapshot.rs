@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Serialize, Serializer};
 
 use super::{Extension, Partition, State};
+use crate::dedup::Digests;
 use crate::ids::SubscriptionId;
 use crate::offset_index::keyed::Messages;
 use crate::snapshot::{self, EXTENDED, PURGED, SnapshotError, VERSION, WITH_GAPS, WITH_MORE};
@@ -35,6 +36,7 @@ impl Partition {
 impl Serialize for PartitionSnapshot {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { state, keyed, has_skipped, extension } = self;
+        let digests = state.results.digests();
         match (extension, keyed) {
             (Some(extension), _) => {
                 let subscriptions = state.subscriptions.iter();
@@ -42,13 +44,13 @@ impl Serialize for PartitionSnapshot {
                     subscriptions.map(|(id, subscription)| (id, &subscription.extension)).collect();
                 let extended = (EXTENDED, state, keyed, has_skipped, extension, subscriptions);
                 match state.spans.purged {
-                    Some(prefix) => (PURGED, prefix, extended).serialize(serializer),
-                    None => extended.serialize(serializer),
+                    Some(prefix) => (PURGED, prefix, extended, digests).serialize(serializer),
+                    None => (extended, digests).serialize(serializer),
                 }
             }
-            (None, _) if *has_skipped => (WITH_GAPS, state, keyed).serialize(serializer),
-            (None, Some(keyed)) => (WITH_MORE, state, keyed).serialize(serializer),
-            (None, None) => (VERSION, state).serialize(serializer),
+            (None, _) if *has_skipped => (WITH_GAPS, state, keyed, digests).serialize(serializer),
+            (None, Some(keyed)) => (WITH_MORE, state, keyed, digests).serialize(serializer),
+            (None, None) => (VERSION, state, digests).serialize(serializer),
         }
     }
 }
@@ -64,17 +66,29 @@ impl PartitionSnapshot {
     }
 
     fn decode_state(bytes: &[u8]) -> Result<Self, SnapshotError> {
-        let extended: Option<(State, _, _, _, SubscriptionExtensions)> =
+        let (mut snapshot, digests) = Self::decode_with_digests(bytes)?;
+        snapshot.state.results.restore_digests(digests);
+        Ok(snapshot)
+    }
+
+    fn decode_with_digests(bytes: &[u8]) -> Result<(Self, Digests), SnapshotError> {
+        let extended: Option<(State, _, _, _, SubscriptionExtensions, _)> =
             snapshot::decode_version(EXTENDED, bytes)?;
-        if let Some((mut state, keyed, has_skipped, extension, mut subscriptions)) = extended {
+        if let Some((mut state, keyed, has_skipped, extension, mut subscriptions, digests)) =
+            extended
+        {
             for (id, subscription) in &mut state.subscriptions {
                 subscription.extension = subscriptions.remove(id).unwrap_or_default();
             }
-            return Ok(Self { state, keyed, has_skipped, extension: Some(extension) });
+            return Ok((Self { state, keyed, has_skipped, extension: Some(extension) }, digests));
         }
-        let with_gaps = snapshot::decode_version(WITH_GAPS, bytes)?;
-        let has_skipped = with_gaps.is_some();
-        let (state, keyed) = with_gaps.map_or_else(|| snapshot::decode_with(bytes), Ok)?;
-        Ok(Self { state, keyed, has_skipped, extension: None })
+        if let Some((state, keyed, digests)) = snapshot::decode_version(WITH_GAPS, bytes)? {
+            return Ok((Self { state, keyed, has_skipped: true, extension: None }, digests));
+        }
+        let (state, keyed, digests) = match snapshot::decode_version(WITH_MORE, bytes)? {
+            Some((state, keyed, digests)) => (state, Some(keyed), digests),
+            None => snapshot::decode(bytes).map(|(state, digests)| (state, None, digests))?,
+        };
+        Ok((Self { state, keyed, has_skipped: false, extension: None }, digests))
     }
 }

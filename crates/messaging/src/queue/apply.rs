@@ -94,6 +94,21 @@ pub enum QueueReply {
 impl Queue {
     /// Applies one log entry, deterministically.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> QueueReply {
+        self.requests.expire(self.state.now);
+        let Some(entry) = frame::request_entry(payload) else {
+            return self.apply_command(index, payload);
+        };
+        if let Some(reply) = self.requests.reply_to_retry(&entry, self.state.now) {
+            return reply;
+        }
+        let reply = self.apply_command(index, payload);
+        if matches!(reply, QueueReply::Purged(_) | QueueReply::Move(_) | QueueReply::Settled(_)) {
+            self.requests.insert_reply(entry.request, &reply, self.state.now);
+        }
+        reply
+    }
+
+    fn apply_command(&mut self, index: Index, payload: &Bytes) -> QueueReply {
         let Ok(Decoded { stamp, command, records }) = frame::decode(payload) else {
             return self.apply_other(payload);
         };

@@ -79,12 +79,16 @@ impl QueueDraft {
         let format = if masked_expiries.is_some() { EXTENDED } else { VERSION };
         // Postcard encodes a struct as the concatenation of its fields.
         Export::new(self.entries, move |writer| {
+            let digests = results.digests();
             writer.serialize(&(format, version, config, table))?;
             writer.emit(StatePart::NextMessageId(next))?;
             writer.serialize(&(bytes, now, dedup, results, counters))?;
             writer.emit(StatePart::RedriveTasks(tasks))?;
             writer.serialize(&replies)?;
-            masked_expiries.map_or(Ok(()), |masked| writer.serialize(&masked))
+            if let Some(masked) = masked_expiries {
+                writer.serialize(&masked)?;
+            }
+            writer.serialize(&digests)
         })
     }
 }

@@ -28,8 +28,9 @@ use crate::config::QueueConfig;
 use crate::dedup::{IdempotentResult, Window};
 use crate::dispatch::{Dispatcher, LEVELS, Progress};
 use crate::frame::RecordSize;
-use crate::ids::{Epoch, MessageId, Millis, SubscriptionId};
+use crate::ids::{Epoch, MessageId, Millis, RequestId, SubscriptionId};
 use crate::mutants::{self, Mutant};
+use crate::request_results::RequestResults;
 use crate::snapshot;
 use table::Table;
 
@@ -260,6 +261,8 @@ struct State {
 #[derive(Clone, Debug)]
 pub struct Queue {
     state: State,
+    /// Replicated, like `state`.
+    requests: RequestResults,
     dispatcher: Dispatcher,
     /// The log entries that hold a message. Derived from the table.
     live: Bits,
@@ -299,6 +302,7 @@ impl Queue {
         };
         Self {
             state,
+            requests: RequestResults::default(),
             dispatcher: Dispatcher::default(),
             live: Bits::default(),
             eviction: None,
@@ -379,6 +383,12 @@ impl Queue {
         self.state.table.iter().next().map(|(_, slot)| slot.sent_ms)
     }
 
+    /// Returns the stored reply to the entry with this request ID.
+    #[must_use]
+    pub fn reply_to(&self, request: RequestId) -> Option<QueueReply> {
+        self.requests.reply(request, self.state.now)
+    }
+
     /// The local delivery state.
     #[must_use]
     pub fn dispatcher(&self) -> &Dispatcher {
@@ -396,18 +406,28 @@ impl Queue {
     /// thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let state = self.state.clone();
-        move || match &state.masked_expiries {
-            Some(masked) => snapshot::encode(snapshot::EXTENDED, &(&state, masked)),
-            None => snapshot::encode(snapshot::VERSION, &state),
+        let requests = self.requests.clone();
+        move || {
+            let digests = state.results.digests();
+            requests.prepend_to(match &state.masked_expiries {
+                Some(masked) => snapshot::encode(snapshot::EXTENDED, &(&state, masked, digests)),
+                None => snapshot::encode(snapshot::VERSION, &(&state, digests)),
+            })
         }
     }
 
     /// Replaces the state with a snapshot and discards the unreplicated state.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
-        self.state = match snapshot::decode_version(snapshot::EXTENDED, snapshot)? {
-            Some((state, masked)) => State { masked_expiries: Some(masked), ..state },
+        let (requests, snapshot) = RequestResults::split_from(snapshot)?;
+        let (state, digests) = match snapshot::decode_version(snapshot::EXTENDED, snapshot)? {
+            Some((state, masked, digests)) => {
+                (State { masked_expiries: Some(masked), ..state }, digests)
+            }
             None => snapshot::decode(snapshot)?,
         };
+        self.state = state;
+        self.state.results.restore_digests(digests);
+        self.requests = requests;
         if mutants::is(Mutant::DedupForgotten) {
             self.state.dedup = Window::new(MAX_DEDUP_IDS);
         }

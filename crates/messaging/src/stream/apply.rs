@@ -138,6 +138,19 @@ impl Streams {
     /// Applies one log entry, deterministically.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> StreamReply {
         self.touched.clear();
+        self.requests.expire(self.state.now);
+        let Some(entry) = frame::request_entry(payload) else {
+            return self.apply_command(index, payload);
+        };
+        if let Some(done) = self.requests.reply_to_retry(&entry, self.state.now) {
+            return Ok(done);
+        }
+        let done = self.apply_command(index, payload)?;
+        self.requests.insert_reply(entry.request, &done, self.state.now);
+        Ok(done)
+    }
+
+    fn apply_command(&mut self, index: Index, payload: &Bytes) -> StreamReply {
         let Ok(Decoded { stamp, command, records }) = frame::decode(payload) else {
             return self.skip_ids(payload);
         };

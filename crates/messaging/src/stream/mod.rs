@@ -36,6 +36,7 @@ use crate::export::Export;
 use crate::ids::{Epoch, Millis};
 use crate::partition::Producer;
 use crate::ranges::Ranges;
+use crate::request_results::RequestResults;
 use crate::snapshot;
 use expiry::ExpiryTimers;
 use producers::Producers;
@@ -242,6 +243,7 @@ pub struct Streams {
     first_append: u64,
     /// The streams with content that were removed since the last skip.
     deleted: DeletedNames,
+    requests: RequestResults,
     /// The log entries that hold content. Derived from the state.
     live: Ranges,
     timers: ExpiryTimers,
@@ -312,9 +314,12 @@ impl Streams {
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let (state, first_append) = (self.state.clone(), self.first_append);
         let deleted = self.deleted.clone();
-        move || match first_append {
-            0 => snapshot::encode(snapshot::VERSION, &(state, deleted)),
-            _ => snapshot::encode(snapshot::WITH_GAPS, &(state, first_append, deleted)),
+        let requests = self.requests.clone();
+        move || {
+            requests.prepend_to(match first_append {
+                0 => snapshot::encode(snapshot::VERSION, &(state, deleted)),
+                _ => snapshot::encode(snapshot::WITH_GAPS, &(state, first_append, deleted)),
+            })
         }
     }
 
@@ -330,11 +335,13 @@ impl Streams {
 
     /// Replaces the state with a snapshot.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
+        let (requests, snapshot) = RequestResults::split_from(snapshot)?;
         (self.state, self.first_append, self.deleted) =
             match snapshot::decode_version(snapshot::WITH_GAPS, snapshot)? {
                 Some(with_gaps) => with_gaps,
                 None => snapshot::decode(snapshot).map(|(state, deleted)| (state, 0, deleted))?,
             };
+        self.requests = requests;
         self.live = Ranges::default();
         self.timers = ExpiryTimers::default();
         for (path, stream) in &self.state.streams {

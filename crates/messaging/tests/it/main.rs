@@ -20,6 +20,7 @@ mod queue_model;
 mod queue_retention;
 mod redrive;
 mod replay;
+mod request_ids;
 mod salvage;
 mod simulation;
 mod stream_model;

@@ -30,6 +30,8 @@ pub(crate) struct GroupRoute<M> {
     pub(crate) deleted: CancellationToken,
     /// The error of this node's latest attempt to move dead letters into the group, if it failed.
     pub(crate) dead_letter_error: watch::Sender<Option<String>>,
+    /// Held during a redrive that has an idempotency key, so that its retry waits for it.
+    pub(crate) redrive_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The state of this node's replica of a group.
@@ -99,6 +101,7 @@ impl<M> GroupRoute<M> {
             changes: watch::Sender::new(0),
             deleted: CancellationToken::new(),
             dead_letter_error: watch::Sender::new(None),
+            redrive_lock: Arc::default(),
         }
     }
 

@@ -280,8 +280,8 @@ pub(crate) enum MessageError {
     )]
     ExceedsCapacity { queue: Name, rejection: messaging::queue::Refused },
     #[error(
-        "this Idempotency-Key was recently used with different messages; use a new key for new \
-         messages, and retry a request without changes"
+        "this Idempotency-Key was recently used with different messages or options; use a new key \
+         for a new request, and retry a request without changes"
     )]
     IdempotencyMismatch,
     /// The message would expire before it is due.

@@ -21,8 +21,9 @@ use messaging::ids::Name;
 use raft_node::{MemberEntry, MemberList};
 use serde::Deserialize;
 
-use super::params::RetryHeader;
+use super::params::{RetryHeader, RetryKeyHeader};
 use super::placement::{group_view, name_of};
+use super::retry_key::RetryKey;
 use super::settings::invalid;
 use crate::broker::Broker;
 use crate::cluster::{RecoverError, TransferSummary};
@@ -96,7 +97,7 @@ async fn groups(
 ///
 /// Registers a new member. Start it with the returned command; the cluster then rebalances replicas
 /// onto it.
-#[utoipa::path(post, path = "/v1/cluster/members", tag = "cluster",
+#[utoipa::path(post, path = "/v1/cluster/members", tag = "cluster", params(RetryKeyHeader),
     request_body = BrokerAddRequest,
     responses(
         (status = 201, body = BrokerAdded, description = "The member id and the start command."),
@@ -104,13 +105,20 @@ async fn groups(
             another membership change is in progress.")))]
 async fn add(
     State(broker): State<Arc<Broker>>,
+    key: RetryKey,
     Json(request): Json<BrokerAddRequest>,
 ) -> Result<(StatusCode, Json<BrokerAdded>), Problem> {
+    let keyed = key.with_body(&request);
+    let added = broker.idempotency.once(keyed, |_| add_broker(&broker, request)).await?;
+    Ok((StatusCode::CREATED, Json(added)))
+}
+
+async fn add_broker(broker: &Broker, request: BrokerAddRequest) -> Result<BrokerAdded, Problem> {
     let BrokerAddRequest { name, peer_url } = request;
     let added = broker.cluster.add_broker(name.unwrap_or_default(), peer_url).await;
-    let (node, members) = with_broker_names(&broker, added).await?;
+    let (node, members) = with_broker_names(broker, added).await?;
     let command = start_command(node, &members);
-    Ok((StatusCode::CREATED, Json(BrokerAdded { id: node.to_string(), command })))
+    Ok(BrokerAdded { id: node.to_string(), command })
 }
 
 /// Remove a broker
@@ -180,7 +188,7 @@ async fn set_draining(
 /// Removes brokers that will never return, and continues every group that needed them for its
 /// majority from its most recent replica. Acknowledged messages can be lost. The catalog must have a
 /// quorum. A failed request can be sent again.
-#[utoipa::path(post, path = "/v1/cluster/recover", tag = "cluster",
+#[utoipa::path(post, path = "/v1/cluster/recover", tag = "cluster", params(RetryKeyHeader),
     request_body = RecoverRequest,
     responses(
         (status = 200, body = RecoverResponse, description = "The outcome for each group."),
@@ -189,10 +197,19 @@ async fn set_draining(
             that the recovery needs is unavailable.")))]
 async fn recover(
     State(broker): State<Arc<Broker>>,
+    key: RetryKey,
     Json(request): Json<RecoverRequest>,
 ) -> Result<Json<RecoverResponse>, Problem> {
+    let recover = |_| recover_groups(&broker, &request);
+    broker.idempotency.once(key.with_body(&request), recover).await.map(Json)
+}
+
+async fn recover_groups(
+    broker: &Broker,
+    request: &RecoverRequest,
+) -> Result<RecoverResponse, Problem> {
     broker.node.complete_directory()?;
-    broker.cluster.recover(&request).await.map(Json).map_err(|error| match error {
+    broker.cluster.recover(request).await.map_err(|error| match error {
         RecoverError::Admin(error) => error.into(),
         RecoverError::BrokerUp(_)
         | RecoverError::Unavailable { .. }
@@ -204,7 +221,7 @@ async fn recover(
 ///
 /// Transfers leadership of one partition, queue or stream group, or of all groups that a broker
 /// leads. The transfer is immediate, and later rebalancing may move leadership again.
-#[utoipa::path(post, path = "/v1/cluster/transfer", tag = "cluster",
+#[utoipa::path(post, path = "/v1/cluster/transfer", tag = "cluster", params(RetryKeyHeader),
     request_body = TransferRequest,
     responses(
         (status = 200, body = Transferred,
@@ -217,9 +234,18 @@ async fn recover(
             description = "`conflict`: the target hosts no replica, is unreachable or lags.")))]
 async fn transfer(
     State(broker): State<Arc<Broker>>,
+    key: RetryKey,
     Json(request): Json<TransferRequest>,
 ) -> Result<Json<Transferred>, Problem> {
-    let source = TransferSource::of(&request)?;
+    let transfer = |_| transfer_leadership(&broker, &request);
+    broker.idempotency.once(key.with_body(&request), transfer).await.map(Json)
+}
+
+async fn transfer_leadership(
+    broker: &Broker,
+    request: &TransferRequest,
+) -> Result<Transferred, Problem> {
+    let source = TransferSource::of(request)?;
     let to = match &request.to {
         Some(to) => Some(broker.cluster.find_broker(to).await?),
         None => None,
@@ -230,10 +256,10 @@ async fn transfer(
         if to == Some(from) {
             return Err(invalid("`from` and `to` must be different brokers"));
         }
-        return Ok(Json(summary_view(broker.cluster.transfer_all(from, to).await)));
+        return Ok(summary_view(broker.cluster.transfer_all(from, to).await));
     }
     let to = to.ok_or_else(|| invalid("`to` is required: the id or name of the new leader"))?;
-    let handle = source.group(&broker)?;
+    let handle = source.group(broker)?;
     let new_leader = broker.cluster.transfer(&handle, to.node).await?.map_err(|reason| {
         let detail = format!(
             "cannot transfer leadership of {} to broker `{}`: {reason}",
@@ -242,12 +268,12 @@ async fn transfer(
         );
         Problem::new(Code::Conflict, detail)
     })?;
-    Ok(Json(Transferred {
+    Ok(Transferred {
         leader: Some(to.info.name),
         term: Some(new_leader.term.0),
         moved: new_leader.is_new.into(),
         stayed: Vec::new(),
-    }))
+    })
 }
 
 /// The groups whose leadership a request transfers.

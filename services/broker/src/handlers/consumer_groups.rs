@@ -21,7 +21,9 @@ use kafka::group::{self, Committed, GroupReply, GroupRequest, MemberDescription,
 use messaging::config::Start;
 use messaging::ids::Name;
 
+use super::params::RetryKeyHeader;
 use super::position;
+use super::retry_key::RetryKey;
 use super::settings::invalid;
 use crate::broker::Broker;
 use crate::directory::TopicHandle;
@@ -101,7 +103,8 @@ async fn delete(
 /// Commits a position in one topic, and creates the group if it does not exist. An offset before the
 /// oldest message selects that message.
 #[utoipa::path(post, path = "/v1/consumer-groups/{group}/reset", tag = "consumer-groups",
-    params(("group" = String, Path, description = "The `group.id`.", example = "billing")),
+    params(("group" = String, Path, description = "The `group.id`.", example = "billing"),
+        RetryKeyHeader),
     request_body = GroupReset,
     responses(
         (status = 200, body = ConsumerGroup, description = "The group with its new offsets."),
@@ -112,9 +115,20 @@ async fn reset(
     State(broker): State<Arc<Broker>>,
     Path(group): Path<String>,
     caller: Caller,
+    key: RetryKey,
     Json(request): Json<GroupReset>,
 ) -> Result<Json<ConsumerGroup>, Problem> {
     caller.may(Role::Consume, &request.topic)?;
+    let reset = |_| reset_offsets(&broker, &caller, &group, &request);
+    broker.idempotency.once(key.with_body(&request), reset).await.map(Json)
+}
+
+async fn reset_offsets(
+    broker: &Broker,
+    caller: &Caller,
+    group: &str,
+    request: &GroupReset,
+) -> Result<ConsumerGroup, Problem> {
     let topic = broker.node.directory().topic(&request.topic.parse::<Name>().map_err(invalid)?)?;
     let positions: Vec<_> = match position::from(&request.to)? {
         ReadPosition::Start(start) => (0..topic.partition_count()).map(|it| (it, start)).collect(),
@@ -125,14 +139,14 @@ async fn reset(
     let mut offsets = Vec::new();
     for (number, start) in positions {
         let mut committed = Committed::default();
-        committed.offset = resolve(&broker, &topic, number, start).await?;
+        committed.offset = resolve(broker, &topic, number, start).await?;
         committed.topic_created_ms = topic.entry.created_ms;
         offsets.push(((request.topic.clone(), number.cast_signed()), committed));
     }
-    let partition = broker.consumer_groups.find_or_create(&group).await?;
+    let partition = broker.consumer_groups.find_or_create(group).await?;
     let commit = GroupRequest::Commit(MemberRef::default(), offsets);
-    broker.consumer_groups.call(&partition, &group, commit).await?.map_err(problem)?;
-    show(State(broker), Path(group), caller).await
+    broker.consumer_groups.call(&partition, group, commit).await?.map_err(problem)?;
+    view(broker, caller, group).await?.ok_or_else(|| problem(ErrorCode::GroupIdNotFound))
 }
 
 /// Returns an offset that a consumer can fetch.

@@ -7,6 +7,7 @@ mod outgoing;
 mod params;
 mod placement;
 mod position;
+mod retry_key;
 mod settings;
 
 mod cloudevents;

@@ -77,3 +77,12 @@ pub(super) struct RetryHeader {
     #[param(nullable = false)]
     idempotency_key: Option<String>,
 }
+
+/// The header of a request whose retries are deduplicated.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header, rename_all = "kebab-case")]
+pub(super) struct RetryKeyHeader {
+    /// For 5 minutes, a retry with the same key returns the first result and has no second effect.
+    #[param(nullable = false)]
+    idempotency_key: Option<String>,
+}

@@ -20,6 +20,7 @@ use messaging::ids::Name;
 use serde_json::{Value, json};
 
 use super::authz::may_send_to;
+use super::params::RetryHeader;
 use super::settings::{self, invalid};
 use super::subscriptions::NewSettings;
 use super::topics;
@@ -35,7 +36,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 ///
 /// Reports the effect or the error of a `PUT` of each resource, and changes nothing. A resource may
 /// refer to one that precedes it. Each requires the same permissions as its `PUT`.
-#[utoipa::path(post, path = "/v1/plan", tag = "cluster",
+#[utoipa::path(post, path = "/v1/plan", tag = "cluster", params(RetryHeader),
     request_body(content = PlanRequest, example = json!({"resources": [
         {"kind": "queue", "name": "jobs", "settings": {"max_deliveries": 5}}]})),
     responses((status = 200, body = PlanResponse, description = "One result per resource.")))]

@@ -12,10 +12,12 @@ use messaging::config::Start;
 use messaging::ids::Name;
 use serde::Deserialize;
 
-use super::params::{QueueParam, TopicParam};
+use super::params::{QueueParam, RetryKeyHeader, TopicParam};
 use super::position;
+use super::retry_key::RetryKey;
 use super::settings::invalid;
 use crate::broker::Broker;
+use crate::error::AdminError;
 use crate::topics::read::ReadPosition;
 
 pub(super) fn router() -> Router<Arc<Broker>> {
@@ -31,7 +33,7 @@ struct NoOptions {}
 ///
 /// Removes every message, including those in flight.
 #[utoipa::path(post, path = "/v1/queues/{queue}/purge", tag = "queues", operation_id = "purge",
-    params(QueueParam),
+    params(QueueParam, RetryKeyHeader),
     responses(
         (status = 200, body = Purged, description = "The number of removed messages."),
         (status = 404, description = "`queue-not-found`")))]
@@ -39,9 +41,11 @@ async fn purge_queue(
     State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     Query(NoOptions {}): Query<NoOptions>,
+    key: RetryKey,
     _: Option<Json<NoOptions>>,
 ) -> Result<Json<Purged>, Problem> {
-    let removed = broker.queues.purge(&queue).await?;
+    let purge = |id| broker.queues.purge(&queue, id);
+    let removed = broker.idempotency.once(key.with_body(&()), purge).await?;
     Ok(Json(Purged { removed }))
 }
 
@@ -50,7 +54,7 @@ async fn purge_queue(
 /// Removes the messages before a position. Later messages keep their offsets. Subscriptions continue
 /// after the removed messages, and count those that they had not settled as `skipped`.
 #[utoipa::path(post, path = "/v1/topics/{topic}/purge", tag = "topics", operation_id = "purge",
-    params(TopicParam),
+    params(TopicParam, RetryKeyHeader),
     request_body = TopicPurgeRequest,
     responses(
         (status = 200, body = TopicPurgeResponse, description = "The number of removed messages."),
@@ -61,6 +65,7 @@ async fn purge_queue(
 async fn purge_topic(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
+    key: RetryKey,
     Json(request): Json<TopicPurgeRequest>,
 ) -> Result<Json<TopicPurgeResponse>, Problem> {
     let topic = broker.node.directory().topic(&topic)?;
@@ -82,8 +87,14 @@ async fn purge_topic(
             return Err(invalid("`before` already lists the partitions; omit `partition`"));
         }
     };
+    let Broker { topics, idempotency, .. } = &*broker;
+    let purge = |id| async move {
+        let ends = topics.purge_ends(&topic, &positions).await?;
+        let ends = idempotency.first_choice(id, ends).await.map_err(AdminError::Group)?;
+        topics.purge(&topic, &ends, id).await
+    };
     let mut response = TopicPurgeResponse::default();
-    response.removed = broker.topics.purge(&topic, &positions).await?;
+    response.removed = idempotency.once(key.with_body(&request), purge).await?;
     Ok(Json(response))
 }
 

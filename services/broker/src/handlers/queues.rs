@@ -21,8 +21,9 @@ use messaging::ids::Name;
 
 use super::authz::{may_redrive, may_send_to};
 use super::messages::PublishQuery;
-use super::params::{BinaryPayload, DeliveryHeaders, JsonPayload, QueueParam};
+use super::params::{BinaryPayload, DeliveryHeaders, JsonPayload, QueueParam, RetryKeyHeader};
 use super::placement::placements;
+use super::retry_key::RetryKey;
 use super::{age_seconds, incoming, put_status, redrives, settings, stored_response};
 use crate::broker::Broker;
 use crate::directory::QueueHandle;
@@ -180,7 +181,8 @@ pub(super) async fn send(
 /// If the queue has a dead-letter queue, moves its own dead letters back from there. Otherwise,
 /// treats the queue as a dead-letter queue and returns each message to its source queue or
 /// subscription.
-#[utoipa::path(post, path = "/v1/queues/{queue}/redrive", tag = "queues", params(QueueParam),
+#[utoipa::path(post, path = "/v1/queues/{queue}/redrive", tag = "queues",
+    params(QueueParam, RetryKeyHeader),
     request_body = RedriveRequest,
     responses(
         (status = 200, body = Redriven, description = "The numbers of moved and skipped messages."),
@@ -189,13 +191,17 @@ async fn redrive(
     State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     caller: Caller,
+    key: RetryKey,
     request: Option<Json<RedriveRequest>>,
 ) -> Result<Json<Redriven>, Problem> {
-    let Json(RedriveRequest { to, max }) = request.unwrap_or_default();
+    let Json(request) = request.unwrap_or_default();
+    let keyed = key.with_body(&request);
+    let RedriveRequest { to, max } = request;
     let max = settings::count("max", max, DEFAULT_REDRIVE, MAX_REDRIVE)?;
     let to = redrives::destination(to.as_deref())?;
     may_redrive(&caller, &broker, &queue, to.as_ref())?;
-    let summary = broker.queues.redrive(&queue, to.as_ref(), max).await?;
+    let redrive = |id| broker.queues.redrive(&queue, to.as_ref(), max, id);
+    let summary = broker.idempotency.once(keyed, redrive).await?;
     Ok(Json(Redriven { moved: summary.moved, left: summary.left, reason: summary.reason }))
 }
 

@@ -19,7 +19,8 @@ use messaging::ids::Name;
 use messaging::queue::{MoveOrder, MoveState, MoveTask};
 
 use super::authz::may_redrive;
-use super::params::QueueParam;
+use super::params::{QueueParam, RetryKeyHeader};
+use super::retry_key::RetryKey;
 use super::settings::invalid;
 use crate::broker::Broker;
 use crate::error::MessageError;
@@ -36,7 +37,8 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// If the queue has a dead-letter queue, moves its own dead letters back from there. Otherwise,
 /// treats the queue as a dead-letter queue and returns each message to its source queue or
 /// subscription. The task runs in the background and survives restarts and leader changes.
-#[utoipa::path(post, path = "/v1/queues/{queue}/redrives", tag = "queues", params(QueueParam),
+#[utoipa::path(post, path = "/v1/queues/{queue}/redrives", tag = "queues",
+    params(QueueParam, RetryKeyHeader),
     request_body = BeginRedrive,
     responses(
         (status = 202, body = RedriveView,
@@ -47,9 +49,12 @@ async fn begin(
     State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     caller: Caller,
+    key: RetryKey,
     request: Option<Json<BeginRedrive>>,
 ) -> Result<(StatusCode, [(HeaderName, String); 1], Json<RedriveView>), Problem> {
-    let Json(BeginRedrive { to, rate_per_second, max }) = request.unwrap_or_default();
+    let Json(request) = request.unwrap_or_default();
+    let keyed = key.with_body(&request);
+    let BeginRedrive { to, rate_per_second, max } = request;
     if rate_per_second.is_some_and(|rate| !(1..=MAX_REDRIVE_RATE).contains(&rate)) {
         return Err(invalid(format!("rate_per_second must be 1 to {MAX_REDRIVE_RATE}")));
     }
@@ -68,9 +73,14 @@ async fn begin(
         )));
     }
     let order = MoveOrder { rate: rate_per_second, max, ..order };
-    let task = broker.queues.start_redrive_task(&from, order).await?;
+    let broker = &*broker;
+    let start = |id| async move {
+        let task = broker.queues.start_redrive_task(&from, order, id).await?;
+        Ok::<_, MessageError>(view(broker, &from, task))
+    };
+    let task = broker.idempotency.once(keyed, start).await?;
     let location = format!("{}/{}", REDRIVES.replace("{queue}", queue.as_str()), task.id);
-    Ok((StatusCode::ACCEPTED, [(LOCATION, location)], Json(view(&broker, &from, task))))
+    Ok((StatusCode::ACCEPTED, [(LOCATION, location)], Json(task)))
 }
 
 /// List redrive tasks

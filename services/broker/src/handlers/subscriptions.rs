@@ -17,7 +17,8 @@ use messaging::config::{Start, SubscriptionConfig};
 use messaging::ids::Name;
 
 use super::authz::may_send_to;
-use super::params::{SubscriptionParam, TopicParam};
+use super::params::{RetryKeyHeader, SubscriptionParam, TopicParam};
+use super::retry_key::RetryKey;
 use super::{age_seconds, position, put_status, settings, webhooks};
 use crate::broker::Broker;
 use crate::directory::TopicHandle;
@@ -121,7 +122,7 @@ async fn delete(
 /// Moves the subscription to another position. The ack ids of messages in flight become invalid.
 /// Unsettled messages before the new position count as `skipped`. Redriven dead letters stay.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/seek", tag = "subscriptions",
-    params(TopicParam, SubscriptionParam),
+    params(TopicParam, SubscriptionParam, RetryKeyHeader),
     request_body = SeekRequest,
     responses(
         (status = 200, body = Sought, description = "The new positions."),
@@ -131,10 +132,12 @@ async fn delete(
 async fn seek(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
+    key: RetryKey,
     Json(request): Json<SeekRequest>,
 ) -> Result<Json<Sought>, Problem> {
     let to = position::from(&request.to)?;
-    let positions = broker.subscriptions.seek(&topic, &name, &to).await?;
+    let seek = |id| broker.subscriptions.seek(&topic, &name, &to, id);
+    let positions = broker.idempotency.once(key.with_body(&request), seek).await?;
     Ok(Json(Sought { positions }))
 }
 

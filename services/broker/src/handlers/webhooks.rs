@@ -20,7 +20,8 @@ use messaging::catalog::{
 };
 use messaging::ids::Name;
 
-use super::params::{RetryHeader, SubscriptionParam, TopicParam};
+use super::params::{RetryHeader, RetryKeyHeader, SubscriptionParam, TopicParam};
+use super::retry_key::RetryKey;
 use super::settings::{count, invalid, milliseconds, seconds};
 use super::subscriptions::describe;
 use crate::broker::Broker;
@@ -73,7 +74,7 @@ async fn resume(
 /// Replaces the signing secret. For `keep_seconds`, requests are signed with both the new and the
 /// previous secret.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/rotate-secret",
-    tag = "subscriptions", params(TopicParam, SubscriptionParam),
+    tag = "subscriptions", params(TopicParam, SubscriptionParam, RetryKeyHeader),
     request_body = RotateSecretRequest,
     responses(
         (status = 200, body = RotatedSecret, description = "The new secret."),
@@ -82,18 +83,27 @@ async fn resume(
 async fn rotate(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
+    key: RetryKey,
     request: Option<Json<RotateSecretRequest>>,
 ) -> Result<Json<RotatedSecret>, Problem> {
-    let Json(RotateSecretRequest { secret, keep_seconds }) = request.unwrap_or_default();
+    let Json(request) = request.unwrap_or_default();
+    let keyed = key.with_body(&request);
+    let RotateSecretRequest { secret, keep_seconds } = request;
     find_webhook(&broker, &topic, &name)?;
     let secret = parse_or_generate(secret.as_deref())?;
     let keep_seconds = Some(keep_seconds.unwrap_or(DEFAULT_KEEP_SECONDS));
     let keep_ms =
         milliseconds("keep_seconds", keep_seconds, 0.0..=MAX_KEEP_SECONDS)?.unwrap_or_default();
-    let rotate = CatalogCommand::RotateSecret { topic, name, secret: secret.clone(), keep_ms };
-    broker.catalog.change(rotate).await?;
-    let former_until = broker.node.timestamp(broker.node.now_ms().saturating_add(keep_ms));
-    Ok(Json(RotatedSecret { secret: sign::encode(&secret.0), former_until }))
+    let broker = &*broker;
+    let rotate = |id| async move {
+        // A second rotation to the same secret changes nothing.
+        let secret = broker.idempotency.first_choice(id, secret).await?;
+        let command = CatalogCommand::RotateSecret { topic, name, secret: secret.clone(), keep_ms };
+        broker.catalog.change(command).await?;
+        let former_until = broker.node.timestamp(broker.node.now_ms().saturating_add(keep_ms));
+        Ok(RotatedSecret { secret: sign::encode(&secret.0), former_until })
+    };
+    broker.idempotency.once(keyed, rotate).await.map(Json)
 }
 
 /// Test a webhook
@@ -101,7 +111,7 @@ async fn rotate(
 /// Sends one signed test message (`webhook-id: msg_test_…`) and reports the endpoint's response.
 /// This also works while the webhook is paused.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/test", tag = "subscriptions",
-    params(TopicParam, SubscriptionParam),
+    params(TopicParam, SubscriptionParam, RetryKeyHeader),
     responses(
         (status = 200, body = PushTested, description = "The result of the test request."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
@@ -109,10 +119,15 @@ async fn rotate(
 async fn test(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
+    key: RetryKey,
 ) -> Result<Json<PushTested>, Problem> {
     let (subscription, _) = find_webhook(&broker, &topic, &name)?;
-    let tested = broker.webhooks.test_push(topic.as_str(), &subscription).await;
-    tested.map(Json).ok_or_else(|| no_webhook(topic, name))
+    let webhooks = &broker.webhooks;
+    let test = |_| async move {
+        let tested = webhooks.test_push(topic.as_str(), &subscription).await;
+        tested.ok_or_else(|| no_webhook(topic, name))
+    };
+    broker.idempotency.once(key.with_body(&()), test).await.map(Json)
 }
 
 /// Returns the subscription and its webhook. Fails if it has none.

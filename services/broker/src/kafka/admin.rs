@@ -239,7 +239,9 @@ impl Client {
             -1 => Start::Latest,
             _ => Start::Offset(offset.try_into().map_err(|_| ErrorCode::OffsetOutOfRange)?),
         };
-        broker.topics.purge(&topic, &[(number, end)]).await.map_err(errors::of_admin)?;
+        let ends =
+            broker.topics.purge_ends(&topic, &[(number, end)]).await.map_err(errors::of_admin)?;
+        broker.topics.purge(&topic, &ends, None).await.map_err(errors::of_admin)?;
         Ok(broker.router.run(partition, FindOffset::Start).await.map_err(errors::of_read)?.1)
     }
 }

@@ -11,7 +11,8 @@ pub(crate) mod stats;
 use std::sync::Arc;
 
 use chassis::config::Correlation;
-use messaging::ids::Name;
+use messaging::frame;
+use messaging::ids::{Name, RequestId};
 use messaging::queue::{QueueCommand, QueueReply};
 
 use crate::error::{LogError, MessageError};
@@ -34,9 +35,13 @@ impl Queues {
     }
 
     /// Removes every message of a queue.
-    pub(crate) async fn purge(&self, queue: &Name) -> Result<u64, MessageError> {
+    pub(crate) async fn purge(
+        &self,
+        queue: &Name,
+        request: Option<RequestId>,
+    ) -> Result<u64, MessageError> {
         let queue = self.node.directory().queue(queue)?;
-        let purge = self.node.payload(&QueueCommand::Purge);
+        let purge = frame::with_request(self.node.payload(&QueueCommand::Purge), request);
         match self.router.propose(&queue, purge, OnFullDisk::Allow, RequestScope).await? {
             QueueReply::Purged(removed) => Ok(removed),
             _ => Err(LogError::UnexpectedReply.into()),

@@ -43,7 +43,9 @@ use served_by::{Recorder, RequestScope};
 
 pub(crate) use op::{GroupHandle, LinkLookup, Op, OpContext, OpKind, RunsOn};
 pub(crate) use peer::{PeerRequest, Peers};
-pub(crate) use propose::{Deduplication, OnFullDisk, Propose, propose_in_order, propose_leading};
+pub(crate) use propose::{
+    Deduplication, OnFullDisk, Propose, propose_in_order, propose_leading, retryable_if_upgraded,
+};
 
 /// Maximum time to find a broker that can execute an operation.
 pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use consensus::{GroupId, Term};
 use futures_util::future::BoxFuture;
-use messaging::frame::{Command, Record};
+use messaging::frame::{self, Command, Record};
+use messaging::ids::RequestId;
 use raft_node::{Group, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -215,6 +216,17 @@ impl<H: GroupHandle, S> OpContext<H, S> {
         on_full_disk: OnFullDisk,
     ) -> Result<<H::Machine as StateMachine>::Reply, LogError> {
         let payload = self.node().payload(command);
+        Ok(propose_leading(&self.group, self.term()?, payload, on_full_disk).await?)
+    }
+
+    /// Like [`Self::propose`]. With a request ID, the group applies the command at most once.
+    pub(crate) async fn propose_once(
+        &self,
+        command: &(impl Command + Sync),
+        request: Option<RequestId>,
+        on_full_disk: OnFullDisk,
+    ) -> Result<<H::Machine as StateMachine>::Reply, LogError> {
+        let payload = frame::with_request(self.node().payload(command), request);
         Ok(propose_leading(&self.group, self.term()?, payload, on_full_disk).await?)
     }
 

@@ -7,6 +7,7 @@ use consensus::Term;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use messaging::frame;
+use messaging::ids::RequestId;
 use raft_node::{Group, ProposeError, StateMachine};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -41,7 +42,20 @@ pub(crate) async fn propose_leading<M: StateMachine>(
     payload: Bytes,
     on_full_disk: OnFullDisk,
 ) -> Result<M::Reply, ProposeError> {
-    Ok(group.propose_leading(term, payload, on_full_disk == OnFullDisk::Allow).await?.reply)
+    let version = frame::needed(&payload);
+    let applied = group.propose_leading(term, payload, on_full_disk == OnFullDisk::Allow).await;
+    Ok(applied.map_err(|error| retryable_if_upgraded(error, version))?.reply)
+}
+
+/// Converts the error of an entry that needs `version`. A broker proposes a request ID only after every
+/// broker has announced its version, so the Raft membership can only lag behind that briefly.
+pub(crate) fn retryable_if_upgraded(error: ProposeError, version: u32) -> ProposeError {
+    match error {
+        ProposeError::Outdated { .. } if version == u32::from(RequestId::VERSION) => {
+            ProposeError::NotLeader { leader: None }
+        }
+        other => other,
+    }
 }
 
 /// Like [`propose_leading`], but submits the command before it returns. Commands are therefore in the
@@ -123,11 +137,12 @@ async fn propose_local<M: StateMachine>(
     payload: Bytes,
     reclaims_space: bool,
 ) -> Result<M::Reply, MessageError> {
+    let version = frame::needed(&payload);
     let applied = match reclaims_space {
-        true => group.propose_freeing(payload).await?,
-        false => group.propose(payload).await?,
+        true => group.propose_freeing(payload).await,
+        false => group.propose(payload).await,
     };
-    Ok(applied.reply)
+    Ok(applied.map_err(|error| retryable_if_upgraded(error, version))?.reply)
 }
 
 impl Router {

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use messaging::catalog::CatalogCommand;
 use messaging::frame;
-use messaging::ids::stable_hash;
+use messaging::ids::{RequestId, stable_hash};
 use messaging::stream::{Lifetime, StreamCommand, StreamDone, StreamPath, StreamRejection};
 
 use crate::catalog::CatalogAdmin;
@@ -133,9 +133,11 @@ impl Streams {
         path: &StreamPath,
         command: &StreamCommand,
         content: &[u8],
+        request: Option<RequestId>,
     ) -> Result<StreamDone, MessageError> {
         let group = self.stream_group(path).await?.ok_or(StreamRejection::NoStream)?;
         let payload = frame::encode_with(self.node.now_ms(), command, content);
+        let payload = frame::with_request(payload, request);
         let on_full_disk = match command {
             StreamCommand::Delete { .. } => OnFullDisk::Allow,
             _ => OnFullDisk::Reject,

@@ -1,7 +1,7 @@
 //! Seek: moves a subscription to another position in each partition.
 
 use messaging::config::Start;
-use messaging::ids::{Name, SubscriptionId};
+use messaging::ids::{Name, RequestId, SubscriptionId};
 use messaging::partition::{PartitionCommand, PartitionReply};
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use super::Subscriptions;
 use crate::catalog::configure::position;
 use crate::directory::PartitionHandle;
 use crate::error::{LogError, MessageError, NotFound};
-use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, wire};
 use crate::topics::read::{Locate, ReadPosition};
 
 impl Subscriptions {
@@ -19,6 +19,7 @@ impl Subscriptions {
         topic: &Name,
         name: &Name,
         to: &ReadPosition,
+        request: Option<RequestId>,
     ) -> Result<Vec<u64>, MessageError> {
         let topic = self.node.directory().topic(topic)?;
         let id = topic.subscription(name)?.entry.id;
@@ -37,7 +38,8 @@ impl Subscriptions {
         let mut positions = Vec::with_capacity(topic.partitions.len());
         for number in 0..topic.partition_count() {
             let partition = topic.partition(number)?;
-            let offset = self.router.run(partition, Seek { id, to: start_in(to, number) }).await?;
+            let seek = Seek { id, to: start_in(to, number), request };
+            let offset = self.router.run(partition, seek).await?;
             let deleted =
                 || NotFound::Subscription { topic: topic.name.clone(), name: name.clone() };
             positions.push(offset.ok_or_else(deleted)?);
@@ -52,6 +54,8 @@ pub(crate) struct Seek {
     id: SubscriptionId,
     /// `None` keeps the position.
     to: Option<Start>,
+    #[serde(deserialize_with = "wire::default_if_absent")]
+    request: Option<RequestId>,
 }
 
 impl Op for Seek {
@@ -61,7 +65,7 @@ impl Op for Seek {
     type Reply = Option<u64>;
 
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Option<u64>, MessageError> {
-        let Self { id, to } = self;
+        let Self { id, to, request } = self;
         let OpContext { handle: partition, group, .. } = &ctx;
         let Some(to) = to else {
             let floor =
@@ -69,7 +73,7 @@ impl Op for Seek {
             return Ok(Some(floor.await?.unwrap_or_default()));
         };
         let seek = PartitionCommand::Seek { id, to: position(&ctx, to).await? };
-        let offset = match ctx.propose(&seek, OnFullDisk::Reject).await? {
+        let offset = match ctx.propose_once(&seek, request, OnFullDisk::Reject).await? {
             PartitionReply::Sought(offset) => Some(offset.0),
             PartitionReply::NoSubscription => None,
             _ => return Err(LogError::UnexpectedReply.into()),

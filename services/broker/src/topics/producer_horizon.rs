@@ -29,7 +29,7 @@ impl Op for ProducerHorizonQuery {
         let skew = ctx.node().skew();
         let horizon = move |machine: &mut PartitionMachine| {
             let evicted = machine.state.producers_evicted_until();
-            let skipped = machine.state.skipped_until().map(|wall_ms| skew.to_service(wall_ms));
+            let skipped = machine.state.skipped_until(|wall_ms| skew.to_service(wall_ms));
             evicted.max(skipped)
         };
         Ok(ctx.group.local(horizon).await?)

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use messaging::config::Start;
 use messaging::extension::{ExtensionCommand, Purge};
-use messaging::frame::Records;
-use messaging::ids::Offset;
+use messaging::frame::{self, Records};
+use messaging::ids::{Offset, RequestId};
 use messaging::partition::{PartitionReply, Published};
 use serde::{Deserialize, Serialize};
 
@@ -14,22 +14,43 @@ use super::Topics;
 use super::read::Locate;
 use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::{AdminError, LogError, MessageError};
-use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading, wire};
 use crate::storage::log::{self, Locations, Selection};
 use crate::storage::state_machine::PartitionMachine;
 
+/// The offset before which a purge removes the messages of a partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct PurgeEnd {
+    partition: u32,
+    before: u64,
+}
+
 impl Topics {
-    /// Deletes the messages before a position in each of the listed partitions, and returns their
-    /// number. Nothing is deleted unless all positions are valid.
-    pub(crate) async fn purge(
+    /// Validates the position in each of the listed partitions, and resolves it to an offset.
+    pub(crate) async fn purge_ends(
         &self,
         topic: &TopicHandle,
         positions: &[(u32, Start)],
-    ) -> Result<u64, AdminError> {
+    ) -> Result<Vec<PurgeEnd>, AdminError> {
         self.node.require_version(Purge::VERSION).await?;
         let ends = positions.iter().map(|(number, start)| self.purge_end(topic, *number, *start));
         let ends: Result<Vec<_>, _> = join_all(ends).await.into_iter().collect();
-        let purges = ends?.into_iter().map(|(partition, end)| self.purge_partition(partition, end));
+        Ok(ends?)
+    }
+
+    /// Deletes the messages before each of `ends`, and returns their number. With a request ID, the
+    /// number includes those that earlier attempts deleted.
+    pub(crate) async fn purge(
+        &self,
+        topic: &TopicHandle,
+        ends: &[PurgeEnd],
+        request: Option<RequestId>,
+    ) -> Result<u64, AdminError> {
+        let mut purges = Vec::with_capacity(ends.len());
+        for end in ends {
+            let partition = topic.partition(end.partition).map_err(MessageError::from)?;
+            purges.push(self.purge_partition(partition, end.before, request));
+        }
         let (mut removed, mut failure) = (0, None);
         for (count, error) in join_all(purges).await {
             removed += count;
@@ -51,26 +72,30 @@ impl Topics {
         topic: &TopicHandle,
         partition: u32,
         start: Start,
-    ) -> Result<(Arc<PartitionHandle>, u64), MessageError> {
+    ) -> Result<PurgeEnd, MessageError> {
         let handle = topic.partition(partition)?;
         let from = if matches!(start, Start::Offset(_)) { Start::Latest } else { start };
         match (start, self.router.run(handle, Locate { from }).await?) {
             (Start::Offset(offset), next) if offset > next => {
                 Err(MessageError::OffsetOutOfRange { offset, next, partition })
             }
-            (Start::Offset(offset), _) | (_, offset) => Ok((handle.clone(), offset)),
+            (Start::Offset(offset), _) | (_, offset) => Ok(PurgeEnd { partition, before: offset }),
         }
     }
 
     /// Returns the number of removed messages, and the error that ended the purge early.
     async fn purge_partition(
         &self,
-        partition: Arc<PartitionHandle>,
+        partition: &Arc<PartitionHandle>,
         before: u64,
+        request: Option<RequestId>,
     ) -> (u64, Option<MessageError>) {
         let mut removed = 0;
+        let mut step = 0;
         loop {
-            match self.router.run(&partition, PurgePartition { before }).await {
+            let request = request.map(|request| request.step(step));
+            step += 1;
+            match self.router.run(partition, PurgePartition { before, request }).await {
                 Ok(Published { first, count }) if first.0 < before && count > 0 => removed += count,
                 Ok(Published { count, .. }) => return (removed + count, None),
                 Err(error) => return (removed, Some(error)),
@@ -83,6 +108,8 @@ impl Topics {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct PurgePartition {
     before: u64,
+    #[serde(deserialize_with = "wire::default_if_absent")]
+    request: Option<RequestId>,
 }
 
 impl Op for PurgePartition {
@@ -94,6 +121,7 @@ impl Op for PurgePartition {
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Published, MessageError> {
         let command = ExtensionCommand::Purge(self.measure(&ctx).await?);
         let payload = command.payload(ctx.node().now_ms(), &Records::default());
+        let payload = frame::with_request(payload, self.request);
         let reply = propose_leading(&ctx.group, ctx.term()?, payload, OnFullDisk::Allow).await?;
         // Ordered messages may have waited behind the removed ones.
         ctx.handle.route.wake();

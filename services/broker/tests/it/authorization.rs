@@ -51,6 +51,21 @@ async fn idempotency_key_is_scoped_to_token() {
 }
 
 #[tokio::test]
+async fn idempotency_key_of_purge_is_scoped_to_token() {
+    let (broker, _file) = start().await;
+    read(send(&broker, "admin", "PUT /v1/queues/mine.q", json!({})).await).await;
+    let purge = async |token| {
+        let response = send(&broker, token, "POST /v1/queues/mine.q/purge", json!({})).await;
+        read(response).await["removed"].take()
+    };
+    assert_eq!(purge("admin").await, 0);
+    read(send(&broker, "plain", "POST /v1/queues/mine.q/messages", json!(1)).await).await;
+    assert_eq!(purge("admin").await, 0);
+    assert_eq!(purge("mine").await, 1);
+    broker.stop().await;
+}
+
+#[tokio::test]
 async fn internal_queue_messages_need_admin_or_internal_prefix() {
     let (broker, _file) = start().await;
     for queue in ["quartet.rpc", "jobs"] {

@@ -16,6 +16,7 @@ mod dead_letters;
 mod durable_streams;
 mod filters;
 mod force_new_cluster;
+mod idempotency_keys;
 mod json_input;
 mod large_responses;
 mod message_loss;

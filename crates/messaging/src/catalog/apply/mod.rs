@@ -38,6 +38,10 @@ pub type CatalogReply = Result<Changed, CatalogRejection>;
 impl Catalog {
     /// Applies one log entry, deterministically.
     pub fn apply(&mut self, payload: &Bytes) -> CatalogReply {
+        self.requests.expire(self.state.now);
+        if let Some(entry) = frame::request_entry(payload) {
+            return Ok(self.store_request_value(&entry));
+        }
         let Ok(Decoded { stamp, command, .. }) = frame::decode(payload) else {
             return self.apply_kafka(payload);
         };

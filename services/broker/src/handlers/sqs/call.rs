@@ -19,6 +19,7 @@ use crate::broker::Broker;
 use crate::directory::QueueHandle;
 use crate::error::AdminError;
 use crate::handlers::base_url;
+use crate::handlers::retry_key::RetryKey;
 use crate::queues::access::{may_return_dead_letters, may_use};
 use crate::sqs::{Attempts, Code, Fault, QueueMetadata, QueueNaming, Settings, TraceHeader};
 
@@ -32,6 +33,7 @@ pub(super) struct Call {
     pub(super) naming: QueueNaming,
     pub(super) deadline: Option<Deadline>,
     pub(super) trace_header: Option<TraceHeader>,
+    pub(super) retry_key: RetryKey,
     caller: Caller,
     /// The role that the action requires on its queues. `None` means any role.
     role: Option<Role>,
@@ -44,6 +46,7 @@ impl Call {
         attempts: Arc<Mutex<Attempts>>,
         deadline: Option<Deadline>,
         role: Option<Role>,
+        retry_key: RetryKey,
         request: &Request,
     ) -> Self {
         let settings = &broker.limits.sqs;
@@ -53,7 +56,7 @@ impl Call {
         let naming = QueueNaming { base, account: settings.account.clone(), region };
         let trace_header = TraceHeader::of(headers);
         let caller = Caller::of(request.extensions());
-        Self { broker, naming, deadline, trace_header, caller, role, attempts }
+        Self { broker, naming, deadline, trace_header, retry_key, caller, role, attempts }
     }
 
     /// Runs `access` with the locked cache of receive attempts.

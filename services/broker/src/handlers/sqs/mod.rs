@@ -30,6 +30,7 @@ use http::{Method, header};
 use serde_json::Value;
 use telemetry::trace;
 
+use super::retry_key::RetryKey;
 use crate::broker::Broker;
 use crate::sqs::{ACTIONS, Attempts, Code, Fault};
 use call::{Call, parse};
@@ -58,7 +59,9 @@ pub(super) fn router() -> Router<Arc<Broker>> {
         ("x-amz-target" = String, Header,
             description = "The action, as `AmazonSQS.ACTION`.", example = "AmazonSQS.CreateQueue"),
         ("x-amzn-trace-id" = Option<String>, Header,
-            description = "The default `AWSTraceHeader` of the messages that are sent.")),
+            description = "The default `AWSTraceHeader` of the messages that are sent."),
+        ("idempotency-key" = Option<String>, Header, description = "Deduplicates retries of a send, \
+            `PurgeQueue` or `StartMessageMoveTask` for 5 minutes. Other actions run again.")),
     request_body(content((Object = "application/x-amz-json-1.0",
         example = json!({"QueueName": "jobs"})))),
     responses(
@@ -85,7 +88,8 @@ async fn serve(
         describe_span(&target, action);
     }
     let audit = action.and_then(|action| audit_record(&request, action));
-    let call = Call::new(broker, attempts, deadline, action.and_then(role), &request);
+    let retry_key = RetryKey::of(request.headers(), request.extensions(), &target);
+    let call = Call::new(broker, attempts, deadline, action.and_then(role), retry_key, &request);
     let Body(body) = Body::from_request(request, &()).await?;
     let result = match action {
         Some(action) => dispatch(&call, action, &body).await,

@@ -81,7 +81,9 @@ pub(super) async fn start(call: &Call, request: Request) -> Result<Value, Fault>
     let rate = request.max_number_of_messages_per_second;
     let rate = bounded("MaxNumberOfMessagesPerSecond", rate, 1..=MAX_RATE)?;
     let order = MoveOrder { to, rate, ..MoveOrder::default() };
-    match call.broker.queues.start_redrive_task(&from.name, order).await {
+    let keyed = call.retry_key.with_body(&(&from.name, &order));
+    let start = |id| call.broker.queues.start_redrive_task(&from.name, order, id);
+    match call.broker.idempotency.once(keyed, start).await {
         Ok(task) => {
             let task = Task { group: from.entry.group.0, id: task.id };
             Ok(json!({ "TaskHandle": task.text() }))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use messaging::catalog::{CatalogCommand, CatalogRejection};
-use messaging::ids::Name;
+use messaging::ids::{Name, RequestId};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -195,6 +195,15 @@ pub(super) async fn delete(call: &Call, request: ByUrl) -> Result<Value, Fault> 
 /// `PurgeQueue`.
 pub(super) async fn purge(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
+    let keyed = call.retry_key.with_body(&queue.name);
+    call.broker.idempotency.once(keyed, |id| purge_queue(call, &queue, id)).await
+}
+
+async fn purge_queue(
+    call: &Call,
+    queue: &QueueHandle,
+    id: Option<RequestId>,
+) -> Result<Value, Fault> {
     let interval_ms = call.broker.limits.sqs.purge_pause_seconds.saturating_mul(1_000);
     if interval_ms > 0 {
         let now = call.broker.node.now_ms();
@@ -212,7 +221,7 @@ pub(super) async fn purge(call: &Call, request: ByUrl) -> Result<Value, Fault> {
         };
         call.change(&queue.name, check).await?;
     }
-    call.broker.queues.purge(&queue.name).await?;
+    call.broker.queues.purge(&queue.name, id).await?;
     Ok(json!({}))
 }
 

@@ -8,6 +8,7 @@ use super::call::{Call, settings};
 use super::settle::failed;
 use crate::directory::QueueHandle;
 use crate::encoding::message::NewJob;
+use crate::idempotency::ScopedKey;
 use crate::queues::send::{Batch, check_deliverable};
 use crate::sqs::{Code, Entry, Fault, Prepared, check_batch, message_id, prepare, sequence_number};
 
@@ -97,7 +98,7 @@ async fn send(
             header.add_to(&mut job.message);
         }
     }
-    let batch = Batch { jobs, ..Batch::default() };
+    let batch = Batch { jobs, idempotency_key: call.retry_key.0.map(ScopedKey::text) };
     Ok(call.broker.queues.send(&queue.name, batch).await?.0)
 }
 

@@ -13,15 +13,18 @@ use super::failure::Failure;
 use super::{PRODUCER_EPOCH, PRODUCER_SEQ, SEQ, offset_headers, request};
 use crate::broker::Broker;
 use crate::error::LogError;
-use crate::handlers::params::{BinaryPayload, JsonPayload, StreamParam};
+use crate::handlers::params::{BinaryPayload, JsonPayload, RetryKeyHeader, StreamParam};
+use crate::handlers::retry_key::RetryKey;
+use crate::idempotency::to_json;
 use crate::streams::json;
 
 /// Append to a stream
 ///
 /// Appends the body, closes the stream, or does both atomically. In a JSON stream, each element of
-/// an array becomes one message. With the producer headers, retries are deduplicated.
+/// an array becomes one message. With the producer headers or an `Idempotency-Key`, retries are
+/// deduplicated.
 #[utoipa::path(post, path = "/streams/{path}", tag = "streams",
-    params(StreamParam,
+    params(StreamParam, RetryKeyHeader,
         ("stream-seq" = Option<String>, Header, description = "Writer sequence. It must be \
             lexicographically greater than the previous one."),
         ("stream-closed" = Option<bool>, Header,
@@ -50,6 +53,7 @@ pub(super) async fn append(
     State(broker): State<Arc<Broker>>,
     Path(path): Path<String>,
     headers: HeaderMap,
+    RetryKey(key): RetryKey,
     Body(body): Body,
 ) -> Result<Response, Failure> {
     let path = request::path(&path)?;
@@ -59,7 +63,9 @@ pub(super) async fn append(
     let (content_type, content) = content(&headers, body, close)?;
     let epoch_and_seq = producer.as_ref().map(|producer| (producer.epoch, producer.seq));
     let command = StreamCommand::Append { path: path.clone(), content_type, seq, producer, close };
-    let result = broker.streams.change_stream(&path, &command, &content).await?;
+    let keyed = key.map(|key| key.with_content(&[&to_json(&command), &content]));
+    let id = broker.idempotency.command_id(keyed).await?;
+    let result = broker.streams.change_stream(&path, &command, &content, id).await?;
     let (mut status, tail, closed, highest_seq) = match result {
         StreamDone::Appended { tail, closed } => (StatusCode::OK, tail, closed, None),
         StreamDone::Repeated { tail, closed, seq } => {

@@ -95,7 +95,7 @@ impl From<MessageError> for Failure {
         match error {
             MessageError::Stream(rejection) => rejection.into(),
             MessageError::Log(LogError::Indeterminate, _) => {
-                // Streams have no idempotency keys.
+                // The protocol has producers, and no idempotency keys.
                 let detail = "the outcome is unknown; retry with the same Producer-Id, \
                     Producer-Epoch and Producer-Seq, or read the stream before retrying";
                 Problem::new(Code::Indeterminate, detail).into()

@@ -113,7 +113,7 @@ async fn delete(
     let path = request::path(&path)?;
     crate::trace::stream_request("delete", path.as_str());
     let command = StreamCommand::Delete { path: path.clone() };
-    broker.streams.change_stream(&path, &command, &[]).await?;
+    broker.streams.change_stream(&path, &command, &[], None).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

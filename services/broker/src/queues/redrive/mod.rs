@@ -2,6 +2,7 @@
 //!
 //! This file has the synchronous form, and [`task`] has the background form.
 
+mod steps;
 mod subscription;
 mod target;
 pub(crate) mod task;
@@ -9,15 +10,17 @@ pub(crate) mod task;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use messaging::ids::{InvalidName, MessageId, Name};
-use messaging::queue::{QueueCommand, QueuedMessage, SettleReason};
+use messaging::ids::{InvalidName, MessageId, Name, RequestId};
+use messaging::queue::QueuedMessage;
 use serde::{Deserialize, Serialize};
+use telemetry::trace::WithContext as _;
 
 use super::Queues;
 use crate::directory::{Directory, QueueHandle};
 use crate::error::{LogError, MessageError};
-use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
+use crate::route::{Op, OpContext, OpKind, RunsOn, wire};
 use crate::storage::state_machine::QueueMachine;
+use steps::Steps;
 use target::Target;
 
 pub(crate) use target::{NO_SOURCE, Obstacle, Routed, Transfer};
@@ -68,10 +71,11 @@ impl Queues {
         queue: &Name,
         to: Option<&RedriveTo>,
         max: usize,
+        request: Option<RequestId>,
     ) -> Result<RedriveSummary, MessageError> {
         let (from, order) = self.redrive_plan(queue, to)?;
         let from = self.node.directory().queue(&from)?;
-        self.router.run(&from, Redrive { to: order.to, max, only: order.only }).await
+        self.router.run(&from, Redrive { to: order.to, max, only: order.only, request }).await
     }
 }
 
@@ -83,6 +87,8 @@ pub(crate) struct Redrive {
     max: usize,
     /// As [`messaging::queue::MoveOrder::only`].
     only: Option<u64>,
+    #[serde(deserialize_with = "wire::default_if_absent")]
+    request: Option<RequestId>,
 }
 
 impl Op for Redrive {
@@ -92,13 +98,39 @@ impl Op for Redrive {
     type Reply = RedriveSummary;
 
     async fn run(self, ctx: OpContext<QueueHandle>) -> Result<RedriveSummary, MessageError> {
+        let Some(request) = self.request else { return self.execute(ctx, Steps::default()).await };
+        let lock = ctx.handle.route.redrive_lock.clone().lock_owned().await;
+        let tasks = ctx.node().tasks.clone();
+        let attempt = async move {
+            let _lock = lock;
+            let steps = Steps::resume(&ctx, request).await?;
+            self.execute(ctx, steps).await
+        };
+        // A client that disconnects must not interrupt a batch, which its retry would not count.
+        let outcome = tasks.spawn(Box::pin(attempt).with_current_context()).await;
+        outcome.map_err(|_| LogError::Indeterminate)?
+    }
+}
+
+impl Redrive {
+    /// Moves the messages that remain after the `steps` of earlier attempts.
+    async fn execute(
+        self,
+        ctx: OpContext<QueueHandle>,
+        steps: Steps,
+    ) -> Result<RedriveSummary, MessageError> {
+        let mut summary =
+            RedriveSummary { moved: steps.moved_earlier, ..RedriveSummary::default() };
+        if steps.is_finished {
+            return Ok(summary);
+        }
+        let max = self.max.saturating_sub(summary.moved as usize);
         let directory = ctx.node().directory();
         let to = self.to.as_ref().map(|to| directory.queue(to)).transpose()?;
-        let redriver = Redriver { ctx, directory, to };
-        let mut summary = RedriveSummary::default();
+        let mut redriver = Redriver { ctx, directory, to, steps };
         let mut reserved = Vec::new();
-        while reserved.len() < self.max {
-            let batch = redriver.reserve((self.max - reserved.len()).min(BATCH), self.only).await?;
+        while reserved.len() < max {
+            let batch = redriver.reserve((max - reserved.len()).min(BATCH), self.only).await?;
             if batch.is_empty() {
                 break;
             }
@@ -114,6 +146,7 @@ impl Op for Redrive {
         }
         // Skipped messages stay reserved until now, so that no batch selects them again.
         redriver.unreserve(reserved).await?;
+        redriver.steps.finish(&redriver.ctx).await?;
         Ok(summary)
     }
 }
@@ -124,6 +157,7 @@ struct Redriver {
     directory: Arc<Directory>,
     /// The destination of all messages, if the request names one.
     to: Option<Arc<QueueHandle>>,
+    steps: Steps,
 }
 
 impl Redriver {
@@ -140,7 +174,7 @@ impl Redriver {
     }
 
     async fn move_batch(
-        &self,
+        &mut self,
         batch: Vec<Reserved>,
         summary: &mut RedriveSummary,
     ) -> Result<(), MessageError> {
@@ -162,7 +196,7 @@ impl Redriver {
 
     /// Stores messages in `target`, and only then removes them from this queue.
     async fn move_to(
-        &self,
+        &mut self,
         target: &Target,
         messages: &[Reserved],
     ) -> Result<Transfer, MessageError> {
@@ -170,8 +204,7 @@ impl Redriver {
         if transfer.count > 0 {
             let items = messages[..transfer.count].iter();
             let items = items.map(|(id, attempts, _)| (id.0, *attempts)).collect();
-            let settle = QueueCommand::Settle { why: SettleReason::Redriven, items };
-            self.ctx.propose(&settle, OnFullDisk::Allow).await?;
+            self.steps.remove_moved(&self.ctx, items).await?;
         }
         Ok(transfer)
     }

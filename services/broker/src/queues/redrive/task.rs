@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use messaging::ids::{MessageId, Name};
+use messaging::ids::{MessageId, Name, RequestId};
 use messaging::queue::{
     MoveBatch, MoveOrder, MoveStep, MoveTask, NextMove, QueueCommand, QueueReply, Source,
 };
@@ -28,6 +28,8 @@ pub(crate) enum RedriveTaskRequest {
     Start(MoveOrder),
     Cancel(u64),
     List,
+    /// Like `Start`, but a retry returns the task of the first attempt.
+    StartOnce(MoveOrder, RequestId),
 }
 
 impl Queues {
@@ -36,12 +38,17 @@ impl Queues {
         &self,
         from: &Name,
         order: MoveOrder,
+        request: Option<RequestId>,
     ) -> Result<MoveTask, MessageError> {
         let directory = self.node.directory();
         if let Some(to) = &order.to {
             directory.queue(to)?;
         }
-        self.request_task(&directory.queue(from)?, RedriveTaskRequest::Start(order)).await
+        let start = match request {
+            Some(request) => RedriveTaskRequest::StartOnce(order, request),
+            None => RedriveTaskRequest::Start(order),
+        };
+        self.request_task(&directory.queue(from)?, start).await
     }
 
     /// Cancels a task. Messages that it has moved stay in their destination.
@@ -106,9 +113,10 @@ impl Op for RedriveTaskRequest {
 
     async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Vec<MoveTask>, MessageError> {
         let queue = &ctx.handle.name;
-        let (command, id) = match self {
-            Self::Start(order) => (QueueCommand::BeginMove(order), 0),
-            Self::Cancel(id) => (QueueCommand::CancelMove(id), id),
+        let (command, id, request) = match self {
+            Self::Start(order) => (QueueCommand::BeginMove(order), 0, None),
+            Self::StartOnce(order, request) => (QueueCommand::BeginMove(order), 0, Some(request)),
+            Self::Cancel(id) => (QueueCommand::CancelMove(id), id, None),
             Self::List => {
                 let tasks =
                     ctx.group.local(|machine| machine.state.tasks().cloned().collect()).await?;
@@ -116,7 +124,7 @@ impl Op for RedriveTaskRequest {
                 return Ok(tasks);
             }
         };
-        let reply = ctx.propose(&command, OnFullDisk::Reject).await?;
+        let reply = ctx.propose_once(&command, request, OnFullDisk::Reject).await?;
         ctx.handle.route.maintenance.notify_one();
         match reply {
             QueueReply::Move(task) => Ok(vec![task]),

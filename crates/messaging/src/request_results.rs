@@ -1,0 +1,150 @@
+//! The stored results of entries that have a [`RequestId`].
+//!
+//! A queue, partition or stream group applies such an entry at most once within [`WINDOW_MS`], and
+//! returns the stored reply for a retry. It stores no rejection, so a rejected request can be sent
+//! again. The catalog stores opaque values, such as the response to a whole request.
+//!
+//! Snapshots contain the results, and backups do not.
+//!
+//! **Invariant:** all replicas evict the same results, so the limits are part of entry version 10.
+
+use bytes::Bytes;
+use imbl::{OrdMap, Vector};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::frame::RequestEntry;
+use crate::ids::{Millis, RequestId};
+use crate::snapshot::{self, SnapshotError, WITH_REQUESTS};
+
+/// The time for which a result is stored.
+pub const WINDOW_MS: u64 = 300_000;
+/// Maximum size of the results of one group. Beyond it, the oldest are evicted.
+pub const MAX_BYTES: usize = 16 << 20;
+/// The memory that a result takes in addition to its value.
+const OVERHEAD_BYTES: usize = 160;
+
+/// Recent results by request ID. Cloning is O(1).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestResults {
+    by_request: OrdMap<RequestId, StoredResult>,
+    /// In the order of insertion.
+    order: Vector<RequestId>,
+    bytes: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct StoredResult {
+    expires_ms: Millis,
+    value: Bytes,
+}
+
+impl RequestResults {
+    /// Returns the value of a request, unless it has expired at `now`.
+    #[must_use]
+    pub fn get(&self, request: RequestId, now: Millis) -> Option<&Bytes> {
+        let result = self.by_request.get(&request)?;
+        (result.expires_ms > now).then_some(&result.value)
+    }
+
+    /// Stores a value, unless the request already has one. `now` must not decrease between calls.
+    pub fn insert(&mut self, request: RequestId, value: &[u8], now: Millis) {
+        self.expire(now);
+        if self.by_request.contains_key(&request) {
+            return;
+        }
+        let expires_ms = now.saturating_add(WINDOW_MS);
+        let result = StoredResult { expires_ms, value: Bytes::copy_from_slice(value) };
+        self.by_request.insert(request, result);
+        self.order.push_back(request);
+        self.bytes += value.len() + OVERHEAD_BYTES;
+        while self.bytes > MAX_BYTES {
+            self.remove_oldest();
+        }
+    }
+
+    pub(crate) fn expire(&mut self, now: Millis) {
+        while self.order.front().is_some_and(|oldest| self.get(*oldest, now).is_none()) {
+            self.remove_oldest();
+        }
+    }
+
+    fn remove_oldest(&mut self) {
+        let oldest = self.order.pop_front().and_then(|request| self.by_request.remove(&request));
+        if let Some(oldest) = oldest {
+            self.bytes -= oldest.value.len() + OVERHEAD_BYTES;
+        }
+    }
+
+    /// Returns the stored reply of a state machine.
+    pub(crate) fn reply<R: DeserializeOwned>(&self, request: RequestId, now: Millis) -> Option<R> {
+        postcard::from_bytes(self.get(request, now)?).ok()
+    }
+
+    /// Returns the stored reply if `entry` is a retry. `now` is the group's time before the entry.
+    pub(crate) fn reply_to_retry<R: DeserializeOwned>(
+        &self,
+        entry: &RequestEntry<'_>,
+        now: Millis,
+    ) -> Option<R> {
+        self.reply(entry.request, now.max(entry.stamp))
+    }
+
+    pub(crate) fn insert_reply(&mut self, request: RequestId, reply: &impl Serialize, now: Millis) {
+        let value = postcard::to_stdvec(reply).expect("encoding a reply into a Vec cannot fail");
+        self.insert(request, &value, now);
+    }
+
+    /// Puts the results in front of the rest of a snapshot. Without results, the snapshot keeps its
+    /// version.
+    pub(crate) fn prepend_to(&self, rest: Vec<u8>) -> Vec<u8> {
+        if self.order.is_empty() {
+            return rest;
+        }
+        let mut bytes = snapshot::encode(WITH_REQUESTS, self);
+        bytes.extend(rest);
+        bytes
+    }
+
+    /// Reverses [`Self::prepend_to`].
+    pub(crate) fn split_from(snapshot: &[u8]) -> Result<(Self, &[u8]), SnapshotError> {
+        let Some(bytes) = snapshot.strip_prefix(&[WITH_REQUESTS]) else {
+            return Ok((Self::default(), snapshot));
+        };
+        postcard::take_from_bytes(bytes).map_err(|source| SnapshotError::Malformed { source })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(step: u32) -> RequestId {
+        RequestId::new([7; 16]).step(step)
+    }
+
+    #[test]
+    fn first_value_is_kept_until_window_ends() {
+        let mut results = RequestResults::default();
+        results.insert(request(0), b"first", 0);
+        results.insert(request(0), b"second", WINDOW_MS - 1);
+        assert_eq!(results.get(request(0), WINDOW_MS - 1).unwrap(), "first");
+        assert_eq!(results.get(request(0), WINDOW_MS), None);
+        results.insert(request(0), b"third", WINDOW_MS);
+        assert_eq!(results.get(request(0), WINDOW_MS).unwrap(), "third");
+        results.expire(2 * WINDOW_MS);
+        assert_eq!(results, RequestResults::default());
+    }
+
+    #[test]
+    fn oldest_values_are_evicted_at_size_limit() {
+        let mut results = RequestResults::default();
+        let value = vec![0; MAX_BYTES / 4];
+        for step in 0..6 {
+            results.insert(request(step), &value, 0);
+        }
+        let kept: Vec<u32> =
+            (0..6).filter(|step| results.get(request(*step), 0).is_some()).collect();
+        assert_eq!(kept, [3, 4, 5]);
+    }
+}
