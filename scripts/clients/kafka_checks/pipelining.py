@@ -1,4 +1,4 @@
-"""The Java producers of the soak run, and the check of their records. `java/PipeliningProducers.java` describes them."""
+"""Runs `java/PipeliningProducers.java` in the soak run, and checks its records."""
 
 import subprocess
 import threading

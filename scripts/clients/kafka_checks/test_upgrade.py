@@ -2,6 +2,9 @@
 
 import os
 import re
+import subprocess
+import unittest
+import uuid
 from dataclasses import replace
 from unittest import mock
 
@@ -9,6 +12,19 @@ from qa.servers import request, wait_until
 
 from . import fixture
 from .cluster import Cluster
+from .raw_producer import OUT_OF_ORDER, RawProducer
+
+
+def old_release_has_kafka():
+    program = os.path.join(os.environ["OTHER_VERSION_BIN"], "quartet-broker")
+    return not subprocess.check_output([program, "--version"], text=True).split()[1].startswith("0.1.")
+
+
+def start_old(cluster, *nodes):
+    if not old_release_has_kafka():
+        nodes = [replace(node, settings=re.sub("kafka.*", "", node.settings)) for node in nodes]
+    with mock.patch.dict(os.environ, PATH=os.environ["OTHER_VERSION_BIN"]):
+        cluster.start(*nodes)
 
 
 class Upgrade(fixture.ClusterTest):
@@ -19,8 +35,7 @@ class Upgrade(fixture.ClusterTest):
         cls.sent = []
 
     def start_old(self, *nodes):
-        with mock.patch.dict(os.environ, PATH=os.environ["OTHER_VERSION_BIN"]):
-            self.cluster.start(*[replace(node, settings=re.sub("kafka.*", "", node.settings)) for node in nodes])
+        start_old(self.cluster, *nodes)
 
     def publish(self):
         value, port = str(len(self.sent)), self.cluster.nodes[-1].port
@@ -37,17 +52,36 @@ class Upgrade(fixture.ClusterTest):
             start(node)
             self.publish()
 
-    def test_new_entries_wait_for_last_broker(self):
+    def assert_kafka_waits_for_last_broker(self):
+        for name, settings in (("Upper", {}), ("hashed", {"key_hash": "murmur2"})):
+            self.assertEqual(request(self.cluster.nodes[0].port, "PUT", f"/v1/topics/{name}", settings).status, 409)
+        (report,) = self.produce("t", [{"value": b"early"}], message_timeout_ms=3000)
+        self.assertIsNotNone(report.error())
+
+    def assert_new_leader_orders_batches(self):
+        """After the rollback, old brokers replay these entries and must assign the same offsets."""
+        new = self.cluster.nodes[0]
+        transfer = {"topic": "t", "to": new.name}
+        wait_until(
+            "a new broker leads", lambda: request(new.port, "POST", "/v1/cluster/transfer", transfer).status == 200
+        )
+        producer = RawProducer(self.cluster.addresses[:1], "t")
+        offset = len(self.sent)
+        results = [producer.send(sequence) for sequence in (1, 0, 1)]
+        self.assertEqual(results, [(OUT_OF_ORDER, -1), (0, offset), (0, offset + 1)])
+        self.sent += [b"0", b"1"]
+
+    def test_records_survive_rollback_and_upgrade(self):
         nodes = self.cluster.nodes
         self.start_old(*nodes)
         self.cluster.rest("PUT", "topics/t", {})
         self.publish()
 
         self.roll(nodes[:2], self.cluster.start)
-        for name, settings in (("Upper", {}), ("hashed", {"key_hash": "murmur2"})):
-            self.assertEqual(request(nodes[0].port, "PUT", f"/v1/topics/{name}", settings).status, 409)
-        (report,) = self.produce("t", [{"value": b"early"}], message_timeout_ms=3000)
-        self.assertIsNotNone(report.error())
+        if old_release_has_kafka():
+            self.assert_new_leader_orders_batches()
+        else:
+            self.assert_kafka_waits_for_last_broker()
         self.roll(nodes[:2], self.start_old)
 
         self.roll(nodes, self.cluster.start)
@@ -55,3 +89,60 @@ class Upgrade(fixture.ClusterTest):
         self.assertIsNone(report.error())
         consumed = self.consume(self.consumer("group", "t"), len(self.sent) + 1)
         self.assertEqual([message.value() for message in consumed], [*self.sent, b"new"])
+
+
+class UpgradeWithIdempotencyKeys(unittest.TestCase):
+    def setUp(self):
+        self.cluster = Cluster(listeners=0)
+        self.addCleanup(self.cluster.close)
+        start_old(self.cluster, *self.nodes)
+        for path in ("queues/q", "queues/target", "topics/t", "topics/t/subscriptions/s"):
+            self.cluster.rest("PUT", path, {})
+
+    @property
+    def nodes(self):
+        return self.cluster.nodes
+
+    def post(self, node, path, body, key):
+        """Retries while the cluster elects leaders, and returns the response."""
+        responses = []
+
+        def has_outcome():
+            responses.append(request(node.port, "POST", f"/v1/{path}", body, {"idempotency-key": key}))
+            return responses[-1].status not in (503, 504)
+
+        wait_until(f"POST {path} has an outcome", has_outcome)
+        self.assertLess(responses[-1].status, 300, responses[-1].body)
+        return responses[-1].json()
+
+    def assert_deduplicated(self, first_node, retry_node):
+        for path, body in (
+            ("queues/q/redrive", {"to": "target"}),
+            ("queues/q/purge", {}),
+            ("topics/t/subscriptions/s/seek", {"to": "latest"}),
+        ):
+            key = uuid.uuid4().hex
+            self.post(first_node, "queues/q/purge", {}, uuid.uuid4().hex)
+            first = self.post(first_node, path, body, key)
+            for destination in ("queues/q", "topics/t"):
+                self.post(first_node, f"{destination}/messages", "later", key)
+            self.assertEqual(self.post(retry_node, path, body, key), first, path)
+
+    def upgrade(self, node):
+        self.cluster.kill(node)
+        self.cluster.start(node)
+
+    def test_keys_work_during_and_after_upgrade(self):
+        first, second, third = self.nodes
+        for node in (first, second):
+            self.upgrade(node)
+            self.assert_deduplicated(node, node)
+        self.upgrade(third)
+
+        def is_upgraded():
+            key = uuid.uuid4().hex
+            self.post(first, "queues/q/messages", "old", key)
+            return self.post(first, "queues/q/purge", {}, key) == self.post(second, "queues/q/purge", {}, key)
+
+        wait_until("another broker recognizes a retry", is_upgraded)
+        self.assert_deduplicated(first, third)
