@@ -119,9 +119,10 @@ impl<C> Context<C> {
         let _ = self.peers.facilities.authenticator.set(authenticator);
     }
 
-    /// Makes the operations under these path prefixes honour or reject every query parameter and
-    /// header that is an option in HTTP or in any Quartet API. [`Service::openapi`] must declare the
-    /// parameters, the headers and the body that each of them reads. The extension
+    /// Makes the operations under these path prefixes reject an option that they do not support, if
+    /// ignoring it would do something that the sender did not ask for. Other undeclared query
+    /// parameters do not reach the handlers. [`Service::openapi`] must therefore declare the
+    /// parameters, the headers and the body that each operation reads. The extension
     /// `x-reads-body` marks an operation that reads a body without documenting one.
     ///
     /// Call it in the start function; only the first call has an effect.

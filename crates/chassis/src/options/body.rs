@@ -2,6 +2,7 @@
 //! handler would not read.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::problem::Code;
@@ -11,12 +12,11 @@ use bytes::Bytes;
 use http::HeaderValue;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http_body::Body as _;
-use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use serde_json::{Number, Value};
 
 use super::operation::{Field, Operation};
-use super::{invalid_parameter, names, reject};
+use super::{harm, invalid_parameter, reject};
 use crate::budget::SMALL_BYTES;
 use crate::extract::{BodyError, decode_json, read_body, strip_bom};
 use crate::problem::Problem;
@@ -91,15 +91,16 @@ impl BodyFields {
 /// The body of a request whose operation takes none, as in `DELETE` with `{"dry_run":true}`.
 pub(crate) struct UnreadBody {
     body: Body,
-    title: String,
+    operation: Arc<Operation>,
 }
 
 impl UnreadBody {
-    pub(super) fn take(request: &mut Request, operation: &Operation) -> Self {
-        Self { body: std::mem::take(request.body_mut()), title: operation.title.clone() }
+    pub(super) fn take(request: &mut Request, operation: &Arc<Operation>) -> Self {
+        Self { body: std::mem::take(request.body_mut()), operation: Arc::clone(operation) }
     }
 
-    /// Fails if the body is a small JSON object with an option. Any other body means nothing.
+    /// Fails if the body is a small JSON object with an option that the operation may not ignore.
+    /// Any other body means nothing.
     pub(crate) async fn check(self, timeout: Duration) -> Result<(), Problem> {
         let body = match tokio::time::timeout(timeout, read_body(self.body, SMALL_BYTES)).await {
             Ok(Err(problem)) if problem.code() == Code::TooLarge => return Ok(()),
@@ -111,12 +112,16 @@ impl UnreadBody {
                 ));
             }
         };
-        let fields: BTreeMap<String, IgnoredAny> = decode_json(&body).unwrap_or_default();
-        let options: BTreeSet<_> =
-            fields.into_keys().filter(|it| names::is_parameter(it)).collect();
+        let fields: BTreeMap<String, Box<RawValue>> = decode_json(&body).unwrap_or_default();
+        let mut options = BTreeSet::new();
+        for (name, value) in fields {
+            if harm::parameter_matters(&self.operation, &name, value.get().trim_matches('"')) {
+                options.insert(name);
+            }
+        }
         match options.is_empty() {
             true => Ok(()),
-            false => Err(reject(&self.title, "it reads no request body", options)),
+            false => Err(reject(&self.operation.title, "it reads no request body", options)),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Honours or rejects each option of a request, so that none is silently dropped.
+//! Honours, ignores or rejects each option of a request.
 //!
 //! The service's OpenAPI document says which options an operation reads. Any other query parameter
 //! or header is treated by its name:
@@ -7,8 +7,11 @@
 //! | --- | --- |
 //! | A query parameter that names a scalar field of the JSON body | Moved into the body |
 //! | A query parameter that names a declared header, as `delay_ms` does `x-delay-ms` | Moved into the header |
-//! | An option of HTTP or of any Quartet API (`names`) | Rejected with 400 |
-//! | Anything else, such as a cache buster | Passed on |
+//! | `x-dedup-id` of a message, if the operation has only `Idempotency-Key` | Copied into that header |
+//! | An option without which the operation would do something else than requested (`harm`) | Rejected with 400 |
+//! | A misspelled query parameter of the operation (`spelling`) | Passed on, so that the handler names the typo |
+//! | Any other query parameter, such as a cache buster | Removed |
+//! | Any other header | Passed on |
 //!
 //! Only the handlers therefore see the result, and a node that forwards a request sends it in the
 //! declared form, which older nodes understand too.
@@ -17,8 +20,9 @@
 //! the fast path or has no body.
 
 mod body;
-mod names;
+mod harm;
 mod operation;
+mod spelling;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -27,14 +31,14 @@ use api::headers;
 use api::problem::Code;
 use axum::extract::Request;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use http_body::Body as _;
 use percent_encoding::percent_decode_str;
 
 use crate::problem::Problem;
 use crate::request_info::{is_fast_path, route};
 pub(crate) use body::{BodyFields, UnreadBody};
-pub(crate) use names::is_header;
+pub(crate) use harm::is_header;
 use operation::Operation;
 pub(crate) use operation::Operations;
 
@@ -52,7 +56,7 @@ impl Operations {
     /// Moves the options of a request to where its handler reads them.
     ///
     /// # Errors
-    /// 400 if the request has an option that its operation does not support.
+    /// 400 if the request has an option that its operation neither supports nor may ignore.
     pub(crate) fn check(
         &self,
         request: &mut Request,
@@ -69,11 +73,13 @@ impl Operations {
         };
         let mut unsupported = BTreeSet::new();
         if has_option_header {
-            let is_dropped = |name: &&HeaderName| {
-                is_header(name.as_str()) && !honours(operation, name, request.headers())
-            };
-            let dropped = request.headers().keys().filter(is_dropped);
-            unsupported.extend(dropped.map(ToString::to_string));
+            for (name, value) in request.headers() {
+                let name = name.as_str();
+                let matters = harm::header_matters(operation, name, value.as_bytes());
+                if matters && !operation.declares_header(name) {
+                    unsupported.insert(name.to_owned());
+                }
+            }
         }
         let is_declared = |pair: &str| operation.has_parameter(split(pair).0);
         let mut fields = BodyFields::default();
@@ -82,6 +88,9 @@ impl Operations {
         }
         if !unsupported.is_empty() {
             return Err(reject(&operation.title, &operation.options(), unsupported));
+        }
+        if operation.deduplicates_only_by_key() {
+            use_dedup_id_as_key(request.headers_mut());
         }
         Ok(if !fields.is_empty() {
             Some(Box::new(BodyCheck::Merge(fields)))
@@ -93,28 +102,14 @@ impl Operations {
     }
 }
 
-/// Returns true if the operation reads the option header `name`, or satisfies it without doing so.
-fn honours(operation: &Operation, name: &HeaderName, request: &HeaderMap) -> bool {
-    if operation.headers.contains(name) {
-        return true;
+/// Makes `x-dedup-id` the idempotency key of a request that has no other means of deduplication.
+fn use_dedup_id_as_key(request: &mut HeaderMap) {
+    if request.contains_key(headers::IDEMPOTENCY_KEY) || request.contains_key(headers::PRODUCER_ID)
+    {
+        return;
     }
-    // The headers of a webhook delivery describe its message, and its receiver may be any service.
-    let is_delivery = || request.contains_key("webhook-id");
-    match name.as_str() {
-        // No entity tag matches a resource that has none, so the full response is the right one.
-        "if-none-match" => operation.method.is_safe() && request[name] != "*",
-        // A request with another method has the same effect if it is applied twice. That includes a
-        // merge patch.
-        headers::IDEMPOTENCY_KEY => operation.method != Method::POST,
-        // A client sends its token with every request. A write sees all earlier ones anyway.
-        headers::SESSION => operation.service_has_sessions,
-        // A stream that does not resume starts with the current state.
-        headers::LAST_EVENT_ID => operation.is_event_stream,
-        // Proxies add it to every request. Only the sender of a message expects it to be stored.
-        headers::CORRELATION_ID => !operation.takes_message(),
-        headers::KEY => is_delivery(),
-        name if names::is_attribute(name) => operation.takes_message() || is_delivery(),
-        _ => false,
+    if let Some(id) = request.get(headers::DEDUP_ID).cloned() {
+        request.insert(headers::IDEMPOTENCY_KEY, id);
     }
 }
 
@@ -145,11 +140,12 @@ fn move_parameters(
             fields.add(field, &decode(value))?;
         } else if let Some(header) = operation.header_for(&name) {
             set_header(request.headers_mut(), header, &name, &decode(value))?;
-        } else if name == "dry_run" && matches!(value, "false" | "0") {
-            // Every operation supports a real run.
-        } else if names::is_parameter(&name) || names::is_field(&name) {
+        } else if name == "dedup_id" && operation.deduplicates_only_by_key() {
+            let header = HeaderName::from_static(headers::DEDUP_ID);
+            set_header(request.headers_mut(), &header, &name, &decode(value))?;
+        } else if harm::parameter_matters(operation, &name, value) {
             unsupported.insert(Cow::into_owned(name));
-        } else {
+        } else if operation.has_parameter_like(&name) {
             kept.push(pair);
         }
     }

@@ -1,31 +1,37 @@
 //! The options that each operation declares in the service's OpenAPI document.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use api::headers;
 use http::{HeaderName, Method};
 use serde_json::{Map, Value};
 use utoipa::openapi::OpenApi;
 
+use super::spelling::is_misspelling;
+
 /// The nesting depth to which schemas are followed. It ends the recursion of a cyclic schema.
 const MAX_SCHEMA_DEPTH: usize = 6;
 
 /// The checked operations of a service, by route pattern.
 #[derive(Debug, Default)]
-pub(crate) struct Operations(BTreeMap<String, Vec<Operation>>);
+pub(crate) struct Operations(BTreeMap<String, Vec<Arc<Operation>>>);
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Operation {
     pub(super) method: Method,
     /// The method and the path, for errors.
     pub(super) title: String,
     parameters: Vec<String>,
-    pub(super) headers: Vec<HeaderName>,
+    headers: Vec<HeaderName>,
     /// The scalar fields of the body. Empty unless the body is always a JSON document of the API.
     fields: Vec<Field>,
+    /// The names of all fields of such a body. For PUT and PATCH, this includes the fields of the
+    /// service's other resources, which a client may take for settings of this one.
+    settings: BTreeSet<String>,
     pub(super) reads_body: bool,
-    pub(super) is_event_stream: bool,
-    pub(super) service_has_sessions: bool,
+    /// The body is the client's data, not a JSON document of the API.
+    has_raw_body: bool,
 }
 
 /// A top-level field of a JSON body, and the scalar types that it accepts.
@@ -41,36 +47,53 @@ impl Operations {
     /// Reads the operations whose paths start with one of `prefixes`.
     pub(crate) fn new(openapi: &OpenApi, prefixes: &[&str]) -> Self {
         let document = serde_json::to_value(openapi).unwrap_or_default();
-        let mut routes = BTreeMap::<String, Vec<Operation>>::new();
         let is_checked = |path: &str| prefixes.iter().any(|prefix| path.starts_with(prefix));
+        let mut operations = Vec::new();
         for (path, item) in entries(&document["paths"]).filter(|(path, _)| is_checked(path)) {
             for (method, spec) in entries(item) {
                 let Ok(method) = method.to_uppercase().parse() else { continue };
-                let operation = Operation::new(&document, method, path, spec);
-                // OpenAPI has no wildcards, so a last parameter may also be one. A service may
-                // route the empty wildcard to the same handlers.
-                if let Some((start, last)) = path.rsplit_once("/{")
-                    && last.ends_with('}')
-                {
-                    for pattern in [format!("{start}/{{*{last}"), format!("{start}/")] {
-                        routes.entry(pattern).or_default().push(operation.clone());
-                    }
-                }
-                routes.entry(path.clone()).or_default().push(operation);
+                operations.push((path, Operation::new(&document, method, path, spec)));
             }
         }
-        let reads_session = |it: &Operation| it.headers.iter().any(|name| name == headers::SESSION);
-        let has_sessions = routes.values().flatten().any(reads_session);
-        routes.values_mut().flatten().for_each(|it| it.service_has_sessions = has_sessions);
+        let mut all_settings = BTreeSet::new();
+        for (_, operation) in operations.iter().filter(|(_, operation)| operation.configures()) {
+            all_settings.extend(operation.settings.iter().cloned());
+        }
+        let mut routes = BTreeMap::<String, Vec<Arc<Operation>>>::new();
+        for (path, mut operation) in operations {
+            if operation.configures() {
+                operation.settings.clone_from(&all_settings);
+            }
+            let operation = Arc::new(operation);
+            for pattern in patterns(path) {
+                routes.entry(pattern).or_default().push(Arc::clone(&operation));
+            }
+        }
         Self(routes)
     }
 
-    pub(super) fn find(&self, pattern: &str, method: &Method) -> Option<&Operation> {
+    pub(super) fn find(&self, pattern: &str, method: &Method) -> Option<&Arc<Operation>> {
         let method = if method == Method::HEAD { &Method::GET } else { method };
-        let find = |pattern: &str| self.0.get(pattern)?.iter().find(|it| it.method == method);
+        let find = |pattern: &str| {
+            self.0.get(pattern)?.iter().find(|operation| operation.method == method)
+        };
         // `/v1/kv/` is a synonym of `/v1/kv`, as far as that has the method.
         pattern.strip_suffix('/').and_then(find).or_else(|| find(pattern))
     }
+}
+
+/// Returns the route patterns that a path of the OpenAPI document may stand for.
+fn patterns(path: &str) -> Vec<String> {
+    let mut patterns = vec![path.to_owned()];
+    // OpenAPI has no wildcards, so a last parameter may also be one. A service may route the empty
+    // wildcard to the same handlers.
+    if let Some((start, last)) = path.rsplit_once("/{")
+        && last.ends_with('}')
+    {
+        patterns.push(format!("{start}/{{*{last}"));
+        patterns.push(format!("{start}/"));
+    }
+    patterns
 }
 
 impl Operation {
@@ -82,11 +105,17 @@ impl Operation {
         let content = &spec["requestBody"]["content"];
         let is_json = |media: &str| media == "application/json" || media.ends_with("patch+json");
         let mut fields = Vec::new();
-        if entries(content).all(|(media, _)| is_json(media)) {
-            let schemas = entries(content).map(|(_, it)| &it["schema"]);
+        let mut settings = BTreeSet::new();
+        let has_raw_body = entries(content).any(|(media, _)| !is_json(media));
+        if !has_raw_body {
+            let schemas = entries(content).map(|(_, media)| &media["schema"]);
             for schema in schemas.flat_map(|schema| variants(document, schema, 0)) {
-                let properties = entries(&schema["properties"]);
-                fields.extend(properties.filter_map(|(name, it)| Field::new(document, name, it)));
+                for (name, property) in entries(&schema["properties"]) {
+                    settings.insert(name.clone());
+                    if let Some(field) = Field::new(document, name, property) {
+                        fields.push(field);
+                    }
+                }
             }
         }
         Self {
@@ -95,14 +124,27 @@ impl Operation {
             parameters: declared("query").map(str::to_owned).collect(),
             headers: declared("header").filter_map(|name| name.parse().ok()).collect(),
             fields,
+            settings,
             reads_body: !spec["requestBody"].is_null() || spec["x-reads-body"] == true,
-            is_event_stream: !spec["responses"]["200"]["content"][headers::EVENT_STREAM].is_null(),
-            service_has_sessions: false,
+            has_raw_body,
         }
     }
 
     pub(super) fn has_parameter(&self, name: &str) -> bool {
         self.parameters.iter().any(|declared| declared == name)
+    }
+
+    /// Returns true if `name` is a misspelling of a declared query parameter.
+    pub(super) fn has_parameter_like(&self, name: &str) -> bool {
+        self.parameters.iter().any(|declared| is_misspelling(name, declared))
+    }
+
+    pub(super) fn declares_header(&self, name: &str) -> bool {
+        self.headers.iter().any(|declared| declared == name)
+    }
+
+    pub(super) fn has_setting(&self, name: &str) -> bool {
+        self.settings.contains(name)
     }
 
     pub(super) fn field(&self, name: &str) -> Option<&Field> {
@@ -115,9 +157,22 @@ impl Operation {
         self.headers.iter().find(|header| parameter(header.as_str()) == name)
     }
 
-    /// Returns true if the body is a broker message, whose attributes are headers.
-    pub(super) fn takes_message(&self) -> bool {
-        self.headers.iter().any(|name| name == headers::KEY || name == headers::CORRELATION_ID)
+    /// Returns true if the body has the settings of a resource.
+    fn configures(&self) -> bool {
+        matches!(self.method, Method::PUT | Method::PATCH) && !self.settings.is_empty()
+    }
+
+    /// Returns true if the operation adds its body to a topic, a queue or a stream.
+    pub(super) fn appends_body(&self) -> bool {
+        self.method == Method::POST && self.has_raw_body
+    }
+
+    /// Returns true if the operation appends a message, and has an idempotency key instead of a
+    /// deduplication id.
+    pub(super) fn deduplicates_only_by_key(&self) -> bool {
+        self.appends_body()
+            && self.declares_header(headers::IDEMPOTENCY_KEY)
+            && !self.declares_header(headers::DEDUP_ID)
     }
 
     /// Describes the supported options, for errors.

@@ -1,5 +1,5 @@
 //! The matrix of all operations and all options in the services' OpenAPI documents: an operation
-//! honours or rejects each option that it does not declare.
+//! rejects an option that it does not support if ignoring it would do harm, and accepts any other.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,21 @@ use crate::node::{Node, REQUEST_TIMEOUT, ok};
 
 type Names = BTreeSet<String>;
 
-/// Options of HTTP that no service declares.
-const HTTP_HEADERS: [&str; 2] = ["content-range", "if-unmodified-since"];
+/// Parameters that select the data of a read or a write.
+const SELECTORS: &str = "after at before cursor filter from from_revision group key match node \
+    offset partition prefix recurse revision service start tag up_to";
+/// Parameters that make a write conditional, limit it or postpone it.
+const WRITE_PARAMETERS: &str = "ack_ids cas count delay_ms dry_run dryRun ex expires_in id if-empty \
+    if_revision lease limit max nx older_than prevExist ttl ttl_seconds validate_only value";
+const WRITE_HEADERS: &str = "content-range if-match if-none-match if-unmodified-since stream-ttl \
+    x-delay-ms x-dry-run x-ttl-ms";
+
+/// Cache busters, tracking parameters, and options that change nothing if they are ignored.
+const HARMLESS_PARAMETERS: &str = "_=1700000000 1700000000 t=1 v=2 nocache utm_source=mail \
+    request_id=7 foo=bar pretty force=true dry_run=false delay_ms=0 ack=quorum reason=test";
+const HARMLESS_ON_READS: &str = "dry_run=true id=7 callback=show lease=7 version=2 ttl=60";
+const HARMLESS_HEADERS: &str = "idempotency-key x-correlation-id x-session x-key x-priority \
+    x-dedup-id x-attr-origin ce-id last-event-id";
 
 struct Operation<'a> {
     node: &'a Node,
@@ -23,7 +36,6 @@ struct Operation<'a> {
     /// The top-level fields of all forms of the body.
     fields: Names,
     reads_body: bool,
-    is_event_stream: bool,
 }
 
 fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -55,7 +67,10 @@ async fn operations(node: &Node) -> Vec<Operation<'_>> {
             for (_, content) in entries(&spec["requestBody"]["content"]) {
                 collect_fields(&document, &content["schema"], &mut fields);
             }
-            let segments = path.split('/').map(|it| if it.starts_with('{') { "1" } else { it });
+            // No operation finds a resource that another one has created, so none of them waits.
+            let name = (1000 + operations.len()).to_string();
+            let segments =
+                path.split('/').map(|part| if part.starts_with('{') { &name } else { part });
             operations.push(Operation {
                 node,
                 method: method.to_uppercase().parse().unwrap(),
@@ -64,8 +79,6 @@ async fn operations(node: &Node) -> Vec<Operation<'_>> {
                 headers: declared("header"),
                 fields,
                 reads_body: spec["requestBody"].is_object() || spec["x-reads-body"] == true,
-                is_event_stream: spec["responses"]["200"]["content"]["text/event-stream"]
-                    .is_object(),
             });
         }
     }
@@ -78,17 +91,14 @@ impl Operation<'_> {
         self.node.client().request(self.method.clone(), url).timeout(REQUEST_TIMEOUT)
     }
 
-    /// Returns true if the operation satisfies an undeclared header, or HTTP lets it ignore that.
-    fn may_accept(&self, header: &str) -> bool {
-        match header {
-            "prefer" => true,
-            "if-none-match" => self.method == Method::GET,
-            "idempotency-key" => self.method != Method::POST,
-            "last-event-id" => self.is_event_stream,
-            "x-session" => self.node.service() == "replica",
-            "x-correlation-id" => !self.headers.contains("x-key"),
-            _ => false,
-        }
+    fn is_read(&self) -> bool {
+        self.method == Method::GET
+    }
+
+    fn declares(&self, name: &str) -> bool {
+        self.parameters.contains(name)
+            || self.fields.contains(name)
+            || self.header_for(name).is_some()
     }
 
     /// Returns the header that a query parameter stands for.
@@ -96,25 +106,46 @@ impl Operation<'_> {
         self.headers.iter().find(|it| it.trim_start_matches("x-").replace('-', "_") == parameter)
     }
 
-    /// Sends all foreign options in one request, and returns those that are not rejected.
-    async fn dropped_foreign_options(&self, names: &Names, headers: &Names) -> Vec<String> {
-        let is_own = |name: &String| {
-            self.parameters.contains(name)
-                || self.fields.contains(name)
-                || self.header_for(name).is_some()
-        };
-        let names: Vec<_> = names.iter().filter(|name| !is_own(name)).collect();
-        let headers: Vec<_> =
-            headers.difference(&self.headers).filter(|name| !self.may_accept(name)).collect();
+    /// Sends the harmful options that the operation does not declare in one request, and returns
+    /// those that are not rejected.
+    async fn dropped_harmful_options(&self) -> Vec<String> {
+        let mut names: Vec<_> = SELECTORS.split(' ').collect();
+        let mut headers = vec!["if-match"];
+        if self.is_read() {
+            names.push("consistency");
+        } else {
+            names.extend(WRITE_PARAMETERS.split(' '));
+            headers = WRITE_HEADERS.split(' ').collect();
+        }
+        names.retain(|name| !self.declares(name));
+        headers.retain(|name| !self.headers.contains(*name));
         let query: Vec<_> = names.iter().map(|name| format!("{name}=1")).collect();
-        let request = self.request(&query.join("&"));
-        let problem = problem(headers.iter().fold(request, |it, name| it.header(*name, "1"))).await;
+        let mut request = self.request(&query.join("&"));
+        for name in &headers {
+            request = request.header(*name, "1");
+        }
+        let problem = problem(request).await;
         // The Durable Streams API has another error format, without the list.
         if self.path.starts_with("/streams/") && problem.contains("does not support") {
             return Vec::new();
         }
-        let is_dropped = |name: &&String| !problem.contains(&format!("\"{name}\""));
-        names.into_iter().chain(headers).filter(is_dropped).cloned().collect()
+        let is_dropped = |name: &&str| !problem.contains(&format!("\"{name}\""));
+        names.into_iter().chain(headers).filter(is_dropped).map(str::to_owned).collect()
+    }
+
+    /// Returns the responses without and with the harmless options that the operation does not
+    /// declare, as [`problem`] reports them.
+    async fn responses_to_harmless_options(&self) -> [String; 2] {
+        let mut pairs: Vec<_> = HARMLESS_PARAMETERS.split(' ').collect();
+        if self.is_read() {
+            pairs.extend(HARMLESS_ON_READS.split(' '));
+        }
+        pairs.retain(|pair| !self.declares(pair.split('=').next().unwrap()));
+        let mut request = self.request(&pairs.join("&"));
+        for name in HARMLESS_HEADERS.split(' ').filter(|name| !self.headers.contains(*name)) {
+            request = request.header(name, "1");
+        }
+        [problem(self.request("")).await, problem(request).await]
     }
 
     /// Returns the operation's own fields and headers that it drops as query parameters. One that is
@@ -135,8 +166,11 @@ impl Operation<'_> {
             }
         }
         if !self.reads_body {
-            let problem = problem(self.request("").json(&json!({ "dry_run": true }))).await;
-            dropped.extend((!problem.contains("`dry_run`")).then(|| "a body".to_owned()));
+            let option = if self.is_read() { "prefix" } else { "dry_run" };
+            let problem = problem(self.request("").json(&json!({ option: true }))).await;
+            if !problem.contains(&format!("`{option}`")) {
+                dropped.push("a body".to_owned());
+            }
         }
         dropped
     }
@@ -151,33 +185,89 @@ async fn problem(request: RequestBuilder) -> String {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn no_operation_drops_an_option_of_any_service() {
+async fn start_all_services() -> Vec<Node> {
     let mut nodes = Vec::new();
     for service in ["broker", "coordinator", "gateway", "replica"] {
         nodes.push(Node::start(service).await);
     }
-    let (mut all, mut names) = (Vec::new(), Names::new());
-    let mut headers = Names::from(HTTP_HEADERS.map(str::to_owned));
-    for node in &nodes {
+    nodes
+}
+
+async fn all_operations(nodes: &[Node]) -> Vec<Operation<'_>> {
+    let mut all = Vec::new();
+    for node in nodes {
         all.extend(operations(node).await);
     }
+    assert!(all.len() > 100, "the OpenAPI documents have only {} operations", all.len());
+    all
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_operation_drops_harmful_option() {
+    let nodes = start_all_services().await;
+    let all = all_operations(&nodes).await;
+    let mut names = Names::new();
     for operation in &all {
         names.extend(operation.parameters.union(&operation.fields).cloned());
-        headers.extend(operation.headers.iter().cloned());
     }
-    assert!(all.len() > 100 && names.contains("dry_run") && headers.contains("if-match"));
     let mut failures = Vec::new();
     for operation in &all {
-        let mut dropped = operation.dropped_foreign_options(&names, &headers).await;
+        let mut dropped = operation.dropped_harmful_options().await;
         dropped.extend(operation.dropped_own_options(&names).await);
         if !dropped.is_empty() {
             let Operation { node, method, path, .. } = operation;
             failures.push(format!("{} {method} {path}: {dropped:?}", node.service()));
         }
     }
-    let hint = "add a new option's name to `chassis::options::names`";
-    assert!(failures.is_empty(), "dropped options; {hint}:\n{}", failures.join("\n"));
+    assert!(failures.is_empty(), "dropped options:\n{}", failures.join("\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_operation_rejects_harmless_option() {
+    let nodes = start_all_services().await;
+    let mut failures = Vec::new();
+    for operation in all_operations(&nodes).await {
+        let [plain, with_options] = operation.responses_to_harmless_options().await;
+        // The statuses may differ, because the first request may have created a resource.
+        let is_rejected = with_options.parse::<u16>().is_err();
+        if is_rejected && detail(&with_options) != detail(&plain) {
+            let Operation { node, method, path, .. } = operation;
+            failures.push(format!("{} {method} {path}: {with_options}", node.service()));
+        }
+    }
+    assert!(failures.is_empty(), "rejected options:\n{}", failures.join("\n"));
+}
+
+/// Returns the text of an error, without the members that differ between two requests.
+fn detail(problem: &str) -> String {
+    match serde_json::from_str::<Value>(problem) {
+        Ok(document) => document["detail"].to_string(),
+        Err(_not_json) => problem.to_owned(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dedup_id_deduplicates_publish_to_topic() {
+    let broker = Node::start("broker").await;
+    ok(broker.put("/v1/topics/t")).await;
+    ok(broker.post("/v1/topics/t/messages").header("x-dedup-id", "a").body("first")).await;
+    ok(broker.post("/v1/topics/t/messages").header("x-dedup-id", "a").body("first")).await;
+    ok(broker.post("/v1/topics/t/messages?dedup_id=a").body("first")).await;
+    ok(broker.post("/v1/topics/t/messages").header("x-dedup-id", "b").body("second")).await;
+    let page: Value = ok(broker.get("/v1/topics/t/messages")).await.json().await.unwrap();
+    assert_eq!(page["messages"].as_array().unwrap().len(), 2, "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_with_other_cache_buster_returns_first_result() {
+    for service in ["coordinator", "replica"] {
+        let node = Node::start(service).await;
+        let put = async |query: &str| {
+            let request = node.put(&format!("/v1/kv/a?{query}")).header("idempotency-key", "k");
+            ok(request.body("1")).await.text().await.unwrap()
+        };
+        assert_eq!(put("_=1").await, put("_=2").await, "{service}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,7 +302,6 @@ async fn idempotency_key_fails_neither_receive_nor_asynchronous_purge() {
     ok(broker.post("/v1/queues/q/messages").body("job")).await;
     let with_key = |path: &str| broker.post(path).header("idempotency-key", "k");
     ok(with_key("/v1/queues/q/receive")).await;
-    assert!(problem(with_key("/v1/queues/q/purge")).await.contains("was not executed"));
 
     let method = json!({ "service": "broker", "path": "/v1/queues/{queue}/purge" });
     ok(gateway.put("/v1/methods/purge").json(&method)).await;

@@ -111,8 +111,7 @@ async fn redrive_to_source_outside_prefix_is_forbidden() {
     read(send(&broker, "admin", "PUT /v1/queues/mine.dead", json!({})).await).await;
     read(send(&broker, "admin", "PUT /v1/queues/mine.jobs", source.clone()).await).await;
     let redrive = async |token: &str, path: &str| {
-        let request = broker.request(Method::POST, &format!("/v1/queues/{path}"));
-        request.bearer_auth(token).json(&json!({})).send().await.unwrap().status()
+        send(&broker, token, &format!("POST /v1/queues/{path}"), json!({})).await.status()
     };
     assert_eq!(redrive("mine", "mine.dead/redrive").await, 200);
     read(send(&broker, "admin", "PUT /v1/queues/yours", source).await).await;

@@ -257,10 +257,9 @@ impl Cluster {
     }
 
     /// Sends a message during a failover. A 504 leaves the outcome unknown, so the send is retried
-    /// with the same deduplication id, or for a topic with the same idempotency key.
+    /// with the same deduplication id.
     pub(crate) async fn send_retrying(&self, node: usize, path: &str, body: &str) {
-        let id = if path.starts_with("/v1/topics/") { "idempotency-key" } else { "x-dedup-id" };
-        let send = self.request(node, Method::POST, path).header(id, body);
+        let send = self.request(node, Method::POST, path).header("x-dedup-id", body);
         send_idempotent(send.body(body.to_owned())).await;
     }
 

@@ -304,8 +304,7 @@ async fn reused_idempotency_key_with_other_body_is_rejected() {
     broker.put("/v1/topics/t", json!({ "partitions": 3 })).await;
     broker.put("/v1/topics/compacted", json!({ "compact_by_key": true })).await;
     for path in [SEND, "/v1/topics/t/messages", "/v1/topics/compacted/messages"] {
-        let key = if path == SEND { "x-group" } else { "x-key" };
-        let headers = [("idempotency-key", "k"), (key, "a")];
+        let headers = [("idempotency-key", "k"), ("x-key", "a")];
         let first = read(broker.post_raw(path, &headers, r#"{"x":1}"#).await).await;
         let other = problem(broker.post_raw(path, &headers, r#"{"x":2}"#).await, 422).await;
         assert_eq!(other["code"], "idempotency-mismatch");
