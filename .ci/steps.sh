@@ -62,6 +62,8 @@ step full proxy "programs nginx npm git openssl" "Applications behind the gatewa
 step full tutorial "programs openssl" "The tutorial as written, with the client crate as a Git dependency" \
     scripts/test-docs --literal docs/tutorial.md
 step full upgrade programs "Rolling upgrades from the latest release" scripts/test-upgrade
+step full releases "programs git $test_tools" "The manual examples and integration tests of every release" \
+    scripts/test-releases
 step full semver semver-checks "The public library items of every release" check_semver
 step full long-tests "$test_tools" "Rust tests with all simulation seeds and the long fault runs" scripts/test --long
 step full explore programs "The state space of small Raft clusters" scripts/explore
