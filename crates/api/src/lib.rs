@@ -13,6 +13,7 @@
 //! - [`headers`]: header names and media types.
 //! - [`auth`]: roles and the token file.
 //! - [`address`]: validation of hosts, ports and URLs.
+//! - [`unknown_fields`]: documents that keep the fields of newer versions.
 //! - `extensible`: the released and the latest form of responses that gained fields.
 //!
 //! **Invariant:** this crate is pure data. It uses no clock, I/O, async runtime or HTTP library.
@@ -25,6 +26,7 @@ pub mod address;
 pub mod auth;
 pub mod headers;
 pub mod problem;
+pub mod unknown_fields;
 
 pub mod broker;
 pub mod coordinator;

@@ -27,7 +27,6 @@
 //! - `spans`: names and attributes of trace spans.
 //! - `metrics`: Prometheus metrics.
 //! - `message`: HTTP headers, bodies and request validation.
-//! - `route_spec`: the definition of a route.
 //! - `state_file`: atomic writes to the data directory.
 //! - `timestamp`: RFC 3339 formatting.
 //!
@@ -60,7 +59,6 @@ mod message;
 mod metrics;
 mod proxy;
 mod route_auth;
-mod route_spec;
 mod routing;
 mod rpc;
 mod spans;

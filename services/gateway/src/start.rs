@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::gateway::latest::RouteSpec;
 use api::gateway::{METHOD_KEYS, MethodSpec, ROUTE_KEYS, SERVICE_KEYS, WANT_KEYS};
 use arc_swap::ArcSwap;
 use chassis::error_formats::Render;
@@ -35,7 +36,6 @@ use crate::limits::shared_limits::{self, SharedLimits};
 use crate::message::headers::Pseudonym;
 use crate::message::trusted_proxies::TrustedProxies;
 use crate::metrics::Metrics;
-use crate::route_spec::RouteSpec;
 use crate::routing::registry::Registry;
 use crate::routing::routes_file::FileContents;
 use crate::routing::table::{DASHBOARD, RouteTable, SERVICES};

@@ -2,6 +2,8 @@
 //!
 //! Paths are axum route patterns. An invalid name is rejected with 400 before any other validation.
 
+pub mod latest;
+
 mod methods;
 mod name;
 mod policy;

@@ -193,6 +193,24 @@ pub struct RouteSpec {
     pub policy: RoutePolicy,
 }
 
+impl RouteSpec {
+    /// The JSON names of the fields. [`super::latest::RouteSpec`] has more.
+    pub const FIELDS: [&str; 12] = [
+        "match",
+        "service",
+        "endpoints",
+        "dns",
+        "protocol",
+        "health_path",
+        "redirect",
+        "strip_prefix",
+        "rewrite",
+        "cors",
+        "compress",
+        "policy",
+    ];
+}
+
 /// Origin of a route: `coordinator` (shared by all gateways and managed through this API) or `file`
 /// (this gateway's routes file; read-only in this API).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

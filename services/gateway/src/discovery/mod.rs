@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::gateway::latest::RouteSpec;
 use api::gateway::{ADMIN_URL, EndpointSource, HEALTH_PATH, PROTOCOL, Protocol, ZONE};
 use chassis::ServiceSettings as _;
 use client::etcd::{ClusterIdentity, Services, Snapshot};
@@ -29,7 +30,6 @@ use self::instances::{Routable, routable};
 use crate::config::Settings;
 use crate::gateway::Gateway;
 use crate::limits::shared_limits::{self, SharedLimits};
-use crate::route_spec::RouteSpec;
 use crate::routing::registry::Documents;
 use crate::routing::routes_file::FileContents;
 use crate::routing::table::{RouteTable, SERVICES, route_upstream};

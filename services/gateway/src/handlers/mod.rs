@@ -10,6 +10,7 @@ mod upstreams;
 
 use std::sync::Arc;
 
+use api::gateway::latest::{RouteList, RouteSpec};
 use api::gateway::{AvailabilityList, MethodList, MethodSpec, Name, ServiceList, UpstreamList};
 use axum::Router;
 use axum::extract::FromRef;
@@ -23,7 +24,6 @@ use utoipa::OpenApi;
 use self::openapi::ForGenerators;
 use crate::availability::Availability;
 use crate::gateway::Gateway;
-use crate::route_spec::{RouteList, RouteSpec};
 use crate::routing::registry::{Document, Registry};
 use crate::routing::routes_file::FileContents;
 use crate::rpc::Rpc;

@@ -1,5 +1,6 @@
 //! Handler for `/v1/plan`: checks routes and methods without storing them.
 
+use api::gateway::latest::RouteSpec;
 use api::gateway::{MethodSpec, Name};
 use api::plan::{PLAN, PlanRequest, PlanResponse, PlanResult, ResourceKind};
 use api::problem::Code;
@@ -12,7 +13,6 @@ use serde_json::json;
 
 use super::RoutesFileWatch;
 use super::methods::reject_built_in;
-use crate::route_spec::RouteSpec;
 use crate::routing::registry::{Draft, Registry};
 
 pub(super) fn router() -> Router<super::State> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api::gateway::latest::{RouteList, RouteSpec, RouteView};
 use api::gateway::{Name, RouteSource};
 use api::problem::Code;
 use axum::Router;
@@ -13,7 +14,6 @@ use chassis::routing::{MethodRouterExt as _, get};
 use http::StatusCode;
 
 use super::{RoutesFileWatch, delete_document, get_document};
-use crate::route_spec::{RouteList, RouteSpec, RouteView};
 use crate::routing::registry::Registry;
 
 pub(super) fn router() -> Router<super::State> {
@@ -43,16 +43,18 @@ pub(super) async fn list(
     let file = file.0.borrow().clone();
     let view = |source| {
         move |(name, spec): (&String, &RouteSpec)| {
-            (name.clone(), RouteView { name: name.clone(), source, spec: spec.clone() })
+            (name.clone(), RouteView::new(name, source, spec.clone()))
         }
     };
     let stored = documents.entries.iter().map(view(RouteSource::Coordinator));
     let all = stored.chain(file.routes.iter().map(view(RouteSource::File)));
     // A route in the file overrides a stored route of the same name.
     let by_name: BTreeMap<String, RouteView> = all.collect();
-    let mut routes: Vec<_> = by_name.into_values().collect();
-    let cursor = page.page(&mut routes, |route| route.name.clone())?;
-    Ok(Json(Paged::new(RouteList { routes, refused: documents.invalid.clone() }, cursor)))
+    let mut list = RouteList::default();
+    list.routes = by_name.into_values().collect();
+    list.refused = documents.invalid.clone();
+    let cursor = page.page(&mut list.routes, |route| route.name.clone())?;
+    Ok(Json(Paged::new(list, cursor)))
 }
 
 /// Get a route
@@ -78,7 +80,7 @@ pub(super) async fn get_one(
         Some(spec) => (RouteSource::File, spec),
         None => (RouteSource::Coordinator, get_document(&routes, &name, not_found).await?),
     };
-    Ok(Json(RouteView { name: name.into(), source, spec }))
+    Ok(Json(RouteView::new(name, source, spec)))
 }
 
 /// Create or replace a route
@@ -119,7 +121,7 @@ pub(super) async fn put(
     file.reject_if_defined(&name)?;
     let status = routes.put(&name, &spec).await?.into();
     let source = RouteSource::Coordinator;
-    Ok((status, Json(RouteView { name: name.into(), source, spec })))
+    Ok((status, Json(RouteView::new(name, source, spec))))
 }
 
 /// Update a route
@@ -155,7 +157,7 @@ pub(super) async fn patch(
 ) -> Result<Json<RouteView>, Problem> {
     file.reject_if_defined(&name)?;
     let spec = routes.patch(&name, &patch).await?.ok_or_else(|| not_found(&name))?;
-    Ok(Json(RouteView { name: name.into(), source: RouteSource::Coordinator, spec }))
+    Ok(Json(RouteView::new(name, RouteSource::Coordinator, spec)))
 }
 
 /// Delete a route

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::gateway::latest::ForwardAuthSpec;
 use api::problem::Code;
 use chassis::problem::Problem;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
@@ -13,7 +14,6 @@ use super::remote::{InvalidUrl, Remote};
 use super::{AuthContext, Denial, Identity};
 use crate::message::body::full;
 use crate::message::headers::{X_FORWARDED_HOST, is_same_name, remove_all, to_client, to_upstream};
-use crate::route_spec::ForwardAuthSpec;
 
 const DEFAULT_TIMEOUT_MS: u64 = 5_000;
 /// A denial with a longer body is relayed without it.
@@ -33,11 +33,16 @@ pub(super) struct ForwardAuth {
     timeout: Duration,
 }
 
+/// Returns the headers that are copied from the service's response to the upstream's request.
+pub(crate) fn copied_headers(spec: &ForwardAuthSpec) -> impl Iterator<Item = HeaderName> {
+    spec.headers.iter().filter_map(|name| name.parse().ok())
+}
+
 impl ForwardAuth {
     pub(super) fn new(spec: &ForwardAuthSpec) -> Result<Self, InvalidUrl> {
         Ok(Self {
             service: Remote::parse(&spec.url)?,
-            copied: spec.header_names().collect(),
+            copied: copied_headers(spec).collect(),
             timeout: Duration::from_millis(spec.timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS)),
         })
     }

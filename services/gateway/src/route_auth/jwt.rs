@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::gateway::latest::JwtAuthSpec;
 use api::problem::Code;
 use arc_swap::ArcSwapOption;
 use chassis::extract::strip_bom;
@@ -23,7 +24,6 @@ use tokio::sync::Mutex;
 
 use super::remote::{InvalidUrl, Remote};
 use super::{CLAIMS, Identity, signatures};
-use crate::route_spec::JwtAuthSpec;
 use crate::upstream::Upstreams;
 
 const DEFAULT_REFRESH_SECONDS: u64 = 300;

@@ -11,6 +11,7 @@ mod signatures;
 use std::net::IpAddr;
 
 use api::auth::Role;
+use api::gateway::latest::{AuthSpec, TokenAuthSpec};
 use api::problem::Code;
 use chassis::auth::TokenVerifier;
 use chassis::problem::Problem;
@@ -21,12 +22,12 @@ use ipnet::IpNet;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use self::forward::ForwardAuth;
+pub(crate) use self::forward::copied_headers;
 use self::jwt::JwtAuth;
 pub(crate) use self::remote::Remote;
 use crate::message::body::BoxBody;
 use crate::message::headers::{Downstream, Pseudonym, is_identity, remove_all, text};
 use crate::message::trusted_proxies::parse_network;
-use crate::route_spec::{AuthSpec, TokenAuthSpec};
 use crate::upstream::Upstreams;
 
 const METHOD: HeaderName = HeaderName::from_static("x-quartet-auth-method");

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use api::gateway::latest::{AuthSpec, HealthCheckSpec, RouteSpec, StickySpec, UpstreamTls};
 use api::gateway::{MAX_TIMEOUT_MS, Protocol};
 use http::HeaderName;
 use http::header::HOST;
@@ -13,7 +14,6 @@ use super::validation::{InvalidRoute, check_authority, header_name};
 use crate::message::headers::{is_gateway_managed, is_hop_by_hop};
 use crate::message::trusted_proxies::parse_network;
 use crate::route_auth::Remote;
-use crate::route_spec::{AuthSpec, HealthCheckSpec, RouteSpec, StickySpec, UpstreamTls};
 use crate::upstream::health_check::INTERVAL;
 use crate::upstream::pool::trust;
 
@@ -94,7 +94,7 @@ pub(super) fn check_locally(spec: &RouteSpec, features: Features) -> Result<(), 
 }
 
 fn check_sticky(sticky: &StickySpec, spec: &RouteSpec) -> Result<(), InvalidRoute> {
-    let StickySpec { cookie, max_age_seconds, header } = sticky;
+    let StickySpec { cookie, max_age_seconds, header, .. } = sticky;
     header.as_deref().map_or(Ok(()), |name| header_name("sticky.header", name).map(drop))?;
     // A cookie name has the syntax of a header name.
     let is_name = |name: &String| name.len() <= 64 && name.parse::<HeaderName>().is_ok();

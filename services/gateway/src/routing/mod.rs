@@ -2,7 +2,6 @@
 //! ([`registry`]) and the [`routes_file`]. Routes from both pass [`validation`].
 
 mod application_settings;
-mod lenient;
 mod protection;
 pub(crate) mod registry;
 pub(crate) mod routes_file;

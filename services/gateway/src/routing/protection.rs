@@ -12,6 +12,7 @@ use super::table::{Route, RouteQuery, is_below};
 use crate::message::headers::{is_same_name, remove_all};
 use crate::message::spelling::{fold, has_parent_segment, readings};
 use crate::message::target::TargetError;
+use crate::route_auth::copied_headers;
 
 /// Headers that some frameworks prefer to the path of the request.
 const PATH_OVERRIDES: [&str; 2] = ["x-original-url", "x-rewrite-url"];
@@ -41,8 +42,7 @@ impl Protection {
     /// `routes` are in matching order.
     pub(super) fn new(routes: &[Arc<Route>]) -> Self {
         let protected = |(position, route): (usize, &Arc<Route>)| {
-            let copied =
-                route.spec().auth.as_ref()?.forward.iter().flat_map(|it| it.header_names());
+            let copied = route.spec().auth.as_ref()?.forward.iter().flat_map(copied_headers);
             // The authentication service needs the client's own credentials.
             let copied = copied.filter(|name| name != AUTHORIZATION && name != COOKIE);
             let reserved = copied.chain(PATH_OVERRIDES.map(HeaderName::from_static)).collect();

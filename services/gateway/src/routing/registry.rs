@@ -13,7 +13,8 @@ use std::time::Duration;
 use api::gateway::Name;
 use api::plan::PlanResult;
 use api::problem::Code;
-use chassis::extract::MergePatch;
+use api::unknown_fields::WithUnknownFields;
+use chassis::extract::{MergePatch, decode_json};
 use chassis::problem::Problem;
 use client::Outcome;
 use client::etcd::{Compare, DeleteRequest, Etcd, Mirror, PutRequest, Snapshot, TxnOp, TxnRequest};
@@ -26,7 +27,6 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::lenient;
 use crate::message::error_cause;
 
 /// Time that a writer waits to see its own write on the watch.
@@ -150,6 +150,10 @@ pub(crate) struct Features {
 pub(crate) trait Document:
     Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync + 'static
 {
+    /// The top-level objects in which an unknown field makes a stored document invalid. Elsewhere, the
+    /// gateway ignores the fields that a newer version has stored.
+    const STRICT_OBJECTS: &[&str] = &[];
+
     /// Validates the constraints that the type cannot express. Applies to every loaded document.
     fn check(&self, features: Features) -> Result<(), String>;
 
@@ -351,8 +355,8 @@ fn patched<T: Document>(
     patch: &MergePatch,
     features: Features,
 ) -> Result<(T, Value), RegistryError> {
-    let json = T::from_stored(lenient::parse(stored).map_err(RegistryError::Undecodable)?);
-    let current: T = lenient::from_value(json.clone()).map_err(RegistryError::Undecodable)?;
+    let json = T::from_stored(parse_json(stored).map_err(RegistryError::Undecodable)?);
+    let current = decode::<T>(json.clone()).map_err(RegistryError::Undecodable)?.into_known();
     let document: T = patch.apply(&current).map_err(RegistryError::Patch)?;
     document.check_new(features).map_err(RegistryError::Invalid)?;
     Ok((document, T::to_stored(patch.apply(&json).map_err(RegistryError::Patch)?)))
@@ -426,7 +430,7 @@ fn decode_snapshot<T: Document>(
                 continue;
             }
             Some(Err(error)) => {
-                let json = lenient::parse(&kv.value).map(T::from_stored).unwrap_or_default();
+                let json = parse_json(&kv.value).map(T::from_stored).unwrap_or_default();
                 let substitute = T::in_place_of(&json).filter(|_| name.parse::<Name>().is_ok());
                 let has_old = substitute.is_none() && last.is_some();
                 last = substitute.or(last);
@@ -443,7 +447,51 @@ fn decode_snapshot<T: Document>(
 
 fn decode_document<T: Document>(name: &str, text: &[u8], features: Features) -> Result<T, String> {
     name.parse::<Name>().map_err(|error| error.to_string())?;
-    let document: T = lenient::from_value(T::from_stored(lenient::parse(text)?))?;
+    let document = decode::<T>(T::from_stored(parse_json(text)?))?.into_known();
     document.check(features)?;
     Ok(document)
+}
+
+fn parse_json(text: &[u8]) -> Result<Value, String> {
+    decode_json(text).map_err(|problem| problem.details().detail.clone())
+}
+
+/// Decodes a document that a newer version may have stored. The error names the invalid field.
+fn decode<T: Document>(json: Value) -> Result<WithUnknownFields<T>, String> {
+    let document = WithUnknownFields::from_value(json).map_err(|error| error.to_string())?;
+    for field in document.unknown_fields() {
+        let mut parents = field.parents();
+        if parents.next().is_some_and(|object| T::STRICT_OBJECTS.contains(&object)) {
+            return Err(format!("{field}: unknown field `{}`", field.name()));
+        }
+    }
+    Ok(document)
+}
+
+#[cfg(test)]
+mod tests {
+    use api::gateway::latest::RouteSpec;
+
+    use super::*;
+
+    #[test]
+    fn unknown_field_is_ignored_unless_it_may_restrict_access() {
+        let known = json!({
+            "match": { "host": "a" }, "dns": "https://b:1", "tls": {}, "auth": { "tokens": {} },
+            "policy": { "split": [{ "service": "t", "weight": 5 }] },
+        });
+        let with_unknown_field_in = |object: &str| {
+            let mut route = known.clone();
+            route.pointer_mut(object).unwrap()["new"] = json!(1);
+            decode::<RouteSpec>(route).map(WithUnknownFields::into_known)
+        };
+        let expected: RouteSpec = serde_json::from_value(known.clone()).unwrap();
+        for object in ["", "/policy", "/policy/split/0"] {
+            assert_eq!(with_unknown_field_in(object), Ok(expected.clone()), "{object}");
+        }
+        for object in ["/match", "/tls", "/auth", "/auth/tokens"] {
+            let error = with_unknown_field_in(object).unwrap_err();
+            assert!(error.ends_with(".new: unknown field `new`"), "{object}: {error}");
+        }
+    }
 }

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::Name;
+use api::gateway::latest::RouteSpec;
 use chassis::extract::strip_bom;
 use chassis::problem::chain;
 use serde::Deserialize;
 use telemetry::metrics::Gauge;
 use tokio::sync::watch;
 
-use crate::route_spec::RouteSpec;
 use crate::routing::application_settings::check_locally;
 use crate::routing::registry::Features;
 use crate::routing::validation::{InvalidRoute, check, has_effect};

@@ -3,12 +3,12 @@
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
+use api::gateway::latest::StickySpec;
 use http::header::{COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use resilience::balance::{Sticky, hash_of};
 use resilience::system_random;
 
-use crate::route_spec::StickySpec;
 use crate::upstream::seed_of;
 
 /// The compiled `sticky` of a route.

@@ -7,10 +7,8 @@
 //! - With `auth`, it is a route to a service that does not exist. They respond with 503.
 //! - With `tls` or `exact_path`, it has no target. They report it as invalid.
 
+use api::gateway::latest::{AuthSpec, RouteSpec};
 use serde_json::{Value, json};
-
-use super::lenient;
-use crate::route_spec::{AuthSpec, RouteSpec};
 
 const DEFINITION: &str = "definition";
 const UPGRADE_REQUIRED: &str = "quartet-upgrade-required";
@@ -33,13 +31,17 @@ pub(super) fn unwrap(mut stored: Value) -> Value {
 pub(super) fn closed(route: &Value) -> Option<RouteSpec> {
     route.get("auth").filter(|auth| !auth.is_null())?;
     let closed = json!({ "match": route["match"], "service": UPGRADE_REQUIRED });
-    let deny = vec!["0.0.0.0/0".to_owned(), "::/0".to_owned()];
-    let auth = Some(AuthSpec { deny, ..AuthSpec::default() });
-    Some(RouteSpec { auth, ..lenient::from_value(closed).ok()? })
+    let mut closed: RouteSpec = serde_json::from_value(closed).ok()?;
+    let mut auth = AuthSpec::default();
+    auth.deny = vec!["0.0.0.0/0".to_owned(), "::/0".to_owned()];
+    closed.auth = Some(auth);
+    Some(closed)
 }
 
 #[cfg(test)]
 mod tests {
+    use api::unknown_fields::WithUnknownFields;
+
     use super::*;
 
     #[test]
@@ -51,7 +53,8 @@ mod tests {
         ] {
             let route = json!({ "match": { "host": "a" }, "dns": "https://b:1", field: value });
             let stored = wrap(route.clone());
-            let released: api::gateway::RouteSpec = lenient::from_value(stored.clone()).unwrap();
+            let released = WithUnknownFields::<api::gateway::RouteSpec>::from_value(stored.clone());
+            let released = released.unwrap().into_known();
             assert_eq!(
                 (released.service.as_ref().map(|it| it.as_str()), released.dns),
                 (service, None)

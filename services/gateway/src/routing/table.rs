@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::gateway::latest::RouteSpec;
 use api::gateway::{Balance, HttpMethod, RateKey, Redirect, RouteMatch, Share};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -22,7 +23,6 @@ use crate::message::rewrite::{HeaderMutations, replace_prefix};
 use crate::message::target::{TargetError, normalize_path, strip_trailing_dot};
 use crate::metrics::RequestSeries;
 use crate::route_auth::RouteAuth;
-use crate::route_spec::RouteSpec;
 use crate::upstream::Selection;
 
 /// First path segments that belong to the gateway or its services. A route may claim one, or a path below

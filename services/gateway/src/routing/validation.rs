@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::address::{self, InvalidAddress};
+use api::gateway::latest::RouteSpec;
 use api::gateway::{
     Balance, BreakerSpec, Cors, HeaderChanges, MAX_ENDPOINTS, MAX_FIELDS, MAX_PATH_BYTES,
     MAX_RETRIES, MAX_SHARES, MAX_WEIGHT, Protocol, RateKey, Redirect, Rewrite, RoutePolicy,
@@ -12,7 +13,6 @@ use http::{HeaderName, HeaderValue};
 use serde_json::Value;
 
 use crate::message::target::{TargetError, check_route_path, normalize_path};
-use crate::route_spec::RouteSpec;
 use crate::routing::registry::{Document, Features};
 use crate::routing::table::{RESERVED, exact_host, is_below};
 use crate::routing::{application_settings, stored};
@@ -106,6 +106,9 @@ pub(crate) enum InvalidRoute {
 }
 
 impl Document for RouteSpec {
+    /// A route that lost one of these conditions would match or admit too many requests.
+    const STRICT_OBJECTS: &[&str] = &["match", "auth", "tls"];
+
     fn check(&self, features: Features) -> Result<(), String> {
         check(self, features).map_err(|error| error.to_string())
     }

@@ -42,6 +42,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::MethodSpec;
+use api::gateway::latest::RouteSpec;
 use axum::Router;
 use chassis::clock::Clock;
 use chassis::health::Health;
@@ -59,7 +60,6 @@ use self::roster::Roster;
 use crate::availability::Availability;
 use crate::config::Settings;
 use crate::gateway::Gateway;
-use crate::route_spec::RouteSpec;
 use crate::routing::registry::Registry;
 use crate::routing::routes_file::FileContents;
 

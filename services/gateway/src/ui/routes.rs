@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::auth::Role;
+use api::gateway::latest::RouteSpec;
 use api::gateway::{Balance, MethodSpec, Redirect};
 use api::problem::Code;
 use axum::response::Response;
@@ -18,7 +19,6 @@ use super::pager::Pager;
 use super::reachability::{self, ProbedUpstream};
 use super::traffic::{REQUESTS, SERVER_ERRORS};
 use super::{redact, upstreams};
-use crate::route_spec::RouteSpec;
 use crate::routing::registry::Documents;
 use crate::routing::table::{Route, route_upstream};
 use crate::rpc::builtin::Builtin;

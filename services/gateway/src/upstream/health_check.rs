@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::gateway::latest::RouteSpec;
 use bytes::Bytes;
 use chassis::grpc;
 use http::header::{CONTENT_TYPE, HOST, TE, USER_AGENT};
@@ -22,7 +23,6 @@ use super::fetch::fetch;
 use super::pool::Pool;
 use super::{Endpoint, Upstreams};
 use crate::message::rewrite::HeaderMutations;
-use crate::route_spec::RouteSpec;
 
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);

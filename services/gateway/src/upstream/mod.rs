@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use api::gateway::latest::UpstreamTls;
 use api::gateway::{
     BreakerSpec, BreakerState, EndpointHealth, EndpointSource, EndpointView, PoolView, Protocol,
     UpstreamList, UpstreamView,
@@ -38,7 +39,6 @@ use self::pool::dial::Dialer;
 use self::pool::trust::Trust;
 use self::pool::{Pool, PoolConfig, Tasks};
 use crate::metrics::{Metrics, RequestSeries, Truncations};
-use crate::route_spec::UpstreamTls;
 
 /// One endpoint of an upstream.
 pub(crate) type Endpoint = balance::Endpoint<EndpointKey, EndpointData>;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api::gateway::latest::{RouteSpec, UpstreamTls};
 use api::gateway::{BreakerSpec, EndpointSource, Protocol};
 use client::etcd::ClusterIdentity;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use super::address::{Address, Addresses, InvalidEndpoint, parse_dns_name, parse_url};
 use super::health_check::HealthCheck;
 use super::{EndpointKey, EndpointMetadata};
-use crate::route_spec::{RouteSpec, UpstreamTls};
 
 /// The static endpoints of one service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,10 +5,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use api::gateway::latest::UpstreamTls;
 use chassis::problem::chain;
 use client::TlsConfig;
-
-use crate::route_spec::UpstreamTls;
 
 /// The inode, size and modification time of a file, or `None` if it is missing.
 type Version = Option<(u64, u64, i64, i64)>;
