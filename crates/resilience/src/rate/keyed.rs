@@ -15,7 +15,7 @@ use std::sync::atomic::{
 };
 use std::time::Instant;
 
-use super::{Allowed, Gcra, Limited, Quota};
+use super::{Allowed, Gcra, Limited, Quota, STEPS_PER_PERMIT};
 
 /// Number of cells in a bucket, which fills one cache line.
 const WAYS: usize = 8;
@@ -96,6 +96,25 @@ impl<S: BuildHasher> KeyedLimit<S> {
         self.gcra.next(now + self.debt(word, now), now, permits).map(|_| ())
     }
 
+    /// Returns `permits` that `key` has taken and not needed. The key never gets more than its burst.
+    /// A key that shares the cell of another key gets no refund.
+    pub fn refund<K: Hash + ?Sized>(&self, key: &K, permits: u32, now: Instant) {
+        let (bucket, tag) = self.locate(key);
+        let now = self.gcra.steps(now);
+        loop {
+            let (cell, word) = self.find(bucket, tag, now);
+            let debt = self.debt(word, now);
+            if word >> TIME_BITS != tag || debt == 0 {
+                return;
+            }
+            let tat = now + debt.saturating_sub(STEPS_PER_PERMIT * u64::from(permits));
+            let changed = tag << TIME_BITS | tat & TIME_MASK;
+            if cell.compare_exchange(word, changed, AcqRel, Acquire).is_ok() {
+                return;
+            }
+        }
+    }
+
     fn locate<K: Hash + ?Sized>(&self, key: &K) -> (&[AtomicU64; WAYS], u64) {
         let hash = self.hasher.hash_one(key);
         let bucket = &self.buckets[hash as usize & (self.buckets.len() - 1)].0;
@@ -137,6 +156,20 @@ mod tests {
 
     fn taken<S: BuildHasher>(limit: &KeyedLimit<S>, key: u32, now: Instant) -> usize {
         (0..1_000).take_while(|_| limit.try_take(&key, 1, now).is_ok()).count()
+    }
+
+    #[test]
+    fn refund_returns_permits_to_its_key_up_to_burst() {
+        let limit = limit(Quota { permits: 10, per: SECOND, burst: 5 }, 1_000);
+        let now = sim::start();
+        assert_eq!(taken(&limit, 1, now), 5);
+        limit.refund(&2_u32, 3, now);
+        assert_eq!(taken(&limit, 1, now), 0);
+        limit.refund(&1_u32, 2, now);
+        assert_eq!(taken(&limit, 1, now), 2);
+        limit.refund(&1_u32, 100, now);
+        assert_eq!(taken(&limit, 1, now), 5);
+        assert_eq!(taken(&limit, 2, now), 5);
     }
 
     #[test]
