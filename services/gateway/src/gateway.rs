@@ -24,6 +24,7 @@ use crate::message::headers::Pseudonym;
 use crate::message::request_body::RequestBody;
 use crate::message::trusted_proxies::TrustedProxies;
 use crate::metrics::Metrics;
+use crate::route_auth::KeyCaches;
 use crate::routing::table::{Policy, RouteTable, SERVICE_POLICY, SERVICES};
 use crate::spans::events::{Skipped, not_attempted};
 use crate::upstream::Upstreams;
@@ -55,6 +56,7 @@ pub(crate) struct Shared {
     pub(crate) drain: Arc<DrainPeriod>,
     /// `None` without `auth.tokens_file`.
     pub(crate) tokens: Option<TokenVerifier>,
+    pub(crate) key_caches: KeyCaches,
     pub(crate) mirrors: Mirrors,
     pub(crate) access_log: Option<Arc<AccessLog>>,
 }

@@ -36,6 +36,7 @@ use crate::limits::shared_limits::{self, SharedLimits};
 use crate::message::headers::Pseudonym;
 use crate::message::trusted_proxies::TrustedProxies;
 use crate::metrics::Metrics;
+use crate::route_auth::KeyCaches;
 use crate::routing::registry::Registry;
 use crate::routing::routes_file::FileContents;
 use crate::routing::table::{DASHBOARD, RouteTable, SERVICES};
@@ -278,6 +279,7 @@ fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
         proxies: proxies.map_err(|error| StartError::new(error.to_string()))?,
         drain: Arc::clone(context.drain_period()),
         tokens: context.token_verifier(),
+        key_caches: KeyCaches::new(&context.metrics),
         mirrors: Mirrors::default(),
         access_log: AccessLog::open(&log.file, log.sample_ratio, context.clock.clone())?,
     };

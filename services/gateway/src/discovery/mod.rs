@@ -38,7 +38,7 @@ use crate::upstream::health_check::HealthCheck;
 use crate::upstream::static_endpoints::StaticEndpoints;
 use crate::upstream::{EndpointKey, EndpointMetadata, UpstreamSpec, UpstreamSpecs};
 
-/// Interval between sweeps for idle connections.
+/// Interval between sweeps for idle connections and for signing keys that are due for a refresh.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The inputs from which the upstreams and the route table are derived.
@@ -73,6 +73,7 @@ pub(crate) async fn run(gateway: Gateway, mut sources: Sources, stop: Cancellati
                 _ = sweep.tick() => {
                     gateway.upstreams().sweep();
                     gateway.shared.table.load().sweep();
+                    gateway.shared.key_caches.maintain();
                 }
                 _ = round.tick() => sources.update_shares(&gateway, true),
                 () = changed(sources.shares.published.as_mut()) => sources.update_shares(&gateway, false),
@@ -133,6 +134,10 @@ impl Sources {
             &gateways(services.as_deref(), &registrations),
             false,
         );
+        // The previous table still holds its key caches, so a changed route takes them over.
+        for auth in table.routes().iter().filter_map(|route| route.auth.as_ref()) {
+            auth.prefetch_keys(&gateway.shared.key_caches, gateway.upstreams());
+        }
         gateway.shared.table.load().retire_deleted(&table);
         gateway.shared.table.store(Arc::new(table));
     }

@@ -12,7 +12,7 @@ use chassis::problem::Problem;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use resilience::adaptive::{self, AdaptiveHandle, Priority, Ticket};
 use resilience::limit::{self, LimitHandle, Slot};
-use resilience::rate::{Allowed, KeyedLimit, Quota};
+use resilience::rate::{Allowed, KeyedLimit, Limited, Quota};
 use resilience::throttle::{self, ThrottleHandle};
 use resilience::{Clock, SystemClock};
 
@@ -22,7 +22,7 @@ use crate::message::headers::text;
 
 /// Number of rate limit buckets per route, which take 128 KiB. With more active clients, some share
 /// a bucket.
-const RATE_BUCKETS: usize = 4096;
+pub(super) const RATE_BUCKETS: usize = 4096;
 
 /// Maximum number of requests that wait for a concurrency permit.
 const MAX_PENDING: usize = 100;
@@ -63,11 +63,19 @@ enum BucketKey {
     Header(HeaderName),
 }
 
+/// Proof that a request has passed the rate limit, with the headers for its response.
+#[derive(Debug)]
+pub(crate) struct RatePermit {
+    /// The `RateLimit` header.
+    remaining: HeaderValue,
+    /// The `RateLimit-Policy` header.
+    policy: HeaderValue,
+}
+
 /// The permits of an admitted request, held until its response headers arrive.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    /// The `RateLimit` and `RateLimit-Policy` headers for the response.
-    rate: Option<[HeaderValue; 2]>,
+    rate: Option<RatePermit>,
     throttle: ThrottleTicket,
     ticket: Option<Ticket>,
     #[expect(dead_code, reason = "released when dropped")]
@@ -125,8 +133,25 @@ impl RouteLimits {
         headers: &HeaderMap,
         client: Option<IpAddr>,
     ) -> Result<Admission, Problem> {
-        let acquire = |rate: &RateLimit| rate.try_acquire(headers, client);
-        let rate = self.rate.as_ref().map(acquire).transpose()?;
+        let rate = self.acquire_rate_permit(headers, client)?;
+        self.admit_with_permit(headers, rate).await
+    }
+
+    /// Applies only the rate limit. Returns `None` if the route has none.
+    pub(crate) fn acquire_rate_permit(
+        &self,
+        headers: &HeaderMap,
+        client: Option<IpAddr>,
+    ) -> Result<Option<RatePermit>, Problem> {
+        self.rate.as_ref().map(|rate| rate.try_acquire(headers, client)).transpose()
+    }
+
+    /// Applies the other limits to a request that has passed [`Self::acquire_rate_permit`].
+    pub(crate) async fn admit_with_permit(
+        &self,
+        headers: &HeaderMap,
+        rate: Option<RatePermit>,
+    ) -> Result<Admission, Problem> {
         let busy = |error: &(dyn std::error::Error + 'static)| {
             Problem::from_error(Code::Overloaded, error).retry_after(Duration::from_secs(1))
         };
@@ -163,15 +188,14 @@ impl RateLimit {
         };
         let clients = if matches!(by, BucketKey::All) { 1 } else { RATE_BUCKETS };
         let limit = KeyedLimit::new(quota, clients, SystemClock.now());
-        let policy = text(&format!("\"route\";q={};w={}", spec.requests, spec.per_seconds));
-        Self { limit, by, share, policy }
+        Self { limit, by, share, policy: policy_header(spec) }
     }
 
     fn try_acquire(
         &self,
         headers: &HeaderMap,
         client: Option<IpAddr>,
-    ) -> Result<[HeaderValue; 2], Problem> {
+    ) -> Result<RatePermit, Problem> {
         let now = SystemClock.now();
         let cost = self.share.as_ref().map_or(1, QuotaShare::cost);
         let result = match &self.by {
@@ -181,16 +205,24 @@ impl RateLimit {
                 self.limit.try_take(&headers.get(name).map(HeaderValue::as_bytes), cost, now)
             }
         };
-        match result {
-            Ok(Allowed { remaining, full_after }) => {
-                Ok([text(&format_rate_limit(remaining / cost, full_after)), self.policy.clone()])
-            }
-            Err(limited) => Err(Problem::from_error(Code::RateLimited, &limited)
-                .retry_after(limited.retry_after)
-                .with_header(RATE_LIMIT, format_rate_limit(0, limited.retry_after))
-                .with_header(RATE_LIMIT_POLICY, self.policy.to_str().unwrap_or_default())),
-        }
+        let Allowed { remaining, full_after } =
+            result.map_err(|limited| rate_limited(limited, &self.policy))?;
+        let remaining = text(&format_rate_limit(remaining / cost, full_after));
+        Ok(RatePermit { remaining, policy: self.policy.clone() })
     }
+}
+
+/// Returns the `RateLimit-Policy` header of a limit.
+pub(super) fn policy_header(spec: &RateLimitSpec) -> HeaderValue {
+    text(&format!("\"route\";q={};w={}", spec.requests, spec.per_seconds))
+}
+
+/// Returns the response to a request that exceeds the limit with this `policy`.
+pub(super) fn rate_limited(limited: Limited, policy: &HeaderValue) -> Problem {
+    Problem::from_error(Code::RateLimited, &limited)
+        .retry_after(limited.retry_after)
+        .with_header(RATE_LIMIT, format_rate_limit(0, limited.retry_after))
+        .with_header(RATE_LIMIT_POLICY, policy.to_str().unwrap_or_default())
 }
 
 impl Admission {
@@ -202,8 +234,8 @@ impl Admission {
             self.throttle.rejected();
         }
         let headers = response.headers_mut();
-        if let Some([rate, policy]) = self.rate {
-            headers.insert(RATE_LIMIT, rate);
+        if let Some(RatePermit { remaining, policy }) = self.rate {
+            headers.insert(RATE_LIMIT, remaining);
             headers.insert(RATE_LIMIT_POLICY, policy);
         }
         if let Some(ticket) = self.ticket.filter(|_| !is_client_caused) {

@@ -2,6 +2,7 @@
 
 pub(crate) mod body;
 pub(crate) mod compression;
+pub(crate) mod cookies;
 pub(crate) mod cors;
 pub(crate) mod error_cause;
 pub(crate) mod grpc;

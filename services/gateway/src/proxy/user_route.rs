@@ -17,20 +17,21 @@ use http::{Response, Version};
 use http_body::Body as _;
 use resilience::system_random;
 
+use super::authentication::Authentication;
 use super::errors::{ProxyResult, call_problem};
-use super::forward::{Forwarding, downstream, prepare};
+use super::forward::{Forwarding, prepare};
 use super::grpc_call::{self, RouteCall};
 use super::prefix;
 use crate::access_log::ServedBy;
 use crate::call::CallError;
 use crate::gateway::{Gateway, PreparedCall};
-use crate::limits::route_limits::{Admission, RouteLimits};
+use crate::limits::route_limits::{Admission, RatePermit, RouteLimits};
 use crate::message::body::BoxBody;
 use crate::message::compression::compressed;
 use crate::message::request_body::RequestBody;
 use crate::message::rewrite::redirect;
 use crate::message::target::Target;
-use crate::route_auth::{AuthContext, Denial, Identity, RouteAuth};
+use crate::route_auth::{Denial, Identity, RenewedCookies};
 use crate::routing::sticky::Session;
 use crate::routing::table::Route;
 use crate::spans::events;
@@ -69,15 +70,17 @@ pub(super) async fn serve(
     let metrics = &gateway.shared.metrics;
     let timer = metrics.time_route(route.name(), &route.calls);
     let mut upload = None;
+    let mut renewed_cookies = RenewedCookies::default();
     let result = 'result: {
-        let identity = match &route.auth {
-            None => None,
-            Some(auth) => match Box::pin(authenticate(gateway, &route, auth, &mut request)).await {
-                Ok(identity) => Some(identity),
+        let mut authenticated = None;
+        if let Some(auth) = &route.auth {
+            let check = Authentication::new(gateway, &route, &mut request.head, &request.target);
+            match Box::pin(check.run(auth, &mut renewed_cookies)).await {
+                Ok(passed) => authenticated = Some(passed),
                 Err(Denial::Problem(problem)) => break 'result Err(problem),
                 Err(Denial::Response(response)) => break 'result Ok(*response),
-            },
-        };
+            }
+        }
         if let Some(response) = redirect_response(gateway, &route, &request) {
             break 'result Ok(response);
         }
@@ -85,18 +88,20 @@ pub(super) async fn serve(
             Ok(upload) => upload,
             Err(problem) => break 'result Err(problem),
         };
-        let admission = match &route.limits {
-            None => None,
-            Some(limits) => match Box::pin(admit(gateway, &route, limits, &request.head)).await {
-                Ok(admission) => Some(admission),
+        let mut admission = None;
+        if let Some(limits) = &route.limits {
+            let permit = authenticated.as_mut().and_then(|passed| passed.rate_permit.take());
+            match Box::pin(admit(gateway, &route, limits, &request.head, permit)).await {
+                Ok(admitted) => admission = Some(admitted),
                 Err(problem) => break 'result Err(problem),
-            },
-        };
+            }
+        }
         let (head, proxies) = (&*request.head, &gateway.shared.proxies);
         let accept_encoding =
             route.spec().compress.then(|| head.headers.get(ACCEPT_ENCODING).cloned());
         let session = route.session(&head.headers, || proxies.client(head));
         let cookie = session.map(|session| Box::new((session, proxies.scheme(head) == "https")));
+        let identity = authenticated.map(|passed| passed.identity);
         let call = prepare_call(gateway, &route, *request, identity, session);
         let result = gateway.execute(call).await;
         match (finish(gateway, &route, admission, cookie, result), accept_encoding.flatten()) {
@@ -113,6 +118,7 @@ pub(super) async fn serve(
         None if is_grpc => Ok(grpc_call::response(result)),
         None => result,
     });
+    renewed_cookies.append_to(response.headers_mut());
     // Local replies need the CORS headers too, or the browser hides the error from the page.
     if let Some(cors) = cors {
         cors.replace_in(response.headers_mut());
@@ -121,25 +127,6 @@ pub(super) async fn serve(
         response.extensions_mut().insert(telemetry::Undelivered);
     }
     response
-}
-
-async fn authenticate(
-    gateway: &Gateway,
-    route: &Route,
-    auth: &RouteAuth,
-    request: &mut RoutedRequest,
-) -> Result<Box<Identity>, Denial> {
-    let shared = &*gateway.shared;
-    let context = AuthContext {
-        route: route.name(),
-        forwards_token: route.is_to_service(),
-        client: shared.proxies.client(&request.head),
-        downstream: downstream(gateway, &request.head, &request.target),
-        pseudonym: &shared.pseudonym,
-        tokens: shared.tokens.as_ref(),
-        upstreams: &shared.upstreams,
-    };
-    auth.check(&mut request.head, context).await.map(Box::new)
 }
 
 /// Applies the route's size limit and idle timeout to the request body.
@@ -175,13 +162,18 @@ fn redirect_response(
     Some(redirect(action, gateway.shared.proxies.scheme(head), target, route.prefix(), original))
 }
 
+/// Applies the route's limits. A request with a `rate_permit` has already passed the rate limit.
 async fn admit(
     gateway: &Gateway,
     route: &Route,
     limits: &RouteLimits,
     head: &Parts,
+    rate_permit: Option<RatePermit>,
 ) -> Result<Box<Admission>, Problem> {
-    let admission = limits.admit(&head.headers, gateway.shared.proxies.client(head)).await;
+    let admission = match rate_permit {
+        Some(permit) => limits.admit_with_permit(&head.headers, Some(permit)).await,
+        None => limits.admit(&head.headers, gateway.shared.proxies.client(head)).await,
+    };
     admission
         .map(Box::new)
         .inspect_err(|problem| events::not_admitted(route.name(), problem.code()))
@@ -191,7 +183,7 @@ fn prepare_call(
     gateway: &Gateway,
     route: &Route,
     request: RoutedRequest,
-    identity: Option<Box<Identity>>,
+    identity: Option<Identity>,
     session: Option<Session>,
 ) -> PreparedCall {
     let RoutedRequest { mut head, body, target, upstream_target, .. } = request;
@@ -206,7 +198,7 @@ fn prepare_call(
         changes: Some(&route.request_headers),
         host: route.upstream_host.clone(),
         mirror: settings.mirror.as_ref().and_then(sample_mirror),
-        identity: identity.as_deref(),
+        identity: identity.as_ref(),
         failure_statuses: route.failure_statuses.clone(),
         ..Forwarding::to(upstream, upstream_target, policy)
     };

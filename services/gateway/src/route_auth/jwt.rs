@@ -1,76 +1,70 @@
 //! Verifies JSON Web Tokens with the public keys of their issuer.
 //!
-//! The keys are fetched when they are old, and when none of them has signed a token, which is how a
-//! rotation shows. A fetch that fails or lacks the key starts a cooldown, which limits the load on the issuer.
+//! **Invariant:** a token is verified only with the keys and the audiences of the issuer that it names.
 
 use std::fmt::Display;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use api::gateway::latest::JwtAuthSpec;
 use api::problem::Code;
-use arc_swap::ArcSwapOption;
-use chassis::extract::strip_bom;
 use chassis::problem::Problem;
-use http::header::{ACCEPT, USER_AGENT, WWW_AUTHENTICATE};
-use http::{HeaderMap, HeaderValue};
-use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
-use jsonwebtoken::{AlgorithmFamily, DecodingKey, Header, Validation, decode, decode_header};
-use resilience::{Clock as _, SystemClock};
+use http::HeaderValue;
+use http::header::WWW_AUTHENTICATE;
+use jsonwebtoken::dangerous::insecure_decode_claims;
+use jsonwebtoken::errors::{Error, ErrorKind};
+use jsonwebtoken::{AlgorithmFamily, Header, Validation, decode, decode_header};
 use serde::Deserialize;
-use serde_json::{Value, json};
-use tokio::sync::Mutex;
+use serde_json::Value;
+use telemetry::trace;
 
+use super::identity::{CLAIMS, ISSUER, Identity, SUBJECT};
+use super::key_cache::{KeyCache, KeyCaches, KeyError, KeyStatus};
+use super::key_set::KeySet;
 use super::remote::{InvalidUrl, Remote};
-use super::{CLAIMS, Identity, signatures};
+use super::{AuthContext, signatures};
 use crate::upstream::Upstreams;
 
 const DEFAULT_REFRESH_SECONDS: u64 = 300;
-/// Time for which keys stay in use after a refresh was due, while the issuer is unreachable.
-const STALE_KEYS_GRACE: Duration = Duration::from_secs(3600);
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_JWKS_BYTES: usize = 1024 * 1024;
-/// Cooldown between fetches, for a token that no known key has signed.
-const UNKNOWN_KEY_COOLDOWN: Duration = Duration::from_secs(1);
-/// Cooldown between fetches, for a token that an old key has signed.
-const REFRESH_COOLDOWN: Duration = Duration::from_secs(10);
+/// The upstream receives the payload twice, in the token and in the claims header. With a larger payload,
+/// both and a browser's other headers would exceed the 16 KiB that Node.js accepts.
+const DEFAULT_MAX_CLAIMS_BYTES: u64 = 6 * 1024;
 
-type Verdict = Result<Identity, Problem>;
-
+/// The compiled `auth.jwt` of a route.
 #[derive(Debug)]
 pub(super) struct JwtAuth {
-    pub(super) issuer: Remote,
-    validation: Validation,
-    refresh: Duration,
-    keys: ArcSwapOption<KeySet>,
-    /// Held during a fetch.
-    fetches: Mutex<Fetches>,
-}
-
-#[derive(Debug, Default)]
-struct Fetches {
-    cooldown_start: Option<Instant>,
-    has_failed: bool,
+    issuers: Vec<Issuer>,
+    /// The cookie that has the token of a request without an `Authorization` header.
+    pub(super) cookie: Option<String>,
+    leeway_seconds: u64,
+    max_claims_bytes: u64,
 }
 
 #[derive(Debug)]
-struct KeySet {
-    keys: Vec<Key>,
-    fetched_at: Instant,
+struct Issuer {
+    /// The value of `iss`.
+    name: String,
+    audiences: Vec<String>,
+    jwks: Remote,
+    refresh_interval: Duration,
+    keys: OnceLock<Arc<KeyCache>>,
 }
 
-#[derive(Debug)]
-struct Key {
-    id: Option<String>,
-    /// The only algorithm that the issuer uses with this key, if it names one.
-    algorithm: Option<Value>,
-    key: DecodingKey,
+/// An issuer of a route and the state of its keys, for the dashboard.
+pub(crate) struct IssuerStatus {
+    pub issuer: String,
+    pub keys: KeyStatus,
 }
 
-#[derive(Deserialize)]
+/// The claims that the gateway reads itself. A claim of an unexpected type matches nothing.
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Claims {
-    sub: Option<Value>,
+    iss: Value,
+    sub: Value,
+    aud: Value,
+    client_id: Value,
+    token_use: Value,
 }
 
 /// Returns true if `token` is a JWT, and not a Quartet token.
@@ -81,144 +75,162 @@ pub(super) fn is_jwt(token: &str) -> bool {
 impl JwtAuth {
     pub(super) fn new(spec: &JwtAuthSpec) -> Result<Self, InvalidUrl> {
         signatures::install();
-        let mut validation = Validation::default();
-        validation.set_required_spec_claims(&["exp", "iss", "aud"]);
-        validation.set_issuer(&[&spec.issuer]);
-        validation.set_audience(&[&spec.audience]);
-        validation.validate_nbf = true;
-        validation.leeway = spec.leeway_seconds.unwrap_or(0);
+        let refresh_seconds = spec.refresh_seconds.unwrap_or(DEFAULT_REFRESH_SECONDS);
+        let issuer = |name: &str, jwks_url: &str, audiences: &[String]| -> Result<_, InvalidUrl> {
+            Ok(Issuer {
+                name: name.to_owned(),
+                audiences: audiences.to_vec(),
+                jwks: Remote::parse(jwks_url)?,
+                refresh_interval: Duration::from_secs(refresh_seconds),
+                keys: OnceLock::new(),
+            })
+        };
+        let mut audiences = vec![spec.audience.clone()];
+        audiences.extend_from_slice(&spec.additional_audiences);
+        let mut issuers = vec![issuer(&spec.issuer, &spec.jwks_url, &audiences)?];
+        for additional in &spec.additional_issuers {
+            let audiences = additional.audiences.as_ref().unwrap_or(&audiences);
+            issuers.push(issuer(&additional.issuer, &additional.jwks_url, audiences)?);
+        }
         Ok(Self {
-            issuer: Remote::parse(&spec.jwks_url)?,
-            validation,
-            refresh: Duration::from_secs(spec.refresh_seconds.unwrap_or(DEFAULT_REFRESH_SECONDS)),
-            keys: ArcSwapOption::empty(),
-            fetches: Mutex::default(),
+            issuers,
+            cookie: spec.cookie.clone(),
+            leeway_seconds: spec.leeway_seconds.unwrap_or(0),
+            max_claims_bytes: spec.max_claims_bytes.unwrap_or(DEFAULT_MAX_CLAIMS_BYTES),
         })
     }
 
-    pub(super) async fn verify(&self, token: &str, upstreams: &Upstreams) -> Verdict {
+    /// Starts fetching the keys of all issuers, unless they are cached.
+    pub(super) fn prefetch_keys(&self, caches: &KeyCaches, upstreams: &Upstreams) {
+        for issuer in &self.issuers {
+            issuer.keys(caches, upstreams);
+        }
+    }
+
+    pub(super) fn status(&self) -> Vec<IssuerStatus> {
+        let status = |issuer: &Issuer| {
+            let keys = issuer.keys.get()?.status();
+            Some(IssuerStatus { issuer: issuer.name.clone(), keys })
+        };
+        self.issuers.iter().filter_map(status).collect()
+    }
+
+    pub(super) async fn verify(
+        &self,
+        token: &str,
+        context: &AuthContext<'_>,
+    ) -> Result<Identity, Problem> {
         let header = decode_header(token).map_err(|_| invalid("it is not a signed JWT"))?;
         if header.alg.family() == AlgorithmFamily::Hmac {
             return Err(invalid("it is not signed with a public-key algorithm"));
         }
-        let seen = self.keys.load_full();
-        let fetched_at = |keys: &Option<Arc<KeySet>>| keys.as_ref().map(|keys| keys.fetched_at);
-        let is_fresh = fetched_at(&seen).is_some_and(|at| SystemClock.now() < at + self.refresh);
-        let (mut fetches, cooldown) = match self.verdict(seen.as_deref(), token, &header) {
-            Some(verdict) if is_fresh => return verdict,
-            // One request refreshes the keys, and the others do not wait for it.
-            Some(verdict) => match self.fetches.try_lock() {
-                Ok(fetches) => (fetches, REFRESH_COOLDOWN.min(self.refresh)),
-                Err(_) => return verdict,
-            },
-            None => (self.fetches.lock().await, UNKNOWN_KEY_COOLDOWN),
+        let issuer = self.claimed_issuer(token)?;
+        trace::annotate_request("quartet.auth.issuer", issuer.name.as_str());
+        let validation = self.validation(&header);
+        let cache = issuer.keys(context.key_caches, context.upstreams);
+        let verified = cache.verify_with(|keys| verify(token, &header, keys, &validation)).await;
+        let claims = match verified {
+            Ok(Ok(claims)) => claims,
+            Ok(Err(error)) => return Err(invalid(reason(error.kind()))),
+            Err(KeyError::NotSigned) => {
+                return Err(invalid("none of the issuer's keys has signed it"));
+            }
+            Err(KeyError::Unavailable) => {
+                let detail = "cannot fetch the issuer's keys; retry shortly";
+                return Err(Problem::new(Code::Unavailable, detail));
+            }
         };
-        let is_due = fetched_at(&seen) == fetched_at(&self.keys.load())
-            && fetches.cooldown_start.is_none_or(|start| SystemClock.now() >= start + cooldown);
-        if is_due {
-            // A client that disconnects cancels the fetch, which must not skip the cooldown.
-            fetches.cooldown_start = Some(SystemClock.now());
-            fetches.has_failed = !self.fetch(upstreams).await;
-            fetches.cooldown_start = Some(SystemClock.now());
-        }
-        let has_failed = fetches.has_failed;
-        let succeeded = (is_due && !has_failed).then_some(fetches);
-        let verdict = self.verdict(self.keys.load().as_deref(), token, &header);
-        if let (Some(mut fetches), Some(_)) = (succeeded, &verdict) {
-            fetches.cooldown_start = None;
-        }
-        verdict.unwrap_or_else(|| match has_failed {
-            true => Err(Problem::new(
-                Code::Unavailable,
-                "cannot fetch the issuer's keys; retry shortly",
-            )),
-            false => Err(invalid("none of the issuer's keys has signed it")),
-        })
+        claims.check_audience(&issuer.audiences)?;
+        Ok(self.identity(token, issuer, &claims))
     }
 
-    /// Returns `None` if none of the usable `keys` has signed the token.
-    fn verdict(&self, keys: Option<&KeySet>, token: &str, header: &Header) -> Option<Verdict> {
-        let lifetime = self.refresh + STALE_KEYS_GRACE;
-        let keys = keys.filter(|keys| SystemClock.now() < keys.fetched_at + lifetime)?;
-        let validation = Validation { algorithms: vec![header.alg], ..self.validation.clone() };
-        keys.keys.iter().filter(|key| key.fits(header)).find_map(|Key { key, .. }| {
-            match decode::<Claims>(token, key, &validation) {
-                Ok(verified) => Some(Ok(identity(token, verified.claims))),
-                Err(error) if *error.kind() == ErrorKind::InvalidSignature => None,
-                Err(error) => Some(Err(invalid(reason(error.kind())))),
-            }
-        })
+    /// Returns the issuer that an unverified token names.
+    fn claimed_issuer(&self, token: &str) -> Result<&Issuer, Problem> {
+        let claims: Claims =
+            insecure_decode_claims(token).map_err(|error| invalid(reason(error.kind())))?;
+        if claims.iss.is_null() {
+            return Err(invalid("it has no `iss` claim"));
+        }
+        let issuer = self.issuers.iter().find(|issuer| contains(&claims.iss, &issuer.name));
+        issuer.ok_or_else(|| invalid("it is from another issuer"))
     }
 
-    /// Replaces the keys. Returns false if that fails.
-    async fn fetch(&self, upstreams: &Upstreams) -> bool {
-        let headers = [(ACCEPT, "application/json"), (USER_AGENT, "quartet-gateway")];
-        let headers =
-            HeaderMap::from_iter(headers.map(|(name, it)| (name, HeaderValue::from_static(it))));
-        let response = self.issuer.get(upstreams, headers, MAX_JWKS_BYTES, FETCH_TIMEOUT).await;
-        let keys = response.and_then(|response| match (response.status(), response.body()) {
-            (status, _) if !status.is_success() => Err(format!("the server returned {status}")),
-            (_, None) => Err(format!("the response exceeds {MAX_JWKS_BYTES} bytes")),
-            (_, Some(body)) => parse_keys(body),
-        });
-        match keys {
-            Ok(keys) => {
-                self.keys.store(Some(Arc::new(KeySet { keys, fetched_at: SystemClock.now() })))
-            }
-            Err(cause) => {
-                tracing::warn!(url = ?self.issuer, cause, "cannot fetch a JWKS");
-                return false;
-            }
+    /// Returns the rules for the signature and the validity period.
+    fn validation(&self, header: &Header) -> Validation {
+        let mut validation = Validation::new(header.alg);
+        validation.set_required_spec_claims(&["exp"]);
+        validation.validate_nbf = true;
+        validation.validate_aud = false;
+        validation.leeway = self.leeway_seconds;
+        validation
+    }
+
+    fn identity(&self, token: &str, issuer: &Issuer, claims: &Claims) -> Identity {
+        let mut identity = Identity::new("jwt");
+        identity.set_text(ISSUER, &issuer.name);
+        match &claims.sub {
+            Value::Null => (),
+            Value::String(subject) => identity.set_text(SUBJECT, subject),
+            other => identity.set_text(SUBJECT, &other.to_string()),
         }
-        true
+        let payload = token.split('.').nth(1).unwrap_or_default();
+        if payload.len() as u64 > self.max_claims_bytes {
+            trace::annotate_request("quartet.auth.claims_omitted", true);
+        } else if let Ok(payload) = HeaderValue::from_str(payload) {
+            identity.set(CLAIMS, payload);
+        }
+        identity
     }
 }
 
-impl Key {
-    fn parse(json: Value) -> Option<Self> {
-        let algorithm = json.get("alg").cloned();
-        let jwk: Jwk = serde_json::from_value(json).ok()?;
-        let key = DecodingKey::from_jwk(&jwk).ok()?;
-        let is_for_signatures =
-            jwk.common.public_key_use.is_none_or(|it| it == PublicKeyUse::Signature);
-        is_for_signatures.then_some(Self { id: jwk.common.key_id, algorithm, key })
-    }
-
-    fn fits(&self, header: &Header) -> bool {
-        self.key.family() == header.alg.family()
-            && self.id.as_ref().zip(header.kid.as_ref()).is_none_or(|(own, named)| own == named)
-            && self.algorithm.as_ref().is_none_or(|own| *own == json!(header.alg))
+impl Issuer {
+    fn keys(&self, caches: &KeyCaches, upstreams: &Upstreams) -> &Arc<KeyCache> {
+        self.keys.get_or_init(|| caches.open(&self.jwks, self.refresh_interval, upstreams))
     }
 }
 
-/// Parses a JWKS. Keys of unknown types are skipped (RFC 7517 §5).
-fn parse_keys(body: &[u8]) -> Result<Vec<Key>, String> {
-    #[derive(Deserialize)]
-    struct Document {
-        keys: Vec<Value>,
+impl Claims {
+    fn check_audience(&self, accepted: &[String]) -> Result<(), Problem> {
+        // Amazon Cognito names the app client in the `aud` of an ID token, but in the `client_id` of an
+        // access token. For other issuers, `client_id` is the sender of the token and not its recipient.
+        let is_cognito_access_token = self.aud.is_null() && self.token_use == "access";
+        let audience = if is_cognito_access_token { &self.client_id } else { &self.aud };
+        if audience.is_null() {
+            return Err(invalid("it has no `aud` claim"));
+        }
+        if !accepted.iter().any(|name| contains(audience, name)) {
+            return Err(invalid("it is for another audience"));
+        }
+        Ok(())
     }
-    let document = serde_json::from_slice::<Document>(strip_bom(body));
-    let document = document.map_err(|error| format!("the response is not a JWKS: {error}"))?;
-    Ok(document.keys.into_iter().filter_map(Key::parse).collect())
 }
 
-fn identity(token: &str, claims: Claims) -> Identity {
-    let subject = claims.sub.filter(|sub| !sub.is_null()).map(|sub| match sub {
-        Value::String(text) => text,
-        other => other.to_string(),
-    });
-    let mut identity = Identity::new("jwt", subject.as_deref());
-    let payload = token.split('.').nth(1).and_then(|payload| HeaderValue::from_str(payload).ok());
-    identity.headers.extend(payload.map(|payload| (CLAIMS, payload)));
-    identity
+/// Returns true if `claim` is the string `expected`, or an array with that string.
+fn contains(claim: &Value, expected: &str) -> bool {
+    match claim {
+        Value::Array(values) => values.iter().any(|value| value == expected),
+        value => value == expected,
+    }
+}
+
+/// Verifies the signature and the validity period. Returns `None` if none of `keys` has signed the token.
+fn verify(
+    token: &str,
+    header: &Header,
+    keys: &KeySet,
+    validation: &Validation,
+) -> Option<Result<Claims, Error>> {
+    keys.candidates(header).find_map(|key| match decode::<Claims>(token, key, validation) {
+        Ok(verified) => Some(Ok(verified.claims)),
+        Err(error) if *error.kind() == ErrorKind::InvalidSignature => None,
+        Err(error) => Some(Err(error)),
+    })
 }
 
 fn reason(error: &ErrorKind) -> String {
     match error {
         ErrorKind::ExpiredSignature => "it has expired".to_owned(),
         ErrorKind::ImmatureSignature => "it is not valid yet".to_owned(),
-        ErrorKind::InvalidIssuer => "it is from another issuer".to_owned(),
-        ErrorKind::InvalidAudience => "it is for another audience".to_owned(),
         ErrorKind::MissingRequiredClaim(claim) => format!("it has no valid `{claim}` claim"),
         _ => "it is malformed".to_owned(),
     }

@@ -1,10 +1,14 @@
-//! Authentication of a route's requests: IP lists, then a bearer token, then [`forward`] auth.
+//! Authentication of a route's requests: IP lists, then a token, then [`forward`] auth.
 //!
 //! **Invariant:** a check that cannot be made rejects the request.
 //! **Invariant:** only this module sets the identity headers. `message::headers` removes a client's.
 
+mod credentials;
 mod forward;
+mod identity;
 mod jwt;
+mod key_cache;
+mod key_set;
 mod remote;
 mod signatures;
 
@@ -15,24 +19,22 @@ use api::gateway::latest::{AuthSpec, TokenAuthSpec};
 use api::problem::Code;
 use chassis::auth::TokenVerifier;
 use chassis::problem::Problem;
-use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
+use http::header::AUTHORIZATION;
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http::{Method, Response};
 use ipnet::IpNet;
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use self::forward::ForwardAuth;
-pub(crate) use self::forward::copied_headers;
+use self::credentials::Credential;
+pub(crate) use self::forward::{ForwardAuth, RenewedCookies, copied_headers};
+pub(crate) use self::identity::Identity;
+pub(crate) use self::jwt::IssuerStatus;
 use self::jwt::JwtAuth;
+pub(crate) use self::key_cache::KeyCaches;
 pub(crate) use self::remote::Remote;
 use crate::message::body::BoxBody;
-use crate::message::headers::{Downstream, Pseudonym, is_identity, remove_all, text};
+use crate::message::headers::{Downstream, Pseudonym, is_identity, remove_all};
 use crate::message::trusted_proxies::parse_network;
 use crate::upstream::Upstreams;
-
-const METHOD: HeaderName = HeaderName::from_static("x-quartet-auth-method");
-const SUBJECT: HeaderName = HeaderName::from_static("x-quartet-auth-subject");
-const CLAIMS: HeaderName = HeaderName::from_static("x-quartet-auth-claims");
 
 /// The compiled `auth` of a route.
 #[derive(Debug)]
@@ -60,15 +62,8 @@ pub(crate) struct AuthContext<'a> {
     pub downstream: Downstream,
     pub pseudonym: &'a Pseudonym,
     pub tokens: Option<&'a TokenVerifier>,
+    pub key_caches: &'a KeyCaches,
     pub upstreams: &'a Upstreams,
-}
-
-/// The headers that carry the client's identity to the upstream.
-#[derive(Debug, Default)]
-pub(crate) struct Identity {
-    /// Headers that only an authentication service may set, whether it did or not.
-    reserved: Vec<HeaderName>,
-    headers: HeaderMap,
 }
 
 /// The reason why a request is not forwarded.
@@ -84,73 +79,81 @@ impl From<Problem> for Denial {
     }
 }
 
-impl Identity {
-    fn new(method: &'static str, subject: Option<&str>) -> Self {
-        const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
-        let encode = |subject| text(&utf8_percent_encode(subject, ESCAPED).to_string());
-        let mut headers = HeaderMap::from_iter([(METHOD, HeaderValue::from_static(method))]);
-        headers.extend(subject.map(|subject| (SUBJECT, encode(subject))));
-        Self { reserved: Vec::new(), headers }
-    }
-
-    pub(crate) fn apply(&self, headers: &mut HeaderMap) {
-        for name in &self.reserved {
-            headers.remove(name);
-        }
-        headers.extend(self.headers.clone());
-    }
-}
-
 impl RouteAuth {
     pub(crate) fn new(spec: &AuthSpec) -> Self {
-        let networks =
-            |list: &[String]| list.iter().map(|it| parse_network(it)).collect::<Option<_>>();
-        let compile = || {
-            Some(Checks {
-                allow: networks(&spec.allow)?,
-                deny: networks(&spec.deny)?,
-                tokens: spec.tokens.clone(),
-                jwt: spec.jwt.as_ref().map(JwtAuth::new).transpose().ok()?,
-                forward: spec.forward.as_ref().map(ForwardAuth::new).transpose().ok()?,
-            })
-        };
-        Self { checks: compile() }
+        Self { checks: Checks::new(spec) }
     }
 
-    /// Admits or denies a request. An admitted one has its identity in `head`, for the route's limits.
-    pub(crate) async fn check(
+    /// Makes the checks that need no authentication service, and adds the client's identity to `head`.
+    /// The request must then also pass [`Self::forward`].
+    pub(crate) async fn check_locally(
         &self,
         head: &mut Parts,
-        context: AuthContext<'_>,
-    ) -> Result<Identity, Denial> {
-        let invalid = || Problem::new(Code::Unavailable, "the route's `auth` settings are invalid");
-        let checks = self.checks.as_ref().ok_or_else(invalid)?;
+        context: &AuthContext<'_>,
+    ) -> Result<Identity, Problem> {
+        let Some(checks) = &self.checks else {
+            return Err(Problem::new(Code::Unavailable, "the route's `auth` settings are invalid"));
+        };
         checks.check_address(context.client)?;
         remove_all(&mut head.headers, is_identity);
-        let mut identity = match checks.tokens.is_some() || checks.jwt.is_some() {
-            true => checks.check_bearer(head, &context).await?,
-            false if checks.forward.is_some() => Identity::new("forward", None),
-            false => Identity::default(),
+        let identity = if checks.tokens.is_some() || checks.jwt.is_some() {
+            checks.check_credential(head, context).await?
+        } else if checks.forward.is_some() {
+            Identity::new("forward")
+        } else {
+            Identity::default()
         };
-        if let Some(forward) = &checks.forward {
-            forward.check(head, &context, &mut identity).await?;
-        }
         identity.apply(&mut head.headers);
         Ok(identity)
     }
 
-    /// Closes the idle connections to the issuer and the authentication service.
+    /// Returns the check by an authentication service, if the route has one.
+    pub(crate) fn forward(&self) -> Option<&ForwardAuth> {
+        self.checks.as_ref()?.forward.as_ref()
+    }
+
+    /// Starts fetching the keys of the route's issuers, unless they are cached.
+    pub(crate) fn prefetch_keys(&self, caches: &KeyCaches, upstreams: &Upstreams) {
+        if let Some(jwt) = self.jwt() {
+            jwt.prefetch_keys(caches, upstreams);
+        }
+    }
+
+    /// Returns the route's issuers, with the state of their keys.
+    pub(crate) fn issuers(&self) -> Vec<IssuerStatus> {
+        self.jwt().map(JwtAuth::status).unwrap_or_default()
+    }
+
+    /// Closes the idle connections to the authentication service.
     pub(crate) fn sweep(&self) {
-        let Some(Checks { jwt, forward, .. }) = &self.checks else { return };
-        let remotes = jwt.iter().map(|it| &it.issuer).chain(forward.iter().map(|it| &it.service));
-        remotes.for_each(Remote::sweep);
+        if let Some(forward) = self.forward() {
+            forward.sweep();
+        }
+    }
+
+    fn jwt(&self) -> Option<&JwtAuth> {
+        self.checks.as_ref()?.jwt.as_ref()
     }
 }
 
 impl Checks {
+    fn new(spec: &AuthSpec) -> Option<Self> {
+        let networks = |list: &[String]| {
+            list.iter().map(|network| parse_network(network)).collect::<Option<_>>()
+        };
+        Some(Self {
+            allow: networks(&spec.allow)?,
+            deny: networks(&spec.deny)?,
+            tokens: spec.tokens.clone(),
+            jwt: spec.jwt.as_ref().map(JwtAuth::new).transpose().ok()?,
+            forward: spec.forward.as_ref().map(ForwardAuth::new).transpose().ok()?,
+        })
+    }
+
     fn check_address(&self, client: Option<IpAddr>) -> Result<(), Problem> {
         let is_admitted = |client: IpAddr| {
-            let is_in = |list: &[IpNet]| list.iter().any(|it| it.contains(&client.to_canonical()));
+            let client = client.to_canonical();
+            let is_in = |list: &[IpNet]| list.iter().any(|network| network.contains(&client));
             !is_in(&self.deny) && (self.allow.is_empty() || is_in(&self.allow))
         };
         match client.is_some_and(is_admitted) {
@@ -159,42 +162,52 @@ impl Checks {
         }
     }
 
-    async fn check_bearer(
+    /// Verifies the request's JWT or Quartet token. A cookie can only have a JWT.
+    async fn check_credential(
         &self,
         head: &mut Parts,
         context: &AuthContext<'_>,
     ) -> Result<Identity, Problem> {
-        let token = bearer_token(&head.headers)?;
-        if let Some(jwt) = &self.jwt
-            && (self.tokens.is_none() || jwt::is_jwt(token))
-        {
-            return jwt.verify(token, context.upstreams).await;
+        let cookie = self.jwt.as_ref().and_then(|jwt| jwt.cookie.as_deref());
+        let credential = credentials::find(&head.headers, cookie)?;
+        let (token, is_jwt) = match credential {
+            Credential::Cookie(token) => (token, true),
+            Credential::Bearer(token) => (token, self.tokens.is_none() || jwt::is_jwt(token)),
+        };
+        let jwt = self.jwt.as_ref().filter(|_| is_jwt);
+        let identity = match jwt {
+            Some(jwt) => jwt.verify(token, context).await?,
+            None => self.check_quartet_token(token, &head.method, context)?,
+        };
+        if let (Some(name), Credential::Bearer(token)) = (cookie, credential) {
+            let token = token.to_owned();
+            credentials::remove_unverified_cookie(&mut head.headers, name, &token);
         }
+        // An application could use a Quartet token for anything else that it permits.
+        if jwt.is_none() && !context.forwards_token {
+            head.headers.remove(AUTHORIZATION);
+        }
+        Ok(identity)
+    }
+
+    fn check_quartet_token(
+        &self,
+        token: &str,
+        method: &Method,
+        context: &AuthContext<'_>,
+    ) -> Result<Identity, Problem> {
         let Some(verifier) = context.tokens else {
             let detail = "the route requires a token, but this gateway has no auth.tokens_file";
             return Err(Problem::new(Code::Unavailable, detail));
         };
         let caller = verifier.verify(token, context.client)?;
-        let default = if head.method.is_safe() { Role::Read } else { Role::Write };
-        caller
-            .may(self.tokens.as_ref().and_then(|it| it.role).unwrap_or(default), context.route)?;
-        // An application could use the token for anything else that it permits.
-        if !context.forwards_token {
-            head.headers.remove(AUTHORIZATION);
+        let default_role = if method.is_safe() { Role::Read } else { Role::Write };
+        let role = self.tokens.as_ref().and_then(|tokens| tokens.role).unwrap_or(default_role);
+        caller.may(role, context.route)?;
+        let mut identity = Identity::new("token");
+        if let Some(name) = caller.name() {
+            identity.set_text(identity::SUBJECT, name);
         }
-        Ok(Identity::new("token", caller.name()))
-    }
-}
-
-/// Returns the token of the only `Authorization` header. The upstream could read a second one.
-fn bearer_token(headers: &HeaderMap) -> Result<&str, Problem> {
-    let mut lines = headers.get_all(AUTHORIZATION).iter();
-    let only = lines.next().filter(|_| lines.next().is_none());
-    match only.and_then(|line| line.to_str().ok()?.split_once(' ')) {
-        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Ok(token.trim()),
-        _ => {
-            let detail = "the route requires one `Authorization: Bearer TOKEN` header";
-            Err(Problem::new(Code::Unauthenticated, detail).with_header(WWW_AUTHENTICATE, "Bearer"))
-        }
+        Ok(identity)
     }
 }

@@ -1,36 +1,30 @@
-//! Validation of a route's body limit, stickiness, upstream TLS, health check and authentication.
+//! Validation of a route's body limit, stickiness, upstream TLS and health check.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use api::gateway::latest::{AuthSpec, HealthCheckSpec, RouteSpec, StickySpec, UpstreamTls};
+use api::gateway::latest::{HealthCheckSpec, RouteSpec, StickySpec, UpstreamTls};
 use api::gateway::{MAX_TIMEOUT_MS, Protocol};
 use http::HeaderName;
-use http::header::HOST;
 use rustls::pki_types::ServerName;
 
+use super::auth_settings;
 use super::registry::Features;
 use super::validation::{InvalidRoute, check_authority, header_name};
-use crate::message::headers::{is_gateway_managed, is_hop_by_hop};
-use crate::message::trusted_proxies::parse_network;
-use crate::route_auth::Remote;
 use crate::upstream::health_check::INTERVAL;
 use crate::upstream::pool::trust;
-
-const MAX_NETWORKS: usize = 1000;
-const MAX_COPIED_HEADERS: usize = 16;
 
 /// Whether a field is valid, its name, and what it must do.
 type Rule = (bool, &'static str, &'static str);
 
-fn require<const N: usize>(rules: [Rule; N]) -> Result<(), InvalidRoute> {
+pub(super) fn require<const N: usize>(rules: [Rule; N]) -> Result<(), InvalidRoute> {
     match rules.into_iter().find(|(holds, ..)| !holds) {
         Some((_, field, requirement)) => Err(InvalidRoute::Setting { field, requirement }),
         None => Ok(()),
     }
 }
 
-fn within(value: Option<u64>, range: RangeInclusive<u64>) -> bool {
+pub(super) fn within(value: Option<u64>, range: RangeInclusive<u64>) -> bool {
     value.is_none_or(|value| range.contains(&value))
 }
 
@@ -64,7 +58,7 @@ pub(super) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
     spec.sticky.as_ref().map_or(Ok(()), |sticky| check_sticky(sticky, spec))?;
     spec.tls.as_ref().map_or(Ok(()), |tls| check_tls(tls, spec))?;
     spec.health_check.as_ref().map_or(Ok(()), |health| check_health(health, spec))?;
-    spec.auth.as_ref().map_or(Ok(()), check_auth)
+    spec.auth.as_ref().map_or(Ok(()), auth_settings::check)
 }
 
 /// Validates what depends on the settings and the files of this gateway. A stored route stays in use on
@@ -182,53 +176,6 @@ fn check_health(health: &HealthCheckSpec, spec: &RouteSpec) -> Result<(), Invali
             !is_grpc || health.statuses.is_empty(),
             "health_check.statuses",
             "be omitted with `grpc_service`",
-        ),
-    ])
-}
-
-fn check_auth(auth: &AuthSpec) -> Result<(), InvalidRoute> {
-    const NETWORKS: &str = "list at most 1000 IP addresses and CIDR ranges, such as 10.0.0.0/8";
-    const URL: &str = "be an http or https URL without a user name";
-    let are_networks = |list: &[String]| {
-        list.len() <= MAX_NETWORKS && list.iter().all(|it| parse_network(it).is_some())
-    };
-    require([
-        (
-            *auth != AuthSpec::default(),
-            "auth",
-            "have `tokens`, `jwt`, `forward`, or an entry in `allow` or `deny`",
-        ),
-        (are_networks(&auth.allow), "auth.allow", NETWORKS),
-        (are_networks(&auth.deny), "auth.deny", NETWORKS),
-    ])?;
-    if let Some(jwt) = &auth.jwt {
-        require([
-            (Remote::parse(&jwt.jwks_url).is_ok(), "auth.jwt.jwks_url", URL),
-            (!jwt.issuer.is_empty(), "auth.jwt.issuer", "not be empty"),
-            (!jwt.audience.is_empty(), "auth.jwt.audience", "not be empty"),
-            (within(jwt.leeway_seconds, 0..=3_600), "auth.jwt.leeway_seconds", "be 0 to 3600"),
-            (within(jwt.refresh_seconds, 1..=86_400), "auth.jwt.refresh_seconds", "be 1 to 86400"),
-        ])?;
-    }
-    let Some(forward) = &auth.forward else { return Ok(()) };
-    for name in &forward.headers {
-        let field = "auth.forward.headers";
-        let parsed = header_name(field, name)?;
-        if parsed == HOST || is_hop_by_hop(&parsed) || is_gateway_managed(&parsed) {
-            return Err(InvalidRoute::ManagedHeader { field, name: name.clone() });
-        }
-    }
-    require([
-        (Remote::parse(&forward.url).is_ok(), "auth.forward.url", URL),
-        (
-            forward.headers.len() <= MAX_COPIED_HEADERS,
-            "auth.forward.headers",
-            "list at most 16 headers",
-        ),
-        (
-            within(forward.timeout_ms, 1..=MAX_TIMEOUT_MS),
-            "auth.forward.timeout_ms",
-            "be 1 to 120000",
         ),
     ])
 }

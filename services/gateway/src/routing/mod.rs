@@ -2,6 +2,7 @@
 //! ([`registry`]) and the [`routes_file`]. Routes from both pass [`validation`].
 
 mod application_settings;
+mod auth_settings;
 mod protection;
 pub(crate) mod registry;
 pub(crate) mod routes_file;

@@ -17,6 +17,7 @@ use resilience::system_random;
 
 use super::protection::Protection;
 use super::sticky::{Session, Stickiness};
+use crate::limits::auth_checks::AuthCheckLimit;
 use crate::limits::route_limits::RouteLimits;
 use crate::limits::shared_limits::{Demand, QuotaShare, ROUND_INTERVAL};
 use crate::message::rewrite::{HeaderMutations, replace_prefix};
@@ -121,6 +122,7 @@ pub(crate) struct Route {
     pub(crate) stickiness: Option<Stickiness>,
     pub(crate) failure_statuses: Option<Arc<[u16]>>,
     pub(crate) limits: Option<RouteLimits>,
+    pub(crate) auth_check_limit: Option<AuthCheckLimit>,
     pub(crate) calls: Arc<RequestSeries>,
     pub(crate) cors: Option<chassis::cors::Policy>,
     pub(crate) request_headers: HeaderMutations,
@@ -170,6 +172,7 @@ impl Route {
             stickiness: spec.sticky.as_ref().map(Stickiness::new),
             failure_statuses: spec.failure_statuses.as_deref().map(Arc::from),
             limits: RouteLimits::new(&spec.policy),
+            auth_check_limit: AuthCheckLimit::of_route(spec),
             calls: Arc::default(),
             cors: spec.cors.as_ref().map(crate::message::cors::policy),
             request_headers: HeaderMutations::new(&rewrite.request_headers),

@@ -19,6 +19,7 @@ use super::pager::Pager;
 use super::reachability::{self, ProbedUpstream};
 use super::traffic::{REQUESTS, SERVER_ERRORS};
 use super::{redact, upstreams};
+use crate::route_auth::IssuerStatus;
 use crate::routing::registry::Documents;
 use crate::routing::table::{Route, route_upstream};
 use crate::rpc::builtin::Builtin;
@@ -100,12 +101,39 @@ pub(super) async fn detail(
         }
         p.quiet { "Other settings have their defaults. Header values are hidden." }
     };
+    let issuers = route.auth.as_ref().map(|auth| auth.issuers()).unwrap_or_default();
     let main = html! {
         h1 { "Route " (name) }
         (live("definition", "Definition", &definition))
+        @if !issuers.is_empty() { (live("issuers", "Token issuers", &issuer_table(&issuers))) }
         @if spec.redirect.is_none() { (live("endpoints", "Endpoints", &upstreams::endpoints(&probed))) }
     };
     Ok(render_page(&format!("Routes: {name}"), &flash, &main))
+}
+
+/// Renders the state of each issuer's keys on this gateway.
+fn issuer_table(issuers: &[IssuerStatus]) -> Markup {
+    html! {
+        table {
+            thead { tr { th { "Issuer" } th { "State" } th.number { "Keys" } th.number { "Age" } th { "Last error" } } }
+            tbody {
+                @for issuer in issuers {
+                    @let status = &issuer.keys;
+                    tr {
+                        td { code.data { (issuer.issuer) } }
+                        td {
+                            @if status.keys == 0 { (format::badge(Tone::Bad, "no keys")) }
+                            @else if status.error.is_some() { (format::badge(Tone::Warning, "refresh failed")) }
+                            @else { (format::badge(Tone::Good, "current")) }
+                        }
+                        td.number { (status.keys) }
+                        td.number { (format::maybe(status.age, |age| format::seconds(age.as_secs_f64()))) }
+                        td.wide { (status.error.as_deref().unwrap_or("–")) }
+                    }
+                }
+            }
+        }
+    }
 }
 
 /// Renders one table row for each value below `path`, under its name in the API.
@@ -116,6 +144,10 @@ fn setting_rows(path: &str, value: &Value) -> Markup {
         _ if matches!(path, ".auth.tokens" | ".sticky") && *value == json!({}) => value.to_string(),
         Value::Object(settings) => {
             return html! { @for (name, value) in settings { (setting_rows(&format!("{path}.{name}"), value)) } };
+        }
+        // Each issuer has a URL to redact.
+        Value::Array(issuers) if path == ".auth.jwt.additional_issuers" => {
+            return html! { @for (index, issuer) in issuers.iter().enumerate() { (setting_rows(&format!("{path}[{index}]"), issuer)) } };
         }
         _ if is_header => redact::HIDDEN.to_owned(),
         Value::String(url) if path.ends_with("url") => redact::url(url),

@@ -9,10 +9,13 @@ use chassis::clock::Clock;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as P256, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};
-use testkit::eventually;
+use testkit::{VirtualTime, eventually};
+use tokio::sync::Notify;
 
+use crate::support::backend::response;
 use crate::support::proxy::{Proxy, route};
-use crate::support::{Backend, Reply};
+use crate::support::raw::{RawClient, get};
+use crate::support::{Backend, Reply, http, http2, replace_file};
 
 struct Key {
     id: &'static str,
@@ -53,39 +56,95 @@ fn now() -> u64 {
     Clock::system().unix_ms() / 1000
 }
 
-struct Setup {
-    proxy: Proxy,
-    app: Backend,
-    issuer: Backend,
+/// A server with a JWKS of one key.
+struct Issuer {
+    server: Backend,
     /// `None` makes the issuer fail.
     published: Arc<Mutex<Option<Value>>>,
+    /// If set, a fetch reads the published key at once, and then waits for a notification.
+    gate: Arc<Mutex<Option<Arc<Notify>>>>,
 }
 
-impl Setup {
+impl Issuer {
     async fn start(key: Option<&Key>) -> Self {
         let published = Arc::new(Mutex::new(key.map(Key::jwk)));
-        let current = Arc::clone(&published);
-        let issuer = Backend::start(move |_| match &*current.lock().unwrap() {
-            Some(key) => {
-                Reply::ok(&format!("\u{feff}{}", json!({ "keys": [{ "kty": "unknown" }, key] })))
+        let gate = Arc::new(Mutex::new(None));
+        let current_key = Arc::clone(&published);
+        let current_gate = Arc::clone(&gate);
+        let server = Backend::start(move |_| {
+            let Some(key) = current_key.lock().unwrap().clone() else {
+                return Reply::status("500 Internal Server Error", "");
+            };
+            let jwks = format!("\u{feff}{}", json!({ "keys": [{ "kty": "unknown" }, key] }));
+            match current_gate.lock().unwrap().take() {
+                Some(gate) => Reply::Chunks(vec![(response("200 OK", &jwks), gate)]),
+                None => Reply::ok(&jwks),
             }
-            None => Reply::status("500 Internal Server Error", ""),
         })
         .await;
-        let (app, url) = (Backend::always("ok").await, &issuer.url);
-        let auth = format!(
-            "auth.jwt = {{ jwks_url = '{url}/keys', issuer = 'issuer', audience = 'shop' }}"
-        );
-        Self { proxy: Proxy::start(&route("app", "/", &app, &auth)).await, app, issuer, published }
+        Self { server, published, gate }
     }
 
     fn publish(&self, key: Option<&Key>) {
         *self.published.lock().unwrap() = key.map(Key::jwk);
     }
 
-    async fn status(&self, token: &str) -> u16 {
-        self.proxy.status("/a", &format!("authorization: bearer {token}\r\n")).await
+    /// Delays the response to the next fetch until the result is notified.
+    fn stall_next_fetch(&self) -> Arc<Notify> {
+        Arc::clone(self.gate.lock().unwrap().insert(Arc::default()))
     }
+
+    fn fetches(&self) -> usize {
+        self.server.received().len()
+    }
+
+    async fn wait_for_fetches(&self, count: usize) {
+        eventually("the gateway fetches the keys", async || {
+            (self.fetches() >= count).then_some(())
+        })
+        .await;
+    }
+
+    /// Returns a route to `app` for this issuer's tokens, with further lines of `auth.jwt`.
+    fn route(&self, name: &str, app: &Backend, settings: &str) -> String {
+        let url = &self.server.url;
+        let jwt = format!(
+            "[routes.{name}.auth.jwt]\njwks_url = '{url}/keys'\nissuer = 'issuer'\n\
+             audience = 'shop'\n{settings}"
+        );
+        route(name, &format!("/{name}"), app, &jwt)
+    }
+}
+
+struct Setup {
+    proxy: Proxy,
+    app: Backend,
+    issuer: Issuer,
+}
+
+impl Setup {
+    async fn start(key: Option<&Key>) -> Self {
+        Self::start_with(key, "").await
+    }
+
+    async fn start_with(key: Option<&Key>, settings: &str) -> Self {
+        let issuer = Issuer::start(key).await;
+        let app = Backend::always("ok").await;
+        let proxy = Proxy::start(&issuer.route("a", &app, settings)).await;
+        Self { proxy, app, issuer }
+    }
+
+    fn publish(&self, key: Option<&Key>) {
+        self.issuer.publish(key);
+    }
+
+    async fn status(&self, token: &str) -> u16 {
+        self.proxy.status("/a", &bearer(token)).await
+    }
+}
+
+fn bearer(token: &str) -> String {
+    format!("authorization: bearer {token}\r\n")
 }
 
 #[tokio::test]
@@ -127,10 +186,10 @@ async fn rotation_takes_effect_at_first_token_and_unknown_keys_share_one_fetch()
     assert_eq!((setup.status(&old.token()).await, setup.status(&old.token()).await), (200, 200));
     setup.publish(Some(&new));
     assert_eq!(setup.status(&new.token()).await, 200);
-    assert_eq!(setup.issuer.received().len(), 2);
+    assert_eq!(setup.issuer.fetches(), 2);
     let token = old.token();
     let statuses = futures_util::future::join_all((0..20).map(|_| setup.status(&token))).await;
-    assert_eq!((statuses, setup.issuer.received().len()), (vec![401; 20], 3));
+    assert_eq!((statuses, setup.issuer.fetches()), (vec![401; 20], 3));
 }
 
 #[tokio::test]
@@ -155,5 +214,198 @@ async fn withdrawn_key_is_rejected_after_refresh() {
     assert_eq!(setup.status(&key.token()).await, 200);
     setup.publish(Some(&Key::new("two")));
     tokio::time::advance(Duration::from_secs(301)).await;
+    // No request triggers the refresh.
+    setup.issuer.wait_for_fetches(2).await;
+    let metric = format!("{{url=\"{}/keys\",outcome=\"ok\"}} 2", setup.issuer.server.url);
+    eventually("the refresh ends", async || setup.proxy.metrics().await.find(&metric)).await;
     assert_eq!(setup.status(&key.token()).await, 401);
+}
+
+#[tokio::test]
+async fn routes_share_one_fetch_that_starts_without_request() {
+    let key = Key::new("one");
+    let issuer = Issuer::start(Some(&key)).await;
+    let app = Backend::always("ok").await;
+    let proxy = Proxy::start(&(issuer.route("a", &app, "") + &issuer.route("b", &app, ""))).await;
+    issuer.wait_for_fetches(1).await;
+    for path in ["/a", "/b"] {
+        assert_eq!(proxy.status(path, &bearer(&key.token())).await, 200);
+    }
+    assert_eq!(issuer.fetches(), 1);
+}
+
+#[tokio::test]
+async fn token_of_cached_key_does_not_wait_for_stalled_refresh() {
+    let key = Key::new("one");
+    let setup = Setup::start(Some(&key)).await;
+    assert_eq!(setup.status(&key.token()).await, 200);
+    let _gate = setup.issuer.stall_next_fetch();
+    tokio::time::advance(Duration::from_secs(301)).await;
+    setup.issuer.wait_for_fetches(2).await;
+    assert_eq!(VirtualTime::frozen(setup.status(&key.token())).await, 200);
+    let metrics = setup.proxy.metrics().await;
+    assert!(!metrics.contains("/keys\",outcome=\"error\""), "the fetch has timed out: {metrics}");
+}
+
+#[tokio::test]
+async fn client_that_disconnects_does_not_cancel_fetch() {
+    let setup = Setup::start(Some(&Key::new("old"))).await;
+    setup.issuer.wait_for_fetches(1).await;
+    let new = Key::new("new");
+    setup.publish(Some(&new));
+    let gate = setup.issuer.stall_next_fetch();
+    let mut first = RawClient::connect(&setup.proxy.gateway.url).await;
+    first.send(get("/a", &bearer(&new.token()))).await;
+    setup.issuer.wait_for_fetches(2).await;
+    drop(first);
+    let has_left = async || setup.proxy.metrics().await.find("route=\"a\",outcome=\"left\"");
+    eventually("the gateway drops the first request", has_left).await;
+    gate.notify_one();
+    assert_eq!(setup.status(&new.token()).await, 200);
+    assert_eq!(setup.issuer.fetches(), 2);
+}
+
+#[tokio::test]
+async fn key_published_during_cooldown_is_accepted() {
+    let setup = Setup::start(Some(&Key::new("old"))).await;
+    assert_eq!(setup.status(&Key::new("forged").token()).await, 401);
+    let new = Key::new("new");
+    setup.publish(Some(&new));
+    assert_eq!(setup.status(&new.token()).await, 200);
+}
+
+#[tokio::test]
+async fn key_published_during_fetch_is_accepted() {
+    let issuer = Issuer::start(Some(&Key::new("old"))).await;
+    let app = Backend::always("ok").await;
+    let gate = issuer.stall_next_fetch();
+    let proxy = Proxy::start(&issuer.route("a", &app, "")).await;
+    issuer.wait_for_fetches(1).await;
+    let new = Key::new("new");
+    issuer.publish(Some(&new));
+    let mut client = RawClient::connect(&proxy.gateway.url).await;
+    client.send(get("/a", &bearer(&new.token()))).await;
+    // The gateway reads the request above before it responds to a later connection.
+    assert_eq!(proxy.status("/a", "").await, 401);
+    gate.notify_one();
+    assert!(client.read_head().await.starts_with("HTTP/1.1 200"));
+}
+
+#[tokio::test]
+async fn changed_route_keeps_keys_while_issuer_fails() {
+    let key = Key::new("one");
+    let setup = Setup::start(Some(&key)).await;
+    assert_eq!(setup.status(&key.token()).await, 200);
+    setup.publish(None);
+    let routes = setup.issuer.route("a", &setup.app, "additional_audiences = ['mobile']");
+    replace_file(&setup.proxy.routes_file(), &routes);
+    let token = key.sign("ES256", &json!({ "aud": "mobile" }));
+    eventually("the route changes", async || (setup.status(&token).await == 200).then_some(()))
+        .await;
+}
+
+#[tokio::test]
+async fn each_issuer_has_own_keys_and_audiences() {
+    let [main_key, staff_key, partner_key] = ["main", "staff", "partner"].map(Key::new);
+    let staff = Issuer::start(Some(&staff_key)).await;
+    let partner = Issuer::start(Some(&partner_key)).await;
+    let down = Issuer::start(None).await;
+    let settings = format!(
+        "additional_audiences = ['mobile']\nadditional_issuers = [\n\
+         {{ issuer = 'staff', jwks_url = '{}?key=hidden-query' }},\n\
+         {{ issuer = 'partner', jwks_url = '{}', audiences = ['orders'] }},\n\
+         {{ issuer = 'down', jwks_url = '{}' }}]",
+        staff.server.url, partner.server.url, down.server.url
+    );
+    let setup = Setup::start_with(Some(&main_key), &settings).await;
+    for (key, issuer, audience, expected) in [
+        (&main_key, "issuer", "mobile", 200),
+        (&main_key, "issuer", "orders", 401),
+        (&staff_key, "staff", "shop", 200),
+        (&staff_key, "issuer", "shop", 401),
+        (&main_key, "staff", "shop", 401),
+        (&main_key, "down", "shop", 503),
+        (&partner_key, "partner", "shop", 401),
+        (&partner_key, "partner", "orders", 200),
+    ] {
+        let token = key.sign("ES256", &json!({ "iss": issuer, "aud": audience }));
+        assert_eq!(setup.status(&token).await, expected, "{} {issuer} {audience}", key.id);
+    }
+    let received = setup.app.received();
+    let issuers = received.iter().flat_map(|request| request.header("x-quartet-auth-issuer"));
+    assert_eq!(issuers.collect::<Vec<_>>(), ["issuer", "staff", "partner"]);
+
+    let page = http().get(setup.proxy.url("/ui/routes/a")).send().await.unwrap();
+    let page = page.text().await.unwrap();
+    for text in ["additional_issuers[1].audiences", "no keys", "the server returned 500"] {
+        assert!(page.contains(text), "{text}: {page}");
+    }
+    assert!(!page.contains("hidden-query"), "{page}");
+}
+
+#[tokio::test]
+async fn client_id_replaces_audience_only_in_cognito_access_token() {
+    let key = Key::new("one");
+    let setup = Setup::start(Some(&key)).await;
+    for (claims, expected) in [
+        (json!({ "aud": null, "client_id": "shop", "token_use": "access" }), 200),
+        (json!({ "aud": "shop", "token_use": "id" }), 200),
+        (json!({ "aud": null, "client_id": "other", "token_use": "access" }), 401),
+        (json!({ "aud": "other", "client_id": "shop", "token_use": "access" }), 401),
+        (json!({ "aud": [], "client_id": "shop", "token_use": "access" }), 401),
+        (json!({ "aud": null, "client_id": "shop" }), 401),
+        (json!({ "aud": null, "token_use": "access" }), 401),
+    ] {
+        assert_eq!(setup.status(&key.sign("ES256", &claims)).await, expected, "{claims}");
+    }
+}
+
+#[tokio::test]
+async fn cookie_has_token_only_if_configured_and_unambiguous() {
+    let key = Key::new("one");
+    let token = key.token();
+    let expired = key.sign("ES256", &json!({ "exp": 1 }));
+    let cookie = format!("cookie: theme=dünn; id={token}\r\n");
+    assert_eq!(Setup::start(Some(&key)).await.proxy.status("/a", &cookie).await, 401);
+
+    let setup = Setup::start_with(Some(&key), "cookie = 'id'").await;
+    for (headers, expected) in [
+        (cookie.clone(), 200),
+        (format!("cookie: id=\"{token}\"\r\ncookie: id={token}\r\n"), 200),
+        (format!("cookie: id={expired}\r\n"), 401),
+        (format!("cookie: xid={token}\r\n"), 401),
+        (format!("cookie: id={token}; id=other\r\n"), 401),
+        (bearer(&expired) + &cookie, 401),
+        (bearer(&token) + "cookie: id=unverified; theme=dark\r\n", 200),
+    ] {
+        assert_eq!(setup.proxy.status("/a", &headers).await, expected, "{headers}");
+    }
+    let received = setup.app.received();
+    assert_eq!(received[0].header("cookie"), [format!("theme=dünn; id={token}")]);
+    assert_eq!(received[2].header("cookie"), ["theme=dark"]);
+}
+
+#[tokio::test]
+async fn token_of_8_kib_leaves_room_in_16_kib_of_upstream_headers() {
+    let key = Key::new("one");
+    let token = key.sign("ES256", &json!({ "groups": "g".repeat(6 * 1024) }));
+    assert!(token.len() > 8 * 1024);
+    let setup = Setup::start_with(Some(&key), "cookie = 'id'").await;
+    for client in [http(), http2()] {
+        let request = || client.get(setup.proxy.url("/a"));
+        for request in
+            [request().bearer_auth(&token), request().header("cookie", format!("id={token}"))]
+        {
+            assert_eq!(request.send().await.unwrap().status(), 200);
+            let received = setup.app.received().pop().unwrap();
+            assert!(received.head.contains(&token));
+            assert!(received.head.len() < 10 * 1024, "{}", received.head.len());
+            assert_eq!(received.header("x-quartet-auth-subject"), ["%C3%A5da%201"]);
+        }
+    }
+
+    let setup = Setup::start_with(Some(&key), "max_claims_bytes = 16384").await;
+    assert_eq!(setup.status(&token).await, 200);
+    let payload = token.split('.').nth(1).unwrap();
+    assert_eq!(setup.app.only_request().header("x-quartet-auth-claims"), [payload]);
 }

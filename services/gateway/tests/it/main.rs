@@ -22,6 +22,7 @@ mod discovery;
 mod drain;
 mod error_causes;
 mod failover;
+mod forward_auth;
 mod framing;
 mod grpc;
 mod headers;

@@ -20,7 +20,7 @@ pub struct AuthSpec {
     /// Accept bearer tokens from the gateway's `auth.tokens_file`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tokens: Option<TokenAuthSpec>,
-    /// Accept JSON Web Tokens as bearer tokens.
+    /// Accept JSON Web Tokens, as bearer tokens or in a cookie.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jwt: Option<JwtAuthSpec>,
     /// Delegate the decision to an authentication service.
@@ -48,14 +48,43 @@ pub struct JwtAuthSpec {
     pub jwks_url: String,
     /// Required value of `iss`.
     pub issuer: String,
-    /// A value that `aud` must contain.
+    /// A value that `aud` must contain. For an access token of Amazon Cognito, which has no `aud`, it is
+    /// the required value of `client_id`.
     pub audience: String,
+    /// Further values that are accepted in place of `audience`. At most 16.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub additional_audiences: Vec<String>,
+    /// Further issuers, each with its own keys. At most 16.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub additional_issuers: Vec<JwtIssuerSpec>,
+    /// Name of a cookie that has the token if the request has no `Authorization` header. Default: none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cookie: Option<String>,
+    /// Size limit of `x-quartet-auth-claims`: 0 to 65,536. The upstream receives a larger payload only in
+    /// the token. Default: 6,144.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_claims_bytes: Option<u64>,
     /// Tolerated clock difference for `exp` and `nbf`: 0 to 3,600. Default: 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leeway_seconds: Option<u64>,
-    /// Age at which the keys are fetched again: 1 to 86,400. Default: 300.
+    /// Interval between fetches of the keys: 1 to 86,400. Default: 300.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refresh_seconds: Option<u64>,
+}
+
+/// A further issuer whose tokens a route accepts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct JwtIssuerSpec {
+    /// URL of the issuer's public keys.
+    pub jwks_url: String,
+    /// Value of `iss` in the issuer's tokens.
+    pub issuer: String,
+    /// The only audiences to accept from this issuer: 1 to 16. Default: the route's `audience` and
+    /// `additional_audiences`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audiences: Option<Vec<String>>,
 }
 
 /// Sends the headers of each request to an authentication service. A 2xx admits the request, and the
@@ -69,6 +98,10 @@ pub struct ForwardAuthSpec {
     /// Headers of a 2xx that the upstream receives, such as `x-user`. At most 16.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub headers: Vec<String>,
+    /// Names of the cookies of a 2xx that the client receives. A name may end in `*`. At most 16.
+    /// Default: all cookies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cookies: Option<Vec<String>>,
     /// Timeout of the check: 1 to 120,000. Default: 5,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,

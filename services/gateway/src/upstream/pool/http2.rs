@@ -35,6 +35,9 @@ pub(crate) const MAX_CONNECTIONS: usize = 16;
 const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The flow control window of a response, which is all that a paused download holds.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+/// Size limit of a response's headers, as over HTTP/1. hyper's default of 16 KiB is too low for
+/// cookies that contain tokens.
+const MAX_RESPONSE_HEAD_BYTES: u32 = 128 * 1024;
 /// The number of streams that an exclusive one counts as.
 const EXCLUSIVE_STREAMS: usize = 1 << 20;
 /// A younger connection is not replaced after a timeout.
@@ -86,6 +89,7 @@ impl SharedConnection {
         let (sender, mut connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(i32::MAX.cast_unsigned())
+            .max_header_list_size(MAX_RESPONSE_HEAD_BYTES)
             // Zero marks that the endpoint's `SETTINGS` have not arrived.
             .initial_max_send_streams(0)
             .handshake(pool.dial().await?)

@@ -200,6 +200,11 @@ impl Pool {
         self.inner.permits.available_permits() == 0
     }
 
+    /// Returns the tracker and the shutdown signal for background work on this pool.
+    pub(crate) fn tasks(&self) -> &Tasks {
+        &self.inner.tasks
+    }
+
     pub(crate) fn stats(&self) -> PoolStats {
         PoolStats {
             open: self.inner.open.load(Relaxed),

@@ -56,6 +56,10 @@ impl Proxy {
         http().get(self.url("/metrics")).send().await.unwrap().text().await.unwrap()
     }
 
+    pub(crate) fn routes_file(&self) -> PathBuf {
+        self.directory.path().join("routes.toml")
+    }
+
     pub(crate) fn log_file(&self) -> PathBuf {
         self.directory.path().join("access.log")
     }
