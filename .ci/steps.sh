@@ -59,6 +59,8 @@ step full consul "programs go haproxy nginx unbound" "All Consul clients, and th
 step full patroni "programs postgresql" "A PostgreSQL failover under Patroni, through etcd's API" scripts/test-patroni
 step full proxy "programs nginx npm git openssl" "Applications behind the gateway, compared with nginx and direct calls" \
     scripts/test-proxy
+step full oauth2-proxy "programs npm openssl" "Logins with oauth2-proxy, behind the gateway and behind Traefik" \
+    scripts/test-oauth2-proxy
 step full tutorial "programs openssl" "The tutorial as written, with the client crate as a Git dependency" \
     scripts/test-docs --literal docs/tutorial.md
 step full upgrade programs "Rolling upgrades from the latest release" scripts/test-upgrade
