@@ -458,7 +458,7 @@ fn parse_json(text: &[u8]) -> Result<Value, String> {
 
 /// Decodes a document that a newer version may have stored. The error names the invalid field.
 fn decode<T: Document>(json: Value) -> Result<WithUnknownFields<T>, String> {
-    let document = WithUnknownFields::from_value(json).map_err(|error| error.to_string())?;
+    let document = WithUnknownFields::<T>::from_value(json).map_err(|error| error.to_string())?;
     for field in document.unknown_fields() {
         let mut parents = field.parents();
         if parents.next().is_some_and(|object| T::STRICT_OBJECTS.contains(&object)) {
