@@ -72,7 +72,7 @@ struct HostedGroup {
     raft: Box<Raft>,
     /// This group's key in `timers`.
     deadline_ms: Option<u64>,
-    /// The members that this group has registered with the failure detector.
+    /// The nodes that this group has registered with the failure detector.
     watched: NodeSet,
 }
 
@@ -107,7 +107,7 @@ impl Multi {
         self.groups
             .insert(group, HostedGroup { raft, deadline_ms: None, watched: NodeSet::default() });
         self.touched.insert(group);
-        self.watch_members(group);
+        self.watch_peers(group);
     }
 
     /// Removes a group and returns it.
@@ -213,9 +213,19 @@ impl Multi {
     fn flush_group(&mut self, group: GroupId, output: &mut Output) {
         let Some(hosted) = self.groups.get_mut(&group) else { return };
         hosted.raft.flush(&mut self.scratch);
-        // A late message may have made the group follow a node that has already timed out. The
-        // failure detector will not report that node again, and a follower with a leader rejects
-        // votes.
+        if self.scratch.iter().any(changes_peers) {
+            self.watch_peers(group);
+        }
+        self.drop_silent_leader(group);
+        self.schedule_timer(group);
+        let effects = self.scratch.drain(..).map(|effect| GroupEffect { group, effect });
+        output.effects.extend(effects);
+    }
+
+    /// A late message may have made the group follow a node that has already timed out. The failure
+    /// detector will not report that node again, and a follower with a leader rejects votes.
+    fn drop_silent_leader(&mut self, group: GroupId) {
+        let Some(hosted) = self.groups.get_mut(&group) else { return };
         if let Some(leader) = hosted.raft.leader()
             && leader != self.config.node
             && !self.liveness.is_heard(leader)
@@ -223,29 +233,38 @@ impl Multi {
         {
             hosted.raft.handle_node_silent(leader);
             hosted.raft.flush(&mut self.scratch);
-        }
-        let deadline_ms = hosted.raft.deadline_ms();
-        if hosted.deadline_ms != deadline_ms {
-            if let Some(old) = std::mem::replace(&mut hosted.deadline_ms, deadline_ms) {
-                self.timers.remove(&(old, group));
-            }
-            self.timers.extend(deadline_ms.map(|deadline_ms| (deadline_ms, group)));
-        }
-        let membership_changed =
-            self.scratch.iter().any(|effect| matches!(effect, Effect::Membership { .. }));
-        let effects = self.scratch.drain(..).map(|effect| GroupEffect { group, effect });
-        output.effects.extend(effects);
-        if membership_changed {
-            self.watch_members(group);
+            self.watch_peers(group);
         }
     }
 
-    /// Registers the group's current members with the failure detector.
-    fn watch_members(&mut self, group: GroupId) {
+    fn schedule_timer(&mut self, group: GroupId) {
         let Some(hosted) = self.groups.get_mut(&group) else { return };
-        let mut members = hosted.raft.status().membership.members();
-        members.remove(&self.config.node);
-        for node in members.difference(&hosted.watched) {
+        let deadline_ms = hosted.raft.deadline_ms();
+        if hosted.deadline_ms == deadline_ms {
+            return;
+        }
+        if let Some(previous_ms) = hosted.deadline_ms {
+            self.timers.remove(&(previous_ms, group));
+        }
+        if let Some(deadline_ms) = deadline_ms {
+            self.timers.insert((deadline_ms, group));
+        }
+        hosted.deadline_ms = deadline_ms;
+    }
+
+    /// Registers the group's members and its leader with the failure detector.
+    ///
+    /// A leader that removes itself is no member from the moment a follower appends that entry, but
+    /// it leads until the entry is committed (§6). A follower that stopped watching it would
+    /// campaign, and could depose it before it learns the outcome of its own removal.
+    fn watch_peers(&mut self, group: GroupId) {
+        let Some(hosted) = self.groups.get_mut(&group) else { return };
+        let mut peers = hosted.raft.membership().members();
+        if let Some(leader) = hosted.raft.leader() {
+            peers.insert(leader);
+        }
+        peers.remove(&self.config.node);
+        for node in peers.difference(&hosted.watched) {
             self.liveness.retain(*node, self.now_ms);
             // A former member may have changed state while the group did not track it.
             if mutants::is(Mutant::UnreachableKept) {
@@ -257,10 +276,10 @@ impl Multi {
             }
             self.touched.insert(group);
         }
-        for node in hosted.watched.difference(&members) {
+        for node in hosted.watched.difference(&peers) {
             self.liveness.release(*node);
         }
-        hosted.watched = members;
+        hosted.watched = peers;
     }
 
     fn apply_changes(&mut self, changes: Vec<Change>) {
@@ -279,4 +298,9 @@ impl Multi {
             }
         }
     }
+}
+
+/// Returns true if the effect can change the set of nodes that its group watches.
+fn changes_peers(effect: &Effect) -> bool {
+    matches!(effect, Effect::Membership { .. } | Effect::Leader { .. })
 }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::effect::ReadId;
+use crate::effect::{ReadId, Ticket};
 use crate::ids::{Index, Term};
-use crate::membership::Membership;
+use crate::membership::{self, Membership};
 use crate::message::{Append, StepDown};
 use crate::raft::{Config, Restored, RoleName};
 
@@ -14,10 +14,16 @@ const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const HEARTBEAT_MS: u64 = 100;
 const ELECTION_MS: u64 = 500;
 
-/// A cluster with a lossless network and instant disks. Dead nodes get no inputs.
+/// A cluster with a lossless network and instant disks, unless a test changes that. Dead nodes get
+/// no inputs.
 struct Cluster {
     nodes: BTreeMap<NodeId, Multi>,
     dead: BTreeSet<NodeId>,
+    /// The nodes whose Raft messages are lost. Their heartbeats still arrive.
+    muted: BTreeSet<NodeId>,
+    /// Returns true for a replica whose disk is stalled.
+    is_disk_stalled: fn(&Raft) -> bool,
+    stalled_writes: Vec<(NodeId, Ticket)>,
     now_ms: u64,
     effects: Vec<(NodeId, Effect)>,
     messages: usize,
@@ -43,6 +49,9 @@ impl Cluster {
         Self {
             nodes: (1..=size).map(node).collect(),
             dead: BTreeSet::new(),
+            muted: BTreeSet::new(),
+            is_disk_stalled: |_| false,
+            stalled_writes: Vec::new(),
             now_ms: 0,
             effects: Vec::new(),
             messages: 0,
@@ -78,8 +87,13 @@ impl Cluster {
         match &effect {
             Effect::Persist(persist) => {
                 let raft = self.nodes.get_mut(&from).unwrap().touch(group).unwrap();
-                raft.handle_persisted(persist.ticket);
+                if (self.is_disk_stalled)(raft) {
+                    self.stalled_writes.push((from, persist.ticket));
+                } else {
+                    raft.handle_persisted(persist.ticket);
+                }
             }
+            Effect::Send { .. } if self.muted.contains(&from) => {}
             Effect::Send { to, message } if !self.dead.contains(to) => {
                 self.messages += 1;
                 self.nodes.get_mut(to).unwrap().receive(from, group, message.clone());
@@ -118,6 +132,35 @@ impl Cluster {
         let first = raft.propose(vec![Bytes::from_static(payload)]).unwrap().first;
         self.settle();
         first
+    }
+
+    /// Lets the leader remove itself, up to the point at which the followers have appended the
+    /// membership without it. Their disks then stall, so the entry is not committed. Returns the
+    /// leader.
+    fn start_removing_leader(&mut self) -> NodeId {
+        self.run(3 * ELECTION_MS);
+        let leader = self.leader().expect("a leader is elected");
+        self.is_disk_stalled = |raft| !raft.is_leader() && raft.membership().members().len() == 2;
+        let raft = self.nodes.get_mut(&leader).unwrap().touch(GROUP).unwrap();
+        raft.change(&[membership::Change::Remove { node: leader }]).unwrap();
+        self.settle();
+        for node in NODES {
+            assert!(!self.raft(node).membership().is_member(leader), "{node} has the entry");
+        }
+        assert!(self.raft(leader).commit() < self.raft(leader).status().membership_index);
+        leader
+    }
+
+    fn resume_disks(&mut self) {
+        self.is_disk_stalled = |_| false;
+        for (node, ticket) in std::mem::take(&mut self.stalled_writes) {
+            self.nodes.get_mut(&node).unwrap().touch(GROUP).unwrap().handle_persisted(ticket);
+        }
+        self.settle();
+    }
+
+    fn watches(&self, node: NodeId, peer: NodeId) -> bool {
+        self.nodes[&node].peers().any(|(watched, _)| watched == peer)
     }
 
     fn read(&mut self, node: NodeId) -> Option<Index> {
@@ -266,6 +309,56 @@ fn removing_leader_group_notifies_followers() {
     cluster.dead.insert(leader);
     cluster.run(3 * ELECTION_MS);
     assert!(cluster.leader().is_some_and(|successor| successor != leader));
+}
+
+#[test]
+fn leader_that_removes_itself_is_followed_until_removal_is_committed() {
+    let mut cluster = Cluster::of(3, 1);
+    let removed = cluster.start_removing_leader();
+    let term = cluster.raft(removed).term();
+    let followers: Vec<NodeId> = NODES.into_iter().filter(|node| *node != removed).collect();
+    for follower in &followers {
+        // Any input makes a follower check that its leader is alive.
+        cluster.nodes.get_mut(follower).unwrap().touch(GROUP);
+    }
+    cluster.run(ELECTION_MS - HEARTBEAT_MS);
+    for follower in &followers {
+        assert_eq!(cluster.raft(*follower).leader(), Some(removed));
+        assert_eq!(cluster.raft(*follower).term(), term);
+    }
+
+    cluster.resume_disks();
+    let status = cluster.raft(removed).status();
+    assert_eq!(status.commit, status.membership_index, "the removed leader knows the outcome");
+    let successor = cluster.leader().expect("the leadership is transferred without a timeout");
+    assert!(followers.contains(&successor));
+    for follower in followers {
+        assert!(!cluster.watches(follower, removed));
+    }
+}
+
+#[test]
+fn leader_that_crashes_while_removing_itself_is_replaced() {
+    let mut cluster = Cluster::of(3, 1);
+    let removed = cluster.start_removing_leader();
+    cluster.dead.insert(removed);
+    cluster.nodes.remove(&removed);
+    cluster.resume_disks();
+    cluster.nodes.values_mut().for_each(|survivor| survivor.handle_refused(removed));
+    cluster.run(ELECTION_MS / 2);
+    assert!(cluster.leader().is_some());
+}
+
+#[test]
+fn removed_leader_is_replaced_although_its_last_messages_are_lost() {
+    // The second group keeps the heartbeats of the removed leader's node coming.
+    let mut cluster = Cluster::of(3, 2);
+    let removed = cluster.start_removing_leader();
+    cluster.muted.insert(removed);
+    cluster.resume_disks();
+    assert_eq!(cluster.leader(), None, "the leader has retired");
+    cluster.run(3 * ELECTION_MS);
+    assert!(cluster.leader().is_some_and(|successor| successor != removed));
 }
 
 #[test]

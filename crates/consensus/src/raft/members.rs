@@ -209,6 +209,22 @@ impl Raft {
         }
     }
 
+    /// Returns true if this node follows a leader that is not a voter in its newest membership.
+    pub(super) fn follows_non_voter(&self) -> bool {
+        let leader = self.leader.filter(|_| !self.is_leader());
+        leader.is_some_and(|leader| !self.membership().is_voter(leader))
+    }
+
+    /// Limits the time for which a follower waits for a removed leader to [retire](Self::retire).
+    ///
+    /// The messages of the retirement can be lost. The failure detector does not notice that while
+    /// the node is alive, and unlike other former leaders, a removed one never campaigns.
+    pub(super) fn arm_retirement_timeout(&mut self) {
+        if self.deadline_ms.is_none() && self.follows_non_voter() {
+            self.arm_election();
+        }
+    }
+
     /// Steps down after this leader's removal is committed (§6). It first sends the commit index to
     /// the followers, and TimeoutNow to the most up-to-date voter.
     fn retire(&mut self) {

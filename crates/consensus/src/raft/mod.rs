@@ -225,6 +225,7 @@ impl Raft {
         self.deadline_ms = None;
         match &self.role {
             Role::Leader(_) => self.handle_retry_timeout(),
+            Role::Follower if self.follows_non_voter() => self.lose_leader(),
             Role::Follower if self.leader.is_some() => self.fail_remote_reads(),
             Role::Follower | Role::Candidate(_) => self.campaign(Campaign::PreVote),
         }
@@ -286,6 +287,7 @@ impl Raft {
             self.flush_commit();
             self.shrink_log();
             self.arm_retry();
+            self.arm_retirement_timeout();
         }
         self.flush_leader();
         effects.append(&mut self.effects);

@@ -106,7 +106,7 @@ impl Raft {
         self.fail_remote_reads();
         self.leader = leader;
         match leader {
-            // No timer is needed: the host monitors the leader's node.
+            // No election timer is needed: the host monitors the leader's node.
             Some(_) => self.deadline_ms = None,
             None => self.arm_election(),
         }

@@ -434,18 +434,13 @@ async fn member_slot_belongs_to_first_claimant() {
     new.write("second").await;
     let maintenance = new.members().maintain(info, BTreeSet::new());
     let remove = MemberRequest::Remove { node, force: false };
-    match new.members().change(&remove).await {
-        Ok(left) => assert_eq!(left.list.members.len(), 3),
-        // A follower campaigns as soon as its log has the membership without the leader. If it wins
-        // before the leader has the acknowledgments, the leader never learns of the commit.
-        Err(error) => assert_eq!(error, MemberError::Indeterminate),
-    }
+    let left = new.members().change(&remove).await.unwrap();
+    assert_eq!(left.list.members.len(), 3);
     let removed =
         tokio::time::timeout(TIMEOUT, maintenance).await.expect("the removal is detected");
     assert_eq!(removed.node, node);
     nodes[1].write("third").await;
     assert_eq!(nodes[2].lines().await, ["first", "second", "third"]);
-    assert_eq!(nodes[2].members().list().await.unwrap().members.len(), 3);
     new.stop().await;
     for node in nodes {
         node.stop().await;
