@@ -519,12 +519,12 @@ async fn start_replica<T: LeaderTask>(
             None
         }
         Err(fault) => {
-            let retry = matches!(fault, ReplicaFault::NotReady(_)).then_some(route.id);
-            if retry.is_none() {
-                replicas::report_corrupt(&router.node, &route);
-            }
             route.set_replica(LocalReplica::Faulted(fault));
-            retry
+            if route.is_start_pending() {
+                return Some(route.id);
+            }
+            replicas::report_corrupt(&router.node, &route);
+            None
         }
     }
 }
@@ -555,7 +555,7 @@ async fn start_group<M: HostedMachine>(
         // The WAL reports `Overloaded` while it reclaims space.
         StartError::DiskFull | StartError::Overloaded | StartError::Stopped => {
             let title = &placement.kind;
-tracing::warn!(group = id.0, %title, %error, "cannot start a replica yet");
+            tracing::warn!(group = id.0, %title, %error, "cannot start a replica yet");
             ReplicaFault::NotReady(error.to_string())
         }
         error => {

@@ -121,10 +121,25 @@ impl<M> GroupRoute<M> {
 
     /// Replaces the local replica, and cancels the task of the previous one.
     pub(crate) fn set_replica(&self, replica: LocalReplica<M>) {
-        let before = self.replica.send_replace(replica);
-        if let LocalReplica::Running { end, .. } = before {
+        // The token is cancelled under the lock, where `fail_replica` checks it.
+        self.replica.send_modify(|current| {
+            if let LocalReplica::Running { end, .. } = std::mem::replace(current, replica) {
+                end.cancel();
+            }
+        });
+    }
+
+    /// Marks the running replica whose task has the token `end` as corrupt. Returns false, and
+    /// changes nothing, if that replica was removed: its group then stopped because of the removal.
+    pub(crate) fn fail_replica(&self, end: &CancellationToken, reason: &str) -> bool {
+        self.replica.send_if_modified(|current| {
+            if end.is_cancelled() {
+                return false;
+            }
+            *current = LocalReplica::Faulted(ReplicaFault::Corrupt(reason.to_owned()));
             end.cancel();
-        }
+            true
+        })
     }
 
     /// Records that this node has gained or lost leadership.

@@ -4,17 +4,13 @@
 //! another replica.
 
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::GroupId;
-use messaging::catalog::{CatalogCommand, Placement};
 use raft_node::{Group, QueryError};
 use serde::{Deserialize, Serialize};
 
-use crate::directory::{GroupRoute, PartitionHandle, QueueHandle, StreamsHandle};
+use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::MessageError;
-use crate::node::Node;
 use crate::route::{GroupHandle, Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::HostedMachine;
 
@@ -22,8 +18,6 @@ use crate::storage::state_machine::HostedMachine;
 /// the log only appears to be missing.
 const RECHECK_DELAY: Duration = Duration::from_millis(20);
 const MAX_CHECKS: usize = 3;
-/// Interval between reports of a corrupt replica.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns true if no log entry is missing.
 pub(crate) async fn is_complete<M: HostedMachine>(group: &Group<M>) -> Result<bool, QueryError> {
@@ -34,35 +28,6 @@ pub(crate) async fn is_complete<M: HostedMachine>(group: &Group<M>) -> Result<bo
         tokio::time::sleep(RECHECK_DELAY).await;
     }
     Ok(false)
-}
-
-/// Reports the local replica as corrupt until the catalog has recorded that. The planner then
-/// replaces it.
-pub(crate) fn report_corrupt<M: Send + 'static>(node: &Arc<Node>, route: &Arc<GroupRoute<M>>) {
-    let (node, route) = (node.clone(), route.clone());
-    let (tasks, stop) = (node.tasks.clone(), node.stop.clone());
-    tasks.spawn(stop.run_until_cancelled_owned(async move {
-        while report_corrupt_once(&node, route.id, &route.placement()).await {
-            tokio::time::sleep(REPORT_INTERVAL).await;
-        }
-    }));
-}
-
-/// Sends one report. Returns false if none is needed any more.
-pub(super) async fn report_corrupt_once(
-    node: &Node,
-    group: GroupId,
-    placement: &Arc<Placement>,
-) -> bool {
-    let me = node.id();
-    let Some(replica) = placement.replica(me).filter(|replica| !replica.damaged) else {
-        return false;
-    };
-    let command = CatalogCommand::ReportDamaged { node: me, group, since: replica.since };
-    if let Err(error) = node.catalog.propose_freeing(node.payload(&command)).await {
-        tracing::debug!(group = group.0, %error, "cannot report a corrupt replica to the catalog");
-    }
-    true
 }
 
 /// Checks whether the addressed broker's replica is complete.

@@ -12,6 +12,7 @@
 //! **Invariant:** work that starts in one term never continues in another.
 
 mod completeness;
+mod corruption;
 mod sleep;
 mod transfer_job;
 
@@ -25,13 +26,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::directory::{Directory, LeaderTerm, LocalReplica, ReplicaFault};
+use crate::directory::{Directory, LeaderTerm};
 use crate::error::MessageError;
 use crate::route::{GroupHandle as _, OpContext, Router};
 use crate::storage::state_machine::HostedMachine;
-use completeness::report_corrupt_once;
+use corruption::report_corrupt_once;
 
-pub(crate) use completeness::{CompletenessQuery, HostedGroup, is_complete, report_corrupt};
+pub(crate) use completeness::{CompletenessQuery, HostedGroup, is_complete};
+pub(crate) use corruption::report_corrupt;
 pub(crate) use sleep::NextRun;
 pub(crate) use transfer_job::TransferJob;
 
@@ -77,25 +79,16 @@ pub(crate) fn spawn<H: HostedGroup, T: LeaderTask<On = H>>(
     let tasks = router.node.tasks.clone();
     tasks.spawn(async move {
         let stop = router.node.stop.clone();
-// A group only ends by itself if its log or state machine is unusable.
-let failed = async {
-serve(&router, &handle, &group, new_task).await;
-group.ended().await
-};
+        let stopped = async {
+            serve(&router, &handle, &group, new_task).await;
+            group.ended().await
+        };
         tokio::select! {
             biased;
             () = stop.cancelled() => (),
             () = end.cancelled() => (),
-            reason = failed => {
-                let route = handle.route();
-                let fault = router.node.groups.wal().group(route.id).and_then(|log| log.faulty);
-                let reason = fault.map_or_else(
-                    || reason.to_string(),
-                    |fault| format!("the log is corrupt in {fault}"),
-                );
-                tracing::error!(group = route.id.0, title = route.title(), %reason, "replica stopped");
-                route.set_replica(LocalReplica::Faulted(ReplicaFault::Corrupt(reason)));
-                report_corrupt(&router.node, route);
+            failure = stopped => {
+                corruption::handle_stopped_group(&router.node, handle.route(), &end, &failure);
             }
         }
         handle.route().set_leader_term(None);
@@ -147,7 +140,7 @@ async fn lead<T: LeaderTask>(mut ctx: OpContext<T::On>, term: Term, task: T) {
     while !is_alone && !is_complete(&ctx.group).await.unwrap_or(true) {
         let (group, title) = (ctx.group.id().0, ctx.handle.route().title());
         tracing::error!(group, title, "replica is missing messages and cannot lead");
-        report_corrupt_once(ctx.node(), ctx.group.id(), &ctx.handle.route().placement()).await;
+        report_corrupt_once(ctx.node(), ctx.group.id(), ctx.handle.route().placement()).await;
         ctx.group.resign().await;
         tokio::time::sleep(INCOMPLETE_RETRY_DELAY).await;
     }
