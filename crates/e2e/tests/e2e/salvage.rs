@@ -139,3 +139,55 @@ async fn salvaged_broker_keeps_offsets_and_messages_of_unnamed_queue() {
     assert_eq!(ok(new.get("/streams/s?offset=-1")).await.text().await.unwrap(), "text");
     ok(new.get("/v1/snapshot")).await.bytes().await.unwrap();
 }
+
+/// Deletes the directory of the WAL.
+fn remove_log(node: &Node) {
+    let segment = segments(&node.data_dir()).remove(0);
+    fs::remove_dir_all(segment.parent().unwrap()).unwrap();
+}
+
+/// Overwrites every segment of the WAL with zeros.
+fn zero_log(node: &Node) {
+    for segment in segments(&node.data_dir()) {
+        let file = fs::File::options().write(true).open(segment).unwrap();
+        let len = file.metadata().unwrap().len();
+        file.set_len(0).unwrap();
+        file.set_len(len).unwrap();
+    }
+}
+
+fn lost_lines(report: &str) -> Vec<&str> {
+    report.lines().filter_map(|line| line.strip_prefix("lost: ")).collect()
+}
+
+#[tokio::test]
+async fn salvage_of_broker_without_log_reports_total_loss() {
+    for destroy_log in [remove_log, zero_log] {
+        let mut node = Node::start("broker").await;
+        ok(node.put("/v1/topics/t").json(&json!({}))).await;
+        ok(node.post("/v1/topics/t/messages").body("event")).await;
+        node.kill().await;
+        destroy_log(&node);
+        let (new, report) = salvage(&node).await;
+        let expected = "all topics, subscriptions, queues and streams, with all their messages";
+        assert!(lost_lines(&report)[0].starts_with(expected), "{report}");
+        assert!(!report.contains("possibly"), "{report}");
+        assert_eq!(new.get("/v1/topics/t").send().await.unwrap().status(), 404);
+    }
+}
+
+#[tokio::test]
+async fn salvage_of_store_without_log_and_state_reports_total_loss() {
+    for service in ["coordinator", "replica"] {
+        let mut node = with_keys(service, "").await;
+        node.kill().await;
+        zero_log(&node);
+        if service == "replica" {
+            fs::remove_dir_all(node.data_dir().join("state")).unwrap();
+        }
+        let (new, report) = salvage(&node).await;
+        let lost = lost_lines(&report);
+        assert!(lost.len() == 1 && lost[0].starts_with("all keys"), "{report}");
+        assert_eq!(keys(&new).await, []);
+    }
+}

@@ -57,9 +57,9 @@ impl BrokerData {
         let mut report = SalvageReport::default();
         let mut stored = self.node.groups()?;
         if self.node.log.may_lack_newest_writes() {
-            report.lost.push("possibly the newest writes to any topic, queue or stream".to_owned());
             stored.extend(entries.keys());
         }
+        report.lost.extend(self.describe_lost_log()?);
         let catalog = recover_catalog(&open, Vec::from_iter(stored), &mut report.lost)?;
         let (topics, queues) =
             (crate::directory::user_topic_count(&catalog), catalog.queues().len());
@@ -82,6 +82,24 @@ impl BrokerData {
         importer.finish().await?;
         ClockFile::new(to, Clock::system()).create(cluster_ms)?;
         Ok(report)
+    }
+
+    /// Describes the losses that cannot be attributed to single entries.
+    fn describe_lost_log(&self) -> io::Result<Option<String>> {
+        let log = &self.node.log;
+        let lost = if log.is_lost() && self.node.snapshot(CATALOG)?.is_none() {
+            "all topics, subscriptions, queues and streams, with all their messages, because the \
+             whole log is missing or unreadable"
+        } else if log.is_lost() {
+            // Snapshots refer to the messages in the log, and do not contain them.
+            "all messages, and all other changes since the last snapshots, because the whole log \
+             is missing or unreadable"
+        } else if log.may_lack_newest_writes() {
+            "possibly the newest writes to any topic, queue or stream"
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(lost.to_owned()))
     }
 }
 

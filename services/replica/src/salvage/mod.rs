@@ -24,6 +24,9 @@ use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, DecodedEntry, Engine as _, EngineError};
 use state::{StateCopy, user_key};
 
+/// The loss of a directory that has neither a log nor a state.
+const EVERYTHING: &str = "all keys, because the whole log is missing or unreadable";
+
 /// The data directory of a stopped node.
 pub(crate) struct ReplicaData {
     group: String,
@@ -93,8 +96,15 @@ impl OfflineData for ReplicaData {
             report.lost.extend(self.lost_state.iter().map(describe));
         }
         let complete = replay(&store, &log, from, applied, &mut report.lost)?;
-        if self.log.may_lack_newest_writes() {
-            report.lost.push(format!("any writes after index {}", log.last().max(applied.index)));
+        let last = log.last().max(applied.index);
+        if self.log.is_lost() && applied.index == Index(0) {
+            report.lost = vec![EVERYTHING.to_owned()];
+        } else if self.log.is_lost() {
+            report.lost.push(format!(
+                "all writes after index {last}, because the whole log is missing or unreadable"
+            ));
+        } else if self.log.may_lack_newest_writes() {
+            report.lost.push(format!("any writes after index {last}"));
         }
         let epochs = self.state.as_ref().map(|state| &state.snapshot.applied().epochs);
         start_history(&store, to, complete, epochs)?;

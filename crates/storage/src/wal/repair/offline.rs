@@ -31,6 +31,7 @@ pub struct OfflineLog {
     files: Files,
     damage: Vec<Fault>,
     has_lost_writes: bool,
+    has_entries: bool,
 }
 
 /// The entries of one group that are still on disk. Each takes about 100 bytes of memory.
@@ -69,7 +70,7 @@ impl OfflineLog {
         damage.sort_by(|a, b| a.file.cmp(&b.file));
         damage.dedup_by(|a, b| a.file == b.file);
         let has_lost_writes = loss.get().is_some() || files.hot.is_empty();
-        Ok(Self { log, files, damage, has_lost_writes })
+        Ok(Self { log, files, damage, has_lost_writes, has_entries: false })
     }
 
     /// Returns one location in each damaged or missing segment. A torn tail is not damage.
@@ -91,6 +92,14 @@ impl OfflineLog {
         self.has_lost_writes
     }
 
+    /// Returns true if the whole log is lost: its segments are missing, or none of them has a
+    /// readable entry left. Call it after [`groups`](Self::groups).
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        let has_failed = self.has_lost_writes || !self.damage.is_empty();
+        has_failed && !self.has_entries
+    }
+
     /// Finds the entries of all groups, which may include removed groups.
     pub fn groups(&mut self) -> io::Result<BTreeMap<GroupId, OfflineGroup>> {
         let mut groups: BTreeMap<GroupId, OfflineGroup> = BTreeMap::new();
@@ -101,6 +110,7 @@ impl OfflineLog {
             let has_gaps = self.scan(&name, &mut groups)?;
             self.has_lost_writes |= has_gaps && is_newest_damaged && Some(name) == newest;
         }
+        self.has_entries = !groups.is_empty();
         let states = self.states();
         for (id, state) in &states {
             groups.entry(*id).or_default().last = state.last;
