@@ -193,8 +193,8 @@ pub struct Transferred {
 pub struct RecoverRequest {
     /// Ids or names of brokers that will never return. They are removed from the cluster.
     pub lost: Vec<String>,
-    /// Re-creates the groups of which no replica survived, with their settings but without their
-    /// messages.
+    /// Re-creates the groups that have no intact replica, with their settings but without their
+    /// messages. Their corrupt replicas are deleted.
     pub recreate_empty: bool,
 }
 
@@ -205,9 +205,42 @@ pub struct RecoverResponse {
     pub recovered: Vec<String>,
     /// Groups that were re-created because of `recreate_empty`.
     pub recreated: Vec<String>,
-    /// Groups of which no replica survived. They stay unavailable until they are re-created or
+    /// Groups that have no intact replica. They stay unavailable until they are re-created or
     /// deleted.
     pub lost: Vec<String>,
+}
+
+/// The outcome of a recovery: a [`RecoverResponse`], and the remedy for each group that stays
+/// unavailable.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[non_exhaustive]
+pub struct RecoveryReport {
+    /// The groups by outcome.
+    #[serde(flatten)]
+    pub outcomes: RecoverResponse,
+    /// The groups that stay unavailable, including those in `lost`. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unrecovered: Vec<UnrecoveredGroup>,
+}
+
+/// A partition, queue or stream group that a recovery could not make available.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[non_exhaustive]
+pub struct UnrecoveredGroup {
+    /// The name of the group, such as "queue `jobs`".
+    pub group: String,
+    /// The state of its replicas.
+    pub reason: String,
+    /// The operator's next step.
+    pub remedy: String,
+}
+
+impl UnrecoveredGroup {
+    /// Creates the entry for `group`.
+    #[must_use]
+    pub fn new(group: String, reason: String, remedy: String) -> Self {
+        Self { group, reason, remedy }
+    }
 }
 
 /// A group whose leadership could not be transferred.

@@ -24,7 +24,8 @@ pub use backup::{
 };
 pub use cluster::{
     Broker, BrokerAddRequest, BrokerAdded, Cluster, ClusterResponse, GroupMove, GroupStayed,
-    GroupView, Groups, RecoverRequest, RecoverResponse, TransferRequest, Transferred,
+    GroupView, Groups, RecoverRequest, RecoverResponse, RecoveryReport, TransferRequest,
+    Transferred, UnrecoveredGroup,
 };
 pub use consumer_groups::{ConsumerGroup, ConsumerGroupList, GroupMember, GroupOffset, GroupReset};
 pub use dry_run::{WouldDeliver, WouldPublish, WouldSend};

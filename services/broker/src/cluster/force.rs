@@ -60,15 +60,15 @@ pub(crate) async fn recover_groups(
         let node = router.node.clone();
         async move { RecoverReplica::Force.execute(&node, group).await }
     });
-    let states: Result<Vec<_>, _> = forced.buffer_unordered(CONCURRENCY).try_collect().await;
-    let states = states.map_err(|error| {
+    let reports: Result<Vec<_>, _> = forced.buffer_unordered(CONCURRENCY).try_collect().await;
+    let reports = reports.map_err(|error| {
         StartError::with_source(
             "cannot complete --force-new-cluster; start this broker again",
             error,
         )
     })?;
     tracing::warn!(
-        groups = states.iter().flatten().count(),
+        groups = reports.iter().filter(|report| report.state.is_some()).count(),
         "continuing from this broker's replicas; messages and acks that did not reach it are lost"
     );
     for title in super::lost::lost_groups(router) {

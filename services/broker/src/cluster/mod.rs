@@ -43,7 +43,7 @@ pub(crate) use orphans::count as count_orphans;
 pub(crate) use planner::Planner;
 pub(crate) use readiness::watch as watch_leader;
 pub(crate) use reconcile::Reconciler;
-pub(crate) use recover::RecoverError;
+pub(crate) use recover::{RecoverError, RecoveryMode};
 pub(crate) use recover_replica::RecoverReplica;
 pub(crate) use stalls::watch as watch_stalls;
 

@@ -1,11 +1,11 @@
-//! `/v1/cluster`: cluster status, membership, leadership transfer and recovery.
+//! `/v1/cluster`: cluster status, membership and leadership transfer.
 
 use std::sync::Arc;
 
 use api::broker::{
     Broker as BrokerView, BrokerAddRequest, BrokerAdded, CLUSTER, CLUSTER_GROUPS, Cluster,
     ClusterResponse, GroupStayed, Groups, MEMBER, MEMBER_DRAIN, MEMBER_UNDRAIN, MEMBERS, RECOVER,
-    RecoverRequest, RecoverResponse, TRANSFER, TransferRequest, Transferred,
+    TRANSFER, TransferRequest, Transferred,
 };
 use api::problem::Code;
 use axum::Router;
@@ -26,7 +26,7 @@ use super::placement::{group_view, name_of};
 use super::retry_key::RetryKey;
 use super::settings::invalid;
 use crate::broker::Broker;
-use crate::cluster::{RecoverError, TransferSummary};
+use crate::cluster::TransferSummary;
 use crate::directory::AnyGroup;
 use crate::error::AdminError;
 
@@ -38,7 +38,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
         .route(MEMBER, delete(remove))
         .route(MEMBER_DRAIN, post(drain))
         .route(MEMBER_UNDRAIN, post(undrain))
-        .route(RECOVER, post(recover))
+        .route(RECOVER, post(super::recover::recover))
         .route(TRANSFER, post(transfer))
 }
 
@@ -181,40 +181,6 @@ async fn set_draining(
     let node = broker.cluster.find_broker(id).await?.node;
     with_broker_names(&broker, broker.cluster.drain_broker(node, draining).await).await?;
     show(State(broker)).await
-}
-
-/// Recover from lost brokers
-///
-/// Removes brokers that will never return, and continues every group that needed them for its
-/// majority from its most recent replica. Acknowledged messages can be lost. The catalog must have a
-/// quorum. A failed request can be sent again.
-#[utoipa::path(post, path = "/v1/cluster/recover", tag = "cluster", params(RetryKeyHeader),
-    request_body = RecoverRequest,
-    responses(
-        (status = 200, body = RecoverResponse, description = "The outcome for each group."),
-        (status = 404, description = "`member-not-found`"),
-        (status = 409, description = "`conflict`: a broker in `lost` is running, or another broker \
-            that the recovery needs is unavailable.")))]
-async fn recover(
-    State(broker): State<Arc<Broker>>,
-    key: RetryKey,
-    Json(request): Json<RecoverRequest>,
-) -> Result<Json<RecoverResponse>, Problem> {
-    let recover = |_| recover_groups(&broker, &request);
-    broker.idempotency.once(key.with_body(&request), recover).await.map(Json)
-}
-
-async fn recover_groups(
-    broker: &Broker,
-    request: &RecoverRequest,
-) -> Result<RecoverResponse, Problem> {
-    broker.node.complete_directory()?;
-    broker.cluster.recover(request).await.map_err(|error| match error {
-        RecoverError::Admin(error) => error.into(),
-        RecoverError::BrokerUp(_)
-        | RecoverError::Unavailable { .. }
-        | RecoverError::NoBroker(_) => Problem::new(Code::Conflict, error),
-    })
 }
 
 /// Transfer leadership
@@ -421,7 +387,7 @@ fn start_command(node: NodeId, members: &MemberList) -> String {
 
 #[derive(utoipa::OpenApi)]
 #[openapi(
-    paths(show, groups, add, remove, drain, undrain, recover, transfer),
+    paths(show, groups, add, remove, drain, undrain, super::recover::recover, transfer),
     components(schemas(Groups))
 )]
 pub(super) struct Api;

@@ -22,6 +22,7 @@ pub(crate) mod peers;
 mod plan;
 mod purge;
 mod queues;
+mod recover;
 mod redrives;
 mod request_reply;
 mod safe_to_stop;

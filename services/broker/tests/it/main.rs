@@ -28,6 +28,7 @@ mod patch;
 mod pauses;
 mod purge;
 mod queues;
+mod recover_corrupt;
 mod recreated;
 mod replace;
 mod request_reply;

@@ -62,21 +62,7 @@ impl Broker {
 
     /// Flips one bit of `text` in the WAL of the running broker.
     pub(crate) fn corrupt_wal(&self, text: &str) {
-        for file in std::fs::read_dir(self.dir.path().join("wal")).unwrap() {
-            let path = file.unwrap().path();
-            if path.extension().is_none_or(|extension| extension != "wal") {
-                continue;
-            }
-            let bytes = std::fs::read(&path).unwrap();
-            let found = bytes.windows(text.len()).position(|window| window == text.as_bytes());
-            if let Some(at) = found {
-                // Write only this byte, because the broker may be appending to the file.
-                let file = std::fs::File::options().write(true).open(path).unwrap();
-                file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
-                return;
-            }
-        }
-        panic!("{text:?} is not in the log");
+        corrupt_wal(self.dir.path(), text);
     }
 
     pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
@@ -189,4 +175,23 @@ pub(crate) async fn problem(response: Response, status: u16) -> Value {
 /// Returns the text payloads of `messages`, in order.
 pub(crate) fn data(messages: &[Value]) -> Vec<&str> {
     messages.iter().map(|message| message["data"].as_str().unwrap()).collect()
+}
+
+/// Flips one bit of `text` in the WAL of a data directory.
+pub(crate) fn corrupt_wal(data_dir: &std::path::Path, text: &str) {
+    for file in std::fs::read_dir(data_dir.join("wal")).unwrap() {
+        let path = file.unwrap().path();
+        if path.extension().is_none_or(|extension| extension != "wal") {
+            continue;
+        }
+        let bytes = std::fs::read(&path).unwrap();
+        let found = bytes.windows(text.len()).position(|window| window == text.as_bytes());
+        if let Some(at) = found {
+            // Write only this byte, because the broker may be appending to the file.
+            let file = std::fs::File::options().write(true).open(path).unwrap();
+            file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
+            return;
+        }
+    }
+    panic!("{text:?} is not in the log");
 }
