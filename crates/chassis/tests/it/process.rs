@@ -93,10 +93,11 @@ async fn connections_leave_descriptors_for_files_and_listener_recovers() {
     assert!(target.accept().is_err(), "an outgoing connection took a reserved descriptor");
 
     drop(flood);
-    testkit::eventually("new connections are served", async || {
-        Client::new().get(format!("{}/items/7", trial.url)).send().await.is_ok()
+    let response = testkit::eventually("new connections are served", async || {
+        Client::new().get(format!("{}/items/7", trial.url)).send().await.ok()
     })
     .await;
+    assert_eq!(response.text().await.unwrap(), "7");
     let passed = since.elapsed().as_millis();
     trial.signal("TERM");
     let (status, output) = trial.end().await;
