@@ -13,8 +13,14 @@
 pub mod batch;
 mod compression;
 mod error;
+#[cfg(test)]
+mod fuzz;
 pub mod group;
 pub mod messages;
+#[cfg(feature = "mutants")]
+pub mod mutants;
+#[cfg(not(feature = "mutants"))]
+mod mutants;
 mod partitioner;
 mod wire;
 

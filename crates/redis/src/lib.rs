@@ -16,6 +16,8 @@
 mod batch;
 mod commands;
 mod error;
+#[cfg(test)]
+mod fuzz;
 mod glob;
 mod keyspace;
 mod number;

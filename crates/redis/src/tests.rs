@@ -80,7 +80,7 @@ impl Node for Tokens {
     }
 }
 
-struct Server {
+pub(crate) struct Server {
     store: Memory,
     shared: Shared,
     session: Session,
@@ -93,7 +93,7 @@ fn open_session() -> Session {
 
 impl Server {
     /// The clock advances by `step` whenever it is read.
-    fn with_clock(step: Duration) -> Self {
+    pub(crate) fn with_clock(step: Duration) -> Self {
         #[expect(clippy::disallowed_methods, reason = "an instant has no other constructor")]
         let (start, reads) = (Instant::now(), AtomicU64::default());
         let clock = move || start + step * reads.fetch_add(1, Relaxed) as u32;
@@ -106,7 +106,7 @@ impl Server {
     }
 
     /// Returns the replies, with spaces for line ends.
-    fn feed(&mut self, bytes: &[u8]) -> String {
+    pub(crate) fn feed(&mut self, bytes: &[u8]) -> String {
         self.input.extend(bytes);
         let mut replies = Vec::new();
         while let Some(batch) = self.session.next_batch(&mut self.input, &mut Tokens) {
@@ -133,8 +133,12 @@ impl Server {
         self.feed(&request)
     }
 
-    fn eval(&mut self, script: &str) -> String {
+    pub(crate) fn eval(&mut self, script: &str) -> String {
         self.call(&["eval", script, "0"])
+    }
+
+    pub(crate) const fn records(&self) -> &BTreeMap<Bytes, Record> {
+        &self.store.records
     }
 }
 

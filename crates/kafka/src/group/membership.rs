@@ -17,6 +17,7 @@ use super::types::{
 };
 use super::{MAX_NAME_BYTES, Ticket};
 use crate::ErrorCode;
+use crate::mutants::{self, Mutant};
 
 const MAX_MEMBERS: usize = 1_000;
 /// Maximum size of the subscriptions of a group, and of its assignments.
@@ -100,7 +101,9 @@ impl Member {
     fn interrupt(&mut self, error: ErrorCode, step: &mut Step) {
         if let Some(ticket) = self.waiting.take() {
             self.last_contact_ms = step.now_ms;
-            step.replies.push((ticket, Err(error)));
+            if !mutants::is(Mutant::InterruptedRequestDropped) {
+                step.replies.push((ticket, Err(error)));
+            }
         }
     }
 }
@@ -127,6 +130,9 @@ impl Membership {
 
     /// Gives the members of a loaded group a full session.
     pub(super) fn restart_sessions(&mut self, now_ms: u64) {
+        if mutants::is(Mutant::SessionsNotRestarted) {
+            return;
+        }
         self.members.values_mut().for_each(|member| member.last_contact_ms = now_ms);
     }
 
@@ -173,7 +179,7 @@ impl Membership {
             self.leader.clone_from(&id);
         }
         if let Some(reply) = reply {
-            step.must_store |= is_replacement;
+            step.must_store |= is_replacement && !mutants::is(Mutant::ReplacementNotStored);
             step.durable_replies.push((ticket, reply));
             return Ok(());
         }
@@ -201,9 +207,11 @@ impl Membership {
         };
         let is_shared =
             |(name, _): &(String, Bytes)| others().all(|it| it.metadata(name).is_some());
+        let shares_protocol =
+            join.protocols.iter().any(is_shared) || mutants::is(Mutant::AnyProtocolAdmitted);
         if join.protocol_type.is_empty()
             || join.protocols.len() > MAX_PROTOCOLS
-            || !join.protocols.iter().any(is_shared)
+            || !shares_protocol
             || others().any(|other| other.protocol_type != join.protocol_type)
         {
             return Err(ErrorCode::InconsistentGroupProtocol);
@@ -223,8 +231,9 @@ impl Membership {
     }
 
     fn check_id(&self, id: &str, instance_id: Option<&String>) -> Result<(), ErrorCode> {
+        let fences = !mutants::is(Mutant::ReplacedInstanceNotFenced);
         match self.static_member(instance_id) {
-            Some(current) if current != id => Err(ErrorCode::FencedInstanceId),
+            Some(current) if current != id && fences => Err(ErrorCode::FencedInstanceId),
             _ if self.members.contains_key(id) => Ok(()),
             _ => Err(ErrorCode::UnknownMemberId),
         }
@@ -233,7 +242,7 @@ impl Membership {
     /// Checks that the sender is a member of the current generation, and extends its session.
     fn contact(&mut self, sender: &MemberRef, now_ms: u64) -> Result<&mut Member, ErrorCode> {
         self.check_id(&sender.id, sender.instance_id.as_ref())?;
-        if sender.generation != self.generation {
+        if sender.generation != self.generation && !mutants::is(Mutant::OldGenerationAccepted) {
             return Err(ErrorCode::IllegalGeneration);
         }
         let member = self.members.get_mut(&sender.id).ok_or(ErrorCode::UnknownMemberId)?;
@@ -244,6 +253,7 @@ impl Membership {
     pub(super) fn heartbeat(&mut self, sender: &MemberRef, now_ms: u64) -> Result<(), ErrorCode> {
         self.contact(sender, now_ms)?;
         match self.phase {
+            Phase::Joining { .. } if mutants::is(Mutant::HeartbeatHidesRebalance) => Ok(()),
             Phase::Joining { .. } => Err(ErrorCode::RebalanceInProgress),
             Phase::Stable | Phase::Syncing { .. } => Ok(()),
         }
@@ -256,11 +266,13 @@ impl Membership {
         sender: &MemberRef,
         now_ms: u64,
     ) -> Result<(), ErrorCode> {
-        if sender.generation < 0 && !self.has_members() {
+        let admits_outsider = !self.has_members() || mutants::is(Mutant::OutsiderCommits);
+        if sender.generation < 0 && admits_outsider {
             return Ok(());
         }
         self.contact(sender, now_ms)?;
         match self.phase {
+            Phase::Syncing { .. } if mutants::is(Mutant::CommitsBeforeAssignment) => Ok(()),
             Phase::Syncing { .. } => Err(ErrorCode::RebalanceInProgress),
             Phase::Stable | Phase::Joining { .. } => Ok(()),
         }
@@ -281,19 +293,24 @@ impl Membership {
         member.interrupt(ErrorCode::RebalanceInProgress, step);
         member.waiting = Some(ticket);
         if self.phase != Phase::Stable {
-            if sender.id != self.leader {
+            if sender.id != self.leader && !mutants::is(Mutant::FollowerAssigns) {
                 return Ok(());
             }
             let mut assignments = BTreeMap::from_iter(assignments);
             for (id, member) in &mut self.members {
                 member.assignment = assignments.remove(id).unwrap_or_default();
             }
-            (self.phase, step.must_store) = (Phase::Stable, true);
+            self.phase = Phase::Stable;
+            step.must_store = !mutants::is(Mutant::GenerationNotStored);
         }
         for member in self.members.values_mut() {
             if let Some(ticket) = member.waiting.take() {
                 member.last_contact_ms = step.now_ms;
                 let reply = Ok(GroupReply::Assigned(member.assignment.clone()));
+                if mutants::is(Mutant::AssignsBeforeDurable) {
+                    step.replies.push((ticket, reply));
+                    continue;
+                }
                 step.durable_replies.push((ticket, reply));
             }
         }
@@ -315,7 +332,8 @@ impl Membership {
     fn remove(&mut self, matches: impl Fn(&str, &Member) -> bool, step: &mut Step) {
         let removed: Vec<_> =
             self.members.extract_if(.., |id, member| matches(id, member)).collect();
-        if !removed.is_empty() {
+        let skips_rebalance = mutants::is(Mutant::RemovalWithoutRebalance) && self.has_members();
+        if !removed.is_empty() && !skips_rebalance {
             self.start_rebalance(0, step);
         }
         removed.into_iter().for_each(|(_, mut it)| it.interrupt(ErrorCode::UnknownMemberId, step));
@@ -343,6 +361,7 @@ impl Membership {
         let (now_ms, phase) = (step.now_ms, self.phase);
         self.offered_ids.retain(|_, expiry_ms| now_ms < *expiry_ms);
         let is_late = |member: &Member| match phase {
+            _ if mutants::is(Mutant::LateMemberKept) => false,
             // A static member keeps its partitions until its session expires.
             Phase::Joining { deadline_ms, .. } => {
                 deadline_ms <= now_ms && member.join.instance_id.is_none()
@@ -350,11 +369,17 @@ impl Membership {
             Phase::Syncing { deadline_ms } => deadline_ms <= now_ms,
             Phase::Stable => false,
         };
-        let has_expired = |it: &Member| it.last_contact_ms + it.join.session_timeout_ms() <= now_ms;
-        self.remove(|_, it| it.waiting.is_none() && (has_expired(it) || is_late(it)), step);
+        let has_expired = |member: &Member| {
+            let expiry_ms = member.last_contact_ms + member.join.session_timeout_ms();
+            expiry_ms <= now_ms && !mutants::is(Mutant::SessionNeverExpires)
+        };
+        let has_failed = |member: &Member| has_expired(member) || is_late(member);
+        self.remove(|_, member| member.waiting.is_none() && has_failed(member), step);
 
         let Phase::Joining { not_before_ms, deadline_ms } = self.phase else { return };
         let joined = self.members.values().filter(|member| member.waiting.is_some()).count();
+        let have_all_joined =
+            joined == self.members.len() || mutants::is(Mutant::GenerationStartsEarly);
         if !self.has_members() {
             let (generation, protocol_type) =
                 (self.generation.saturating_add(1), self.protocol_type.clone());
@@ -366,9 +391,8 @@ impl Membership {
                 offered_ids,
                 ..Self::default()
             };
-            step.must_store = true;
-        } else if joined == self.members.len() && not_before_ms <= now_ms
-            || joined > 0 && deadline_ms <= now_ms
+            step.must_store = !mutants::is(Mutant::EmptyGroupNotStored);
+        } else if have_all_joined && not_before_ms <= now_ms || joined > 0 && deadline_ms <= now_ms
         {
             self.start_generation(step);
         }

@@ -16,6 +16,7 @@ mod types;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ErrorCode;
+use crate::mutants::{self, Mutant};
 use membership::{Membership, Step};
 pub use stored::{StoredRecord, UnknownFormat};
 pub use types::{
@@ -173,7 +174,12 @@ impl Coordinator {
                 Ok(None)
             }
             GroupRequest::Delete => match group.ok_or(ErrorCode::GroupIdNotFound)? {
-                group if group.membership.has_members() => Err(ErrorCode::NonEmptyGroup),
+                group
+                    if group.membership.has_members()
+                        && !mutants::is(Mutant::DeletesActiveGroup) =>
+                {
+                    Err(ErrorCode::NonEmptyGroup)
+                }
                 group => {
                     self.write(group.deletion(name), vec![(ticket, Ok(GroupReply::Done))]);
                     Ok(None)
@@ -222,7 +228,11 @@ impl Coordinator {
             let committed = Committed { at_ms: now_ms, ..committed };
             (stored::key(name, Some(&partition)), stored::encode(&committed))
         });
-        self.write(records.collect(), vec![(ticket, Ok(GroupReply::Done))]);
+        let mut replies = vec![(ticket, Ok(GroupReply::Done))];
+        if mutants::is(Mutant::CommitsBeforeDurable) {
+            self.replies.append(&mut replies);
+        }
+        self.write(records.collect(), replies);
         Ok(())
     }
 
@@ -246,7 +256,8 @@ impl Coordinator {
         for (name, group) in self.groups.iter().filter(|(_, group)| group.exists()) {
             let commits = group.offsets.values().map(|committed| committed.at_ms);
             let last_use_ms = commits.fold(group.membership.empty_since_ms, u64::max);
-            if !group.membership.is_active() && last_use_ms < before_ms {
+            let is_idle = !group.membership.is_active() || mutants::is(Mutant::ExpiresActiveGroup);
+            if is_idle && last_use_ms < before_ms {
                 records.extend(group.deletion(name));
             } else {
                 let stale = group.offsets.iter().filter(|((topic, _), it)| is_deleted(topic, it));

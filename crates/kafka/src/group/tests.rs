@@ -173,6 +173,42 @@ fn member_that_does_not_join_again_is_removed_at_rebalance_timeout() {
 }
 
 #[test]
+fn commit_is_neither_acknowledged_nor_visible_before_it_is_durable() {
+    let mut group = Fixture::default();
+    let member = group.sole_member(None);
+    let committed = group.start(commit(&member, 7));
+    let read = group.start(GroupRequest::Offsets);
+    assert_eq!(group.coordinator.take_replies(), [(read, Ok(GroupReply::Offsets(Vec::new())))]);
+    assert_eq!(group.reply(committed), Some(Ok(GroupReply::Done)));
+    assert_eq!(group.offsets(), [7]);
+}
+
+#[test]
+fn leaving_member_starts_rebalance_that_ends_waiting_sync() {
+    let mut group = Fixture::default();
+    let first = group.sole_member(None);
+    let second_join = group.start(join("", None));
+    let first_join = group.start(join(&first.id, None));
+    let leader = group.member(first_join);
+    let follower = group.member(second_join);
+    let waiting = group.start(GroupRequest::Sync(follower, Vec::new()));
+    group.call(GroupRequest::Leave(vec![leader])).unwrap();
+    assert_eq!(group.state(), State::PreparingRebalance);
+    assert_eq!(group.reply(waiting), Some(Err(ErrorCode::RebalanceInProgress)));
+}
+
+#[test]
+fn member_without_shared_protocol_is_rejected() {
+    let mut group = Fixture::default();
+    group.sole_member(None);
+    let GroupRequest::Join(mut other) = join("", None) else { unreachable!() };
+    other.protocols = vec![("sticky".into(), "topics".into())];
+    let ticket = group.start(GroupRequest::Join(other));
+    assert_eq!(group.reply(ticket), Some(Err(ErrorCode::InconsistentGroupProtocol)));
+    assert_eq!(group.state(), State::Stable);
+}
+
+#[test]
 fn expiry_spares_group_with_members_but_not_its_deleted_topics() {
     let mut group = Fixture::default();
     let member = group.sole_member(None);
@@ -227,5 +263,57 @@ proptest! {
         (0..10).for_each(|_| group.advance(REBALANCE_MS));
         prop_assert_eq!(group.replies.len() as u64, group.tickets);
         prop_assert!(!group.coordinator.has_timers());
+    }
+}
+
+/// Mutation tests: every injected bug must make the named test fail.
+#[cfg(feature = "mutants")]
+mod mutants {
+    use sim::mutants::fails;
+
+    use super::*;
+    use crate::mutants::plant;
+
+    sim::planted_bugs! { Mutant with plant;
+        old_generation_accepted: OldGenerationAccepted
+            by fails(new_member_starts_rebalance_that_fences_old_generation);
+        heartbeat_hides_rebalance: HeartbeatHidesRebalance
+            by fails(new_member_starts_rebalance_that_fences_old_generation);
+        generation_starts_early: GenerationStartsEarly
+            by fails(new_member_starts_rebalance_that_fences_old_generation);
+        commits_before_assignment: CommitsBeforeAssignment
+            by fails(new_member_starts_rebalance_that_fences_old_generation);
+        follower_assigns: FollowerAssigns
+            by fails(new_member_starts_rebalance_that_fences_old_generation);
+        assigns_before_durable: AssignsBeforeDurable
+            by fails(new_member_starts_rebalance_that_fences_old_generation);
+        commits_before_durable: CommitsBeforeDurable
+            by fails(commit_is_neither_acknowledged_nor_visible_before_it_is_durable);
+        generation_not_stored: GenerationNotStored
+            by fails(generation_and_offsets_survive_failover_until_session_expires);
+        empty_group_not_stored: EmptyGroupNotStored
+            by fails(generation_and_offsets_survive_failover_until_session_expires);
+        sessions_not_restarted: SessionsNotRestarted
+            by fails(generation_and_offsets_survive_failover_until_session_expires);
+        session_never_expires: SessionNeverExpires
+            by fails(generation_and_offsets_survive_failover_until_session_expires);
+        outsider_commits: OutsiderCommits
+            by fails(generation_and_offsets_survive_failover_until_session_expires);
+        deletes_active_group: DeletesActiveGroup
+            by fails(generation_and_offsets_survive_failover_until_session_expires);
+        replacement_not_stored: ReplacementNotStored
+            by fails(static_member_returns_without_rebalance_and_fences_its_predecessor);
+        replaced_instance_not_fenced: ReplacedInstanceNotFenced
+            by fails(static_member_returns_without_rebalance_and_fences_its_predecessor);
+        late_member_kept: LateMemberKept
+            by fails(member_that_does_not_join_again_is_removed_at_rebalance_timeout);
+        removal_without_rebalance: RemovalWithoutRebalance
+            by fails(leaving_member_starts_rebalance_that_ends_waiting_sync);
+        interrupted_request_dropped: InterruptedRequestDropped
+            by fails(leaving_member_starts_rebalance_that_ends_waiting_sync);
+        any_protocol_admitted: AnyProtocolAdmitted
+            by fails(member_without_shared_protocol_is_rejected);
+        expires_active_group: ExpiresActiveGroup
+            by fails(expiry_spares_group_with_members_but_not_its_deleted_topics);
     }
 }

@@ -10,6 +10,8 @@
 //! frames, enforces flow control and serves every request.
 
 mod frame;
+#[cfg(test)]
+mod fuzz;
 mod header_table;
 mod replay;
 mod session;

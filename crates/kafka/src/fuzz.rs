@@ -1,0 +1,191 @@
+//! Fuzz tests of the decoders for requests, record batches, compressed records and assignments.
+
+use bytes::Bytes;
+use sim::given_anything;
+
+use crate::batch::{Batch, BatchWriter, Record};
+use crate::group::MemberDescription;
+use crate::messages::{self, APIS};
+use crate::wire::Writer;
+use crate::{DecodeError, ErrorCode, compression};
+
+/// The limit on decompressed records.
+const MAX_BYTES: usize = 4096;
+
+/// Numbers, and strings, byte strings and arrays with their lengths.
+const FIELDS: &[&str] = &[
+    "\0",
+    "\x01",
+    "\x07",
+    "\0\0",
+    "\0\x01t",
+    "\0\x05range",
+    "\0\0\0\0",
+    "\0\0\0\x01",
+    "\0\0\0\x02",
+    "\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0",
+    "\0\0\0\0\0\0\0\x09",
+    "\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
+    "\x7f\x7f\x7f\x7f",
+    "\u{10ffff}",
+];
+
+/// Whole records, and the varints that they consist of.
+const RECORDS: &[&str] = &[
+    "\x0c\0\0\0\x01\x01\0",
+    "\x10\0\x04\x02\x02k\x02v\0",
+    "\x14\0\x7f\0\0\x01\x02\x02h\0\x01",
+    "\x12\0\0\0\0\x01\x02\x02h\x01",
+    "\0",
+    "\x01",
+    "\x02",
+    "\u{10ffff}",
+];
+
+/// Stored and empty blocks of the codecs, and copies of earlier output.
+const BLOCKS: &[&str] = &[
+    "\0",
+    "\x01",
+    "\x03\0",
+    "\0\0\0\0",
+    "\0\0\0\x03\x01\0a",
+    "\x05\0a\x01\x01",
+    "\x02\0\0\0\x10a",
+    "\x09\0\0a",
+    "\x7b\x7f\0a",
+    "\x7f",
+];
+
+/// The number of each codec, with the start of a stream. The fragments are text, so they cannot
+/// contain these bytes.
+const STREAM_STARTS: &[(i16, &[u8])] = &[
+    (1, b"\x1f\x8b"),
+    (1, b"\x1f\x8b\x08\0\0\0\0\0\0\xff"),
+    (2, b""),
+    (2, b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01"),
+    (3, b"\x04\x22\x4d\x18"),
+    (3, b"\x04\x22\x4d\x18\x60\x40\x82"),
+    (4, b"\x28\xb5\x2f\xfd"),
+    (4, b"\x28\xb5\x2f\xfd\0\0"),
+];
+
+given_anything! {
+    decoded_request_does_not_depend_on_later_bytes: request, FIELDS;
+    accepted_records_survive_encoding: records, RECORDS;
+    batch_header_is_checked_before_its_records: batch_header, FIELDS;
+    decompression_respects_limit: compressed, BLOCKS;
+    assignment_is_no_larger_than_its_bytes: assignment, FIELDS;
+}
+
+/// Decodes `body` as every supported version of every request.
+fn request(body: &[u8]) {
+    for &(api, key, min_version, max_version) in APIS {
+        for version in min_version..=max_version {
+            let mut frame = Writer::default();
+            frame.i16(key).i16(version).i32(7).string("client").raw(body);
+            let decoded = match messages::decode(&Bytes::copy_from_slice(&frame.bytes)) {
+                Ok(decoded) => decoded,
+                Err(error) => {
+                    assert!(!matches!(error, DecodeError::Unsupported { .. }), "{api} {version}");
+                    continue;
+                }
+            };
+            // `ApiVersions` accepts a truncated body, so that the client learns the versions.
+            if api != "ApiVersions" {
+                frame.raw(b"\x01later");
+                let longer = messages::decode(&frame.bytes.into()).unwrap();
+                assert_eq!(format!("{longer:?}"), format!("{decoded:?}"));
+            }
+        }
+    }
+}
+
+/// Returns a batch with a valid length and checksum. `checked` starts with the attributes.
+fn batch_with_checksum(checked: &[u8]) -> Bytes {
+    let mut batch = Writer::default();
+    let (base_offset, leader_epoch, magic) = (0, -1, 2);
+    batch.i64(base_offset).i32(0).i32(leader_epoch).i8(magic);
+    batch.i32(crc32c::crc32c(checked).cast_signed()).raw(checked);
+    batch.set_len(size_of::<i64>());
+    batch.bytes.into()
+}
+
+/// Returns an uncompressed batch that claims to have `count` records.
+fn batch_of(count: i32, records: &[u8]) -> Bytes {
+    let mut checked = Writer::default();
+    let (attributes, timestamp) = (0, 1_000);
+    checked.i16(attributes).i32(count - 1).i64(timestamp).i64(timestamp);
+    let (producer_id, producer_epoch, base_sequence) = (-1, -1, -1);
+    checked.i64(producer_id).i16(producer_epoch).i32(base_sequence);
+    checked.i32(count).raw(records);
+    batch_with_checksum(&checked.bytes)
+}
+
+/// Passes each record of a batch to `visit`, and returns true if the batch is valid.
+fn read_batch(bytes: &Bytes, mut visit: impl FnMut(&Record<'_>)) -> bool {
+    let Ok(batch) = Batch::decode(bytes, MAX_BYTES) else { return false };
+    let visited = batch.for_each(|record| {
+        visit(&record);
+        Ok(())
+    });
+    visited.is_ok()
+}
+
+/// A consumer must read the records that the producer has sent.
+fn records(records: &[u8]) {
+    for count in 1..=4 {
+        let mut writer = BatchWriter::default();
+        let mut produced = Vec::new();
+        let is_valid = read_batch(&batch_of(count, records), |record| {
+            assert!(writer.try_push(produced.len() as i64, record, usize::MAX));
+            produced.push(format!("{record:?}"));
+        });
+        if !is_valid {
+            continue;
+        }
+        assert_eq!(produced.len(), count as usize);
+        let mut consumed = Vec::new();
+        let mut fetched = writer.finish();
+        // The writer starts another batch if two timestamps are too far apart.
+        while let Some(len) = fetched.get(8..12) {
+            let len = u32::from_be_bytes(len.try_into().unwrap());
+            let batch = fetched.split_to(12 + len as usize);
+            assert!(read_batch(&batch, |record| consumed.push(format!("{record:?}"))));
+        }
+        assert_eq!(consumed, produced);
+    }
+}
+
+fn batch_header(checked: &[u8]) {
+    let bytes = batch_with_checksum(checked);
+    match Batch::decode(&bytes, MAX_BYTES) {
+        Ok(batch) => {
+            assert!(batch.count() > 0);
+            assert!(batch.record_bytes() <= MAX_BYTES.max(checked.len()));
+            let mut count = 0;
+            let is_valid = read_batch(&bytes, |_| count += 1);
+            assert!(!is_valid || count == batch.count());
+        }
+        // The client would retry this error.
+        Err(error) => assert_ne!(error.code, ErrorCode::CorruptMessage),
+    }
+}
+
+fn compressed(blocks: &[u8]) {
+    for (codec, start) in STREAM_STARTS {
+        let input = [start, blocks].concat();
+        let Ok(plain) = compression::decompress(*codec, &input, MAX_BYTES) else { continue };
+        assert!(plain.len() <= MAX_BYTES);
+        if let Some(smaller_limit) = plain.len().checked_sub(1) {
+            let error = compression::decompress(*codec, &input, smaller_limit).unwrap_err();
+            assert_eq!(error.code, ErrorCode::MessageTooLarge);
+        }
+    }
+}
+
+/// The leader of a consumer group chooses these bytes.
+fn assignment(bytes: &[u8]) {
+    let assignment = Bytes::copy_from_slice(bytes);
+    let partitions = MemberDescription { assignment, ..MemberDescription::default() }.partitions();
+    assert!(partitions.len() * size_of::<i32>() <= bytes.len());
+}
