@@ -125,3 +125,12 @@ fn header_blocks(input: &[u8]) {
         }
     }
 }
+
+/// If h2 rejected every request, [`header_blocks`] would compare nothing.
+#[test]
+fn reference_decodes_fields_of_earlier_blocks() {
+    let blocks: [&[u8]; 2] = [b"\x40\x01x\x011", b"\x7e\x012"];
+    let decoded: Vec<_> = DYNAMIC_FIELDS.map(|field| decode_with_h2(&blocks, field)).collect();
+    let request = |value| Some(format!(r#"/ {{"x": "{value}"}}"#));
+    assert_eq!(decoded, [request(2), request(1), None, None]);
+}
