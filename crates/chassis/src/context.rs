@@ -28,7 +28,7 @@ use crate::health::Health;
 use crate::limit_overrides::LimitOverrides;
 use crate::mutex::lock;
 use crate::progress::Progress;
-use crate::raw_handler::{RawHandler, RawStream};
+use crate::raw_handler::{RawConnection, RawHandler, RawStream};
 use crate::start_error::StartError;
 
 /// The settings and shared facilities that a service's start function receives.
@@ -288,6 +288,15 @@ impl Listeners {
         &self,
         name: &'static str,
         serve: impl Fn(Box<dyn RawStream>, SocketAddr) -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) {
+        self.serve_raw_connections(name, move |accepted| serve(accepted.stream, accepted.peer));
+    }
+
+    /// Like [`Self::serve_raw`], for a service that also needs the local address of a connection.
+    pub fn serve_raw_connections(
+        &self,
+        name: &'static str,
+        serve: impl Fn(RawConnection) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) {
         let _ = self.raw_handler(name).0.set(Box::new(serve));
     }

@@ -96,7 +96,7 @@ pub use fast_path::{FastPath, RouteTable};
 pub use header_lookup::find_header;
 pub use listen::client_common_name;
 pub use process::{ProcessArgs, run, run_service, run_with_args};
-pub use raw_handler::RawStream;
+pub use raw_handler::{RawConnection, RawStream};
 pub use request_info::{is_body_received, is_secure, peer_address, route};
 pub use server::registration::{bearer, coordinator, coordinator_client, is_registration_rejected};
 pub use start_error::StartError;

@@ -12,7 +12,27 @@ pub trait RawStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> RawStream for T {}
 
-type Serve = dyn Fn(Box<dyn RawStream>, SocketAddr) -> BoxFuture<'static, ()> + Send + Sync;
+/// An accepted connection of a raw listener, after its TLS handshake.
+#[non_exhaustive]
+pub struct RawConnection {
+    /// The socket.
+    pub stream: Box<dyn RawStream>,
+    /// The client's address.
+    pub peer: SocketAddr,
+    /// The address that the client has connected to. It is specific even on a wildcard listener.
+    pub local: SocketAddr,
+}
+
+impl fmt::Debug for RawConnection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RawConnection")
+            .field("peer", &self.peer)
+            .field("local", &self.local)
+            .finish_non_exhaustive()
+    }
+}
+
+type Serve = dyn Fn(RawConnection) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// The function that serves the connections of one listener, once the service has set it.
 #[derive(Clone, Default)]

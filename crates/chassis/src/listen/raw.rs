@@ -6,7 +6,7 @@ use tokio_util::task::TaskTracker;
 
 use super::{Settings, Shutdown};
 use crate::connection_limit::ConnectionLimit;
-use crate::raw_handler::RawHandler;
+use crate::raw_handler::{RawConnection, RawHandler};
 
 /// Spawns the accept loop. It closes a connection that is over the limit or arrives during startup.
 pub(crate) fn spawn(
@@ -27,6 +27,7 @@ pub(crate) fn spawn(
                 (handler.clone(), tls.clone(), shutdown.graceful.clone());
             let serve = async move {
                 let (serve, _permit) = (handler.0.get()?, permit);
+                let local = stream.local_addr().ok()?;
                 let _ = stream.set_nodelay(true);
                 let transport = match tls {
                     None => Either::Left(stream),
@@ -35,7 +36,7 @@ pub(crate) fn spawn(
                         graceful.run_until_cancelled(Box::pin(handshake)).await?.ok()?.ok()?.ok()?
                     }
                 };
-                serve(Box::new(transport), peer).await;
+                serve(RawConnection { stream: Box::new(transport), peer, local }).await;
                 Some(())
             };
             shutdown.connections.spawn(shutdown.abort.clone().run_until_cancelled_owned(serve));
