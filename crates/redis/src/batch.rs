@@ -186,6 +186,9 @@ impl Batch {
             {
                 break;
             }
+            if output.count > 0 {
+                keys.advance_time();
+            }
             keys.context = Arc::clone(&unit.context);
             keys.deadline = (self.kind != Kind::Scan).then(|| now + COMMAND_TIMEOUT);
             let result = keys.atomically(|keys| {

@@ -25,6 +25,15 @@ pub trait Store {
     /// Returns the time in which records expire, and the wall clock, in Unix milliseconds.
     fn time_ms(&self) -> (u64, u64);
 
+    /// Moves [`Self::time_ms`] to the present, before a further command of a batch.
+    fn advance_time(&mut self) {}
+
+    /// Reads the wall clock for `TIME`, in Unix microseconds.
+    fn wall_clock_us(&self) -> u64 {
+        let (_, wall_ms) = self.time_ms();
+        wall_ms.saturating_mul(1000)
+    }
+
     /// Returns whether the changes will be logged, which they are only on the primary.
     fn is_writable(&self) -> bool;
 
@@ -109,9 +118,11 @@ pub(crate) struct Keyspace<'a> {
     pub(crate) store: &'a mut dyn Store,
     pub(crate) resources: &'a Resources,
     pub(crate) context: Arc<Context>,
-    /// Time does not advance during a batch.
+    /// As in Redis, time does not advance during a command, a transaction or a script.
     pub(crate) now_ms: u64,
     pub(crate) wall_ms: u64,
+    /// The result of the first `TIME` in the current command, transaction or script.
+    reported_time_us: Option<u64>,
     /// The end of the time of the current command or transaction.
     pub(crate) deadline: Option<Instant>,
     /// The changes of the completed commands of the batch.
@@ -134,9 +145,32 @@ impl<'a> Keyspace<'a> {
         resources: &'a Resources,
         context: Arc<Context>,
     ) -> Self {
-        let ((now_ms, wall_ms), (deadline, complete, running)) =
-            (store.time_ms(), Default::default());
-        Self { store, resources, context, now_ms, wall_ms, deadline, complete, running }
+        let (now_ms, wall_ms) = store.time_ms();
+        Self {
+            store,
+            resources,
+            context,
+            now_ms,
+            wall_ms,
+            reported_time_us: None,
+            deadline: None,
+            complete: Layer::default(),
+            running: Vec::new(),
+        }
+    }
+
+    /// Gives the next command, transaction or script of a batch its own time.
+    pub(crate) fn advance_time(&mut self) {
+        self.store.advance_time();
+        (self.now_ms, self.wall_ms) = self.store.time_ms();
+        self.reported_time_us = None;
+    }
+
+    /// Returns the result of `TIME`, in Unix microseconds.
+    pub(crate) fn time_us(&mut self) -> u64 {
+        *self
+            .reported_time_us
+            .get_or_insert_with(|| self.resources.unique_time_us(self.store.wall_clock_us()))
     }
 
     fn stored_key(&self, name: &[u8]) -> Bytes {
@@ -181,7 +215,9 @@ impl<'a> Keyspace<'a> {
         self.check_time()?;
         let Some(key) = self.locate(name)? else { return Ok(None) };
         let changed = self.layers().rev().find_map(|layer| layer.changes.get(&key)).cloned();
-        changed.map_or_else(|| self.store.get(&key), Ok)
+        let record = changed.map_or_else(|| self.store.get(&key), Ok)?;
+        // The record may have expired since the start of the batch.
+        Ok(record.filter(|record| record.is_live(self.now_ms)))
     }
 
     /// Stores a record, or deletes the key if the record has already expired.
@@ -278,7 +314,9 @@ impl<'a> Keyspace<'a> {
             true => Bytes::from([OTHER_DATABASES, b"\xff"].concat()).max(key.slice(skipped..)),
             false => key.slice(skipped..),
         });
-        Ok((keys.filter(|(name, _)| !self.is_reserved(name)).collect(), next))
+        let keys =
+            keys.filter(|(name, record)| record.is_live(self.now_ms) && !self.is_reserved(name));
+        Ok((keys.collect(), next))
     }
 
     /// Returns the size of the changes of the completed commands.

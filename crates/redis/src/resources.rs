@@ -9,6 +9,8 @@ use bytes::Bytes;
 
 /// The number of recent `SCAN` cursors that a node remembers.
 const MAX_CURSORS: usize = 8192;
+/// `TIME` follows a clock that is set back by this much or more, instead of standing nearly still.
+const CLOCK_STEP_US: u64 = 1_000_000;
 
 pub(crate) type Clock = Arc<dyn Fn() -> Instant + Send + Sync>;
 
@@ -17,6 +19,8 @@ pub(crate) struct Resources {
     /// The number of the oldest cursor, and the last key that each cursor has passed.
     cursors: Mutex<(u64, VecDeque<Bytes>)>,
     random: AtomicU64,
+    /// The latest result of `TIME`.
+    last_time_us: Mutex<u64>,
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -27,7 +31,7 @@ impl Resources {
     pub(crate) fn new(clock: Clock, seed: u64) -> Self {
         // Lua formats 14 digits, and a script must be able to pass a cursor on.
         let cursors = Mutex::new(((seed >> 20) + 1, VecDeque::new()));
-        Self { clock, cursors, random: seed.into() }
+        Self { clock, cursors, random: seed.into(), last_time_us: Mutex::default() }
     }
 
     pub(crate) fn new_cursor(&self, last: Bytes) -> u64 {
@@ -45,6 +49,15 @@ impl Resources {
     pub(crate) fn cursor(&self, number: u64) -> Option<Bytes> {
         let (oldest, keys) = &*lock(&self.cursors);
         keys.get(number.checked_sub(*oldest)?.try_into().ok()?).cloned()
+    }
+
+    /// Returns `clock_us`, or the next microsecond that this node has not reported yet. Rate limiters
+    /// use the time as the member of a sorted set, where equal times would count once.
+    pub(crate) fn unique_time_us(&self, clock_us: u64) -> u64 {
+        let mut last_us = lock(&self.last_time_us);
+        let is_set_back = last_us.saturating_sub(clock_us) >= CLOCK_STEP_US;
+        *last_us = if is_set_back { clock_us } else { clock_us.max(*last_us + 1) };
+        *last_us
     }
 
     /// Returns a number below `bound`, by SplitMix64.

@@ -19,12 +19,18 @@ struct Memory {
     records: BTreeMap<Bytes, Record>,
     puts: BTreeMap<Bytes, Arc<AtomicU64>>,
     now_ms: u64,
+    /// The time that passes between two commands of a batch.
+    step_ms: u64,
     is_replica: bool,
 }
 
 impl Store for Memory {
     fn time_ms(&self) -> (u64, u64) {
         (self.now_ms + 5_000, self.now_ms + 1_000_000)
+    }
+
+    fn advance_time(&mut self) {
+        self.now_ms += self.step_ms;
     }
 
     fn is_writable(&self) -> bool {
@@ -300,6 +306,68 @@ fn expiry_follows_store_time_and_shows_as_wall_time() {
     assert_eq!(server.send("set a 1 pxat 1000500; pttl a; pexpiretime a"), "+OK :500 :1000500");
     server.store.now_ms = 500;
     assert_eq!(server.send("incr a; ttl a"), ":1 :-1");
+}
+
+#[test]
+fn time_increases_between_commands_and_scripts_although_clock_stands_still() {
+    let mut server = Server::new();
+    let replies = server.send(r#"time; eval "return redis.call('time')" 0; time"#);
+    assert_eq!(replies, "*2 $4 1000 $1 0 *2 $4 1000 $1 1 *2 $4 1000 $1 2");
+    assert_eq!(server.send("time"), "*2 $4 1000 $1 3");
+}
+
+#[test]
+fn time_stands_still_within_script_and_transaction() {
+    let mut server = Server::new();
+    let script = "return redis.call('time')[2] - redis.call('time')[2]";
+    assert_eq!(server.call(&["eval", script, "0"]), ":0");
+    assert_contains(&server.send("multi; time; time; exec"), "*2 *2 $4 1000 $1 1 *2 $4 1000 $1 1");
+}
+
+#[test]
+fn time_hides_small_step_back_and_follows_large_one() {
+    let mut server = Server::new();
+    for (now_ms, expected) in
+        [(5_000, "*2 $4 1005 $1 0"), (4_990, "*2 $4 1005 $1 1"), (2_000, "*2 $4 1002 $1 0")]
+    {
+        server.store.now_ms = now_ms;
+        assert_eq!(server.send("time"), expected);
+    }
+}
+
+#[test]
+fn key_expires_between_commands_of_one_batch() {
+    let mut server = Server::new();
+    server.store.step_ms = 4;
+    let replies =
+        server.send("set a 1 px 10; pttl a; pttl a; get a; multi; dbsize; exec; setnx a 2");
+    assert_eq!(replies, "+OK :6 :2 $-1 +OK +QUEUED *1 :0 :1");
+}
+
+#[test]
+fn random_numbers_repeat_only_after_seed_in_same_script() {
+    let mut server = Server::new();
+    let seeded = ["eval", "math.randomseed(7.5) return math.random(1e9)", "0"];
+    let mut numbers = std::collections::BTreeSet::new();
+    let first = server.call(&seeded);
+    for _ in 0..20 {
+        server.send("script flush");
+        numbers.insert(server.call(&["eval", "return math.random(1e9)", "0"]));
+        assert_eq!(server.call(&seeded), first);
+        numbers.insert(server.call(&["eval", "return math.random(1e9)", "0"]));
+    }
+    assert_eq!(numbers.len(), 40, "{numbers:?}");
+    assert!(first.starts_with(':'), "{first}");
+}
+
+#[test]
+fn random_members_differ_between_commands_of_one_batch() {
+    let mut server = Server::new();
+    let members: Vec<_> = (100..1000).map(|number| number.to_string()).collect();
+    server.send(&format!("sadd set {}", members.join(" ")));
+    let replies = server.send(&["srandmember set"; 20].join(";"));
+    let distinct: std::collections::BTreeSet<_> = replies.split("$3").map(str::trim).collect();
+    assert!(distinct.len() > 15, "{replies}");
 }
 
 #[test]

@@ -34,10 +34,7 @@ pub(super) const COMMANDS: &[Command] = &[
         }
         _ => Ok(false.into()),
     }),
-    read("time", 1, |keys, _| {
-        let parts = [keys.wall_ms / 1000, keys.wall_ms % 1000 * 1000];
-        Ok(Reply::Array(parts.map(Reply::text).into()))
-    }),
+    read("time", 1, time),
 ];
 
 /// The meaning of a time in a command.
@@ -78,6 +75,13 @@ impl TimeUnit {
 
 pub(super) fn invalid_expiry(command: &[u8]) -> Error {
     Error::generic(format_args!("invalid expire time in '{}' command", &*word(command)))
+}
+
+fn time(keys: &mut Keyspace<'_>, _: &[Bytes]) -> Result<Reply> {
+    let time_us = keys.time_us();
+    let seconds = Reply::text(time_us / 1_000_000);
+    let microseconds = Reply::text(time_us % 1_000_000);
+    Ok(Reply::Array(vec![seconds, microseconds]))
 }
 
 fn count(

@@ -135,6 +135,7 @@ impl Interpreter {
         keys: &mut Keyspace<'_>,
     ) -> Result<Reply> {
         *lock(&self.deadline.0) = keys.deadline.map(|at| (Arc::clone(&keys.resources.clock), at));
+        let seed = keys.resources.random(usize::MAX) as i64;
         let outcome = self.lua.scope(|scope| {
             let call = scope.create_function_mut(|lua, arguments: MultiValue| {
                 match call(keys, &arguments, script.may_write) {
@@ -150,6 +151,7 @@ impl Interpreter {
                 list(inputs.0)?,
                 list(inputs.1)?,
                 call,
+                seed,
             ))
         });
         *lock(&self.deadline.0) = None;

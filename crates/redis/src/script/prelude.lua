@@ -218,13 +218,16 @@ end
 
 -- Numbers
 
-local maths = pick(math, "abs acos asin atan ceil cos deg exp floor huge log max min modf pi rad randomseed sin sqrt tan")
+local maths = pick(math, "abs acos asin atan ceil cos deg exp floor huge log max min modf pi rad sin sqrt tan")
 
 maths.atan2 = math.atan
 function maths.pow(base, exponent) return base ^ exponent end
 function maths.log10(number) return math.log(number, 10) end
 function maths.fmod(number, divisor) return math.fmod(number + 0.0, divisor) end
 maths.mod = maths.fmod
+
+-- Without an argument, Lua 5.4 would seed from the current second.
+function maths.randomseed(seed) math.randomseed(whole(seed)) end
 
 function maths.random(low, high)
   if not low then return math.random() end
@@ -319,7 +322,9 @@ end }))
 env._G, env._VERSION = globals, "Lua 5.1"
 
 -- Returns the script's result, an error as a table, or nil if the memory was exhausted.
-local function run(script, keys, arguments, call)
+local function run(script, keys, arguments, call, seed)
+  -- Neither a new interpreter nor the seed of an earlier script may make random numbers repeat.
+  math.randomseed(seed)
   env.KEYS, env.ARGV, dispatch = keys, arguments, call
   local ok, result = pcall(script)
   env.KEYS, env.ARGV, dispatch, right = nil, nil, nil, nil
