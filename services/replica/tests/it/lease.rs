@@ -389,11 +389,33 @@ async fn non_member_follower_takes_no_part_in_lease_failover() {
 }
 
 #[tokio::test]
-async fn lease_is_acquired_and_renewed_if_two_round_trips_exceed_request_timeout() {
-    // The request timeout is 500 ms.
-    let slow = Link::SlowResponses(Duration::from_millis(300));
+async fn lease_is_acquired_and_renewed_if_round_trip_exceeds_renewal_interval() {
+    // The renewal interval is 500 ms.
+    let slow = Link::SlowResponses(Duration::from_millis(700));
     let (cluster, etcd, _relay) = start_behind_relay(SHORT_TTL, slow).await;
     let primary = primary(&cluster, &etcd).await;
+    until_renewed(&cluster, primary).await;
+}
+
+/// With one renewal at a time, the lease would end before each second response.
+#[tokio::test]
+async fn lease_stays_valid_while_each_response_takes_half_of_ttl() {
+    let (cluster, etcd, relay) = start_behind_relay(SHORT_TTL, Link::Open).await;
+    let primary = primary(&cluster, &etcd).await;
+    until_renewed(&cluster, primary).await;
+    relay.set(Link::SlowResponses(Duration::from_secs(1)));
+    let mut renewals = 0;
+    let mut previous_ms = u64::MAX;
+    eventually("the lease has been renewed for several TTLs", async || {
+        let left_ms = cluster.status(primary).await["lease"]["certain_ms"].as_u64();
+        let left_ms = left_ms.expect("the lease is valid");
+        renewals += u32::from(left_ms > std::mem::replace(&mut previous_ms, left_ms));
+        renewals >= 12
+    })
+    .await;
+}
+
+async fn until_renewed(cluster: &Cluster, primary: usize) {
     let mut previous = None;
     eventually("a renewal extends the validity", async || {
         let left_ms = cluster.status(primary).await["lease"]["certain_ms"].as_u64();

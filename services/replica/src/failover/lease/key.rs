@@ -6,7 +6,7 @@
 
 use std::ops::Not;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chassis::clock::Clock;
@@ -53,17 +53,20 @@ impl KeyState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct HeldLease {
     id: LeaseId,
+    /// The time of the request that granted or renewed it.
+    pub(super) requested_at: Instant,
     pub(super) validity: Validity,
 }
 
 /// Reads, acquires and renews the key.
+#[derive(Clone)]
 pub(super) struct LeaseKey {
     etcd: Etcd,
     pub(super) name: String,
     pub(super) node: Arc<str>,
     url: String,
     pub(super) timing: LeaseTiming,
-    clock: Clock,
+    pub(super) clock: Clock,
     last_read: Option<KeyState>,
 }
 
@@ -128,7 +131,8 @@ impl LeaseKey {
         let taken = self.with_timeout(self.etcd.txn(&txn)).await?.succeeded;
         let from = if preempting { self.clock.now() + self.timing.ttl } else { requested_at };
         let until = LeaseTiming::valid_until(requested_at, lease.ttl);
-        Ok(taken.then_some(HeldLease { id: lease.id, validity: Validity { from, until } }))
+        let validity = Validity { from, until };
+        Ok(taken.then_some(HeldLease { id: lease.id, requested_at, validity }))
     }
 
     /// Renews the lease. Returns `None` if it has expired or another node has taken the key.
@@ -141,7 +145,7 @@ impl LeaseKey {
         let Some(ttl) = ttl? else { return Ok(None) };
         let validity =
             Validity { until: LeaseTiming::valid_until(requested_at, ttl), ..held.validity };
-        Ok((observed?.lease == held.id).then_some(HeldLease { validity, ..held }))
+        Ok((observed?.lease == held.id).then_some(HeldLease { requested_at, validity, ..held }))
     }
 
     /// Revokes the lease, so that the next primary need not wait for its expiry.
@@ -152,7 +156,8 @@ impl LeaseKey {
         if self.clock.now() < held.validity.from {
             return self.renew(held).await.unwrap_or(Some(held));
         }
-        if let Err(error) = self.with_timeout(self.etcd.revoke(held.id)).await {
+        let revoke = self.etcd.revoke(held.id);
+        if let Err(error) = self.within(self.timing.shortcut_timeout(), revoke).await {
             tracing::debug!(%error, "cannot revoke the primary lease; it will expire");
         }
         None
@@ -174,19 +179,21 @@ impl LeaseKey {
         }
     }
 
-    /// Limits one round trip to a fraction of the TTL, which leaves time to try another coordinator node.
+    /// Limits one round trip. After a third of the time, the client also tries another coordinator node.
     async fn with_timeout<T>(
         &self,
         call: impl Future<Output = Result<T, client::Error>>,
     ) -> Result<T, client::Error> {
-        for_caller(Deadline::after(self.clock.now(), self.timing.request_timeout()), call).await
+        self.within(self.timing.request_timeout(), call).await
+    }
+
+    async fn within<T>(&self, timeout: Duration, call: impl Future<Output = T>) -> T {
+        for_caller(Deadline::after(self.clock.now(), timeout), call).await
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use testkit::FakeEtcd;
 
     use super::*;

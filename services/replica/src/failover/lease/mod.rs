@@ -11,6 +11,7 @@
 //! **Invariant:** nothing that a quorum acknowledged depends on a clock or on the coordinator.
 //! **Invariant:** only the `/v3` API is used, so etcd works as the coordinator.
 
+mod holder;
 mod key;
 mod task;
 
@@ -68,14 +69,25 @@ impl LeaseTiming {
         self.ttl / 4
     }
 
+    /// A request runs until the lease that it would yield ends, because any earlier response helps.
     fn request_timeout(self) -> Duration {
+        Self::validity(self.ttl)
+    }
+
+    /// The time limit of a request that only shortens a failover: a revocation, or the probe of a
+    /// holder's process.
+    fn shortcut_timeout(self) -> Duration {
         self.ttl / 4
     }
 
     /// Returns the local expiry of a lease. It precedes the coordinator's, whose clock may run
     /// faster.
     fn valid_until(requested_at: Instant, granted: Duration) -> Instant {
-        requested_at + granted - granted / 8
+        requested_at + Self::validity(granted)
+    }
+
+    fn validity(granted: Duration) -> Duration {
+        granted - granted / 8
     }
 }
 
@@ -87,8 +99,8 @@ mod tests {
     fn lease_survives_two_failed_renewals() {
         let timing = LeaseTiming { ttl: Duration::from_secs(2) };
         let now = chassis::clock::Clock::manual(0).now();
-        let needed = timing.renew_interval() + 2 * timing.request_timeout();
-        assert!(now + needed < LeaseTiming::valid_until(now, timing.ttl));
+        let third_renewal = now + 3 * timing.renew_interval();
+        assert!(third_renewal < LeaseTiming::valid_until(now, timing.ttl));
     }
 
     #[test]

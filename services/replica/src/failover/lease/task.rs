@@ -10,7 +10,8 @@ use replication::Epoch;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::key::{HeldLease, KeyState, LeaseKey};
+use super::holder::LeaseHolder;
+use super::key::{KeyState, LeaseKey};
 use super::{Lease, LeaseState, LeaseTiming};
 use crate::config::{Failover, Member, Settings};
 use crate::failover::promotion::{ElectionOutlook, Promotion};
@@ -50,6 +51,14 @@ impl NodeState {
             RoleState::Replica { .. } => Self::NoPrimary,
         }
     }
+
+    /// Resolves when the node is in another state.
+    async fn ended(self, mut views: watch::Receiver<Arc<View>>) {
+        if views.wait_for(|view| Self::of(view) != self).await.is_err() {
+            // The driver has stopped, and the lease task is about to.
+            std::future::pending::<()>().await;
+        }
+    }
 }
 
 pub(crate) struct LeaseTask {
@@ -58,8 +67,7 @@ pub(crate) struct LeaseTask {
     promotion: Promotion,
     view: watch::Receiver<Arc<View>>,
     clock: Clock,
-    state: watch::Sender<LeaseState>,
-    held: Option<HeldLease>,
+    holder: LeaseHolder,
     /// The latest epoch that this task has observed.
     epoch: Epoch,
     /// The time at which this node lost its primary.
@@ -102,13 +110,12 @@ impl LeaseTask {
         let (state, lease) = watch::channel(LeaseState::default());
         let epoch = view.borrow().epoch;
         let task = Self {
+            holder: LeaseHolder::new(Arc::clone(&key.node), state),
             key,
             others: replication.others(&context.node),
             promotion: promotion.clone(),
             view: view.clone(),
             clock: context.clock.clone(),
-            state,
-            held: None,
             epoch,
             no_primary_since: None,
             yielded_rounds: 0,
@@ -143,15 +150,13 @@ impl LeaseTask {
         }
     }
 
-    /// Waits for `pause`, or until this node's state or the `observed` key changes.
-    async fn wait(&self, node_state: NodeState, observed: Option<KeyState>, pause: Duration) {
-        let mut view = self.view.clone();
-        let state_changed = async {
-            if view.wait_for(|view| NodeState::of(view) != node_state).await.is_err() {
-                // The driver has stopped, and this task is about to.
-                std::future::pending::<()>().await;
-            }
-        };
+    /// Waits for `pause`, or until this node's state or the `observed` key changes. Meanwhile, a
+    /// primary renews its lease.
+    async fn wait(&mut self, node_state: NodeState, observed: Option<KeyState>, pause: Duration) {
+        let is_primary = node_state == NodeState::Primary;
+        let may_be_superseded = is_primary && self.has_disconnected_replica();
+        // A primary that abstains keeps a lease only until it may release it.
+        let must_renew = is_primary && self.holder.has_lease() && !self.must_abstain();
         let key_changed = async {
             match observed {
                 Some(observed) => self.key.changed(&observed).await,
@@ -160,17 +165,23 @@ impl LeaseTask {
         };
         // Disconnected replicas may follow a successor that will never contact this node.
         let check_epoch = async {
-            if node_state == NodeState::Primary && self.has_disconnected_replica() {
+            if may_be_superseded {
                 self.promotion.step_down_if_superseded().await;
             }
             std::future::pending().await
         };
         tokio::select! {
-            () = state_changed => (),
+            () = node_state.ended(self.view.clone()) => (),
+            () = self.holder.renew_until_lost(&self.key), if must_renew => (),
             () = key_changed => (),
             () = check_epoch => (),
             () = tokio::time::sleep(pause) => (),
         }
+    }
+
+    /// Returns whether a stalled disk or a recent resignation keeps this node from leading.
+    fn must_abstain(&self) -> bool {
+        self.progress.is_stalled_by(Cause::Disk) || self.resigned_until > Some(self.clock.now())
     }
 
     fn has_disconnected_replica(&self) -> bool {
@@ -205,56 +216,52 @@ impl LeaseTask {
         (None, self.key.timing.renew_interval())
     }
 
-    /// Renews the lease, or takes it once it is free.
+    /// Takes the lease once it is free. [`Self::wait`] renews it.
     async fn lead(&mut self) -> (Option<KeyState>, Duration) {
         self.reset_search();
-        match self.renew_or_acquire().await {
-            Ok(None) => (None, self.key.timing.renew_interval()),
-            Ok(observed) => (observed, self.key.timing.request_timeout()),
+        let interval = self.key.timing.renew_interval();
+        if self.holder.has_lease() {
+            return (None, interval);
+        }
+        match self.acquire().await {
+            Ok(observed) => (observed, interval),
             Err(error) => {
-                self.publish_error(&error);
-                (None, self.key.timing.renew_interval() / 2)
+                self.holder.publish_error(&error);
+                (None, interval / 2)
             }
         }
     }
 
-    /// Renews or acquires the lease. Returns the key's state if another node holds it.
-    async fn renew_or_acquire(&mut self) -> Result<Option<KeyState>, client::Error> {
-        if let Some(held) = self.held {
-            self.held = self.key.renew(held).await?;
-            if let Some(held) = self.held {
-                self.publish_held(held);
-                return Ok(None);
-            }
-            tracing::warn!("primary lease lost; async and semi writes now wait for a quorum");
-            self.clear_validity();
-        }
+    /// Acquires the lease. Returns the key's state if another node holds it.
+    async fn acquire(&mut self) -> Result<Option<KeyState>, client::Error> {
         let observed = self.key.read().await?;
-        self.publish_holder(&observed);
+        self.holder.publish_holder(&observed);
         let is_free = self.is_free(&observed).await;
         if !is_free {
             return Ok(Some(observed));
         }
-        self.held = self.key.take(&observed, is_free).await?;
-        match self.held {
-            Some(held) => {
-                tracing::info!(key = self.key.name, "acquired the primary lease");
-                self.publish_held(held);
-                Ok(None)
-            }
-            None => Ok(Some(observed)),
-        }
+        let Some(held) = self.key.take(&observed, is_free).await? else {
+            return Ok(Some(observed));
+        };
+        tracing::info!(key = self.key.name, "acquired the primary lease");
+        self.holder.adopt(held);
+        self.holder.publish_validity();
+        Ok(None)
     }
 
     /// Releases any lease that this node held as the primary, and reads the current holder.
     async fn follow(&mut self) -> (Option<KeyState>, Duration) {
         self.reset_search();
-        if self.held.is_some() {
+        if self.holder.has_lease() {
             self.release().await;
         }
-        match self.key.read().await {
-            Ok(observed) => self.publish_holder(&observed),
-            Err(error) => self.publish_error(&error),
+        tokio::select! {
+            read = self.key.read() => match read {
+                Ok(observed) => self.holder.publish_holder(&observed),
+                Err(error) => self.holder.publish_error(&error),
+            },
+            // A slow coordinator must not delay the search for a primary.
+            () = NodeState::Following.ended(self.view.clone()) => (),
         }
         (None, self.key.timing.ttl)
     }
@@ -269,19 +276,19 @@ impl LeaseTask {
     /// Runs one round of the search for a primary.
     async fn seek(&mut self) -> (Option<KeyState>, Duration) {
         let now = self.clock.now();
-        let is_late = *self.no_primary_since.get_or_insert(now) + 2 * self.key.timing.ttl <= now;
+        let late_at = *self.no_primary_since.get_or_insert(now) + 2 * self.key.timing.ttl;
         let epoch = self.view.borrow().epoch;
         if self.epoch != epoch {
             // The candidate that was promised this epoch is about to lead.
             self.epoch = epoch;
             return (None, Self::jittered(self.key.timing.renew_interval()));
         }
-        match self.seek_lease(is_late).await {
-            Ok(Some(taken)) => (Some(taken), self.key.timing.request_timeout()),
+        match self.seek_lease(now >= late_at).await {
+            Ok(Some(taken)) => (Some(taken), self.key.timing.renew_interval()),
             Ok(None) => (None, Self::jittered(self.key.timing.renew_interval() / 2)),
             Err(error) => {
-                self.publish_error(&error);
-                if is_late {
+                self.holder.publish_error(&error);
+                if self.clock.now() >= late_at {
                     // By now, a lease that cannot be renewed has expired.
                     self.promotion.find_primary().await;
                     self.epoch = self.view.borrow().epoch;
@@ -298,7 +305,7 @@ impl LeaseTask {
     /// has long been without a primary preempts its lease.
     async fn seek_lease(&mut self, is_late: bool) -> Result<Option<KeyState>, client::Error> {
         let observed = self.key.read().await?;
-        self.publish_holder(&observed);
+        self.holder.publish_holder(&observed);
         let is_free = self.is_free(&observed).await;
         if !is_free && !is_late {
             return Ok(Some(observed));
@@ -312,7 +319,7 @@ impl LeaseTask {
     }
 
     /// Returns whether the key has no holder that could still be a primary.
-    async fn is_free(&self, observed: &KeyState) -> bool {
+    async fn is_free(&mut self, observed: &KeyState) -> bool {
         let Some(holder) = observed.leased_by() else { return true };
         if *holder == self.key.node {
             // Left from before a restart, or from a request whose response was lost.
@@ -320,7 +327,7 @@ impl LeaseTask {
         }
         match self.others.iter().find(|member| *member.name == **holder) {
             // The lease of an exited process need not expire first.
-            Some(member) => is_refused(&member.peer_url, self.key.timing.request_timeout()).await,
+            Some(member) => is_refused(&member.peer_url, self.key.timing.shortcut_timeout()).await,
             None => false,
         }
     }
@@ -332,13 +339,13 @@ impl LeaseTask {
             tracing::debug!("another member acquired the primary lease first");
             return Ok(());
         };
-        self.held = Some(held);
+        self.holder.adopt(held);
         if self.view.borrow().epoch != epoch {
             // An election would depose the candidate that was promised this epoch in the meantime.
             self.release().await;
             return Ok(());
         }
-        self.publish_held(held);
+        self.holder.publish_validity();
         let former = observed.holder.as_deref();
         tracing::info!(former, "group has no primary; acquired the lease and starting an election");
         if let Err(error) = self.promotion.run_election(self.clock.now() + PROMOTION_TIMEOUT).await
@@ -371,35 +378,7 @@ impl LeaseTask {
         pause.mul_f64(rand::random_range(0.5..1.0))
     }
 
-    fn publish_held(&self, held: HeldLease) {
-        self.state.send_replace(LeaseState {
-            holder: Some(Arc::clone(&self.key.node)),
-            validity: Some(held.validity),
-            problem: None,
-        });
-    }
-
-    fn publish_holder(&self, observed: &KeyState) {
-        self.state.send_modify(|state| {
-            state.holder.clone_from(&observed.holder);
-            state.problem = None;
-        });
-    }
-
-    /// Records a failed request. The lease stays valid until it expires.
-    fn publish_error(&self, error: &client::Error) {
-        tracing::debug!(%error, "lease request to the coordinator failed");
-        self.state.send_modify(|state| state.problem = Some(error.to_string().into()));
-    }
-
     async fn release(&mut self) {
-        self.clear_validity();
-        if let Some(held) = self.held.take() {
-            self.held = self.key.release(held).await;
-        }
-    }
-
-    fn clear_validity(&self) {
-        self.state.send_modify(|state| state.validity = None);
+        self.holder.release(&self.key).await;
     }
 }
