@@ -131,6 +131,7 @@ impl From<PromotionError> for Problem {
             PromotionError::UnknownMember(_) => Code::MemberNotFound,
             PromotionError::NoMajority { .. }
             | PromotionError::EpochNotRecovered { .. }
+            | PromotionError::Unconfirmed
             | PromotionError::SlowDisk
             | PromotionError::Stopped => Code::Unavailable,
         };

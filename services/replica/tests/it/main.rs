@@ -23,6 +23,7 @@ mod lease;
 mod prefix;
 mod replication;
 mod restore;
+mod retries;
 mod safe_to_stop;
 mod sessions;
 mod sharded_restore;

@@ -62,6 +62,11 @@ pub(crate) enum PromotionError {
     EpochNotRecovered { pending: String },
     #[error("the switchover did not complete: {0}; retry when this node has caught up")]
     SwitchoverFailed(String),
+    #[error(
+        "this node was the primary, but no majority confirmed in time that it still is; check the \
+         other members with GET /v1/replication and retry"
+    )]
+    Unconfirmed,
     #[error("another election is in progress; check GET /v1/replication and retry")]
     Contested,
     #[error("`{0}` is not a member of this replication group; see replication.members")]
@@ -152,7 +157,7 @@ impl Promotion {
             return Err(PromotionError::NotElecting);
         }
         let _guard = self.campaign_lock.lock().await;
-        if let Some(epoch) = self.leads() {
+        if let Some(epoch) = self.confirmed_epoch(deadline).await? {
             return Ok(epoch);
         }
         self.recover_epoch().await?;
@@ -238,6 +243,20 @@ impl Promotion {
     fn leads(&self) -> Option<Epoch> {
         let view = self.view.borrow();
         matches!(view.role_state, RoleState::Primary { open: true, .. }).then_some(view.epoch)
+    }
+
+    /// Like [`Self::leads`], once a majority has confirmed it. A primary may have been replaced
+    /// without knowing it, and then steps down during the check.
+    async fn confirmed_epoch(&self, deadline: Instant) -> Result<Option<Epoch>> {
+        let Some(epoch) = self.leads() else { return Ok(None) };
+        let (reader, confirmed) = oneshot::channel();
+        let check = Input::CheckLeadership(reader);
+        self.inbox.send(check).await.map_err(|_| PromotionError::Stopped)?;
+        match timeout_at(deadline.into(), confirmed).await {
+            Ok(Ok(())) => Ok(Some(epoch)),
+            Ok(Err(_stepped_down)) => Ok(None),
+            Err(_elapsed) => Err(PromotionError::Unconfirmed),
+        }
     }
 
     async fn poll_members(&self) -> Vec<MemberStatus> {

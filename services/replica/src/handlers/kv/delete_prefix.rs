@@ -179,7 +179,7 @@ impl Deletion<'_> {
         };
         let table = replica.view().slots.clone();
         let (mut start, mut moving) = (Bound::Included(self.prefix.clone()), SlotSet::default());
-        let position = loop {
+        let last_write = loop {
             let range = Range::keys(self.prefix.clone(), start, MAX_PAGE);
             let found = replica.list(range, freshness, self.call.deadline).await?;
             let keys: Vec<_> = found.value.records.into_iter().map(|(key, _)| key).collect();
@@ -187,11 +187,29 @@ impl Deletion<'_> {
             let written = self.delete_keys(keys, &mut moving).await?;
             match next {
                 Some(key) => start = Bound::Excluded(key),
-                None => break written.unwrap_or(found.position),
+                None => break written,
             }
+        };
+        let position = match last_write {
+            Some(position) => position,
+            None => self.confirm_absence().await?,
         };
         let covered = table.map(|table| sharding::covered(replica, &table).without(&moving));
         Ok((covered, sharding::session(replica, &self.call.parts.headers, position)))
+    }
+
+    /// Waits until the state in which no key was left has reached the ack level on a current primary.
+    /// An earlier request may have deleted the keys, and then timed out.
+    async fn confirm_absence(&self) -> Result<Position> {
+        let write = Write {
+            compares: Vec::new(),
+            action: Action::Apply(Vec::new()),
+            request: None,
+            ack: level(self.ack),
+            slot: None,
+        };
+        let receipt = self.call.replica.write(write, self.call.deadline).await?;
+        Ok(receipt.position)
     }
 
     /// Returns the position of the last write. Slots that are being migrated are added to `moving`.

@@ -127,8 +127,14 @@ pub(super) fn idempotent_request(
     if let Some(principal) = chassis::Caller::of(&parts.extensions).principal() {
         name = principal.scope(&name).into();
     }
-    let condition = |name| headers.get(name).map_or(&b""[..], HeaderValue::as_bytes);
-    let conditions = [condition(header::IF_MATCH), condition(header::IF_NONE_MATCH)];
+    // A list may be split over several header lines.
+    let condition = |name| {
+        let lines: Vec<_> = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect();
+        lines.join(&b", "[..])
+    };
+    let if_match = condition(header::IF_MATCH);
+    let if_none_match = condition(header::IF_NONE_MATCH);
+    let conditions = [if_match.as_slice(), if_none_match.as_slice()];
     let fingerprint = fingerprint(content.iter().copied().chain(conditions));
     Ok(Some(IdempotentRequest { key: Space::Request.key(&name), fingerprint }))
 }
