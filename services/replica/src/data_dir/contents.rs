@@ -9,6 +9,7 @@ use storage::data_dir::DataDirError;
 use super::{DataDir, DirectoryError};
 use crate::config::{Role, Settings};
 use crate::log::Log;
+use crate::store::engine::generations::Generations;
 
 /// The properties of the opened log and state that the checks need.
 #[derive(Debug)]
@@ -34,27 +35,14 @@ pub(super) fn check_layout(dir: &Path, has_manifest: bool) -> Result<(), Directo
     if !has_manifest && dir.join("wal").is_dir() && !dir.join("log").exists() {
         return Err(DirectoryError::OtherService { dir: dir.to_owned() });
     }
-    // Opening the state removes every generation that `CURRENT` does not name.
+    // The node rebuilds a damaged generation, but the absence of all of them may be a missing mount.
     let state = dir.join("state");
-    let entries = std::fs::read_dir(&state).into_iter().flatten().flatten();
-    let generations: Vec<_> = entries
-        .map(|entry| entry.file_name().to_string_lossy().into_owned())
-        .filter(|name| name.starts_with("state-"))
-        .collect();
-    let missing = match std::fs::read_to_string(state.join("CURRENT")) {
-        Ok(current) if generations.iter().any(|name| name == current.trim()) => {
-            let version = format!("state/{}/version", current.trim());
-            if dir.join(&version).exists() {
-                return Ok(());
-            }
-            version
-        }
-        Ok(current) if !current.trim().is_empty() => format!("state/{}", current.trim()),
-        // The first start creates `state-1` before `CURRENT`.
-        Err(_) if generations.iter().all(|name| name == "state-1") => return Ok(()),
-        Ok(_) | Err(_) => "state/CURRENT".to_owned(),
-    };
-    Err(DataDirError::MissingPart { dir: dir.to_owned(), part: missing }.into())
+    if !Generations::names_in(&state).is_empty() || !state.join("CURRENT").exists() {
+        return Ok(());
+    }
+    let generation = Generations::recorded_in(&state).unwrap_or_else(|| "state-*".to_owned());
+    let part = format!("state/{generation}");
+    Err(DataDirError::MissingPart { dir: dir.to_owned(), part }.into())
 }
 
 /// Checks the configured group against the first log entry, whose hash covers the group's name.

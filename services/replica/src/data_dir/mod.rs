@@ -46,7 +46,8 @@ const FENCED_BY: &str = "fenced_by";
 
 /// Value of [`LOG_CREATED`] for a log that must catch up before it counts in an election.
 const UNVERIFIED: &str = "unverified";
-const PARTS: [&str; 3] = ["log", "state", "state/CURRENT"];
+/// The required parts. Older manifests also list `state/CURRENT`, which the node can do without.
+const PARTS: [&str; 2] = ["log", "state"];
 
 /// A data directory and its manifest.
 #[derive(Clone, Debug)]
@@ -79,7 +80,9 @@ impl DataDir {
         if let Some(member) = self.attribute(FENCED_BY) {
             return Err(self.fenced(member));
         }
-        self.manifest.verify(&self.path, Settings::SERVICE, &config.base.node)?;
+        let mut required = self.manifest.clone();
+        required.parts.retain(|part| PARTS.contains(&part.as_str()));
+        required.verify(&self.path, Settings::SERVICE, &config.base.node)?;
         if self.manifest.cluster.is_some() {
             membership::check(self, config)?;
         }

@@ -67,7 +67,11 @@ pub(crate) fn open_stores(
     let log = Log::new(wal, group);
     check_group(config, &log)?;
     let cache_bytes = config.store.cache_bytes;
-    let is_log_complete = log.wal().group(GROUP).is_none_or(|state| state.first == Index(1));
+    let is_log_complete = match log.wal().group(GROUP) {
+        Some(state) => state.first == Index(1),
+        // An empty log can replace only the unfinished state of a first start.
+        None => Generations::recorded_in(&dir.join("state")).is_none(),
+    };
     let (generations, store) = match Generations::open(dir.join("state"), group, cache_bytes) {
         Err(error) if error.is_corruption() && (is_log_complete || can_resync) => {
             let error = chain(&error);

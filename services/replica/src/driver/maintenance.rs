@@ -7,6 +7,7 @@ use bytes::Bytes;
 use replication::command::Command;
 use replication::{Index, Position};
 
+use super::disk_latency::DiskLatency;
 use super::retention::LogGrowth;
 use super::{Driver, Result};
 use crate::config::Store;
@@ -44,6 +45,7 @@ pub(super) struct Maintenance {
     hinted: Index,
     pub(super) growth: LogGrowth,
     checkpoint_bytes: u64,
+    disk_latency: DiskLatency,
     lag_history: LagHistory,
     replaced: Vec<(String, Arc<dyn Engine>)>,
 }
@@ -64,6 +66,7 @@ impl Maintenance {
             hinted: Index::ZERO,
             growth: LogGrowth::new(head, bytes, 0),
             checkpoint_bytes: bytes,
+            disk_latency: DiskLatency::default(),
             lag_history,
             replaced: Vec::new(),
         }
@@ -99,12 +102,11 @@ impl Maintenance {
 impl Driver {
     pub(super) fn tick(&mut self) -> Result<()> {
         self.maintenance.ticks += 1;
+        self.observe_disk_latency();
         self.manage_disk_space()?;
         self.expire_fences();
         self.expire_conflict();
-        if let Some(offset_ms) = self.as_replica.lag.offset_ms() {
-            self.time.follow(offset_ms);
-        }
+        self.follow_primary_time();
         // A replica reports a new applied index on the next tick, and sends a heartbeat every second.
         self.as_replica.report_due |= self.as_replica.reported != self.applied
             || self.maintenance.ticks.is_multiple_of(EVERY_SECOND);
@@ -117,6 +119,18 @@ impl Driver {
         self.log_digest(self.maintenance.ticks.is_multiple_of(EVERY_TEN_SECONDS));
         self.checkpoint(self.maintenance.ticks.is_multiple_of(EVERY_TEN_SECONDS));
         Ok(())
+    }
+
+    pub(super) fn follow_primary_time(&self) {
+        if let Some(offset_ms) = self.as_replica.lag.offset_ms() {
+            self.time.follow(offset_ms);
+        }
+    }
+
+    fn observe_disk_latency(&mut self) {
+        let last_fsync = self.log.wal().stats().last_fsync;
+        let is_slow = self.maintenance.disk_latency.observe(last_fsync, self.time.local_ms());
+        self.engine.set_disk_slow(is_slow);
     }
 
     /// Logs the expiry of the keys that the engine found, unless they have changed since.

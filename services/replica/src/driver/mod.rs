@@ -8,6 +8,7 @@
 mod appended;
 mod conflict;
 mod core;
+mod disk_latency;
 mod disk_space;
 mod input;
 mod maintenance;
@@ -211,10 +212,11 @@ impl Driver {
         proposals: &mut Vec<Proposal>,
         stop: &CancellationToken,
     ) -> Result<()> {
-        let (now_ms, end) = (self.time.now_ms(), self.clock.now() + BURST_TIME);
+        let end = self.clock.now() + BURST_TIME;
         let mut rest = proposals.drain(..);
         for next in &mut rest {
-            self.propose(next, now_ms)?;
+            // A key that has expired for one proposal must not be live for the next.
+            self.propose(next, self.time.now_ms())?;
             if self.as_primary.unlogged_bytes >= BURST_BYTES {
                 self.execute_effects(stop).await?;
             }

@@ -97,9 +97,7 @@ pub(crate) fn open(
             .map_err(|error| StartError::with_source("cannot start the apply thread", error))?;
     let discarded = Discarded::open(&config.base.data_dir)
         .map_err(|error| StartError::with_source("cannot read the discarded writes", error))?;
-    let is_quarantined = generations
-        .is_quarantined()
-        .map_err(|error| StartError::with_source("cannot open the storage engine", error))?;
+    let is_quarantined = generations.is_quarantined();
     let applied = applied.head.index();
     let (inbox, inbox_receiver) = mpsc::channel(INBOX_MAX);
     let (writes, write_receiver) = mpsc::channel(INBOX_MAX);

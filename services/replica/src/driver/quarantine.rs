@@ -89,7 +89,7 @@ impl Driver {
             return Ok(());
         }
         let InstalledSnapshot { name, engine, .. } = installed;
-        let former_name = self.generations.current()?;
+        let former_name = self.generations.current();
         self.generations.make_current(&name)?;
         let former = std::mem::replace(&mut self.engine, Arc::clone(&engine));
         self.maintenance.retire_engine(former_name, former, at);

@@ -188,7 +188,7 @@ impl Driver {
         let is_dropped =
             |position| replication::discarded::is_discarded(position, &applied.epochs, at.index());
         self.save_discarded(self.core.commit(), is_dropped)?;
-        let former_name = self.generations.current()?;
+        let former_name = self.generations.current();
         self.generations.make_current(&name)?;
         let epoch = consensus::Term(at.position.epoch.0);
         let is_incomplete =

@@ -107,6 +107,8 @@ impl Driver {
         match promised {
             Ok(()) => {
                 tracing::info!(%epoch, "promised a new epoch to a candidate");
+                // This node may become the primary, and may have connected since the last tick.
+                self.follow_primary_time();
                 self.as_replica.forget_primary();
                 self.roles.promises.push((epoch, reply));
             }

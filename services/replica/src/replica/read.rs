@@ -94,6 +94,14 @@ pub(crate) struct ReadResult<T> {
 
 type ViewResult = Result<Arc<View>, ReadError>;
 
+/// Rejects a view whose state is quarantined.
+fn readable(view: Arc<View>) -> ViewResult {
+    match view.quarantine {
+        Some(quarantine) => Err(ReadError::Quarantined(quarantine)),
+        None => Ok(view),
+    }
+}
+
 impl ReplicaHandle {
     /// Reads one key. An `eventual` read of what is in memory takes no lock and wakes no task.
     pub(crate) async fn get(
@@ -105,8 +113,12 @@ impl ReplicaHandle {
         let view = self.wait_for_freshness(freshness, deadline).await?;
         let moved = || ReadError::SlotMoving;
         view.owns_slot_of(key).then_some(()).ok_or_else(moved)?;
-        let (record, written_at) =
-            view.get(key).map_err(|error| self.read_error(&view.engine, error))?;
+        let stored = if view.engine.is_disk_slow() {
+            Box::pin(self.shared.read_limits.slow_key(|| view.get(key))).await
+        } else {
+            view.get(key)
+        };
+        let (record, written_at) = stored.map_err(|error| self.read_error(&view.engine, error))?;
         if freshness.is_strong() {
             self.committed(&view, written_at.unwrap_or(Index::ZERO), deadline).await?;
         }
@@ -197,10 +209,20 @@ impl ReplicaHandle {
         freshness: Freshness,
         deadline: Instant,
     ) -> ViewResult {
-        let view = self.view();
-        if let Some(quarantine) = view.quarantine {
-            return Err(ReadError::Quarantined(quarantine));
+        let view = readable(self.view())?;
+        if freshness == Freshness::Eventual {
+            return Ok(view);
         }
+        // A quarantine may start during the wait.
+        readable(self.wait_for_level(view, freshness, deadline).await?)
+    }
+
+    async fn wait_for_level(
+        &self,
+        view: Arc<View>,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> ViewResult {
         match freshness {
             Freshness::Eventual => Ok(view),
             Freshness::Bounded { max_lag_ms, session } => {

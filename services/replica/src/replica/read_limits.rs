@@ -11,12 +11,15 @@ use crate::blocking;
 
 /// List pages that are read concurrently. Further requests wait.
 const MAX_PAGE_READS: usize = 8;
+/// Single keys that are read concurrently from a slow disk. Further requests wait.
+const MAX_SLOW_KEY_READS: usize = 8;
 /// Concurrent snapshot downloads. Each occupies a thread for as long as its client takes.
 const MAX_SNAPSHOT_DOWNLOADS: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct ReadLimits {
     pages: Arc<Semaphore>,
+    slow_keys: Semaphore,
     discarded: Arc<Semaphore>,
     snapshots: Arc<Semaphore>,
 }
@@ -25,6 +28,7 @@ impl Default for ReadLimits {
     fn default() -> Self {
         Self {
             pages: Arc::new(Semaphore::new(MAX_PAGE_READS)),
+            slow_keys: Semaphore::new(MAX_SLOW_KEY_READS),
             discarded: Arc::new(Semaphore::new(1)),
             snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOT_DOWNLOADS)),
         }
@@ -38,6 +42,13 @@ impl ReadLimits {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         run_blocking(&self.pages, read).await
+    }
+
+    /// Runs `read`, which loads one key from an engine whose disk is slow. Such a read occupies a
+    /// blocking thread, and the runtime needs a free one to replace the worker that runs it.
+    pub(crate) async fn slow_key<T>(&self, read: impl FnOnce() -> T) -> T {
+        let _permit = self.slow_keys.acquire().await;
+        read()
     }
 
     /// Runs `read`, which loads whole files of discarded writes, on a blocking thread.

@@ -73,7 +73,7 @@ async fn directory_with_missing_part_is_rejected() {
     let node = start_standalone(&data).await;
     send(http().put(format!("{}/v1/kv/a", node.url)).body("1")).await;
     node.stop().await;
-    for part in ["log", "state", "state/CURRENT", "state/state-1", "state/state-1/version"] {
+    for part in ["log", "state", "state/state-1"] {
         std::fs::rename(data.join(part), &aside).unwrap();
         let error = start_error(config(&data)).await;
         assert!(error.contains(&format!("`{part}` is missing")), "{error}");

@@ -236,7 +236,7 @@ pub(crate) async fn write_blocks(url: &str) {
 
 /// Waits until the whole log is applied to the engine, which neither write responses nor reads
 /// show.
-async fn until_applied(url: &str) {
+pub(crate) async fn until_applied(url: &str) {
     let status = send(http().get(format!("{url}/v1/replication"))).await.json();
     let digest = format!("{url}/v1/digest?at={}", status["last"].as_str().expect("a position"));
     eventually("the log is applied", async || {
@@ -369,7 +369,7 @@ async fn unopenable_store_is_rebuilt_only_from_complete_log() {
 }
 
 /// Writes until the log is compacted, so that it no longer suffices for a rebuild.
-async fn until_compacted(url: &str) {
+pub(crate) async fn until_compacted(url: &str) {
     eventually("the log is compacted", async || {
         let put = http().put(format!("{url}/v1/kv/b")).body("x".repeat(500_000));
         assert_eq!(send(put).await.status, StatusCode::OK);

@@ -6,15 +6,16 @@
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chassis::problem::chain;
 
 use super::fjall::Store;
-use super::{Applied, Engine, Result, io_error};
+use super::{Applied, Engine, EngineError, Result, io_error};
 
 const CURRENT: &str = "CURRENT";
+const NAME_PREFIX: &str = "state-";
 /// Marker file with the name of the quarantined generation.
 const QUARANTINE_MARKER: &str = "DOUBTFUL";
 
@@ -30,45 +31,64 @@ pub(crate) struct InstalledSnapshot {
 pub(crate) struct Generations {
     dir: PathBuf,
     cache_bytes: u64,
+    /// The content of `CURRENT`. A name from a damaged file must not select what is removed.
+    current: Arc<Mutex<String>>,
 }
 
 impl Generations {
     /// Opens the current generation, creating it on the first start, and removes the others.
     pub(crate) fn open(dir: PathBuf, group: &str, cache_bytes: u64) -> Result<(Self, Store)> {
-        let this = Self { dir, cache_bytes };
-        fs::create_dir_all(&this.dir).map_err(io_error("create", &this.dir))?;
-        let current = this.current()?;
+        fs::create_dir_all(&dir).map_err(io_error("create", &dir))?;
+        let existing = Self::names_in(&dir);
+        let recorded = read_name(&dir.join(CURRENT)).filter(|name| existing.contains(name));
+        let current = match (&recorded, existing.as_slice()) {
+            // The current generation is never removed, so a single one is current.
+            (Some(current), _) | (None, [current]) => current.clone(),
+            (None, []) => name(1),
+            (None, _) => return Err(EngineError::DamagedFile(dir.join(CURRENT))),
+        };
+        let path = dir.join(&current);
+        let this = Self { dir, cache_bytes, current: Arc::new(Mutex::new(current.clone())) };
         this.clear_except(&current)?;
-        // The engine does not open without its lock file, which an operator may have deleted as
-        // stale.
-        let lock = this.dir.join(&current).join("lock");
-        if !lock.exists() && lock.with_file_name("version").exists() {
-            fs::File::create(&lock).map_err(io_error("create", &lock))?;
-        }
-        let store = Store::with_cache(&this.dir.join(&current), group, cache_bytes)?;
-        // Write only on the first start, because a later one may find the disk full.
-        if !this.dir.join(CURRENT).exists() {
-            this.make_current(&current)?;
+        let store = if existing.is_empty() {
+            Store::with_cache(&path, group, cache_bytes)?
+        } else {
+            Store::open_checked(&path, group, cache_bytes)?
+        };
+        // Write only if necessary, because a restart may find the disk full.
+        if recorded.is_none() {
+            this.write_current(&current)?;
         }
         Ok((this, store))
     }
 
     /// Replaces an unopenable generation with an empty one. The old one stays until the next start.
     pub(crate) fn open_empty(dir: PathBuf, group: &str, cache_bytes: u64) -> Result<(Self, Store)> {
-        let this = Self { dir, cache_bytes };
+        let this = Self { dir, cache_bytes, current: Arc::default() };
         let (name, store) = this.create(group)?;
         this.make_current(&name)?;
         Ok((this, store))
     }
 
+    /// Returns the names of the generations in `dir`.
+    pub(crate) fn names_in(dir: &Path) -> Vec<String> {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        names.filter(|name| is_name(name)).collect()
+    }
+
+    /// Returns the generation that `CURRENT` in `dir` names, unless that file is missing or damaged.
+    pub(crate) fn recorded_in(dir: &Path) -> Option<String> {
+        read_name(&dir.join(CURRENT))
+    }
+
     /// Returns the name of the current generation.
-    pub(crate) fn current(&self) -> Result<String> {
-        let path = self.dir.join(CURRENT);
-        match fs::read_to_string(&path) {
-            Ok(name) => Ok(name.trim().to_owned()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(name(1)),
-            Err(error) => Err(io_error("read", &path)(error)),
-        }
+    pub(crate) fn current(&self) -> String {
+        self.lock_current().clone()
+    }
+
+    fn lock_current(&self) -> MutexGuard<'_, String> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn clear_except(&self, current: &str) -> Result<()> {
@@ -93,6 +113,13 @@ impl Generations {
 
     /// Durably makes a complete generation the current one, and clears the quarantine marker.
     pub(crate) fn make_current(&self, name: &str) -> Result<()> {
+        self.write_current(name)?;
+        name.clone_into(&mut self.lock_current());
+        self.set_quarantined(false);
+        Ok(())
+    }
+
+    fn write_current(&self, name: &str) -> Result<()> {
         let (path, temporary) = (self.dir.join(CURRENT), self.dir.join("CURRENT.new"));
         let write = || -> io::Result<()> {
             let mut file = fs::File::create(&temporary)?;
@@ -101,18 +128,14 @@ impl Generations {
             fs::rename(&temporary, &path)?;
             fs::File::open(&self.dir)?.sync_all()
         };
-        write().map_err(io_error("write", &path))?;
-        self.set_quarantined(false);
-        Ok(())
+        write().map_err(io_error("write", &path))
     }
 
     /// Sets or clears the quarantine marker, on a best-effort basis.
     pub(crate) fn set_quarantined(&self, is_quarantined: bool) {
         let path = self.dir.join(QUARANTINE_MARKER);
         let done = match is_quarantined {
-            true => self
-                .current()
-                .and_then(|name| fs::write(&path, name).map_err(io_error("write", &path))),
+            true => fs::write(&path, self.current()).map_err(io_error("write", &path)),
             false if path.exists() => fs::remove_file(&path).map_err(io_error("remove", &path)),
             false => Ok(()),
         };
@@ -125,9 +148,10 @@ impl Generations {
         }
     }
 
-    pub(crate) fn is_quarantined(&self) -> Result<bool> {
-        let marker = fs::read_to_string(self.dir.join(QUARANTINE_MARKER)).unwrap_or_default();
-        Ok(marker == self.current()?)
+    /// Returns whether there is a quarantine marker, unless it names another generation.
+    pub(crate) fn is_quarantined(&self) -> bool {
+        let marker = self.dir.join(QUARANTINE_MARKER);
+        marker.exists() && read_name(&marker).is_none_or(|name| name == self.current())
     }
 
     /// Removes an unused generation. A failure is only logged, because the next start removes it.
@@ -146,5 +170,52 @@ impl Generations {
 }
 
 fn name(number: u32) -> String {
-    format!("state-{number}")
+    format!("{NAME_PREFIX}{number}")
+}
+
+fn is_name(text: &str) -> bool {
+    text.strip_prefix(NAME_PREFIX).is_some_and(|number| number.parse::<u32>().is_ok())
+}
+
+/// Reads a file that holds the name of a generation. Returns `None` if it is missing or damaged.
+fn read_name(path: &Path) -> Option<String> {
+    let text = fs::read_to_string(path).ok()?;
+    is_name(text.trim()).then(|| text.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(dir: &Path) -> Result<Generations> {
+        Generations::open(dir.to_owned(), "g", 1 << 20).map(|(generations, _)| generations)
+    }
+
+    #[test]
+    fn damaged_current_file_is_rewritten_only_if_one_generation_exists() {
+        let dir = tempfile::tempdir().unwrap();
+        open(dir.path()).unwrap();
+        fs::write(dir.path().join(CURRENT), "state-9").unwrap();
+        let generations = open(dir.path()).unwrap();
+        assert_eq!(Generations::recorded_in(dir.path()).as_deref(), Some("state-1"));
+
+        generations.create("g").unwrap();
+        fs::write(dir.path().join(CURRENT), "").unwrap();
+        assert_eq!(generations.current(), "state-1", "a running node does not read the file");
+        assert!(open(dir.path()).unwrap_err().is_corruption());
+        assert_eq!(Generations::names_in(dir.path()).len(), 2, "no generation is removed");
+    }
+
+    #[test]
+    fn damaged_quarantine_marker_keeps_quarantine() {
+        let dir = tempfile::tempdir().unwrap();
+        let generations = open(dir.path()).unwrap();
+        assert!(!generations.is_quarantined());
+        for (marker, expected) in
+            [("state-1", true), ("", true), ("stXte", true), ("state-2", false)]
+        {
+            fs::write(dir.path().join(QUARANTINE_MARKER), marker).unwrap();
+            assert_eq!(generations.is_quarantined(), expected, "{marker:?}");
+        }
+    }
 }

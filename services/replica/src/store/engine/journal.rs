@@ -1,4 +1,4 @@
-//! Repairs and measures fjall's journal files.
+//! Repairs, checks and measures fjall's journal files.
 //!
 //! Batches are journaled without an fsync, so a power loss can leave a hole before later data.
 //! fjall drops an unterminated batch, but refuses to open a journal with a corrupt terminated one.
@@ -8,7 +8,7 @@
 //! the items, trailer). All numbers are little endian.
 
 use std::fs::{self, OpenOptions};
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -23,6 +23,55 @@ const END: u8 = 3;
 const END_BYTES: usize = 1 + 8 + 4;
 const CLEAR: u8 = 4;
 const CLEAR_BYTES: usize = 1 + 8;
+/// The distance between two consecutive batches that is still plausible. Each flush and each
+/// compaction also takes a sequence number.
+const MAX_SEQUENCE_STEP: u64 = 8;
+
+/// The sequence numbers of the intact batches of all journals, oldest first.
+pub(super) struct Sequences {
+    journals: usize,
+    numbers: Vec<u64>,
+    /// A journal other than the active one is damaged, although it was synced.
+    has_damaged_sealed: bool,
+}
+
+impl Sequences {
+    pub(super) fn read(dir: &Path) -> io::Result<Self> {
+        let paths = all(dir)?;
+        let mut sequences =
+            Self { journals: paths.len(), numbers: Vec::new(), has_damaged_sealed: false };
+        for path in &paths {
+            let is_sealed = Some(path) != paths.last();
+            let file = fs::File::open(path)?;
+            // The active journal is preallocated, and its unwritten part is a hole.
+            let limit = if is_sealed { u64::MAX } else { file.metadata()?.blocks() * 512 };
+            let mut journal = Vec::new();
+            file.take(limit).read_to_end(&mut journal)?;
+            let mut rest = &journal[..];
+            while let Some(next) = after_batch(rest) {
+                sequences.numbers.extend(sequence_number(rest));
+                rest = next;
+            }
+            sequences.has_damaged_sealed |= is_sealed && rest.iter().any(|byte| *byte != 0);
+        }
+        Ok(sequences)
+    }
+
+    /// Returns whether there is no journal file.
+    pub(super) const fn is_empty(&self) -> bool {
+        self.journals == 0
+    }
+
+    /// Returns whether the batches follow without a gap after `flushed`, the last one in a table.
+    pub(super) fn continue_from(&self, flushed: Option<u64>) -> bool {
+        let flushed = flushed.unwrap_or_default();
+        let mut previous = flushed;
+        let has_gap = self.numbers.iter().filter(|number| **number > flushed).any(|number| {
+            number.saturating_sub(std::mem::replace(&mut previous, *number)) > MAX_SEQUENCE_STEP
+        });
+        !has_gap && !self.has_damaged_sealed && self.numbers.is_sorted()
+    }
+}
 
 /// Truncates the active journal after its last intact batch. Older journals were synced.
 pub(super) fn truncate(dir: &Path) -> io::Result<()> {
@@ -49,6 +98,11 @@ pub(super) fn allocated_bytes(dir: &Path) -> io::Result<u64> {
 }
 
 fn newest(dir: &Path) -> io::Result<Option<PathBuf>> {
+    Ok(all(dir)?.pop())
+}
+
+/// Lists the journals, oldest first.
+fn all(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut journals = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -56,7 +110,14 @@ fn newest(dir: &Path) -> io::Result<Option<PathBuf>> {
         let number = number.and_then(|number| number.parse::<u64>().ok());
         journals.extend(number.map(|number| (number, path)));
     }
-    Ok(journals.into_iter().max().map(|(_, path)| path))
+    journals.sort();
+    Ok(journals.into_iter().map(|(_, path)| path).collect())
+}
+
+/// Returns the sequence number of the first batch.
+fn sequence_number(journal: &[u8]) -> Option<u64> {
+    let start = journal.get(..START_BYTES)?;
+    start.last_chunk().copied().map(u64::from_le_bytes)
 }
 
 /// Returns the length of the leading intact batches.

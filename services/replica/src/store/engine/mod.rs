@@ -87,6 +87,8 @@ pub(crate) enum EngineError {
     Malformed(#[from] postcard::Error),
     #[error("the storage engine's file {} is missing", .0.display())]
     MissingFile(std::path::PathBuf),
+    #[error("the storage engine's data in {} is damaged", .0.display())]
+    DamagedFile(std::path::PathBuf),
     #[error("the storage engine is reopening after the disk was full; retry shortly")]
     Reopening,
     #[error("cannot replay the log into the storage engine: {0}")]
@@ -112,20 +114,18 @@ impl EngineError {
 
     /// Returns whether stored data is unreadable or corrupt, which is permanent.
     pub(crate) fn is_corruption(&self) -> bool {
-        use std::io::ErrorKind::{NotFound, UnexpectedEof};
-
         use ::fjall::{Error, LsmError};
         match self {
-            Self::Malformed(_) | Self::MissingFile(_) => true,
             // This concerns a table, because the journal is read only at startup.
-            Self::Fjall(Error::Storage(LsmError::Io(error))) => {
-                let is_bad_sector = error.raw_os_error() == Some(Errno::IO.raw_os_error());
-                is_bad_sector || matches!(error.kind(), NotFound | UnexpectedEof)
-            }
-            Self::Fjall(Error::Storage(error)) => !matches!(error, LsmError::InvalidVersion(_)),
+            Self::Fjall(Error::Storage(LsmError::Io(error))) => is_damage(error),
+            Self::Malformed(_)
+            | Self::MissingFile(_)
+            | Self::DamagedFile(_)
+            | Self::Fjall(Error::Storage(_)) => true,
             Self::Fjall(error) => matches!(
                 error,
                 Error::JournalRecovery(_)
+                    | Error::InvalidVersion(_)
                     | Error::Decompress(_)
                     | Error::InvalidTrailer
                     | Error::InvalidTag(_)
@@ -140,6 +140,14 @@ impl EngineError {
     pub(crate) fn is_poisoned(&self) -> bool {
         matches!(self, Self::Fjall(::fjall::Error::Poisoned))
     }
+}
+
+/// Returns whether reading a file failed because of its content or a bad sector. A file that is too
+/// short can fail a seek as well as a read.
+fn is_damage(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{InvalidData, InvalidInput, NotFound, UnexpectedEof};
+    error.raw_os_error() == Some(Errno::IO.raw_os_error())
+        || matches!(error.kind(), NotFound | UnexpectedEof | InvalidData | InvalidInput)
 }
 
 /// Records in key order.
@@ -168,6 +176,14 @@ pub(crate) trait Engine: Send + Sync + 'static {
 
     /// Pins the current state.
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>>;
+
+    /// Reports whether fsyncs are slow. Reads then avoid blocking the async runtime, at a higher cost.
+    fn set_disk_slow(&self, _is_slow: bool) {}
+
+    /// Returns the latest value of [`set_disk_slow`](Self::set_disk_slow).
+    fn is_disk_slow(&self) -> bool {
+        false
+    }
 
     /// Returns up to `limit` keys that have expired by `now_ms`, with their versions, oldest first.
     fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>>;

@@ -12,7 +12,9 @@
 
 mod footprints;
 mod garbage;
+mod integrity;
 mod reclaim;
+mod slow_disk;
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -32,6 +34,7 @@ use replication::digest::{Digest, Sum};
 use self::footprints::FootprintCache;
 use self::garbage::Garbage;
 use self::reclaim::Compaction;
+use self::slow_disk::SlowDisk;
 use super::{
     Applied, Batch, DecodedEntry, Engine, EngineError, NetChange, Records, Result, Snapshot,
     TableFile, io_error, journal, memtables,
@@ -59,6 +62,7 @@ pub(crate) struct Store {
     /// deleted, `u64::MAX` if the tables hold no garbage.
     compact_at_free_bytes: AtomicU64,
     garbage: Garbage,
+    slow_disk: SlowDisk,
 }
 
 /// The replaceable database handle. fjall rejects all writes after a failed one, so recovery from a
@@ -100,21 +104,6 @@ fn keyspace_options() -> KeyspaceCreateOptions {
         .index_block_partitioning_policy(below_level_0())
 }
 
-/// Fails if a keyspace has tables but has lost its file `current`. fjall would take it for an
-/// unfinished keyspace and delete the tables.
-fn check_keyspaces(dir: &Path) -> Result<()> {
-    // fjall reports a directory that cannot be listed.
-    let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
-    for keyspace in list(dir.join("keyspaces")).map(|entry| entry.path()) {
-        let current = keyspace.join("current");
-        let is_missing = matches!(current.try_exists(), Ok(false));
-        if is_missing && list(keyspace.join("tables")).next().is_some() {
-            return Err(EngineError::MissingFile(current));
-        }
-    }
-    Ok(())
-}
-
 impl OpenDatabase {
     /// Opens the database and reads its metadata.
     fn new(
@@ -123,7 +112,7 @@ impl OpenDatabase {
         cache_bytes: u64,
         compaction: Compaction,
     ) -> Result<(Self, Metadata)> {
-        check_keyspaces(dir)?;
+        integrity::check_keyspaces(dir)?;
         // Stay within the descriptors that connections leave free. fjall's default is 900.
         let open_tables = (client::descriptors::limit() / 16).clamp(10, 900);
         let open = || {
@@ -190,6 +179,7 @@ impl Store {
             footprints: Mutex::default(),
             expires_from_ms: AtomicU64::new(0),
             garbage: Garbage::default(),
+            slow_disk: SlowDisk::default(),
             compact_at_free_bytes: AtomicU64::new(0),
         })
     }
@@ -272,7 +262,7 @@ fn put_expiry(writes: &mut OwnedWriteBatch, keyspace: &Keyspace, key: &Bytes, re
 
 impl Engine for Store {
     fn get(&self, key: &[u8]) -> Result<Option<Record>> {
-        self.reader()?.get(key)
+        self.slow_disk.read(|| self.reader()?.get(key))
     }
 
     fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>> {
@@ -300,11 +290,24 @@ impl Engine for Store {
     }
 
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
-        let opened = self.reader()?;
-        let snapshot = opened.database.snapshot();
-        let metadata = read_meta(&snapshot, &opened.keyspace)?;
-        let Metadata { applied, digest } = metadata.unwrap_or_else(|| self.metadata().clone());
-        Ok(Arc::new(StoreSnapshot { snapshot, opened, applied, root: digest.root() }))
+        self.slow_disk.read(|| {
+            let opened = self.reader()?;
+            let snapshot = opened.database.snapshot();
+            let metadata = read_meta(&snapshot, &opened.keyspace)?;
+            let Metadata { applied, digest } = metadata.unwrap_or_else(|| self.metadata().clone());
+            let slow_disk = self.slow_disk.clone();
+            let pinned =
+                StoreSnapshot { snapshot, opened, applied, root: digest.root(), slow_disk };
+            Ok(Arc::new(pinned) as Arc<dyn Snapshot>)
+        })
+    }
+
+    fn set_disk_slow(&self, is_slow: bool) {
+        self.slow_disk.set(is_slow);
+    }
+
+    fn is_disk_slow(&self) -> bool {
+        self.slow_disk.is_set()
     }
 
     fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>> {
@@ -351,7 +354,8 @@ impl Engine for Store {
     }
 
     fn table_bytes(&self) -> u64 {
-        self.writer().map_or(0, |opened| {
+        self.slow_disk.read(|| {
+            let Ok(opened) = self.writer() else { return 0 };
             // fjall's own total of the memtables misses the flushes that the writer does.
             let sealed = opened.keyspace.sealed_memtable_count() as u64 * memtables::BYTES;
             opened.keyspace.disk_space() + opened.memtable_bytes() + sealed
@@ -359,7 +363,7 @@ impl Engine for Store {
     }
 
     fn transient_bytes(&self) -> u64 {
-        self.writer().map_or(0, |opened| opened.transient_bytes())
+        self.slow_disk.read(|| self.writer().map_or(0, |opened| opened.transient_bytes()))
     }
 
     fn reclaim(&self) -> Result<()> {
@@ -375,8 +379,8 @@ impl Engine for Store {
     }
 
     fn tables(&self) -> Vec<TableFile> {
-        let Ok(opened) = self.writer() else { return Vec::new() };
-        let version = opened.keyspace.tree.current_version();
+        let current = || self.writer().map(|opened| opened.keyspace.tree.current_version());
+        let Ok(version) = self.slow_disk.read(current) else { return Vec::new() };
         let files = version.iter_tables().map(|table| TableFile {
             path: table.path.to_path_buf(),
             checksum: table.checksum().into_u128(),
@@ -414,6 +418,7 @@ struct StoreSnapshot {
     opened: Arc<OpenDatabase>,
     applied: Applied,
     root: Sum,
+    slow_disk: SlowDisk,
 }
 
 impl Snapshot for StoreSnapshot {
@@ -426,7 +431,7 @@ impl Snapshot for StoreSnapshot {
     }
 
     fn get(&self, key: &Bytes) -> Result<Option<Record>> {
-        let stored = self.snapshot.get(&self.opened.keyspace, key)?;
+        let stored = self.slow_disk.read(|| self.snapshot.get(&self.opened.keyspace, key))?;
         Ok(stored.map(|bytes| postcard::from_bytes(&bytes)).transpose()?)
     }
 
@@ -446,7 +451,8 @@ impl Snapshot for StoreSnapshot {
                 }
                 within => within.clone(),
             };
-            self.snapshot.range::<Bytes, _>(&self.opened.keyspace, (start, Bound::Excluded(end)))
+            let range = (start, Bound::Excluded(end));
+            self.slow_disk.read(|| self.snapshot.range::<Bytes, _>(&self.opened.keyspace, range))
         });
         Box::new(records.map(|guard| {
             let (key, value) = guard.into_inner()?;
