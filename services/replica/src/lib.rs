@@ -112,10 +112,8 @@ pub fn start(context: Context<Config>) -> impl Future<Output = Result<Service, S
 async fn start_service(mut context: Context<Settings>) -> Result<Service, StartError> {
     context.check_options(&["/v1/"]);
     let (tasks, trust) = (context.tasks.clone(), Arc::clone(&context.peer_trust));
-    let bound = context.listeners().addresses(config::RedisSettings::LISTENER).first().copied();
-    let redis_address = bound.map(|bound| context.config.advertised_redis(bound));
-    let redis_address = redis_address.transpose().map_err(StartError::new)?;
-    let process = peer::Process::new(&context.config, redis_address.clone());
+    let redis_address = redis::advertised_address(&context)?;
+    let process = peer::Process::new(&context.config, redis_address.as_ref());
     let connector = PeerConnector { tasks, trust, process };
     // Set before `prepare` narrows the member list, so that old members can still connect and learn
     // that they are fenced.

@@ -59,8 +59,14 @@ impl GroupTime {
         self.local_ms().saturating_add_signed(self.start_ms.load(Relaxed))
     }
 
+    /// Microseconds since 1970.
+    pub(crate) fn now_us(&self) -> u64 {
+        let local_us = self.clock.now().saturating_duration_since(self.start).as_micros() as u64;
+        local_us.saturating_add_signed(self.start_ms.load(Relaxed).saturating_mul(1000))
+    }
+
     /// Adjusts to the primary's time, which is [`Self::local_ms`] minus `offset_ms`. Only the
-    /// driver calls it, every 100 ms.
+    /// driver calls it, every 100 ms and before an election.
     pub(crate) fn follow(&self, offset_ms: i64) {
         let (theirs, ours) = (-offset_ms, self.start_ms.load(Relaxed));
         let ahead = ours - theirs;

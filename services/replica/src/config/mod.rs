@@ -2,6 +2,7 @@
 
 mod authz;
 mod redis;
+mod redis_address;
 pub(crate) mod restore_options;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use replication::slots::GroupTag;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::redis::RedisSettings;
+pub(crate) use self::redis_address::RedisAddress;
 
 /// Idle timeout of a replication stream. Heartbeats and reports are far more frequent.
 pub(crate) const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(5);

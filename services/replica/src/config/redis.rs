@@ -1,10 +1,9 @@
 //! The `[redis]` settings.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use api::replica::AckLevel;
-use chassis::config::{advertised_address, resolve_address};
+use chassis::config::resolve_address;
 use serde::{Deserialize, Serialize};
 
 use super::Settings;
@@ -50,7 +49,7 @@ impl Settings {
                 Err("redis.listen cannot serve a sharded store; remove it or replication.groups"
                     .to_owned())
             }
-            Some(Ok(address)) => self.advertised_redis(address).map(drop),
+            Some(Ok(address)) => self.advertised_redis(&[address]).map(drop),
             None if !self.redis.advertise.trim().is_empty() => {
                 Err("redis.advertise needs an address in redis.listen".to_owned())
             }
@@ -58,35 +57,12 @@ impl Settings {
             _ => Ok(()),
         }
     }
-
-    /// Returns the host and the port that Sentinel clients connect to, for a listener at `bound`.
-    pub(crate) fn advertised_redis(&self, bound: SocketAddr) -> Result<(String, u16), String> {
-        let own = self.replication.members.iter().find(|member| member.name == self.base.node);
-        let own = own.and_then(|it| Some(it.url.parse::<http::Uri>().ok()?.host()?.to_owned()));
-        // Only the host of this address counts.
-        let fallback = match self.base.advertise.as_str() {
-            // Only Sentinel clients need the address, and a single node rarely has any.
-            "" => format!("{}:1", own.unwrap_or_else(|| Ipv4Addr::LOCALHOST.to_string())),
-            address => address.to_owned(),
-        };
-        advertised_address("redis", &self.redis.advertise, bound, &fallback)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::Group;
-
-    #[test]
-    fn wildcard_listener_advertises_host_of_node() {
-        let (mut settings, bound) = (Settings::default(), "0.0.0.0:6379".parse().unwrap());
-        assert_eq!(settings.advertised_redis(bound), Ok(("127.0.0.1".into(), 6379)));
-        settings.base.advertise = "replica-1:6300".into();
-        assert_eq!(settings.advertised_redis(bound), Ok(("replica-1".into(), 6379)));
-        settings.redis.advertise = " [::1]:16379 ".into();
-        assert_eq!(settings.advertised_redis(bound), Ok(("::1".into(), 16379)));
-    }
 
     #[test]
     fn sharded_store_has_no_listener() {

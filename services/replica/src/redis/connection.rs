@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,15 +16,17 @@ use api::auth::Role;
 use bytes::BytesMut;
 use chassis::budget::Charge;
 use chassis::chunk_reader::{CHUNK_BYTES, poll_chunk};
-use chassis::{Caller, RawStream};
+use chassis::{Caller, RawConnection, RawStream};
 use futures_util::future::{Either, pending};
-use redis::{Access, Batch, Error, Member, Node, Protocol, Reply, Session, Topology};
+use redis::{Access, Batch, Error, Kind, Member, Node, Protocol, Reply, Session, Topology};
 use telemetry::metrics::Counter;
 use tokio::io::{AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tokio_util::io::poll_read_buf;
 
 use super::Server;
+use super::read_promise::ReadPromise;
+use crate::config;
 
 const READ_BYTES: usize = 4 << 10;
 /// The size of the input at which its commands run, although more may have arrived.
@@ -42,6 +44,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 struct Client {
     server: Arc<Server>,
     address: SocketAddr,
+    /// The address of this machine that the client has connected to.
+    local_ip: IpAddr,
+    promise: ReadPromise,
     caller: Caller,
     /// `caller` has changed since the connection last waited.
     has_new_token: bool,
@@ -65,7 +70,11 @@ impl Node for Client {
     }
 
     fn topology(&self) -> Topology {
-        self.server.topology()
+        let topology = self.server.topology(self.local_ip);
+        if topology.primary.as_ref() == Some(&topology.node) {
+            self.promise.observe(config::Role::Primary);
+        }
+        topology
     }
 }
 
@@ -88,25 +97,36 @@ struct Connection {
     written: usize,
     charge: Charge,
     opened: Instant,
-    /// The node's role when the client connected, and the last primary that the client knows of.
+    /// The node's role when the client connected.
     was_primary: bool,
+    /// A command has failed because this node is no longer the primary.
+    is_demoted: bool,
+    /// The last primary that the client knows of.
     primary: Option<Member>,
     /// The series of the metric of commands, whose lookup takes a lock.
     counters: BTreeMap<&'static str, Counter>,
 }
 
-pub(super) async fn serve(server: Arc<Server>, stream: Box<dyn RawStream>, address: SocketAddr) {
+pub(super) async fn serve(server: Arc<Server>, accepted: RawConnection) {
     server.connections.fetch_add(1, Relaxed);
     server.metrics.connections.inc();
     let client = Client {
         server: Arc::clone(&server),
-        address,
+        address: accepted.peer,
+        local_ip: accepted.local.ip().to_canonical(),
+        promise: ReadPromise::default(),
         caller: Caller::default(),
         has_new_token: false,
     };
     let id = server.last_id.fetch_add(1, Relaxed) + 1;
+    let view = server.replica.view();
+    client.promise.observe(view.role);
+    let was_primary = server.is_primary(&view);
+    // A view keeps its engine and overlay alive.
+    drop(view);
+    let primary = server.topology(client.local_ip).primary_member().cloned();
     let mut connection = Connection {
-        stream,
+        stream: accepted.stream,
         session: Session::new(id, server.tokens.is_none().then(|| access(&client.caller))),
         client,
         running: None,
@@ -116,8 +136,9 @@ pub(super) async fn serve(server: Arc<Server>, stream: Box<dyn RawStream>, addre
         written: 0,
         charge: server.budget.charge(),
         opened: Instant::now(),
-        was_primary: server.is_primary(&server.replica.view()),
-        primary: server.topology().primary_member().cloned(),
+        was_primary,
+        is_demoted: false,
+        primary,
         counters: BTreeMap::new(),
     };
     if connection.run(&server).await.is_ok() {
@@ -142,7 +163,9 @@ impl Connection {
             });
             let may_continue = loop {
                 let is_blocked = self.execute(server).await;
-                if !is_blocked && (self.session.is_closed() || self.has_input_ended) {
+                let is_finished =
+                    self.session.is_closed() || self.has_input_ended || self.is_demoted;
+                if is_finished && !is_blocked {
                     return self.flush(server).await;
                 }
                 if std::mem::take(&mut self.client.has_new_token) {
@@ -162,7 +185,7 @@ impl Connection {
 
     /// Announces a new primary. Returns false if the client must connect again to notice it.
     fn follow_primary(&mut self, server: &Server) -> bool {
-        let topology = server.topology();
+        let topology = server.topology(self.client.local_ip);
         if let Some(new) = topology.primary_member()
             && let Some(old) = self.primary.replace(new.clone()).filter(|old| old.name != new.name)
         {
@@ -185,7 +208,12 @@ impl Connection {
             let Some((batch, from)) = self.running.take().or_else(|| self.next_batch()) else {
                 return false;
             };
-            let output = server.execute(&batch, from).await;
+            let promise = &self.client.promise;
+            let output = server.execute(&batch, from, promise).await;
+            // The poll misses a short term as the primary, and spares the clients of Sentinel.
+            if !output.errors.is_empty() && batch.kind() != Kind::Local {
+                self.is_demoted |= promise.is_broken_by(server.replica.view().role);
+            }
             output.errors.iter().for_each(|error| server.metrics.count_error(error));
             self.output.extend(output.replies);
             if from + output.count < batch.names().len() {

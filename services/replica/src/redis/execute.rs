@@ -2,6 +2,8 @@
 //!
 //! **Invariant:** clients retry after `READONLY`, `TRYAGAIN` and `MASTERDOWN`, so those errors are
 //! only for commands that changed nothing. An unknown outcome is `INDETERMINATE`.
+//! **Invariant:** the connection's [`ReadPromise`] selects the level of a read. The node's current
+//! role only decides whether the read succeeds.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -14,6 +16,7 @@ use replication::{AckLevel, Index};
 use telemetry::trace::{Span, Value};
 
 use super::Server;
+use super::read_promise::{ReadLevel, ReadPromise};
 use super::store::{Published, Store};
 use crate::config::Role;
 use crate::encoding::level;
@@ -24,11 +27,15 @@ use crate::write::{Action, Effects, Procedure, State, Write, WriteError};
 
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
+/// The error of a read that needs the primary, on a node that has lost that role.
+fn demoted() -> Error {
+    Error::new("MASTERDOWN this node is no longer the primary; connect to the current primary")
+}
+
 fn read_error(error: ReadError) -> Error {
     match error {
-        ReadError::NoPrimary | ReadError::Fenced { .. } => {
-            Error::new(format_args!("MASTERDOWN {error}"))
-        }
+        ReadError::NoPrimary => demoted(),
+        ReadError::Fenced { .. } => Error::new(format_args!("MASTERDOWN {error}")),
         ReadError::Unconfirmed { .. } => {
             Error::new("MASTERDOWN a quorum did not confirm the latest state in time")
         }
@@ -93,14 +100,19 @@ impl Procedure for Commands {
 
 impl Server {
     /// Runs at least one command of `batch`, starting with that at the index `from`.
-    pub(super) async fn execute(self: &Arc<Self>, batch: &Arc<Batch>, from: usize) -> Output {
+    pub(super) async fn execute(
+        self: &Arc<Self>,
+        batch: &Arc<Batch>,
+        from: usize,
+        promise: &ReadPromise,
+    ) -> Output {
         if batch.kind() == Kind::Local {
             return batch.answer(from, &Reply::Null);
         }
         let (clock, mut span) = (&self.replica.shared.clock, self.span(batch, from));
         let started = clock.now();
         let deadline = started + self.replica.shared.config.replication.wait_timeout();
-        let result = span.instrument(self.run(batch, from, deadline)).await;
+        let result = span.instrument(self.run(batch, from, promise, deadline)).await;
         self.metrics.observe(batch.kind(), clock.now() - started);
         if let (Some(span), Err(error)) = (span.recorded(), &result) {
             span.fail_with(error.code(), error);
@@ -129,42 +141,64 @@ impl Server {
         self: &Arc<Self>,
         batch: &Arc<Batch>,
         from: usize,
+        promise: &ReadPromise,
         deadline: Instant,
     ) -> Result<Output, Error> {
-        let (role, is_primary) = {
+        let (level, is_primary) = {
             let view = self.replica.shared.view.borrow();
-            (view.role, self.is_primary(&view))
+            promise.observe(view.role);
+            (promise.level(self.ack()), self.is_primary(&view))
         };
         match batch.kind() {
-            Kind::Write | Kind::Flush if role == Role::Primary && !is_primary => {
-                Err(Error::read_only())
-            }
-            Kind::Write if is_primary => {
-                let (server, batch, output) =
-                    (Arc::clone(self), Arc::clone(batch), Mutex::default());
-                let commands = Arc::new(Commands { server, batch, from, output });
-                self.write(Action::Run(Arc::clone(&commands) as _), deadline).await?;
-                let output = commands.output.lock().unwrap_or_else(PoisonError::into_inner).take();
-                Ok(output.expect("an acknowledged procedure has run").0)
-            }
-            Kind::Flush if is_primary => Box::pin(self.flush(batch)).await,
+            Kind::Write if is_primary => self.run_in_driver(batch, from, deadline).await,
+            Kind::Flush if is_primary => Box::pin(self.flush(batch, level)).await,
+            Kind::Write | Kind::Flush if level != ReadLevel::Replica => Err(Error::read_only()),
             Kind::Scan => {
                 let batch = Arc::clone(batch);
-                Box::pin(self.scan(move |store, shared| batch.run(from, store, shared))).await
+                Box::pin(self.scan(level, move |store, shared| batch.run(from, store, shared)))
+                    .await
             }
+            // On a replica, the batch itself rejects each command that writes.
             _ => {
-                let view = self.fresh_view(deadline).await?;
+                let view = self.fresh_view(level, deadline).await?;
                 let read = self.read(&view, !batch.reads_one_key(), |store, shared| {
                     batch.run(from, store, shared)
                 });
-                self.confirm(&view, read, deadline).await
+                self.confirm(level, &view, read, deadline).await
             }
         }
     }
 
-    fn store<'a>(&self, state: &'a mut dyn State, now_ms: u64) -> Store<'a> {
-        let time_ms = (now_ms, self.replica.shared.time.skew().to_wall(now_ms));
-        Store { state, is_writable: false, time_ms, charge: self.budget.charge(), failure: None }
+    /// Runs commands that may write. If they change nothing, the write confirms the leadership.
+    async fn run_in_driver(
+        self: &Arc<Self>,
+        batch: &Arc<Batch>,
+        from: usize,
+        deadline: Instant,
+    ) -> Result<Output, Error> {
+        let commands = Arc::new(Commands {
+            server: Arc::clone(self),
+            batch: Arc::clone(batch),
+            from,
+            output: Mutex::default(),
+        });
+        self.write(Action::Run(Arc::clone(&commands) as _), deadline).await?;
+        let output = commands.output.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let (output, _charge) = output.expect("an acknowledged procedure has run");
+        Ok(output)
+    }
+
+    fn store<'a>(&'a self, state: &'a mut dyn State, now_ms: u64) -> Store<'a> {
+        let time = &self.replica.shared.time;
+        Store {
+            state,
+            is_writable: false,
+            time,
+            now_ms,
+            skew: time.skew(),
+            charge: self.budget.charge(),
+            failure: None,
+        }
     }
 
     fn ack(&self) -> AckLevel {
@@ -190,24 +224,21 @@ impl Server {
         }
     }
 
-    /// The weaker levels must work without a quorum, which a strong read needs.
-    fn reads_strongly(&self, view: &View) -> bool {
-        view.role == Role::Primary && self.ack() >= AckLevel::Quorum
-    }
-
-    async fn fresh_view(&self, deadline: Instant) -> Result<Arc<View>, Error> {
-        let view = self.replica.view();
-        if view.role == Role::Replica
+    /// Returns a view from which a read at `level` may be served.
+    async fn fresh_view(&self, level: ReadLevel, deadline: Instant) -> Result<Arc<View>, Error> {
+        let freshness = match level {
+            ReadLevel::Linearizable => Freshness::Strong { session: None },
+            ReadLevel::Primary | ReadLevel::Replica => Freshness::Eventual,
+        };
+        if level == ReadLevel::Replica
             && let Some(stall) = self.replica.shared.progress.stall()
         {
             return Err(Error::new(format_args!("MASTERDOWN {}", stall.reason)));
         }
-        let freshness = if self.reads_strongly(&view) {
-            Freshness::Strong { session: None }
-        } else {
-            Freshness::Eventual
-        };
-        self.replica.wait_for_freshness(freshness, deadline).await.map_err(read_error)
+        match self.replica.wait_for_freshness(freshness, deadline).await {
+            Ok(view) if level == ReadLevel::Primary && view.role != Role::Primary => Err(demoted()),
+            result => result.map_err(read_error),
+        }
     }
 
     /// Returns the result of `work`, and the newest entry that it depends on.
@@ -228,13 +259,14 @@ impl Server {
     /// Waits until a failover can no longer undo what was read.
     async fn confirm<T>(
         &self,
+        level: ReadLevel,
         view: &View,
         read: Result<(T, Index), EngineError>,
         deadline: Instant,
     ) -> Result<T, Error> {
         let (result, newest) =
             read.map_err(|error| read_error(self.replica.read_error(&view.engine, error)))?;
-        if newest > view.commit && self.reads_strongly(view) {
+        if newest > view.commit && level == ReadLevel::Linearizable {
             self.replica.committed(view, newest, deadline).await.map_err(read_error)?;
         }
         Ok(result)
@@ -243,21 +275,23 @@ impl Server {
     /// Runs a read that can take long on a blocking thread.
     async fn scan<T: Send + 'static>(
         self: &Arc<Self>,
+        level: ReadLevel,
         work: impl FnOnce(&mut Store<'_>, &redis::Shared) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let view = self.fresh_view(self.replica.deadline_or_default(None)).await?;
+        let view = self.fresh_view(level, self.replica.deadline_or_default(None)).await?;
         let (server, pinned) = (Arc::clone(self), Arc::clone(&view));
         let read =
             self.replica.shared.read_limits.page(move || server.read(&pinned, false, work)).await;
-        self.confirm(&view, read, self.replica.deadline_or_default(None)).await
+        self.confirm(level, &view, read, self.replica.deadline_or_default(None)).await
     }
 
-    async fn flush(self: &Arc<Self>, batch: &Batch) -> Result<Output, Error> {
+    async fn flush(self: &Arc<Self>, batch: &Batch, level: ReadLevel) -> Result<Output, Error> {
         let (mut flush, mut has_started) = (Some(batch.flush()?), false);
         while let Some(mut current) = flush.take() {
             let step = async {
-                let (changes, rest) =
-                    self.scan(move |store, shared| (current.step(store, shared), current)).await?;
+                let (changes, rest) = self
+                    .scan(level, move |store, shared| (current.step(store, shared), current))
+                    .await?;
                 let Some(changes) = changes? else { return Ok(false) };
                 flush = Some(rest);
                 let has_changes = !changes.is_empty();

@@ -2,12 +2,14 @@
 //! them to the replica.
 //!
 //! Commands that write run in the driver, as one [procedure](crate::write::Procedure) per pipeline.
-//! Commands that only read use the published view, as strong reads on the primary.
+//! Commands that only read use the published view, at the level of their connection's
+//! [promise](read_promise).
 
 mod connection;
 mod execute;
 mod lanes;
 mod metrics;
+mod read_promise;
 mod store;
 mod topology;
 
@@ -15,13 +17,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use chassis::Context;
 use chassis::auth::TokenVerifier;
 use chassis::budget::Budget;
+use chassis::{Context, StartError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{RedisSettings, Settings};
+use crate::config::{RedisAddress, RedisSettings, Settings};
 use crate::replica::ReplicaHandle;
 use lanes::Lanes;
 use metrics::Metrics;
@@ -30,8 +32,7 @@ use metrics::Metrics;
 struct Server {
     replica: ReplicaHandle,
     shared: redis::Shared,
-    /// The advertised host and port.
-    address: (String, u16),
+    address: RedisAddress,
     /// `None` without authentication.
     tokens: Option<TokenVerifier>,
     budget: Budget,
@@ -46,8 +47,20 @@ struct Server {
     connections: AtomicU64,
 }
 
+/// Returns the address that clients get for this node, if it has a listener.
+pub(crate) fn advertised_address(
+    context: &Context<Settings>,
+) -> Result<Option<RedisAddress>, StartError> {
+    let bound = context.listeners().addresses(RedisSettings::LISTENER);
+    let address = context.config.advertised_redis(&bound).map_err(StartError::new)?;
+    if let Some(address) = &address {
+        context.config.warn_of_redis_address(&bound, address);
+    }
+    Ok(address)
+}
+
 /// Serves the listener, which clients reach at `address`.
-pub(crate) fn serve(context: &Context<Settings>, replica: &ReplicaHandle, address: (String, u16)) {
+pub(crate) fn serve(context: &Context<Settings>, replica: &ReplicaHandle, address: RedisAddress) {
     let (config, clock) = (&context.config, context.clock.clone());
     let server = Arc::new(Server {
         replica: replica.clone(),
@@ -70,8 +83,8 @@ pub(crate) fn serve(context: &Context<Settings>, replica: &ReplicaHandle, addres
     // The listeners belong to the context, which the replica's tasks keep alive.
     let weak = Arc::downgrade(&server);
     context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(server.follow_primary()));
-    context.listeners().serve_raw(RedisSettings::LISTENER, move |stream, address| {
+    context.listeners().serve_raw_connections(RedisSettings::LISTENER, move |accepted| {
         let Some(server) = weak.upgrade() else { return Box::pin(async {}) };
-        server.lanes.run(Box::pin(connection::serve(Arc::clone(&server), stream, address)))
+        server.lanes.run(Box::pin(connection::serve(Arc::clone(&server), accepted)))
     });
 }

@@ -6,11 +6,13 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use chassis::budget::Charge;
+use chassis::clock_file::Skew;
 use redis::Error;
 use replication::Index;
 use replication::command::Record;
 
 use crate::store::engine::{EngineError, Snapshot};
+use crate::time::GroupTime;
 use crate::view::{Page, Range, View};
 use crate::write::State;
 
@@ -18,8 +20,11 @@ use crate::write::State;
 pub(super) struct Store<'a> {
     pub(super) state: &'a mut dyn State,
     pub(super) is_writable: bool,
-    /// The group's time and the wall clock.
-    pub(super) time_ms: (u64, u64),
+    pub(super) time: &'a GroupTime,
+    /// The group time at which the current command sees keys expire.
+    pub(super) now_ms: u64,
+    /// The offset of the group time from the wall clock.
+    pub(super) skew: Skew,
     pub(super) charge: Charge,
     pub(super) failure: Option<EngineError>,
 }
@@ -35,7 +40,19 @@ impl Store<'_> {
 
 impl redis::Store for Store<'_> {
     fn time_ms(&self) -> (u64, u64) {
-        self.time_ms
+        (self.now_ms, self.skew.to_wall(self.now_ms))
+    }
+
+    /// A view keeps its time, because it lacks the later writes that have extended a TTL.
+    fn advance_time(&mut self) {
+        if self.is_writable {
+            self.now_ms = self.time.now_ms().max(self.now_ms);
+        }
+    }
+
+    fn wall_clock_us(&self) -> u64 {
+        let now_us = self.time.now_us();
+        self.skew.to_wall(now_us / 1000) * 1000 + now_us % 1000
     }
 
     fn is_writable(&self) -> bool {

@@ -1,5 +1,6 @@
 //! The replication group as Redis clients see it.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use chassis::progress::Cause;
 use redis::{Member, Topology};
 
 use super::Server;
+use crate::survey::RedisListener;
 use crate::view::{RoleState, View};
 
 /// The delay with which connections learn of a new primary. Views change far more often.
@@ -22,9 +24,12 @@ impl Server {
             && !(shared.promotion.elects() && shared.progress.is_stalled_by(Cause::Quorum))
     }
 
-    pub(super) fn topology(&self) -> Topology {
-        let (shared, view, mut topology) =
-            (&self.replica.shared, self.replica.view(), Topology::default());
+    /// Returns the group for a client that has reached this machine at `local_ip`. Every reply that
+    /// has an address takes it from here.
+    pub(super) fn topology(&self, local_ip: IpAddr) -> Topology {
+        let shared = &self.replica.shared;
+        let view = self.replica.view();
+        let mut topology = Topology::default();
         topology.group.clone_from(&shared.config.replication.group);
         topology.node.clone_from(&shared.node);
         topology.primary = match &view.role_state {
@@ -33,14 +38,14 @@ impl Server {
                 primary.as_deref().filter(|_| *connected).map(str::to_owned)
             }
         };
-        let own = (shared.node.clone(), self.address.clone(), true);
-        for (name, address, is_reachable) in
-            shared.survey.redis_listeners().into_iter().chain([own])
-        {
+        for listener in self.listeners() {
             let mut member = Member::default();
             // The replication stream is newer evidence than the survey.
-            member.is_down = !is_reachable && topology.primary.as_ref() != Some(&name);
-            (member.name, (member.host, member.port)) = (name, address);
+            member.is_down =
+                !listener.responds && topology.primary.as_ref() != Some(&listener.member);
+            member.host = listener.address.host_for(local_ip);
+            member.port = listener.address.port;
+            member.name = listener.member;
             topology.members.push(member);
         }
         let others = self.replica.names().len();
@@ -56,12 +61,49 @@ impl Server {
         topology
     }
 
+    /// Returns the known listeners of the group, ending with that of this node.
+    fn listeners(&self) -> Vec<RedisListener> {
+        let shared = &self.replica.shared;
+        let mut listeners = shared.survey.redis_listeners();
+        for listener in &mut listeners {
+            let mut members = shared.config.replication.members.iter();
+            if let Some(member) = members.find(|member| member.name == listener.member) {
+                listener.address = listener.address.clone().with_host_of(member);
+            }
+        }
+        listeners.push(RedisListener {
+            member: shared.node.clone(),
+            address: self.address.clone(),
+            responds: true,
+        });
+        listeners
+    }
+
+    /// Notifies the connections of each new primary. No guarantee depends on this poll.
     pub(super) async fn follow_primary(self: Arc<Self>) {
+        let mut reported_duplicate = None;
         loop {
-            let primary = self.topology().primary_member().cloned();
+            let topology = self.topology(Ipv4Addr::LOCALHOST.into());
+            let primary = topology.primary_member().cloned();
             self.primary
                 .send_if_modified(|known| std::mem::replace(known, primary.clone()) != primary);
+            let duplicate = member_with_own_address(&topology);
+            if duplicate.is_some() && duplicate != reported_duplicate {
+                tracing::warn!(
+                    member = duplicate,
+                    "another member advertises the same Redis address as this node, so Sentinel \
+                     clients cannot find the primary; give each node its own redis.advertise"
+                );
+            }
+            reported_duplicate = duplicate;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Returns the name of another member that advertises this node's address.
+fn member_with_own_address(topology: &Topology) -> Option<String> {
+    let (own, others) = topology.members.split_last()?;
+    let duplicate = others.iter().find(|other| other.host == own.host && other.port == own.port);
+    duplicate.map(|member| member.name.clone())
 }

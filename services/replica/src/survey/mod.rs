@@ -18,7 +18,7 @@ use chassis::Context;
 use replication::MemberId;
 use tokio::sync::watch;
 
-use crate::config::Settings;
+use crate::config::{RedisAddress, Settings};
 use crate::peer::report::{Mode, Profile, Reply, Report};
 use crate::peer::rpc::Members;
 use crate::view::{RoleState, View};
@@ -45,8 +45,8 @@ struct State {
     instances: BTreeMap<MemberId, u64>,
     /// The process that was last rejected under each member's name.
     duplicates: BTreeMap<MemberId, u64>,
-    /// The last known address of each member's Redis listener, and whether the member responds.
-    redis: BTreeMap<MemberId, ((String, u16), bool)>,
+    /// The last known Redis listener of each member.
+    redis: BTreeMap<MemberId, RedisListener>,
     replaces: BTreeSet<String>,
     findings: Findings,
     health: Option<chassis::health::Health>,
@@ -86,6 +86,15 @@ impl Peer {
     }
 }
 
+/// The Redis listener of a member.
+#[derive(Clone, Debug)]
+pub(crate) struct RedisListener {
+    pub(crate) member: String,
+    pub(crate) address: RedisAddress,
+    /// The member responded to the latest survey.
+    pub(crate) responds: bool,
+}
+
 impl Survey {
     pub(crate) fn new(
         context: &Context<Settings>,
@@ -120,19 +129,23 @@ impl Survey {
         warnings
     }
 
-    /// Returns the name and address of each other member with a Redis listener, and whether it responds.
-    pub(crate) fn redis_listeners(&self) -> Vec<(String, (String, u16), bool)> {
-        let listener = |(member, (address, responds)): (&MemberId, &((String, u16), bool))| {
-            (self.shared.members.name(*member).to_owned(), address.clone(), *responds)
-        };
-        self.state().redis.iter().map(listener).collect()
+    /// Returns the Redis listeners of the other members.
+    pub(crate) fn redis_listeners(&self) -> Vec<RedisListener> {
+        self.state().redis.values().cloned().collect()
     }
 
     fn record_redis_listener(&self, member: MemberId, reply: &Reply) {
         let listeners = &mut self.state().redis;
-        let known = listeners.remove(&member).map(|(address, _)| address);
-        let address = reply.report().map_or(known, |it| it.profile.process.redis.clone());
-        listeners.extend(address.map(|address| (member, (address, reply.is_response()))));
+        let known = listeners.remove(&member).map(|listener| listener.address);
+        let address = match reply.report() {
+            Some(report) => report.profile.process.redis_address(),
+            None => known,
+        };
+        if let Some(address) = address {
+            let name = self.shared.members.name(member).to_owned();
+            let responds = reply.is_response();
+            listeners.insert(member, RedisListener { member: name, address, responds });
+        }
     }
 
     fn view(&self) -> Arc<View> {

@@ -36,6 +36,8 @@ pub(crate) struct Cluster {
     pub(crate) peer: Vec<Relay>,
     pub(crate) nodes: Vec<Option<Running<Config>>>,
     change: Box<dyn Fn(&mut Config)>,
+    /// The settings that `Config` has no field for, effective from the next start of a node.
+    pub(crate) newer_settings: Value,
 }
 
 impl Cluster {
@@ -69,6 +71,7 @@ impl Cluster {
             peer: Vec::new(),
             nodes: Vec::new(),
             change: Box::new(change),
+            newer_settings: serde_json::json!({}),
         };
         for _ in 0..count {
             cluster.add().await;
@@ -165,7 +168,9 @@ impl Cluster {
     ) -> Result<(), chassis::StartError> {
         let mut config = self.config(node);
         change(&mut config);
-        self.start_node(node, config, Options::of::<Config>()).await
+        let mut options = Options::of::<Config>();
+        options.extensions = options.extensions.with_service(&self.newer_settings);
+        self.start_node(node, config, options).await
     }
 
     /// Starts a node with `force_new_cluster`.
@@ -183,7 +188,7 @@ impl Cluster {
         self.start_node(node, self.config(node), options).await.expect("the node starts");
     }
 
-    async fn start_node(
+    pub(crate) async fn start_node(
         &mut self,
         node: usize,
         config: Config,
