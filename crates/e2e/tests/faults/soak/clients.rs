@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use reqwest::{Method, RequestBuilder};
 use sim::Rng;
-use sim::history::Outcome;
+use sim::history::{History, Outcome};
 use sim::linearizability::kv::{Kv, Op, Ret};
 use tokio::sync::RwLock;
 use tokio::task::JoinSet;
@@ -61,8 +61,7 @@ impl Clients {
             let _open = self.gates[service as usize].read().await;
             let started = self.timeline.now();
             let value = format!("{node}-{sequence}");
-            // Each key is in use for a short time, so it keeps the evidence of a lost write.
-            let key = format!("{}/{}", service.name(), started as u64 / 2);
+            let key = key_at(service, started);
             let is_acknowledged = if service == Service::Broker {
                 let post = endpoint.request(Method::POST, &format!("{COMPACTED_TOPIC}/messages"));
                 send(post.header("x-key", node).body(value)).await.success().is_some()
@@ -132,20 +131,34 @@ impl Clients {
             self.recorder.end(call, Completion::saw(Ret::Value(stored.get(key).cloned()), None));
         }
         let history = self.recorder.record().kv.clone();
-        let own = history.operations().iter().filter(|own| key_in(service, &own.op).is_some());
-        let values_read: BTreeSet<&String> = own
-            .clone()
-            .filter_map(|operation| match operation.result()? {
-                Ret::Value(value) => value.as_ref(),
-                _ => None,
-            })
-            .collect();
-        // An indeterminate write that no client has read explains nothing.
-        let was_read = |op: &Op| matches!(op, Op::Put { value, .. } if values_read.contains(value));
-        if let Err(anomaly) = search(&Kv, &resolve_unknown(&own.cloned().collect(), was_read)) {
+        if let Err(anomaly) = check_linearizable(service, &history) {
             panic!("{anomaly}");
         }
     }
+}
+
+/// Returns the key that is written `seconds` into the run. Each key is in use for a short time, so
+/// it keeps the evidence of a lost write.
+pub(super) fn key_at(service: Service, seconds: f64) -> String {
+    format!("{}/{}", service.name(), seconds as u64 / 2)
+}
+
+/// Checks the operations of `history` on the keys of `service`.
+pub(super) fn check_linearizable(
+    service: Service,
+    history: &History<Op, Ret>,
+) -> Result<(), String> {
+    let own = history.operations().iter().filter(|own| key_in(service, &own.op).is_some());
+    let values_read: BTreeSet<&String> = own
+        .clone()
+        .filter_map(|operation| match operation.result()? {
+            Ret::Value(value) => value.as_ref(),
+            _ => None,
+        })
+        .collect();
+    // An indeterminate write that no client has read explains nothing.
+    let was_read = |op: &Op| matches!(op, Op::Put { value, .. } if values_read.contains(value));
+    search(&Kv, &resolve_unknown(&own.cloned().collect(), was_read)).map(drop)
 }
 
 pub(super) fn bulk_request(service: Service, endpoint: &Endpoint) -> RequestBuilder {

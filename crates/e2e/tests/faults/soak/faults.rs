@@ -133,7 +133,14 @@ impl Soak {
     async fn slow_disk(&self, service: Service, node: usize) {
         self.delay_syncs(node, SLOW_SYNC_MS);
         for _ in 0..24 {
-            sleep(Duration::from_millis(500)).await;
+            // These writes fill a memtable, whose flush blocks the engine's reads for several syncs.
+            let write = async {
+                if service == Service::Replica {
+                    let request = bulk_request(service, &self.clients.endpoints[node]);
+                    let _ = text(request.body(vec![0; 1 << 20])).await;
+                }
+            };
+            tokio::join!(sleep(Duration::from_millis(500)), write);
             readiness(&self.clients.endpoints[node]).await.expect("a slow node stays ready");
         }
         self.await_writes(service, service.nodes()).await;

@@ -42,6 +42,12 @@ impl Libraries {
         format!("{}:{}", location.address, self.ports[node])
     }
 
+    /// Returns the addresses of a service's listeners, or none if the run has no client for them.
+    pub(super) fn addresses(&self, service: Service, locations: &[Location]) -> Vec<String> {
+        let nodes = service.nodes().filter(|_| client_of(service).is_some());
+        nodes.map(|node| self.address(node, &locations[node])).collect()
+    }
+
     /// Returns the line of a node's configuration that starts its listener.
     pub(super) fn setting(&self, node: usize, location: &Location) -> Option<String> {
         let service = Service::ALL.into_iter().find(|it| it.nodes().contains(&node))?;

@@ -13,6 +13,7 @@ mod libraries;
 mod liveness;
 mod picture;
 mod recovery;
+mod redis_reads;
 mod resources;
 mod timeline;
 
@@ -98,6 +99,9 @@ impl Soak {
         let gates = Default::default();
         let clients = Arc::new(Clients { endpoints, recorder, timeline: timeline.clone(), gates });
         clients.start(&mut tasks, &mut rng);
+        for address in libraries.addresses(Service::Replica, &cluster.network.locations()) {
+            redis_reads::start(&mut tasks, &clients, &address, &token);
+        }
         Self {
             tasks,
             messages,
@@ -167,6 +171,7 @@ impl Soak {
     async fn check_history(&mut self, service: Service) {
         self.libraries.check_and_suspend(service).await;
         self.libraries.resume(service).await;
+        self.await_redis_reads(service).await;
         if service != Service::Broker {
             return self.clients.check_store(service).await;
         }
