@@ -3,6 +3,10 @@
 //! The leader replies only with the command's index and term. The follower gets the result by
 //! applying that entry to its own state machine. Replies are therefore never serialized, and a
 //! client can read its own write on the same node.
+//!
+//! **Invariant:** the ID of a forward is unique across restarts of the follower. A stalled leader
+//! can hold a forward for longer than a restart takes. If a new proposal had the same ID, it would
+//! get the result of the earlier command.
 
 use std::collections::BTreeMap;
 
@@ -18,15 +22,24 @@ use crate::transport::{Forward, ForwardOutcome, ForwardReply};
 /// Maximum number of forwarded proposals in flight.
 const IN_FLIGHT_MAX: usize = 16 << 10;
 
-#[derive(Default)]
 pub(super) struct Forwards {
-    next: u64,
+    /// The newest ID. It starts at a random value in each incarnation.
+    last_id: u64,
     in_flight: BTreeMap<u64, (NodeId, Proposal)>,
 }
 
 impl Forwards {
+    pub(super) fn new() -> Self {
+        Self { last_id: rand::random(), in_flight: BTreeMap::new() }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.in_flight.is_empty()
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id = self.last_id.wrapping_add(1);
+        self.last_id
     }
 }
 
@@ -40,8 +53,7 @@ impl Driver {
         if self.forwards.in_flight.len() >= IN_FLIGHT_MAX {
             return proposal.fail(ProposeError::Overloaded);
         }
-        self.forwards.next += 1;
-        let id = self.forwards.next;
+        let id = self.forwards.next_id();
         let trace = proposal.trace.map(|context| context.text());
         let forward = Forward {
             id,
@@ -123,5 +135,24 @@ pub(super) fn rejection(error: &ProposeError) -> ForwardOutcome {
             ForwardOutcome::NotLeader { leader: None }
         }
         ProposeError::Indeterminate => ForwardOutcome::Indeterminate,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn ids_of_new_incarnation() -> BTreeSet<u64> {
+        let mut forwards = Forwards::new();
+        (0..IN_FLIGHT_MAX).map(|_| forwards.next_id()).collect()
+    }
+
+    #[test]
+    fn restarted_follower_reuses_no_forward_id() {
+        let before_restart = ids_of_new_incarnation();
+        assert_eq!(before_restart.len(), IN_FLIGHT_MAX);
+        assert!(before_restart.is_disjoint(&ids_of_new_incarnation()));
     }
 }

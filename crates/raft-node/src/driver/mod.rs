@@ -146,7 +146,7 @@ impl Driver {
             apply_backlog: Backlog::default(),
             disk: Disk::new(parts.wal, parts.metrics.persist_seconds.clone()),
             reads: Reads::default(),
-            forwards: Forwards::default(),
+            forwards: Forwards::new(),
             fetched: BTreeMap::new(),
             reserved: BTreeSet::new(),
             leadership: BTreeMap::new(),
