@@ -9,6 +9,7 @@ mod otlp_sink;
 
 #[cfg(test)]
 mod applications;
+mod async_calls;
 mod bad_input;
 #[cfg(test)]
 mod brown_out;

@@ -1,6 +1,7 @@
 //! Asynchronous calls (`Prefer: respond-async`), against a fake broker.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use client::webhook::sign;
@@ -271,6 +272,76 @@ async fn callback_is_signed_and_retried_until_accepted() {
     })
     .await;
     gateway.stop().await;
+}
+
+#[tokio::test]
+async fn generated_secret_is_returned_after_gateway_retries_its_send() {
+    let queues = Mutex::new(Queues::default());
+    let has_failed = AtomicBool::new(false);
+    let broker = Backend::start(move |received| {
+        let reply = queues.lock().unwrap().respond(received);
+        let line = received.request_line();
+        // The first send is stored, but is reported as failed.
+        let is_first_send = line.contains("/messages") && !has_failed.swap(true, Relaxed);
+        if is_first_send { Reply::status("503 Service Unavailable", "") } else { reply }
+    })
+    .await;
+    let gateway = gateway_with(&[&broker], |config| config.callbacks.allow_private = true).await;
+    let shop = Backend::start(|_| Reply::ok("thanks")).await;
+    let call = json!({ "method": "echo", "callback": shop.url });
+    let request = http().post(format!("{}/v1/rpc", gateway.url)).header("prefer", "respond-async");
+    let stored: Value = request.json(&call).send().await.unwrap().json().await.unwrap();
+    let secret = stored["callback_secret"].as_str().unwrap_or_else(|| panic!("{stored}"));
+    let secret = sign::parse(secret).unwrap();
+
+    let callback = eventually("the callback is sent", async || shop.received().pop()).await;
+    let at = callback.header("webhook-timestamp")[0].parse().unwrap();
+    let id = stored["id"].as_str().unwrap();
+    let signature = sign::signature_header(std::iter::once(&secret[..]), id, at, &callback.body);
+    assert_eq!(callback.header("webhook-signature"), [signature]);
+    gateway.stop().await;
+}
+
+/// Another gateway stores its result before this one receives the call, or while it runs the call.
+#[tokio::test]
+async fn callback_carries_result_that_was_stored_first() {
+    for is_redelivery in [true, false] {
+        let first = json!({ "id": null, "status": "ok", "data": "first" });
+        let body = first.to_string();
+        let queues = Mutex::new(Queues::default());
+        let broker = Backend::start(move |received| {
+            let mut queues = queues.lock().unwrap();
+            let reply = queues.respond(received);
+            if received.request_line().contains("/quartet.rpc/messages") {
+                let call = &mut queues.by_name.get_mut("quartet.rpc").unwrap()[0];
+                call.deliveries = u32::from(is_redelivery);
+                let result = Stored {
+                    id: call.id.clone(),
+                    body: body.clone(),
+                    attributes: call.attributes.clone(),
+                    in_flight: false,
+                    deliveries: 0,
+                };
+                queues.by_name.get_mut("quartet.rpc.results").unwrap().push(result);
+            }
+            reply
+        })
+        .await;
+        let gateway =
+            gateway_with(&[&broker], |config| config.callbacks.allow_private = true).await;
+        let shop = Backend::start(|_| Reply::ok("thanks")).await;
+        let call = json!({ "method": "echo", "data": "second", "callback": shop.url });
+        let request = http().post(format!("{}/v1/rpc", gateway.url)).json(&call);
+        assert_eq!(request.header("prefer", "respond-async").send().await.unwrap().status(), 202);
+
+        let callback = eventually("the callback is sent", async || shop.received().pop()).await;
+        assert_eq!(serde_json::from_slice::<Value>(&callback.body).unwrap(), first);
+        let stores_result =
+            |request: &RecordedRequest| request.request_line().contains(".results/messages");
+        let has_run_again = broker.received().iter().any(stores_result);
+        assert_eq!(has_run_again, !is_redelivery);
+        gateway.stop().await;
+    }
 }
 
 #[tokio::test]

@@ -43,6 +43,14 @@ pub(super) struct Broker {
     has_queues: Arc<AtomicBool>,
 }
 
+/// A call, its result or its callback.
+pub(super) struct Message<'a> {
+    /// The ID of the call, which becomes the correlation ID.
+    pub(super) id: &'a str,
+    pub(super) attributes: Attributes<'a>,
+    pub(super) body: Bytes,
+}
+
 /// The message attributes of a call and of its result.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Attributes<'a> {
@@ -60,21 +68,20 @@ impl Broker {
         Self { gateway, token, has_queues: Arc::default() }
     }
 
-    /// Stores a message once for each id, and returns false for a duplicate. Creates the queues if
-    /// they are missing.
+    /// Stores a message once for each `dedup_id`, and returns false for a duplicate. Creates the
+    /// queues if they are missing.
     pub(super) async fn send(
         &self,
         queue: &str,
-        id: &str,
-        attributes: Attributes<'_>,
-        body: Vec<u8>,
+        dedup_id: &str,
+        message: &Message<'_>,
     ) -> Result<bool, Problem> {
+        let Message { id, attributes, body } = message;
         let path = format!("/v1/queues/{queue}/messages");
         let mut headers = HeaderMap::new();
-        let body = Bytes::from(body);
-        let value = HeaderValue::try_from(id).map_err(|error| Problem::internal(&error))?;
-        for name in [DEDUP_ID, CORRELATION_ID] {
-            headers.insert(HeaderName::from_static(name), value.clone());
+        for (name, value) in [(DEDUP_ID, dedup_id), (CORRELATION_ID, id)] {
+            let value = HeaderValue::try_from(value).map_err(|error| Problem::internal(&error))?;
+            headers.insert(HeaderName::from_static(name), value);
         }
         for (name, value) in
             [(FINGERPRINT_HEADER, attributes.fingerprint), (OWNER_HEADER, attributes.owner)]

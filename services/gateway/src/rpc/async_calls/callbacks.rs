@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use api::broker::Delivery;
-use api::gateway::RpcResponse;
 use chassis::clock::Clock;
 use chassis::problem::{Problem, chain};
 use client::Url;
@@ -14,9 +13,9 @@ use client::webhook::{WebhookRequest, sign};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName};
 use serde::{Deserialize, Serialize};
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 
-use super::broker::Attributes;
+use super::broker::{Attributes, Message};
 use super::{AsyncCalls, CALLBACKS};
 
 /// Timeout of a callback request.
@@ -54,12 +53,13 @@ impl AsyncCalls {
         id: &str,
         url: String,
         secret: Option<String>,
-        result: &RpcResponse,
+        result: Box<RawValue>,
     ) -> Result<(), Problem> {
-        let result = to_raw_value(result).map_err(|error| Problem::internal(&error))?;
         let callback = PendingCallback { id: id.to_owned(), url, secret, result };
         let body = serde_json::to_vec(&callback).map_err(|error| Problem::internal(&error))?;
-        self.broker.send(CALLBACKS, id, Attributes::default(), body).await?;
+        let message = Message { id, attributes: Attributes::default(), body: body.into() };
+        // A duplicate is either still queued or already delivered.
+        self.broker.send(CALLBACKS, id, &message).await?;
         self.callback_stored.notify_one();
         Ok(())
     }

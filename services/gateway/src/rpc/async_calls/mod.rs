@@ -11,6 +11,8 @@
 //!
 //! **Invariant:** the [`worker`] acks a call only after its result is on disk. If the gateway dies
 //! in between, another one runs the call again, with the same `Idempotency-Key`.
+//!
+//! **Invariant:** a duplicate counts as stored only if the call or its result has been read back.
 
 mod broker;
 mod callbacks;
@@ -32,7 +34,7 @@ use tokio::sync::Notify;
 
 use crate::rpc::Rpc;
 
-use self::broker::{Attributes, Broker};
+use self::broker::{Attributes, Broker, Message};
 pub(crate) use self::credentials::{Requester, Vault};
 pub(crate) use self::worker::Worker;
 
@@ -49,6 +51,8 @@ const FINGERPRINT: &str = "told";
 const OWNER: &str = "owner";
 /// Time to live of a pending call and of a result.
 const TTL_SECONDS: u64 = 3_600;
+/// How often one call or result can be stored within the broker's deduplication window.
+const MAX_GENERATIONS: u32 = 8;
 
 /// Stores asynchronous calls and reads their results. Cheap to clone.
 #[derive(Clone)]
@@ -162,33 +166,57 @@ impl AsyncCalls {
             method: None,
         };
         self.vault.seal(&mut stored, requester)?;
-        // A retry of a completed call refers to its result.
-        let is_duplicate = key.is_some() && self.is_duplicate(&id, &fingerprint).await?;
-        let is_new = !is_duplicate && {
-            let body = serde_json::to_vec(&stored).map_err(|error| Problem::internal(&error))?;
-            let attributes =
-                Attributes { fingerprint: Some(&fingerprint), owner: requester.owner.as_deref() };
-            let is_first = self.broker.send(CALLS, &id, attributes, body).await?;
-            // A concurrent request stored the same ID, so compare its fingerprint.
-            if !is_first {
-                self.is_duplicate(&id, &fingerprint).await?;
-            }
-            is_first
-        };
+        let body = serde_json::to_vec(&stored).map_err(|error| Problem::internal(&error))?;
+        let attributes =
+            Attributes { fingerprint: Some(&fingerprint), owner: requester.owner.as_deref() };
+        let message = Message { id: &id, attributes, body: body.into() };
+        // A call outlives the broker's deduplication window, so a retry must look it up first.
+        let mut existing = if key.is_some() { self.find(&id).await? } else { None };
+        if existing.is_none() {
+            existing = self.send_once(CALLS, &message).await?;
+        }
+        if let Some((_, existing)) = &existing {
+            check_fingerprint(existing, &fingerprint)?;
+        }
+        // The existing call is this request's own if the gateway has retried its send.
+        let is_own = existing.is_none_or(|(_, existing)| {
+            key.is_none() || callback_secret(&existing) == stored.secret
+        });
         self.call_stored.notify_one();
-        Ok(Receipt { id, generated_secret: generated_secret.filter(|_| is_new) })
+        Ok(Receipt { id, generated_secret: generated_secret.filter(|_| is_own) })
     }
 
-    /// Returns true if the call is pending or completed. Fails if its fingerprint differs.
-    async fn is_duplicate(&self, id: &str, fingerprint: &str) -> Result<bool, Problem> {
-        let Some((_, existing)) = self.find(id).await? else { return Ok(false) };
-        // Older gateways record no fingerprint.
-        if existing.attributes.get(FINGERPRINT).is_some_and(|before| before != fingerprint) {
-            let detail = "this Idempotency-Key was already used for this method with different data; use a \
-                          new key for each call, and reuse a key only to retry";
-            return Err(Problem::new(Code::IdempotencyMismatch, detail));
+    /// Stores a call or a result, unless it exists. Returns the existing one with its queue.
+    ///
+    /// The broker remembers a deduplication ID after the message is gone, such as after a purge. The
+    /// message is then sent with the ID of its next generation, on which concurrent requests agree.
+    async fn send_once(
+        &self,
+        queue: &'static str,
+        message: &Message<'_>,
+    ) -> Result<Option<(&'static str, PeekedMessage)>, Problem> {
+        let id = message.id;
+        for generation in 0..MAX_GENERATIONS {
+            let dedup_id = match generation {
+                0 => id.to_owned(),
+                later => format!("{id}-{later}"),
+            };
+            if self.broker.send(queue, &dedup_id, message).await? {
+                return Ok(None);
+            }
+            let existing = match queue {
+                CALLS => self.find(id).await?,
+                _ => self.broker.peek(queue, id).await?.map(|found| (queue, found)),
+            };
+            if existing.is_some() {
+                return Ok(existing);
+            }
         }
-        Ok(true)
+        let detail = format!(
+            "call {id} was removed from `{queue}` {MAX_GENERATIONS} times; stop the client that \
+             purges or consumes that queue, then retry with a new Idempotency-Key"
+        );
+        Err(Problem::new(Code::Conflict, detail))
     }
 
     /// Returns the state of a call, as far as the requester may see it.
@@ -214,6 +242,22 @@ impl AsyncCalls {
         }
         Ok(None)
     }
+}
+
+/// Fails if an existing call or result belongs to a request with other data.
+fn check_fingerprint(existing: &PeekedMessage, fingerprint: &str) -> Result<(), Problem> {
+    // Older gateways record no fingerprint.
+    if existing.attributes.get(FINGERPRINT).is_none_or(|before| before == fingerprint) {
+        return Ok(());
+    }
+    let detail = "this Idempotency-Key was already used for this method with different data; use a \
+                  new key for each call, and reuse a key only to retry";
+    Err(Problem::new(Code::IdempotencyMismatch, detail))
+}
+
+/// Returns the signing secret in a pending call. A result has none.
+fn callback_secret(message: &PeekedMessage) -> Option<String> {
+    serde_json::from_str::<StoredCall>(message.data.as_ref()?.get()).ok()?.secret
 }
 
 fn completed(message: PeekedMessage) -> Result<CallState, Problem> {

@@ -12,12 +12,13 @@ use chassis::clock::Clock;
 use chassis::problem::Problem;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use serde_json::value::{RawValue, to_raw_value};
 use telemetry::trace::{ActiveSpan, InSpan as _, Span, TraceContext, WithContext as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::broker::Attributes;
+use super::broker::{Attributes, Message};
 use super::credentials::Unverified;
 use super::{AsyncCalls, CALLBACKS, CALLS, FINGERPRINT, OWNER, RESULTS, StoredCall};
 use crate::rpc::{Caller, Reply};
@@ -148,26 +149,53 @@ impl AsyncCalls {
         let opened = self.vault.open(&mut stored, attributes.owner);
         let StoredCall { id, key, secret, mut call, .. } = stored;
         let callback = call.callback.take();
-        let reply = match opened {
-            Ok(authorization) => {
-                let headers = headers(&key, authorization);
-                self.with_deadline_extension(delivery, self.run(call, headers, clock)).await
+        let result = match (self.earlier_result(delivery, &id).await?, opened) {
+            (Some(result), _) => result,
+            (None, Ok(authorization)) => {
+                let run = self.run(call, headers(&key, authorization), clock);
+                let reply = self.with_deadline_extension(delivery, run).await;
+                self.store_result(&id, attributes, &reply).await?
             }
-            Err(Unverified) if delivery.delivery < UNVERIFIED_DELIVERIES => {
+            (None, Err(Unverified)) if delivery.delivery < UNVERIFIED_DELIVERIES => {
                 return self.broker.release(&delivery.ack_id, UNVERIFIED_DELAY_MS).await;
             }
-            Err(Unverified) => {
+            (None, Err(Unverified)) => {
                 tracing::warn!(id = delivery.id, "rejected an asynchronous call: unknown origin");
-                Reply::rejected(call.id, &Problem::new(Code::Unauthenticated, UNVERIFIED), clock)
+                let problem = Problem::new(Code::Unauthenticated, UNVERIFIED);
+                let reply = Reply::rejected(call.id, &problem, clock);
+                self.store_result(&id, attributes, &reply).await?
             }
         };
-        let body =
-            serde_json::to_vec(&reply.envelope).map_err(|error| Problem::internal(&error))?;
-        self.broker.send(RESULTS, &id, attributes, body).await?;
         if let Some(url) = callback {
-            self.store_callback(&id, url, secret, &reply.envelope).await?;
+            self.store_callback(&id, url, secret, result).await?;
         }
         self.broker.settle(CALLS, "ack", &delivery.ack_id).await
+    }
+
+    /// Returns the result of an earlier delivery whose ack was lost.
+    async fn earlier_result(
+        &self,
+        delivery: &Delivery,
+        id: &str,
+    ) -> Result<Option<Box<RawValue>>, Problem> {
+        if delivery.delivery <= 1 {
+            return Ok(None);
+        }
+        Ok(self.broker.peek(RESULTS, id).await?.and_then(|result| result.data))
+    }
+
+    /// Stores the result of a call, and returns the one that clients read. That is the result of
+    /// another execution if it was stored first.
+    async fn store_result(
+        &self,
+        id: &str,
+        attributes: Attributes<'_>,
+        reply: &Reply,
+    ) -> Result<Box<RawValue>, Problem> {
+        let own = to_raw_value(&reply.envelope).map_err(|error| Problem::internal(&error))?;
+        let message = Message { id, attributes, body: own.get().to_owned().into() };
+        let existing = self.send_once(RESULTS, &message).await?;
+        Ok(existing.and_then(|(_, result)| result.data).unwrap_or(own))
     }
 
     /// Calls the method. An operation of a Quartet service that cannot deduplicate, such as a purge,
