@@ -136,8 +136,14 @@ impl Servers {
     }
 
     /// Returns an upper bound of the age of this member's state.
+    pub(crate) fn max_age(&self) -> Duration {
+        self.lock().last_contact.map_or(NEVER, |at| at.elapsed())
+    }
+
+    /// Returns the age to report to clients, which expect 0 from a leader. It must not decide
+    /// whether a read is fresh enough, because a replaced leader does not know that at once.
     pub(crate) fn last_contact(&self) -> Duration {
-        let age = self.lock().last_contact.map_or(NEVER, |at| at.elapsed());
+        let age = self.max_age();
         if self.coordinator.leads() && age < LEADER_GRACE { Duration::ZERO } else { age }
     }
 

@@ -134,7 +134,9 @@ impl Call {
         let stall = StallSignal { requires_leader: !is_stale, ..self.app.stall_signal() };
         let waiter = self.consul.wakeups.register(scope.topics());
         loop {
-            let result = self.evaluate(scope, coordinator.recent().await)?;
+            // `?max_stale` limits the age at the time of the response, not of the request.
+            let store = if is_stale { self.snapshot().await? } else { coordinator.recent().await };
+            let result = self.evaluate(scope, store)?;
             if has_changed(&result) {
                 return Ok(result);
             }

@@ -99,7 +99,7 @@ impl Call {
     /// Returns a linearizable snapshot, or with `?stale` this member's if `?max_stale` allows it.
     pub(super) async fn snapshot(&self) -> Result<Snapshot, Problem> {
         let (coordinator, servers) = (self.app.coordinator(), &self.consul.servers);
-        if self.params.max_stale()?.is_some_and(|max| servers.last_contact() > max) {
+        if self.params.max_stale()?.is_some_and(|max| servers.max_age() > max) {
             servers.contact_leader().await.map_err(failed)?;
         }
         match self.params.is_stale()? {

@@ -28,7 +28,7 @@ pub(super) fn parse_json(body: &[u8]) -> Result<Value, Problem> {
     decode_json(body).map_err(|problem| decode_failed(&problem.details().detail))
 }
 
-fn decode_failed(reason: &str) -> Problem {
+pub(super) fn decode_failed(reason: &str) -> Problem {
     bad_request(format!("Request decode failed: {reason}"))
 }
 
@@ -49,18 +49,12 @@ impl<'a> Fields<'a> {
         fields.find(|(given, value)| is_named(given, name) && !value.is_null()).map(|(_, it)| it)
     }
 
-    /// Fails if a field that is in none of the `known` lists has a value other than its zero value.
-    pub(super) fn reject_unknown(self, known: &[&[&str]]) -> Result<(), Problem> {
+    /// Returns the fields that are in none of the `known` lists and do not have their zero value.
+    pub(super) fn unknown(self, known: &[&[&str]]) -> Vec<&'a str> {
         let is_known = |given| known.iter().copied().flatten().any(|name| is_named(given, name));
-        match self
-            .0
-            .into_iter()
-            .flatten()
-            .find(|(given, value)| !is_zero(value) && !is_known(given))
-        {
-            Some((given, _)) => Err(decode_failed(&format!("json: unknown field {given:?}"))),
-            None => Ok(()),
-        }
+        let fields = self.0.into_iter().flatten();
+        let unknown = fields.filter(|(given, value)| !is_zero(value) && !is_known(given));
+        unknown.map(|(given, _)| given.as_str()).collect()
     }
 
     /// Returns true if the field has a value other than its zero value.

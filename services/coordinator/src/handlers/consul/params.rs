@@ -84,13 +84,14 @@ impl Params {
     }
 
     pub(super) fn is_stale(&self) -> Result<bool, Problem> {
-        let is_stale = self.max_stale()?.is_some() || self.has("stale");
-        if is_stale && self.has("consistent") {
+        if self.has("stale") && self.has("consistent") {
             return Err(bad_request(
                 "Cannot specify ?stale with ?consistent, conflicting semantics.",
             ));
         }
-        Ok(is_stale)
+        // A consistent read satisfies every `max_stale`.
+        let allows_age = self.max_stale()?.is_some() && !self.has("consistent");
+        Ok(allows_age || self.has("stale"))
     }
 
     /// Returns the pairs of `?node-meta=KEY:VALUE`.

@@ -78,6 +78,30 @@ async fn body_is_accepted_as_clients_and_editors_write_it() {
 }
 
 #[tokio::test]
+async fn field_that_is_safe_to_ignore_is_accepted() {
+    let consul = Consul::start().await;
+    let service = json!({
+        "Name": "web", "Owner": "team", "Datacenter": "dc1", "SocketPath": "/run/web.sock",
+        "Ports": [{"Name": "http", "Port": 80}], "Proxy": {"Mode": "direct"},
+        "Weights": {"Passing": 2, "Critical": 1}, "Check": {"ID": "c", "TTL": "1m"},
+    });
+    consul.register(service).await;
+    consul.put("agent/check/register", json!({"Name": "disk", "TTL": "1m", "Output": "ok"})).await;
+    assert_eq!(consul.get("agent/services").await.json()["web"]["Weights"]["Passing"], 2);
+    assert_eq!(consul.get("agent/checks").await.json().as_object().unwrap().len(), 2);
+
+    let external = json!({"Node": "n", "Address": "10.0.0.1", "Service": {"Service": "db"}});
+    consul.put("catalog/register", external).await;
+    let instance = json!({"Node": "n", "ServiceID": "db", "ServiceName": "db"});
+    consul.put("catalog/deregister", instance).await;
+    assert_eq!(consul.get("catalog/service/db").await.json(), json!([]));
+    assert_eq!(consul.get("catalog/node/n").await.json()["Node"]["Node"], "n");
+    consul.put("catalog/deregister", json!({"Node": "n", "NodeMeta": {"rack": "1"}})).await;
+    assert_eq!(consul.get("catalog/node/n").await.json(), json!(null));
+    assert_eq!(consul.get("catalog/nodes?consistent&max_stale=1s").await.status, 200);
+}
+
+#[tokio::test]
 async fn port_in_use_fails_startup_with_name_of_setting() {
     let taken = tokio::net::UdpSocket::bind(testkit::free_address()).await.unwrap();
     let (dir, mut config) = (tempfile::tempdir().unwrap(), coordinator::Config::default());

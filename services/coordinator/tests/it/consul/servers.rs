@@ -50,3 +50,18 @@ async fn members_report_failures_and_staleness() {
     let rejected = a.get("kv/k?max_stale=1s").await;
     assert_eq!((rejected.status, rejected.text()), (500, "No cluster leader"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_without_quorum_serves_no_read_older_than_max_stale() {
+    let mut members = start_three().await;
+    members[0].put("kv/k", "v").await;
+    eventually("the first member leads", async || {
+        let transfer = members[0].server.post("/v1/cluster/transfer", json!({"to": "a"})).await;
+        transfer.status == 200
+    })
+    .await;
+    let [leader, b, c] = &mut members;
+    tokio::join!(b.server.drain(), c.server.drain());
+    let rejected = leader.get("kv/k?max_stale=1ns").await;
+    assert_eq!((rejected.status, rejected.text()), (500, "No cluster leader"));
+}
