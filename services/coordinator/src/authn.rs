@@ -21,7 +21,8 @@ use tokio_util::sync::CancellationToken;
 use crate::coordinator::Coordinator;
 use crate::error::{CommandError, Failure};
 use crate::store::{
-    AuthCommand, AuthError, BCRYPT_HASH_BYTES, Command, PasswordHash, Subject, TokenDigest,
+    AuthCommand, AuthError, BCRYPT_HASH_BYTES, Command, LoginToken, PasswordHash, Subject,
+    TokenDigest,
 };
 
 /// Argon2id parameters for new hashes: 19 MiB and 2 passes, about 20 ms.
@@ -41,11 +42,22 @@ const MAX_ATTEMPTS: usize = 3;
 /// Tokens refreshed by one command.
 const MAX_REFRESHED: usize = 256;
 
+/// Separates the secret of a token from its deadline.
+const DEADLINE_SEPARATOR: char = '-';
+
+/// The lifetime of the tokens that a member issues.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TokenLifetime {
+    pub(crate) ttl_ms: u64,
+    /// If true, the TTL counts from the last use of a token. Otherwise it counts from the login.
+    pub(crate) is_sliding: bool,
+}
+
 #[derive(Clone)]
 pub(crate) struct Authenticator(Arc<Inner>);
 
 struct Inner {
-    ttl_ms: u64,
+    lifetime: TokenLifetime,
     hashing: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
     /// The key of the cache fingerprints, which makes them useless outside this process.
@@ -72,10 +84,10 @@ pub(crate) enum AuthenticateError {
 }
 
 impl Authenticator {
-    pub(crate) fn new(ttl_ms: u64, clock: Clock) -> Self {
+    pub(crate) fn new(lifetime: TokenLifetime, clock: Clock) -> Self {
         let mut random = rand::rng();
         Self(Arc::new(Inner {
-            ttl_ms,
+            lifetime,
             hashing: Arc::new(Semaphore::new(MAX_RUNNING_HASHES)),
             waiting: Arc::new(Semaphore::new(MAX_PENDING_HASHES)),
             secret: random.random(),
@@ -131,12 +143,13 @@ impl Authenticator {
                 let _ = self.0.failure_limit.count(from);
                 return Err(AuthenticateError::Failed);
             };
-            let token = new_token(coordinator.applied_index());
+            let deadline_ms = self.deadline_ms(&coordinator).await?;
+            let token = new_token(coordinator.applied_index(), deadline_ms);
             let issue = AuthCommand::Issue {
                 user: name.to_owned(),
                 password_revision: user.password_revision,
                 token: digest(&token),
-                ttl_ms: self.0.ttl_ms,
+                ttl_ms: self.0.lifetime.ttl_ms,
             };
             match coordinator.auth(issue).await {
                 Ok(()) => return Ok(token),
@@ -149,6 +162,17 @@ impl Authenticator {
             }
         }
         Err(AuthenticateError::Changed)
+    }
+
+    /// Returns the deadline of a token that is issued now, if the lifetime is fixed.
+    async fn deadline_ms(&self, coordinator: &Coordinator) -> Result<Option<u64>, Failure> {
+        if self.0.lifetime.is_sliding {
+            return Ok(None);
+        }
+        // The clock of a restarted follower lags until it applies a new command. Without this tick,
+        // its tokens could already have expired on the other members.
+        coordinator.command(Command::Tick).await?;
+        Ok(Some(coordinator.now_ms() + self.0.lifetime.ttl_ms))
     }
 
     async fn verify(&self, stored: &PasswordHash, password: &str) -> Result<bool, Failure> {
@@ -237,10 +261,25 @@ pub(crate) fn is_password(stored: &PasswordHash, password: &str) -> bool {
     derive(stored, password).is_ok_and(|hash| constant_time_eq(&hash, &stored.hash))
 }
 
-/// Generates a token in etcd's format, `<alphanumeric>.<number>`, with 142 random bits.
-fn new_token(number: u64) -> String {
+/// Generates a token with 142 random bits. It has etcd's format, `<secret>.<number>`, or with a
+/// deadline the format `<secret>-<deadline>.<number>`.
+fn new_token(number: u64, deadline_ms: Option<u64>) -> String {
     let secret = Alphanumeric.sample_string(&mut rand::rng(), 24);
-    format!("{secret}.{number}")
+    match deadline_ms {
+        Some(deadline_ms) => format!("{secret}{DEADLINE_SEPARATOR}{deadline_ms}.{number}"),
+        None => format!("{secret}.{number}"),
+    }
+}
+
+/// Reads the token that a client has sent. Only the store knows whether it is valid.
+pub(crate) fn parse_token(text: &str) -> LoginToken {
+    LoginToken { digest: digest(text), deadline_ms: parse_deadline(text) }
+}
+
+fn parse_deadline(token: &str) -> Option<u64> {
+    let (_secret, rest) = token.split_once(DEADLINE_SEPARATOR)?;
+    let (deadline_ms, _number) = rest.split_once('.')?;
+    deadline_ms.parse().ok()
 }
 
 pub(crate) fn digest(token: &str) -> TokenDigest {
@@ -281,9 +320,11 @@ mod tests {
 
     use super::*;
 
+    const LIFETIME: TokenLifetime = TokenLifetime { ttl_ms: 1000, is_sliding: true };
+
     #[tokio::test]
     async fn verify_accepts_only_correct_password_with_and_without_cache() {
-        let authenticator = Authenticator::new(1000, Clock::system());
+        let authenticator = Authenticator::new(LIFETIME, Clock::system());
         let hash = authenticator.hash("secret".to_owned()).await.unwrap();
         for _ in 0..2 {
             assert!(authenticator.verify(&hash, "secret").await.unwrap());
@@ -304,7 +345,7 @@ mod tests {
         // Occupy the only blocking thread, so that the hash cannot finish early.
         let (resume, paused) = std::sync::mpsc::sync_channel::<()>(0);
         runtime.spawn_blocking(move || paused.recv());
-        let authenticator = Authenticator::new(1000, Clock::system());
+        let authenticator = Authenticator::new(LIFETIME, Clock::system());
         let permits = || authenticator.0.hashing.available_permits();
         assert!(authenticator.hash("secret".to_owned()).now_or_never().is_none());
         assert_eq!(permits(), MAX_RUNNING_HASHES - 1);
@@ -317,7 +358,7 @@ mod tests {
     /// The hashes are from crypt(3).
     #[tokio::test]
     async fn bcrypt_hash_accepts_only_its_password() {
-        let authenticator = Authenticator::new(1000, Clock::system());
+        let authenticator = Authenticator::new(LIFETIME, Clock::system());
         for (password, hash) in [
             ("secret", "2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW"),
             ("", "byCG3zY1GIXMyxfivm.ClDiInHzxjiq"),
@@ -332,7 +373,8 @@ mod tests {
 
     #[test]
     fn tokens_are_unique_and_valid_in_headers() {
-        let (one, two) = (new_token(7), new_token(7));
+        let one = new_token(7, None);
+        let two = new_token(7, None);
         assert_ne!(one, two);
         assert!(one.ends_with(".7") && one.bytes().all(|byte| byte.is_ascii_graphic()));
     }

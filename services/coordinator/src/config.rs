@@ -69,6 +69,9 @@ pub(crate) struct Settings {
     pub consul: ConsulSettings,
 }
 
+/// The longest lifetime of a login token: one year.
+pub(crate) const MAX_TOKEN_TTL_SECONDS: u64 = 365 * 86_400;
+
 /// The `[auth]` settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -77,15 +80,22 @@ pub(crate) struct Auth {
     /// changes. They are accepted in addition to the login tokens of the store's users. Empty: no
     /// file.
     pub tokens_file: String,
-    /// Idle time after which a login token expires.
+    /// Time after which a login token expires.
     pub token_ttl_seconds: u64,
+    /// If true, the TTL counts from the last use of a token. Otherwise it counts from the login.
+    pub token_sliding_expiry: bool,
     /// A request without a token acts as the user that its client certificate's common name names.
     pub certificate_users: bool,
 }
 
 impl Default for Auth {
     fn default() -> Self {
-        Self { tokens_file: String::new(), token_ttl_seconds: 300, certificate_users: true }
+        Self {
+            tokens_file: String::new(),
+            token_ttl_seconds: 300,
+            token_sliding_expiry: true,
+            certificate_users: true,
+        }
     }
 }
 
@@ -281,7 +291,7 @@ impl ServiceSettings for Settings {
         if self.quota_bytes < 1 << 20 {
             return Err("quota_bytes must be at least 1048576".into());
         }
-        if !(1..=86_400 * 365).contains(&self.auth.token_ttl_seconds) {
+        if !(1..=MAX_TOKEN_TTL_SECONDS).contains(&self.auth.token_ttl_seconds) {
             return Err("auth.token_ttl_seconds must be between 1 and 31536000".into());
         }
         self.access.validate()?;

@@ -2,17 +2,18 @@
 //!
 //! Any etcd flag also selects etcd's defaults for the node name and the data directory, and allows
 //! a non-loopback address without `--insecure`, as etcd does. A flag without an equivalent is
-//! accepted with a warning, or rejected if ignoring it would be unsafe. Native flags
-//! pass through unchanged and may be mixed with etcd's.
+//! accepted with a warning. It is rejected only if ignoring it would do something that the operator
+//! did not ask for. Native flags pass through unchanged and may be mixed with etcd's.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use chassis::ProcessArgs;
 use chassis::config::LimitSettings;
 
 use crate::limits::encoded_bytes;
 
-use super::etcd_flag_names::{ALWAYS_ON, IGNORED, SUPPORTED, SWITCHES, TLS, UNSUPPORTED};
+use super::etcd_flag_names::{ALWAYS_ON, BOOTSTRAP, IGNORED, SUPPORTED, SWITCHES, TLS};
 use super::etcd_tls::{CLIENT, PEER};
 use super::etcd_values::{self as values, ValueError};
 use super::{etcd_config_file, etcd_warnings};
@@ -103,7 +104,10 @@ pub(super) fn translate(args: ProcessArgs) -> Result<Translated, FlagError> {
     flags.retain(|flag, value| {
         !(value.is_empty()
             && (TLS.contains(&&**flag)
-                || matches!(&**flag, "listen-metrics-urls" | "listen-client-http-urls")))
+                || matches!(
+                    &**flag,
+                    "listen-metrics-urls" | "listen-client-http-urls" | "wal-dir"
+                )))
     });
     if let Some(value) = flags.remove(FORCE_NEW_CLUSTER) {
         // The settings reject any other value.
@@ -132,12 +136,18 @@ fn etcd_flag(argument: &str) -> Option<(String, Option<String>)> {
 
 fn is_etcd(flag: &str) -> bool {
     flag == CONFIG_FILE
-        || is_unsupported(flag)
+        || is_bootstrap_flag(flag)
         || [SUPPORTED, TLS, SWITCHES, IGNORED].iter().any(|flags| flags.contains(&flag))
 }
 
-fn is_unsupported(flag: &str) -> bool {
-    UNSUPPORTED.iter().any(|(name, ..)| *name == flag)
+fn is_bootstrap_flag(flag: &str) -> bool {
+    BOOTSTRAP.iter().any(|(name, _)| *name == flag)
+}
+
+/// Returns true if a data directory has been used or restored.
+fn has_data(data_dir: &Path) -> bool {
+    let Ok(entries) = std::fs::read_dir(data_dir) else { return false };
+    entries.flatten().any(|entry| entry.file_name() != "lost+found")
 }
 
 /// Converts variables to flags: `ETCD_LISTEN_CLIENT_URLS` becomes `--listen-client-urls`.
@@ -155,24 +165,21 @@ fn settings(
     flags: &BTreeMap<String, String>,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<String>, FlagError> {
-    for (flag, harmless, remedy) in UNSUPPORTED {
-        if flags.get(*flag).is_some_and(|value| !value.is_empty() && value != harmless) {
-            return Err(FlagError::Unsupported { flag, remedy });
-        }
-    }
     let mut settings = Settings { flags, arguments: Vec::new(), warnings };
     let name = flags.get("name").map_or("default", String::as_str);
     settings.flag("node", name.to_owned());
     let dir = flags.get("data-dir").cloned().unwrap_or_else(|| format!("{name}.etcd"));
+    settings.check_bootstrap_flags(Path::new(&dir))?;
     settings.flag("data-dir", dir);
     settings.tls()?;
     settings.listeners()?;
     settings.cluster(name)?;
     settings.progress_interval()?;
     settings.limits()?;
+    settings.auth_token()?;
     for (flag, value) in flags {
         let is_translated =
-            SUPPORTED.contains(&&**flag) || TLS.contains(&&**flag) || is_unsupported(flag);
+            SUPPORTED.contains(&&**flag) || TLS.contains(&&**flag) || is_bootstrap_flag(flag);
         if !(is_translated || value == "false" && is_off_by_default(flag)) {
             let value = if flag.ends_with("password") { "..." } else { value };
             settings.warnings.push(format!("--{flag}={value} is accepted but has no effect"));
@@ -227,6 +234,26 @@ impl Settings<'_> {
             value: value.clone(),
             source,
         })
+    }
+
+    /// Rejects discovery and the proxy mode where this node would instead create a cluster of its
+    /// own and accept writes. A node with data ignores these flags, as etcd does.
+    fn check_bootstrap_flags(&mut self, data_dir: &Path) -> Result<(), FlagError> {
+        let has_members = self.flags.get("initial-cluster").is_some_and(|list| !list.is_empty());
+        for &(flag, remedy) in BOOTSTRAP {
+            let value = self.flags.get(flag).map_or("", String::as_str);
+            let is_proxy = flag == "proxy";
+            if value.is_empty() || is_proxy && value == "off" {
+                continue;
+            }
+            let is_discovery_needless = has_members && !is_proxy;
+            if !is_discovery_needless && !has_data(data_dir) {
+                return Err(FlagError::Unsupported { flag, remedy });
+            }
+            // The value is omitted, because a discovery URL contains a secret.
+            self.warnings.push(format!("--{flag} is accepted but has no effect"));
+        }
+        Ok(())
     }
 
     fn progress_interval(&mut self) -> Result<(), FlagError> {
@@ -294,9 +321,6 @@ impl Settings<'_> {
         }
         if let Some(max) = self.read("max-txn-ops", values::number)? {
             self.set("max_txn_ops", &max.to_string());
-        }
-        if let Some(ttl) = self.read("auth-token-ttl", values::number)? {
-            self.set("auth.token_ttl_seconds", &ttl.to_string());
         }
         if let Some(level) = self.flags.get("log-level") {
             self.set("log.level", values::log_level(level));

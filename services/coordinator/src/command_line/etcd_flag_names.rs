@@ -21,6 +21,7 @@ pub(super) const SUPPORTED: &[&str] = &[
     "max-request-bytes",
     "auto-compaction-mode",
     "auto-compaction-retention",
+    "auth-token",
     "auth-token-ttl",
     "log-level",
     "log-format",
@@ -60,16 +61,14 @@ pub(super) const TLS: &[&str] = &[
 
 const NO_DISCOVERY: &str = "list the members in --initial-cluster";
 
-/// Flags on which membership, durability or security depends, and that have no equivalent. Each has
-/// the value that describes this server, and the remedy for any other.
-pub(super) const UNSUPPORTED: &[(&str, &str, &str)] = &[
-    ("discovery", "", NO_DISCOVERY),
-    ("discovery-srv", "", NO_DISCOVERY),
-    ("discovery-endpoints", "", NO_DISCOVERY),
-    ("discovery-token", "", NO_DISCOVERY),
-    ("proxy", "off", "connect the clients to the members, or use a TCP load balancer"),
-    ("wal-dir", "", "the log is in the data directory, so put --data-dir on that disk"),
-    ("auth-token", "simple", "remove it; simple tokens are valid on every member"),
+/// Flags that have no equivalent, and that tell a node without data which cluster to use. Each has
+/// its remedy.
+pub(super) const BOOTSTRAP: &[(&str, &str)] = &[
+    ("discovery", NO_DISCOVERY),
+    ("discovery-srv", NO_DISCOVERY),
+    ("discovery-endpoints", NO_DISCOVERY),
+    ("discovery-token", NO_DISCOVERY),
+    ("proxy", "connect the clients to the members, or use a TCP load balancer"),
 ];
 
 /// Boolean flags, whose value is optional.
@@ -185,6 +184,7 @@ pub(super) const IGNORED: &[&str] = &[
     "self-signed-cert-validity",
     "snapshot-catchup-entries",
     "v2-deprecation",
+    "wal-dir",
     "warning-apply-duration",
     "warning-unary-request-duration",
 ];

@@ -109,11 +109,7 @@ impl Settings<'_> {
         Ok(())
     }
 
-    pub(super) fn require(
-        &self,
-        flag: &'static str,
-        required: &'static str,
-    ) -> Result<(), FlagError> {
+    fn require(&self, flag: &'static str, required: &'static str) -> Result<(), FlagError> {
         match self.has(flag) && !self.has(required) {
             true => Err(FlagError::Requires { flag, required }),
             false => Ok(()),

@@ -18,11 +18,7 @@ const ADVERTISE_CLIENTS: &str = "advertise-client-urls";
 impl Settings<'_> {
     pub(super) fn listeners(&mut self) -> Result<(), FlagError> {
         let mut clients = self.listen_urls(LISTEN_CLIENTS, &CLIENT)?;
-        if self.has(LISTEN_HTTP) {
-            // Every client listener serves both gRPC and HTTP.
-            self.require(LISTEN_HTTP, LISTEN_CLIENTS)?;
-            clients.extend(self.listen_urls(LISTEN_HTTP, &CLIENT)?);
-        }
+        let http_clients = self.http_urls(&clients);
         let peers = self.listen_urls(LISTEN_PEERS, &PEER)?;
         let metrics = self.listen_urls(LISTEN_METRICS, &CLIENT)?;
         // One TLS address is enough for clients, but no peer address may bypass TLS.
@@ -31,6 +27,9 @@ impl Settings<'_> {
         {
             url.map_or(Ok(()), |url| self.check_scheme(flag, url.is_tls, tls))?;
         }
+        // Every client listener serves both gRPC and HTTP.
+        let has_client_urls = !clients.is_empty();
+        clients.extend(http_clients);
         let requires_certificate = self.has(CLIENT.ca);
         for url in clients.iter().filter(|url| requires_certificate && !url.is_tls) {
             self.warnings.push(format!(
@@ -42,12 +41,39 @@ impl Settings<'_> {
         if open.any(|url| !url.address.ip().is_loopback()) {
             self.arguments.push("--insecure".to_owned());
         }
-        self.listen("listen", "extra_listen", &clients);
+        if has_client_urls {
+            self.listen("listen", "extra_listen", &clients);
+        } else if !clients.is_empty() {
+            // The main listener keeps its default address.
+            self.set_list("extra_listen", &clients);
+        }
         self.listen("peer-listen", "extra_peer_listen", &peers);
         if !metrics.is_empty() {
             self.set_list("metrics_listen", &metrics);
         }
         self.advertise()
+    }
+
+    /// Returns the addresses of `--listen-client-http-urls` that `clients` do not cover. The flag
+    /// only adds listeners, so an unusable value causes a warning.
+    fn http_urls(&mut self, clients: &[ListenUrl]) -> Vec<ListenUrl> {
+        let mut urls = self.listen_urls(LISTEN_HTTP, &CLIENT).unwrap_or_else(|error| {
+            self.warnings.push(format!("ignoring {error}"));
+            Vec::new()
+        });
+        urls.retain(|url| {
+            let overlaps = |client: &ListenUrl| {
+                covers(client.address, url.address) || covers(url.address, client.address)
+            };
+            let is_taken = clients.iter().any(overlaps);
+            if is_taken {
+                self.warnings.push(format!(
+                    "--{LISTEN_HTTP}: ignoring {url}; --{LISTEN_CLIENTS} already uses that port"
+                ));
+            }
+            !is_taken
+        });
+        urls
     }
 
     /// Fails unless a URL uses `https` exactly if the listener has a certificate.

@@ -188,7 +188,9 @@ pub(super) fn retention(mode: &str, text: &str) -> Result<Retention, ValueError>
 /// Parses a Go duration, such as `1h30m` or `0.5s`, and rounds it up to milliseconds.
 pub(super) fn duration_ms(text: &str) -> Result<u64, ValueError> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let (mut ms, mut rest) = (0.0, if text == "0" { "" } else { text });
+    let unsigned = text.strip_prefix('+').unwrap_or(text);
+    let mut rest = if unsigned == "0" { "" } else { unsigned };
+    let mut ms = 0.0;
     while !rest.is_empty() {
         let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c)).unwrap_or(rest.len()));
         let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
@@ -197,7 +199,8 @@ pub(super) fn duration_ms(text: &str) -> Result<u64, ValueError> {
             "m" => 60_000.0,
             "s" => 1000.0,
             "ms" => 1.0,
-            "us" | "µs" => 1e-3,
+            // Go accepts both the micro sign and the Greek letter mu.
+            "us" | "\u{b5}s" | "\u{3bc}s" => 1e-3,
             "ns" => 1e-6,
             _ => return Err(ValueError::Duration),
         };

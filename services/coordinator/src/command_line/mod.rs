@@ -6,6 +6,7 @@
 
 mod cluster_options;
 mod etcd;
+mod etcd_auth_token;
 mod etcd_config_file;
 mod etcd_flag_names;
 mod etcd_tls;

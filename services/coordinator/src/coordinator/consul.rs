@@ -62,7 +62,9 @@ impl Coordinator {
     fn consul_author(&self) -> Result<ConsulAuthor, Failure> {
         Ok(match &self.subject {
             Subject::Anonymous => ConsulAuthor::Caller(Caller::Anonymous),
-            Subject::Token(token) => ConsulAuthor::Caller(Caller::Token(*token)),
+            Subject::Token(token) => {
+                ConsulAuthor::Caller(Caller::Token(token.digest_at(self.now_ms())))
+            }
             Subject::Node => ConsulAuthor::Caller(Caller::Node),
             Subject::Granted(granted) if granted.is_root => {
                 let all = Permission { kind: PermissionKind::ReadWrite, range: KeyRange::all() };

@@ -168,13 +168,14 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Extends the lifetime of the client's login token.
+    /// Extends the lifetime of the client's login token, unless that is fixed.
     fn record_use(&self, store: &Store, now_ms: u64) {
         if let Subject::Token(token) = self.subject
-            && store.auth.needs_refresh(token, now_ms)
+            && token.deadline_ms.is_none()
+            && store.auth.needs_refresh(token.digest, now_ms)
         {
             // If the queue is full, a later use refreshes the token.
-            let _full = self.inner.used_tokens.try_send(token);
+            let _full = self.inner.used_tokens.try_send(token.digest);
         }
     }
 
@@ -447,7 +448,7 @@ impl Coordinator {
             Box::pin(self.wait_for_memory()).await?;
         }
         let mut author = match &self.subject {
-            Subject::Token(token) => Author::Token(*token),
+            Subject::Token(token) => Author::Token(token.digest_at(self.now_ms())),
             Subject::Node => Author::Node,
             Subject::Granted(_) | Subject::Rejected(_) => {
                 let store = self.recent().await;

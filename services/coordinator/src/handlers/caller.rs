@@ -12,7 +12,7 @@ use chassis::problem::Problem;
 use super::App;
 use super::permissions::{granted, granted_for_consul};
 use crate::authn;
-use crate::store::{Denied, Subject, TokenDigest};
+use crate::store::{Denied, LoginToken, Subject};
 
 /// Extractor that authenticates a native API request and yields the [`App`] acting for its client.
 ///
@@ -76,7 +76,7 @@ pub(super) fn consul_actor(app: &App, parts: &Parts) -> Subject {
 }
 
 /// A node with a tokens file never acts for an anonymous client.
-fn store_subject(app: &App, token: Option<TokenDigest>) -> Subject {
+fn store_subject(app: &App, token: Option<LoginToken>) -> Subject {
     if !app.inner.has_tokens_file {
         return token.map_or(Subject::Anonymous, Subject::Token);
     }
@@ -90,14 +90,14 @@ fn store_subject(app: &App, token: Option<TokenDigest>) -> Subject {
 
 /// Accepts `Bearer TOKEN`, or a bare token as etcd clients send it. Any other scheme is treated as
 /// an unknown token.
-fn login_token(headers: &HeaderMap) -> Option<TokenDigest> {
+fn login_token(headers: &HeaderMap) -> Option<LoginToken> {
     let value = chassis::grpc::token(headers).or_else(|| headers.get(header::AUTHORIZATION))?;
     let text = value.to_str().unwrap_or_default().trim();
     let token = match text.split_once(' ') {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
         _ => text,
     };
-    (!token.is_empty()).then(|| authn::digest(token))
+    (!token.is_empty()).then(|| authn::parse_token(token))
 }
 
 /// Routes that never need credentials. They reveal no keys, and probes and cluster clients depend
@@ -163,7 +163,7 @@ mod tests {
     fn check(value: &str, token: Option<&str>) {
         let mut headers = HeaderMap::new();
         headers.insert(header::AUTHORIZATION, value.parse().unwrap());
-        let expected = token.map(authn::digest);
+        let expected = token.map(authn::parse_token);
         assert_eq!(login_token(&headers), expected, "{value}");
     }
 

@@ -55,7 +55,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use utoipa::OpenApi as _;
 
-use crate::authn::Authenticator;
+use crate::authn::{Authenticator, TokenLifetime};
 use crate::backup::Backups;
 use crate::cluster::member::Member;
 use crate::cluster::stalls::StallSignal;
@@ -126,11 +126,12 @@ impl App {
         member: &Member,
         context: &Context<Settings>,
     ) -> Self {
+        let token_lifetime = TokenLifetime {
+            ttl_ms: context.config.auth.token_ttl_seconds * 1000,
+            is_sliding: context.config.auth.token_sliding_expiry,
+        };
         let inner = Inner {
-            authenticator: Authenticator::new(
-                context.config.auth.token_ttl_seconds * 1000,
-                context.clock.clone(),
-            ),
+            authenticator: Authenticator::new(token_lifetime, context.clock.clone()),
             node_name: member.local.startup.own().name.clone(),
             groups: member.local.groups.clone(),
             progress: context.progress().clone(),

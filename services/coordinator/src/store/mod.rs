@@ -52,7 +52,9 @@ pub use auth::{
     Access, Actor, Auth, AuthCommand, AuthError, Caller, Denied, Granted, PasswordHash, Permission,
     PermissionKind, Rights, TokenDigest,
 };
-pub(crate) use auth::{Author, BCRYPT_HASH_BYTES, BcryptError, Identity, Subject, User};
+pub(crate) use auth::{
+    Author, BCRYPT_HASH_BYTES, BcryptError, Identity, LoginToken, Subject, User,
+};
 pub use command::{AlarmKind, Command, DecodeError, Stamp};
 pub use compaction::Compacted;
 pub use hash::KeysHash;

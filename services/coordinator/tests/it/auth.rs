@@ -44,7 +44,10 @@ async fn token(server: &Server, name: &str) -> String {
 /// Starts a server with authentication enabled and the users `root`, `reader` (reads `r/`),
 /// `writer` (writes `w/`) and `roleless` (no role).
 async fn start_with_users() -> Server {
-    let server = Server::start().await;
+    enable_with_users(Server::start().await).await
+}
+
+async fn enable_with_users(server: Server) -> Server {
     for name in ["root", "reader", "writer", "roleless"] {
         admin(&server, "", "user/add", json!({ "name": name, "password": "p" })).await;
     }
@@ -457,4 +460,37 @@ async fn malformed_hashed_password_is_rejected() {
     assert!(!users.text().contains("migrated"));
     let empty = json!({ "name": "migrated", "password": "" });
     assert_ne!(call(&server, "", "/v3/auth/authenticate", empty).await.status, 200);
+}
+
+#[tokio::test]
+async fn token_with_fixed_lifetime_expires_although_it_is_used() {
+    let settings = json!({ "auth": { "token_sliding_expiry": false } });
+    let server = Server::start_with_extensions(coordinator::Config::default(), &settings).await;
+    let mut server = enable_with_users(server).await;
+    let statuses = async |server: &Server, token: &str| {
+        [
+            native(server, token, "GET", "/v1/kv/x", "").await.status,
+            native(server, token, "PUT", "/v1/kv/x", "v").await.status,
+            call(server, token, "/v3/kv/range", json!({ "key": b64("x") })).await.status,
+            call(server, token, "/v3/kv/put", json!({ "key": b64("x") })).await.status,
+            call(server, token, "/v3/lease/grant", json!({ "TTL": 1000 })).await.status,
+        ]
+    };
+    let root = token(&server, "root").await;
+    for seconds in [100, 100, 99] {
+        server.clock.advance(Duration::from_secs(seconds));
+        assert_eq!(statuses(&server, &root).await, [200; 5]);
+    }
+    server.clock.advance(Duration::from_secs(1));
+    assert_eq!(statuses(&server, &root).await, [401; 5]);
+
+    // The deadline is part of the token, so a client cannot postpone or remove it.
+    let (secret, rest) = root.split_once('-').unwrap();
+    for edited in [format!("{secret}-9{rest}"), format!("{secret}.{rest}")] {
+        assert_eq!(statuses(&server, &edited).await, [401; 5]);
+    }
+    let renewed = token(&server, "root").await;
+    server.restart().await;
+    assert_eq!(statuses(&server, &root).await, [401; 5]);
+    assert_eq!(statuses(&server, &renewed).await, [200; 5]);
 }

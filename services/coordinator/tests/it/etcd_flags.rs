@@ -117,8 +117,7 @@ fn unsupported_or_invalid_flags_fail_startup() {
         (&["--discovery-srv=example.com"], "--initial-cluster"),
         (&["--discovery-endpoints=127.0.0.1:1"], "--initial-cluster"),
         (&["--proxy=on"], "--proxy is not supported"),
-        (&["--wal-dir=wal"], "--data-dir"),
-        (&["--auth-token=jwt,pub-key=a,sign-method=RS256"], "simple tokens"),
+        (&["--auth-token=jwt,sign-method=RS256,ttl=600"], "ttl=600: expected a duration"),
         (&["--name", "a", "--initial-cluster", "b=http://127.0.0.1:1"], "initial_peers"),
         (&["--name", "a", "--election-timeout", "100"], "cluster.election_ms"),
         (&["--name"], "--name requires a value"),
@@ -129,6 +128,99 @@ fn unsupported_or_invalid_flags_fail_startup() {
         assert!(!output.status.success(), "{arguments:?}");
         assert!(log.contains(text), "{arguments:?}: {log}");
     }
+}
+
+/// Returns the settings and the warnings that `check-config` prints. The check must succeed.
+fn checked_config(mut command: std::process::Command, arguments: &str) -> String {
+    let arguments = arguments.split_whitespace();
+    let output = command.arg("check-config").args(arguments).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.success(), "{text}");
+    text
+}
+
+#[test]
+fn jwt_flag_selects_fixed_token_lifetime() {
+    let dir = tempfile::tempdir().unwrap();
+    for (arguments, ttl_seconds, is_sliding) in [
+        ("--auth-token=jwt,pub-key=a,priv-key=b,sign-method=RS256,ttl=1h30m", 5400, false),
+        ("--auth-token jwt,ttl=+1.5s,pub-key=a,sign-method=ES256,other=1", 2, false),
+        ("--auth-token=jwt,priv-key=b,sign-method=HS256", 300, false),
+        ("--auth-token=jwt,ttl= --auth-token-ttl=60", 300, false),
+        ("--auth-token=jwt,ttl=0s", 1, false),
+        ("--auth-token=jwt,ttl=87600h", 31_536_000, false),
+        ("--auth-token=simple --auth-token-ttl=60", 60, true),
+        ("--auth-token=other,ttl=1s", 300, true),
+    ] {
+        let output = checked_config(command(dir.path()), arguments);
+        let ttl = format!("auth.token_ttl_seconds = {ttl_seconds} ");
+        assert!(output.replace('\n', " ").contains(&ttl), "{arguments}: {output}");
+        let sliding = format!("auth.token_sliding_expiry = {is_sliding}");
+        assert!(output.contains(&sliding), "{arguments}: {output}");
+    }
+}
+
+#[test]
+fn jwt_options_are_read_from_variable_and_config_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = "jwt,pub-key=a,priv-key=b,sign-method=RS256,ttl=7m";
+    std::fs::write(dir.path().join("etcd.yaml"), format!("auth-token: {options}\r\n")).unwrap();
+    let mut with_variable = command(dir.path());
+    with_variable.env("ETCD_AUTH_TOKEN", options);
+    for output in [
+        checked_config(with_variable, ""),
+        checked_config(command(dir.path()), "--config-file etcd.yaml"),
+    ] {
+        assert!(output.contains("auth.token_ttl_seconds = 420"), "{output}");
+        assert!(output.contains("auth.token_sliding_expiry = false"), "{output}");
+        assert!(output.contains("sign-method have no effect"), "{output}");
+    }
+}
+
+#[test]
+fn flag_that_is_safe_to_ignore_is_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    let clients = "--listen-client-urls=http://127.0.0.1:1";
+    for (arguments, expected) in [
+        ("--wal-dir=wal", "--wal-dir=wal is accepted but has no effect"),
+        (
+            "--discovery-srv=example.com --initial-cluster=default=http://127.0.0.1:2",
+            "--discovery-srv is accepted but has no effect",
+        ),
+        (
+            "--listen-client-http-urls=http://127.0.0.1:3",
+            r#"extra_listen = ["http://127.0.0.1:3"]"#,
+        ),
+        ("CLIENTS --listen-client-http-urls=http://127.0.0.1:3", r#"= ["127.0.0.1:3"]"#),
+        ("CLIENTS --listen-client-http-urls=http://0.0.0.0:1", "already uses that port"),
+        ("CLIENTS --listen-client-http-urls=unix://etcd.sock", "ignoring --listen-client-http"),
+        ("CLIENTS --listen-client-http-urls=https://127.0.0.1:3", "ignoring --listen-client-http"),
+    ] {
+        let output = checked_config(command(dir.path()), &arguments.replace("CLIENTS", clients));
+        assert!(output.contains(expected), "{arguments}: {output}");
+    }
+}
+
+#[tokio::test]
+async fn node_with_data_ignores_discovery_and_proxy_flags() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = format!("http://127.0.0.1:{}", free_port());
+    let peer_url = format!("http://127.0.0.1:{}", free_port());
+    let with_flags = |flags: &[&str]| {
+        let mut command = command(dir.path());
+        command.args(["--listen-client-urls", &url, "--listen-peer-urls", &peer_url]).args(flags);
+        command
+    };
+    let first = start(with_flags(&[])).await;
+    post(format!("{url}/v3/kv/put"), serde_json::json!({ "key": "YQ==" })).await;
+    drop(first);
+
+    let flags = ["--discovery=http://127.0.0.1:1/secret", "--proxy=on", "--wal-dir=wal"];
+    let second = start(with_flags(&flags)).await;
+    assert_eq!(get(format!("{url}/v1/kv/a?meta=true")).await["version"], 1);
+    let log = second.log();
+    assert!(log.contains("--proxy is accepted but has no effect"), "{log}");
+    assert!(!log.contains("secret"), "{log}");
 }
 
 #[test]

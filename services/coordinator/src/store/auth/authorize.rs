@@ -8,7 +8,7 @@ use super::super::txn::{Op, Txn};
 use super::super::wait_queue::waiter_keys;
 use super::super::{Lease, Store};
 use super::permission::{Access, Permission, cover, end_of_access};
-use super::token::TokenDigest;
+use super::token::{LoginToken, TokenDigest};
 use super::{Auth, Needed, ROOT, User};
 
 /// The client for which the node acts.
@@ -16,7 +16,7 @@ use super::{Auth, Needed, ROOT, User};
 pub(crate) enum Subject {
     Anonymous,
     /// A login token of a user of the store.
-    Token(TokenDigest),
+    Token(LoginToken),
     /// The common name of a verified client certificate, which names a user of the store.
     Certificate(Arc<str>),
     /// The node itself, for internal commands.
@@ -95,7 +95,7 @@ impl Auth {
     ) -> Result<Identity<'a>, Denied> {
         let author = match subject {
             Subject::Anonymous => Author::Anonymous,
-            Subject::Token(token) => Author::Token(*token),
+            Subject::Token(token) => Author::Token(token.digest_at(now_ms)),
             Subject::Certificate(name) => Author::Certificate(name),
             Subject::Node => Author::Node,
             Subject::Granted(granted) => return Ok(Identity::Granted(granted)),
@@ -132,7 +132,7 @@ impl Auth {
             Subject::Node | Subject::Granted(_) => Ok(None),
             _ if !self.enabled => Ok(None),
             Subject::Anonymous => Err(Denied::NoToken),
-            Subject::Token(token) => self.user_of_token(*token, now_ms).map(Some),
+            Subject::Token(token) => self.user_of_token(token.digest_at(now_ms), now_ms).map(Some),
             Subject::Certificate(name) => {
                 let (name, _) = self.users.get_key_value(&**name).ok_or(Denied::Forbidden)?;
                 Ok(Some(name))

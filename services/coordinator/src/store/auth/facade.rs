@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Access, Auth, Author, Denied, Granted, Subject, TokenDigest};
+use super::{Access, Auth, Author, Denied, Granted, LoginToken, Subject, TokenDigest};
 use crate::store::{Command, KeyRange, Store, Txn};
 
 /// The identity that is logged with a command.
@@ -45,7 +45,9 @@ impl From<Actor> for Subject {
     fn from(actor: Actor) -> Self {
         match actor {
             Actor::Caller(Caller::Anonymous) => Self::Anonymous,
-            Actor::Caller(Caller::Token(token)) => Self::Token(token),
+            Actor::Caller(Caller::Token(digest)) => {
+                Self::Token(LoginToken { digest, deadline_ms: None })
+            }
             Actor::Caller(Caller::Node) => Self::Node,
             Actor::Granted(granted) => Self::Granted(granted),
             Actor::Refused(denied) => Self::Rejected(denied),

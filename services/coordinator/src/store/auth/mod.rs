@@ -27,6 +27,7 @@ use missing::Needed;
 pub use password::PasswordHash;
 pub(crate) use password::{BCRYPT_HASH_BYTES, BcryptError};
 pub use permission::{Access, Permission, PermissionKind};
+pub(crate) use token::LoginToken;
 pub use token::TokenDigest;
 use token::{Token, Tokens};
 

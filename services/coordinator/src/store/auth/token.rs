@@ -1,4 +1,4 @@
-//! Login tokens with a sliding expiry.
+//! Login tokens with a sliding expiry, and optionally a fixed deadline ([`LoginToken`]).
 //!
 //! Tokens are replicated, so every member accepts them and a revocation takes effect everywhere.
 //! Signed tokens would need no state, but could be neither revoked nor extended by use, which etcd
@@ -18,6 +18,31 @@ pub struct TokenDigest(pub [u8; 32]);
 impl std::fmt::Debug for TokenDigest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("TokenDigest")
+    }
+}
+
+/// A token as a client presents it.
+///
+/// A token with a fixed lifetime has its deadline in its text. The digest covers that text, so a
+/// client cannot change the deadline. The member that receives a request enforces it, and the store
+/// treats all tokens alike. Such tokens therefore need no new command or snapshot version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LoginToken {
+    pub(crate) digest: TokenDigest,
+    /// The time on the store's clock at which the token expires even if it is used.
+    pub(crate) deadline_ms: Option<u64>,
+}
+
+impl LoginToken {
+    /// A digest that no token has.
+    const UNKNOWN: TokenDigest = TokenDigest([0; 32]);
+
+    /// Returns the digest to authorize. After its deadline, the token counts as unknown.
+    pub(crate) fn digest_at(self, now_ms: u64) -> TokenDigest {
+        match self.deadline_ms {
+            Some(deadline_ms) if now_ms >= deadline_ms => Self::UNKNOWN,
+            _ => self.digest,
+        }
     }
 }
 
