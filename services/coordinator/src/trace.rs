@@ -6,13 +6,17 @@ use telemetry::trace::{self, Span, Value};
 
 use crate::error::{Failure, ToProblem as _, reply_problem};
 use crate::store::consul::{ConsulCommand, ConsulError, ConsulReply};
-use crate::store::{Command, KeyRange, Op, Reply, Txn};
+use crate::store::{Command, KeyRange, NodeCommand, Op, Reply, Txn};
 
 const SYSTEM: &str = "quartet.coordinator";
 
 /// Starts the span of a command. Background commands, such as lease expiry, have none.
 pub(crate) fn command(command: &Command) -> OperationSpan {
     OperationSpan::child(|| describe(command))
+}
+
+pub(crate) fn node_command(command: &NodeCommand) -> OperationSpan {
+    OperationSpan::child(|| operation(command.name()))
 }
 
 fn describe(command: &Command) -> Span {

@@ -1,6 +1,7 @@
 //! The [`Coordinator`] handle, through which all APIs propose commands and read snapshots.
 
 mod consul;
+mod node_command;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -612,7 +613,11 @@ impl<'a> Change<'a> {
         self,
         revision: Revision,
     ) -> Result<Compacted, CommandError<RevisionError>> {
-        self.coordinator.compact_in_steps(revision, || ()).await?;
+        // The steps carry no idempotency key, so they would take effect before a reused key is
+        // rejected.
+        if !self.is_key_used().await? {
+            self.coordinator.compact_in_steps(revision, || ()).await?;
+        }
         match self.propose(Command::Compact { revision }).await? {
             Reply::Compact(result) => result.map_err(CommandError::Refused),
             reply => unexpected(&reply),
@@ -672,6 +677,12 @@ impl<'a> Change<'a> {
             Reply::Enqueue(result) => result.map_err(CommandError::Refused),
             reply => unexpected(&reply),
         }
+    }
+
+    async fn is_key_used(&self) -> Result<bool, Failure> {
+        let Some(request) = &self.request else { return Ok(false) };
+        let store = self.coordinator.snapshot().await?;
+        Ok(store.requests.contains(&request.key, self.coordinator.now_ms()))
     }
 
     fn metrics(&self) -> &'a Metrics {

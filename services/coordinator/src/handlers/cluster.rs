@@ -7,15 +7,20 @@ use api::coordinator::{
 use axum::Router;
 use axum::extract::RawQuery;
 use axum::http::StatusCode;
-use chassis::extract::{Json, MergePatch, Path, Query};
+use chassis::extract::{Body, Json, MergePatch, Path, Query};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, delete, get, post};
 use consensus::{NodeId, Status};
-use raft_node::{Changed, MemberError, MemberInfo, MemberList, MemberRequest, Members};
+use raft_node::{Changed, MemberError, MemberInfo, MemberList, MemberRequest};
 use serde::Deserialize;
+use serde_json::value::RawValue;
 
+use super::idempotency::{IdempotencyKey, Idempotent};
+use super::member_change::MemberChange;
+use super::member_idempotency::execute_once;
+use super::openapi_parts::IdempotencyMismatch;
 use super::params::Params;
-use super::{App, Authenticated, member_start};
+use super::{App, Authenticated};
 use crate::error::ToProblem;
 
 pub(super) fn router() -> Router<App> {
@@ -71,6 +76,7 @@ pub(super) async fn show(
 /// afterwards.
 #[utoipa::path(post, path = "/v1/cluster/members", tag = "cluster",
     request_body = MemberAddRequest,
+    params(IdempotencyKey),
     responses(
         (status = 201, body = MemberAdded,
             description = "The member, with instructions for starting it."),
@@ -80,19 +86,14 @@ pub(super) async fn show(
         (status = 412,
             description = "`precondition-failed`: there are too many learners, or added members \
             have not started."),
+        IdempotencyMismatch,
     ))]
 pub(super) async fn add(
     Authenticated(app): Authenticated,
-    Json(request): Json<MemberAddRequest>,
-) -> Result<(StatusCode, Json<MemberAdded>), Problem> {
-    let MemberAddRequest { name, peer_url, learner } = request;
-    let name = name.unwrap_or_default();
-    let (node, peer_urls) = (Members::new_id(), vec![peer_url]);
-    let change = MemberRequest::Add { node, name, peer_urls, votes: !learner };
-    let changed = change_members(&app, &change).await?;
-    let member = changed_member(&app, &changed.list, node).await?;
-    let start = member_start::instructions(&member, &changed.list);
-    Ok((StatusCode::CREATED, Json(MemberAdded { member, start })))
+    Idempotent(idempotency, Json(request)): Idempotent<Json<MemberAddRequest>>,
+) -> Result<(StatusCode, Json<Box<RawValue>>), Problem> {
+    let added = execute_once(&app, idempotency, &MemberChange::Add(request)).await?;
+    Ok((StatusCode::CREATED, Json(added)))
 }
 
 /// Promote a learner
@@ -101,6 +102,7 @@ pub(super) async fn add(
 #[utoipa::path(post, path = "/v1/cluster/members/{id}/promote", tag = "cluster",
     params(
         ("id" = String, Path, example = "coordinator-2", description = "Member name or ID."),
+        IdempotencyKey,
     ),
     responses(
         (status = 200, body = Member, description = "The promoted member."),
@@ -111,14 +113,14 @@ pub(super) async fn add(
         (status = 412,
             description = "`precondition-failed`: the learner has not caught up, or too few voters \
             are reachable."),
+        IdempotencyMismatch,
     ))]
 pub(super) async fn promote(
     Authenticated(app): Authenticated,
     Path(id): Path<String>,
-) -> Result<Json<Member>, Problem> {
-    let node = find(&app, &id).await?;
-    let changed = change_members(&app, &MemberRequest::Promote { node }).await?;
-    Ok(Json(changed_member(&app, &changed.list, node).await?))
+    Idempotent(idempotency, Body(_)): Idempotent<Body>,
+) -> Result<Json<Box<RawValue>>, Problem> {
+    execute_once(&app, idempotency, &MemberChange::Promote { id }).await.map(Json)
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -136,6 +138,7 @@ pub(super) struct RemoveParams {
         ("force" = Option<bool>, Query,
             description = "Remove the member even if the reachable voters that remain are not a \
             quorum. Default: false."),
+        IdempotencyKey,
     ),
     responses(
         (status = 200, body = MemberRemoved, description = "The remaining members."),
@@ -146,17 +149,15 @@ pub(super) struct RemoveParams {
         (status = 412,
             description = "`precondition-failed`: too few of the remaining voters are \
             reachable."),
+        IdempotencyMismatch,
     ))]
 pub(super) async fn remove(
     Authenticated(app): Authenticated,
     Path(id): Path<String>,
     Query(RemoveParams { force }): Query<RemoveParams>,
-) -> Result<Json<MemberRemoved>, Problem> {
-    let node = find(&app, &id).await?;
-    change_members(&app, &MemberRequest::Remove { node, force }).await?;
-    let status = app.coordinator().status().await?;
-    let remaining = list(&app, &status).into_iter().filter(|member| member.id != node.to_string());
-    Ok(Json(MemberRemoved { id: node.to_string(), members: remaining.collect() }))
+    Idempotent(idempotency, Body(_)): Idempotent<Body>,
+) -> Result<Json<Box<RawValue>>, Problem> {
+    execute_once(&app, idempotency, &MemberChange::Remove { id, force }).await.map(Json)
 }
 
 /// Update a member
@@ -197,21 +198,20 @@ pub(super) async fn relocate(
 /// Transfer leadership
 #[utoipa::path(post, path = "/v1/cluster/transfer", tag = "cluster",
     request_body = TransferRequest,
+    params(IdempotencyKey),
     responses(
         (status = 200, body = Transferred, description = "The new leader."),
         (status = 404, description = "`member-not-found`: no member has this name or ID."),
         (status = 409,
             description = "`conflict`: the member is not a voter, is unreachable or has not caught \
             up."),
+        IdempotencyMismatch,
     ))]
 pub(super) async fn transfer(
     Authenticated(app): Authenticated,
-    Json(TransferRequest { to }): Json<TransferRequest>,
-) -> Result<Json<Transferred>, Problem> {
-    let to = find(&app, &to).await?;
-    let changed = change_members(&app, &MemberRequest::Transfer { to }).await?;
-    let leader = changed.list.member(to).map(|member| member.info.name.clone());
-    Ok(Json(Transferred { leader: leader.unwrap_or_default(), term: app.coordinator().term() }))
+    Idempotent(idempotency, Json(request)): Idempotent<Json<TransferRequest>>,
+) -> Result<Json<Box<RawValue>>, Problem> {
+    execute_once(&app, idempotency, &MemberChange::Transfer { to: request.to }).await.map(Json)
 }
 
 impl ToProblem for MemberError {
@@ -220,17 +220,21 @@ impl ToProblem for MemberError {
     }
 }
 
-async fn change_members(app: &App, change: &MemberRequest) -> Result<Changed, Problem> {
-    let error = match app.members().change(change).await {
-        Ok(changed) => return Ok(changed),
-        Err(error) => error,
-    };
+pub(super) async fn change_members(app: &App, change: &MemberRequest) -> Result<Changed, Problem> {
+    match app.members().change(change).await {
+        Ok(changed) => Ok(changed),
+        Err(error) => Err(member_problem(app, &error).await),
+    }
+}
+
+/// Returns the problem for a failed change, with the name of the member in place of its ID.
+pub(super) async fn member_problem(app: &App, error: &MemberError) -> Problem {
     let members = app.members().list().await.unwrap_or_default();
-    Err(Problem::new(error.code(), error.describe(&members)))
+    Problem::new(error.code(), error.describe(&members))
 }
 
 /// Resolves a member name or ID.
-async fn find(app: &App, text: &str) -> Result<NodeId, Problem> {
+pub(super) async fn find(app: &App, text: &str) -> Result<NodeId, Problem> {
     let list = app.members().list().await.map_err(|error| error.problem())?;
     let named = |name: &str| list.members.iter().find(|member| member.info.name == name);
     match (named(text), text.parse().map(NodeId)) {
@@ -243,13 +247,17 @@ async fn find(app: &App, text: &str) -> Result<NodeId, Problem> {
 
 /// Describes a member from the list that a change returned, which this node may not have applied
 /// yet.
-async fn changed_member(app: &App, list: &MemberList, node: NodeId) -> Result<Member, Problem> {
+pub(super) async fn changed_member(
+    app: &App,
+    list: &MemberList,
+    node: NodeId,
+) -> Result<Member, Problem> {
     let status = app.coordinator().status().await?;
     let entry = list.member(node).ok_or_else(|| MemberError::Unknown { node }.problem())?;
     Ok(member(app, &status, node, entry.info.clone(), entry.is_voter))
 }
 
-fn list(app: &App, status: &Status) -> Vec<Member> {
+pub(super) fn list(app: &App, status: &Status) -> Vec<Member> {
     let (_, membership) = &status.settled;
     let info = |node| membership.info.get(&node).and_then(|info| MemberInfo::decode(info));
     let describe =

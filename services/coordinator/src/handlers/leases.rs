@@ -7,7 +7,7 @@ use axum::Router;
 use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use axum::response::Response;
-use chassis::extract::{Body, Json, Path};
+use chassis::extract::{Body, Json, Path, strip_bom};
 use chassis::paging::{PageQuery, Paged, invalid_cursor};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, post, put};
@@ -18,7 +18,7 @@ use super::paging::{LIST_PARAMS, PageRequest};
 use super::params::{Params, invalid, quoted};
 use super::{App, Authenticated, wire};
 use crate::error::ToProblem as _;
-use crate::store::{self, LeaseId, LeaseNotFound, MAX_TTL_SECONDS, Store};
+use crate::store::{self, LeaseId, LeaseNotFound, MAX_TTL_SECONDS};
 
 pub(super) fn router() -> Router<App> {
     Router::new()
@@ -109,7 +109,7 @@ pub(super) async fn show(
 
 /// Renew a lease
 ///
-/// Resets the remaining time to the full TTL.
+/// Resets the remaining time to the full TTL. A body such as `{"ttl_seconds": 30}` changes the TTL.
 #[utoipa::path(put, path = "/v1/leases/{id}/keepalive", tag = "leases",
     params(LeasePath, RenewalKey),
     responses(
@@ -122,29 +122,25 @@ pub(super) async fn keep_alive(
     Body(body): Body,
 ) -> Result<Json<Lease>, Problem> {
     let id = parse(&id)?;
-    check_ttl_unchanged(&app, &body, |_| Some(id)).await?;
-    let lease = app.coordinator().keep_alive(id).await?;
+    let lease = app.coordinator().keep_alive_with_ttl(id, requested_ttl(&body)?).await?;
     Ok(Json(wire::renewed(&lease)))
 }
 
-/// Rejects a renewal whose body asks for another TTL than the lease has. Any other body is ignored.
-pub(super) async fn check_ttl_unchanged(
-    app: &App,
-    body: &[u8],
-    lease: impl FnOnce(&Store) -> Option<LeaseId>,
-) -> Result<(), Problem> {
+/// Returns the TTL that the body of a renewal requests. Any other body is ignored, as is the 0 that
+/// some clients send for an unset field.
+pub(super) fn requested_ttl(body: &[u8]) -> Result<Option<u64>, Problem> {
     #[derive(serde::Deserialize)]
     struct Renewal {
-        ttl_seconds: serde_json::Number,
+        ttl_seconds: f64,
     }
-    let Ok(Renewal { ttl_seconds }) = serde_json::from_slice(body) else { return Ok(()) };
-    let store = app.coordinator().snapshot().await?;
-    match lease(&store).and_then(|id| store.leases.get(id)) {
-        Some(lease) if ttl_seconds.as_u64() != Some(lease.ttl_seconds) => Err(invalid(
-            "a renewal cannot change ttl_seconds; omit it, or grant a new lease or register again",
-        )),
-        _ => Ok(()),
+    let Ok(Renewal { ttl_seconds }) = serde_json::from_slice(strip_bom(body)) else {
+        return Ok(None);
+    };
+    if !(0.0..=MAX_TTL_SECONDS as f64).contains(&ttl_seconds) {
+        return Err(invalid(format!("ttl_seconds must be between 1 and {MAX_TTL_SECONDS}")));
     }
+    let whole_seconds = ttl_seconds.ceil() as u64;
+    Ok((whole_seconds > 0).then_some(whole_seconds))
 }
 
 /// Revoke a lease

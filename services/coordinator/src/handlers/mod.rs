@@ -16,6 +16,8 @@ mod json_body;
 mod kv;
 mod leases;
 mod locks;
+mod member_change;
+mod member_idempotency;
 mod member_start;
 mod object_limit;
 mod openapi_parts;
@@ -391,7 +393,7 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     for path in [api::coordinator::LEASE_KEEPALIVE, api::coordinator::INSTANCE_HEARTBEAT] {
         let Some(item) = document.paths.paths.get_mut(path) else { continue };
         if let Some(put) = &mut item.put {
-            // The handlers check a `ttl_seconds` in the body, which no client needs to send.
+            // The handlers read a `ttl_seconds` in the body, which no client needs to send.
             put.extensions = Some([("x-reads-body", true)].into_iter().collect());
         }
         item.post = item.put.clone().map(|mut operation| {

@@ -29,7 +29,7 @@ use super::watch::{self, SseWatch};
 use super::{App, Authenticated, leases, wire};
 use crate::error::ToProblem as _;
 use crate::registry::{self, InstanceName, RegistryError, has_tags};
-use crate::store::{self, KeyRange, Record, Store, WatchFilter};
+use crate::store::{self, KeyRange, Record, WatchFilter};
 use crate::watch::cache::{Encoding, WatchSpec};
 
 /// Compare-and-swap attempts of one `PATCH` before it reports a conflict.
@@ -282,7 +282,17 @@ pub(super) async fn update(
     patch: MergePatch,
 ) -> Result<Json<Registered>, Problem> {
     let name = instance_name(service, instance)?;
-    let (coordinator, key) = (app.coordinator(), name.key());
+    update_instance(&app, name, |current| patch.apply(&current)).await.map(Json)
+}
+
+/// Replaces a registration with the result of `change`, atomically.
+async fn update_instance(
+    app: &App,
+    name: InstanceName,
+    change: impl Fn(RegisterRequest) -> Result<RegisterRequest, Problem>,
+) -> Result<Registered, Problem> {
+    let coordinator = app.coordinator();
+    let key = name.key();
     for _ in 0..MAX_UPDATE_ATTEMPTS {
         let store = coordinator.snapshot().await?;
         coordinator.may_write(&store, &KeyRange::One(key.clone()))?;
@@ -290,10 +300,10 @@ pub(super) async fn update(
         // The store copies what it changes for as long as a snapshot is held.
         drop(store);
         let current = registry::instance(&record).ok_or_else(|| name.not_found())?;
-        let mut new = patch.apply(&registry::request_of(current.clone()))?;
-        validate(&app, &mut new)?;
+        let mut new = change(registry::request_of(current.clone()))?;
+        validate(app, &mut new)?;
         if let Some(entry) = registry::try_update(coordinator, &record, &current, &new).await? {
-            return Ok(Json(registered(name, entry, registry::ttl_seconds(&new))));
+            return Ok(registered(name, entry, registry::ttl_seconds(&new)));
         }
     }
     let InstanceName { service, instance } = name;
@@ -318,7 +328,8 @@ impl From<RegistryError> for Problem {
 
 /// Send a heartbeat
 ///
-/// Renews the registration of an instance that has a TTL check.
+/// Renews the registration of an instance that has a TTL check. A body such as
+/// `{"ttl_seconds": 30}` changes the TTL of that check.
 #[utoipa::path(put, path = "/v1/services/{service}/{instance}/heartbeat", tag = "services",
     params(ServicePath, InstancePath, RenewalKey),
     responses(
@@ -332,10 +343,28 @@ pub(super) async fn heartbeat(
     Body(body): Body,
 ) -> Result<Json<Registered>, Problem> {
     let name = instance_name(service, instance)?;
-    let lease = |store: &Store| store.mvcc.get(&name.key()).map(|record| record.lease);
-    leases::check_ttl_unchanged(&app, &body, lease).await?;
-    let (entry, ttl_seconds) = registry::heartbeat(app.coordinator(), &name).await?;
+    let requested_ttl = leases::requested_ttl(&body)?;
+    if let Some(ttl_seconds) = requested_ttl {
+        change_check_ttl(&app, &name, ttl_seconds).await?;
+    }
+    let (entry, ttl_seconds) = registry::heartbeat(app.coordinator(), &name, requested_ttl).await?;
     Ok(Json(registered(name, entry, Some(ttl_seconds))))
+}
+
+/// Updates the TTL check of an instance, if it has one with another TTL.
+async fn change_check_ttl(app: &App, name: &InstanceName, ttl_seconds: u64) -> Result<(), Problem> {
+    let current = registry::current_instance(app.coordinator(), name).await?;
+    let current_ttl = current.and_then(|instance| instance.check?.ttl_seconds);
+    if current_ttl.is_none_or(|current_ttl| current_ttl == ttl_seconds) {
+        return Ok(());
+    }
+    let set_ttl = |mut request: RegisterRequest| {
+        if let Some(check) = &mut request.check {
+            check.ttl_seconds = Some(ttl_seconds);
+        }
+        Ok(request)
+    };
+    update_instance(app, name.clone(), set_ttl).await.map(drop)
 }
 
 /// Deregister an instance

@@ -195,10 +195,12 @@ pub(crate) async fn register(
     })
 }
 
-/// Renews the lease of an instance. Returns the registration and its TTL in seconds.
+/// Renews the lease of an instance, with `ttl_seconds` if that is given. Returns the registration
+/// and its TTL in seconds.
 pub(crate) async fn heartbeat(
     coordinator: &Coordinator,
     name: &InstanceName,
+    ttl_seconds: Option<u64>,
 ) -> Result<(Registered, u64), RegistryError> {
     let key = name.key();
     let store = coordinator.snapshot().await?;
@@ -209,7 +211,7 @@ pub(crate) async fn heartbeat(
     if lease == LeaseId::NONE {
         return Err(RegistryError::NoHeartbeat { instance: name.instance.clone() });
     }
-    match coordinator.keep_alive(lease).await {
+    match coordinator.keep_alive_with_ttl(lease, ttl_seconds).await {
         Ok(renewed) => {
             let registered = Registered { revision: record.mod_revision, lease };
             Ok((registered, renewed.ttl_seconds))
@@ -249,7 +251,7 @@ pub(crate) async fn put_if(
     Ok(result.succeeded.then_some(result.revision))
 }
 
-async fn current_instance(
+pub(crate) async fn current_instance(
     coordinator: &Coordinator,
     name: &InstanceName,
 ) -> Result<Option<Instance>, Failure> {

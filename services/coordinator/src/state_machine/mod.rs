@@ -20,7 +20,8 @@ use tokio::time::Instant;
 
 use crate::store::consul::{ConsulCommand, ConsulError, ConsulReply};
 use crate::store::{
-    Command, DecodeError, LoggedCommand, RangeReads, Reply, Snapshot, SnapshotError, Store,
+    Command, DecodeError, LoggedCommand, NodeCommand, RangeReads, Reply, Snapshot, SnapshotError,
+    Store,
 };
 use freed::FreedMemory;
 use pins::Pins;
@@ -286,6 +287,11 @@ pub(crate) fn apply_entry(
         store.enter_term(entry.term.0, stamp);
         let consul = Some(store.apply_consul(author, stamp, command));
         return Outcome { reply: Reply::Done, reads, consul };
+    }
+    if let Some(decoded) = NodeCommand::decode(&entry.payload) {
+        let (stamp, command) = expect_decoded(decoded, entry);
+        store.enter_term(entry.term.0, stamp);
+        return Outcome { reply: store.apply_node_command(stamp, command), reads, consul: None };
     }
     let logged = expect_decoded(LoggedCommand::decode(&entry.payload), entry);
     prepare(&logged.command, store);

@@ -7,8 +7,8 @@
 //! Each command is written with the oldest version that applies it correctly, and is proposed only
 //! if every member supports that version. Version 5 has the layout of version 2. No command has
 //! version 3 or 4: see `bootstrap::SALT_VERSION` and `config::OWNER`. Versions 6 and 8 are those
-//! of [`ConsulCommand`](super::consul::ConsulCommand), which has a layout of its own, as has
-//! version 7, a put with a TTL (see `key_ttl`).
+//! of [`ConsulCommand`](super::consul::ConsulCommand), which has a layout of its own, as have
+//! version 7, a put with a TTL (see `key_ttl`), and version 9, a [`NodeCommand`](super::NodeCommand).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -119,7 +119,7 @@ pub enum DecodeError {
 
 impl Command {
     /// The newest version that this code writes and applies.
-    pub const VERSION: u8 = super::consul::VERSION;
+    pub const VERSION: u8 = super::node_command::VERSION;
 
     /// Returns the operation name for spans and metrics.
     #[must_use]
@@ -256,7 +256,10 @@ impl Command {
                 .map_err(DecodeError::Malformed),
             Some((&VERSION, body)) => postcard::from_bytes(body).map_err(DecodeError::Malformed),
             Some((
-                &(super::consul::FIRST_VERSION | super::key_ttl::VERSION | Self::VERSION),
+                &(super::consul::FIRST_VERSION
+                | super::key_ttl::VERSION
+                | super::consul::VERSION
+                | Self::VERSION),
                 _,
             )) => Err(DecodeError::Malformed(postcard::Error::DeserializeBadEnum)),
             Some((version, _)) => Err(DecodeError::Version(*version)),

@@ -14,9 +14,10 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use super::compaction::Compacted;
-use super::ids::Revision;
+use super::ids::{LeaseId, Revision};
 use super::lease::Lease;
 use super::mvcc::{Record, record_cost};
+use super::range::RangeResult;
 use super::registration::{Deregistered, Registered};
 use super::txn::{OpResult, TxnResult};
 use super::wait_queue::Waiter;
@@ -117,7 +118,52 @@ impl Requests {
     /// Caches the reply if the command succeeded.
     pub(super) fn insert(&mut self, request: Request, reply: &Reply, now: AppliedAt) {
         let Some(cached) = CachedReply::of(reply, now.revision) else { return };
-        self.push(CacheEntry { request, until_ms: now.ms + REQUEST_WINDOW_MS, cached });
+        self.insert_cached(request, cached, now.ms);
+    }
+
+    /// Returns true if a request has used this key within the window.
+    pub(crate) fn contains(&self, key: &Bytes, now_ms: u64) -> bool {
+        self.unexpired(key, now_ms).is_some()
+    }
+
+    /// Returns the recorded progress of a request that is executed outside the store.
+    pub(crate) fn progress(
+        &self,
+        request: &Request,
+        now_ms: u64,
+    ) -> Result<Option<Bytes>, RepeatError> {
+        match self.unexpired(&request.key, now_ms) {
+            None => Ok(None),
+            Some(entry) if entry.request == *request => Ok(entry.cached.progress()),
+            Some(_) => Err(RepeatError::OtherRequest),
+        }
+    }
+
+    /// Replaces the progress of a request if it is still `expected`.
+    pub(super) fn swap_progress(
+        &mut self,
+        request: Request,
+        expected: Option<&Bytes>,
+        new: Option<Bytes>,
+        now_ms: u64,
+    ) {
+        self.expire(now_ms);
+        if !self.progress(&request, now_ms).is_ok_and(|current| current.as_ref() == expected) {
+            return;
+        }
+        self.evict(&request.key);
+        if let Some(new) = new {
+            self.insert_cached(request, CachedReply::of_progress(new), now_ms);
+        }
+    }
+
+    fn unexpired(&self, key: &Bytes, now_ms: u64) -> Option<&Arc<CacheEntry>> {
+        let (_, entry) = self.by_key.get(key)?;
+        (now_ms < entry.until_ms).then_some(entry)
+    }
+
+    fn insert_cached(&mut self, request: Request, cached: CachedReply, now_ms: u64) {
+        self.push(CacheEntry { request, until_ms: now_ms + REQUEST_WINDOW_MS, cached });
         while self.len() > MAX_REQUESTS || self.bytes > MAX_REQUEST_BYTES {
             self.evict_oldest();
         }
@@ -222,6 +268,30 @@ impl CachedReply {
         Some(if is_small { cached } else { Self::TooLarge { revision } })
     }
 
+    /// Wraps progress as a read of one value, so that every release can decode the snapshot.
+    fn of_progress(value: Bytes) -> Self {
+        let revision = Revision(0);
+        let record = Record {
+            key: "".into(),
+            value,
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            lease: LeaseId::NONE,
+            order: 0,
+        };
+        let records = vec![Arc::new(record)];
+        let range = RangeResult { revision, records, keys_only: false, more: false, count: 1 };
+        Self::Txn(TxnResult { succeeded: true, revision, results: vec![OpResult::Range(range)] })
+    }
+
+    /// The inverse of [`of_progress`](Self::of_progress).
+    fn progress(&self) -> Option<Bytes> {
+        let Self::Txn(result) = self else { return None };
+        let OpResult::Range(range) = result.results.first()? else { return None };
+        Some(range.records.first()?.value.clone())
+    }
+
     fn reply(&self) -> Reply {
         match self {
             Self::Txn(result) => Reply::Txn(Ok(result.clone())),
@@ -274,8 +344,6 @@ fn strip_put_values(result: &TxnResult) -> TxnResult {
 
 #[cfg(test)]
 mod tests {
-    use super::super::ids::LeaseId;
-    use super::super::range::RangeResult;
     use super::*;
 
     const NOW: AppliedAt = AppliedAt { ms: 1_000, revision: Revision(7) };

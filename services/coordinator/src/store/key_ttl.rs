@@ -34,7 +34,7 @@ impl<'a> LoggedCommand<'a> {
         Self { stamp, author, command, ttl_seconds: None }
     }
 
-    /// Decodes every version except that of a Consul command.
+    /// Decodes every version except those of Consul commands and node commands.
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let Some(body) = bytes.strip_prefix(&[VERSION]) else {
             let (stamp, author, command) = Command::decode_with_author(bytes)?;

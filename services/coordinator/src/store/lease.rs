@@ -186,6 +186,13 @@ impl Leases {
         Ok(lease)
     }
 
+    /// Sets the TTL that later keepalives apply. The deadline stays.
+    pub(super) fn set_ttl(&mut self, id: LeaseId, ttl_seconds: u64) {
+        if let Some(lease) = self.by_id.get_mut(&id) {
+            lease.ttl_seconds = ttl_seconds.min(MAX_TTL_SECONDS);
+        }
+    }
+
     pub(super) fn keep_alive(&mut self, id: LeaseId, now_ms: u64) -> Option<Lease> {
         let lease = self.by_id.get_mut(&id)?;
         let before = lease.deadline_ms;

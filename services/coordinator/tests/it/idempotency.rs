@@ -181,3 +181,17 @@ async fn retry_of_oversized_result_returns_409_and_is_not_reapplied() {
     retry.assert_problem(409, "conflict");
     assert_eq!((&retry.json()["revision"], revision(&server).await), (&json!(3), 3));
 }
+
+#[tokio::test]
+async fn compaction_with_reused_key_discards_no_history() {
+    let server = Server::start().await;
+    assert_eq!(send_with_key(&server, "used", "PUT", "/v1/kv/k", "first").await.status, 201);
+    // A compaction of more than 1,000 revisions runs in steps.
+    for _ in 0..22 {
+        futures_util::future::join_all((0..50).map(|_| server.put("/v1/kv/k", "v"))).await;
+    }
+    let compaction = json!({ "revision": revision(&server).await }).to_string();
+    let rejected = send_with_key(&server, "used", "POST", "/v1/compact", &compaction).await;
+    rejected.assert_problem(422, "idempotency-mismatch");
+    assert_eq!(server.get("/v1/kv/k?revision=2").await.text(), "first");
+}

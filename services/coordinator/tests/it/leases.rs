@@ -139,15 +139,41 @@ async fn put_with_ttl_leaves_no_unused_lease() {
 }
 
 #[tokio::test]
-async fn renewal_with_another_ttl_is_rejected() {
-    let server = Server::start().await;
-    let keepalive = format!("/v1/leases/{}/keepalive", grant(&server, 10).await);
-    server.put("/v1/services/a/b", r#"{"address":"h","port":1,"check":{"ttl_seconds":10}}"#).await;
-    for path in [keepalive.as_str(), "/v1/services/a/b/heartbeat"] {
-        assert_eq!(server.post(path, json!({ "ttl_seconds": 10 })).await.status, 200);
-        server
-            .post(path, json!({ "ttl_seconds": 20 }))
-            .await
-            .assert_problem(400, "invalid-request");
+async fn keepalive_with_another_ttl_changes_lease() {
+    let mut server = Server::start().await;
+    let id = grant(&server, 10).await;
+    server.put(&format!("/v1/kv/k?lease={id}"), "v").await;
+    let keepalive = format!("/v1/leases/{id}/keepalive");
+    for (requested, expected) in [(json!(10), 10), (json!(0), 10), (json!(59.5), 60)] {
+        let renewed = server.post(&keepalive, json!({ "ttl_seconds": requested })).await;
+        assert_eq!(renewed.json()["ttl_seconds"], expected, "{}", renewed.text());
     }
+    for invalid in [-1_i64, 9_000_000_001] {
+        let rejected = server.post(&keepalive, json!({ "ttl_seconds": invalid })).await;
+        rejected.assert_problem(400, "invalid-request");
+    }
+    server.restart().await;
+    server.clock.advance(Duration::from_secs(50));
+    assert_eq!(server.put(&keepalive, "").await.json()["ttl_seconds"], 60);
+
+    assert_eq!(server.post(&keepalive, json!({ "ttl_seconds": 5 })).await.status, 200);
+    server.clock.advance(Duration::from_secs(5));
+    server.until("/v1/kv/k", |response| response.status == 404).await;
+}
+
+#[tokio::test]
+async fn heartbeat_with_another_ttl_changes_check() {
+    let server = Server::start().await;
+    let instance = "/v1/services/a/b";
+    server.put(instance, r#"{"address":"h","port":1,"check":{"ttl_seconds":10}}"#).await;
+    for ttl_seconds in [10, 20] {
+        let body = json!({ "ttl_seconds": ttl_seconds });
+        let renewed = server.post("/v1/services/a/b/heartbeat", body).await;
+        assert_eq!(renewed.json()["ttl_seconds"], ttl_seconds, "{}", renewed.text());
+    }
+    server.clock.advance(Duration::from_secs(19));
+    assert_eq!(server.get(instance).await.json()["check"]["ttl_seconds"], 20);
+    assert_eq!(server.get("/v1/leases").await.json()["leases"].as_array().unwrap().len(), 1);
+    server.clock.advance(Duration::from_secs(1));
+    server.until(instance, |response| response.status == 404).await;
 }

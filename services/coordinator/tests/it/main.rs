@@ -32,6 +32,7 @@ mod lease_expiry;
 mod leases;
 mod locks;
 mod maintenance;
+mod member_retries;
 mod members;
 mod migrate;
 mod model;
