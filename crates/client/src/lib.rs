@@ -64,6 +64,7 @@ mod compat;
 mod error;
 mod listed_certificate;
 mod outage;
+mod pinned_certificate;
 mod scan;
 mod span;
 mod ssrf;

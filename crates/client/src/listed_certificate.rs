@@ -16,8 +16,6 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, Signatu
 pub(crate) struct ListedCertificate {
     pub(crate) standard: Arc<WebPkiServerVerifier>,
     pub(crate) listed: Vec<CertificateDer<'static>>,
-    /// Only a listed certificate is accepted, whatever its names and dates.
-    pub(crate) is_pinned: bool,
 }
 
 /// Returns true for the errors that webpki reports only after it has checked the validity period.
@@ -41,10 +39,6 @@ impl ServerCertVerifier for ListedCertificate {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let is_listed = self.listed.iter().any(|listed| listed == leaf);
-        if self.is_pinned {
-            let other = || CertificateError::UnknownIssuer.into();
-            return is_listed.then(ServerCertVerified::assertion).ok_or_else(other);
-        }
         match self.standard.verify_server_cert(leaf, intermediates, name, ocsp_response, now) {
             Err(error) if is_listed && lacks_only_issuer(&error) => {
                 verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;

@@ -8,7 +8,7 @@ use rustls::client::{ResolvesClientCert, Resumption, WantsClientCert, WebPkiServ
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, ConfigBuilder, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, ConfigBuilder, InconsistentKeys, RootCertStore, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tokio_rustls::TlsConnector;
@@ -17,6 +17,7 @@ use tokio_rustls::client::TlsStream;
 use crate::Error;
 use crate::any_certificate::AnyCertificate;
 use crate::listed_certificate::ListedCertificate;
+use crate::pinned_certificate::{PinnedCertificate, public_key};
 use crate::tls_remedy::SettingNames;
 
 /// TLS settings of a client. By default it trusts the system's CAs, and [`TlsConfig::with_file`]
@@ -67,7 +68,7 @@ impl TlsConfig {
     }
 
     /// Accepts only a server that presents one of the certificates in the PEM file at `path`. The
-    /// certificate's names and validity period are not checked.
+    /// certificate's names, validity period, version and extensions are not checked.
     ///
     /// # Errors
     ///
@@ -193,10 +194,16 @@ impl TlsConfig {
             }
         };
         let provider = Arc::clone(config.crypto_provider());
+        let listed = self.ca_certificates.clone();
+        if self.is_pinned {
+            let algorithms = provider.signature_verification_algorithms;
+            let verifier = PinnedCertificate { pinned: listed, algorithms };
+            config.dangerous().set_certificate_verifier(Arc::new(verifier));
+            return Arc::new(config);
+        }
         // This fails only without any root, and then nothing is listed.
         if let Ok(standard) = WebPkiServerVerifier::builder_with_provider(roots, provider).build() {
-            let (listed, is_pinned) = (self.ca_certificates.clone(), self.is_pinned);
-            let verifier = ListedCertificate { standard, listed, is_pinned };
+            let verifier = ListedCertificate { standard, listed };
             config.dangerous().set_certificate_verifier(Arc::new(verifier));
         }
         Arc::new(config)
@@ -268,12 +275,18 @@ fn read_certified_key(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey
         file_error(key, "the file contains no valid PEM private key").because(error)
     })?;
     let provider = rustls::crypto::ring::default_provider();
-    let certified_key = CertifiedKey::from_der(chain, key, &provider).map_err(|error| {
+    let unusable = |error: rustls::Error| {
         let problem =
             "the certificate does not match the private key, or the key type is unsupported";
         file_error(certificate, problem).because(error)
-    })?;
-    Ok(Arc::new(certified_key))
+    };
+    let key = provider.key_provider.load_private_key(key).map_err(unusable)?;
+    // `CertifiedKey::from_der` would reject X.509 version 1, which many servers accept from clients.
+    let certified = public_key(&chain[0]).map_err(unusable)?;
+    if key.public_key().is_some_and(|own| own != certified) {
+        return Err(unusable(InconsistentKeys::KeyMismatch.into()));
+    }
+    Ok(Arc::new(CertifiedKey::new(chain, key)))
 }
 
 #[cfg(test)]
