@@ -57,7 +57,7 @@ step full redis "programs go npm openssl" "All Redis clients and frameworks, and
 step full consul "programs go haproxy nginx unbound" "All Consul clients, and the differential test against Consul" \
     scripts/test-consul
 step full patroni "programs postgresql" "A PostgreSQL failover under Patroni, through etcd's API" scripts/test-patroni
-step full proxy "programs nginx npm git openssl" "Applications behind the gateway, compared with nginx and direct calls" \
+step full proxy "programs haproxy nginx npm git openssl" "Applications behind the gateway, compared with nginx and direct calls" \
     scripts/test-proxy
 step full oauth2-proxy "programs npm openssl" "Logins with oauth2-proxy, behind the gateway and behind Traefik" \
     scripts/test-oauth2-proxy

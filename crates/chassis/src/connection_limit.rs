@@ -1,7 +1,7 @@
 //! Accepts TCP connections within `limits.max_connections` and the process's descriptor budget.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -32,6 +32,12 @@ pub struct ConnectionLimit {
 #[derive(Debug)]
 pub struct ConnectionPermit {
     _address: IpPermit,
+    _capacity: CapacityPermit,
+}
+
+/// Counts a connection against the limits that do not depend on its address.
+#[derive(Debug)]
+pub(crate) struct CapacityPermit {
     _listener: OwnedSemaphorePermit,
     _shared: Option<SemaphorePermit<'static>>,
 }
@@ -62,6 +68,16 @@ impl ConnectionLimit {
         &self,
         listener: &TcpListener,
     ) -> (TcpStream, SocketAddr, Option<ConnectionPermit>) {
+        let (stream, address, capacity) = self.accept_any_address(listener).await;
+        (stream, address, self.admit(capacity, address.ip()))
+    }
+
+    /// Waits for capacity and accepts a connection. The caller applies the per-IP limit with
+    /// [`Self::admit`] once it knows the client's address.
+    pub(crate) async fn accept_any_address(
+        &self,
+        listener: &TcpListener,
+    ) -> (TcpStream, SocketAddr, CapacityPermit) {
         let own = Arc::clone(&self.permits).acquire_owned().await;
         let own = own.expect("the semaphore is never closed");
         let shared = match self.shared {
@@ -69,10 +85,16 @@ impl ConnectionLimit {
             None => None,
         };
         let (stream, address) = self.accept_within_budget(listener).await;
-        let permit = self.per_ip.admit(address.ip());
-        let permit =
-            permit.map(|it| ConnectionPermit { _address: it, _listener: own, _shared: shared });
-        (stream, address, permit)
+        (stream, address, CapacityPermit { _listener: own, _shared: shared })
+    }
+
+    /// Returns `None` if `client` has used up its share.
+    pub(crate) fn admit(
+        &self,
+        capacity: CapacityPermit,
+        client: IpAddr,
+    ) -> Option<ConnectionPermit> {
+        Some(ConnectionPermit { _address: self.per_ip.admit(client)?, _capacity: capacity })
     }
 
     async fn accept_within_budget(&self, listener: &TcpListener) -> (TcpStream, SocketAddr) {

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use http::header::{HOST, LOCATION};
 use http::uri::Authority;
 use http::{Extensions, HeaderMap, HeaderValue, Uri};
+use ipnet::IpNet;
 
 use crate::header_lookup::find_header;
 use crate::request_info;
@@ -37,6 +38,16 @@ pub fn client_address(
         }
     }
     client
+}
+
+/// Parses an IP address or a CIDR range, such as an entry in a list of trusted proxies.
+#[must_use]
+pub fn parse_network(text: &str) -> Option<IpNet> {
+    let text = text.trim();
+    match text.parse::<IpAddr>() {
+        Ok(address) => Some(address.to_canonical().into()),
+        Err(_) => text.parse().ok(),
+    }
 }
 
 /// Parses an `X-Forwarded-For` entry. Some proxies include a port.

@@ -11,7 +11,7 @@ from itertools import product
 from pathlib import Path
 from typing import get_args
 
-from . import restarts, scenarios
+from . import load_balancer, restarts, scenarios
 from .lanes import APPS, Lane, Via
 from .scenarios import Scenario
 from .tokens import Issuer
@@ -76,6 +76,7 @@ def main() -> None:
         finally:
             for lane in lanes:
                 lane.kill(*lane.processes)
+        passed += load_balancer.run(Path(directory))
     print(f"{sum(passed)} of {len(passed)} scenarios passed in {len(lanes)} lanes")
     sys.exit(0 if all(passed) else 1)
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::load::coerced;
+use super::proxy_protocol::ProxyProtocolSettings;
 use super::{Browser, PeerTlsSettings, TlsSettings};
 
 /// The shared top-level settings, which each service flattens into its own.
@@ -54,6 +55,9 @@ pub struct BaseSettings {
     pub(crate) tls: TlsSettings,
     /// mTLS between the nodes of a service.
     pub(crate) peer_tls: PeerTlsSettings,
+    /// The load balancers that may report the addresses of their clients.
+    #[serde(default, deserialize_with = "coerced")]
+    pub(crate) proxy_protocol: ProxyProtocolSettings,
     /// Limits on connections and requests.
     pub limits: LimitSettings,
     /// Graceful shutdown.
@@ -265,6 +269,7 @@ impl BaseSettings {
             coordinator: CoordinatorSettings::default(),
             tls: TlsSettings::default(),
             peer_tls: PeerTlsSettings::default(),
+            proxy_protocol: ProxyProtocolSettings::default(),
             limits: LimitSettings::default(),
             drain: DrainSettings::default(),
             log: LogSettings::default(),

@@ -24,6 +24,7 @@ pub(super) fn check<C: ServiceSettings>(config: &C) -> Result<(), String> {
     check_user(&base.coordinator)?;
     base.tls.check()?;
     base.peer_tls.check()?;
+    base.proxy_protocol.trusted_networks()?;
     base.coordinator.check()?;
     base.browser.check()?;
     check_telemetry(base)?;

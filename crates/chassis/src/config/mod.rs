@@ -27,6 +27,7 @@ mod info;
 mod keys;
 mod listeners;
 mod load;
+mod proxy_protocol;
 mod schema;
 mod show;
 mod sources;

@@ -19,8 +19,8 @@ pub(crate) struct TlsSettings {
     pub(crate) certificate_file: String,
     /// PEM file with the private key. Both files are reloaded when they change.
     pub(crate) key_file: String,
-    /// Certificates for other host names. A client gets the first one that is valid for the name that it
-    /// requests (SNI), and otherwise `certificate_file`.
+    /// Certificates for other host names. A client gets the best one for the name that it requests
+    /// (SNI), and otherwise `certificate_file`.
     pub(crate) additional_certificates: Vec<CertificateSettings>,
     /// PEM file with the CAs of client certificates. If set, every client must present one.
     pub(crate) client_ca_file: String,

@@ -116,13 +116,13 @@ impl Server {
                 None => Either::Left(stream),
                 Some(tls) => {
                     let accepted =
-                        timeout(self.limits.header_timeout(), self.handshake(stream, tls));
+                        timeout(self.limits.header_timeout(), self.handshake(stream, address, tls));
                     let accepted = graceful.run_until_cancelled(Box::pin(accepted)).await;
                     let Some(Ok(Some(socket))) = accepted else { return };
                     socket
                 }
             };
-            let state = Arc::new(ConnectionState::default());
+            let state = Arc::new(ConnectionState::of_client(address));
             let mut connection = self.connection(socket, address, &state);
             let mut signals = signals(graceful, abort);
             let (tick, mut timeouts) = self.timeouts();
@@ -209,12 +209,17 @@ impl Server {
     }
 
     /// Performs the TLS handshake. A client that sends plain HTTP gets a 400.
-    async fn handshake(&self, stream: TcpStream, tls: &ServerTls) -> Option<Transport> {
-        match tls.accept(stream).await {
+    async fn handshake(
+        &self,
+        stream: TcpStream,
+        client: SocketAddr,
+        tls: &ServerTls,
+    ) -> Option<Transport> {
+        match tls.accept(stream, client).await {
             Ok(Ok(socket)) => return Some(socket),
             Ok(Err(stream)) => {
                 let rejections = Arc::clone(&self.rejections);
-                let response = rejections.plain_http(stream.peer_addr().ok());
+                let response = rejections.plain_http(Some(client));
                 let io = HttpSocket::new(Either::Left(stream), Arc::default(), rejections);
                 let _ = io.reject(response).await;
             }

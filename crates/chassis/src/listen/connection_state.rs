@@ -3,6 +3,7 @@
 //! All three run in the connection's task, so the atomics need no ordering. The state has no
 //! timestamps: the timer counts ticks, and a request never reads the clock for it.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -50,9 +51,15 @@ pub(super) struct ConnectionState {
     allowed_idle_seconds: AtomicU32,
     requests: AtomicUsize,
     pub(super) unsent: UnsentResponses,
+    /// Behind a load balancer, this is not the peer of the socket.
+    pub(super) client: Option<SocketAddr>,
 }
 
 impl ConnectionState {
+    pub(super) fn of_client(client: SocketAddr) -> Self {
+        Self { client: Some(client), ..Self::default() }
+    }
+
     pub(super) fn stage(&self) -> Stage {
         Stage::ALL[usize::from(self.stage.load(Relaxed))]
     }

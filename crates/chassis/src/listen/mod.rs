@@ -3,6 +3,7 @@
 //! It uses hyper directly because `axum::serve` has no header timeout, connection limit or
 //! `TCP_NODELAY`, and its graceful shutdown has no deadline.
 
+mod acceptor;
 mod background;
 mod body_drain;
 mod body_prefetch;
@@ -11,10 +12,12 @@ mod connection;
 mod connection_state;
 mod http2;
 mod protocol;
+mod proxy_protocol;
 pub(crate) mod raw;
 mod rejection;
 mod response_body;
 pub(crate) mod routes;
+mod server_certificates;
 mod socket;
 mod tls;
 mod tls_stream;
@@ -36,7 +39,9 @@ use crate::config::{LimitSettings, Purpose};
 use crate::connection_limit::ConnectionLimit;
 use crate::layers::{FastPathService, RejectionReporter};
 use crate::request_info::RequestInfo;
+use acceptor::{Accepted, Acceptor};
 pub use certificate::client_common_name;
+pub(crate) use proxy_protocol::ProxyProtocol;
 use routes::Routes;
 pub(crate) use tls::ServerTls;
 
@@ -99,6 +104,8 @@ pub(crate) struct Settings {
     pub(crate) clock: Clock,
     /// `None` for plain HTTP.
     pub(crate) tls: Option<Arc<ServerTls>>,
+    /// `None` if no peer may send a PROXY protocol header.
+    pub(crate) proxy_protocol: Option<Arc<ProxyProtocol>>,
     pub(crate) reporter: RejectionReporter,
     /// See [`crate::ServiceSettings::PROXY`].
     pub(crate) is_proxy: bool,
@@ -114,6 +121,7 @@ impl Settings {
             node: HeaderValue::from_static("n-1"),
             clock: Clock::manual(0),
             tls: None,
+            proxy_protocol: None,
             reporter: RejectionReporter { observer: observer.into(), access_log: Arc::default() },
             is_proxy: false,
         }
@@ -133,19 +141,11 @@ pub(crate) fn spawn(
     shutdown: Shutdown,
 ) {
     let limit = ConnectionLimit::new(&settings.limits, purpose);
+    let proxy_protocol = settings.proxy_protocol.clone();
+    let acceptor = Acceptor { listener, limit, proxy_protocol, shutdown: shutdown.clone() };
     let server = Arc::new(connection::Server::new(app, settings));
-    tasks.spawn(async move {
-        loop {
-            let (stream, peer, permit) = tokio::select! {
-                biased;
-                () = shutdown.graceful.cancelled() => return,
-                accepted = limit.accept(&listener) => accepted,
-            };
-            let Some(permit) = permit else {
-                server.reject_over_limit(stream, peer);
-                continue;
-            };
-            shutdown.connections.spawn(Arc::clone(&server).serve(stream, peer, &shutdown, permit));
-        }
-    });
+    tasks.spawn(acceptor.run(move |Accepted { stream, client, permit }| {
+        let Some(permit) = permit else { return server.reject_over_limit(stream, client) };
+        shutdown.connections.spawn(Arc::clone(&server).serve(stream, client, &shutdown, permit));
+    }));
 }

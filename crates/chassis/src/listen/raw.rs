@@ -1,10 +1,17 @@
 //! Listeners whose protocol is not HTTP. The service gets each connection after the TLS handshake.
 
-use tokio::net::TcpListener;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream};
 use tokio_util::either::Either;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::{Settings, Shutdown};
+use super::acceptor::{Accepted, Acceptor};
+use super::tls::Transport;
+use super::{ServerTls, Settings, Shutdown};
 use crate::connection_limit::ConnectionLimit;
 use crate::raw_handler::{RawConnection, RawHandler};
 
@@ -13,33 +20,56 @@ pub(crate) fn spawn(
     tasks: &TaskTracker,
     listener: TcpListener,
     handler: RawHandler,
-    Settings { limits, tls, .. }: Settings,
+    Settings { limits, tls, proxy_protocol, .. }: Settings,
     shutdown: Shutdown,
 ) {
-    let (limit, handshake_timeout) =
-        (ConnectionLimit::for_clients(&limits), limits.header_timeout());
-    tasks.spawn(async move {
-        while let Some(accepted) =
-            shutdown.graceful.run_until_cancelled(limit.accept(&listener)).await
-        {
-            let (stream, peer, Some(permit)) = accepted else { continue };
-            let (handler, tls, graceful) =
-                (handler.clone(), tls.clone(), shutdown.graceful.clone());
-            let serve = async move {
-                let (serve, _permit) = (handler.0.get()?, permit);
-                let local = stream.local_addr().ok()?;
-                let _ = stream.set_nodelay(true);
-                let transport = match tls {
-                    None => Either::Left(stream),
-                    Some(tls) => {
-                        let handshake = tokio::time::timeout(handshake_timeout, tls.accept(stream));
-                        graceful.run_until_cancelled(Box::pin(handshake)).await?.ok()?.ok()?.ok()?
-                    }
-                };
-                serve(RawConnection { stream: Box::new(transport), peer, local }).await;
-                Some(())
-            };
-            shutdown.connections.spawn(shutdown.abort.clone().run_until_cancelled_owned(serve));
-        }
+    let limit = ConnectionLimit::for_clients(&limits);
+    let acceptor = Acceptor { listener, limit, proxy_protocol, shutdown: shutdown.clone() };
+    let server = Arc::new(RawServer {
+        handler,
+        tls,
+        handshake_timeout: limits.header_timeout(),
+        graceful: shutdown.graceful.clone(),
     });
+    tasks.spawn(acceptor.run(move |accepted| {
+        let serving = Arc::clone(&server).serve(accepted);
+        shutdown.connections.spawn(shutdown.abort.clone().run_until_cancelled_owned(serving));
+    }));
+}
+
+/// The state that all connections of a listener share.
+struct RawServer {
+    handler: RawHandler,
+    tls: Option<Arc<ServerTls>>,
+    handshake_timeout: Duration,
+    graceful: CancellationToken,
+}
+
+impl RawServer {
+    async fn serve(self: Arc<Self>, Accepted { stream, client, permit }: Accepted) {
+        let Some(_permit) = permit else {
+            tracing::debug!(peer = %client, "connection rejected: per-IP connection limit reached");
+            return;
+        };
+        let Some(serve) = self.handler.0.get() else { return };
+        let Ok(local) = stream.local_addr() else { return };
+        let _ = stream.set_nodelay(true);
+        if let Some(transport) = self.handshake(stream, client).await {
+            serve(RawConnection { stream: Box::new(transport), peer: client, local }).await;
+        }
+    }
+
+    /// Performs the TLS handshake, if the listener uses TLS.
+    async fn handshake(&self, stream: TcpStream, client: SocketAddr) -> Option<Transport> {
+        let Some(tls) = &self.tls else { return Some(Either::Left(stream)) };
+        let handshake = tokio::time::timeout(self.handshake_timeout, tls.accept(stream, client));
+        let error = match self.graceful.run_until_cancelled(Box::pin(handshake)).await? {
+            Ok(Ok(Ok(transport))) => return Some(transport),
+            Ok(Ok(Err(_plain))) => "the client does not use TLS".to_owned(),
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        tracing::debug!(peer = %client, error, "TLS handshake failed");
+        None
+    }
 }

@@ -11,7 +11,6 @@
 
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -85,10 +84,6 @@ impl HttpSocket {
         }
     }
 
-    fn peer(&self) -> Option<SocketAddr> {
-        self.stream().peer_addr().ok()
-    }
-
     /// Waits for the start of a request without a buffer, and on a new connection until its protocol is
     /// known. Returns false if the client has closed the connection.
     pub(super) fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
@@ -159,7 +154,7 @@ impl HttpSocket {
     /// connected in advance, and would take the 408 for the response to its next request.
     fn send_header_timeout(&mut self, cx: &mut Context<'_>) {
         if self.state.stage() == Stage::ReadingHeaders {
-            let response = self.rejections.header_timeout(self.peer());
+            let response = self.rejections.header_timeout(self.state.client);
             // Best effort: a full send buffer at this point means that the client is not reading.
             let _ = Pin::new(&mut self.socket).poll_write(cx, &response);
             let _ = Pin::new(&mut self.socket).poll_flush(cx);
@@ -179,7 +174,7 @@ impl HttpSocket {
             return false;
         }
         let Some(code) = rejection_code(head, self.state.has_request_line()) else { return false };
-        self.rejection = self.rejections.unparsable(code, self.peer());
+        self.rejection = self.rejections.unparsable(code, self.state.client);
         self.state.set_opaque();
         self.state.linger();
         true

@@ -3,18 +3,21 @@
 //! Certificates are reloaded when their files change. If the new files are invalid, the previous
 //! certificate stays in use.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
 use super::certificate::{self, CommonName, RevokedSerials};
+use super::server_certificates::{ServerCertificate, ServerCertificates};
 use super::tls_stream::TlsStream;
 use crate::config::{PeerTlsSettings, TlsPolicy, TlsSettings};
 use crate::context::Members;
@@ -34,7 +37,10 @@ pub(crate) enum TlsError {
     Malformed { key: &'static str, path: String, kind: &'static str, source: pem::Error },
     #[error("{key}: `{path}` contains no PEM certificate")]
     Empty { key: &'static str, path: String },
-    #[error("{key} does not match {certificate} (`{path}`), or its key type is unsupported")]
+    #[error(
+        "{key} does not match {certificate} (`{path}`), or its key type is unsupported, or the \
+         certificate is not of X.509 version 3"
+    )]
     Unusable { certificate: &'static str, key: &'static str, path: String, source: rustls::Error },
     #[error("{key}: `{path}` contains no usable CA certificate")]
     InvalidCa { key: &'static str, path: String, source: VerifierBuilderError },
@@ -68,6 +74,8 @@ struct Contents {
 /// One version of the files, parsed.
 struct Loaded {
     config: Arc<ServerConfig>,
+    /// Replaces `config` on a local address that an additional certificate names.
+    by_local_address: BTreeMap<IpAddr, Arc<ServerConfig>>,
     revoked: RevokedSerials,
 }
 
@@ -155,13 +163,16 @@ impl ServerTls {
     pub(super) async fn accept(
         &self,
         stream: TcpStream,
+        peer: SocketAddr,
     ) -> io::Result<Result<Transport, TcpStream>> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 1 && first != [HANDSHAKE] {
             return Ok(Err(stream));
         }
-        let (loaded, peer) = (Arc::clone(&lock(&self.current).1), stream.peer_addr()?);
-        let accepted = TlsStream::accept(stream, Arc::clone(&loaded.config)).await;
+        let loaded = Arc::clone(&lock(&self.current).1);
+        let local_address = stream.local_addr()?.ip().to_canonical();
+        let config = loaded.by_local_address.get(&local_address).unwrap_or(&loaded.config);
+        let accepted = TlsStream::accept(stream, Arc::clone(config)).await;
         let stream = accepted.inspect_err(|error| {
             let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
             if let Some(reason @ rustls::Error::InvalidCertificate(_)) = cause {
@@ -244,33 +255,19 @@ impl File {
     }
 }
 
-fn certified_key(
+fn server_certificate(
     ([certificate, key], [chain, pem]): (&[File; 2], &[Vec<u8>; 2]),
-) -> Result<Arc<CertifiedKey>, TlsError> {
+) -> Result<ServerCertificate, TlsError> {
     let chain = certificate.certificates(chain)?;
     let der = PrivateKeyDer::from_pem_slice(pem).map_err(|source| {
         let File { key, path } = key.clone();
         TlsError::Malformed { key, path, kind: "private key", source }
     })?;
     let certified = CertifiedKey::from_der(chain, der, &rustls::crypto::ring::default_provider());
-    certified.map(Arc::new).map_err(|source| {
+    certified.map(ServerCertificate::new).map_err(|source| {
         let path = certificate.path.clone();
         TlsError::Unusable { certificate: certificate.key, key: key.key, path, source }
     })
-}
-
-/// Chooses the certificate by the host name that the client requests. The first is the default.
-#[derive(Debug)]
-struct ByServerName(Vec<Arc<CertifiedKey>>);
-
-impl ResolvesServerCert for ByServerName {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let (default, additional) = self.0.split_first()?;
-        let is_valid = |it: &&Arc<CertifiedKey>| {
-            hello.server_name().is_some_and(|name| certificate::is_valid_for(&it.cert[0], name))
-        };
-        Some(Arc::clone(additional.iter().find(is_valid).unwrap_or(default)))
-    }
 }
 
 impl Files {
@@ -290,16 +287,26 @@ impl Files {
                 .ok_or_else(|| TlsError::InvalidCrl { key, path: path.clone() })?,
             _ => RevokedSerials::default(),
         };
-        Ok(Arc::new(Loaded { config: self.configure(contents, policy)?, revoked }))
+        let identities = self.identities.iter().zip(&contents.identities).map(server_certificate);
+        let mut additional: Vec<_> = identities.collect::<Result<_, _>>()?;
+        let default = additional.remove(0);
+        let certificates = ServerCertificates::new(default, additional);
+        let config = self.configure(contents, policy, certificates.clone())?;
+        let mut by_local_address = BTreeMap::new();
+        for (address, resolver) in certificates.by_local_address() {
+            let mut for_address = ServerConfig::clone(&config);
+            for_address.cert_resolver = Arc::new(resolver);
+            by_local_address.insert(address, Arc::new(for_address));
+        }
+        Ok(Arc::new(Loaded { config, by_local_address, revoked }))
     }
 
     fn configure(
         &self,
         contents: &Contents,
         policy: &TlsPolicy,
+        certificates: ServerCertificates,
     ) -> Result<Arc<ServerConfig>, TlsError> {
-        let identities = self.identities.iter().zip(&contents.identities).map(certified_key);
-        let resolver = ByServerName(identities.collect::<Result<_, _>>()?);
         let mut provider = rustls::crypto::ring::default_provider();
         provider.cipher_suites.retain(|suite| policy.allows_suite(*suite));
         let mut versions = rustls::ALL_VERSIONS.to_vec();
@@ -321,7 +328,7 @@ impl Files {
             }
             _ => config.with_no_client_auth(),
         };
-        let mut config = config.with_cert_resolver(Arc::new(resolver));
+        let mut config = config.with_cert_resolver(Arc::new(certificates));
         let protocols: [&[u8]; 3] = [b"h2", b"http/1.1", b"http/1.0"];
         config.alpn_protocols = protocols.map(<[u8]>::to_vec).into();
         Ok(Arc::new(config))

@@ -15,7 +15,7 @@ use crate::context::{Context, Listeners};
 use crate::fast_path::FastPath;
 use crate::layers::{self, FastPathService, Middleware, RejectionReporter};
 use crate::listen::routes::Routes;
-use crate::listen::{self, App, Ready, ServerTls, Shutdown};
+use crate::listen::{self, App, ProxyProtocol, Ready, ServerTls, Shutdown};
 use crate::problem::Problem;
 use crate::system_routes::SystemRoutes;
 
@@ -66,6 +66,7 @@ impl AppBuilder {
         context: &Context<ServiceInfo>,
         sockets: Vec<Socket>,
         tls: Option<&Arc<ServerTls>>,
+        proxy_protocol: Option<&Arc<ProxyProtocol>>,
         shutdown: &Shutdown,
     ) -> Apps {
         let has_admin = !context.listeners().addresses(Listener::ADMIN).is_empty();
@@ -73,7 +74,8 @@ impl AppBuilder {
         let traffic = has_admin.then(|| Arc::new(traffic()));
         let (public, mut named) = (self.app(), BTreeMap::new());
         for Socket { endpoint, listener } in sockets {
-            let settings = self.listen_settings(tls.filter(|_| endpoint.is_tls).cloned());
+            let mut settings = self.listen_settings(tls.filter(|_| endpoint.is_tls).cloned());
+            settings.proxy_protocol = proxy_protocol.cloned();
             let app = match endpoint.purpose {
                 Purpose::Raw(name) => {
                     let handler = context.listeners().raw_handler(name);
@@ -106,6 +108,7 @@ impl AppBuilder {
             node: node.clone(),
             clock: clock.clone(),
             tls,
+            proxy_protocol: None,
             reporter: RejectionReporter { observer, access_log: Arc::clone(access_log) },
             is_proxy: self.is_proxy,
         }

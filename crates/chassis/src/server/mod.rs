@@ -29,7 +29,7 @@ use crate::error_formats::ErrorFormats;
 use crate::health::{Check, Health};
 use crate::layers::LOOKUP;
 use crate::limit_overrides::LimitOverrides;
-use crate::listen::{self, Shutdown};
+use crate::listen::{self, ProxyProtocol, Shutdown};
 use crate::options::Operations;
 use crate::progress::Progress;
 use crate::start_error::StartError;
@@ -79,7 +79,10 @@ where
     let builder = AppBuilder::new(&context, &shutdown, authenticator, layer.clone());
     let (tls, peer_tls) = (credentials::server_tls(&context)?, credentials::peer_tls(&context)?);
     credentials::reload_coordinator_certificate(&context);
-    let apps = builder.listen(&context, sockets.public, tls.as_ref(), &shutdown);
+    let proxy_protocol =
+        ProxyProtocol::new(&context.config.base, &context.metrics).map_err(StartError::new)?;
+    let apps =
+        builder.listen(&context, sockets.public, tls.as_ref(), proxy_protocol.as_ref(), &shutdown);
 
     let mut peer_socket = Some(sockets.peer);
     let serve_peers = |router, sockets: Result<Vec<Socket>, StartError>| {

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+pub(crate) use chassis::forwarded::parse_network;
 use http::request::Parts;
 use ipnet::IpNet;
 
@@ -59,12 +60,6 @@ impl TrustedProxies {
 /// Returns the peer address of the connection.
 pub(crate) fn peer(head: &Parts) -> Option<IpAddr> {
     chassis::peer_address(&head.extensions).map(|address| address.ip())
-}
-
-/// Parses an IP address or a CIDR range.
-pub(crate) fn parse_network(text: &str) -> Option<IpNet> {
-    let text = text.trim();
-    text.parse().ok().or_else(|| Some(text.parse::<IpAddr>().ok()?.to_canonical().into()))
 }
 
 #[cfg(test)]
