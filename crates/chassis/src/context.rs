@@ -166,7 +166,20 @@ impl<S: ServiceSettings> Context<S> {
     /// The URL at which clients reach this node.
     #[must_use]
     pub fn client_url(&self) -> String {
-        self.config.base().client_url(self.listen)
+        self.member_client_url(None)
+    }
+
+    /// Like [`Self::client_url`], for a node that a list of members gives the peer URL `listed`. The host
+    /// of that URL replaces a wildcard.
+    #[must_use]
+    pub fn member_client_url(&self, listed: Option<&str>) -> String {
+        self.config.base().client_url(self.listen, listed)
+    }
+
+    /// The `HOST:PORT` at which other machines reach the peer listener, even if it is on a wildcard.
+    #[must_use]
+    pub fn advertised_peer_address(&self) -> String {
+        self.config.base().advertised_authority(self.peer_listen)
     }
 
     /// The default URL at which peers reach this node.
@@ -180,7 +193,7 @@ impl<C: ServiceConfig> Context<C> {
     /// The URL at which clients reach this node.
     #[must_use]
     pub fn url(&self) -> String {
-        self.config.base().settings().client_url(self.listen)
+        self.config.base().settings().client_url(self.listen, None)
     }
 
     /// The default URL at which peers reach this node.

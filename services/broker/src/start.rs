@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use chassis::auth::Rule;
-use chassis::config::{AuthSettings, BaseSettings, Listener};
+use chassis::config::{AuthSettings, BaseSettings, Listener, peer_url_warnings};
 use chassis::{Context, Service, ServiceSettings, StartError, browser};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -19,6 +19,8 @@ use crate::metrics::Metrics;
 use crate::node::Node;
 use crate::route::{Router, peer_probe};
 use crate::{backlog, backup, handlers, webhooks};
+
+const INITIAL_PEERS: &str = "cluster.initial_peers";
 
 // Implemented here and not in `config`, because it connects the settings to the layers above them.
 impl ServiceSettings for Settings {
@@ -56,7 +58,19 @@ impl ServiceSettings for Settings {
         self.broker.validate()?;
         self.scrub.validate()?;
         self.kafka.validate(&self.base.advertise)?;
-        self.cluster.validate(&self.base.node)
+        self.cluster.validate(&self.base.node)?;
+        let members = &self.cluster.members;
+        if members.initial_state == raft_node::InitialState::New {
+            self.base.check_initial_peer_urls(INITIAL_PEERS, &members.initial_peer_urls())?;
+        }
+        Ok(())
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings =
+            peer_url_warnings(INITIAL_PEERS, &self.cluster.members.initial_peer_urls());
+        warnings.extend(self.kafka.warning(&self.base.advertise));
+        warnings
     }
 
     fn check_files(&self) -> Result<(), StartError> {
@@ -91,7 +105,8 @@ pub(crate) async fn start_service(context: Context<Settings>) -> Result<Service,
 /// Serves Kafka clients. A broker without the listener still coordinates consumer groups.
 fn start_kafka(context: &Context<Settings>, broker: &Arc<Broker>) -> Result<(), StartError> {
     let (config, stop) = (&context.config, || context.stop.clone());
-    let bound = context.listeners().addresses(KafkaSettings::LISTENER).first().copied();
+    let bound =
+        KafkaSettings::advertised_listener(&context.listeners().addresses(KafkaSettings::LISTENER));
     let address = bound.map(|bound| config.kafka.advertised(bound, &config.base.advertise));
     let advertise = cluster::advertise_kafka(
         broker.node.clone(),

@@ -3,17 +3,19 @@
 use std::path::Path;
 
 use chassis::auth::{Need, Rule, rule};
-use chassis::config::{AuthSettings, BaseSettings, Listener};
+use chassis::config::{AuthSettings, BaseSettings, Listener, peer_url_warnings};
 use chassis::scrub::ScrubSettings;
 use chassis::{ServiceSettings, StartError, browser};
 use client::TlsConfig;
-use raft_node::{DataDir, Owner, Startup};
+use raft_node::{DataDir, InitialState, Owner, Startup};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::consul::{self, ConsulSettings};
 use crate::limits::{DEFAULT_MAX_REQUEST_BYTES, DEFAULT_QUOTA_BYTES};
 use crate::state_machine::GROUP;
+
+const INITIAL_PEERS: &str = "cluster.initial_peers";
 
 /// Identifies a data directory as the coordinator's. The first brokers, whose directories have no
 /// manifest, announce command version 4.
@@ -269,6 +271,10 @@ impl ServiceSettings for Settings {
         rules
     }
 
+    fn warnings(&self) -> Vec<String> {
+        peer_url_warnings(INITIAL_PEERS, &self.cluster.members.initial_peer_urls())
+    }
+
     fn check_files(&self) -> Result<(), StartError> {
         let BaseSettings { data_dir, node, .. } = &self.base;
         check_not_etcd(data_dir)?;
@@ -296,6 +302,10 @@ impl ServiceSettings for Settings {
         }
         self.access.validate()?;
         self.cluster.validate(&self.base.node)?;
+        let members = &self.cluster.members;
+        if members.initial_state == InitialState::New {
+            self.base.check_initial_peer_urls(INITIAL_PEERS, &members.initial_peer_urls())?;
+        }
         if !(1..=Semaphore::MAX_PERMITS).contains(&self.max_waiters) {
             return Err(format!("max_waiters must be between 1 and {}", Semaphore::MAX_PERMITS));
         }

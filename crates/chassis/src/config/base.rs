@@ -277,14 +277,6 @@ impl BaseSettings {
         }
     }
 
-    pub(crate) fn client_url(&self, bound: SocketAddr) -> String {
-        let scheme = if self.tls.is_on() { "https" } else { "http" };
-        match self.advertise.as_str() {
-            "" => format!("{scheme}://{bound}"),
-            advertise => format!("{scheme}://{advertise}"),
-        }
-    }
-
     pub(crate) fn peer_url(&self, bound: SocketAddr) -> String {
         let scheme = if self.peer_tls.is_on() { "https" } else { "http" };
         format!("{scheme}://{bound}")

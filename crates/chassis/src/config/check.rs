@@ -92,12 +92,7 @@ fn check_endpoints(base: &BaseSettings) -> Result<(), String> {
         api::address::check_url(url)
             .map_err(|cause| format!("coordinator.endpoints: invalid URL `{url}`: {cause}"))?;
     }
-    if !base.advertise.is_empty() {
-        api::address::split(&base.advertise).map_err(|cause| {
-            format!("invalid advertise = `{}`: {cause}; use HOST:PORT", base.advertise)
-        })?;
-    }
-    Ok(())
+    base.check_advertise()
 }
 
 fn check_user(coordinator: &CoordinatorSettings) -> Result<(), String> {

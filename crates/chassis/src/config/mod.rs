@@ -35,7 +35,7 @@ mod tls;
 
 pub use crate::text_file::read_text;
 pub use address::resolve as resolve_address;
-pub use advertised::advertised_address;
+pub use advertised::{advertised_address, is_local_only_url, peer_url_warnings};
 pub use base::{
     AuthSettings, BaseSettings, CoordinatorSettings, Correlation, LimitSettings, LogFormat,
     MessagingSettings, Secret, TelemetrySettings,
@@ -128,6 +128,12 @@ pub trait ServiceSettings: Send + Sync + 'static {
     /// The settings that have no effect in this configuration, so that startup can warn about them.
     fn ineffective_settings(&self) -> Vec<IneffectiveSetting> {
         self.base().ineffective_without_coordinator(&["coordinator"])
+    }
+
+    /// Describes the settings that are accepted but probably wrong, each with its remedy. Startup and
+    /// `check-config` report them.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
     }
 
     /// Checks the constraints that types cannot express. The error names the key and the remedy.

@@ -17,7 +17,7 @@ use crate::clock::Clock;
 use crate::config::{BaseSettings, Endpoint, Purpose, ServiceInfo};
 use crate::context::Members;
 use crate::listen::ServerTls;
-use crate::server::{self, ClientTls, registration};
+use crate::server::{self, ClientTls};
 use crate::start_error::StartError;
 
 /// The machine that the settings are checked for.
@@ -58,7 +58,7 @@ pub(super) fn check(
         return Ok(());
     }
     if !base.coordinator.endpoints.is_empty() {
-        registration::advertised(&base.advertise, base.listen)?;
+        base.check_registered_address().map_err(StartError::new)?;
     }
     let is_used = |endpoint: &&Endpoint| info.is_stateful || endpoint.purpose != Purpose::Peers;
     info.endpoints.iter().filter(is_used).try_for_each(check_address)?;

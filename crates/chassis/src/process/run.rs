@@ -123,7 +123,11 @@ where
     };
     warnings.extend(config::setting_warnings(&config, &effective));
     let launch = match ServiceInfo::of(&config) {
-        Ok(info) => Launch { info, environment, warnings },
+        Ok(info) => {
+            let mut suspect_settings = info.base.address_warnings(&info.endpoints);
+            suspect_settings.extend(config.warnings());
+            Launch { info, environment, warnings, suspect_settings }
+        }
         Err(error) => return report_error(C::SERVICE, &error, USAGE),
     };
     match task {
@@ -200,6 +204,8 @@ struct Launch {
     environment: Vec<(String, String)>,
     /// Warnings about `QUARTET_*` variables that name no setting, and settings that have no effect.
     warnings: Vec<String>,
+    /// Warnings about settings that were corrected or are probably wrong.
+    suspect_settings: Vec<String>,
 }
 
 impl Launch {
@@ -221,6 +227,9 @@ impl Launch {
         effective: &[Setting],
     ) -> ExitCode {
         print_warnings(self.info.service, &self.warnings);
+        for warning in &self.suspect_settings {
+            telemetry::note!("quartet-{}: warning: {warning}", self.info.service);
+        }
         let checked =
             telemetry::check(&telemetry_settings(&self.info), &|name| self.otel_variable(name))
                 .map_err(StartError::from_error)
@@ -244,6 +253,9 @@ impl Launch {
         telemetry::trace::record_keys(self.info.base.telemetry.record_keys);
         for warning in &self.warnings {
             tracing::warn!(reason = %warning, "ignoring a setting");
+        }
+        for warning in &self.suspect_settings {
+            tracing::warn!(reason = %warning, "a setting is probably wrong");
         }
         log_panics();
         open_files::raise_limit(self.info.base.limits.max_connections);

@@ -4,7 +4,6 @@
 //! rejected, a broker or replica is not ready; other nodes show a notice. A stalled node withdraws
 //! its registration.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -29,19 +28,14 @@ const CHECK: &str = "registration";
 pub(crate) fn register(context: &Context<ServiceInfo>) -> Result<Option<Registration>, StartError> {
     let base = &context.config.base;
     let Some(etcd) = base.coordinator.client(context)? else { return Ok(None) };
-    let (address, port) = advertised(&base.advertise, context.listen)?;
+    base.check_registered_address().map_err(StartError::new)?;
+    let (address, port) = base.advertised(context.listen, None);
     let mut meta = context.config.meta.clone();
     // Gateways probe this path and skip nodes that are not ready.
     meta.insert(api::gateway::HEALTH_PATH.to_owned(), "/readyz".to_owned());
     let admin = ServiceInfo::api_endpoint(&context.listeners().endpoints);
     if admin.purpose != Purpose::Clients {
-        let authority = match admin.address.ip().is_unspecified() {
-            true if address.contains(':') && !address.starts_with('[') => {
-                format!("[{address}]:{}", admin.address.port())
-            }
-            true => format!("{address}:{}", admin.address.port()),
-            false => admin.address.to_string(),
-        };
+        let authority = base.advertised_authority(admin.address);
         meta.insert(
             api::gateway::ADMIN_URL.to_owned(),
             format!("{}://{authority}", admin.scheme()),
@@ -209,29 +203,6 @@ fn credentials(settings: &CoordinatorSettings) -> Result<Option<Credentials>, St
     Ok(Some(Credentials::new(user, password)))
 }
 
-/// Returns the host and port at which other services reach this node.
-pub(crate) fn advertised(advertise: &str, listen: SocketAddr) -> Result<(String, u16), StartError> {
-    if advertise.is_empty() && listen.ip().is_unspecified() {
-        let message = format!(
-            "cannot register with the coordinator: listen = {listen} is a wildcard \
-                 address; set `advertise` to the HOST:PORT at which other services reach \
-                 this node"
-        );
-        return Err(StartError::new(message));
-    }
-    if advertise.is_empty() {
-        return Ok((listen.ip().to_string(), listen.port()));
-    }
-    let parts =
-        advertise.rsplit_once(':').filter(|(host, _)| !host.is_empty() && !host.contains('/'));
-    let parsed = parts.and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)));
-    parsed.ok_or_else(|| {
-        StartError::new(format!(
-            "invalid advertise = `{advertise}`; use HOST:PORT, such as broker:7070"
-        ))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -258,15 +229,5 @@ mod tests {
         assert_eq!(credentials(&inline).unwrap(), expected);
         assert!(!format!("{inline:?}").contains("hunter2"), "{inline:?}");
         assert_eq!(credentials(&CoordinatorSettings::default()).unwrap(), None);
-    }
-
-    #[test]
-    fn advertised_address_must_be_reachable() {
-        let on = |listen: &str, advertise: &str| advertised(advertise, listen.parse().unwrap());
-        assert_eq!(on("127.0.0.1:7", "").unwrap(), ("127.0.0.1".to_owned(), 7));
-        assert_eq!(on("0.0.0.0:7", "broker:70").unwrap(), ("broker".to_owned(), 70));
-        assert!(on("0.0.0.0:7", "").is_err());
-        assert!(on("127.0.0.1:7", "broker").is_err());
-        assert!(on("127.0.0.1:7", "http://broker:70").is_err());
     }
 }

@@ -100,6 +100,18 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns this node's entry in `initial_peers`. `node` is the fallback for an empty name.
+    #[must_use]
+    pub fn own_peer_url(&self, node: &str) -> Option<&str> {
+        self.initial_peers.get(self.name_or(node)).map(String::as_str)
+    }
+
+    /// Returns the URLs in `initial_peers`.
+    #[must_use]
+    pub fn initial_peer_urls(&self) -> Vec<&str> {
+        self.initial_peers.values().map(String::as_str).collect()
+    }
+
     /// Returns this node's member name, or `node` if none is set.
     #[must_use]
     pub fn name_or<'a>(&'a self, node: &'a str) -> &'a str {

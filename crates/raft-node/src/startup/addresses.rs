@@ -104,7 +104,8 @@ impl AddressMonitor {
         }
         // A wildcard listen address says nothing about the URL at which peers reach this node.
         let own = &self.startup.own().peer_url;
-        address(own).is_ok_and(|(host, _)| host != "0.0.0.0" && host != "[::]").then_some(own)
+        let is_specific = address(own).is_ok_and(|(host, _)| !is_wildcard(&host));
+        (is_specific && !self.startup.is_peer_url_derived).then_some(own)
     }
 
     /// Tries the other known URLs of every member to which this node has no connection.
@@ -170,6 +171,11 @@ impl AddressMonitor {
             }
         }
     }
+}
+
+/// `host` is that of a URL.
+pub(super) fn is_wildcard(host: &str) -> bool {
+    matches!(host, "0.0.0.0" | "[::]")
 }
 
 fn is_same_url(left: &str, right: &str) -> bool {

@@ -79,6 +79,8 @@ pub struct Startup {
     group: GroupId,
     cluster: Cluster,
     own: MemberInfo,
+    /// The peer URL in `own` replaces a wildcard.
+    is_peer_url_derived: bool,
     staged: Option<StagedRestore>,
     prepare_snapshot: PrepareSnapshot,
     trust: Arc<TlsConfig>,
@@ -118,10 +120,27 @@ impl Startup {
             group,
             cluster: cluster.clone(),
             own,
+            is_peer_url_derived: false,
             staged,
             prepare_snapshot,
             trust: Arc::default(),
         })
+    }
+
+    /// Sets the `host:port` whose host replaces a wildcard in the peer URL of a node that starts alone,
+    /// so that members on other machines can be added. Several initial members must agree on their URLs,
+    /// so those stay as they are.
+    #[must_use]
+    pub fn replacing_wildcard(mut self, reachable: &str) -> Self {
+        if self.cluster().initial_peers.len() < 2
+            && let Ok((wildcard, _)) = crate::membership::address(&self.own.peer_url)
+            && addresses::is_wildcard(&wildcard)
+            && let Ok((host, _)) = api::address::split(reachable)
+        {
+            self.own.peer_url = self.own.peer_url.replacen(&wildcard, host, 1);
+            self.is_peer_url_derived = true;
+        }
+        self
     }
 
     /// Sets the TLS configuration for `https` peers.

@@ -67,10 +67,12 @@ impl Member {
             cluster,
             &context.node,
             &context.default_peer_url(),
-            &context.client_url(),
+            &context.member_client_url(cluster.own_peer_url(&context.node)),
         );
-        let startup =
-            startup.map_err(StartError::from_error)?.trusting(Arc::clone(&context.peer_trust));
+        let startup = startup
+            .map_err(StartError::from_error)?
+            .replacing_wildcard(&context.advertised_peer_address())
+            .trusting(Arc::clone(&context.peer_trust));
         let host = Host {
             tasks: context.tasks.clone(),
             stop: context.stop.clone(),

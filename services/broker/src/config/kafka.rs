@@ -1,7 +1,8 @@
 //! The `[kafka]` settings.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
+use chassis::config::resolve_address;
 use messaging::catalog::MAX_PARTITIONS;
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +47,7 @@ impl KafkaSettings {
         if self.offsets_retention_seconds == 0 {
             return Err("kafka.offsets_retention_seconds must be at least 1".to_owned());
         }
-        match self.listen.first().map(|address| chassis::config::resolve_address(address)) {
+        match self.listen.first().map(|address| resolve_address(address)) {
             Some(Ok(address)) => self.advertised(address, node_address).map(drop),
             None if !self.advertise.trim().is_empty() => {
                 Err("kafka.advertise needs an address in kafka.listen".to_owned())
@@ -54,6 +55,36 @@ impl KafkaSettings {
             // The check of all listeners reports an invalid address.
             _ => Ok(()),
         }
+    }
+
+    /// Returns the address of the listener from which the advertised one is derived. That is the first,
+    /// unless it is on loopback and another has a host that all clients can use.
+    pub(crate) fn advertised_listener(addresses: &[SocketAddr]) -> Option<SocketAddr> {
+        let first = *addresses.first()?;
+        let is_public = |ip: IpAddr| !ip.is_loopback() && !ip.is_unspecified();
+        match addresses.iter().find(|address| is_public(address.ip())) {
+            Some(public) if first.ip().is_loopback() => Some(*public),
+            _ => Some(first),
+        }
+    }
+
+    /// Warns if clients on other machines can connect, but are then sent to a loopback address.
+    pub(crate) fn warning(&self, node_address: &str) -> Option<String> {
+        let addresses: Vec<_> =
+            self.listen.iter().filter_map(|address| resolve_address(address).ok()).collect();
+        let public = addresses.iter().find(|address| !address.ip().is_loopback())?;
+        let (host, _) =
+            self.advertised(Self::advertised_listener(&addresses)?, node_address).ok()?;
+        let is_loopback =
+            host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        // That is the usual setting for the published port of a container.
+        let is_intended = public.ip().is_unspecified() && !self.advertise.trim().is_empty();
+        (is_loopback && !is_intended).then(|| {
+            format!(
+                "kafka.listen = {public} serves other machines, but the broker advertises the \
+                 loopback address {host}; set kafka.advertise to the HOST:PORT at which they reach it"
+            )
+        })
     }
 
     /// Returns the host and the port that clients connect to, for a listener at `bound`.
@@ -89,6 +120,25 @@ mod tests {
                 expected,
                 "{advertise}"
             );
+        }
+    }
+
+    #[test]
+    fn loopback_address_for_public_listener_is_corrected_or_reported() {
+        let addresses = ["127.0.0.1:1", "192.0.2.1:2"].map(|address| address.parse().unwrap());
+        assert_eq!(KafkaSettings::advertised_listener(&addresses), Some(addresses[1]));
+        for (listen, advertise, is_reported) in [
+            (&["127.0.0.1:1", "192.0.2.1:2"][..], "", false),
+            (&["127.0.0.1:1", "0.0.0.0:2"], "", true),
+            (&["192.0.2.1:1"], "localhost:1", true),
+            (&["0.0.0.0:1"], "localhost:1", false),
+        ] {
+            let settings = KafkaSettings {
+                listen: listen.iter().map(ToString::to_string).collect(),
+                advertise: advertise.into(),
+                ..KafkaSettings::default()
+            };
+            assert_eq!(settings.warning("").is_some(), is_reported, "{listen:?} {advertise}");
         }
     }
 }

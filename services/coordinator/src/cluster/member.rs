@@ -133,10 +133,12 @@ async fn open_local(
     on_wait: impl FnMut(&str),
 ) -> Result<LocalMember, StartError> {
     let Settings { base, cluster, .. } = &*context.config;
-    let (peer_url, url) = (context.default_peer_url(), context.client_url());
+    let peer_url = context.default_peer_url();
+    let url = context.member_client_url(cluster.members.own_peer_url(&context.node));
     let startup =
         Startup::new(&base.data_dir, GROUP, &cluster.members, &context.node, &peer_url, &url)
             .map_err(StartError::from_error)?
+            .replacing_wildcard(&context.advertised_peer_address())
             .trusting(Arc::clone(&context.peer_trust))
             .preparing_snapshot(bootstrap::renew_restored);
     let host = Host {

@@ -5,6 +5,8 @@
 
 use std::net::SocketAddr;
 
+use chassis::config::is_local_only_url;
+
 use super::etcd::{FlagError, Settings};
 use super::etcd_tls::{CLIENT, PEER, TlsFlags};
 use super::etcd_values::{self as values, ListenUrl};
@@ -124,11 +126,12 @@ impl Settings<'_> {
         }
     }
 
-    /// Advertises the first URL that has the scheme of the main listener.
+    /// Advertises the first URL that has the scheme of the main listener, and prefers one that other
+    /// machines can use.
     fn advertise(&mut self) -> Result<(), FlagError> {
         let Some(mut urls) = self.read(ADVERTISE_CLIENTS, values::urls)? else { return Ok(()) };
         let has_tls = self.has(CLIENT.certificate);
-        urls.sort_by_key(|url| values::is_tls(url) != has_tls);
+        urls.sort_by_key(|url| (values::is_tls(url) != has_tls, is_local_only_url(url)));
         self.check_scheme(ADVERTISE_CLIENTS, values::is_tls(&urls[0]), &CLIENT)?;
         self.set("advertise", values::authority(&urls[0]));
         for url in &urls[1..] {

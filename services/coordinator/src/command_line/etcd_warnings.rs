@@ -84,6 +84,7 @@ mod tests {
             ("--log-format xml", "HOME", "--log-format=xml"),
             ("--auto-compaction-mode revision", "HOME", "--auto-compaction-mode"),
             ("--advertise-client-urls http://a:1,http://b:1", "HOME", "http://b:1"),
+            ("--advertise-client-urls http://localhost:1,http://b:1", "HOME", "only http://b:1"),
             ("--initial-cluster default=http://a:1,default=http://b:1", "HOME", "http://b:1"),
             ("--name a --config c.toml", "HOME", "pass --data-dir"),
             ("--insecure", "ETCD_LISTEN_CLIENT_URL", "ETCD_LISTEN_CLIENT_URL"),

@@ -106,7 +106,9 @@ impl Servers {
         let describe = |node: NodeId| {
             let MemberInfo { name, peer_url, mut client_urls, .. } =
                 MemberInfo::decode(membership.info.get(&node)?)?;
-            let (host, port) = host_and_port(&peer_url)?;
+            let (_, port) = host_and_port(&peer_url)?;
+            // The membership can have a wildcard as the host of a peer URL.
+            let host = first_host(&[std::slice::from_ref(&peer_url), &client_urls].concat());
             client_urls.push(peer_url);
             let now = (node == own || self.groups.is_connected(node), self.clock.unix_ms());
             let known = reachability.entry(node).or_insert(now);

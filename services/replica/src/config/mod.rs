@@ -370,6 +370,12 @@ impl ServiceSettings for Settings {
         vec![Listener::raw(RedisSettings::LISTENER, self.redis.listen.clone())]
     }
 
+    fn warnings(&self) -> Vec<String> {
+        let members = self.replication.members.iter();
+        let urls: Vec<_> = members.map(|member| member.url.as_str()).collect();
+        chassis::config::peer_url_warnings("replication.members", &urls)
+    }
+
     fn browser_rules(&self) -> chassis::browser::Rules {
         let mut rules = chassis::browser::Rules::default();
         rules.unsafe_reads = &["/v1/snapshot", "/v1/replication/verify"];
