@@ -423,6 +423,11 @@ fn finish_attempt(
 ) -> AttemptResult {
     let status = response.status();
     exchange.span.set("http.response.status_code", status.as_u16());
+    let served_by = call.plan.reports_endpoint.then(|| ServedBy {
+        service: call.upstream.name().to_owned(),
+        endpoint: pick.endpoint.key.address.authority.clone(),
+        retries: number,
+    });
     if status == StatusCode::SWITCHING_PROTOCOLS {
         let endpoint = pick.endpoint.key.address.authority.clone();
         let switched = upgrade::switch(call, response, exchange);
@@ -432,7 +437,11 @@ fn finish_attempt(
             None => Report::Failed { retry_after: None },
         };
         pick.report_once(report, &call.tried);
-        return switched.ok_or(AttemptError::UnexpectedUpgrade { endpoint });
+        let mut response = switched.ok_or(AttemptError::UnexpectedUpgrade { endpoint })?;
+        if let Some(served_by) = served_by {
+            response.extensions_mut().insert(served_by);
+        }
+        return Ok(response);
     }
     exchange.record_grpc_status(response.headers());
     let (mut head, body) = response.into_parts();
@@ -452,12 +461,8 @@ fn finish_attempt(
     }
     // Only Quartet's event streams are known to be resumable. Others get the drain period.
     let draining = (is_sse && call.plan.is_service).then(|| call.plan.drain.started().clone());
-    if call.plan.reports_endpoint {
-        head.extensions.insert(ServedBy {
-            service: call.upstream.name().to_owned(),
-            endpoint: exchange.endpoint.key.address.authority.clone(),
-            retries: number,
-        });
+    if let Some(served_by) = served_by {
+        head.extensions.insert(served_by);
     }
     let response_body = ResponseBody::new(call, body, peeked, exchange);
     Ok(Response::from_parts(head, response_body.into_body(draining)))

@@ -2,6 +2,7 @@
 
 use testkit::eventually;
 
+use crate::support::proxy::Proxy;
 use crate::support::raw::{RawClient, get, status};
 use crate::support::{Backend, Reply, gateway, gateway_with, upstream};
 
@@ -126,4 +127,36 @@ async fn u1_upgrade_with_zero_content_length_is_accepted() {
     assert_eq!(status(&raw.read_head().await), 101);
     raw.send("echo.").await;
     assert_eq!(raw.read_until(".").await, "echo.");
+}
+
+#[tokio::test]
+async fn upgrade_sets_and_honors_session_cookie() {
+    let mut backends = Vec::new();
+    for _ in 0..3 {
+        backends.push(Backend::start(|_| Reply::ThenEcho(switch("websocket"))).await);
+    }
+    let urls: Vec<_> = backends.iter().map(|backend| &backend.url).collect();
+    let proxy = Proxy::start(&format!(
+        "[routes.app]\nmatch.path_prefix = '/'\nendpoints = {urls:?}\n\
+         policy.balance = 'round_robin'\nsticky.cookie = 'node'"
+    ))
+    .await;
+    let upgrade = async |cookie: &str| {
+        let mut raw = RawClient::connect(&proxy.gateway.url).await;
+        raw.send(format!(
+            "GET /ws HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+             cookie: {cookie}\r\n\r\n"
+        ))
+        .await;
+        let head = raw.read_head().await;
+        assert_eq!(status(&head), 101);
+        let cookie = head.lines().find_map(|line| line.strip_prefix("set-cookie: "))?;
+        cookie.split(';').next().map(str::to_owned)
+    };
+    let cookie = upgrade("a=b").await.expect("the 101 response sets the cookie");
+    for _ in 0..5 {
+        assert_eq!(upgrade(&cookie).await, None);
+    }
+    let served = backends.iter().find(|backend| backend.received().len() == 6).unwrap();
+    assert_eq!(proxy.logged("/ws").await["endpoint"], served.address.to_string());
 }
