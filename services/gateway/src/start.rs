@@ -149,7 +149,7 @@ fn serve(state: State, dashboard: Dashboard, context: &Context<Settings>) -> Ser
 }
 
 /// Starts the tasks that keep the upstreams current. When this returns, the configured endpoints
-/// are in place and have been probed for their cluster.
+/// are in place and have been probed for their cluster and their health.
 async fn maintain_upstreams(
     gateway: &Gateway,
     mut sources: Sources,
@@ -160,6 +160,7 @@ async fn maintain_upstreams(
     sources.apply(gateway);
     prober.probe_all(gateway).await;
     sources.apply(gateway);
+    health_check::run_first_round(gateway.upstreams()).await;
     tasks.spawn(stop.clone().run_until_cancelled_owned(prober.run(gateway.clone())));
     tasks.spawn(discovery::run(gateway.clone(), sources, stop.clone()));
     let (gateway, stop) = (gateway.clone(), stop.clone());

@@ -46,6 +46,7 @@ pub struct Endpoint<K, V, C = SystemClock> {
     pub(super) breaker: BreakerHandle<C>,
     pub(super) outlier_stats: OutlierStats,
     pub(super) unhealthy: AtomicBool,
+    pub(super) warming: AtomicBool,
 }
 
 impl<K, V, C: Clock> Endpoint<K, V, C> {
@@ -71,6 +72,18 @@ impl<K, V, C: Clock> Endpoint<K, V, C> {
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         !self.unhealthy.load(Acquire)
+    }
+
+    /// Marks an endpoint that has yet to pass its first health check. A warming endpoint receives no
+    /// calls while another one is healthy, and does not count towards the panic threshold.
+    pub fn set_warming(&self, is_warming: bool) {
+        self.warming.store(is_warming, Release);
+    }
+
+    /// Returns the value of [`Self::set_warming`], initially false.
+    #[must_use]
+    pub fn is_warming(&self) -> bool {
+        self.warming.load(Acquire)
     }
 
     /// Returns the number of calls in flight.

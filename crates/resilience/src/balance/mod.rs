@@ -12,7 +12,8 @@
 //!
 //! If fewer than half of the endpoints are healthy, health checks and outlier detection are ignored
 //! (Envoy's panic mode): the checks may be wrong, and the remaining endpoints would collapse under
-//! the full load.
+//! the full load. Endpoints that have yet to pass their first check are left out of that count, so
+//! that adding many at a time does not send calls to them.
 
 mod affinity;
 mod endpoint;

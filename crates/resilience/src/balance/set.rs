@@ -89,6 +89,15 @@ struct Entry<K, V, C> {
     seed: u64,
 }
 
+impl<K, V, C> PartialEq for Entry<K, V, C> {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.endpoint, &other.endpoint)
+            && self.weight == other.weight
+            && self.is_near == other.is_near
+            && self.seed == other.seed
+    }
+}
+
 impl<K, V, C> Endpoints<K, V, C> {
     fn new(all: Vec<Entry<K, V, C>>) -> Self {
         let weights: Vec<_> = all.iter().map(|entry| entry.weight).collect();
@@ -129,7 +138,17 @@ impl<K: Ord + Clone, V, C: Clock> EndpointSet<K, V, C> {
     pub fn replace<M: Into<Member<K>>>(
         &self,
         members: impl IntoIterator<Item = M>,
+        value: impl FnMut(&K) -> V,
+    ) {
+        self.replace_with(members, value, |_| ());
+    }
+
+    /// Like [`EndpointSet::replace`], and passes each new endpoint to `prepare` before it can be picked.
+    pub fn replace_with<M: Into<Member<K>>>(
+        &self,
+        members: impl IntoIterator<Item = M>,
         mut value: impl FnMut(&K) -> V,
+        mut prepare: impl FnMut(&Endpoint<K, V, C>),
     ) {
         let current = self.endpoints.load();
         let existing: BTreeMap<&K, _> = current.iter().map(|old| (&old.key, old)).collect();
@@ -138,18 +157,30 @@ impl<K: Ord + Clone, V, C: Clock> EndpointSet<K, V, C> {
             let Member { key, weight, is_near, seed } = member.into();
             let endpoint = match existing.get(&key) {
                 Some(endpoint) => Arc::clone(endpoint),
-                None => Arc::new(self.endpoint(key.clone(), value(&key))),
+                None => {
+                    let endpoint = self.endpoint(key.clone(), value(&key));
+                    prepare(&endpoint);
+                    Arc::new(endpoint)
+                }
             };
             next.insert(key, Entry { endpoint, weight: weight.max(1), is_near, seed });
         }
-        self.endpoints.store(Arc::new(Endpoints::new(next.into_values().collect())));
+        // A new snapshot restarts the round robin, so frequent updates would favor its first endpoints.
+        if !next.values().eq(&current.all) {
+            self.endpoints.store(Arc::new(Endpoints::new(next.into_values().collect())));
+        }
     }
 
     fn endpoint(&self, key: K, value: V) -> Endpoint<K, V, C> {
-        let load = Arc::new(Load::new(self.config.load, self.clock.now()));
-        let breaker = BreakerHandle::with(self.config.breaker, self.clock.clone(), self.random);
-        let outlier_stats = OutlierStats::default();
-        Endpoint { key, value, load, breaker, outlier_stats, unhealthy: false.into() }
+        Endpoint {
+            key,
+            value,
+            load: Arc::new(Load::new(self.config.load, self.clock.now())),
+            breaker: BreakerHandle::with(self.config.breaker, self.clock.clone(), self.random),
+            outlier_stats: OutlierStats::default(),
+            unhealthy: false.into(),
+            warming: false.into(),
+        }
     }
 
     /// Returns the current endpoints.
@@ -239,6 +270,8 @@ struct Picker<'a, K, V, C> {
     /// Cache of [`Self::is_panic_mode`]. It is filled only if a candidate is ejected, which is
     /// rare.
     panic_mode: OnceCell<bool>,
+    /// Cache of [`Self::has_healthy`].
+    has_healthy: OnceCell<bool>,
 }
 
 impl<'a, K: Ord + Clone, V, C: Clock> Picker<'a, K, V, C> {
@@ -247,7 +280,14 @@ impl<'a, K: Ord + Clone, V, C: Clock> Picker<'a, K, V, C> {
         endpoints: &'a Endpoints<K, V, C>,
         tried: &'a TriedEndpoints,
     ) -> Self {
-        Self { set, endpoints, tried, now: set.clock.now(), panic_mode: OnceCell::new() }
+        Self {
+            set,
+            endpoints,
+            tried,
+            now: set.clock.now(),
+            panic_mode: OnceCell::new(),
+            has_healthy: OnceCell::new(),
+        }
     }
 
     /// Chooses from the best non-empty tier: local, then not ejected, then untried, then any
@@ -259,10 +299,15 @@ impl<'a, K: Ord + Clone, V, C: Clock> Picker<'a, K, V, C> {
         let all = &self.endpoints.all;
         let admits = |index: usize| all[index].endpoint.breaker.would_admit_at(self.now);
         let is_untried = |index: usize| !self.tried.contains(&all[index].endpoint) && admits(index);
-        let is_usable = |index: usize| {
-            (!self.is_ejected(&all[index]) || self.is_panic_mode()) && is_untried(index)
-        };
-        if let Some(index) = sticky.and_then(|sticky| self.choose_sticky(sticky, &is_usable)) {
+        let is_usable = |index: usize| self.is_in_rotation(&all[index]) && is_untried(index);
+        // A client that names a warming endpoint was served by it before, so only a failure moves it.
+        let is_usable_by_name =
+            |index: usize| is_usable(index) || (!self.is_ejected(&all[index]) && is_untried(index));
+        let kept = sticky.and_then(|sticky| match sticky {
+            Sticky::Endpoint(_) => self.choose_sticky(sticky, &is_usable_by_name),
+            Sticky::Key(_) => self.choose_sticky(sticky, &is_usable),
+        });
+        if let Some(index) = kept {
             return Some(index);
         }
         let is_near = |index: usize| all[index].is_near && is_usable(index);
@@ -330,7 +375,7 @@ impl<'a, K: Ord + Clone, V, C: Clock> Picker<'a, K, V, C> {
     /// Returns true if this call stays in the local zone, as all do while enough local endpoints
     /// are healthy.
     fn stays_local(&self, random: u64) -> bool {
-        let local = || self.endpoints.all.iter().filter(|entry| entry.is_near);
+        let local = || self.warmed().filter(|entry| entry.is_near);
         let healthy = local().filter(|entry| self.is_healthy(entry)).count() as u64;
         let total = local().count() as u64;
         let required = (total * LOCAL_HEALTHY_PERMILLE) as f64 / 1000.0;
@@ -338,11 +383,28 @@ impl<'a, K: Ord + Clone, V, C: Clock> Picker<'a, K, V, C> {
         healthy as f64 >= required || crate::unit(affinity::mix(random)) < healthy as f64 / required
     }
 
+    /// Returns true if health checks and outlier detection allow calls to the endpoint.
+    fn is_in_rotation(&self, entry: &Entry<K, V, C>) -> bool {
+        if entry.endpoint.is_warming() {
+            return !self.has_healthy();
+        }
+        !self.is_ejected(entry) || self.is_panic_mode()
+    }
+
+    /// Iterates over the endpoints that are not warming.
+    fn warmed(&self) -> impl Iterator<Item = &Entry<K, V, C>> {
+        self.endpoints.all.iter().filter(|entry| !entry.endpoint.is_warming())
+    }
+
+    fn has_healthy(&self) -> bool {
+        *self.has_healthy.get_or_init(|| self.warmed().any(|entry| self.is_healthy(entry)))
+    }
+
     /// Returns true if fewer than half of the endpoints are healthy, so that ejections are ignored.
     fn is_panic_mode(&self) -> bool {
         *self.panic_mode.get_or_init(|| {
-            let all = &self.endpoints.all;
-            all.iter().filter(|entry| self.is_healthy(entry)).count() * 2 < all.len()
+            let healthy = self.warmed().filter(|entry| self.is_healthy(entry)).count();
+            healthy * 2 < self.warmed().count()
         })
     }
 
@@ -453,5 +515,38 @@ mod tests {
         let picks: Vec<_> = (0..2).map(|_| set.pick(&tried).unwrap().endpoint.key).collect();
         assert_ne!(picks[0], picks[1]);
         assert!(set.pick(&tried).is_ok());
+    }
+
+    fn picked_keys(set: &EndpointSet<u32, ()>, sticky: Option<Sticky>, count: usize) -> Vec<u32> {
+        let pick = |_| set.pick_sticky(sticky, Strategy::RoundRobin, &Tried::default()).unwrap();
+        (0..count).map(pick).map(|picked| picked.endpoint.key).collect()
+    }
+
+    #[test]
+    fn warming_majority_gets_calls_only_without_healthy_endpoint() {
+        let set = set(Config::default(), vec![0.into()]);
+        set.replace_with(0..4_u32, |_| (), |added| added.set_warming(true));
+        assert_eq!(picked_keys(&set, None, 8), [0; 8]);
+        let cookie = Some(Sticky::Endpoint(Member::from(2_u32).seed));
+        assert_eq!(picked_keys(&set, cookie, 2), [2, 2]);
+
+        let endpoints = set.snapshot();
+        endpoints.iter().skip(1).for_each(|added| added.set_healthy(false));
+        assert_eq!(picked_keys(&set, None, 8), [0; 8]);
+        assert_eq!(picked_keys(&set, cookie, 2), [0, 0]);
+
+        endpoints.iter().for_each(|endpoint| endpoint.set_healthy(false));
+        let mut keys = picked_keys(&set, None, 4);
+        keys.sort_unstable();
+        assert_eq!(keys, [0, 1, 2, 3]);
+    }
+
+    #[test]
+    fn update_without_change_keeps_position_of_round_robin() {
+        let set = set(Config::default(), Vec::new());
+        for expected in [0, 1, 2, 0] {
+            set.replace(0..3_u32, |_| ());
+            assert_eq!(picked_keys(&set, None, 1), [expected]);
+        }
     }
 }

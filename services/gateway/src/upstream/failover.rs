@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use resilience::balance::{PickError, Strategy, Tried};
 use resilience::breaker::State;
 
+use super::health_state::is_serving;
 use super::{Endpoint, EndpointKey, EndpointMetadata, Pick, Selection, Upstream, UpstreamSettings};
 
 /// The desired endpoints of a service in another datacenter.
@@ -111,7 +112,7 @@ impl Upstream {
     /// Returns true if the registry's check, the gateway's check and outlier detection all pass.
     fn passes_checks(&self, endpoint: &Endpoint) -> bool {
         !endpoint.key.is_failing
-            && endpoint.is_healthy()
+            && is_serving(endpoint)
             && self.endpoints.ejected_for(endpoint).is_none()
     }
 }

@@ -3,7 +3,8 @@
 //! A circuit breaker learns only from failed requests. A check detects a failure earlier, and also
 //! detects a node that responds but is starting or draining. Unhealthy endpoints get no traffic
 //! while at least half of the endpoints are healthy. Below that panic threshold, the check may be
-//! wrong, so all are used.
+//! wrong, so all are used. An endpoint that has never passed its check is used only if no other is
+//! healthy.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,23 +12,26 @@ use std::time::{Duration, Instant};
 use api::gateway::latest::RouteSpec;
 use bytes::Bytes;
 use chassis::grpc;
+use futures_util::future::join_all;
 use http::header::{CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::response::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request};
 use prost::Message as _;
 use resilience::{Clock, SystemClock};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::address::Address;
 use super::fetch::fetch;
+use super::health_state::{self, Transition};
 use super::pool::Pool;
 use super::{Endpoint, Upstreams};
 use crate::message::rewrite::HeaderMutations;
 
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Consecutive failed checks that mark an endpoint unhealthy. One passing check restores it.
-const UNHEALTHY_THRESHOLD: u32 = 2;
+/// Maximum time for which startup waits for the first checks.
+const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bounds of the pause between two searches for checks that are due.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -128,32 +132,57 @@ impl HealthCheck {
     }
 }
 
+/// Checks every endpoint once, so that the first requests avoid those that fail. A slow check continues
+/// in the background.
+pub(crate) async fn run_first_round(upstreams: &Upstreams) {
+    let round = start_due_checks(upstreams, SystemClock.now());
+    let _ = tokio::time::timeout(FIRST_ROUND_TIMEOUT, join_all(round.checks)).await;
+}
+
 /// Checks every endpoint that has a health check, until `stop` is cancelled.
 pub(crate) async fn run(upstreams: &Upstreams, stop: CancellationToken) {
     while !stop.is_cancelled() {
-        let pause = start_due_checks(upstreams, SystemClock.now()).max(MIN_PAUSE);
-        stop.run_until_cancelled(tokio::time::sleep(pause)).await;
+        let pause = start_due_checks(upstreams, SystemClock.now()).pause;
+        let wait = async {
+            tokio::time::sleep(MIN_PAUSE).await;
+            let changed = upstreams.checks_changed.notified();
+            let _ = tokio::time::timeout(pause.saturating_sub(MIN_PAUSE), changed).await;
+        };
+        stop.run_until_cancelled(wait).await;
     }
 }
 
-/// Spawns one task per check, so that a hanging endpoint delays no other. Returns the time until the
-/// next check is due.
-fn start_due_checks(upstreams: &Upstreams, now: Instant) -> Duration {
-    let (tasks, mut pause) = (upstreams.tasks(), MAX_PAUSE);
+/// The checks that were started together.
+struct Round {
+    checks: Vec<JoinHandle<Option<()>>>,
+    /// The time until the next check is due.
+    pause: Duration,
+}
+
+/// Spawns one task per check, so that a hanging endpoint delays no other.
+fn start_due_checks(upstreams: &Upstreams, now: Instant) -> Round {
+    let tasks = upstreams.tasks();
+    let mut round = Round { checks: Vec::new(), pause: MAX_PAUSE };
     for upstream in upstreams.all_with_remote() {
         for (endpoint, settings) in upstream.health_checked_endpoints() {
-            if let Some(wait) = endpoint.value.start_check(now, settings.interval) {
-                pause = pause.min(wait);
+            if let Some(wait) = health_state::start_check(&endpoint, now, settings.interval) {
+                round.pause = round.pause.min(wait);
                 continue;
             }
-            pause = pause.min(settings.interval);
-            let stop = tasks.stop.clone();
-            tasks.tracker.spawn(async move {
-                stop.run_until_cancelled(Box::pin(check(&endpoint, &settings))).await;
+            round.pause = round.pause.min(settings.interval);
+            let checks_changed = Arc::clone(&upstreams.checks_changed);
+            let checking = Box::pin(async move {
+                check(&endpoint, &settings).await;
+                if !endpoint.is_healthy() {
+                    checks_changed.notify_one();
+                }
             });
+            round
+                .checks
+                .push(tasks.tracker.spawn(tasks.stop.clone().run_until_cancelled_owned(checking)));
         }
     }
-    pause
+    round
 }
 
 async fn check(endpoint: &Arc<Endpoint>, settings: &HealthCheck) {
@@ -164,22 +193,18 @@ async fn check(endpoint: &Arc<Endpoint>, settings: &HealthCheck) {
         let method = if grpc_service.is_some() { "" } else { "GET " };
         Err(format!("health check {method}{path} timed out after {timeout:?}"))
     });
-    let was_healthy = endpoint.is_healthy();
-    match outcome {
-        Ok(()) => endpoint.value.reset_failed_checks(),
-        Err(reason) if endpoint.value.count_failed_check() >= UNHEALTHY_THRESHOLD => {
-            if was_healthy {
-                tracing::warn!(endpoint = %endpoint.key.address.authority, reason, "endpoint failed its health check");
-            }
-            endpoint.value.set_last_failure(reason);
-            return endpoint.set_healthy(false);
+    let result = outcome.as_ref().copied().map_err(String::as_str);
+    let authority = &endpoint.key.address.authority;
+    match health_state::record(endpoint, settings, result, SystemClock.now()) {
+        Transition::Ejected => {
+            let reason = result.err();
+            tracing::warn!(endpoint = %authority, reason, "endpoint failed its health check");
         }
-        Err(_) => return,
+        Transition::Restored => {
+            tracing::info!(endpoint = %authority, "endpoint passed its health check again");
+        }
+        Transition::None => (),
     }
-    if !was_healthy {
-        tracing::info!(endpoint = %endpoint.key.address.authority, "endpoint passed its health check again");
-    }
-    endpoint.set_healthy(true);
 }
 
 /// Builds a `GET` that is marked as background work, which no Quartet service traces.

@@ -9,13 +9,14 @@ pub(crate) mod address;
 pub(crate) mod failover;
 pub(crate) mod fetch;
 pub(crate) mod health_check;
+mod health_state;
 pub(crate) mod pool;
 pub(crate) mod static_endpoints;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api::gateway::latest::UpstreamTls;
 use api::gateway::{
@@ -32,9 +33,11 @@ use resilience::hedge::{self, HedgeHandle};
 use resilience::limit::{CountedPermit, PermitCounter};
 use resilience::{Clock, SystemClock};
 use telemetry::client::Peer;
+use tokio::sync::Notify;
 
 use self::address::{Address, host_and_port};
 use self::health_check::HealthCheck;
+use self::health_state::{HealthState, is_serving};
 use self::pool::dial::Dialer;
 use self::pool::trust::Trust;
 use self::pool::{Pool, PoolConfig, Tasks};
@@ -92,9 +95,7 @@ pub(crate) struct EndpointData {
     requests: AtomicU64,
     failures: AtomicU64,
     last_failure: Mutex<Option<String>>,
-    /// Number of consecutive failed health checks.
-    failed_checks: AtomicU32,
-    last_check: Mutex<Option<Instant>>,
+    health: HealthState,
     pub truncations: Truncations,
 }
 
@@ -106,12 +107,11 @@ impl EndpointData {
             peer: Peer::new(host, port),
             datacenter: upstream.datacenter.clone(),
             truncations: settings.metrics.truncations(&upstream.name, &upstream.calls),
-            last_check: Mutex::new(None),
             in_flight: Arc::default(),
             requests: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             last_failure: Mutex::new(None),
-            failed_checks: AtomicU32::new(0),
+            health: HealthState::new(&upstream.name),
         }
     }
 
@@ -126,25 +126,6 @@ impl EndpointData {
     pub(crate) fn record_failure(&self, reason: String) {
         self.failures.fetch_add(1, Relaxed);
         self.set_last_failure(reason);
-    }
-
-    /// Records the start of a health check, or returns the time until one is due.
-    fn start_check(&self, now: Instant, interval: Duration) -> Option<Duration> {
-        let mut last = self.last_check.lock().unwrap_or_else(PoisonError::into_inner);
-        let wait = last.map(|last| (last + interval).saturating_duration_since(now));
-        wait.filter(|wait| !wait.is_zero()).or_else(|| {
-            *last = Some(now);
-            None
-        })
-    }
-
-    pub(crate) fn reset_failed_checks(&self) {
-        self.failed_checks.store(0, Relaxed);
-    }
-
-    /// Counts a failed health check and returns the number of consecutive failures.
-    pub(crate) fn count_failed_check(&self) -> u32 {
-        self.failed_checks.fetch_add(1, Relaxed).saturating_add(1)
     }
 
     pub(crate) fn set_last_failure(&self, reason: String) {
@@ -319,17 +300,17 @@ impl Upstream {
 
     /// Returns the endpoints that have a health check, with its settings.
     pub(crate) fn health_checked_endpoints(&self) -> Vec<(Arc<Endpoint>, Arc<HealthCheck>)> {
-        let (metadata_by_key, endpoints) = (self.metadata_by_key.load(), self.endpoints.snapshot());
         let with_check = |endpoint: &Arc<Endpoint>| {
-            let check = metadata_by_key.get(&endpoint.key)?.health_check.clone()?;
-            Some((Arc::clone(endpoint), check))
+            Some((Arc::clone(endpoint), health_state::check_of(endpoint)?))
         };
-        endpoints.iter().filter_map(with_check).collect()
+        self.endpoints.snapshot().iter().filter_map(with_check).collect()
     }
 
+    /// `previous` is this upstream, or the one that it replaces.
     fn replace(
         &self,
         endpoints: &BTreeMap<EndpointKey, EndpointMetadata>,
+        previous: &Self,
         settings: &UpstreamSettings,
     ) {
         self.metadata_by_key.store(Arc::new(endpoints.clone()));
@@ -340,12 +321,26 @@ impl Upstream {
         };
         let weights = || endpoints.values().map(|metadata| metadata.weight);
         self.is_weighted.store(weights().min() != weights().max(), Relaxed);
-        self.endpoints.replace(endpoints.iter().map(member), data);
-        // An endpoint whose check was removed could otherwise never recover.
-        for endpoint in self.endpoints.snapshot().iter() {
-            if endpoints.get(&endpoint.key).is_some_and(|it| it.health_check.is_none()) {
-                endpoint.set_healthy(true);
+        let check_of = |key: &EndpointKey| endpoints.get(key)?.health_check.as_ref();
+        let before = previous.endpoints.snapshot();
+        let was_serving: BTreeMap<&str, bool> = before
+            .iter()
+            .map(|old| (old.key.address.authority.as_str(), is_serving(old)))
+            .collect();
+        let was_serving =
+            |key: &EndpointKey| was_serving.get(key.address.authority.as_str()).copied();
+        let has_serving = endpoints.keys().any(|key| was_serving(key) == Some(true));
+        // A new address waits for its first check while another one serves. An address that only has
+        // new settings or a new registration stays in or out of use, so that it keeps its sessions.
+        let prepare = |new: &Endpoint| {
+            let waits = was_serving(&new.key).map_or(has_serving, |was_serving| !was_serving);
+            if waits && check_of(&new.key).is_some() {
+                health_state::start_warming(new);
             }
+        };
+        self.endpoints.replace_with(endpoints.iter().map(member), data, prepare);
+        for endpoint in self.endpoints.snapshot().iter() {
+            health_state::set_check(endpoint, check_of(&endpoint.key));
         }
     }
 
@@ -434,6 +429,8 @@ fn view(
 pub(crate) struct Upstreams {
     settings: UpstreamSettings,
     by_name: ArcSwap<BTreeMap<String, Arc<Upstream>>>,
+    /// Notified when a health check may be due earlier than the checker expects.
+    checks_changed: Arc<Notify>,
 }
 
 /// The desired state of an upstream.
@@ -451,7 +448,7 @@ pub(crate) type UpstreamSpecs = BTreeMap<String, UpstreamSpec>;
 
 impl Upstreams {
     pub(crate) fn new(settings: UpstreamSettings) -> Self {
-        Self { settings, by_name: ArcSwap::default() }
+        Self { settings, by_name: ArcSwap::default(), checks_changed: Arc::default() }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Upstream>> {
@@ -508,9 +505,9 @@ impl Upstreams {
                 }
             };
             for (upstream, spec) in upstream.remote.iter().zip(remote) {
-                upstream.replace(&spec.endpoints, &self.settings);
+                upstream.replace(&spec.endpoints, upstream, &self.settings);
             }
-            upstream.replace(endpoints, &self.settings);
+            upstream.replace(endpoints, existing.get(name).unwrap_or(&upstream), &self.settings);
             upstream.excluded.store(Arc::new(excluded.clone()));
             next.insert(name.clone(), upstream);
         }
@@ -518,6 +515,7 @@ impl Upstreams {
             deleted.calls.retire();
         }
         self.by_name.store(Arc::new(next));
+        self.checks_changed.notify_one();
     }
 
     /// Closes idle connections, and preconnects to healthy endpoints.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use api::gateway::EndpointHealth;
 use chassis::testing::Running;
 use gateway::Config;
 use testkit::{FakeEtcd, eventually, reserved_address};
@@ -90,17 +91,18 @@ async fn consul_instances_get_traffic_by_weight_and_none_in_maintenance_or_befor
         backends.push(backend);
     }
     let gateway = gateway(&etcd).await;
-    eventually("the instances are discovered", async || {
-        (get(&gateway, "/broker/x").await.0 == 200).then_some(())
+    eventually("both instances have passed their first checks", async || {
+        let endpoints = upstream(&gateway, "broker").await.endpoints;
+        let healthy =
+            endpoints.iter().filter(|endpoint| endpoint.health == EndpointHealth::Healthy);
+        (healthy.count() == 2).then_some(())
     })
     .await;
     let mut counts = BTreeMap::<String, u32>::new();
     for _ in 0..40 {
         *counts.entry(get(&gateway, "/broker/x").await.1).or_default() += 1;
     }
-    assert_eq!(counts.keys().collect::<Vec<_>>(), ["passing", "warning"]);
-    // A tenth, but the rotation restarts when the gateway applies the first health checks.
-    assert!((2..=8).contains(&counts["warning"]), "{counts:?}");
+    assert_eq!(counts, [("passing".to_owned(), 36), ("warning".to_owned(), 4)].into());
 }
 
 #[tokio::test]
@@ -147,7 +149,7 @@ async fn reregistered_instance_starts_with_closed_breaker() {
     let ejected = async || {
         let view = upstream(&gateway, "broker").await;
         let first = view.endpoints.first()?;
-        (first.health == api::gateway::EndpointHealth::Ejected).then_some(())
+        (first.health == EndpointHealth::Ejected).then_some(())
     };
     eventually("the breaker opens", async || {
         get(&gateway, "/broker/x").await;

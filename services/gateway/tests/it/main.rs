@@ -33,6 +33,7 @@ mod index;
 mod jwt;
 mod memory_budget;
 mod metrics;
+mod new_endpoints;
 mod outcomes;
 mod passthrough;
 mod patch;

@@ -60,6 +60,11 @@ impl Proxy {
         self.directory.path().join("routes.toml")
     }
 
+    /// Replaces the routes file, which the gateway loads within a second.
+    pub(crate) fn set_routes(&self, routes: &str) {
+        super::replace_file(&self.routes_file(), routes);
+    }
+
     pub(crate) fn log_file(&self) -> PathBuf {
         self.directory.path().join("access.log")
     }
