@@ -245,6 +245,12 @@ impl ServiceSettings for Settings {
         crate::browser::rules()
     }
 
+    fn warnings(&self) -> Vec<String> {
+        // `check_files` reports an invalid file.
+        let Ok((_, contents)) = self.open_routes_file() else { return Vec::new() };
+        contents.warnings().iter().map(|warning| format!("routes_file: {warning}")).collect()
+    }
+
     fn check_files(&self) -> Result<(), StartError> {
         trust("pool.ca_file", &self.pool.ca_file)?;
         access_log::check_writable(&self.access_log.file)?;

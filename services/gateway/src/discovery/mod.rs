@@ -30,6 +30,7 @@ use self::instances::{Routable, routable};
 use crate::config::Settings;
 use crate::gateway::Gateway;
 use crate::limits::shared_limits::{self, SharedLimits};
+use crate::routing::patterns;
 use crate::routing::registry::Documents;
 use crate::routing::routes_file::FileContents;
 use crate::routing::table::{RouteTable, SERVICES, route_upstream};
@@ -103,7 +104,7 @@ impl Sources {
     pub(crate) fn apply(&mut self, gateway: &Gateway) {
         let stored = self.routes.borrow_and_update().clone();
         let file = self.file.borrow_and_update().clone();
-        let routes = merge_routes(&file, &stored.entries);
+        let routes = patterns::correct(merge_routes(&file, &stored.entries));
         let services = self.services.as_mut().map(|watch| watch.borrow_and_update().clone());
         let configured = || self.configured.iter().chain(&file.upstreams);
         let route_endpoints: BTreeMap<String, StaticEndpoints> = routes

@@ -3,6 +3,7 @@
 
 mod application_settings;
 mod auth_settings;
+pub(crate) mod patterns;
 mod protection;
 pub(crate) mod registry;
 pub(crate) mod routes_file;

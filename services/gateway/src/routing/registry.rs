@@ -162,6 +162,11 @@ pub(crate) trait Document:
         self.check(features)
     }
 
+    /// Describes a mistake for which a new document is rejected, but a stored one is still used.
+    fn warning(&self) -> Option<String> {
+        None
+    }
+
     /// Converts the JSON of a document to its stored form.
     fn to_stored(json: Value) -> Value {
         json
@@ -449,6 +454,9 @@ fn decode_document<T: Document>(name: &str, text: &[u8], features: Features) -> 
     name.parse::<Name>().map_err(|error| error.to_string())?;
     let document = decode::<T>(T::from_stored(parse_json(text)?))?.into_known();
     document.check(features)?;
+    if let Some(reason) = document.warning() {
+        tracing::warn!(name, reason, "a stored definition is probably wrong");
+    }
     Ok(document)
 }
 

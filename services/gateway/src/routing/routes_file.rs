@@ -21,6 +21,7 @@ use telemetry::metrics::Gauge;
 use tokio::sync::watch;
 
 use crate::routing::application_settings::check_locally;
+use crate::routing::patterns;
 use crate::routing::registry::Features;
 use crate::routing::validation::{InvalidRoute, check, has_effect};
 use crate::upstream::address::InvalidEndpoint;
@@ -34,6 +35,16 @@ pub(crate) struct FileContents {
     pub routes: BTreeMap<String, RouteSpec>,
     /// Endpoints by service.
     pub upstreams: BTreeMap<String, StaticEndpoints>,
+}
+
+impl FileContents {
+    /// Describes each host or path pattern for which a new route would be rejected.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let warning = |(name, spec): (&String, &RouteSpec)| {
+            patterns::check(spec).err().map(|pattern| format!("routes.{name}: {pattern}"))
+        };
+        self.routes.iter().filter_map(warning).collect()
+    }
 }
 
 /// The TOML schema of the file.
@@ -98,6 +109,9 @@ impl RoutesFile {
             match changed {
                 Ok(contents) => {
                     tracing::info!(%path, routes = contents.routes.len(), "reloaded the routes file");
+                    for reason in contents.warnings() {
+                        tracing::warn!(%path, reason, "a route is probably wrong");
+                    }
                     publish.send_replace(Arc::new(contents));
                 }
                 Err(error) => {
@@ -158,6 +172,9 @@ pub(crate) fn load(text: &str, features: Features) -> Result<FileContents, FileE
     for (name, spec) in document.routes {
         if let Err(cause) = check(&spec, features).and_then(|()| check_locally(&spec, features)) {
             return Err(FileError::Route { name, cause });
+        }
+        if let Err(pattern) = patterns::check_protection(&spec) {
+            return Err(FileError::Route { name, cause: pattern.into() });
         }
         // Only a warning, because older gateways accepted such a route.
         if let Err(cause) = has_effect(&spec) {
@@ -241,5 +258,14 @@ mod tests {
         assert!(file.reload().await.is_none());
         std::fs::write(&path, GOOD).unwrap();
         assert_eq!(file.reload().await.unwrap().unwrap().routes.len(), 1);
+    }
+
+    #[test]
+    fn unusable_pattern_is_warning_unless_it_leaves_application_open() {
+        let open = "[routes.a]\nservice = 's'\nmatch.path_prefix = '/users/:id'\n";
+        let warnings = load(open).unwrap().warnings();
+        assert!(warnings[0].starts_with("routes.a: match.path_prefix: "), "{warnings:?}");
+        let error = load(&format!("{open}auth.allow = ['10.0.0.0/8']")).unwrap_err();
+        assert_eq!(error.to_string(), warnings[0]);
     }
 }

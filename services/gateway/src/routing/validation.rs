@@ -13,6 +13,7 @@ use http::{HeaderName, HeaderValue};
 use serde_json::Value;
 
 use crate::message::target::{TargetError, check_route_path, normalize_path};
+use crate::routing::patterns::{self, UnusablePattern};
 use crate::routing::registry::{Document, Features};
 use crate::routing::table::{RESERVED, exact_host, is_below};
 use crate::routing::{application_settings, stored};
@@ -45,6 +46,8 @@ pub(crate) enum InvalidRoute {
          ASCII characters other than `?`, `#` and `{{`"
     )]
     Path { field: &'static str },
+    #[error(transparent)]
+    Pattern(#[from] UnusablePattern),
     #[error("{field}: {cause}")]
     AmbiguousPath { field: &'static str, cause: TargetError },
     #[error(
@@ -116,7 +119,12 @@ impl Document for RouteSpec {
     fn check_new(&self, features: Features) -> Result<(), String> {
         let checked = check(self, features).and_then(|()| check_addresses(self));
         let checked = checked.and_then(|()| application_settings::check_locally(self, features));
-        checked.and_then(|()| has_effect(self)).map_err(|error| error.to_string())
+        checked.and_then(|()| has_effect(self)).map_err(|error| error.to_string())?;
+        patterns::check(self).map_err(|error| error.to_string())
+    }
+
+    fn warning(&self) -> Option<String> {
+        patterns::check(self).err().map(|pattern| pattern.to_string())
     }
 
     fn to_stored(json: Value) -> Value {
@@ -212,13 +220,11 @@ pub(crate) fn check(spec: &RouteSpec, features: Features) -> Result<(), InvalidR
     if spec.matches.host.is_none() && spec.matches.path_prefix.is_none() {
         return Err(InvalidRoute::MatchesAll);
     }
-    spec.matches.host.as_deref().map_or(Ok(()), check_host)?;
-    if let Some(prefix) = &spec.matches.path_prefix {
-        check_path_prefix(
-            prefix,
-            features.has_admin_listener || exact_host(&spec.matches).is_some(),
-        )?;
-    }
+    check_host_and_prefix(spec, features).map_err(|error| match patterns::check(spec) {
+        // This error has the more specific remedy.
+        Err(pattern) if !matches!(error, InvalidRoute::Reserved(_)) => pattern.into(),
+        _ => error,
+    })?;
     check_headers("match.headers", &spec.matches.headers)?;
     spec.health_path.as_deref().map_or(Ok(()), |text| check_path("health_path", text))?;
     spec.rewrite.as_ref().map_or(Ok(()), |rewrite| check_rewrite(rewrite, spec.strip_prefix))?;
@@ -232,6 +238,12 @@ pub(crate) fn check(spec: &RouteSpec, features: Features) -> Result<(), InvalidR
     }
     check_policy(&spec.policy)?;
     application_settings::check(spec)
+}
+
+fn check_host_and_prefix(spec: &RouteSpec, features: Features) -> Result<(), InvalidRoute> {
+    spec.matches.host.as_deref().map_or(Ok(()), check_host)?;
+    let Some(prefix) = &spec.matches.path_prefix else { return Ok(()) };
+    check_path_prefix(prefix, features.has_admin_listener || exact_host(&spec.matches).is_some())
 }
 
 fn check_breaker(breaker: &BreakerSpec) -> Result<(), InvalidRoute> {

@@ -37,6 +37,8 @@ mod new_endpoints;
 mod outcomes;
 mod passthrough;
 mod patch;
+mod patterns;
+mod proxy_protocol;
 mod retries;
 mod rolling_restart;
 mod route_auth;
