@@ -108,7 +108,13 @@ class Load:
         reader.close()
         return log
 
+    def suspend_and_check_java_producers(self) -> None:
+        self.java_producers.suspend(WAIT_SECONDS)
+        if errors := self.java_producers.errors(self.read_log(pipelining.TOPIC)):
+            raise AssertionError("\n".join(errors[:20]))
+
     def suspend_and_check(self) -> str:
+        self.suspend_and_check_java_producers()
         target = self.sent + 2 * PARTITIONS
         wait_until("the producer sends new records", lambda: self.sent >= target, WAIT_SECONDS)
         with self.sending:
@@ -123,8 +129,6 @@ class Load:
                 self.errors.append(f"partition {number} has lost, duplicated or reordered a record")
         if not stored == self.acknowledged == self.consumed:
             self.errors.append("the log differs from the acknowledgements, or from what the group has received")
-        self.java_producers.suspend(WAIT_SECONDS)
-        self.errors += self.java_producers.errors(self.read_log(pipelining.TOPIC))
         if self.errors:
             raise AssertionError("\n".join(self.errors[:20]))
         return f"{self.sent} Kafka records, and {len(self.java_producers.acknowledged)} of pipelining producers"
