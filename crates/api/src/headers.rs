@@ -22,12 +22,19 @@ pub const MIRRORED: &str = "x-mirrored";
 pub const FORWARDED_BY: &str = "x-quartet-forwarded-by";
 /// Marks the request of a health check. Peer listeners reject it, because clients choose its URL.
 pub const HEALTH_CHECK: &str = "x-quartet-health-check";
+/// Marks the response to `/livez` of a node that has no tokens file and is configured as `insecure`. A
+/// gateway on a public address may forward requests to such a node.
+pub const INSECURE: &str = "x-quartet-insecure";
 /// The W3C trace context of the caller.
 pub const TRACEPARENT: &str = "traceparent";
 /// Vendor state that travels with [`TRACEPARENT`].
 pub const TRACESTATE: &str = "tracestate";
 /// ID of the event after which an SSE stream resumes.
 pub const LAST_EVENT_ID: &str = "last-event-id";
+
+/// Gateway: the comma-separated top-level fields of a route that a `PUT` or `PATCH` replaces. The other
+/// fields keep their values.
+pub const REPLACE_FIELDS: &str = "x-replace-fields";
 
 /// Broker: ordering key of a message, which selects its partition.
 pub const KEY: &str = "x-key";

@@ -13,6 +13,7 @@
 //! - [`headers`]: header names and media types.
 //! - [`auth`]: roles and the token file.
 //! - [`address`]: validation of hosts, ports and URLs.
+//! - [`merge_patch`]: patches that replace some fields of a document.
 //! - [`unknown_fields`]: documents that keep the fields of newer versions.
 //! - `extensible`: the released and the latest form of responses that gained fields.
 //!
@@ -25,6 +26,7 @@ mod extensible;
 pub mod address;
 pub mod auth;
 pub mod headers;
+pub mod merge_patch;
 pub mod problem;
 pub mod unknown_fields;
 

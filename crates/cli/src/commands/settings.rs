@@ -151,6 +151,15 @@ pub(super) struct Resource<Spec, View, Saved> {
     pub(super) required: &'static [(&'static [&'static str], &'static str)],
 }
 
+/// The effect of creating a resource that another client has created since it was read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Creation {
+    /// All settings of the other client are replaced.
+    AllFields,
+    /// Only the top-level fields that the flags name are replaced. The gateway supports this for routes.
+    OwnFields,
+}
+
 impl<Spec: Serialize, View, Saved> Resource<Spec, View, Saved> {
     /// Changes the settings in `patch`, creating the resource if it does not exist. With a `spec`
     /// file, replaces all settings with those of the file plus the patch.
@@ -158,6 +167,16 @@ impl<Spec: Serialize, View, Saved> Resource<Spec, View, Saved> {
         &self,
         patch: &Patch,
         spec: Option<&Path>,
+    ) -> anyhow::Result<Response<Saved>> {
+        self.apply_with(patch, spec, Creation::AllFields).await
+    }
+
+    /// Like [`Self::apply`], with a choice of how to create the resource.
+    pub(super) async fn apply_with(
+        &self,
+        patch: &Patch,
+        spec: Option<&Path>,
+        creation: Creation,
     ) -> anyhow::Result<Response<Saved>> {
         let settings = match spec {
             Some(file) => patch.applied_to(input::json_file(file)?),
@@ -169,6 +188,12 @@ impl<Spec: Serialize, View, Saved> Resource<Spec, View, Saved> {
                     result => return Ok(result?),
                 };
                 match self.read().await? {
+                    None if creation == Creation::OwnFields => {
+                        let fields = patch.document.as_object().into_iter().flat_map(Map::keys);
+                        let fields: Vec<_> = fields.map(String::as_str).collect();
+                        let create = self.requests.put_json(&self.initial(patch)?);
+                        return Ok(http::send(create.replace_fields(&fields)).await?);
+                    }
                     None => self.initial(patch)?,
                     // The 404 was about something that the settings refer to, or another client
                     // has just created the resource. A PUT would discard its settings.

@@ -4,12 +4,17 @@ mod requests;
 
 use std::time::Duration;
 
+use api::gateway::latest::{self, RouteDefinition};
 use api::gateway::{
     MethodList, MethodSpec, RouteList, RouteSpec, RpcId, RpcRequest, RpcResponse, ServiceList,
     UpstreamList,
 };
+use api::merge_patch;
+use http::StatusCode;
+use resilience::retry::Repeat;
 use serde::Serialize;
 use serde_json::value::to_raw_value;
+use serde_json::{Value, json};
 
 use crate::Error;
 use crate::http::Client;
@@ -102,15 +107,58 @@ impl Gateway {
         self.requests().method(name).delete().send().await.map(drop)
     }
 
-    /// Creates or replaces a route.
+    /// Reads a route with all of its settings.
     ///
-    /// [`RouteSpec`] has only the fields of version 0.1.0, so replacing a route removes its other
-    /// settings, including `auth`. Use `PATCH /v1/routes/{name}` to keep them.
-    pub async fn put_route(&self, name: &str, spec: &RouteSpec) -> Result<(), Error> {
-        self.requests().route(name).put(spec).send().await.map(drop)
+    /// # Errors
+    ///
+    /// Returns `route-not-found` if the route does not exist.
+    pub async fn route_definition(&self, name: &str) -> Result<RouteDefinition, Error> {
+        Ok(self.requests().route_definition(name).get().fetch().await?.spec)
     }
 
-    /// Lists the routes.
+    /// Creates a route or replaces all of its settings, including `auth`.
+    pub async fn put_route_definition(
+        &self,
+        name: &str,
+        route: &RouteDefinition,
+    ) -> Result<(), Error> {
+        self.requests().route_definition(name).put(route).send().await.map(drop)
+    }
+
+    /// Lists the routes with all of their settings.
+    pub async fn route_definitions(&self) -> Result<latest::RouteList, Error> {
+        self.requests().route_definitions().fetch().await
+    }
+
+    /// Creates a route, or replaces the settings that [`RouteSpec`] has.
+    ///
+    /// The route keeps its other settings, such as `auth`, even if another client changes them at the
+    /// same time. [`Gateway::put_route_definition`] replaces them too.
+    pub async fn put_route(&self, name: &str, spec: &RouteSpec) -> Result<(), Error> {
+        let route = self.requests().route(name);
+        // A gateway of version 0.2.0 would remove the other settings on a `PUT`, but not on a `PATCH`.
+        if let Some(current) = self.route_with_newer_settings(name).await? {
+            let patch = merge_patch::replacing(&current, &json!(spec), &RouteSpec::FIELDS);
+            let request = route.patch(&patch).replace_fields(&RouteSpec::FIELDS);
+            match request.map(|call| call.repeat(Repeat::Safe)).send().await {
+                Err(error) if error.status == Some(StatusCode::NOT_FOUND) => (),
+                result => return result.map(drop),
+            }
+        }
+        route.put(spec).send().await.map(drop)
+    }
+
+    /// Returns the settings that [`RouteSpec`] has, if the route exists and also has others.
+    async fn route_with_newer_settings(&self, name: &str) -> Result<Option<Value>, Error> {
+        let route = match self.route_definition(name).await {
+            Err(error) if error.status == Some(StatusCode::NOT_FOUND) => return Ok(None),
+            result => result?,
+        };
+        let released = json!(route.to_released());
+        Ok((released != json!(route)).then_some(released))
+    }
+
+    /// Lists the routes with the settings of version 0.1.0.
     pub async fn routes(&self) -> Result<RouteList, Error> {
         self.requests().routes().fetch().await
     }

@@ -2,7 +2,7 @@
 
 use api::gateway::{
     self as wire, AvailabilityList, MethodList, MethodSpec, MethodView, RouteList, RouteSpec,
-    RouteView, RpcPending, RpcRequest, RpcResponse, ServiceList, UpstreamList,
+    RouteView, RpcPending, RpcRequest, RpcResponse, ServiceList, UpstreamList, latest,
 };
 
 use crate::request::{Request, RequestFactory, Resource, Response};
@@ -37,14 +37,30 @@ impl GatewayRequests {
         self.0.resource(wire::METHOD, &[name])
     }
 
-    /// Lists the routes.
+    /// Lists the routes with all of their settings.
+    pub fn route_definitions(&self) -> Request<latest::RouteList> {
+        self.0.get(wire::ROUTES, &[])
+    }
+
+    /// Reads, creates, changes or deletes a route with all of its settings.
+    pub fn route_definition(
+        &self,
+        name: &str,
+    ) -> Resource<latest::RouteDefinition, latest::RouteView> {
+        self.0.resource(wire::ROUTE, &[name])
+    }
+
+    /// Lists the routes with the settings of version 0.1.0.
     pub fn routes(&self) -> Request<RouteList> {
         self.0.get(wire::ROUTES, &[])
     }
 
-    /// Reads, creates, changes or deletes a route.
+    /// Reads, creates, changes or deletes a route with the settings of version 0.1.0.
+    ///
+    /// A `put` keeps the route's other settings, such as `auth`, if the gateway has version 0.3.0 or
+    /// later. [`super::Gateway::put_route`] keeps them with every version.
     pub fn route(&self, name: &str) -> Resource<RouteSpec, RouteView> {
-        self.0.resource(wire::ROUTE, &[name])
+        self.0.resource(wire::ROUTE, &[name]).with_spec_fields(&RouteSpec::FIELDS)
     }
 
     /// Lists all endpoints with their health, breaker state and latency.

@@ -64,6 +64,12 @@ impl<T> Request<T> {
         self.header(headers::IDEMPOTENCY_KEY, key)
     }
 
+    /// Makes a write of a route replace these top-level fields and keep the others, in one atomic
+    /// step. Gateways before version 0.3.0 ignore this option.
+    pub fn replace_fields(self, fields: &[&str]) -> Self {
+        self.header(headers::REPLACE_FIELDS, Some(fields.join(",")))
+    }
+
     /// Continues the trace of a W3C `traceparent`, such as the attribute of a received message.
     /// The context of the current span, if there is one, takes precedence.
     pub fn traceparent(self, traceparent: Option<&str>) -> Self {

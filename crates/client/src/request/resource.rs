@@ -14,6 +14,8 @@ pub struct Resource<Spec, View, Saved = View> {
     factory: RequestFactory,
     route: &'static str,
     names: Vec<String>,
+    /// The fields of `Spec`, if the object has others that a `put` must keep.
+    spec_fields: Option<&'static [&'static str]>,
     types: PhantomData<fn(Spec, View) -> Saved>,
 }
 
@@ -24,7 +26,7 @@ impl RequestFactory {
         names: &[&str],
     ) -> Resource<Spec, View, Saved> {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
-        Resource { factory: self.clone(), route, names, types: PhantomData }
+        Resource { factory: self.clone(), route, names, spec_fields: None, types: PhantomData }
     }
 }
 
@@ -34,13 +36,17 @@ impl<Spec: Serialize, View, Saved> Resource<Spec, View, Saved> {
         self.factory.get(self.route, &self.names())
     }
 
-    /// Creates the object or replaces all its settings.
+    /// Creates the object or replaces all the settings that `Spec` has.
     pub fn put(&self, spec: &Spec) -> Request<Saved> {
-        self.factory.put(self.route, &self.names()).json(spec)
+        let request = self.factory.put(self.route, &self.names()).json(spec);
+        match self.spec_fields {
+            Some(fields) => request.replace_fields(fields),
+            None => request,
+        }
     }
 
-    /// As [`Resource::put`], with settings that only the server validates. They may include
-    /// fields that `Spec` does not have.
+    /// Creates the object or replaces all its settings, which only the server validates. They may
+    /// include fields that `Spec` does not have.
     pub fn put_json(&self, spec: &Value) -> Request<Saved> {
         self.factory.put(self.route, &self.names()).json(spec)
     }
@@ -54,6 +60,12 @@ impl<Spec: Serialize, View, Saved> Resource<Spec, View, Saved> {
     /// Deletes the object.
     pub fn delete(&self) -> Request<NoContent> {
         self.factory.delete(self.route, &self.names())
+    }
+
+    /// Makes [`Resource::put`] keep the settings other than `fields`.
+    pub(crate) const fn with_spec_fields(mut self, fields: &'static [&'static str]) -> Self {
+        self.spec_fields = Some(fields);
+        self
     }
 
     fn names(&self) -> Vec<&str> {

@@ -11,7 +11,7 @@ use chassis::routing::{MethodRouterExt as _, get};
 use http::StatusCode;
 
 use super::{delete_document, get_document};
-use crate::routing::registry::Registry;
+use crate::routing::registry::{Registry, Update};
 use crate::rpc::builtin::Builtin;
 
 pub(super) fn router() -> Router<super::State> {
@@ -134,7 +134,8 @@ pub(super) async fn patch(
     patch: MergePatch,
 ) -> Result<Json<MethodView>, Problem> {
     reject_built_in(&name)?;
-    let spec = methods.patch(&name, &patch).await?.ok_or_else(|| not_found(&name))?;
+    let update = Update { patch: &patch, replaced: &[], initial: None };
+    let (_, spec) = methods.update(&name, &update).await?.ok_or_else(|| not_found(&name))?;
     Ok(Json(registered(name.into(), spec)))
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::gateway::latest::{RouteList, RouteSpec, RouteView};
 use api::gateway::{Name, RouteSource};
+use api::headers::REPLACE_FIELDS;
 use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
@@ -11,10 +12,10 @@ use chassis::extract::{Json, MergePatch, Path, Query, Replacement};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get};
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 
 use super::{RoutesFileWatch, delete_document, get_document};
-use crate::routing::registry::Registry;
+use crate::routing::registry::{Registry, Update};
 
 pub(super) fn router() -> Router<super::State> {
     Router::new()
@@ -93,6 +94,9 @@ pub(super) async fn get_one(
     tag = "routes",
     params(
         ("name" = String, Path, description = "Name of the route", example = "shop"),
+        ("x-replace-fields" = Option<String>, Header,
+            description = "Comma-separated top-level fields to replace. An existing route keeps \
+            its other fields. Default: all fields."),
     ),
     request_body(
         content = RouteSpec,
@@ -115,13 +119,21 @@ pub(super) async fn put(
     State(routes): State<Registry<RouteSpec>>,
     State(file): State<RoutesFileWatch>,
     Path(name): Path<Name>,
+    headers: HeaderMap,
     body: Replacement,
 ) -> Result<(StatusCode, Json<RouteView>), Problem> {
-    let spec: RouteSpec = body.settings(&[("name", name.as_str())], &["source"])?;
+    let identity = [("name", name.as_str())];
+    let spec: RouteSpec = body.settings(&identity, &["source"])?;
     file.reject_if_defined(&name)?;
-    let status = routes.put(&name, &spec).await?.into();
-    let source = RouteSource::Coordinator;
-    Ok((status, Json(RouteView::new(name, source, spec))))
+    let replaced = replaced_fields(&headers)?;
+    let (outcome, spec) = if replaced.is_empty() {
+        (routes.put(&name, &spec).await?, spec)
+    } else {
+        let patch = MergePatch::new(body.settings(&identity, &["source"])?);
+        let update = Update { patch: &patch, replaced: &replaced, initial: Some(&spec) };
+        routes.update(&name, &update).await?.ok_or_else(|| not_found(&name))?
+    };
+    Ok((outcome.into(), Json(RouteView::new(name, RouteSource::Coordinator, spec))))
 }
 
 /// Update a route
@@ -134,6 +146,9 @@ pub(super) async fn put(
     tag = "routes",
     params(
         ("name" = String, Path, description = "Name of the route", example = "shop"),
+        ("x-replace-fields" = Option<String>, Header,
+            description = "Comma-separated top-level fields that the patch replaces instead of \
+            merging into them. Default: none."),
     ),
     request_body(
         content = Object,
@@ -153,10 +168,12 @@ pub(super) async fn patch(
     State(routes): State<Registry<RouteSpec>>,
     State(file): State<RoutesFileWatch>,
     Path(name): Path<Name>,
+    headers: HeaderMap,
     patch: MergePatch,
 ) -> Result<Json<RouteView>, Problem> {
     file.reject_if_defined(&name)?;
-    let spec = routes.patch(&name, &patch).await?.ok_or_else(|| not_found(&name))?;
+    let update = Update { patch: &patch, replaced: &replaced_fields(&headers)?, initial: None };
+    let (_, spec) = routes.update(&name, &update).await?.ok_or_else(|| not_found(&name))?;
     Ok(Json(RouteView::new(name, RouteSource::Coordinator, spec)))
 }
 
@@ -195,6 +212,19 @@ impl RoutesFileWatch {
         );
         Err(Problem::new(Code::Conflict, detail))
     }
+}
+
+/// Returns the names in the header `x-replace-fields`.
+fn replaced_fields(headers: &HeaderMap) -> Result<Vec<&str>, Problem> {
+    let mut fields = Vec::new();
+    for value in headers.get_all(REPLACE_FIELDS) {
+        fields.extend(value.to_str().unwrap_or_default().split(',').map(str::trim));
+    }
+    if fields.contains(&"") {
+        let detail = format!("{REPLACE_FIELDS} must list field names, as in `match,service`");
+        return Err(Problem::new(Code::InvalidRequest, detail));
+    }
+    Ok(fields)
 }
 
 fn not_found(name: &Name) -> Problem {

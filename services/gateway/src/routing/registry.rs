@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::Name;
+use api::merge_patch;
 use api::plan::PlanResult;
 use api::problem::Code;
-use api::unknown_fields::WithUnknownFields;
+use api::unknown_fields::{UnknownField, WithUnknownFields};
 use chassis::extract::{MergePatch, decode_json};
 use chassis::problem::Problem;
 use client::Outcome;
@@ -21,7 +22,7 @@ use client::etcd::{Compare, DeleteRequest, Etcd, Mirror, PutRequest, Snapshot, T
 use http::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use telemetry::metrics::Gauge;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -48,12 +49,19 @@ pub(crate) struct Documents<T> {
     pub entries: BTreeMap<String, T>,
     /// Validation errors, by the name of each document whose latest version is invalid.
     pub invalid: BTreeMap<String, String>,
+    /// The stored fields that this version ignores, by the name of each document that has any.
+    ignored: BTreeMap<String, Vec<UnknownField>>,
 }
 
 impl<T> Default for Documents<T> {
     fn default() -> Self {
-        let (entries, invalid) = (BTreeMap::new(), BTreeMap::new());
-        Self { revision: 0, connected: false, entries, invalid }
+        Self {
+            revision: 0,
+            connected: false,
+            entries: BTreeMap::new(),
+            invalid: BTreeMap::new(),
+            ignored: BTreeMap::new(),
+        }
     }
 }
 
@@ -268,29 +276,38 @@ impl<T: Document> Registry<T> {
         Ok(draft)
     }
 
-    /// Applies a merge patch atomically and returns the result, or `None` if the document does not
-    /// exist. After a concurrent write, the patch is applied again to the new version.
-    pub(crate) async fn patch(
+    /// Applies a change atomically and returns the result, or `None` if the document does not exist
+    /// and the change cannot create it. After a concurrent write, the change is applied again to the
+    /// new version.
+    pub(crate) async fn update(
         &self,
         name: &Name,
-        patch: &MergePatch,
-    ) -> Result<Option<T>, RegistryError> {
+        update: &Update<'_, T>,
+    ) -> Result<Option<(PutOutcome, T)>, RegistryError> {
         let etcd = self.etcd.as_ref().ok_or(RegistryError::NoCoordinator)?;
         let key = self.key(name);
         for _ in 0..PATCH_ATTEMPTS {
-            let Some(stored) = etcd.get(key.as_bytes()).await.map_err(not_applied)? else {
-                return Ok(None);
+            let stored = etcd.get(key.as_bytes()).await.map_err(not_applied)?;
+            let (outcome, (document, json)) = match (&stored, update.initial) {
+                (Some(stored), _) => (PutOutcome::Replaced, update.apply(&stored.value)?),
+                (None, Some(initial)) => (PutOutcome::Created, (initial.clone(), json!(initial))),
+                (None, None) => return Ok(None),
             };
-            let (document, json) = patched(&stored.value, patch, self.features)?;
+            document.check_new(self.features).map_err(RegistryError::Invalid)?;
+            if stored.is_none() && self.loaded().await?.entries.len() >= MAX_DOCUMENTS {
+                return Err(RegistryError::TooMany);
+            }
+            let revision = stored.map_or(0, |stored| stored.mod_revision);
+            let put = PutRequest::new(key.as_str(), T::to_stored(json).to_string());
             let request = TxnRequest {
-                compare: vec![Compare::unchanged(key.as_str(), stored.mod_revision)],
-                success: vec![TxnOp::Put(PutRequest::new(key.as_str(), json.to_string()))],
+                compare: vec![Compare::unchanged(key.as_str(), revision)],
+                success: vec![TxnOp::Put(put)],
                 failure: Vec::new(),
             };
             let reply = etcd.txn(&request).await.map_err(write_error)?;
             if reply.succeeded {
                 self.wait_until_visible(reply.header.revision).await;
-                return Ok(Some(document));
+                return Ok(Some((outcome, document)));
             }
         }
         Err(RegistryError::Contended)
@@ -341,30 +358,56 @@ impl<T: Document> Draft<T> {
     pub(crate) fn put(&mut self, name: &Name, document: T) -> Result<PlanResult, RegistryError> {
         let before = self.written.get(name.as_str()).or(self.stored.entries.get(name.as_str()));
         // A stored document needs no write, even if it predates a stricter check.
-        if before != Some(&document) {
+        let is_changed = before != Some(&document);
+        if is_changed {
             document.check_new(self.features).map_err(RegistryError::Invalid)?;
         }
         let capacity = self.capacity.ok_or(RegistryError::NoCoordinator)?;
         let left = capacity.checked_sub(usize::from(before.is_none()));
         self.capacity = Some(left.ok_or(RegistryError::TooMany)?);
-        let result = PlanResult::accepted(before.map(|it| json!(it)).as_ref(), &json!(document));
+        let mut before = before.map(|before| json!(before));
+        if let Some(before) = &mut before
+            && is_changed
+            && !self.written.contains_key(name.as_str())
+        {
+            // The write also removes the fields that a newer version has stored.
+            for field in self.stored.ignored.get(name.as_str()).into_iter().flatten() {
+                field.restore(before);
+            }
+        }
+        let result = PlanResult::accepted(before.as_ref(), &json!(document));
         self.written.insert(name.to_string(), document);
         Ok(result)
     }
 }
 
-/// Returns the patched document and the JSON to store. The JSON is patched separately so that it
-/// keeps the fields that a newer version has written.
-fn patched<T: Document>(
-    stored: &[u8],
-    patch: &MergePatch,
-    features: Features,
-) -> Result<(T, Value), RegistryError> {
-    let json = T::from_stored(parse_json(stored).map_err(RegistryError::Undecodable)?);
-    let current = decode::<T>(json.clone()).map_err(RegistryError::Undecodable)?.into_known();
-    let document: T = patch.apply(&current).map_err(RegistryError::Patch)?;
-    document.check_new(features).map_err(RegistryError::Invalid)?;
-    Ok((document, T::to_stored(patch.apply(&json).map_err(RegistryError::Patch)?)))
+/// A change to some fields of a document.
+pub(crate) struct Update<'a, T> {
+    pub patch: &'a MergePatch,
+    /// The top-level fields that `patch` replaces. It is merged into the others.
+    pub replaced: &'a [&'a str],
+    /// The document to create if there is none.
+    pub initial: Option<&'a T>,
+}
+
+impl<T: Document> Update<'_, T> {
+    /// Returns the changed document and its JSON. The JSON is patched separately so that it keeps the
+    /// fields that a newer version has written.
+    fn apply(&self, stored: &[u8]) -> Result<(T, Value), RegistryError> {
+        let json = parse_json(stored).map(T::from_stored);
+        let mut fields = json.iter().filter_map(Value::as_object).flat_map(Map::keys);
+        let keeps_nothing = fields.all(|field| self.replaced.contains(&field.as_str()));
+        if let Some(initial) = self.initial.filter(|_| keeps_nothing) {
+            // This also repairs a document that cannot be decoded.
+            return Ok((initial.clone(), json!(initial)));
+        }
+        let json = json.map_err(RegistryError::Undecodable)?;
+        let current = decode::<T>(json.clone()).map_err(RegistryError::Undecodable)?.into_known();
+        let patch = merge_patch::replacing(&json!(current), self.patch.document(), self.replaced);
+        let patch = MergePatch::new(patch);
+        let document = patch.apply(&current).map_err(RegistryError::Patch)?;
+        Ok((document, patch.apply(&json).map_err(RegistryError::Patch)?))
+    }
 }
 
 fn write_error(error: client::Error) -> RegistryError {
@@ -429,9 +472,12 @@ fn decode_snapshot<T: Document>(
         let name = String::from_utf8_lossy(key.strip_prefix(prefix.as_bytes()).unwrap_or(key));
         let is_new = before.entries.get(key) != Some(kv);
         let mut last = previous.entries.get(&*name).cloned();
-        let error = match is_new.then(|| decode_document(&name, &kv.value, features)) {
+        let error = match is_new.then(|| decode_document::<T>(&name, &kv.value, features)) {
             Some(Ok(document)) => {
-                documents.entries.insert(name.into_owned(), document);
+                if !document.unknown_fields().is_empty() {
+                    documents.ignored.insert(name.to_string(), document.unknown_fields().to_vec());
+                }
+                documents.entries.insert(name.into_owned(), document.into_known());
                 continue;
             }
             Some(Err(error)) => {
@@ -442,7 +488,12 @@ fn decode_snapshot<T: Document>(
                 tracing::error!(prefix, %name, error, keeps_previous = has_old, "ignoring an invalid definition");
                 Some(error)
             }
-            None => previous.invalid.get(&*name).cloned(),
+            None => {
+                if let Some(fields) = previous.ignored.get(&*name) {
+                    documents.ignored.insert(name.to_string(), fields.clone());
+                }
+                previous.invalid.get(&*name).cloned()
+            }
         };
         documents.entries.extend(last.map(|last| (name.to_string(), last)));
         documents.invalid.extend(error.map(|error| (name.into_owned(), error)));
@@ -450,9 +501,13 @@ fn decode_snapshot<T: Document>(
     documents
 }
 
-fn decode_document<T: Document>(name: &str, text: &[u8], features: Features) -> Result<T, String> {
+fn decode_document<T: Document>(
+    name: &str,
+    text: &[u8],
+    features: Features,
+) -> Result<WithUnknownFields<T>, String> {
     name.parse::<Name>().map_err(|error| error.to_string())?;
-    let document = decode::<T>(T::from_stored(parse_json(text)?))?.into_known();
+    let document = decode::<T>(T::from_stored(parse_json(text)?))?;
     document.check(features)?;
     if let Some(reason) = document.warning() {
         tracing::warn!(name, reason, "a stored definition is probably wrong");

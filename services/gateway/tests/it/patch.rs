@@ -214,3 +214,42 @@ async fn proxied_patch_passes_cors_and_reaches_upstream() {
     assert_eq!(received.request_line(), "PATCH /shop/1 HTTP/1.1");
     assert_eq!(received.header("content-type"), ["application/merge-patch+json"]);
 }
+
+#[tokio::test]
+async fn replace_fields_header_rejects_misspelled_field() {
+    let etcd = FakeEtcd::start().await;
+    let gateway = gateway(&etcd).await;
+    send(&gateway, Method::PUT, ROUTE, route()).await;
+    let before = stored(&etcd);
+    for (fields, cause) in [("match, polcy", "unknown field `polcy`"), ("", "must list field")] {
+        let request = http().put(format!("{}{ROUTE}", gateway.url)).json(&route());
+        let response = request.header("x-replace-fields", fields).send().await.unwrap();
+        let problem = response.text().await.unwrap();
+        assert!(problem.contains(cause), "{problem}");
+    }
+    assert_eq!(stored(&etcd), before);
+}
+
+#[tokio::test]
+async fn plan_shows_removal_of_fields_of_newer_versions() {
+    let etcd = FakeEtcd::start().await;
+    let gateway = gateway(&etcd).await;
+    let mut newer = route();
+    newer["policy"]["new_field"] = json!(7);
+    etcd.put("quartet/routes/shop", &newer.to_string());
+    // The gateway has seen the first route once it acknowledges a later write.
+    send(&gateway, Method::PUT, "/v1/routes/other", route()).await;
+    let plan = async |settings: Value| {
+        let resources = json!([{ "kind": "route", "name": "shop", "settings": settings }]);
+        let (_, plan) =
+            send(&gateway, Method::POST, "/v1/plan", json!({ "resources": resources })).await;
+        plan["results"][0].clone()
+    };
+    let unchanged = plan(route()).await;
+    assert_eq!(unchanged["before"], unchanged["after"]);
+    let mut edited = route();
+    edited["compress"] = json!(true);
+    let changed = plan(edited).await;
+    assert_eq!(changed["before"]["policy"], newer["policy"]);
+    assert_eq!(changed["after"]["policy"], route()["policy"]);
+}

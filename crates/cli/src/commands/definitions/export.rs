@@ -92,7 +92,7 @@ impl Document {
     /// Omits built-in methods and the routes of the gateway's routes file, which no client can write.
     async fn add_gateway(&mut self, session: &Session) -> anyhow::Result<()> {
         let gateway = session.gateway()?;
-        let routes = list(gateway.routes(), &Kind::ROUTE).await?;
+        let routes = list(gateway.route_definitions(), &Kind::ROUTE).await?;
         for route in routes.iter().filter(|route| route["source"] != "file") {
             self.add(&Kind::ROUTE, &[name_of(route)], except(route.clone(), &["name", "source"]));
         }

@@ -91,7 +91,9 @@ pub(crate) async fn route(session: &Session, command: RouteCommand) -> anyhow::R
     let gateway = session.gateway()?;
     match command {
         RouteCommand::Ls => {
-            let Some(list) = session.call(gateway.routes()).await? else { return Ok(()) };
+            let Some(list) = session.call(gateway.route_definitions()).await? else {
+                return Ok(());
+            };
             Listing::of(&list.routes)
                 .column("ROUTE", |route| &route.name)
                 .column("HOST", |route| or_dash(route.spec.matches.host.as_ref()))
@@ -104,10 +106,12 @@ pub(crate) async fn route(session: &Session, command: RouteCommand) -> anyhow::R
             warn_rejected(&list.refused);
             Ok(())
         }
-        RouteCommand::Show { name } => show(gateway.route(&name).get()).await,
+        RouteCommand::Show { name } => show(gateway.route_definition(&name).get()).await,
         RouteCommand::Put(args) => route::put(session, args).await,
         RouteCommand::Rm { name } => {
-            session.execute(gateway.route(&name).delete(), &format!("deleted route {name}")).await
+            session
+                .execute(gateway.route_definition(&name).delete(), &format!("deleted route {name}"))
+                .await
         }
     }
 }

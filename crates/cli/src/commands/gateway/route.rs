@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use api::gateway::Name;
 
 use crate::commands::Session;
-use crate::commands::settings::{Flags, Patch, Resource, except};
+use crate::commands::settings::{Creation, Flags, Patch, Resource, except};
 use crate::url::Segment;
 
 #[derive(Debug, clap::Args)]
@@ -68,7 +68,7 @@ pub(super) async fn put(session: &Session, args: PutArgs) -> anyhow::Result<()> 
     patch.set("retries", args.retries);
     patch.unset(&args.unset)?;
     let resource = Resource {
-        requests: session.gateway()?.route(&args.name),
+        requests: session.gateway()?.route_definition(&args.name),
         label: format!("route {}", args.name),
         settings: |view| except(view, &["name", "source"]),
         required: &[
@@ -76,6 +76,6 @@ pub(super) async fn put(session: &Session, args: PutArgs) -> anyhow::Result<()> 
             (&["/service", "/endpoints"], "--service or --to"),
         ],
     };
-    let response = resource.apply(&patch, args.spec.as_deref()).await?;
+    let response = resource.apply_with(&patch, args.spec.as_deref(), Creation::OwnFields).await?;
     session.confirm(&response, &format!("saved {}", resource.label))
 }
