@@ -5,7 +5,7 @@ use std::fmt;
 
 use api::plan::HIDDEN;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::file::join;
 
@@ -17,18 +17,49 @@ pub(super) struct Difference {
     to: Option<Value>,
 }
 
+/// Returns every setting that differs, ordered by path.
 pub(super) fn between(before: &Value, after: &Value) -> Vec<Difference> {
-    let (before, after) = (flatten(before), flatten(after));
-    let paths: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    let changed = paths.into_iter().filter(|path| before.get(*path) != after.get(*path));
-    let difference = |path: &String| {
-        let shown = |settings: &BTreeMap<String, &Value>| {
-            let value = *settings.get(path)?;
-            Some(if is_secret(path, value) { HIDDEN.into() } else { value.clone() })
-        };
-        Difference { setting: path.clone(), from: shown(&before), to: shown(&after) }
-    };
-    changed.map(difference).collect()
+    let mut differences = Vec::new();
+    compare("", Some(before), Some(after), &mut differences);
+    differences.sort_by(|first, second| first.setting.cmp(&second.setting));
+    differences
+}
+
+/// Adds the differences at and below `path`. An empty table is a value: `auth.tokens = {}` protects a
+/// route.
+fn compare(
+    path: &str,
+    before: Option<&Value>,
+    after: Option<&Value>,
+    differences: &mut Vec<Difference>,
+) {
+    if before == after {
+        return;
+    }
+    let old_table = before.and_then(Value::as_object);
+    let new_table = after.and_then(Value::as_object);
+    if old_table.is_none() || new_table.is_none() {
+        let from = before.and_then(|value| shown(path, value));
+        let to = after.and_then(|value| shown(path, value));
+        if from.is_some() || to.is_some() {
+            differences.push(Difference { setting: path.to_owned(), from, to });
+        }
+    }
+    let keys: BTreeSet<_> = old_table.into_iter().chain(new_table).flat_map(Map::keys).collect();
+    for key in keys {
+        let old = old_table.and_then(|table| table.get(key));
+        let new = new_table.and_then(|table| table.get(key));
+        compare(&join(path, key), old, new, differences);
+    }
+}
+
+/// Returns the form in which a value is printed, or `None` for a table whose entries are printed.
+fn shown(path: &str, value: &Value) -> Option<Value> {
+    match value {
+        Value::Object(table) if !table.is_empty() => None,
+        _ if is_secret(path, value) => Some(HIDDEN.into()),
+        _ => Some(value.clone()),
+    }
 }
 
 /// Returns every value that is not an object, by its dotted path.
@@ -91,5 +122,40 @@ mod tests {
             r#"+ push.url = "(hidden)""#,
         ];
         assert_eq!(lines, expected);
+    }
+
+    fn lines(before: &Value, after: &Value) -> Vec<String> {
+        between(before, after).iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn empty_table_is_shown_when_added_or_removed() {
+        let open = json!({ "auth": { "deny": ["::1"] }, "policy": {} });
+        let protected =
+            json!({ "auth": { "deny": ["::1"], "tokens": {} }, "policy": {}, "sticky": {} });
+        assert_eq!(lines(&protected, &open), ["- auth.tokens = {}", "- sticky = {}"]);
+        assert_eq!(lines(&open, &protected), ["+ auth.tokens = {}", "+ sticky = {}"]);
+    }
+
+    #[test]
+    fn table_that_stays_shows_only_its_entries() {
+        let any_role = json!({ "auth": { "tokens": {} } });
+        let admin = json!({ "auth": { "tokens": { "role": "admin" } } });
+        assert_eq!(lines(&admin, &any_role), [r#"- auth.tokens.role = "admin""#]);
+        assert_eq!(lines(&any_role, &admin), [r#"+ auth.tokens.role = "admin""#]);
+    }
+
+    #[test]
+    fn key_with_dot_does_not_hide_nested_setting() {
+        let before = json!({ "a": { "b": 1 }, "a.b": 1 });
+        assert_eq!(lines(&before, &json!({ "a.b": 1 })), ["- a.b = 1"]);
+        assert_eq!(lines(&before, &json!({ "a": { "b": 1 } })), ["- a.b = 1"]);
+    }
+
+    #[test]
+    fn table_that_replaces_value_shows_both() {
+        let before = json!({ "by": "client" });
+        let after = json!({ "by": { "header": "x-user" } });
+        assert_eq!(lines(&before, &after), [r#"- by = "client""#, r#"+ by.header = "x-user""#]);
     }
 }
