@@ -1,5 +1,6 @@
 //! Collects the state of a cluster and runs the checks on it.
 
+use api::gateway::latest::RouteView;
 use api::problem::Code;
 use api::replica::{ReplicationStatus, Verification};
 use api::{broker, coordinator};
@@ -7,7 +8,7 @@ use client::Error;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
-use crate::checks::{conflicts, gateway, nodes, services};
+use crate::checks::{conflicts, gateway, nodes, open_routes, services};
 use crate::node::{Nodes, Target};
 use crate::{Fetcher, Finding, GatewayState, describe};
 
@@ -43,6 +44,8 @@ pub struct Survey {
     /// URLs of the nodes that serve other hosts without authentication.
     unauthenticated: Vec<String>,
     is_direct: bool,
+    /// The gateway's routes with all of their settings.
+    routes: Vec<RouteView>,
 }
 
 impl Survey {
@@ -91,7 +94,14 @@ impl Survey {
             digests,
             unauthenticated,
             is_direct,
+            routes: Vec::new(),
         }
+    }
+
+    /// Adds the routes with all of their settings, which the check for open routes needs.
+    #[must_use]
+    pub fn with_routes(self, routes: Vec<RouteView>) -> Self {
+        Self { routes, ..self }
     }
 
     /// Runs all checks. Errors come before warnings.
@@ -102,6 +112,7 @@ impl Survey {
             gateway::check_availability(&state.availability, &state.services_in_use());
         findings.extend(gateway::check_missing_services(state));
         findings.extend(gateway::check_upstreams(&state.upstreams, reports));
+        findings.extend(open_routes::check_open_routes(&self.routes, &state.upstreams));
         findings.extend(nodes::check_nodes(state, reports, &self.unauthenticated));
         findings.extend(conflicts::check_memberships(reports));
 

@@ -1,7 +1,8 @@
 //! `quartet doctor`: runs the checks of [`diagnosis`] and prints each problem with its remedy.
 
 use anyhow::bail;
-use api::gateway::{AVAILABILITY, METHODS, MethodList, ROUTES, RouteList, UPSTREAMS};
+use api::gateway::latest::{RouteList, RouteView};
+use api::gateway::{AVAILABILITY, METHODS, MethodList, ROUTES, UPSTREAMS};
 use diagnosis::{Access, Fetcher, Finding, GatewayState, Readiness, Survey, Target};
 
 use super::Session;
@@ -12,10 +13,10 @@ use crate::output::{Output, Table, count, say};
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let url = session.url(Service::Gateway, "");
     let fetcher = session.http.fetcher();
-    let gateway = gateway_state(&fetcher, &url).await.map_err(HttpError::from)?;
+    let (gateway, routes) = gateway_state(&fetcher, &url).await.map_err(HttpError::from)?;
     let targets = Target::of_upstreams(&gateway.upstreams);
     let survey = Box::pin(Survey::collect(&fetcher, gateway, targets, Access::Gateway(&url))).await;
-    let findings = survey.findings();
+    let findings = survey.with_routes(routes).findings();
     report(session.output, &findings)?;
     match findings.iter().filter(|finding| finding.grave).count() {
         0 => Ok(()),
@@ -23,7 +24,11 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     }
 }
 
-async fn gateway_state(fetcher: &Fetcher, url: &str) -> Result<GatewayState, client::Error> {
+/// Returns the state of the gateway, and its routes with all of their settings.
+async fn gateway_state(
+    fetcher: &Fetcher,
+    url: &str,
+) -> Result<(GatewayState, Vec<RouteView>), client::Error> {
     let (upstreams, availability, readiness, routes, methods) = tokio::join!(
         fetcher.json(url, UPSTREAMS),
         fetcher.json(url, AVAILABILITY),
@@ -32,15 +37,16 @@ async fn gateway_state(fetcher: &Fetcher, url: &str) -> Result<GatewayState, cli
         fetcher.json::<MethodList>(url, METHODS),
     );
     // Routes and methods are unavailable until the gateway has reached the coordinator.
-    let routes = routes.into_iter().flat_map(|list| list.routes);
+    let routes = routes.map(|list| list.routes).unwrap_or_default();
     let methods = methods.into_iter().flat_map(|list| list.methods);
-    Ok(GatewayState {
+    let state = GatewayState {
         upstreams: upstreams?,
         availability: availability?,
         readiness: readiness.unwrap_or_default(),
-        routes: routes.map(|route| route.spec).collect(),
+        routes: routes.iter().map(|route| route.spec.to_released()).collect(),
         methods: methods.filter_map(|method| method.spec).collect(),
-    })
+    };
+    Ok((state, routes))
 }
 
 fn report(output: Output, findings: &[Finding]) -> anyhow::Result<()> {

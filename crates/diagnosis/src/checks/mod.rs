@@ -4,6 +4,7 @@ pub(crate) mod conflicts;
 pub(crate) mod gateway;
 mod groups;
 pub(crate) mod nodes;
+pub(crate) mod open_routes;
 pub(crate) mod services;
 
 /// Asserts the severity and text of the findings for a JSON response.

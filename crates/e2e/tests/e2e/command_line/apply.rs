@@ -82,6 +82,21 @@ fn export_is_applied_as_no_op_and_recreates_everything() {
 }
 
 #[test]
+fn removal_of_empty_table_is_shown_and_doctor_names_open_canary() {
+    const ROUTE: &str = "[routes.shop]\nmatch.path_prefix = '/shop'\nservice = 'shop'\n";
+    let cluster = start();
+    cluster.apply(&format!("{ROUTE}sticky = {{}}\nauth.allow = ['::1']"), &[]);
+    let planned = cluster.apply(ROUTE, &["--dry-run"]);
+    assert!(planned.contains("  - auth.allow = [\"::1\"]\n  - sticky = {}\n"), "{planned}");
+
+    let canary = "[routes.canary]\nmatch = { path_prefix = '/shop', headers.x-canary = '*' }\n";
+    cluster.apply(&format!("{canary}service = 'next'"), &[]);
+    let report = cluster.command(&["doctor"]).output().unwrap().stdout;
+    let report = String::from_utf8_lossy(&report);
+    assert!(report.contains("route canary has no authentication"), "{report}");
+}
+
+#[test]
 fn bad_file_changes_nothing_and_names_resource_and_line() {
     let cluster = start();
     cluster.apply("[topics.t]\npartitions = 2", &[]);

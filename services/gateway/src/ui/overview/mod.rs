@@ -6,8 +6,11 @@ mod rates;
 mod tables;
 mod verdict;
 
+use std::sync::Arc;
+
 use api::auth::Role;
-use api::gateway::AvailabilityList;
+use api::gateway::latest::RouteView;
+use api::gateway::{AvailabilityList, RouteSource};
 use axum::response::Response;
 use chassis::problem::Problem;
 use diagnosis::{Access, Check, GatewayState, Readiness, Survey};
@@ -18,7 +21,7 @@ use super::Dashboard;
 use super::context::PageContext;
 use super::form::Form;
 use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
-use crate::routing::table::DASHBOARD;
+use crate::routing::table::{DASHBOARD, Route};
 
 pub(super) async fn page(context: PageContext, flash: Flash) -> Response {
     // The page shows data from `/v1/upstreams`, `/v1/cluster` and `/metrics`, so it requires the
@@ -35,7 +38,7 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Response {
     let targets = dashboard.roster.targets(&gateway.upstreams, dashboard.clock.unix_ms());
     let fetcher = context.fetcher();
     let survey = Box::pin(Survey::collect(&fetcher, gateway, targets, Access::Direct));
-    let survey = survey.untraced().await;
+    let survey = survey.untraced().await.with_routes(routes(dashboard));
     dashboard.roster.reconcile(&survey.nodes);
     let nodes = inventory::list(&survey, &dashboard.roster.entries(), &dashboard.node);
     let verdict = verdict::render(survey.findings(), &nodes);
@@ -58,6 +61,17 @@ pub(super) async fn forget(context: PageContext, form: Form) -> Result<Response,
     context.caller.may_all(Role::Admin)?;
     context.dashboard.roster.forget(form.get("service"), form.get("name"));
     Ok(redirect_with_flash(DASHBOARD, FormOutcome::Forgotten, 1))
+}
+
+fn routes(dashboard: &Dashboard) -> Vec<RouteView> {
+    let file = dashboard.data.routes_file.borrow().clone();
+    let table = dashboard.data.gateway.shared.table.load();
+    let view = |route: &Arc<Route>| {
+        let is_in_file = file.routes.contains_key(route.name());
+        let source = if is_in_file { RouteSource::File } else { RouteSource::Coordinator };
+        RouteView::new(route.name(), source, route.spec().clone())
+    };
+    table.routes().iter().map(view).collect()
 }
 
 fn gateway_state(dashboard: &Dashboard) -> GatewayState {
