@@ -53,6 +53,7 @@ impl AppBuilder {
                 identity: (context.config.is_stateful)
                     .then(|| Arc::new(ClusterIdentity::from_meta(&context.config.meta))),
                 cluster_id: context.members.cluster_id(),
+                is_insecure: context.config.base.insecure && !context.config.auth.is_on(),
             },
             middleware: Arc::new(middleware),
             layer,

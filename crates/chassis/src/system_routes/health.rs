@@ -29,6 +29,9 @@ pub(super) async fn livez(State(state): State<SystemRoutes>) -> Response {
             response.headers_mut().insert(ClusterIdentity::HEADER, value);
         }
     }
+    if state.is_insecure {
+        response.headers_mut().insert(api::headers::INSECURE, HeaderValue::from_static("true"));
+    }
     response
 }
 

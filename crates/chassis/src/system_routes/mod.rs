@@ -31,6 +31,8 @@ pub(crate) struct SystemRoutes {
     /// The configured part of the cluster identity; `None` for a stateless service.
     pub(crate) identity: Option<Arc<ClusterIdentity>>,
     pub(crate) cluster_id: watch::Receiver<Option<String>>,
+    /// The node has no tokens file, and its settings allow other machines to use it nevertheless.
+    pub(crate) is_insecure: bool,
 }
 
 impl SystemRoutes {
