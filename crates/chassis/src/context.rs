@@ -336,6 +336,13 @@ impl Listeners {
         named.map(|endpoint| endpoint.address).collect()
     }
 
+    /// Returns the bound addresses of the client listener: `listen` and `extra_listen`.
+    #[must_use]
+    pub fn client_addresses(&self) -> Vec<SocketAddr> {
+        let clients = self.endpoints.iter().filter(|endpoint| endpoint.purpose == Purpose::Clients);
+        clients.map(|endpoint| endpoint.address).collect()
+    }
+
     pub(crate) fn take_router(&self, name: &str) -> Router {
         lock(&self.routers).remove(name).unwrap_or_default()
     }

@@ -28,14 +28,16 @@ use crate::route_auth::KeyCaches;
 use crate::routing::table::{Policy, RouteTable, SERVICE_POLICY, SERVICES};
 use crate::spans::events::{Skipped, not_attempted};
 use crate::upstream::Upstreams;
+use crate::upstream::exposure::Audience;
 
 /// The time within which one of Quartet's services responds, unless the request is a long poll.
 const SERVICE_RESPONSE_TIME: Duration = Duration::from_secs(15);
 
-/// A handle to the shared state. Cheap to clone.
+/// A handle to the shared state, for the requests of one audience. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Gateway {
     pub(crate) shared: Arc<Shared>,
+    pub(crate) audience: Audience,
 }
 
 /// The components and settings that every request uses.
@@ -117,6 +119,11 @@ impl OutboundRequest {
 }
 
 impl Gateway {
+    /// Returns a handle that sends its requests on behalf of `audience`.
+    pub(crate) fn for_audience(&self, audience: Audience) -> Self {
+        Self { shared: Arc::clone(&self.shared), audience }
+    }
+
     pub(crate) fn upstreams(&self) -> &Upstreams {
         &self.shared.upstreams
     }
@@ -236,6 +243,7 @@ impl Gateway {
             downstream_retries,
             selection: policy.selection,
             is_service,
+            audience: self.audience,
             failure_statuses: outbound.failure_statuses.clone(),
             hedge: policy.hedge,
             is_long_poll: outbound.is_long_poll,

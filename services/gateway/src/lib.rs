@@ -39,6 +39,7 @@
 //! - A request that may have been executed is retried only if it is idempotent.
 //! - A response that is truncated upstream is also truncated downstream.
 //! - A request that cannot be authenticated never reaches the upstream of a protected route.
+//! - A public listener does not expose a service that relies on being on loopback (`upstream::exposure`).
 //! - A circuit breaker counts only failures that its endpoint caused (`call::attribution`).
 
 mod access_log;

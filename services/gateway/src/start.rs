@@ -9,6 +9,7 @@ use std::time::Duration;
 use api::gateway::latest::RouteSpec;
 use api::gateway::{METHOD_KEYS, MethodSpec, ROUTE_KEYS, SERVICE_KEYS, WANT_KEYS};
 use arc_swap::ArcSwap;
+use chassis::config::Listener;
 use chassis::error_formats::Render;
 use chassis::{Context, Service, StartError};
 use client::etcd::{CLUSTER_PREFIX, Discovery, Etcd, Mirror, Services};
@@ -44,7 +45,8 @@ use crate::rpc::Rpc;
 use crate::rpc::async_calls::{AsyncCalls, Vault, Worker};
 use crate::rpc::schema::Schemas;
 use crate::ui::{self, Dashboard};
-use crate::upstream::address::parse_url;
+use crate::upstream::address::{host_and_port, parse_url};
+use crate::upstream::exposure::Audience;
 use crate::upstream::health_check::{self, HealthCheck};
 use crate::upstream::pool::Tasks;
 use crate::upstream::static_endpoints::StaticEndpoints;
@@ -104,7 +106,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
 
     let trust = Arc::new(trust("pool.ca_file", &config.pool.ca_file)?);
     let data = ui::DataSources {
-        gateway: gateway.clone(),
+        gateway: gateway.for_audience(api_audience(&context)),
         routes: routes.clone(),
         methods: methods.clone(),
         routes_file: file.clone(),
@@ -135,10 +137,12 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
 fn serve(state: State, dashboard: Dashboard, context: &Context<Settings>) -> Service {
     let mut port = Port::Shared;
     if context.config.features().has_admin_listener {
+        let state = state.for_audience(traffic_audience(context));
         let proxy = fast_path(&state.gateway, Port::Traffic);
-        context.listeners().serve_traffic(handlers::traffic_router(state.clone()), proxy);
+        context.listeners().serve_traffic(handlers::traffic_router(state), proxy);
         port = Port::Admin;
     }
+    let state = state.for_audience(api_audience(context));
     Service {
         front: Some(fast_path(&state.gateway, port)),
         public: handlers::router(state).merge(ui::router(dashboard)),
@@ -146,6 +150,24 @@ fn serve(state: State, dashboard: Dashboard, context: &Context<Settings>) -> Ser
         openapi: Description::openapi(),
         failed: Box::pin(std::future::pending()),
     }
+}
+
+/// Returns the clients of `listen` and `extra_listen`.
+fn traffic_audience(context: &Context<Settings>) -> Audience {
+    audience(&context.listeners().client_addresses(), &context.config)
+}
+
+/// Returns the clients of the listener that serves the management API and the dashboard.
+fn api_audience(context: &Context<Settings>) -> Audience {
+    match &context.listeners().addresses(Listener::ADMIN)[..] {
+        [] => traffic_audience(context),
+        addresses => audience(addresses, &context.config),
+    }
+}
+
+fn audience(addresses: &[SocketAddr], config: &Settings) -> Audience {
+    let is_local = addresses.iter().all(|address| address.ip().is_loopback());
+    if is_local || config.base.insecure { Audience::Trusted } else { Audience::Public }
 }
 
 /// Starts the tasks that keep the upstreams current. When this returns, the configured endpoints
@@ -265,6 +287,8 @@ fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
         budget: config.retry_budget.settings(),
         max_in_flight: config.max_in_flight_per_service,
         tasks: Tasks { tracker: context.tasks.clone(), stop: context.stop.clone() },
+        services: &SERVICES,
+        coordinator_ports: coordinator_ports(config),
     };
     let proxies = TrustedProxies::parse(&config.trusted_proxies);
     let log = &config.access_log;
@@ -288,7 +312,12 @@ fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
         let reopening = log.reopen_on(context.reload_requests());
         context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(reopening));
     }
-    Ok(Gateway { shared: Arc::new(shared) })
+    Ok(Gateway { shared: Arc::new(shared), audience: Audience::Trusted })
+}
+
+fn coordinator_ports(config: &Settings) -> Vec<u16> {
+    let addresses = config.base.coordinator.endpoints.iter().filter_map(|url| parse_url(url).ok());
+    addresses.map(|address| host_and_port(&address.authority).1).collect()
 }
 
 /// Builds the callback client with SSRF protection. A gateway that listens only on loopback may

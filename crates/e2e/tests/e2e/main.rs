@@ -40,6 +40,8 @@ mod members;
 #[cfg(test)]
 mod options;
 #[cfg(test)]
+mod public_gateway;
+#[cfg(test)]
 mod rebuild;
 #[cfg(test)]
 mod salvage;

@@ -34,18 +34,18 @@ const AUTHORIZED_BY_CONTENT: [(&str, &str); 13] = [
 ];
 
 /// A tokens file, managed with `quartet token`.
-struct Tokens(TempDir);
+pub(crate) struct Tokens(TempDir);
 
 impl Tokens {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().expect("a temporary directory"))
     }
 
-    fn file(&self) -> std::path::PathBuf {
+    pub(crate) fn file(&self) -> std::path::PathBuf {
         self.0.path().join("tokens.toml")
     }
 
-    async fn make(&self, arguments: &[&str]) -> String {
+    pub(crate) async fn make(&self, arguments: &[&str]) -> String {
         make(&self.file(), arguments).await
     }
 

@@ -11,7 +11,7 @@ use chassis::problem::chain;
 use chassis::sse::Endless;
 use chassis::timer::{timeout_at, without_timer};
 use client::http::NODE_STATE;
-use futures_util::future::Either;
+use futures_util::future::{BoxFuture, Either};
 use h2::Reason;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName, TRANSFER_ENCODING, UPGRADE,
@@ -37,6 +37,7 @@ use crate::message::headers::{text, to_client};
 use crate::message::request_body::{InboundError, OutboundBody};
 use crate::spans::events::{Skipped, not_attempted};
 use crate::upstream::address::Address;
+use crate::upstream::exposure::{Audience, Rejection};
 use crate::upstream::pool::http2::{self, Sharing};
 use crate::upstream::pool::{CheckoutError, Connection, Freshness};
 use crate::upstream::{InFlight, Pick};
@@ -76,6 +77,8 @@ pub(crate) enum AttemptError {
     Timeout { endpoint: String, after: Duration, sent: bool, is_hang: bool },
     #[error("{endpoint} switched to a protocol that the client did not request")]
     UnexpectedUpgrade { endpoint: String },
+    #[error("{endpoint} has no authentication and relies on being on loopback")]
+    NotExposed { endpoint: String },
     #[error("the gateway is shutting down")]
     ShuttingDown { sent: bool },
 }
@@ -94,6 +97,7 @@ impl AttemptError {
             | Self::DeadlineExpired
             | Self::BodyGone
             | Self::ShuttingDown { .. }
+            | Self::NotExposed { .. }
             | Self::UnexpectedUpgrade { .. } => Failure::Final,
         }
     }
@@ -111,6 +115,7 @@ impl AttemptError {
             | Self::Refused { source, .. }
             | Self::Lost { source, .. } => chain(source),
             Self::Timeout { after, .. } => format!("no response within {after:.0?}"),
+            Self::NotExposed { .. } => "no authentication".to_owned(),
             Self::UnexpectedUpgrade { .. } => "unexpected protocol switch".to_owned(),
             Self::Pick(_)
             | Self::Client(_)
@@ -137,6 +142,7 @@ impl AttemptError {
             Self::NotSent { .. } | Self::Lost { .. } => "connection_lost",
             Self::Timeout { .. } => "timeout",
             Self::UnexpectedUpgrade { .. } => "wrong_protocol",
+            Self::NotExposed { .. } => "not_exposed",
             Self::ShuttingDown { .. } => "shutting_down",
         }
     }
@@ -272,10 +278,20 @@ async fn send(
     let address = &pick.endpoint.key.address;
     let endpoint = &address.authority;
     let mut freshness = Freshness::Any;
+    // An application that serves one connection at a time could not respond to a probe after the
+    // checkout.
+    if let Some(check) = exposure_check(call, pick, now) {
+        check.await?;
+        now = SystemClock.now();
+    }
     loop {
         let checkout = pick.endpoint.value.pool.checkout(freshness, sharing, now).await;
         let mut connection = checkout
             .map_err(|source| AttemptError::Checkout { endpoint: endpoint.clone(), source })?;
+        // A new connection may lead to a process that has other settings.
+        if let Some(check) = exposure_check(call, pick, now) {
+            check.await?;
+        }
         if call.plan.timeouts.restarts
             && call.plan.send_deadline
             && call.body.state() == BodyState::Untouched
@@ -320,6 +336,28 @@ async fn send(
             _ => AttemptError::Lost { endpoint, source },
         });
     }
+}
+
+/// Returns the check that the endpoint may receive a public request, if one is due. It is boxed to keep
+/// the future of every other request small.
+fn exposure_check<'a>(
+    call: &Call,
+    pick: &'a Pick,
+    now: Instant,
+) -> Option<BoxFuture<'a, Result<(), AttemptError>>> {
+    let guard = pick.endpoint.value.exposure.as_ref()?;
+    if call.plan.audience == Audience::Trusted || guard.is_cleared(now) {
+        return None;
+    }
+    Some(Box::pin(async move {
+        let endpoint = || pick.endpoint.key.address.authority.clone();
+        guard.check().await.map_err(|rejection| match rejection {
+            Rejection::Unauthenticated => AttemptError::NotExposed { endpoint: endpoint() },
+            Rejection::Unreachable(source) => {
+                AttemptError::Checkout { endpoint: endpoint(), source }
+            }
+        })
+    }))
 }
 
 /// Returns the HTTP/2 error code if it guarantees that the endpoint did not process the request. A

@@ -91,6 +91,7 @@ impl Attribution {
             | AttemptError::Client(_)
             | AttemptError::DeadlineExpired
             | AttemptError::BodyGone
+            | AttemptError::NotExposed { .. }
             | AttemptError::ShuttingDown { .. }
             | AttemptError::Checkout { source: CheckoutError::Busy { .. }, .. } => Self::Unrelated,
             AttemptError::Checkout { source: CheckoutError::Connect(cause), .. }

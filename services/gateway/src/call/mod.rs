@@ -40,6 +40,7 @@ use crate::message::grpc;
 use crate::message::request_body::{InboundError, RequestBody};
 use crate::metrics::Metrics;
 use crate::spans::events::{Skipped, not_attempted, not_retried};
+use crate::upstream::exposure::Audience;
 use crate::upstream::{EndpointKey, Pick, Selection, Upstream};
 
 /// An upstream request, without the headers that differ between attempts.
@@ -67,6 +68,7 @@ pub(crate) struct Plan {
     pub selection: Selection,
     /// The upstream is one of Quartet's services, and not a user's application.
     pub is_service: bool,
+    pub audience: Audience,
     /// The statuses that count against a breaker, if the route lists them.
     pub failure_statuses: Option<Arc<[u16]>>,
     /// Send a hedged request if the first attempt is slow.
@@ -123,6 +125,12 @@ pub(crate) enum CallError {
     Full { service: String },
     #[error("the deadline expired before the request was sent to `{service}`")]
     DeadlineExceeded { service: String },
+    #[error(
+        "`{service}` has no authentication and relies on being on loopback, so the gateway does not \
+         expose it on a public address; set auth.tokens_file in that service, or start it or the \
+         gateway with --insecure"
+    )]
+    NotExposed { service: String },
     /// Reading the client's request body failed.
     #[error(transparent)]
     Client(InboundError),
@@ -151,6 +159,7 @@ impl CallError {
             | Self::Full { .. }
             | Self::Busy { .. }
             | Self::DeadlineExceeded { .. }
+            | Self::NotExposed { .. }
             | Self::Client(_) => false,
             Self::Unreachable { source, .. }
             | Self::InvalidResponse { source, .. }
@@ -356,6 +365,7 @@ fn finish(
         AttemptError::Pick(PickError::AllRejected { retry_after }) => {
             CallError::AllEjected { service, retry_after }
         }
+        AttemptError::NotExposed { .. } => CallError::NotExposed { service },
         AttemptError::DeadlineExpired => CallError::DeadlineExceeded { service },
         AttemptError::ShuttingDown { .. } => CallError::Draining { service, kind: "request" },
         source if source.is_busy() => CallError::Busy { service, source },

@@ -28,6 +28,7 @@ use crate::routing::registry::{Document, Registry};
 use crate::routing::routes_file::FileContents;
 use crate::rpc::Rpc;
 use crate::rpc::async_calls::AsyncCalls;
+use crate::upstream::exposure::Audience;
 
 #[derive(Clone, FromRef)]
 pub(crate) struct State {
@@ -40,6 +41,17 @@ pub(crate) struct State {
     pub(crate) services: ServicesWatch,
     pub(crate) availability: Availability,
     pub(crate) clock: Clock,
+}
+
+impl State {
+    /// Returns the state for a listener whose clients are `audience`.
+    pub(crate) fn for_audience(&self, audience: Audience) -> Self {
+        let mut state = self.clone();
+        state.gateway.audience = audience;
+        state.rpc.gateway.audience = audience;
+        state.async_calls = self.async_calls.for_audience(audience);
+        state
+    }
 }
 
 /// The current contents of the routes file.

@@ -24,6 +24,7 @@ use crate::message::rewrite::is_at_destination;
 use crate::message::target::{self, Target, TargetError};
 use crate::routing::table::{Destination, Route, RouteQuery, RouteTable};
 use crate::spans;
+use crate::upstream::exposure::Audience;
 
 /// Proxies a request by the user routes.
 pub(crate) fn handle(gateway: &Gateway, request: Request<Body>) -> ResponseFuture {
@@ -34,7 +35,9 @@ pub(crate) fn handle(gateway: &Gateway, request: Request<Body>) -> ResponseFutur
     }
     let result = match route_request(gateway, Box::new(head), body, is_grpc_call) {
         Ok(Dispatch::Route(route, request)) => {
-            return Box::pin(user_route::serve(gateway.clone(), route, request));
+            let audience =
+                if route.restricts_clients { Audience::Trusted } else { gateway.audience };
+            return Box::pin(user_route::serve(gateway.for_audience(audience), route, request));
         }
         Ok(Dispatch::Reply(response)) => Ok(*response),
         Err(problem) if is_grpc_call => Ok(grpc_call::response(Err(problem))),

@@ -75,6 +75,7 @@ pub(crate) fn call_problem(gateway: &Gateway, error: CallError) -> Problem {
             return Problem::from_error(Code::BreakerOpen, &error).retry_after(retry_after);
         }
         CallError::Unreachable { service, source } => return unreachable(service, source),
+        CallError::NotExposed { .. } => Code::Forbidden,
         CallError::Draining { .. } => Code::Unavailable,
         CallError::DeadlineExceeded { .. } => Code::DeadlineExceeded,
         CallError::InvalidResponse { .. } => Code::BadGateway,

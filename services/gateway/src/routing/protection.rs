@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use api::gateway::latest::AuthSpec;
 use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName};
 
@@ -12,6 +13,7 @@ use super::table::{Route, RouteQuery, is_below};
 use crate::message::headers::{is_same_name, remove_all};
 use crate::message::spelling::{fold, has_parent_segment, readings};
 use crate::message::target::TargetError;
+use crate::message::trusted_proxies::parse_network;
 use crate::route_auth::copied_headers;
 
 /// Headers that some frameworks prefer to the path of the request.
@@ -104,6 +106,14 @@ impl Protection {
                 && self.routes.iter().any(|it| is_in(&it.reserved, name) && is_related(&it.route))
         });
     }
+}
+
+/// Returns true if `auth` requires credentials, or admits only some networks.
+pub(super) fn restricts_clients(auth: &AuthSpec) -> bool {
+    let is_part =
+        |text: &String| parse_network(text).is_some_and(|network| network.prefix_len() > 0);
+    let has_networks = !auth.allow.is_empty() && auth.allow.iter().all(is_part);
+    has_networks || auth.tokens.is_some() || auth.jwt.is_some() || auth.forward.is_some()
 }
 
 impl Protected {

@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use resilience::balance::{Strategy, hash_of};
 use resilience::system_random;
 
-use super::protection::Protection;
+use super::protection::{Protection, restricts_clients};
 use super::sticky::{Session, Stickiness};
 use crate::limits::auth_checks::AuthCheckLimit;
 use crate::limits::route_limits::RouteLimits;
@@ -119,6 +119,8 @@ pub(crate) struct Route {
     /// The part of `prefix` that is removed from the forwarded path.
     pub(crate) stripped: Option<HeaderValue>,
     pub(crate) auth: Option<Arc<RouteAuth>>,
+    /// `auth` requires credentials, or admits only some networks.
+    pub(crate) restricts_clients: bool,
     pub(crate) stickiness: Option<Stickiness>,
     pub(crate) failure_statuses: Option<Arc<[u16]>>,
     pub(crate) limits: Option<RouteLimits>,
@@ -169,6 +171,7 @@ impl Route {
             upstream_host: rewrite.host.as_deref().and_then(|host| host.parse().ok()),
             stripped: stripped_prefix(spec, prefix.trim_end_matches('/')),
             auth: spec.auth.as_ref().map(|auth| Arc::new(RouteAuth::new(auth))),
+            restricts_clients: spec.auth.as_ref().is_some_and(restricts_clients),
             stickiness: spec.sticky.as_ref().map(Stickiness::new),
             failure_statuses: spec.failure_statuses.as_deref().map(Arc::from),
             limits: RouteLimits::new(&spec.policy),

@@ -23,6 +23,7 @@ use crate::gateway::{Gateway, OutboundRequest};
 use crate::message::error_cause;
 use crate::routing::table::{Policy, SERVICE_POLICY};
 use crate::rpc::fetch;
+use crate::upstream::exposure::Audience;
 
 /// Timeout of a request to a service.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,7 +42,8 @@ pub(super) struct PageContext {
 pub(super) struct NodeReader<'a> {
     context: &'a PageContext,
     service: &'a str,
-    /// `None` if no endpoint is healthy. The proxy then probes one or explains the failure.
+    /// `None` if the proxy must send the request: no endpoint is healthy, or the node may rely on being
+    /// on loopback.
     node: Option<String>,
 }
 
@@ -104,13 +106,33 @@ impl PageContext {
         let healthy = endpoints.into_iter().filter(|it| it.health == EndpointHealth::Healthy);
         let mut nodes: Vec<String> = healthy.map(|it| it.endpoint).collect();
         if nodes.len() < 2 {
-            return Ok(NodeReader { context: self, service, node: nodes.pop() });
+            return Ok(self.reader_of(service, nodes.pop()).await);
         }
         let node = self.dashboard.fetcher.first_ready(nodes).untraced().await.ok_or_else(|| {
             let detail = format!("no node of `{service}` responds; see the overview for details");
             Problem::new(Code::Unavailable, detail)
         })?;
-        Ok(NodeReader { context: self, service, node: Some(node) })
+        Ok(self.reader_of(service, Some(node)).await)
+    }
+
+    /// Returns a reader of `node`, or of the proxy if that has to check whether it exposes the node.
+    async fn reader_of<'a>(&'a self, service: &'a str, node: Option<String>) -> NodeReader<'a> {
+        let needs_proxy = match &node {
+            Some(url) if self.gateway.audience == Audience::Public => {
+                self.may_be_loopback(service, url).await
+            }
+            _ => false,
+        };
+        NodeReader { context: self, service, node: node.filter(|_| !needs_proxy) }
+    }
+
+    async fn may_be_loopback(&self, service: &str, url: &str) -> bool {
+        let upstream = self.gateway.upstreams().get(service);
+        let endpoint = upstream.and_then(|upstream| upstream.endpoint(url));
+        match endpoint.as_ref().and_then(|endpoint| endpoint.value.exposure.as_ref()) {
+            Some(guard) => guard.may_be_loopback().await,
+            None => true,
+        }
     }
 
     /// Reads one document from a service.

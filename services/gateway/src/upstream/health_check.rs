@@ -208,7 +208,10 @@ async fn check(endpoint: &Arc<Endpoint>, settings: &HealthCheck) {
 }
 
 /// Builds a `GET` that is marked as background work, which no Quartet service traces.
-fn background_request(path: &str, user_agent: &'static str) -> Result<Request<Bytes>, String> {
+pub(super) fn background_request(
+    path: &str,
+    user_agent: &'static str,
+) -> Result<Request<Bytes>, String> {
     let mut request = Request::new(Bytes::new());
     *request.uri_mut() = path.parse().map_err(|_| format!("invalid health_path `{path}`"))?;
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(user_agent));

@@ -6,6 +6,7 @@
 //! can also have endpoints in other datacenters, for [`failover`].
 
 pub(crate) mod address;
+pub(crate) mod exposure;
 pub(crate) mod failover;
 pub(crate) mod fetch;
 pub(crate) mod health_check;
@@ -36,6 +37,7 @@ use telemetry::client::Peer;
 use tokio::sync::Notify;
 
 use self::address::{Address, host_and_port};
+use self::exposure::ExposureGuard;
 use self::health_check::HealthCheck;
 use self::health_state::{HealthState, is_serving};
 use self::pool::dial::Dialer;
@@ -86,6 +88,8 @@ pub(crate) fn seed_of(authority: &str) -> u64 {
 /// The pool and statistics of an endpoint. The load balancer holds its latency and breaker.
 pub(crate) struct EndpointData {
     pub pool: Pool,
+    /// `None` if the endpoint authenticates the gateway by its client certificate.
+    pub exposure: Option<ExposureGuard>,
     /// Client metrics of the attempts.
     pub peer: Peer,
     /// `None` for the local datacenter.
@@ -102,8 +106,10 @@ pub(crate) struct EndpointData {
 impl EndpointData {
     fn new(key: &EndpointKey, upstream: &Upstream, settings: &UpstreamSettings) -> Self {
         let (host, port) = host_and_port(&key.address.authority);
+        let pool = settings.pool(key);
         Self {
-            pool: settings.pool(key),
+            exposure: settings.exposure_guard(key, &upstream.name, &pool),
+            pool,
             peer: Peer::new(host, port),
             datacenter: upstream.datacenter.clone(),
             truncations: settings.metrics.truncations(&upstream.name, &upstream.calls),
@@ -223,9 +229,28 @@ pub(crate) struct UpstreamSettings {
     /// Maximum number of requests per upstream that await response headers.
     pub max_in_flight: usize,
     pub tasks: Tasks,
+    /// The names of the upstreams that are Quartet's services.
+    pub services: &'static [&'static str],
+    /// The ports in `coordinator.endpoints`, by which a route to an etcd is recognized.
+    pub coordinator_ports: Vec<u16>,
 }
 
 impl UpstreamSettings {
+    fn exposure_guard(
+        &self,
+        key: &EndpointKey,
+        upstream: &str,
+        pool: &Pool,
+    ) -> Option<ExposureGuard> {
+        if key.tls.as_ref().is_some_and(|tls| tls.certificate_file.is_some()) {
+            return None;
+        }
+        let (_, port) = host_and_port(&key.address.authority);
+        let is_service =
+            self.services.contains(&upstream) || self.coordinator_ports.contains(&port);
+        Some(ExposureGuard::new(key.address.clone(), is_service, pool.clone(), self.pool(key)))
+    }
+
     fn pool(&self, key: &EndpointKey) -> Pool {
         let trust = match key.tls.clone() {
             Some(tls) => Trust::of_route(tls, self.ca_file.clone()),
@@ -296,6 +321,12 @@ impl Upstream {
                 && set.ejected_for(endpoint).is_none()
         };
         endpoints.iter().next().map(|_| endpoints.iter().any(is_up))
+    }
+
+    /// Returns the endpoint with this URL.
+    pub(crate) fn endpoint(&self, url: &str) -> Option<Arc<Endpoint>> {
+        let endpoints = self.endpoints.snapshot();
+        endpoints.iter().find(|endpoint| endpoint.key.address.to_string() == url).cloned()
     }
 
     /// Returns the endpoints that have a health check, with its settings.

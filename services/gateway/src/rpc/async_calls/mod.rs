@@ -33,6 +33,7 @@ use telemetry::trace::TraceContext;
 use tokio::sync::Notify;
 
 use crate::rpc::Rpc;
+use crate::upstream::exposure::Audience;
 
 use self::broker::{Attributes, Broker, Message};
 pub(crate) use self::credentials::{Requester, Vault};
@@ -84,6 +85,9 @@ struct StoredCall {
     /// Replaces `call.method` in a call that older gateways must not run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     method: Option<String>,
+    /// The call was submitted on a public listener, which may be that of another gateway.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_public: bool,
 }
 
 /// The result of storing a call.
@@ -105,7 +109,9 @@ pub(crate) enum CallState {
 
 impl AsyncCalls {
     pub(crate) fn new(rpc: Rpc, webhook_client: Caller, vault: Vault) -> Self {
-        let broker = Broker::new(rpc.gateway.clone(), vault.service_token.clone());
+        // Only the gateway uses these queues, so they do not expose the broker.
+        let gateway = rpc.gateway.for_audience(Audience::Trusted);
+        let broker = Broker::new(gateway, vault.service_token.clone());
         Self {
             broker,
             rpc,
@@ -114,6 +120,13 @@ impl AsyncCalls {
             callback_stored: Arc::default(),
             webhook_client,
         }
+    }
+
+    /// Returns a handle that stores and runs calls on behalf of `audience`.
+    pub(crate) fn for_audience(&self, audience: Audience) -> Self {
+        let mut handle = self.clone();
+        handle.rpc.gateway.audience = audience;
+        handle
     }
 
     /// Validates the callback URL and secret of a call, if it has them.
@@ -164,6 +177,7 @@ impl AsyncCalls {
             call,
             credentials: None,
             method: None,
+            is_public: self.rpc.gateway.audience == Audience::Public,
         };
         self.vault.seal(&mut stored, requester)?;
         let body = serde_json::to_vec(&stored).map_err(|error| Problem::internal(&error))?;

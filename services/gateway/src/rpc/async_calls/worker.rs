@@ -22,6 +22,7 @@ use super::broker::{Attributes, Message};
 use super::credentials::Unverified;
 use super::{AsyncCalls, CALLBACKS, CALLS, FINGERPRINT, OWNER, RESULTS, StoredCall};
 use crate::rpc::{Caller, Reply};
+use crate::upstream::exposure::Audience;
 
 /// Maximum number of messages per queue that one gateway processes concurrently.
 const MAX_RUNNING: usize = 32;
@@ -147,12 +148,14 @@ impl AsyncCalls {
         let attributes =
             Attributes { fingerprint: attribute(FINGERPRINT), owner: attribute(OWNER) };
         let opened = self.vault.open(&mut stored, attributes.owner);
+        let audience = if stored.is_public { Audience::Public } else { Audience::Trusted };
+        let runner = self.for_audience(audience);
         let StoredCall { id, key, secret, mut call, .. } = stored;
         let callback = call.callback.take();
         let result = match (self.earlier_result(delivery, &id).await?, opened) {
             (Some(result), _) => result,
             (None, Ok(authorization)) => {
-                let run = self.run(call, headers(&key, authorization), clock);
+                let run = runner.run(call, headers(&key, authorization), clock);
                 let reply = self.with_deadline_extension(delivery, run).await;
                 self.store_result(&id, attributes, &reply).await?
             }

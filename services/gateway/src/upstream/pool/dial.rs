@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use api::gateway::Protocol;
@@ -24,11 +25,27 @@ pub(crate) struct Dialer {
     pub protocol: Protocol,
     trust: Trust,
     resolver: Resolver,
+    loopback_connections: AtomicU64,
 }
 
 impl Dialer {
     pub(crate) fn new(address: Address, protocol: Protocol, trust: Trust) -> Self {
-        Self { address, protocol, trust, resolver: Resolver::default() }
+        Self {
+            address,
+            protocol,
+            trust,
+            resolver: Resolver::default(),
+            loopback_connections: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn loopback_connections(&self) -> u64 {
+        self.loopback_connections.load(SeqCst)
+    }
+
+    pub(super) async fn resolves_to_loopback(&self) -> Result<bool, CheckoutError> {
+        let addresses = self.resolver.resolve(&self.address.authority).await;
+        Ok(addresses.map_err(CheckoutError::Connect)?.iter().any(reaches_loopback))
     }
 
     /// Connects to the first address of the endpoint that accepts within `timeout`.
@@ -47,6 +64,9 @@ impl Dialer {
 
     async fn dial_address(&self, address: SocketAddr) -> Result<Socket, CheckoutError> {
         let stream = connect(address).await.map_err(CheckoutError::Connect)?;
+        if reaches_loopback(&address) {
+            self.loopback_connections.fetch_add(1, SeqCst);
+        }
         match &self.address.tls {
             None => Ok(Either::Left(stream)),
             Some(host) => self.tls_handshake(host, stream).await.map_err(CheckoutError::Tls),
@@ -65,6 +85,12 @@ impl Dialer {
         }
         Ok(Either::Right(Box::new(stream)))
     }
+}
+
+/// A connection to the unspecified address also goes to loopback.
+fn reaches_loopback(address: &SocketAddr) -> bool {
+    let ip = address.ip().to_canonical();
+    ip.is_loopback() || ip.is_unspecified()
 }
 
 async fn connect(address: SocketAddr) -> io::Result<TcpStream> {

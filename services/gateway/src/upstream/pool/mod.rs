@@ -71,6 +71,8 @@ pub(crate) enum CheckoutError {
     Handshake(#[source] hyper::Error),
     #[error("the endpoint closed the connection during the HTTP/2 handshake")]
     NotHttp2,
+    #[error("the endpoint did not show whether it requires authentication")]
+    Probe,
 }
 
 /// The connections to one endpoint. Cheap to clone.
@@ -203,6 +205,16 @@ impl Pool {
     /// Returns the tracker and the shutdown signal for background work on this pool.
     pub(crate) fn tasks(&self) -> &Tasks {
         &self.inner.tasks
+    }
+
+    /// Returns the number of connections that have been opened to a loopback address.
+    pub(crate) fn loopback_connections(&self) -> u64 {
+        self.inner.dialer.loopback_connections()
+    }
+
+    /// Returns true if any address of the endpoint is a loopback address.
+    pub(crate) async fn resolves_to_loopback(&self) -> Result<bool, CheckoutError> {
+        self.inner.dialer.resolves_to_loopback().await
     }
 
     pub(crate) fn stats(&self) -> PoolStats {
