@@ -121,6 +121,7 @@ fn effect(header: &str) -> Option<HeaderEffect> {
         "content-range"
         | "if-none-match"
         | "if-unmodified-since"
+        | headers::REPLACE_FIELDS
         | headers::TTL_MS
         | "x-ttl-seconds"
         | "stream-closed"
