@@ -14,10 +14,6 @@ use super::restore::Restore;
 use crate::state_machine::{GROUP, apply_entry};
 use crate::store::{Command, KeyRange, LoggedCommand, Op, Reply, Store};
 
-/// The loss of a directory that has neither a log nor a snapshot.
-const EVERYTHING: &str =
-    "all keys, leases, users and roles, because the whole log is missing or unreadable";
-
 /// The data directory of a stopped coordinator.
 pub(crate) struct CoordinatorData(OfflineNode);
 
@@ -49,8 +45,12 @@ impl OfflineData for CoordinatorData {
         let uncertain = |key| format!("possibly a write to {key} that depended on a lost request");
         lost.extend(rejected.into_iter().map(uncertain));
         let revision = store.revision().0;
-        if self.0.log.is_lost() && index == Index::ZERO {
-            lost = vec![EVERYTHING.to_owned()];
+        let keys = store.mvcc.live_keys();
+        if self.0.log.is_lost() && keys == 0 {
+            lost = vec![format!(
+                "all keys, and all other writes after revision {revision}, because the whole log \
+                 is missing or unreadable"
+            )];
         } else if self.0.log.is_lost() {
             lost.push(format!(
                 "all writes after revision {revision}, because the whole log is missing or \
@@ -60,7 +60,6 @@ impl OfflineData for CoordinatorData {
             lost.push(format!("any writes after revision {revision}"));
         }
         let mut report = SalvageReport::default();
-        let keys = store.mvcc.live_keys();
         let auth = if store.auth.is_enabled() { "enabled" } else { "disabled" };
         report.kept = format!("{keys} keys at revision {revision}, with authentication {auth}");
         let restore =
