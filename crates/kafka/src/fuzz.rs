@@ -103,7 +103,9 @@ fn request(body: &[u8]) {
 /// Returns a batch with a valid length and checksum. `checked` starts with the attributes.
 fn batch_with_checksum(checked: &[u8]) -> Bytes {
     let mut batch = Writer::default();
-    let (base_offset, leader_epoch, magic) = (0, -1, 2);
+    let base_offset = 0;
+    let leader_epoch = -1;
+    let magic = 2;
     batch.i64(base_offset).i32(0).i32(leader_epoch).i8(magic);
     batch.i32(crc32c::crc32c(checked).cast_signed()).raw(checked);
     batch.set_len(size_of::<i64>());
@@ -113,9 +115,12 @@ fn batch_with_checksum(checked: &[u8]) -> Bytes {
 /// Returns an uncompressed batch that claims to have `count` records.
 fn batch_of(count: i32, records: &[u8]) -> Bytes {
     let mut checked = Writer::default();
-    let (attributes, timestamp) = (0, 1_000);
+    let attributes = 0;
+    let timestamp = 1_000;
     checked.i16(attributes).i32(count - 1).i64(timestamp).i64(timestamp);
-    let (producer_id, producer_epoch, base_sequence) = (-1, -1, -1);
+    let producer_id = -1;
+    let producer_epoch = -1;
+    let base_sequence = -1;
     checked.i64(producer_id).i16(producer_epoch).i32(base_sequence);
     checked.i32(count).raw(records);
     batch_with_checksum(&checked.bytes)
