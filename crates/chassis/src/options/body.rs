@@ -115,6 +115,10 @@ impl UnreadBody {
         let fields: BTreeMap<String, Box<RawValue>> = decode_json(&body).unwrap_or_default();
         let mut options = BTreeSet::new();
         for (name, value) in fields {
+            // The gateway repeats the variables of a method's path in the body.
+            if self.operation.has_path_parameter(&name) {
+                continue;
+            }
             if harm::parameter_matters(&self.operation, &name, value.get().trim_matches('"')) {
                 options.insert(name);
             }

@@ -45,13 +45,10 @@ pub(super) fn parameter_matters(operation: &Operation, name: &str, value: &str) 
     }
     let words = words(name);
     let name = words.join("_");
-    if operation.has_setting(&name) {
-        return true;
-    }
     if is_switched_off(&name, value) {
         return false;
     }
-    if is_listed(SELECTORS, &name) {
+    if operation.has_setting(&name) || is_listed(SELECTORS, &name) {
         return true;
     }
     if operation.method.is_safe() {

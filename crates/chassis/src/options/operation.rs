@@ -23,11 +23,12 @@ pub(super) struct Operation {
     /// The method and the path, for errors.
     pub(super) title: String,
     parameters: Vec<String>,
+    path_parameters: Vec<String>,
     headers: Vec<HeaderName>,
     /// The scalar fields of the body. Empty unless the body is always a JSON document of the API.
     fields: Vec<Field>,
-    /// The names of all fields of such a body. For PUT and PATCH, this includes the fields of the
-    /// service's other resources, which a client may take for settings of this one.
+    /// The names of the fields of all forms of the body. For PUT and PATCH, this includes the fields of
+    /// the service's other resources, which a client may take for settings of this one.
     settings: BTreeSet<String>,
     pub(super) reads_body: bool,
     /// The body is the client's data, not a JSON document of the API.
@@ -107,14 +108,12 @@ impl Operation {
         let mut fields = Vec::new();
         let mut settings = BTreeSet::new();
         let has_raw_body = entries(content).any(|(media, _)| !is_json(media));
-        if !has_raw_body {
-            let schemas = entries(content).map(|(_, media)| &media["schema"]);
-            for schema in schemas.flat_map(|schema| variants(document, schema, 0)) {
-                for (name, property) in entries(&schema["properties"]) {
-                    settings.insert(name.clone());
-                    if let Some(field) = Field::new(document, name, property) {
-                        fields.push(field);
-                    }
+        let schemas = entries(content).map(|(_, media)| &media["schema"]);
+        for schema in schemas.flat_map(|schema| variants(document, schema, 0)) {
+            for (name, property) in entries(&schema["properties"]) {
+                settings.insert(name.clone());
+                if !has_raw_body && let Some(field) = Field::new(document, name, property) {
+                    fields.push(field);
                 }
             }
         }
@@ -122,6 +121,7 @@ impl Operation {
             title: format!("{method} {path}"),
             method,
             parameters: declared("query").map(str::to_owned).collect(),
+            path_parameters: declared("path").map(str::to_owned).collect(),
             headers: declared("header").filter_map(|name| name.parse().ok()).collect(),
             fields,
             settings,
@@ -132,6 +132,10 @@ impl Operation {
 
     pub(super) fn has_parameter(&self, name: &str) -> bool {
         self.parameters.iter().any(|declared| declared == name)
+    }
+
+    pub(super) fn has_path_parameter(&self, name: &str) -> bool {
+        self.path_parameters.iter().any(|declared| declared == name)
     }
 
     /// Returns true if `name` is a misspelling of a declared query parameter.
@@ -159,7 +163,9 @@ impl Operation {
 
     /// Returns true if the body has the settings of a resource.
     fn configures(&self) -> bool {
-        matches!(self.method, Method::PUT | Method::PATCH) && !self.settings.is_empty()
+        matches!(self.method, Method::PUT | Method::PATCH)
+            && !self.has_raw_body
+            && !self.settings.is_empty()
     }
 
     /// Returns true if the operation adds its body to a topic, a queue or a stream.

@@ -10,6 +10,7 @@ mod otlp_sink;
 #[cfg(test)]
 mod applications;
 mod async_calls;
+#[cfg(test)]
 mod bad_input;
 #[cfg(test)]
 mod brown_out;
