@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::consul::{self, ConsulSettings};
-use crate::limits::{DEFAULT_MAX_REQUEST_BYTES, DEFAULT_QUOTA_BYTES};
+use crate::limits::{DEFAULT_MAX_REQUEST_BYTES, DEFAULT_QUOTA_BYTES, MAX_TOKEN_TTL_SECONDS};
 use crate::state_machine::GROUP;
 
 const INITIAL_PEERS: &str = "cluster.initial_peers";
@@ -70,9 +70,6 @@ pub(crate) struct Settings {
     /// The Consul-compatible API and DNS.
     pub consul: ConsulSettings,
 }
-
-/// The longest lifetime of a login token: one year.
-pub(crate) const MAX_TOKEN_TTL_SECONDS: u64 = 365 * 86_400;
 
 /// The `[auth]` settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,4 +1,5 @@
-//! Size limits: the store's quota, the free disk space and the length of an etcd request.
+//! Limits: the store's quota, the free disk space, the length of an etcd request and the lifetime of a
+//! login token.
 //!
 //! Only a snapshot of the whole store lets the node compact its log. If the store outgrew the free
 //! disk space, deletes could no longer free any, so the node rejects puts before that happens.
@@ -13,6 +14,8 @@ use storage::snapshot::SnapshotStore;
 
 pub(crate) const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 pub(crate) const DEFAULT_MAX_REQUEST_BYTES: usize = 1536 * 1024;
+/// The longest lifetime of a login token: one year.
+pub(crate) const MAX_TOKEN_TTL_SECONDS: u64 = 365 * 86_400;
 /// A store of this size fits into the node's [`SpaceReserve`], so the disk is not checked.
 const SMALL_STORE_BYTES: u64 = 16 << 20;
 /// While this much space is left beyond a snapshot, the disk is measured once per

@@ -6,7 +6,7 @@
 
 use super::etcd::{FlagError, Settings};
 use super::etcd_values::{self as values, ValueError};
-use crate::config::MAX_TOKEN_TTL_SECONDS;
+use crate::limits::MAX_TOKEN_TTL_SECONDS;
 
 const AUTH_TOKEN: &str = "auth-token";
 const SIMPLE_TOKEN_TTL: &str = "auth-token-ttl";
