@@ -260,11 +260,12 @@ async fn dedup_id_deduplicates_publish_to_topic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_with_other_cache_buster_returns_first_result() {
-    for service in ["coordinator", "replica"] {
+    for (service, field) in [("coordinator", "revision"), ("replica", "version")] {
         let node = Node::start(service).await;
         let put = async |query: &str| {
             let request = node.put(&format!("/v1/kv/a?{query}")).header("idempotency-key", "k");
-            ok(request.body("1")).await.text().await.unwrap()
+            let result: Value = ok(request.body("1")).await.json().await.unwrap();
+            result.get(field).cloned().expect("the result identifies the write")
         };
         assert_eq!(put("_=1").await, put("_=2").await, "{service}");
     }
