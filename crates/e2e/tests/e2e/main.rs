@@ -9,8 +9,8 @@ mod otlp_sink;
 
 #[cfg(test)]
 mod applications;
-mod async_calls;
 #[cfg(test)]
+mod async_calls;
 mod bad_input;
 #[cfg(test)]
 mod brown_out;
