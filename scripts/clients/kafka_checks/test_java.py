@@ -63,11 +63,11 @@ class StalledLeader(ClusterTest):
         partitions = self.partitions()
         leaders = [partition["leader"] for partition in partitions]
         leader = max(leaders, key=leaders.count)
-        tested, neighbor = [partition["partition"] for partition in partitions if partition["leader"] == leader][:2]
+        tested = next(partition["partition"] for partition in partitions if partition["leader"] == leader)
         others = [node for node in self.cluster.nodes if node.name != leader]
 
         command = [*JAVA, SOURCES / "java/StalledLeader.java"]
-        arguments = [self.cluster.bootstrap, "orders", str(tested), str(neighbor)]
+        arguments = [self.cluster.bootstrap, "orders", str(tested)]
         with subprocess.Popen(command + arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as java:
             try:
                 self.assertEqual(java.stdout.readline(), f"connected to {self.address_of(leader)}\n")
