@@ -62,6 +62,12 @@ impl ConnectionLimit {
         Self { priority, permits: Arc::new(Semaphore::new(max)), shared, per_ip }
     }
 
+    /// Returns true if no connection can be accepted until another one closes.
+    pub(crate) fn is_reached(&self) -> bool {
+        self.permits.available_permits() == 0
+            || self.shared.is_some_and(|shared| shared.available_permits() == 0)
+    }
+
     /// Waits for capacity and accepts a connection. There is no permit if the client's address has
     /// used up its share, and the caller must then close the connection.
     pub async fn accept(

@@ -20,7 +20,8 @@ use crate::auth::{Authenticator, TokenVerifier};
 use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::facade::HasFacade;
-use crate::config::{Endpoint, Extensions, Purpose, ServiceConfig, ServiceSettings};
+use crate::config::{Endpoint, Extensions, LimitSettings, Purpose, ServiceConfig, ServiceSettings};
+use crate::connection_log::{ConnectionLog, ConnectionLogs};
 use crate::drain_period::DrainPeriod;
 use crate::error_formats::ErrorFormats;
 use crate::fast_path::FastPath;
@@ -29,7 +30,7 @@ use crate::limit_overrides::LimitOverrides;
 use crate::mutex::lock;
 use crate::progress::Progress;
 use crate::rate_limit::RateLimits;
-use crate::raw_handler::{RawConnection, RawHandler, RawStream};
+use crate::raw_handler::{RawConnection, RawHandler, RawStream, StreamServer};
 use crate::start_error::StartError;
 
 /// The settings and shared facilities that a service's start function receives.
@@ -273,16 +274,25 @@ impl fmt::Debug for Members {
 pub struct Listeners {
     /// Every bound address of the node.
     pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) limits: LimitSettings,
     routers: Mutex<BTreeMap<&'static str, Router>>,
     conventions: Mutex<BTreeMap<&'static str, ConventionsSlot>>,
     traffic: Mutex<(Router, FastPath)>,
     raw_handlers: Mutex<BTreeMap<&'static str, RawHandler>>,
+    connection_logs: Mutex<ConnectionLogs>,
 }
 
 impl Listeners {
-    pub(crate) fn new(endpoints: Vec<Endpoint>) -> Self {
-        let (routers, conventions, traffic, raw_handlers) = Default::default();
-        Self { endpoints, routers, conventions, traffic, raw_handlers }
+    pub(crate) fn new(endpoints: Vec<Endpoint>, limits: LimitSettings, metrics: &Registry) -> Self {
+        Self {
+            endpoints,
+            limits,
+            routers: Mutex::default(),
+            conventions: Mutex::default(),
+            traffic: Mutex::default(),
+            raw_handlers: Mutex::default(),
+            connection_logs: Mutex::new(ConnectionLogs::new(metrics)),
+        }
     }
 
     /// Makes the listener `name` follow the conventions of a compatible API. Call it first in the
@@ -304,6 +314,8 @@ impl Listeners {
     /// Makes `serve` serve each connection of the [raw listener](crate::config::Listener::raw) `name`.
     /// It also gets the client's address, and must return soon after the drain has started. Only the
     /// first call has an effect.
+    ///
+    /// Prefer [`wire::Listener`](crate::wire::Listener), which also manages buffers, timeouts and the drain.
     pub fn serve_raw(
         &self,
         name: &'static str,
@@ -318,7 +330,11 @@ impl Listeners {
         name: &'static str,
         serve: impl Fn(RawConnection) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) {
-        let _ = self.raw_handler(name).0.set(Box::new(serve));
+        self.raw_handler(name).set(StreamServer(Arc::new(serve)));
+    }
+
+    pub(crate) fn connection_log(&self, name: &'static str) -> Arc<ConnectionLog> {
+        lock(&self.connection_logs).of_listener(name)
     }
 
     pub(crate) fn raw_handler(&self, name: &'static str) -> RawHandler {

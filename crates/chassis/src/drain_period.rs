@@ -1,5 +1,8 @@
 //! The signals of a graceful shutdown that a proxy observes.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -8,6 +11,8 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 #[derive(Debug, Default)]
 pub struct DrainPeriod {
     pub(crate) started: CancellationToken,
+    /// Set with `started`, for checks on each request, where a token would take a lock.
+    pub(crate) has_started: Arc<AtomicBool>,
     pub(crate) expired: CancellationToken,
     pub(crate) connections: TaskTracker,
 }

@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | Process | `process` (`main`, flags, signals), [`config`], `text_file` |
 //! | Lifecycle | `server` (startup, registration, drain), `context`, `drain_period`, `start_error`, [`health`], [`safe_to_stop`], [`progress`] |
-//! | Connections | `listen` (accept loop, TLS, timeouts), [`connection_limit`], [`per_ip_limit`], `write_batching` |
+//! | Connections | `listen` (accept loop, TLS, HTTP), [`wire`] (other protocols), [`connection_limit`], `connection_log`, [`per_ip_limit`], `write_batching` |
 //! | Routing | [`routing`], [`fast_path`], [`proxy`] (users' applications), `system_routes` (probes, metrics, API reference) |
 //! | Middleware | `layers`, [`budget`] (body memory), [`rate_limit`], [`deadline`], [`limit_overrides`], [`api_conventions`] |
 //! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
@@ -42,6 +42,7 @@ pub mod clock_file;
 mod compat;
 pub mod config;
 pub mod connection_limit;
+mod connection_log;
 mod context;
 pub mod copy_progress;
 pub mod cors;
@@ -87,6 +88,7 @@ pub mod testing;
 mod text_file;
 pub mod timer;
 pub mod wal_metrics;
+pub mod wire;
 mod write_batching;
 
 pub use auth::Caller;

@@ -50,6 +50,11 @@ impl Caller {
         self.0.as_ref().map(|grant| grant.revoked.clone().cancelled_owned())
     }
 
+    /// Returns true if both callers are clones of one, or have the same entry of the tokens file.
+    pub(crate) fn has_same_grant(&self, other: &Self) -> bool {
+        self.0.as_ref().map(Arc::as_ptr) == other.0.as_ref().map(Arc::as_ptr)
+    }
+
     /// The name of the caller's token.
     #[must_use]
     pub fn name(&self) -> Option<&str> {

@@ -173,6 +173,11 @@ pub struct LimitSettings {
     pub body_timeout_seconds: u64,
     /// A connection without a request for this long is closed.
     pub idle_timeout_seconds: u64,
+    /// Idle time after which TCP keepalive probes start, or 0 for no probes.
+    pub tcp_keepalive_seconds: u64,
+    /// Time for which a client may acknowledge nothing (`TCP_USER_TIMEOUT`), or 0 to derive it from
+    /// the other timeouts.
+    pub tcp_user_timeout_seconds: u64,
     /// Timeout for producing a response. A client may set a shorter deadline.
     pub request_timeout_seconds: u64,
     /// File with the rate limits of a node that has no tokens file; see [`crate::rate_limit`].
@@ -298,6 +303,8 @@ impl Default for LimitSettings {
             header_timeout_seconds: 30,
             body_timeout_seconds: 30,
             idle_timeout_seconds: 120,
+            tcp_keepalive_seconds: 30,
+            tcp_user_timeout_seconds: 0,
             request_timeout_seconds: 120,
         }
     }

@@ -6,6 +6,10 @@ const MAX_ZONE_LEN: usize = 256;
 const MAX_THREADS: u64 = 4096;
 /// Larger counts and timeouts overflow semaphores and timers.
 const MAX_LIMIT: u64 = 1_000_000_000_000_000;
+/// Linux rejects a longer `TCP_KEEPIDLE`.
+const MAX_KEEPALIVE_SECONDS: u64 = 32_767;
+/// Linux takes `TCP_USER_TIMEOUT` in milliseconds, as a signed 32-bit number.
+const MAX_USER_TIMEOUT_SECONDS: u64 = i32::MAX as u64 / 1000;
 
 pub(super) fn check<C: ServiceSettings>(config: &C) -> Result<(), String> {
     let base = config.base();
@@ -78,6 +82,12 @@ fn check_maximums(BaseSettings { threads, limits, .. }: &BaseSettings) -> Result
         ("limits.max_connections", limits.max_connections as u64, MAX_LIMIT),
         ("limits.header_timeout_seconds", limits.header_timeout_seconds, MAX_LIMIT),
         ("limits.request_timeout_seconds", limits.request_timeout_seconds, MAX_LIMIT),
+        ("limits.tcp_keepalive_seconds", limits.tcp_keepalive_seconds, MAX_KEEPALIVE_SECONDS),
+        (
+            "limits.tcp_user_timeout_seconds",
+            limits.tcp_user_timeout_seconds,
+            MAX_USER_TIMEOUT_SECONDS,
+        ),
     ];
     match values.into_iter().find(|(_, value, max)| value > max) {
         Some((key, value, max)) => Err(format!("{key} = {value} must be at most {max}")),

@@ -39,7 +39,7 @@ impl Listener {
     }
 
     /// Declares a listener for another protocol than HTTP, which the service serves with
-    /// [`Listeners::serve_raw`](crate::Listeners::serve_raw). It shares only the connection limits,
+    /// [`wire::Listener`](crate::wire::Listener). It shares only the connection limits,
     /// the TLS settings and the drain. The service must authenticate its clients.
     #[must_use]
     pub fn raw(name: &'static str, addresses: impl IntoIterator<Item = String>) -> Self {
@@ -60,6 +60,17 @@ pub(crate) enum Purpose {
     Named(&'static str),
     /// None, because the [`Listener`] with this name has another protocol.
     Raw(&'static str),
+}
+
+impl Purpose {
+    /// Returns the listener's name in logs and metrics, which is the key of its setting.
+    pub(crate) const fn listener_name(self) -> &'static str {
+        match self {
+            Self::Clients => "listen",
+            Self::Peers => "peer_listen",
+            Self::Named(name) | Self::Raw(name) => name,
+        }
+    }
 }
 
 /// One address on which the node listens.

@@ -129,11 +129,12 @@ impl http_body::Body for DrainableBody {
     fn size_hint(&self) -> SizeHint {
         let Some(body) = &self.body else { return SizeHint::default() };
         let first = self.first.as_ref().and_then(|first| first.as_ref().ok());
-        let (first, rest) = (first.map_or(0, |first| first.len() as u64), body.size_hint());
+        let first_len = first.map_or(0, |first| first.len() as u64);
+        let rest = body.size_hint();
         let mut hint = SizeHint::new();
-        hint.set_lower(first + rest.lower());
+        hint.set_lower(first_len + rest.lower());
         if let Some(upper) = rest.upper() {
-            hint.set_upper(first + upper);
+            hint.set_upper(first_len + upper);
         }
         hint
     }

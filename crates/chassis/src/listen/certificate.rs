@@ -64,15 +64,22 @@ impl RevokedSerials {
         let mut serials = BTreeSet::new();
         for list in &lists {
             let (_, list) = parse_x509_crl(list).ok()?;
-            serials.extend(list.iter_revoked_certificates().map(|it| it.serial().to_bytes_be()));
+            for revoked in list.iter_revoked_certificates() {
+                serials.insert(revoked.serial().to_bytes_be());
+            }
         }
         (!lists.is_empty()).then_some(Self(serials))
     }
 
     /// A certificate whose serial number cannot be read counts as revoked if any is.
     pub(super) fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
-        !self.0.is_empty()
-            && parse_x509_certificate(certificate)
-                .map_or(true, |(_, parsed)| self.0.contains(&parsed.serial.to_bytes_be()))
+        let Self(serials) = self;
+        if serials.is_empty() {
+            return false;
+        }
+        match parse_x509_certificate(certificate) {
+            Ok((_, parsed)) => serials.contains(&parsed.serial.to_bytes_be()),
+            Err(_) => true,
+        }
     }
 }

@@ -1,15 +1,18 @@
 //! Serves one connection: TLS handshake, HTTP, timeouts and shutdown.
 
 use std::convert::Infallible;
+use std::error::Error;
 use std::future::poll_fn;
-use std::io::{Read as _, Write as _};
+use std::io;
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -20,22 +23,25 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tower::BoxError;
 
+use super::acceptor::{Accepted, ConnectionServer};
 use super::body_drain;
 use super::body_prefetch::{self, Prefetched};
-use super::connection_state::{ConnectionState, TimeoutStatus, TimeoutTracker};
+use super::connection_state::{ConnectionState, Exchange, Stage, TimeoutStatus, TimeoutTracker};
+use super::handshake::{Handshake, Handshaker};
 use super::http2::PING_INTERVAL;
 use super::protocol::{Builders, HttpConnection, HttpService};
 use super::rejection::Rejections;
 use super::response_body::{Framing, ResponseBody};
 use super::socket::HttpSocket;
-use super::tls::{ServerTls, Transport};
+use super::tls::Transport;
 use super::{App, Settings, Shutdown};
 use crate::config::LimitSettings;
+use crate::connection_log::{CloseReason, ConnectionLog};
 use crate::limit_overrides::is_grpc;
 use crate::proxy::ReadTimeout;
 use crate::request_info::RequestInfo;
@@ -66,15 +72,27 @@ pub(super) struct Server {
     app: Arc<App>,
     http: Builders,
     rejections: Arc<Rejections>,
-    tls: Option<Arc<ServerTls>>,
+    tls: Option<Handshaker>,
     limits: LimitSettings,
-    is_proxy: bool,
+    log: Arc<ConnectionLog>,
+}
+
+impl ConnectionServer for Server {
+    fn spawn(self: Arc<Self>, accepted: Accepted, shutdown: &Shutdown) {
+        let Accepted { stream, client, slot } = accepted;
+        shutdown.connections.spawn(self.serve(stream, client, shutdown, slot));
+    }
+
+    fn rejection(&self, client: SocketAddr) -> Bytes {
+        if self.tls.is_some() { Bytes::new() } else { self.rejections.per_ip_limit(client) }
+    }
 }
 
 impl Server {
-    pub(super) fn new(app: Arc<App>, settings: Settings) -> Self {
+    pub(super) fn new(app: Arc<App>, settings: Settings, shutdown: &Shutdown) -> Self {
         let rejections = Rejections::new(&settings, MAX_HEAD_BYTES);
-        let Settings { limits, tls, is_proxy, .. } = settings;
+        let tls = Handshaker::new(&settings, shutdown);
+        let Settings { limits, log, is_proxy, .. } = settings;
         // `TimeoutTracker` replaces hyper's header timer, which is created for every request,
         // includes the idle time between requests, and closes the connection without a response.
         let mut http1 = http1::Builder::new();
@@ -95,41 +113,35 @@ impl Server {
             http2.keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
         }
         let http = Builders { http1, http2, has_pings: !is_proxy };
-        Self { app, http, rejections: Arc::new(rejections), tls, limits, is_proxy }
+        Self { app, http, rejections: Arc::new(rejections), tls, limits, log }
     }
 
     /// Serves a connection until it closes, times out or is shut down, and then drops `permits`.
     ///
     /// Each of thousands of idle connections holds this future, so its size matters. An `async fn`
     /// would store the arguments twice.
-    pub(super) fn serve<P: Send>(
+    fn serve<P: Send>(
         self: Arc<Self>,
         stream: TcpStream,
         address: SocketAddr,
         shutdown: &Shutdown,
         permits: P,
     ) -> impl Future<Output = ()> + Send + use<P> {
-        let (graceful, abort) = (shutdown.graceful.clone(), shutdown.abort.clone());
-        // Responses are written whole, so Nagle's algorithm would only add latency.
-        let _ = stream.set_nodelay(true);
-        if self.is_proxy {
-            let _ = crate::proxy::enable_keepalive(&stream);
-        }
+        let graceful = shutdown.graceful.clone();
+        let abort = shutdown.abort.clone();
         async move {
             let socket = match &self.tls {
                 None => Either::Left(stream),
-                Some(tls) => {
-                    let accepted =
-                        timeout(self.limits.header_timeout(), self.handshake(stream, address, tls));
-                    let accepted = graceful.run_until_cancelled(Box::pin(accepted)).await;
-                    let Some(Ok(Some(socket))) = accepted else { return };
-                    socket
-                }
+                Some(tls) => match Box::pin(self.handshake(stream, address, tls)).await {
+                    Some(socket) => socket,
+                    None => return,
+                },
             };
             let state = Arc::new(ConnectionState::of_client(address));
             let mut connection = self.connection(socket, address, &state);
             let mut signals = signals(graceful, abort);
-            let (tick, mut timeouts) = self.timeouts();
+            let tick = self.tick_period();
+            let mut timeouts = self.timeouts(tick);
             let mut next_tick = schedule_tick(&signals, tick);
             loop {
                 let event = poll_fn(|cx| match connection.poll(next_tick, cx) {
@@ -141,7 +153,7 @@ impl Server {
                 });
                 match event.await {
                     Some(Signal::Closed(Some(error))) => {
-                        tracing::debug!(peer = %address, error, "connection closed with an error");
+                        self.report_error(&error, &state);
                         break;
                     }
                     Some(Signal::Closed(None) | Signal::Abort) | None => break,
@@ -155,20 +167,11 @@ impl Server {
                         let periods =
                             if state.start_slow_tick() { PERIODS_PER_SLOW_TICK } else { 1 };
                         next_tick = schedule_tick(&signals, tick.saturating_mul(periods));
-                        if state.unsent.tick(tick, self.limits.body_timeout()) {
-                            tracing::debug!(peer = %address, "connection closed: response not read");
+                        if self
+                            .check_timeouts(&mut connection, &state, &mut timeouts, tick)
+                            .is_break()
+                        {
                             break;
-                        }
-                        let status = timeouts.tick(&state);
-                        let idle = tick * timeouts.idle_ticks();
-                        connection.tick(idle);
-                        match status {
-                            TimeoutStatus::IdleTimeout if state.allows_idle(idle) => (),
-                            TimeoutStatus::NotExpired => (),
-                            // The socket sends the 408 when it is next read.
-                            TimeoutStatus::HeaderTimeout => state.set_header_timed_out(),
-                            TimeoutStatus::IdleTimeout if connection.is_closing() => break,
-                            TimeoutStatus::IdleTimeout => connection.close(),
                         }
                     }
                 }
@@ -177,19 +180,54 @@ impl Server {
         }
     }
 
-    /// Responds with 429 to a connection over the per-IP limit, and closes it.
-    pub(super) fn reject_over_limit(&self, stream: TcpStream, address: SocketAddr) {
-        tracing::debug!(peer = %address, "connection rejected: per-IP connection limit reached");
-        if self.tls.is_some() {
-            // A response would need a TLS handshake, which uses the resources that the limit
-            // protects.
-            return;
+    /// Advances the timeouts by one `tick`. Breaks if the connection must be dropped immediately.
+    fn check_timeouts(
+        &self,
+        connection: &mut HttpConnection<'_, impl HttpService>,
+        state: &ConnectionState,
+        timeouts: &mut TimeoutTracker,
+        tick: Duration,
+    ) -> ControlFlow<()> {
+        if state.unsent.tick(tick, self.limits.body_timeout()) {
+            self.log.report(CloseReason::SlowReader, state.client);
+            return ControlFlow::Break(());
         }
-        // Best effort: one nonblocking write.
-        let Ok(mut stream) = stream.into_std() else { return };
-        let _ = stream.write(&self.rejections.per_ip_limit(address));
-        // Closing a socket with unread data sends a reset, which would discard the response.
-        let _ = stream.read(&mut [0; 4096]);
+        let status = timeouts.tick(state);
+        let idle = tick * timeouts.idle_ticks();
+        connection.tick(idle);
+        match status {
+            TimeoutStatus::NotExpired => (),
+            TimeoutStatus::HeaderTimeout if state.has_header_timed_out() => (),
+            TimeoutStatus::HeaderTimeout => {
+                let reason = match state.stage() {
+                    Stage::Opened => CloseReason::IdleTimeout,
+                    _ => CloseReason::RequestTimeout,
+                };
+                self.log.report(reason, state.client);
+                // The socket sends the 408 when it is next read.
+                state.set_header_timed_out();
+            }
+            TimeoutStatus::IdleTimeout if state.allows_idle(idle) => (),
+            TimeoutStatus::IdleTimeout if connection.is_closing() => return ControlFlow::Break(()),
+            TimeoutStatus::IdleTimeout => {
+                let has_unsent = state.exchanges() > 0 || state.stage() == Stage::Flushing;
+                let reason =
+                    if has_unsent { CloseReason::SlowReader } else { CloseReason::IdleTimeout };
+                self.log.report(reason, state.client);
+                connection.close();
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Reports the error with which a connection has ended.
+    fn report_error(&self, error: &BoxError, state: &ConnectionState) {
+        let peer = state.client.map(tracing::field::display);
+        tracing::debug!(peer, error, "connection closed with an error");
+        // A header timeout and a parse error were reported when they were detected.
+        if !state.has_header_timed_out() {
+            self.log.report(close_reason(error.as_ref()), state.client);
+        }
     }
 
     fn connection<'a>(
@@ -209,7 +247,8 @@ impl Server {
         // Boxed, because the size of the connection's future matters.
         let common_name = super::tls::common_name(&socket).map(Box::new);
         let io = HttpSocket::new(socket, Arc::clone(state), Arc::clone(&self.rejections));
-        let (app, shared) = (Arc::clone(&self.app), Arc::clone(state));
+        let app = Arc::clone(&self.app);
+        let shared = Arc::clone(state);
         let service = service_fn(move |mut request: Request<Incoming>| {
             if let Some(name) = common_name.as_deref() {
                 request.extensions_mut().insert(name.clone());
@@ -217,7 +256,7 @@ impl Server {
             shared.start_handling();
             let info =
                 RequestInfo { has_many_streams: shared.exchanges() > UNCHARGED_STREAMS, ..info };
-            handle(Arc::clone(&app), info, Arc::clone(&shared), request)
+            handle(Arc::clone(&app), info, Exchange::from(Arc::clone(&shared)), request)
         });
         HttpConnection::new(io, service, &self.http, state)
     }
@@ -227,31 +266,48 @@ impl Server {
         &self,
         stream: TcpStream,
         client: SocketAddr,
-        tls: &ServerTls,
+        tls: &Handshaker,
     ) -> Option<Transport> {
-        match tls.accept(stream, client).await {
-            Ok(Ok(socket)) => return Some(socket),
-            Ok(Err(stream)) => {
+        match tls.run(stream, client).await {
+            Handshake::Complete(socket) => Some(socket),
+            Handshake::Plaintext(stream) => {
                 let rejections = Arc::clone(&self.rejections);
                 let response = rejections.plain_http(Some(client));
                 let io = HttpSocket::new(Either::Left(stream), Arc::default(), rejections);
                 let _ = io.reject(response).await;
+                None
             }
-            Err(error) => tracing::debug!(%error, "TLS handshake failed"),
+            Handshake::Failed => None,
         }
-        None
     }
 
-    /// Returns the timer's period and a tracker with the timeouts in periods.
-    fn timeouts(&self) -> (Duration, TimeoutTracker) {
-        let (header, idle) = (self.limits.header_timeout(), self.limits.idle_timeout());
-        let tick = header.min(idle) / TICKS_PER_TIMEOUT;
-        let tick = tick.max(Duration::from_millis(1));
+    /// Returns the period of a connection's timer.
+    fn tick_period(&self) -> Duration {
+        let shorter_timeout = self.limits.header_timeout().min(self.limits.idle_timeout());
+        (shorter_timeout / TICKS_PER_TIMEOUT).max(Duration::from_millis(1))
+    }
+
+    /// Returns a tracker that counts the timeouts in periods of `tick`.
+    fn timeouts(&self, tick: Duration) -> TimeoutTracker {
         let ticks = |limit: Duration| {
             u32::try_from(limit.as_millis().div_ceil(tick.as_millis())).unwrap_or(u32::MAX - 1)
         };
-        (tick, TimeoutTracker::new(ticks(header), ticks(idle)))
+        TimeoutTracker::new(ticks(self.limits.header_timeout()), ticks(self.limits.idle_timeout()))
     }
+}
+
+/// Classifies an error of hyper or of the socket by its causes.
+fn close_reason(error: &(dyn Error + 'static)) -> CloseReason {
+    for cause in std::iter::successors(Some(error), |&error| error.source()) {
+        if let Some(error) = cause.downcast_ref::<io::Error>() {
+            return CloseReason::of_io_error(error);
+        }
+        // hyper's only timeout is that of its HTTP/2 pings.
+        if cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_timeout) {
+            return CloseReason::Unresponsive;
+        }
+    }
+    CloseReason::ClientClosed
 }
 
 /// Returns the maximum concurrent streams of one HTTP/2 connection. At that limit a gRPC client waits
@@ -297,11 +353,12 @@ fn signals(graceful: CancellationToken, abort: CancellationToken) -> Signals {
 fn handle(
     app: Arc<App>,
     info: RequestInfo,
-    state: Arc<ConnectionState>,
+    exchange: Exchange,
     mut request: Request<Incoming>,
 ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + Send {
     let version = request.version();
     async move {
+        let state = exchange.state();
         let prefetched = body_prefetch::read(&mut request).await;
         let info =
             RequestInfo { is_body_received: matches!(prefetched, Prefetched::Complete(_)), ..info };
@@ -339,7 +396,7 @@ fn handle(
             Version::HTTP_2 => Framing::Http2,
             _ => Framing::Http1,
         };
-        Ok(response.map(|body| ResponseBody::new(body, state, framing)))
+        Ok(response.map(|body| ResponseBody::new(body, exchange, framing)))
     }
 }
 
@@ -366,7 +423,7 @@ mod tests {
         let starting =
             crate::listen::routes::Routes::new(Router::new(), None, ErrorFormats::default());
         let app = App { starting, ready: std::sync::OnceLock::new() };
-        let server = Server::new(Arc::new(app), Settings::for_tests());
+        let server = Server::new(Arc::new(app), Settings::for_tests(), &Shutdown::default());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stream = TcpStream::connect(address).await.unwrap();

@@ -50,7 +50,9 @@ pub(super) struct ConnectionState {
     has_request_line: AtomicBool,
     ends_by_close: AtomicBool,
     allowed_idle_seconds: AtomicU32,
+    /// The requests and response bodies that wait for the service.
     requests: AtomicUsize,
+    exchanges: AtomicUsize,
     pub(super) unsent: UnsentResponses,
     /// Behind a load balancer, this is not the peer of the socket.
     pub(super) client: Option<SocketAddr>,
@@ -77,14 +79,13 @@ impl ConnectionState {
     }
 
     /// Returns true if an HTTP/1 connection has sent its last response and has no request.
-    pub(super) fn is_idle(self: &Arc<Self>) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.stage() == Stage::Idle && self.exchanges() == 0
     }
 
-    /// Returns the number of requests and responses in progress. Each holds a reference to the state, as
-    /// do the task, the socket and the service.
-    pub(super) fn exchanges(self: &Arc<Self>) -> usize {
-        Arc::strong_count(self).saturating_sub(3)
+    /// Returns the number of requests and responses in progress. Each holds an [`Exchange`].
+    pub(super) fn exchanges(&self) -> usize {
+        self.exchanges.load(Relaxed)
     }
 
     /// Records bytes that were read from the socket.
@@ -209,6 +210,29 @@ impl ConnectionState {
     }
 }
 
+/// Counts a request, its response body or an unwritten part of that body as in progress until it is
+/// dropped.
+pub(super) struct Exchange(Arc<ConnectionState>);
+
+impl Exchange {
+    pub(super) fn state(&self) -> &Arc<ConnectionState> {
+        &self.0
+    }
+}
+
+impl From<Arc<ConnectionState>> for Exchange {
+    fn from(state: Arc<ConnectionState>) -> Self {
+        state.exchanges.fetch_add(1, Relaxed);
+        Self(state)
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        self.0.exchanges.fetch_sub(1, Relaxed);
+    }
+}
+
 /// A request whose response headers are not ready.
 pub(super) struct InProgress<'a>(&'a AtomicUsize);
 
@@ -266,7 +290,8 @@ mod tests {
 
     #[test]
     fn header_timeout_ignores_trickle_and_idle_timeout_waits_for_handler() {
-        let (state, mut timeouts) = (ConnectionState::default(), TimeoutTracker::new(4, 8));
+        let state = ConnectionState::default();
+        let mut timeouts = TimeoutTracker::new(4, 8);
         let ticks = |timeouts: &mut TimeoutTracker, read: bool| {
             (1..100).find(|_| {
                 if read {
@@ -287,12 +312,26 @@ mod tests {
 
     #[test]
     fn pending_response_stream_is_not_idle() {
-        let (state, mut timeouts) = (ConnectionState::default(), TimeoutTracker::new(4, 8));
+        let state = ConnectionState::default();
+        let mut timeouts = TimeoutTracker::new(4, 8);
         state.start_handling();
         state.pause_body();
         assert!((1..100).all(|_| timeouts.tick(&state) == TimeoutStatus::NotExpired));
         state.resume_body();
         assert_eq!((1..100).find(|_| timeouts.tick(&state) != TimeoutStatus::NotExpired), Some(9));
+    }
+
+    #[test]
+    fn exchanges_do_not_depend_on_other_references_to_state() {
+        let state = Arc::new(ConnectionState::default());
+        let _references = [(); 5].map(|()| Arc::clone(&state));
+        let exchange = Exchange::from(Arc::clone(&state));
+        state.start_flushing();
+        state.flushed();
+        assert_eq!(state.exchanges(), 1);
+        assert!(!state.is_idle());
+        drop(exchange);
+        assert!(state.is_idle());
     }
 
     #[test]

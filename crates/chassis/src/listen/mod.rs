@@ -1,6 +1,11 @@
-//! The accept loop, which serves HTTP/1 and HTTP/2 (prior knowledge or ALPN) on one port.
+//! The acceptor of all TCP listeners, and the HTTP server behind it.
 //!
-//! It uses hyper directly because `axum::serve` has no header timeout, connection limit or
+//! The [acceptor] applies the connection limits and the [socket options](socket_options), and every
+//! listener performs the same TLS [handshake]. A connection then goes to the HTTP [server](connection),
+//! which serves HTTP/1 and HTTP/2 (prior knowledge or ALPN) on one port, or through [raw] to another
+//! protocol.
+//!
+//! The HTTP server uses hyper directly because `axum::serve` has no header timeout, connection limit or
 //! `TCP_NODELAY`, and its graceful shutdown has no deadline.
 
 mod acceptor;
@@ -10,6 +15,7 @@ mod body_prefetch;
 mod certificate;
 mod connection;
 mod connection_state;
+mod handshake;
 mod http2;
 mod protocol;
 mod proxy_protocol;
@@ -19,6 +25,7 @@ mod response_body;
 pub(crate) mod routes;
 mod server_certificates;
 mod socket;
+mod socket_options;
 mod tls;
 mod tls_stream;
 
@@ -37,12 +44,15 @@ use tokio_util::task::TaskTracker;
 use crate::clock::Clock;
 use crate::config::{LimitSettings, Purpose};
 use crate::connection_limit::ConnectionLimit;
+use crate::connection_log::ConnectionLog;
+use crate::drain_period::DrainPeriod;
 use crate::layers::{FastPathService, RejectionReporter};
 use crate::request_info::RequestInfo;
-use acceptor::{Accepted, Acceptor};
+use acceptor::Acceptor;
 pub use certificate::client_common_name;
 pub(crate) use proxy_protocol::ProxyProtocol;
 use routes::Routes;
+use socket_options::SocketOptions;
 pub(crate) use tls::ServerTls;
 
 /// The routes of a listener: placeholders during startup, then those of the service.
@@ -96,6 +106,17 @@ pub(crate) struct Shutdown {
     pub(crate) closing: Arc<AtomicBool>,
 }
 
+impl Shutdown {
+    /// Creates the signals of listeners whose connections the drain waits for.
+    pub(crate) fn within(drain: &DrainPeriod) -> Self {
+        Self {
+            connections: drain.connections.clone(),
+            closing: Arc::clone(&drain.has_started),
+            ..Self::default()
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) limits: LimitSettings,
@@ -106,6 +127,7 @@ pub(crate) struct Settings {
     pub(crate) tls: Option<Arc<ServerTls>>,
     /// `None` if no peer may send a PROXY protocol header.
     pub(crate) proxy_protocol: Option<Arc<ProxyProtocol>>,
+    pub(crate) log: Arc<ConnectionLog>,
     pub(crate) reporter: RejectionReporter,
     /// See [`crate::ServiceSettings::PROXY`].
     pub(crate) is_proxy: bool,
@@ -122,6 +144,7 @@ impl Settings {
             clock: Clock::manual(0),
             tls: None,
             proxy_protocol: None,
+            log: crate::connection_log::ConnectionLogs::new(&registry).of_listener("listen"),
             reporter: RejectionReporter { observer: observer.into(), access_log: Arc::default() },
             is_proxy: false,
         }
@@ -140,12 +163,17 @@ pub(crate) fn spawn(
     settings: Settings,
     shutdown: Shutdown,
 ) {
-    let limit = ConnectionLimit::new(&settings.limits, purpose);
-    let proxy_protocol = settings.proxy_protocol.clone();
-    let acceptor = Acceptor { listener, limit, proxy_protocol, shutdown: shutdown.clone() };
-    let server = Arc::new(connection::Server::new(app, settings));
-    tasks.spawn(acceptor.run(move |Accepted { stream, client, permit }| {
-        let Some(permit) = permit else { return server.reject_over_limit(stream, client) };
-        shutdown.connections.spawn(Arc::clone(&server).serve(stream, client, &shutdown, permit));
-    }));
+    let socket_options = match settings.is_proxy {
+        true => SocketOptions::for_proxy(&settings.limits),
+        false => SocketOptions::new(&settings.limits),
+    };
+    let acceptor = Acceptor {
+        limit: ConnectionLimit::new(&settings.limits, purpose),
+        socket_options,
+        proxy_protocol: settings.proxy_protocol.clone(),
+        log: Arc::clone(&settings.log),
+        server: Arc::new(connection::Server::new(app, settings, &shutdown)),
+        shutdown,
+    };
+    tasks.spawn(Arc::new(acceptor).run(listener));
 }

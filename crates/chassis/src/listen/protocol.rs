@@ -153,7 +153,8 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
 
     /// Closes the connection after its current requests.
     pub(super) fn close(&mut self) {
-        (self.is_closing, self.may_park) = (true, false);
+        self.is_closing = true;
+        self.may_park = false;
         match &mut self.protocol {
             Protocol::Http1(connection) => Pin::new(&mut **connection).graceful_shutdown(),
             Protocol::Http2(connection) => connection.close(),
@@ -168,7 +169,8 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
     }
 
     fn unpark(&mut self) {
-        let (Builders { http1, http2, .. }, state) = (self.builders, self.state);
+        let Builders { http1, http2, .. } = self.builders;
+        let state = self.state;
         self.change(|socket, service| {
             if state.stage() == Stage::Opaque {
                 Protocol::Http2(Box::new(Http2Connection::new(socket, service, http2, state)))
@@ -233,8 +235,8 @@ mod tests {
         let stream = Either::Left(listener.accept().await.unwrap().0);
         let state = Arc::new(ConnectionState::default());
         let rejections = Arc::new(Rejections::new(&Settings::for_tests(), 1024));
-        let (socket, shared) =
-            (HttpSocket::new(stream, Arc::clone(&state), rejections), Arc::clone(&state));
+        let socket = HttpSocket::new(stream, Arc::clone(&state), rejections);
+        let shared = Arc::clone(&state);
         let echo_path = service_fn(move |request: Request<Incoming>| {
             shared.start_handling();
             let body = request.uri().path().to_owned().into();

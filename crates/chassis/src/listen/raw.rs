@@ -1,78 +1,96 @@
-//! Listeners whose protocol is not HTTP. The service gets each connection after the TLS handshake.
+//! Listeners whose protocol is not HTTP. They pass each connection to the server that the service has
+//! set, which is usually that of the `wire` module.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
-use tokio_util::either::Either;
-use tokio_util::sync::CancellationToken;
+use bytes::Bytes;
+use tokio::net::TcpListener;
 use tokio_util::task::TaskTracker;
 
-use super::acceptor::{Accepted, Acceptor};
-use super::tls::Transport;
-use super::{ServerTls, Settings, Shutdown};
+use super::acceptor::{Accepted, Acceptor, ConnectionServer};
+use super::handshake::Handshaker;
+use super::socket_options::SocketOptions;
+use super::{Settings, Shutdown};
+use crate::config::LimitSettings;
 use crate::connection_limit::ConnectionLimit;
-use crate::raw_handler::{RawConnection, RawHandler};
-use crate::request_info::CommonName;
+use crate::connection_log::{CloseReason, ConnectionLog};
+use crate::raw_handler::{Incoming, RawHandler, StartTls};
 
-/// Spawns the accept loop. It closes a connection that is over the limit or arrives during startup.
+/// Spawns the accept loop of an address that the service has declared in its settings.
 pub(crate) fn spawn(
     tasks: &TaskTracker,
     listener: TcpListener,
     handler: RawHandler,
-    Settings { limits, tls, proxy_protocol, .. }: Settings,
+    settings: Settings,
     shutdown: Shutdown,
 ) {
-    let limit = ConnectionLimit::for_clients(&limits);
-    let acceptor = Acceptor { listener, limit, proxy_protocol, shutdown: shutdown.clone() };
-    let server = Arc::new(RawServer {
-        handler,
-        tls,
-        handshake_timeout: limits.header_timeout(),
-        graceful: shutdown.graceful.clone(),
-    });
-    tasks.spawn(acceptor.run(move |accepted| {
-        let serving = Arc::clone(&server).serve(accepted);
-        shutdown.connections.spawn(shutdown.abort.clone().run_until_cancelled_owned(serving));
-    }));
+    let tls = Handshaker::new(&settings, &shutdown).map(|tls| Arc::new(tls) as Arc<dyn StartTls>);
+    let server = RawListener { handler, tls, log: Arc::clone(&settings.log) };
+    let acceptor = Acceptor {
+        proxy_protocol: settings.proxy_protocol,
+        ..server.into_acceptor(&settings.limits, shutdown)
+    };
+    tasks.spawn(Arc::new(acceptor).run(listener));
+}
+
+/// Spawns the accept loops of sockets that the service has bound itself. They share one connection
+/// limit, and have neither TLS nor the PROXY protocol.
+pub(crate) fn spawn_plain(
+    tasks: &TaskTracker,
+    listeners: Vec<TcpListener>,
+    handler: RawHandler,
+    limits: &LimitSettings,
+    log: Arc<ConnectionLog>,
+    shutdown: Shutdown,
+) {
+    let server = RawListener { handler, tls: None, log };
+    let acceptor = Arc::new(server.into_acceptor(limits, shutdown));
+    for listener in listeners {
+        tasks.spawn(Arc::clone(&acceptor).run(listener));
+    }
 }
 
 /// The state that all connections of a listener share.
-struct RawServer {
+struct RawListener {
     handler: RawHandler,
-    tls: Option<Arc<ServerTls>>,
-    handshake_timeout: Duration,
-    graceful: CancellationToken,
+    tls: Option<Arc<dyn StartTls>>,
+    log: Arc<ConnectionLog>,
 }
 
-impl RawServer {
-    async fn serve(self: Arc<Self>, Accepted { stream, client, permit }: Accepted) {
-        let Some(_permit) = permit else {
-            tracing::debug!(peer = %client, "connection rejected: per-IP connection limit reached");
-            return;
-        };
-        let Some(serve) = self.handler.0.get() else { return };
-        let Ok(local) = stream.local_addr() else { return };
-        let _ = stream.set_nodelay(true);
-        if let Some(transport) = self.handshake(stream, client).await {
-            let common_name = super::tls::common_name(&transport).map(|CommonName(name)| name);
-            let stream = Box::new(transport);
-            serve(RawConnection { stream, peer: client, local, common_name }).await;
+impl RawListener {
+    fn into_acceptor(self, limits: &LimitSettings, shutdown: Shutdown) -> Acceptor {
+        Acceptor {
+            limit: ConnectionLimit::for_clients(limits),
+            socket_options: SocketOptions::new(limits),
+            proxy_protocol: None,
+            log: Arc::clone(&self.log),
+            shutdown,
+            server: Arc::new(self),
         }
     }
 
-    /// Performs the TLS handshake, if the listener uses TLS.
-    async fn handshake(&self, stream: TcpStream, client: SocketAddr) -> Option<Transport> {
-        let Some(tls) = &self.tls else { return Some(Either::Left(stream)) };
-        let handshake = tokio::time::timeout(self.handshake_timeout, tls.accept(stream, client));
-        let error = match self.graceful.run_until_cancelled(Box::pin(handshake)).await? {
-            Ok(Ok(Ok(transport))) => return Some(transport),
-            Ok(Ok(Err(_plain))) => "the client does not use TLS".to_owned(),
-            Ok(Err(error)) => error.to_string(),
-            Err(elapsed) => elapsed.to_string(),
+    async fn serve(self: Arc<Self>, accepted: Accepted) {
+        let Accepted { stream, client, slot } = accepted;
+        let Some(server) = self.handler.get() else {
+            return self.log.report(CloseReason::Starting, Some(client));
         };
-        tracing::debug!(peer = %client, error, "TLS handshake failed");
-        None
+        let Ok(local) = stream.local_addr() else { return };
+        server.serve(Incoming { stream, peer: client, local, tls: self.tls.clone() }).await;
+        drop(slot);
+    }
+}
+
+impl ConnectionServer for RawListener {
+    fn spawn(self: Arc<Self>, accepted: Accepted, shutdown: &Shutdown) {
+        let serving = shutdown.abort.clone().run_until_cancelled_owned(self.serve(accepted));
+        shutdown.connections.spawn(serving);
+    }
+
+    fn rejection(&self, _: SocketAddr) -> Bytes {
+        match self.handler.get() {
+            Some(server) if self.tls.is_none() => server.rejection().into(),
+            _ => Bytes::new(),
+        }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use api::headers;
@@ -15,6 +16,7 @@ use http::{HeaderValue, StatusCode};
 use super::Settings;
 use crate::access_log::Outcome;
 use crate::clock::Clock;
+use crate::connection_log::{CloseReason, ConnectionLog};
 use crate::layers::RejectionReporter;
 
 /// Returns the problem code for a response that hyper generated for an unparsable request, or
@@ -37,6 +39,7 @@ pub(crate) struct Rejections {
     header_timeout: Duration,
     is_secure: bool,
     reporter: RejectionReporter,
+    log: Arc<ConnectionLog>,
 }
 
 impl Rejections {
@@ -48,11 +51,17 @@ impl Rejections {
             header_timeout: settings.limits.header_timeout(),
             is_secure: settings.tls.is_some(),
             reporter: settings.reporter.clone(),
+            log: Arc::clone(&settings.log),
         }
     }
 
     /// The response for a [`rejection_code`].
     pub(super) fn unparsable(&self, code: Code, peer: Option<SocketAddr>) -> Bytes {
+        let reason = match code {
+            Code::HeadTooLarge | Code::UriTooLong => CloseReason::FrameTooLarge,
+            _ => CloseReason::Malformed,
+        };
+        self.log.report(reason, peer);
         let max = self.max_head_bytes;
         let detail = match code {
             Code::HeadTooLarge => format!(

@@ -8,7 +8,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 
-use super::connection_state::ConnectionState;
+use super::connection_state::Exchange;
 
 /// The protocol that a response is sent in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(super) enum Framing {
 /// An HTTP/2 frame that keeps its stream counted as open until the client has let it be written.
 struct UnwrittenFrame {
     data: Bytes,
-    _state: Arc<ConnectionState>,
+    _exchange: Exchange,
 }
 
 impl AsRef<[u8]> for UnwrittenFrame {
@@ -35,21 +35,21 @@ impl AsRef<[u8]> for UnwrittenFrame {
 /// frame.
 pub(super) struct ResponseBody {
     body: Body,
-    state: Arc<ConnectionState>,
+    exchange: Exchange,
     framing: Framing,
     /// The body is waiting for the service, so the connection does not count as idle.
     is_waiting: bool,
 }
 
 impl ResponseBody {
-    pub(super) const fn new(body: Body, state: Arc<ConnectionState>, framing: Framing) -> Self {
-        Self { body, state, framing, is_waiting: false }
+    pub(super) fn new(body: Body, exchange: impl Into<Exchange>, framing: Framing) -> Self {
+        Self { body, exchange: exchange.into(), framing, is_waiting: false }
     }
 
     fn set_waiting(&mut self, is_waiting: bool) {
         match (self.is_waiting, is_waiting) {
-            (false, true) => self.state.pause_body(),
-            (true, false) => self.state.resume_body(),
+            (false, true) => self.exchange.state().pause_body(),
+            (true, false) => self.exchange.state().resume_body(),
             _ => {}
         }
         self.is_waiting = is_waiting;
@@ -59,7 +59,7 @@ impl ResponseBody {
 impl Drop for ResponseBody {
     fn drop(&mut self) {
         self.set_waiting(false);
-        self.state.start_flushing();
+        self.exchange.state().start_flushing();
     }
 }
 
@@ -76,8 +76,10 @@ impl http_body::Body for ResponseBody {
         if self.framing == Framing::Http1 {
             return frame;
         }
-        let counted =
-            |data| Bytes::from_owner(UnwrittenFrame { data, _state: Arc::clone(&self.state) });
+        let counted = |data| {
+            let exchange = Exchange::from(Arc::clone(self.exchange.state()));
+            Bytes::from_owner(UnwrittenFrame { data, _exchange: exchange })
+        };
         frame.map_ok(|frame| frame.map_data(counted))
     }
 

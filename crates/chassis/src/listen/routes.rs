@@ -39,7 +39,8 @@ impl Routes {
     pub(crate) fn new(router: Router, index: Option<Router>, error_formats: ErrorFormats) -> Self {
         let report_pattern = service_fn(|request: Request| {
             let mut response = Response::<axum::body::Body>::default();
-            *response.extensions_mut() = request.into_parts().0.extensions;
+            let (head, _body) = request.into_parts();
+            *response.extensions_mut() = head.extensions;
             std::future::ready(Ok::<_, Infallible>(response))
         });
         let patterns = router.clone().layer(layer_fn(move |_route| report_pattern));

@@ -27,6 +27,16 @@ enum NameMatch {
     Exact,
 }
 
+/// The suitability of a certificate for a client. An earlier field outweighs all later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The client can verify signatures of the certificate's key.
+    is_supported: bool,
+    /// The certificate is within its validity period.
+    is_current: bool,
+    name_match: NameMatch,
+}
+
 /// The names of a certificate, in lower case.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Names {
@@ -73,8 +83,14 @@ impl ServerCertificate {
             let extension = leaf.subject_alternative_name().ok().flatten();
             for name in extension.iter().flat_map(|extension| &extension.value.general_names) {
                 match name {
-                    GeneralName::DNSName(host) => drop(names.hosts.insert(normalize(host))),
-                    GeneralName::IPAddress(octets) => names.addresses.extend(ip_address(octets)),
+                    GeneralName::DNSName(host) => {
+                        names.hosts.insert(normalize(host));
+                    }
+                    GeneralName::IPAddress(octets) => {
+                        if let Some(address) = ip_address(octets) {
+                            names.addresses.insert(address);
+                        }
+                    }
                     _ => (),
                 }
             }
@@ -154,7 +170,7 @@ fn best<'a>(
         let name_match = matches(&certificate.names)?;
         let is_supported = certificate.certified_key.key.choose_scheme(schemes).is_some();
         let is_current = certificate.validity.contains(&now);
-        Some((certificate, (is_supported, is_current, name_match)))
+        Some((certificate, Rank { is_supported, is_current, name_match }))
     });
     ranked.min_by_key(|(_, rank)| Reverse(*rank)).map(|(certificate, _)| certificate)
 }

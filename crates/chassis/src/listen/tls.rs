@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use rustls::pki_types::pem::{self, PemObject as _};
@@ -49,6 +49,22 @@ pub(crate) enum TlsError {
     InvalidCrl { key: &'static str, path: String },
 }
 
+/// The reason for which a client gets no TLS connection.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HandshakeError {
+    #[error("the client closed the connection without sending anything")]
+    NoInput,
+    /// No byte of the stream has been consumed.
+    #[error("the client does not use TLS, which this listener requires")]
+    Plaintext(TcpStream),
+    #[error("TLS handshake failed: {0}")]
+    Failed(#[from] io::Error),
+    #[error("rejected a client certificate, which {setting} does not verify: {error}")]
+    Untrusted { setting: &'static str, error: io::Error },
+    #[error("rejected a client certificate: {0}")]
+    Unauthorized(&'static str),
+}
+
 /// A setting that names a file.
 #[derive(Clone, Debug)]
 struct File {
@@ -56,10 +72,17 @@ struct File {
     path: String,
 }
 
+/// A certificate chain and its private key, as files or as their contents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Identity<T> {
+    certificate: T,
+    key: T,
+}
+
 #[derive(Clone, Debug)]
 struct Files {
-    /// Pairs of a certificate and its key. The first is the default.
-    identities: Vec<[File; 2]>,
+    /// The first identity is the default.
+    identities: Vec<Identity<File>>,
     /// The CA for client certificates, with mTLS.
     ca: Option<File>,
     crl: Option<File>,
@@ -67,7 +90,7 @@ struct Files {
 
 #[derive(PartialEq, Eq)]
 struct Contents {
-    identities: Vec<[Vec<u8>; 2]>,
+    identities: Vec<Identity<Vec<u8>>>,
     ca: Option<Vec<u8>>,
     crl: Option<Vec<u8>>,
 }
@@ -86,7 +109,13 @@ pub(crate) struct ServerTls {
     policy: TlsPolicy,
     /// The hosts whose client certificates the peer listener accepts.
     members: Option<Members>,
-    current: Mutex<(Contents, Arc<Loaded>)>,
+    current: Mutex<Version>,
+}
+
+/// The files as they were last loaded.
+struct Version {
+    contents: Contents,
+    loaded: Arc<Loaded>,
 }
 
 impl std::fmt::Debug for ServerTls {
@@ -101,15 +130,16 @@ impl ServerTls {
         if !tls.is_on() {
             return Ok(None);
         }
-        let default = [
-            File::new("tls.certificate_file", &tls.certificate_file),
-            File::new("tls.key_file", &tls.key_file),
-        ];
-        let additional = tls.additional_certificates.iter().map(|it| {
-            [
-                File::new("tls.additional_certificates.certificate_file", &it.certificate_file),
-                File::new("tls.additional_certificates.key_file", &it.key_file),
-            ]
+        let default = Identity {
+            certificate: File::new("tls.certificate_file", &tls.certificate_file),
+            key: File::new("tls.key_file", &tls.key_file),
+        };
+        let additional = tls.additional_certificates.iter().map(|files| Identity {
+            certificate: File::new(
+                "tls.additional_certificates.certificate_file",
+                &files.certificate_file,
+            ),
+            key: File::new("tls.additional_certificates.key_file", &files.key_file),
         });
         let files = Files {
             identities: std::iter::once(default).chain(additional).collect(),
@@ -128,10 +158,10 @@ impl ServerTls {
             return Ok(None);
         }
         let files = Files {
-            identities: vec![[
-                File::new("peer_tls.certificate_file", &tls.certificate_file),
-                File::new("peer_tls.key_file", &tls.key_file),
-            ]],
+            identities: vec![Identity {
+                certificate: File::new("peer_tls.certificate_file", &tls.certificate_file),
+                key: File::new("peer_tls.key_file", &tls.key_file),
+            }],
             ca: Some(File::new("peer_tls.ca_file", &tls.ca_file)),
             crl: File::optional("peer_tls.crl_file", &tls.policy.crl_file),
         };
@@ -145,49 +175,54 @@ impl ServerTls {
     ) -> Result<Arc<Self>, TlsError> {
         let contents = files.read()?;
         let loaded = files.load(&contents, &policy)?;
-        Ok(Arc::new(Self { files, policy, members, current: Mutex::new((contents, loaded)) }))
+        let current = Mutex::new(Version { contents, loaded });
+        Ok(Arc::new(Self { files, policy, members, current }))
     }
 
     /// Reloads the files and returns true if they have changed.
     pub(crate) fn reload(&self) -> Result<bool, TlsError> {
         let contents = self.files.read()?;
-        if lock(&self.current).0 == contents {
+        if lock(&self.current).contents == contents {
             return Ok(false);
         }
         let loaded = self.files.load(&contents, &self.policy)?;
-        *lock(&self.current) = (contents, loaded);
+        *lock(&self.current) = Version { contents, loaded };
         Ok(true)
     }
 
-    /// Performs the handshake. Returns the stream as the inner error if the client does not use
-    /// TLS.
-    pub(super) async fn accept(
-        &self,
-        stream: TcpStream,
-        peer: SocketAddr,
-    ) -> io::Result<Result<Transport, TcpStream>> {
-        let mut first = [0];
-        if stream.peek(&mut first).await? == 1 && first != [HANDSHAKE] {
-            return Ok(Err(stream));
+    /// Performs the handshake, and checks the client's certificate.
+    pub(super) async fn accept(&self, stream: TcpStream) -> Result<Transport, HandshakeError> {
+        let mut first_byte = [0];
+        match stream.peek(&mut first_byte).await {
+            Ok(0) | Err(_) => return Err(HandshakeError::NoInput),
+            Ok(_) if first_byte != [HANDSHAKE] => return Err(HandshakeError::Plaintext(stream)),
+            Ok(_) => (),
         }
-        let loaded = Arc::clone(&lock(&self.current).1);
+        let loaded = self.loaded();
         let local_address = stream.local_addr()?.ip().to_canonical();
         let config = loaded.by_local_address.get(&local_address).unwrap_or(&loaded.config);
         let accepted = TlsStream::accept(stream, Arc::clone(config)).await;
-        let stream = accepted.inspect_err(|error| {
-            let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-            if let Some(reason @ rustls::Error::InvalidCertificate(_)) = cause {
-                let setting = self.files.ca.as_ref().map(|ca| ca.key);
-                tracing::warn!(%peer, %reason, setting, "rejected a client certificate");
-            }
-        })?;
-        if self.files.ca.is_some()
-            && let Err(reason) = self.authorize(stream.peer_certificates(), &loaded.revoked)
-        {
-            tracing::warn!(%peer, reason, "rejected a client certificate");
-            return Err(io::ErrorKind::PermissionDenied.into());
+        let stream = accepted.map_err(|error| self.classify(error))?;
+        if self.files.ca.is_some() {
+            self.authorize(stream.peer_certificates(), &loaded.revoked)
+                .map_err(HandshakeError::Unauthorized)?;
         }
-        Ok(Ok(Either::Right(Box::new(stream))))
+        Ok(Either::Right(Box::new(stream)))
+    }
+
+    fn loaded(&self) -> Arc<Loaded> {
+        Arc::clone(&lock(&self.current).loaded)
+    }
+
+    /// Names the CA's setting in the error of a client certificate that fails its verification.
+    fn classify(&self, error: io::Error) -> HandshakeError {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+        match (cause, &self.files.ca) {
+            (Some(rustls::Error::InvalidCertificate(_)), Some(ca)) => {
+                HandshakeError::Untrusted { setting: ca.key, error }
+            }
+            _ => HandshakeError::Failed(error),
+        }
     }
 
     /// Applies the restrictions to a chain that the CA has signed. The error is the reason.
@@ -200,7 +235,7 @@ impl ServerTls {
         let leaf = chain.first().ok_or("the client presented no certificate")?;
         let is_valid_for = |host: &str| certificate::is_valid_for(leaf, host);
         let has_allowed_name =
-            || certificate::common_name(leaf).is_some_and(|it| names.contains(&it));
+            || certificate::common_name(leaf).is_some_and(|name| names.contains(&name));
         if chain.iter().any(|certificate| revoked.contains(certificate)) {
             Err("it is revoked in crl_file")
         } else if !names.is_empty() && !has_allowed_name() {
@@ -257,10 +292,12 @@ impl File {
 }
 
 fn server_certificate(
-    ([certificate, key], [chain, pem]): (&[File; 2], &[Vec<u8>; 2]),
+    files: &Identity<File>,
+    contents: &Identity<Vec<u8>>,
 ) -> Result<ServerCertificate, TlsError> {
-    let chain = certificate.certificates(chain)?;
-    let der = PrivateKeyDer::from_pem_slice(pem).map_err(|source| {
+    let Identity { certificate, key } = files;
+    let chain = certificate.certificates(&contents.certificate)?;
+    let der = PrivateKeyDer::from_pem_slice(&contents.key).map_err(|source| {
         let File { key, path } = key.clone();
         TlsError::Malformed { key, path, kind: "private key", source }
     })?;
@@ -273,10 +310,12 @@ fn server_certificate(
 
 impl Files {
     fn read(&self) -> Result<Contents, TlsError> {
-        let identities =
-            self.identities.iter().map(|[chain, key]| Ok([chain.read()?, key.read()?]));
+        let mut identities = Vec::new();
+        for Identity { certificate, key } in &self.identities {
+            identities.push(Identity { certificate: certificate.read()?, key: key.read()? });
+        }
         Ok(Contents {
-            identities: identities.collect::<Result<_, _>>()?,
+            identities,
             ca: self.ca.as_ref().map(File::read).transpose()?,
             crl: self.crl.as_ref().map(File::read_binary).transpose()?,
         })
@@ -288,8 +327,10 @@ impl Files {
                 .ok_or_else(|| TlsError::InvalidCrl { key, path: path.clone() })?,
             _ => RevokedSerials::default(),
         };
-        let identities = self.identities.iter().zip(&contents.identities).map(server_certificate);
-        let mut additional: Vec<_> = identities.collect::<Result<_, _>>()?;
+        let mut additional = Vec::new();
+        for (files, contents) in self.identities.iter().zip(&contents.identities) {
+            additional.push(server_certificate(files, contents)?);
+        }
         let default = additional.remove(0);
         let certificates = ServerCertificates::new(default, additional);
         let config = self.configure(contents, policy, certificates.clone())?;
@@ -311,7 +352,9 @@ impl Files {
         let mut provider = rustls::crypto::ring::default_provider();
         provider.cipher_suites.retain(|suite| policy.allows_suite(*suite));
         let mut versions = rustls::ALL_VERSIONS.to_vec();
-        versions.retain(|it| provider.cipher_suites.iter().any(|suite| suite.version() == *it));
+        versions.retain(|version| {
+            provider.cipher_suites.iter().any(|suite| suite.version() == *version)
+        });
         let provider = Arc::new(provider);
         let config = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions)
@@ -360,16 +403,16 @@ mod tests {
         renew();
         let tls = ServerTls::open(&files).unwrap().expect("TLS is configured");
         assert!(!tls.reload().unwrap());
-        let first = Arc::clone(&lock(&tls.current).1);
+        let first = tls.loaded();
         renew();
         assert!(tls.reload().unwrap());
-        let second = Arc::clone(&lock(&tls.current).1);
+        let second = tls.loaded();
         assert!(!Arc::ptr_eq(&first, &second));
         // During a rotation, the key may be written before its certificate.
         let certificate = std::fs::read(&files.certificate_file).unwrap();
         renew();
         std::fs::write(&files.certificate_file, certificate).unwrap();
         assert!(matches!(tls.reload(), Err(TlsError::Unusable { .. })));
-        assert!(Arc::ptr_eq(&lock(&tls.current).1, &second));
+        assert!(Arc::ptr_eq(&tls.loaded(), &second));
     }
 }

@@ -75,7 +75,8 @@ impl AppBuilder {
         let traffic = has_admin.then(|| Arc::new(traffic()));
         let (public, mut named) = (self.app(), BTreeMap::new());
         for Socket { endpoint, listener } in sockets {
-            let mut settings = self.listen_settings(tls.filter(|_| endpoint.is_tls).cloned());
+            let tls = tls.filter(|_| endpoint.is_tls).cloned();
+            let mut settings = self.listen_settings(context.listeners(), endpoint.purpose, tls);
             settings.proxy_protocol = proxy_protocol.cloned();
             let app = match endpoint.purpose {
                 Purpose::Raw(name) => {
@@ -101,7 +102,12 @@ impl AppBuilder {
         Apps { public, traffic, named }
     }
 
-    pub(super) fn listen_settings(&self, tls: Option<Arc<ServerTls>>) -> listen::Settings {
+    pub(super) fn listen_settings(
+        &self,
+        listeners: &Listeners,
+        purpose: Purpose,
+        tls: Option<Arc<ServerTls>>,
+    ) -> listen::Settings {
         let Middleware { node, limits, clock, access_log, .. } = &*self.middleware;
         let observer = Arc::new(self.layer.observer());
         listen::Settings {
@@ -110,6 +116,7 @@ impl AppBuilder {
             clock: clock.clone(),
             tls,
             proxy_protocol: None,
+            log: listeners.connection_log(purpose.listener_name()),
             reporter: RejectionReporter { observer, access_log: Arc::clone(access_log) },
             is_proxy: self.is_proxy,
         }

@@ -72,8 +72,7 @@ where
     let context = context(config, &sockets, clock, metrics, peer_router)?;
     let started = context.health.check("started", "the service is starting");
     let accepting = context.health.check("accepting", "the service is starting");
-    let connections = context.drain_period().connections.clone();
-    let shutdown = Shutdown { connections, ..Shutdown::default() };
+    let shutdown = Shutdown::within(context.drain_period());
     // All listeners share the layer, because a metric can be registered only once.
     let layer = ServerLayer::new(&context.metrics, LOOKUP);
     let authenticator = credentials::authenticator(&context)?;
@@ -92,7 +91,8 @@ where
         let app = builder.app();
         let _ = app.ready.set(builder.ready(router, None, &OpenApi::default()));
         for Socket { listener, .. } in sockets? {
-            let settings = builder.listen_settings(peer_tls.clone());
+            let settings =
+                builder.listen_settings(context.listeners(), Purpose::Peers, peer_tls.clone());
             let (app, shutdown) = (Arc::clone(&app), shutdown.clone());
             listen::spawn(&context.tasks, listener, Purpose::Peers, app, settings, shutdown);
         }
@@ -154,7 +154,7 @@ fn context(
         extensions: config.extensions.clone(),
         budget: Budget::new(config.base.limits.max_buffered_bytes, &metrics),
         rate_limits: RateLimits::new(clock.clone(), &metrics, draining.clone()),
-        listeners: Listeners::new(endpoints),
+        listeners: Listeners::new(endpoints, config.base.limits.clone(), &metrics),
         coordinator_trust: tls.coordinator,
         checked_prefixes: OnceLock::new(),
         drain: Arc::new(DrainPeriod { started: draining.clone(), ..DrainPeriod::default() }),

@@ -45,6 +45,8 @@ mod tls;
 mod tls_policy;
 #[cfg(test)]
 mod trial;
+#[cfg(test)]
+mod wire;
 
 use chassis::config::Base;
 use chassis::testing::{self, Running};

@@ -143,7 +143,9 @@ impl TlsStream {
                 ConnectionState::TransmitTlsData(records) => records.done(),
                 ConnectionState::PeerClosed => self.has_peer_closed = true,
                 ConnectionState::WriteTraffic(traffic) => {
-                    output.map(|it| encrypt(traffic, it, &mut self.outgoing)).transpose()?;
+                    if let Some(output) = output {
+                        encrypt(traffic, output, &mut self.outgoing)?;
+                    }
                     break;
                 }
                 ConnectionState::BlockedHandshake | ConnectionState::Closed
@@ -160,7 +162,8 @@ impl TlsStream {
 
     /// Records a protocol error, and queues the alert that reports it to the client.
     fn fail(&mut self, error: rustls::Error) {
-        (self.error, self.incoming) = (Some(Box::new(error)), Vec::new());
+        self.error = Some(Box::new(error));
+        self.incoming = Vec::new();
         while self.connection.wants_write()
             && let Ok(ConnectionState::EncodeTlsData(alert)) =
                 self.connection.process_tls_records(&mut []).state
@@ -262,7 +265,9 @@ impl AsyncWrite for TlsStream {
         let len = slices.iter().map(|slice| slice.len()).sum::<usize>().min(MAX_WRITE_BYTES);
         if slices.len() > 1 && len <= MAX_JOINED_BYTES {
             let mut joined = Vec::with_capacity(len);
-            slices.iter().for_each(|slice| joined.extend_from_slice(slice));
+            for slice in slices {
+                joined.extend_from_slice(slice);
+            }
             self.queue(Output::Data(&joined))?;
         } else {
             self.outgoing.reserve(encrypted_len(len) + slices.len() * RECORD_OVERHEAD_BYTES);

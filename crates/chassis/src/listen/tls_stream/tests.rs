@@ -97,7 +97,8 @@ async fn fragmented_handshake_and_resumption_succeed() {
         client.max_fragment_size = Some(32);
         for kind in [rustls::HandshakeKind::Full, rustls::HandshakeKind::Resumed] {
             let (server, client) = handshake((Arc::clone(&server), client.clone())).await;
-            let (mut server, mut client) = (server.unwrap(), client.unwrap());
+            let mut server = server.unwrap();
+            let mut client = client.unwrap();
             transfer(&mut client, &mut server, &[7; 1000]).await;
             transfer(&mut server, &mut client, b"response").await;
             assert_eq!(client.get_ref().1.handshake_kind(), Some(kind));
