@@ -148,7 +148,8 @@ impl<C> Context<C> {
     }
 
     /// The same context with another configuration type.
-    pub(crate) fn with_config<D>(self, config: Arc<D>) -> Context<D> {
+    #[must_use]
+    pub fn with_config<D>(self, config: Arc<D>) -> Context<D> {
         Context {
             config,
             node: self.node,

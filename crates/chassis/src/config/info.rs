@@ -18,6 +18,7 @@ pub(crate) struct ServiceInfo {
     pub(crate) is_proxy: bool,
     pub(crate) is_stateful: bool,
     pub(crate) rules: &'static [Rule],
+    pub(crate) moved_modules: &'static [super::MovedModule],
     pub(crate) base: BaseSettings,
     /// Only for the released `Context::extensions`.
     pub(crate) extensions: Extensions,
@@ -45,6 +46,7 @@ impl ServiceInfo {
             is_proxy: C::PROXY,
             is_stateful: C::STATEFUL,
             rules: C::RULES,
+            moved_modules: C::MOVED_MODULES,
             base: config.base().clone(),
             extensions: config.extensions(),
             endpoints: endpoints.map_err(StartError::new)?,

@@ -67,6 +67,21 @@ use crate::auth::Rule;
 pub use crate::browser::settings::Browser;
 use crate::start_error::StartError;
 
+/// A module that has moved since a release, which has changed the target of its log lines.
+#[derive(Clone, Copy, Debug)]
+pub struct MovedModule {
+    pub(crate) former: &'static str,
+    pub(crate) current: &'static str,
+}
+
+impl MovedModule {
+    /// Both arguments are prefixes of module paths, such as `broker::kafka` and `broker_kafka`.
+    #[must_use]
+    pub const fn new(former: &'static str, current: &'static str) -> Self {
+        Self { former, current }
+    }
+}
+
 /// A service's settings: one struct that flattens [`BaseSettings`] and has a default for every field.
 pub trait ServiceSettings: Send + Sync + 'static {
     /// `coordinator`, `broker`, `replica` or `gateway`.
@@ -93,6 +108,9 @@ pub trait ServiceSettings: Send + Sync + 'static {
 
     /// The service has the top-level setting `force_new_cluster`, which `--force-new-cluster` sets.
     const FORCE_NEW_CLUSTER: bool = false;
+
+    /// The modules that `log.level` also accepts under their former paths.
+    const MOVED_MODULES: &'static [MovedModule] = &[];
 
     /// Subcommands that the service handles before it calls [`crate::run_service`]. They are listed in
     /// `--help`, the man page and the shell completions.

@@ -8,6 +8,7 @@ mod allocator;
 mod banner;
 mod flags;
 mod healthcheck;
+mod log_filter;
 mod manual;
 mod notify;
 mod open_files;

@@ -286,7 +286,7 @@ fn telemetry_settings(info: &ServiceInfo) -> Settings {
         version: VERSION.to_owned(),
         otlp_endpoint: telemetry.otlp_endpoint.clone(),
         sample_ratio: telemetry.sample_ratio,
-        log_level: log.level.clone(),
+        log_level: super::log_filter::with_current_paths(&log.level, info.moved_modules),
         log_json: log.format == LogFormat::Json,
     }
 }
