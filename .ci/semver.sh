@@ -13,6 +13,11 @@ rustdoc_json() {
         --manifest-path "$1/Cargo.toml" --target-dir "$2"
 }
 
+# is_internal SOURCE LIBRARY: the library SERVICE_PART is an internal crate in services/SERVICE/PART.
+is_internal() {
+    [ -f "$1/services/${2/_//}/Cargo.toml" ] && [[ $2 == *_* ]]
+}
+
 check_semver() {
     local version tree baseline crate failed=()
     rustdoc_json "$root" "$target/semver/current"
@@ -21,6 +26,8 @@ check_semver() {
         rustdoc_json "$tree" "$target/semver/$version"
         for baseline in "$target/semver/$version"/doc/*.json; do
             crate=$(basename "$baseline" .json)
+            # Any release may change the items of an internal crate.
+            if is_internal "$tree" "$crate"; then continue; fi
             echo "$crate against $version"
             # Below 1.0, a new minor version would permit breaking changes.
             cargo semver-checks --release-type minor --baseline-rustdoc "$baseline" \

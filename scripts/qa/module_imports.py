@@ -136,7 +136,8 @@ def violations(graph: Graph) -> Iterator[str]:
 def main() -> int:
     workspace = Path(__file__).parents[2]
     crates = [Path(argument) for argument in sys.argv[1:]]
-    crates = crates or sorted([*workspace.glob("crates/*"), *workspace.glob("services/*")])
+    internal_crates = [manifest.parent for manifest in workspace.glob("services/*/*/Cargo.toml")]
+    crates = crates or sorted([*workspace.glob("crates/*"), *workspace.glob("services/*"), *internal_crates])
     errors = [f"error: {crate.name}: {text}" for crate in crates for text in violations(import_graph(crate / "src"))]
     for error in errors:
         print(error, file=sys.stderr)

@@ -1,7 +1,8 @@
 """Checks that new public types can grow, and that deprecated aliases are hidden and in `compat.rs`.
 
 The lint `unreachable_pub` ensures that every `pub` item is public. A type whose name is a macro
-parameter is not checked.
+parameter is not checked. Neither are the internal crates in the subdirectories of a service, whose
+items any release may change.
 Usage, from `scripts`: python3 -m qa.public_items
 """
 

@@ -47,7 +47,9 @@ def problems(root: Path) -> list[Problem]:
 def metrics(root: Path) -> list[Metric]:
     """Finds each registration with a literal name. `/metrics` omits those without a series yet."""
     found, aliases = [], []
-    for path in sorted([*root.glob("crates/*/src/**/*.rs"), *root.glob("services/*/src/**/*.rs")]):
+    # The metrics of a service's internal crates belong to the service.
+    crates = ("crates/*", "services/*", "services/*/*")
+    for path in sorted(path for crate in crates for path in root.glob(f"{crate}/src/**/*.rs")):
         source = inline_metric_arguments(production_code(path), path)
         aliases += [(*alias, path.relative_to(root).parts[1]) for alias in ALIAS.findall(source)]
         for kind, plural, name, text, labels in METRIC.findall(source):

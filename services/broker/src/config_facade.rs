@@ -1,10 +1,11 @@
 //! The released configuration types. They are frozen: add a setting to [`Settings`] only.
 
+use broker_core::config;
 use chassis::Base;
 use chassis::config::Auth;
 use serde::{Deserialize, Serialize};
 
-use crate::config::{self, Settings};
+use crate::settings::{BrokerSection, Settings};
 
 chassis::service_facade!(Config => Settings);
 
@@ -23,7 +24,7 @@ chassis::facades! {
     /// The `[broker]` settings.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(default)]
-    pub struct Limits: Default => config::Limits {
+    pub struct Limits: Default => BrokerSection {
         pub max_message_bytes: u64,
         pub max_batch_messages: usize,
         pub max_waiters: usize,
@@ -46,7 +47,7 @@ chassis::facades! {
     /// The `[broker.streams]` settings.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(default)]
-    pub struct Streams: Default => config::Streams {
+    pub struct Streams: Default => broker_streams::StreamsSettings {
         pub long_poll_seconds: u64,
         pub origins: Vec<String>,
     }
@@ -54,7 +55,7 @@ chassis::facades! {
     /// The `[broker.sqs]` settings.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(default)]
-    pub struct Sqs: Default => config::Sqs {
+    pub struct Sqs: Default => broker_sqs::SqsSettings {
         pub account: String,
         pub region: String,
         pub purge_pause_seconds: u64,

@@ -1,245 +1,47 @@
-//! Startup: opens the data directory, builds the features and spawns the background tasks.
+//! Startup: starts the core, and connects each protocol to it.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use chassis::auth::Rule;
-use chassis::config::{AuthSettings, BaseSettings, Listener, peer_url_warnings};
-use chassis::{Context, Service, ServiceSettings, StartError, browser};
+use chassis::{Context, Service, StartError};
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
-use messaging::catalog::{self, BrokerRegistration};
-use raft_node::{ClusterIdSource, MemberInfo};
+use utoipa::openapi::OpenApi;
 
-use crate::broker::Broker;
-use crate::cluster::{self, Member, Planner, Reconciler, ReplicaMover};
-use crate::config::{KafkaSettings, Settings};
 use crate::config_facade::Config;
-use crate::maintenance::Relocator;
-use crate::metrics::Metrics;
-use crate::node::Node;
-use crate::route::{Router, peer_probe};
-use crate::{backlog, backup, handlers, storage_limits, webhooks};
-
-const INITIAL_PEERS: &str = "cluster.initial_peers";
-
-// Implemented here and not in `config`, because it connects the settings to the layers above them.
-impl ServiceSettings for Settings {
-    const SERVICE: &'static str = "broker";
-    const FORCE_NEW_CLUSTER: bool = true;
-    const RULES: &'static [Rule] = handlers::RULES;
-
-    fn subcommands() -> Vec<clap::Command> {
-        [vec![backup::restore::command()], chassis::offline::commands()].concat()
-    }
-
-    fn base(&self) -> &BaseSettings {
-        &self.base
-    }
-
-    fn auth(&self) -> AuthSettings {
-        self.auth.clone()
-    }
-
-    fn listeners(&self) -> Vec<Listener> {
-        vec![Listener::raw(KafkaSettings::LISTENER, self.kafka.listen.clone())]
-    }
-
-    fn browser_rules(&self) -> browser::Rules {
-        let origins = self.broker.streams.origins.clone();
-        let mut rules = browser::Rules::default();
-        rules.scopes =
-            vec![browser::Scope { path: "/streams", origins, setting: "broker.streams.origins" }];
-        // Reading a stream resets its TTL.
-        rules.unsafe_reads = &["/streams", "/v1/snapshot"];
-        rules
-    }
-
-    fn validate(&self) -> Result<(), String> {
-        self.broker.validate()?;
-        self.scrub.validate()?;
-        self.kafka.validate(&self.base.advertise)?;
-        self.cluster.validate(&self.base.node)?;
-        let members = &self.cluster.members;
-        if members.initial_state == raft_node::InitialState::New {
-            self.base.check_initial_peer_urls(INITIAL_PEERS, &members.initial_peer_urls())?;
-        }
-        Ok(())
-    }
-
-    fn warnings(&self) -> Vec<String> {
-        let mut warnings =
-            peer_url_warnings(INITIAL_PEERS, &self.cluster.members.initial_peer_urls());
-        warnings.extend(self.kafka.warning(&self.base.advertise));
-        warnings
-    }
-
-    fn check_files(&self) -> Result<(), StartError> {
-        cluster::check_data_dir(self)?;
-        webhooks::caller(self).map(drop)
-    }
-}
+use crate::settings::Settings;
 
 /// Opens the data directory, starts the replicas that the catalog places here, and returns the service.
 pub fn start(context: Context<Config>) -> impl Future<Output = Result<Service, StartError>> {
-    // As a public `async fn`, this would compile the whole service into its unit tests.
-    async { Box::pin(start_service(context.into_settings()?)).await }.boxed()
+    // As a public `async fn`, this would be compiled again by each caller.
+    async { start_service(context.into_settings()?).await }.boxed()
 }
 
 pub(crate) async fn start_service(context: Context<Settings>) -> Result<Service, StartError> {
+    let settings = Arc::clone(&context.config);
+    let context = context.with_config(Arc::new(settings.core()));
+
     // This comes first, because requests are rejected in these formats during startup.
-    handlers::register_error_formats(&context.faces);
-    context.bounds.set(handlers::LIMIT_OVERRIDES);
+    broker_sqs::register_error_format(&context.faces);
+    broker_streams::register_error_format(&context.faces);
+    context.bounds.set(broker_admin::LIMIT_OVERRIDES);
     context.check_options(&["/v1/", "/streams/"]);
-    let webhook_caller = webhooks::caller(&context.config)?;
-    // The peer listener opens early, because the catalog's members must talk to each other to start.
-    let peer_ops = Arc::new(OnceLock::new());
-    let serve_peers = |raft| context.peers.open(handlers::peers::router(peer_ops.clone(), raft));
-    let member = Member::open(&context, serve_peers).await?;
-    let (broker, failed) = open(&context, member, webhook_caller).await?;
-    peer_ops.get_or_init(|| broker.peer_ops());
-    chassis::disk_metrics::observe(&context.config.base.data_dir, &context.metrics);
-    storage_limits::register_gauges(&context.metrics, &broker.storage_limiter);
-    start_kafka(&context, &broker)?;
-    let (public, fast_path) = handlers::public(broker);
-    Ok(Service { peer: None, front: Some(fast_path), public, openapi: handlers::openapi(), failed })
+
+    let broker_core::Started { broker, failed } = broker_core::start(&context).await?;
+
+    broker_kafka::start(&context, &settings.kafka, &broker)?;
+    let other_apis = vec![
+        broker_admin::router(),
+        broker_sqs::router(&settings.broker.sqs),
+        broker_streams::router(&broker, &settings.broker.streams),
+    ];
+    let (public, fast_path) = broker_http::public(broker, other_apis);
+    Ok(Service { peer: None, front: Some(fast_path), public, openapi: openapi(), failed })
 }
 
-/// Serves Kafka clients. A broker without the listener still coordinates consumer groups.
-fn start_kafka(context: &Context<Settings>, broker: &Arc<Broker>) -> Result<(), StartError> {
-    let (config, stop) = (&context.config, || context.stop.clone());
-    let bound =
-        KafkaSettings::advertised_listener(&context.listeners().addresses(KafkaSettings::LISTENER));
-    let address = bound.map(|bound| config.kafka.advertised(bound, &config.base.advertise));
-    let advertise = cluster::advertise_kafka(
-        broker.node.clone(),
-        address.transpose().map_err(StartError::new)?,
-    );
-    context.tasks.spawn(stop().run_until_cancelled_owned(advertise));
-    let report = broker.consumer_groups.clone().report(context.metrics.clone());
-    context.tasks.spawn(stop().run_until_cancelled_owned(report));
-    crate::kafka::serve(context, broker);
-    Ok(())
-}
-
-/// Starts everything except the routes. Returns the broker and the future of [`Service::failed`].
-pub(crate) async fn open(
-    context: &Context<Settings>,
-    mut member: Member,
-    webhook_caller: client::webhook::Caller,
-) -> Result<(Arc<Broker>, BoxFuture<'static, String>), StartError> {
-    chassis::wal_metrics::observe(member.local.groups.wal(), &context.metrics, &context.health);
-    let failed = member.local.groups.failed();
-    let data_dir_error = member.local.monitor_data_dir(ClusterIdSource::Members).await;
-
-    let registration = registration(context, member.local.startup.own());
-    let broker =
-        Arc::new(Broker::new(context, &member, registration.client_url.clone(), webhook_caller));
-    let Broker { node, router, .. } = &*broker;
-    let mut reconciler = reconciler(context, &broker, registration);
-    if let Some(recovery) = member.recovery.take() {
-        cluster::recover_groups(router, &mut reconciler, recovery).await?;
-    }
-    if member.is_alone {
-        // A standalone broker serves all its groups from the first request on.
-        match reconciler.reconcile().await {
-            Ok(()) => node.directory().caught_up.set(),
-            Err(error) => {
-                tracing::error!(%error, "cannot apply the catalog");
-                member.catch_up(node);
-            }
-        }
-    } else {
-        member.catch_up(node);
-    }
-
-    if !member.is_alone {
-        cluster::catch_up::watch(router.clone(), &context.health);
-    }
-    cluster::copy_limit::follow(context, node.clone());
-    context.tasks.spawn(reconciler.run());
-    node.jobs.spawn("planner", |job| Planner::new(router, &context.config.cluster).run(job));
-    node.jobs.spawn("replica_mover", |job| ReplicaMover::new(router).run(job));
-    node.jobs.spawn("repair", |_| node.groups.clone().repair());
-    chassis::scrub::spawn(context, &node.jobs, context.config.scrub, Arc::new(node.groups.clone()));
-    context.tasks.spawn(peer_probe::run(router.clone()));
-    let (catalog_failed, removed) = (member.catalog.ended(), member.maintain(context));
-    let fenced = member.local.startup.fenced(&member.local.groups);
-    context.tasks.spawn(member.shut_down(node.clone()));
-    cluster::watch_stalls(context, node);
-    cluster::copies::observe(context, router);
-    cluster::watch_leader(router.clone(), &context.health);
-    probe_replicas(context, node.clone());
-    register_notices(context, router);
-    backlog::register(&context.metrics, node);
-    let failed = Box::pin(async move {
-        tokio::select! {
-            failure = failed => failure.to_string(),
-            failure = catalog_failed => {
-                format!("the catalog failed: {failure}; restart this broker to rebuild its \
-                    corrupt data from the other brokers, if there are any")
-            }
-            fenced = fenced => fenced.to_string(),
-            Ok(removed) = removed => removed.to_string(),
-            Ok(error) = data_dir_error => error.to_string(),
-        }
-    });
-    Ok((broker, failed))
-}
-
-fn reconciler(
-    context: &Context<Settings>,
-    broker: &Broker,
-    registration: BrokerRegistration,
-) -> Reconciler {
-    Reconciler::new(
-        &broker.router,
-        registration,
-        Metrics::new(&context.metrics),
-        broker.limits.max_waiters,
-        broker.webhooks.clone(),
-        Arc::new(Relocator::new(broker.limits.relocation_delay_seconds, &context.metrics)),
-        broker.backups.sessions.clone(),
-    )
-}
-
-fn registration(context: &Context<Settings>, info: &MemberInfo) -> BrokerRegistration {
-    BrokerRegistration {
-        name: info.name.clone(),
-        client_url: info.client_urls.first().cloned().unwrap_or_default(),
-        peer_url: info.peer_url.clone(),
-        zone: context.config.base.zone.clone(),
-        version: catalog::VERSION,
-    }
-}
-
-/// Reports the replicas that are not served, and a lagging directory, in `/readyz`.
-fn probe_replicas(context: &Context<Settings>, node: Arc<Node>) {
-    context.health.probe("logs", move || {
-        let fault = node.directory().faults().next();
-        fault.or_else(|| node.behind.borrow().clone()).map_or(Ok(()), Err)
-    });
-}
-
-/// Reports conditions that need an operator, and starts the orphan count. They do not fail the
-/// readiness check, because no other broker would serve the client any better.
-fn register_notices(context: &Context<Settings>, router: &Arc<Router>) {
-    cluster::redundancy::watch(context, router.clone());
-    let clock_router = router.clone();
-    context.health.notice("clock", move || clock_router.clock_problem().map_or(Ok(()), Err));
-
-    let orphans = Arc::new(AtomicUsize::new(0));
-    context.tasks.spawn(cluster::count_orphans(router.node.clone(), orphans.clone()));
-    let router = router.clone();
-    context.health.notice("copies", move || {
-        cluster::check_no_lost_groups(&router)?;
-        match orphans.load(Ordering::Relaxed) {
-            0 => Ok(()),
-            count => Err(format!(
-                "{count} replicas in this broker's log belong to no topic or queue; to reclaim \
-                 their space, drain and remove the broker, move its data directory aside, and add \
-                 it again"
-            )),
-        }
-    });
+/// Builds the OpenAPI document of all HTTP APIs.
+fn openapi() -> OpenApi {
+    let mut document = broker_http::openapi();
+    document.merge(broker_sqs::openapi());
+    document.merge(broker_streams::openapi());
+    document.merge(broker_admin::openapi());
+    document
 }

@@ -1,0 +1,58 @@
+//! The routes of cluster administration.
+
+mod cluster;
+mod copy_limit;
+mod recover;
+mod safe_to_stop;
+mod snapshot;
+
+use std::sync::Arc;
+
+use api::auth::Role::{Admin, Read};
+use api::broker::{
+    CLUSTER, CLUSTER_GROUPS, MEMBER, MEMBER_DRAIN, MEMBER_UNDRAIN, MEMBERS, RECOVER, SNAPSHOT,
+    TRANSFER,
+};
+use api::problem::Code;
+use axum::Router;
+use broker_core::Broker;
+use chassis::auth::Need::All;
+use chassis::auth::{Rule, rule};
+use chassis::problem::Problem;
+use utoipa::OpenApi as _;
+use utoipa::openapi::OpenApi;
+
+pub use snapshot::LIMIT_OVERRIDES;
+
+/// The role that each route requires.
+pub const RULES: &[Rule] = &[
+    rule(CLUSTER, All(Read), All(Admin)),
+    rule(CLUSTER_GROUPS, All(Read), All(Admin)),
+    rule(api::broker::COPY_LIMIT, All(Read), All(Admin)),
+    rule(api::node::SAFE_TO_STOP, All(Read), All(Admin)),
+    rule(MEMBERS, All(Read), All(Admin)),
+    rule(MEMBER, All(Read), All(Admin)),
+    rule(MEMBER_DRAIN, All(Admin), All(Admin)),
+    rule(MEMBER_UNDRAIN, All(Admin), All(Admin)),
+    // A backup contains every message and the webhook secrets.
+    rule(SNAPSHOT, All(Admin), All(Admin)),
+    rule(RECOVER, All(Admin), All(Admin)),
+    rule(TRANSFER, All(Admin), All(Admin)),
+];
+
+/// Returns the routes of cluster administration.
+pub fn router() -> Router<Arc<Broker>> {
+    cluster::router().merge(safe_to_stop::router()).merge(snapshot::router())
+}
+
+/// Builds the OpenAPI document of these routes.
+pub fn openapi() -> OpenApi {
+    let mut document = cluster::Api::openapi();
+    document.merge(chassis::safe_to_stop::openapi());
+    document.merge(snapshot::Api::openapi());
+    document
+}
+
+fn invalid(detail: impl std::fmt::Display) -> Problem {
+    Problem::new(Code::InvalidRequest, detail)
+}

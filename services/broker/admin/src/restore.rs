@@ -1,0 +1,200 @@
+//! `quartet-broker restore`: creates the data directory of a new single-broker cluster.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use api::broker::BackupSummary;
+use broker_core::backup::format::{FormatError, Reader, Record};
+use broker_core::encoding::timestamp::rfc3339;
+use bytes::Bytes;
+use chassis::clock::Clock;
+use chassis::clock_file::{ClockFile, Skew};
+use chassis::problem::chain;
+use clap::{CommandFactory as _, Parser};
+use consensus::{GroupId, Index, Membership, Term};
+use messaging::catalog::{CATALOG, Catalog};
+use messaging::ids::Millis;
+use messaging::skip::SkipIds;
+use raft_node::{ImportError, Importer, MemberInfo};
+use storage::data_dir::{DataDirError, RestoreTarget};
+
+/// Exit code for an invalid command line.
+const USAGE: u8 = 2;
+
+/// Create a data directory from a backup
+///
+/// The directory belongs to a new cluster with one broker, which can have any name. Start it, and add
+/// brokers with `quartet broker add` to replicate the data again.
+#[derive(Debug, Parser)]
+#[command(name = "restore", bin_name = "quartet-broker restore", version = chassis::VERSION)]
+struct Options {
+    /// Backup file, as written by `quartet broker snapshot` or GET /v1/snapshot
+    #[arg(long, value_name = "FILE")]
+    from: PathBuf,
+    /// Data directory to create; it must be empty or not exist
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RestoreError {
+    #[error(transparent)]
+    Backup(#[from] FormatError),
+    #[error(transparent)]
+    Target(#[from] DataDirError),
+    #[error(transparent)]
+    Import(#[from] ImportError),
+    #[error("cannot write the clock file")]
+    Clock(#[source] io::Error),
+    #[error("cannot start the async runtime")]
+    Runtime(#[source] io::Error),
+}
+
+/// The definition of `restore`, for the help, the man page and the completions.
+pub(crate) fn command() -> clap::Command {
+    Options::command()
+}
+
+/// Runs `restore`. `arguments` starts with the name of the program.
+pub(crate) fn run(arguments: &[String]) -> ExitCode {
+    let Options { from, data_dir } = match Options::try_parse_from(arguments.iter().skip(1)) {
+        Ok(options) => options,
+        Err(error) => {
+            let _ = error.print();
+            return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
+        }
+    };
+    match restore(&from, &data_dir) {
+        Ok(summary) => {
+            report(&summary, &data_dir);
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            telemetry::note!(
+                "quartet-broker: cannot restore {}: {}",
+                from.display(),
+                chain(&error)
+            );
+            ExitCode::FAILURE
+        }
+    }
+}
+
+pub(crate) fn count(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn report(summary: &BackupSummary, data_dir: &Path) {
+    let BackupSummary { taken_ms, topics, queues, stale, missing, .. } = summary;
+    let (topics, queues) = (count(*topics, "topic"), count(*queues, "queue"));
+    let taken = rfc3339(*taken_ms);
+    telemetry::note!("restored {topics} and {queues} from a backup taken at {taken}");
+    if *stale {
+        telemetry::note!("warning: the backup is stale and may lack acknowledged writes");
+    }
+    for group in missing {
+        telemetry::note!("warning: {group} is empty, because the backup lacks its messages");
+    }
+    telemetry::note!("start it with: quartet-broker --data-dir {}", data_dir.display());
+}
+
+fn restore(from: &Path, data_dir: &Path) -> Result<BackupSummary, RestoreError> {
+    let file = File::open(from).map_err(FormatError::Io)?;
+    let (reader, summary) = Reader::open(BufReader::new(file))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    let runtime = runtime.map_err(RestoreError::Runtime)?;
+    // New ids derive from this time, so a clock that is far behind must not lower it.
+    let now = Clock::system().unix_ms().max(summary.taken_ms);
+    let target = RestoreTarget::prepare(data_dir)?;
+    // Ack ids name the term of their delivery. No earlier cluster has reached this one.
+    let importer = Importer::open(target.path(), Term(now))?;
+    let cluster_ms = Skew::from_ms(summary.clock_skew_ms).to_service(now);
+    let skip_ids = SkipIds::payload(cluster_ms, now);
+    runtime.block_on(Restore { reader, importer, now, skip_ids }.run())?;
+    ClockFile::new(target.path(), Clock::system())
+        .create(cluster_ms)
+        .map_err(RestoreError::Clock)?;
+    target.commit()?;
+    Ok(summary)
+}
+
+struct Restore {
+    reader: Reader<BufReader<File>>,
+    importer: Importer,
+    now: Millis,
+    /// The first command that each restored group applies.
+    skip_ids: Bytes,
+}
+
+impl Restore {
+    async fn run(mut self) -> Result<(), RestoreError> {
+        let mut remaining = self.import_catalog().await?;
+        loop {
+            match self.reader.next_record()? {
+                Record::Group { id, last_index } => {
+                    let id = remaining.remove(&id).ok_or(FormatError::Corrupt("unknown group"))?;
+                    self.import_group(id, last_index).await?;
+                }
+                Record::End if remaining.is_empty() => break,
+                _ => return Err(FormatError::Corrupt("a group is incomplete").into()),
+            }
+        }
+        self.reader.finish()?;
+        Ok(self.importer.finish().await?)
+    }
+
+    /// Returns the new id of each group by its id in the backup.
+    async fn import_catalog(&mut self) -> Result<BTreeMap<GroupId, GroupId>, RestoreError> {
+        let Record::Group { id: CATALOG, .. } = self.reader.next_record()? else {
+            return Err(FormatError::Corrupt("the catalog is missing").into());
+        };
+        let mut snapshot = Vec::new();
+        while let Some(part) = self.reader.next_state()? {
+            snapshot.extend_from_slice(&part.into_bytes());
+        }
+        let mut catalog = Catalog::default();
+        catalog.restore(&snapshot).map_err(|_| FormatError::Version)?;
+        Ok(import_catalog(&mut self.importer, catalog, self.now).await?)
+    }
+
+    async fn import_group(&mut self, id: GroupId, last_index: Index) -> Result<(), RestoreError> {
+        let voters = [self.importer.node()].into_iter().collect();
+        let members = Membership { voters, ..Membership::default() };
+        let mut read = Ok(());
+        let encode = |file: &mut dyn Write| loop {
+            match self.reader.next_state() {
+                Ok(Some(part)) => file.write_all(&part.into_bytes())?,
+                ended => {
+                    read = ended.map(drop);
+                    return Ok(());
+                }
+            }
+        };
+        self.importer.begin(id, last_index, &members, encode).await?;
+        read?;
+        while let Some(entries) = self.reader.next_entries()? {
+            self.importer.add_entries(id, entries).await?;
+        }
+        self.importer.end(id).await?;
+        Ok(self.importer.append(id, last_index.next(), self.skip_ids.clone()).await?)
+    }
+}
+
+/// Writes the catalog of the new cluster, and returns the new id of each group by its old id.
+pub(crate) async fn import_catalog(
+    importer: &mut Importer,
+    catalog: Catalog,
+    now: Millis,
+) -> Result<BTreeMap<GroupId, GroupId>, ImportError> {
+    let node = importer.node();
+    let restored = catalog.into_restored(node, now);
+    // The broker records its name and addresses when it starts.
+    let members = Membership::of([(node, MemberInfo::default().encode())]);
+    let encode = |file: &mut dyn Write| file.write_all(&restored.snapshot);
+    importer.begin(CATALOG, Index(1), &members, encode).await?;
+    importer.end(CATALOG).await?;
+    Ok(restored.groups)
+}

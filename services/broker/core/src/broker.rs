@@ -1,0 +1,119 @@
+//! The composition of the broker's features, through which every protocol reaches the core.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chassis::Context;
+use chassis::jobs::Jobs;
+use client::webhook::Caller;
+use tokio::sync::watch;
+
+use crate::backup::Backups;
+use crate::catalog::CatalogAdmin;
+use crate::cluster::{ClusterAdmin, Member};
+use crate::config::{Limits, Settings};
+use crate::consumer_groups::ConsumerGroups;
+use crate::idempotency::Idempotency;
+use crate::node::Node;
+use crate::peer_ops::PeerOps;
+use crate::queues::Queues;
+use crate::request_reply::RequestReply;
+use crate::route::{Peers, Router};
+use crate::storage::entry_cache::EntryCache;
+use crate::storage_limits::StorageLimiter;
+use crate::streams::Streams;
+use crate::subscriptions::Subscriptions;
+use crate::topics::Topics;
+use crate::webhooks::Webhooks;
+
+/// One instance of each feature. No feature depends on this type.
+pub struct Broker {
+    pub node: Arc<Node>,
+    pub(crate) router: Arc<Router>,
+    pub limits: Limits,
+    /// The URL that this broker advertises to clients.
+    pub client_url: String,
+    pub catalog: Arc<CatalogAdmin>,
+    pub idempotency: Idempotency,
+    pub storage_limiter: Arc<StorageLimiter>,
+    pub topics: Topics,
+    pub subscriptions: Subscriptions,
+    pub consumer_groups: ConsumerGroups,
+    pub queues: Queues,
+    pub request_reply: RequestReply,
+    pub streams: Arc<Streams>,
+    pub webhooks: Arc<Webhooks>,
+    pub cluster: ClusterAdmin,
+    pub backups: Backups,
+}
+
+impl Broker {
+    pub(crate) fn new(
+        context: &Context<Settings>,
+        member: &Member,
+        client_url: String,
+        webhook_caller: Caller,
+    ) -> Self {
+        let config = &context.config;
+        let limits = config.broker.clone();
+        let correlation = config.base.telemetry.messaging.correlation;
+        let node = Arc::new(Node {
+            name: context.node.as_str().into(),
+            groups: member.local.groups.clone(),
+            entry_cache: EntryCache::default(),
+            catalog: member.catalog.clone(),
+            directory: watch::Sender::new(Arc::default()),
+            behind: watch::Sender::new(None),
+            clock: context.clock.clone(),
+            time: member.time.clone(),
+            tasks: context.tasks.clone(),
+            jobs: Jobs::new(context),
+            progress: context.progress().clone(),
+            draining: context.draining.clone(),
+            stop: context.stop.clone(),
+        });
+        let router = Arc::new(Router {
+            node: node.clone(),
+            peers: Peers::new(config.cluster.members.id(), Arc::clone(&context.peer_trust)),
+            election_timeout: Duration::from_millis(config.cluster.members.election_ms),
+        });
+        let catalog = Arc::new(CatalogAdmin::new(&router, limits.default_replicas));
+        let storage_limiter = Arc::new(StorageLimiter::new(&router, &context.metrics));
+        let queues = Queues::new(&router, correlation, storage_limiter.clone());
+        let streams =
+            Streams::new(&router, catalog.clone(), limits.max_waiters, storage_limiter.clone());
+        Self {
+            idempotency: Idempotency::new(&node),
+            topics: Topics::new(&router, storage_limiter.clone()),
+            subscriptions: Subscriptions::new(&router, correlation),
+            consumer_groups: ConsumerGroups::new(&router, catalog.clone(), &config.consumer_groups),
+            request_reply: RequestReply::new(&router, catalog.clone(), queues.clone(), correlation),
+            streams: Arc::new(streams),
+            webhooks: Arc::new(Webhooks::new(&router, catalog.clone(), webhook_caller, config)),
+            cluster: ClusterAdmin::new(
+                &router,
+                member.local.data_dir.clone(),
+                config.cluster.move_mib_per_second,
+            ),
+            backups: Backups::new(&router),
+            storage_limiter,
+            queues,
+            catalog,
+            client_url,
+            limits,
+            router,
+            node,
+        }
+    }
+
+    /// Returns the dispatcher for the requests of other brokers.
+    pub(crate) fn peer_ops(&self) -> PeerOps {
+        PeerOps {
+            router: self.router.clone(),
+            catalog: self.catalog.clone(),
+            backup_sessions: self.backups.sessions.clone(),
+            endpoints: self.webhooks.endpoints.clone(),
+            shards: self.consumer_groups.shards.clone(),
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Catalog administration: creates, changes and deletes topics, subscriptions and queues.
+//!
+//! Every change is first committed to the catalog's log, which every broker follows (see
+//! [`crate::cluster`]). The leader of each affected group then applies the new settings: see
+//! [`configure`].
+
+pub(crate) mod configure;
+mod queue_type;
+mod sequencer;
+pub(crate) mod upgrade;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::problem::Code;
+use bytes::Bytes;
+use consensus::GroupId;
+use futures_util::future::try_join_all;
+use messaging::catalog::{
+    Catalog, CatalogCommand, CatalogRejection, Changed, KafkaCommand, ReplicationFactor,
+};
+use messaging::config::QueueConfig;
+use messaging::ids::Name;
+use tokio::sync::{RwLock, Semaphore};
+
+use crate::directory::GROUPS_TOPIC;
+use crate::error::{AdminError, MessageError, Rejection};
+use crate::node::{Node, require_version};
+use crate::route::Router;
+use configure::{ConfigurePartition, ConfigureQueue};
+use sequencer::SettingsVersion;
+
+pub use queue_type::{FIFO_SUFFIX, check_queue_type};
+
+pub(crate) use sequencer::CatalogWrite;
+
+/// Maximum number of retries of a queue `PUT` that conflicts with concurrent changes.
+const MAX_PUT_RETRIES: u32 = 20;
+const PUT_RETRY_DELAY: Duration = Duration::from_millis(25);
+/// An update attempt fails only if another change of the same resource succeeds, so this is also the
+/// number of concurrent updates that are sure to succeed.
+const MAX_UPDATE_ATTEMPTS: u32 = 64;
+
+/// Maximum number of concurrent catalog changes through this broker.
+const MAX_PENDING_CHANGES: usize = 256;
+
+/// Creates, changes and deletes topics, subscriptions and queues.
+pub struct CatalogAdmin {
+    node: Arc<Node>,
+    router: Arc<Router>,
+    default_replicas: u8,
+    /// One permit per pending change.
+    permits: Semaphore,
+    /// Orders topic and subscription changes while this broker leads the catalog.
+    sequencer_lock: RwLock<()>,
+}
+
+impl CatalogAdmin {
+    pub(crate) fn new(router: &Arc<Router>, default_replicas: u8) -> Self {
+        Self {
+            node: router.node.clone(),
+            router: router.clone(),
+            default_replicas,
+            permits: Semaphore::new(MAX_PENDING_CHANGES),
+            sequencer_lock: RwLock::new(()),
+        }
+    }
+
+    /// Combines the requested replica count with the configured default.
+    pub fn replica_request(&self, requested: Option<u8>) -> ReplicationFactor {
+        ReplicationFactor { asked: requested, default: self.default_replicas }
+    }
+
+    /// Creates a queue or replaces its settings. Preserves those that only the SQS API can set.
+    pub async fn put_queue(
+        &self,
+        name: Name,
+        mut config: QueueConfig,
+        replicas: Option<u8>,
+    ) -> Result<Changed, AdminError> {
+        let copies = self.replica_request(replicas);
+        let mut retries = 0;
+        loop {
+            let current = self.node.directory().queues.get(&name).map(|queue| queue.entry.clone());
+            config.drop_expired =
+                current.as_ref().is_some_and(|current| current.config.drop_expired);
+            if let Some(current) = &current {
+                check_queue_type(&name, &current.config, &config)?;
+            }
+            let change = CatalogCommand::PutQueueAs {
+                name: name.clone(),
+                seen: current.as_ref().map(|current| (current.group, current.version)),
+                config: config.clone(),
+                notes: current.map_or_else(String::new, |current| current.notes.to_string()),
+                copies,
+            };
+            match self.change(change).await {
+                // A concurrent change won, or this broker's directory is stale.
+                Err(AdminError::Catalog(CatalogRejection::QueueChanged(_)))
+                    if retries < MAX_PUT_RETRIES =>
+                {
+                    retries += 1;
+                    tokio::time::sleep(PUT_RETRY_DELAY).await;
+                }
+                changed => return changed,
+            }
+        }
+    }
+
+    /// Creates a queue with its SQS metadata, or changes it if it still has the version `seen`.
+    pub async fn put_queue_as(
+        &self,
+        name: Name,
+        seen: Option<(GroupId, u64)>,
+        config: QueueConfig,
+        notes: String,
+    ) -> Result<Changed, AdminError> {
+        let copies = self.replica_request(None);
+        self.change(CatalogCommand::PutQueueAs { name, seen, config, notes, copies }).await
+    }
+
+    /// Applies a catalog command and waits until the affected groups have the new settings.
+    pub async fn change(&self, command: CatalogCommand) -> Result<Changed, AdminError> {
+        self.commit(CatalogWrite { command, expected: None }).await
+    }
+
+    /// Atomically updates an existing topic, subscription or queue.
+    ///
+    /// `edit` builds a command from a linearizable read of the catalog and must fail if the resource
+    /// does not exist. The command is applied only if the resource is still unchanged; otherwise
+    /// `edit` runs again.
+    pub async fn update<E: From<AdminError>>(
+        &self,
+        mut edit: impl FnMut(&Catalog) -> Result<CatalogCommand, E>,
+    ) -> Result<Changed, E> {
+        for _ in 0..MAX_UPDATE_ATTEMPTS {
+            let catalog = self.node.current_catalog().await?;
+            let command = edit(&catalog)?;
+            let expected = SettingsVersion::of(&catalog, &command);
+            match self.commit(CatalogWrite { command, expected }).await {
+                Err(AdminError::Stale | AdminError::Catalog(CatalogRejection::QueueChanged(_))) => {
+                }
+                outcome => return Ok(outcome?),
+            }
+        }
+        Err(AdminError::Stale.into())
+    }
+
+    async fn commit(&self, write: CatalogWrite) -> Result<Changed, AdminError> {
+        let Ok(_permit) = self.permits.try_acquire() else {
+            return Err(AdminError::Overloaded);
+        };
+        check_name(&self.node.local_catalog().await?, &write.command)?;
+        let applied = Box::pin(self.write_catalog(&write)).await;
+        if let Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) = applied {
+            // The caller looks up the queue again, and must find the change that won.
+            Box::pin(self.node.current_directory()).await?;
+        }
+        let applied = applied?;
+        self.node.wait_for_revision(applied.revision).await?;
+        self.configure_groups(&write.command, applied.revision).await.map_err(incomplete)?;
+        Ok(applied.changed)
+    }
+
+    /// Applies a [`KafkaCommand::CreateTopic`], and waits until the partitions have their settings.
+    pub async fn create_topic(&self, command: &KafkaCommand) -> Result<Changed, AdminError> {
+        let _permit = self.permits.try_acquire().map_err(|_| AdminError::Overloaded)?;
+        self.node.require_version(KafkaCommand::VERSION).await?;
+        let changed = self.node.catalog.propose(command.payload(self.node.now_ms())).await?.reply?;
+        let revision = self.node.local_catalog().await?.revision();
+        self.node.wait_for_revision(revision).await?;
+        if let KafkaCommand::CreateTopic { name, .. } = command {
+            self.configure_topic(name, revision).await.map_err(incomplete)?;
+        }
+        Ok(changed)
+    }
+
+    /// Returns the effect that a log entry would have on the catalog.
+    pub async fn dry_run(&self, payload: &Bytes) -> Result<Changed, AdminError> {
+        Ok(self.node.current_catalog().await?.apply(payload)?)
+    }
+
+    async fn configure_topic(&self, name: &Name, revision: u64) -> Result<(), MessageError> {
+        let Some(topic) = self.node.directory().topics.get(name).cloned() else { return Ok(()) };
+        let configure = |partition| self.router.run(partition, ConfigurePartition { revision });
+        try_join_all(topic.partitions.iter().map(configure)).await.map(drop)
+    }
+
+    /// Waits until the groups that `command` affects have applied the new settings.
+    async fn configure_groups(
+        &self,
+        command: &CatalogCommand,
+        revision: u64,
+    ) -> Result<(), MessageError> {
+        let directory = self.node.directory();
+        match command {
+            CatalogCommand::PutQueue { name, .. } | CatalogCommand::PutQueueAs { name, .. } => {
+                let Ok(queue) = directory.queue(name) else { return Ok(()) };
+                self.router.run(&queue, ConfigureQueue { revision }).await
+            }
+            CatalogCommand::PutTopic { name: topic, .. }
+            | CatalogCommand::PutTopicAs { name: topic, .. }
+            | CatalogCommand::PutSubscription { topic, .. }
+            | CatalogCommand::DeleteSubscription { topic, .. } => {
+                self.configure_topic(topic, revision).await
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Converts the error of a group that has not applied a committed change.
+fn incomplete(error: MessageError) -> AdminError {
+    if error.is_outage() { AdminError::Incomplete(error) } else { error.into() }
+}
+
+/// Rejects a command for a name that its kind of resource cannot have.
+pub fn check_name(catalog: &Catalog, command: &CatalogCommand) -> Result<(), AdminError> {
+    use CatalogCommand::{
+        DeleteTopic, PutQueue, PutQueueAs, PutSubscription, PutTopic, PutTopicAs,
+    };
+    let invalid =
+        |detail| Err(AdminError::Rejected(Rejection { code: Code::InvalidRequest, detail }));
+    match command {
+        PutQueue { name, .. } | PutQueueAs { name, .. }
+            if name.as_str().len() > Name::MAX_BYTES =>
+        {
+            invalid(format!(
+                "invalid name `{name}`: a queue name has 1 to {} characters",
+                Name::MAX_BYTES
+            ))
+        }
+        PutTopic { name, .. }
+        | PutTopicAs { name, .. }
+        | DeleteTopic { name }
+        | PutSubscription { topic: name, .. }
+            if name.as_str() == GROUPS_TOPIC =>
+        {
+            invalid(format!("the topic name `{name}` is reserved"))
+        }
+        PutTopic { name, .. } | PutTopicAs { name, .. } if !name.is_plain() => {
+            require_version(catalog, KafkaCommand::VERSION)
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,77 @@
+//! Membership administration: lists, adds, drains and removes brokers.
+
+use std::collections::BTreeMap;
+
+use consensus::NodeId;
+use messaging::catalog::{CATALOG, Catalog, CatalogCommand, CatalogRejection};
+use raft_node::{MemberEntry, MemberError, MemberList, MemberRequest, Members};
+
+use super::ClusterAdmin;
+use crate::directory::BrokerView;
+use crate::error::AdminError;
+
+impl ClusterAdmin {
+    /// Returns the locally applied catalog and the members of its Raft group.
+    pub async fn cluster(&self) -> Result<(Catalog, MemberList), AdminError> {
+        let catalog = self.node.local_catalog().await?;
+        Ok((catalog, self.members().list().await?))
+    }
+
+    /// Returns the identity of the cluster, once the data directory has recorded it.
+    pub fn cluster_id(&self) -> Option<String> {
+        self.data_dir.cluster_id()
+    }
+
+    /// Returns the number of log entries that each broker lacks, in the groups that this broker leads.
+    pub fn lags(&self) -> BTreeMap<NodeId, u64> {
+        self.node.groups.lags()
+    }
+
+    /// Returns true unless the catalog lists the broker as down, or it does not respond to this one.
+    pub fn is_up(&self, node: NodeId, view: &BrokerView) -> bool {
+        node == self.node.id() || view.is_up && !self.router.peers.is_unresponsive(node)
+    }
+
+    /// Reserves a member slot for a broker that joins later.
+    pub async fn add_broker(
+        &self,
+        name: String,
+        peer_url: String,
+    ) -> Result<(NodeId, MemberList), AdminError> {
+        let node = Members::new_id();
+        let peer_urls = vec![peer_url];
+        // The planner promotes it if the catalog needs more voters.
+        let add = MemberRequest::Add { node, name, peer_urls, votes: false };
+        let changed = self.members().change(&add).await?;
+        Ok((node, changed.list))
+    }
+
+    /// Removes a broker permanently. Fails while it hosts replicas.
+    pub async fn remove_broker(&self, node: NodeId) -> Result<(), AdminError> {
+        match self.node.manage(&CatalogCommand::Forget { node }).await {
+            // The broker never joined, or this request is a retry.
+            Ok(_) | Err(AdminError::Catalog(CatalogRejection::NoBroker(_))) => (),
+            Err(error) => return Err(error),
+        }
+        self.members().change(&MemberRequest::Remove { node, force: false }).await?;
+        Ok(())
+    }
+
+    /// Starts or stops moving all replicas off a broker.
+    pub async fn drain_broker(&self, node: NodeId, on: bool) -> Result<(), AdminError> {
+        self.node.manage(&CatalogCommand::SetDraining { node, on }).await.map(drop)
+    }
+
+    /// Finds a member by id or name.
+    pub async fn find_broker(&self, text: &str) -> Result<MemberEntry, AdminError> {
+        let list = self.members().list().await?;
+        let is_match =
+            |member: &MemberEntry| member.info.name == text || member.node.to_string() == text;
+        let found = list.members.into_iter().find(is_match);
+        Ok(found.ok_or_else(|| MemberError::NoSuchName { name: text.to_owned() })?)
+    }
+
+    fn members(&self) -> Members {
+        self.node.groups.members(CATALOG)
+    }
+}

@@ -1,0 +1,70 @@
+//! Cluster management: membership, reconciliation with the catalog, replica placement and recovery.
+//!
+//! ```text
+//! catalog (on every broker) ─▶ reconcile: starts and removes local replicas, updates the directory
+//! catalog leader ────────────▶ planner: marks brokers up or down, plans replicas and leaders
+//! group leader ──────────────▶ mover: changes the Raft membership, transfers leadership
+//! ```
+//!
+//! **Invariant:** a replica is removed only while the applied catalog lists it as leaving, or if an
+//! outdated catalog restarted it here afterwards: see `Catalog::has_no_copy`.
+
+mod catalog_startup;
+pub(crate) mod catch_up;
+pub(crate) mod copies;
+pub(crate) mod copy_limit;
+mod force;
+mod kafka_address;
+mod leader_transfer;
+mod lost;
+mod member;
+mod membership;
+mod mover;
+mod orphans;
+mod placement;
+mod planner;
+mod readiness;
+mod reconcile;
+mod recover;
+mod recover_replica;
+pub(crate) mod redundancy;
+mod stalls;
+mod voters;
+
+use std::sync::Arc;
+
+use crate::node::Node;
+use crate::route::Router;
+
+pub(crate) use force::recover_groups;
+pub(crate) use leader_transfer::TransferLeadership;
+pub use leader_transfer::TransferSummary;
+pub(crate) use lost::check_no_lost_groups;
+pub(crate) use member::{Member, check_data_dir};
+pub(crate) use mover::ReplicaMover;
+pub(crate) use orphans::count as count_orphans;
+pub(crate) use planner::Planner;
+pub(crate) use readiness::watch as watch_leader;
+pub(crate) use reconcile::Reconciler;
+pub use recover::{RecoverError, RecoveryMode};
+pub(crate) use recover_replica::RecoverReplica;
+pub(crate) use stalls::watch as watch_stalls;
+
+/// The operator's actions on the cluster: membership, leadership transfer and recovery.
+pub struct ClusterAdmin {
+    node: Arc<Node>,
+    router: Arc<Router>,
+    data_dir: raft_node::DataDirGuard,
+    /// The configured copy limit, which the catalog can override.
+    move_mib_per_second: u64,
+}
+
+impl ClusterAdmin {
+    pub(crate) fn new(
+        router: &Arc<Router>,
+        data_dir: raft_node::DataDirGuard,
+        move_mib_per_second: u64,
+    ) -> Self {
+        Self { node: router.node.clone(), router: router.clone(), data_dir, move_mib_per_second }
+    }
+}

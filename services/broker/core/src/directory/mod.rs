@@ -1,0 +1,487 @@
+//! The directory: this node's view of the catalog, with a handle for each topic, queue and group.
+//!
+//! A directory is immutable, and the reconciler replaces it as a whole. The handle of a deleted
+//! resource stays valid, but its group is stopped.
+
+mod group_route;
+mod topic_watchers;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use api::broker::REPLY_QUEUE;
+use consensus::Term;
+use imbl::OrdMap;
+use messaging::catalog::{
+    Catalog, KafkaBroker, KeyHash, Placement, QueueEntry, StorageLimits, StreamsEntry,
+    SubscriptionEntry, Topic,
+};
+use messaging::dispatch::LeasedMessage;
+use messaging::ids::{Epoch, Name, SubscriptionId};
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::admission::BatchAdmission;
+use crate::error::{MessageError, NotFound};
+use crate::metrics::Destination;
+use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
+
+pub use consensus::{GroupId, NodeId};
+pub use group_route::GroupVersion;
+pub(crate) use group_route::{GroupRoute, LeaderTerm, LocalReplica, ReplicaFault, RouteTarget};
+pub(crate) use topic_watchers::{ChangedTopics, TopicWatch, TopicWatchers};
+
+/// The internal topic that stores consumer groups. No earlier release could create a topic with upper
+/// case letters.
+pub const GROUPS_TOPIC: &str = "__Consumer_Groups";
+
+/// The queues that hold the replies and the gateway's asynchronous calls of all clients. Direct
+/// access to their messages would let one client read or forge those of another.
+pub const INTERNAL_QUEUES: &[&str] =
+    &[REPLY_QUEUE, "quartet.rpc", "quartet.rpc.results", "quartet.rpc.callbacks"];
+
+/// Returns the number of topics other than [`GROUPS_TOPIC`].
+pub fn user_topic_count(catalog: &Catalog) -> usize {
+    catalog.topics().keys().filter(|name| name.as_str() != GROUPS_TOPIC).count()
+}
+
+/// A snapshot of all topics, queues and groups. Clones are cheap, because they share structure.
+#[derive(Clone, Debug, Default)]
+pub struct Directory {
+    /// The catalog revision that this directory reflects.
+    pub(crate) revision: u64,
+    /// A subscription with a lower id is either in this directory or deleted.
+    pub(crate) next_subscription: SubscriptionId,
+    /// Includes [`GROUPS_TOPIC`].
+    pub topics: OrdMap<Name, Arc<TopicHandle>>,
+    pub queues: OrdMap<Name, Arc<QueueHandle>>,
+    /// The stream groups, indexed by the hash of a stream's path. Empty before the first stream.
+    pub streams: Arc<[Arc<StreamsHandle>]>,
+    pub(crate) groups: OrdMap<GroupId, AnyGroup>,
+    /// All directories of a broker share them.
+    pub(crate) topic_watchers: TopicWatchers,
+    /// Empty until a broker has a Kafka listener.
+    pub brokers: Arc<BTreeMap<NodeId, BrokerView>>,
+    pub storage_limits: StorageLimits,
+    pub(crate) caught_up: CaughtUp,
+}
+
+/// A broker as Kafka clients see it.
+#[derive(Debug)]
+pub struct BrokerView {
+    pub kafka: KafkaBroker,
+    pub zone: String,
+    pub is_up: bool,
+}
+
+impl BrokerView {
+    pub(crate) fn all(catalog: &Catalog) -> BTreeMap<NodeId, Self> {
+        let views = catalog.brokers().iter().filter_map(|(node, entry)| {
+            let (kafka, zone) =
+                (catalog.kafka_broker(*node)?.clone(), entry.announced.zone.clone());
+            Some((*node, Self { kafka, zone, is_up: entry.up }))
+        });
+        views.collect()
+    }
+}
+
+/// Set once this broker has applied everything that was acknowledged before it started. Until then
+/// it cannot report that a resource does not exist.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CaughtUp(Arc<AtomicBool>);
+
+impl CaughtUp {
+    pub(crate) fn set(&self) {
+        self.0.store(true, Ordering::Release);
+    }
+
+    fn is_set(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
+
+    /// Returns `not_found`, or a retryable error while the resource may still exist.
+    fn or_not_caught_up(&self, not_found: NotFound) -> NotFound {
+        if self.is_set() { not_found } else { NotFound::NotCaughtUp }
+    }
+}
+
+/// The handle of a group of any kind.
+#[derive(Clone, Debug)]
+pub enum AnyGroup {
+    Partition(Arc<PartitionHandle>),
+    Queue(Arc<QueueHandle>),
+    Streams(Arc<StreamsHandle>),
+}
+
+#[derive(Debug)]
+pub struct TopicHandle {
+    pub name: Name,
+    pub entry: Arc<Topic>,
+    pub key_hash: KeyHash,
+    pub partitions: Vec<Arc<PartitionHandle>>,
+    pub subscriptions: BTreeMap<Name, Arc<SubscriptionHandle>>,
+    pub metrics: Destination,
+    pub(crate) admission: BatchAdmission,
+    /// Cancelled once the directory has another handle for the topic, or none.
+    pub(crate) replaced: CancellationToken,
+    /// Round-robin counter for batches without a key.
+    round_robin: AtomicU32,
+    caught_up: CaughtUp,
+}
+
+#[derive(Debug)]
+pub struct PartitionHandle {
+    pub(crate) route: Arc<GroupRoute<PartitionMachine>>,
+    pub topic: Name,
+    pub(crate) number: u32,
+    /// Undelivered messages that the maintenance task must release.
+    pub(crate) returned: Arc<ReturnedDeliveries<DeliveryScope>>,
+    /// The time at which this broker noticed that the partition is down, while it is.
+    pub(crate) down_since: Mutex<Option<Instant>>,
+    /// Present if clients may hold offsets of an earlier topic of the same name.
+    pub(crate) initial_gap: Option<InitialGap>,
+}
+
+/// The progress of a partition that must skip offsets before its first message.
+#[derive(Debug, Default)]
+pub(crate) struct InitialGap {
+    /// Set once this broker has skipped them as the leader.
+    pub(crate) skipped: OnceCell<()>,
+    /// Set once this broker knows that a leader has configured the partition.
+    pub(crate) is_confirmed: AtomicBool,
+}
+
+/// The scope of a lease: the subscription, its generation and the leader's epoch.
+pub(crate) type DeliveryScope = (SubscriptionId, u32, Epoch);
+
+/// A subscription, over all partitions of its topic.
+#[derive(Debug)]
+pub struct SubscriptionHandle {
+    pub name: Name,
+    pub entry: SubscriptionEntry,
+    pub(crate) wait_queue: WaitQueue,
+    pub metrics: Destination,
+    /// Round-robin counter for the partition that a pull queries first.
+    first: AtomicU32,
+}
+
+#[derive(Debug)]
+pub struct QueueHandle {
+    pub name: Name,
+    pub entry: Arc<QueueEntry>,
+    pub(crate) route: Arc<GroupRoute<QueueMachine>>,
+    pub(crate) returned: Arc<ReturnedDeliveries<Epoch>>,
+    pub(crate) wait_queue: Arc<WaitQueue>,
+    pub metrics: Destination,
+    pub(crate) admission: BatchAdmission,
+}
+
+/// A Raft group that hosts a shard of the Durable Streams.
+#[derive(Debug)]
+pub struct StreamsHandle {
+    pub entry: Arc<StreamsEntry>,
+    pub(crate) route: Arc<GroupRoute<StreamsMachine>>,
+    /// One permit per live reader.
+    pub(crate) permits: Arc<Semaphore>,
+}
+
+/// The long polls that wait for one queue or subscription. Only the first one polls.
+#[derive(Debug)]
+pub(crate) struct WaitQueue {
+    /// Held by the request at the head of the queue. The semaphore is FIFO.
+    pub(crate) head: Semaphore,
+    pub(crate) permits: Semaphore,
+    pub(crate) max: usize,
+}
+
+/// Deliveries that did not reach their consumer.
+#[derive(Debug)]
+pub(crate) struct ReturnedDeliveries<K>(Mutex<Vec<(K, Vec<LeasedMessage>)>>);
+
+impl Directory {
+    /// Fails while the directory may be incomplete. Listings need this check, and so does any
+    /// irreversible action that a missing resource triggers.
+    pub fn check_caught_up(&self) -> Result<(), NotFound> {
+        if self.caught_up.is_set() { Ok(()) } else { Err(NotFound::NotCaughtUp) }
+    }
+
+    pub fn topic(&self, name: &Name) -> Result<Arc<TopicHandle>, NotFound> {
+        let unknown = || self.caught_up.or_not_caught_up(NotFound::Topic(name.clone()));
+        self.topics.get(name).filter(|_| name.as_str() != GROUPS_TOPIC).cloned().ok_or_else(unknown)
+    }
+
+    /// Returns the topics that clients can see, by name.
+    pub fn user_topics(&self) -> impl Iterator<Item = &Arc<TopicHandle>> {
+        self.topics.values().filter(|topic| topic.name.as_str() != GROUPS_TOPIC)
+    }
+
+    pub fn queue(&self, name: &Name) -> Result<Arc<QueueHandle>, NotFound> {
+        let unknown = || self.caught_up.or_not_caught_up(NotFound::Queue(name.clone()));
+        self.queues.get(name).cloned().ok_or_else(unknown)
+    }
+
+    /// Describes each local replica that is not served.
+    pub(crate) fn faults(&self) -> impl Iterator<Item = String> + '_ {
+        self.groups.values().filter_map(AnyGroup::fault).map(|fault| fault.to_string())
+    }
+
+    /// The dead-letter queue of each queue and subscription that has one.
+    pub fn dead_letter_queues(&self) -> impl Iterator<Item = &Name> {
+        let of_queues = self.queues.values().map(|queue| &queue.entry.config.dead_letter);
+        let subscriptions = self.topics.values().flat_map(|topic| topic.subscriptions.values());
+        of_queues.chain(subscriptions.map(|it| &it.entry.config.dead_letter)).flatten()
+    }
+
+    /// Returns true if this node leads any group.
+    pub(crate) fn leads(&self) -> bool {
+        self.groups.values().any(AnyGroup::is_led)
+    }
+
+    pub fn queue_in(&self, group: GroupId) -> Option<Arc<QueueHandle>> {
+        match self.groups.get(&group)? {
+            AnyGroup::Queue(queue) => Some(queue.clone()),
+            AnyGroup::Partition(_) | AnyGroup::Streams(_) => None,
+        }
+    }
+
+    pub(crate) fn partition_in(&self, group: GroupId) -> Option<Arc<PartitionHandle>> {
+        match self.groups.get(&group)? {
+            AnyGroup::Partition(partition) => Some(partition.clone()),
+            AnyGroup::Queue(_) | AnyGroup::Streams(_) => None,
+        }
+    }
+
+    pub(crate) fn streams_in(&self, group: GroupId) -> Option<Arc<StreamsHandle>> {
+        match self.groups.get(&group)? {
+            AnyGroup::Streams(streams) => Some(streams.clone()),
+            AnyGroup::Partition(_) | AnyGroup::Queue(_) => None,
+        }
+    }
+}
+
+/// Evaluates an expression with the typed handle of an [`AnyGroup`].
+macro_rules! with_handle {
+    ($group:expr, |$handle:ident| $body:expr) => {
+        match $group {
+            $crate::directory::AnyGroup::Partition($handle) => $body,
+            $crate::directory::AnyGroup::Queue($handle) => $body,
+            $crate::directory::AnyGroup::Streams($handle) => $body,
+        }
+    };
+}
+pub(crate) use with_handle;
+
+/// These methods forward to the group's [`GroupRoute`].
+impl AnyGroup {
+    pub fn id(&self) -> GroupId {
+        with_handle!(self, |handle| handle.route.id)
+    }
+
+    pub fn title(&self) -> String {
+        with_handle!(self, |handle| handle.route.title())
+    }
+
+    /// Returns true if this node leads the group.
+    pub(crate) fn is_led(&self) -> bool {
+        with_handle!(self, |handle| handle.route.led().is_some())
+    }
+
+    pub(crate) fn leader(&self, me: NodeId) -> Option<NodeId> {
+        with_handle!(self, |handle| handle.route.leader(me))
+    }
+
+    pub(crate) fn term(&self) -> Option<Term> {
+        with_handle!(self, |handle| handle.route.term())
+    }
+
+    pub(crate) fn is_here(&self) -> bool {
+        with_handle!(self, |handle| handle.route.is_here())
+    }
+
+    pub(crate) fn is_corrupt(&self) -> bool {
+        with_handle!(self, |handle| handle.route.is_corrupt())
+    }
+
+    fn fault(&self) -> Option<MessageError> {
+        with_handle!(self, |handle| handle.route.fault())
+    }
+
+    /// Returns true if `node` hosts a replica of the group.
+    pub(crate) fn is_on(&self, node: NodeId) -> bool {
+        self.placement().replica(node).is_some()
+    }
+
+    pub(crate) fn placement(&self) -> Arc<Placement> {
+        with_handle!(self, |handle| handle.route.placement())
+    }
+
+    pub(crate) fn set_placement(&self, placement: Arc<Placement>) {
+        with_handle!(self, |handle| handle.route.set_placement(placement));
+    }
+
+    pub(crate) fn mark_deleted(&self) {
+        with_handle!(self, |handle| handle.route.mark_deleted());
+    }
+
+    /// Stops serving the local replica.
+    pub(crate) fn detach_replica(&self) {
+        with_handle!(self, |handle| handle.route.set_replica(LocalReplica::Absent));
+    }
+}
+
+impl QueueHandle {
+    /// Returns the id of the queue's group. A re-created queue has another one.
+    pub fn id(&self) -> GroupId {
+        self.route.id
+    }
+}
+
+impl StreamsHandle {
+    /// Returns the id of the group.
+    pub fn id(&self) -> GroupId {
+        self.route.id
+    }
+}
+
+impl PartitionHandle {
+    /// Returns the id of the partition's group. A re-created topic has other ones.
+    pub fn id(&self) -> GroupId {
+        self.route.id
+    }
+
+    /// Returns true once the partition's topic is deleted.
+    pub fn is_deleted(&self) -> bool {
+        self.route.deleted.is_cancelled()
+    }
+
+    /// Returns the brokers that host a replica.
+    pub fn replica_nodes(&self) -> Vec<NodeId> {
+        self.route.placement().nodes().collect()
+    }
+
+    /// Returns the partition's topic, unless it was deleted.
+    pub(crate) fn topic_in(&self, directory: &Directory) -> Option<Arc<TopicHandle>> {
+        let topic = directory.topics.get(&self.topic)?;
+        let is_same = |one: &Arc<Self>| one.route.id == self.route.id;
+        topic.partitions.iter().any(is_same).then(|| topic.clone())
+    }
+}
+
+impl TopicHandle {
+    pub(crate) fn new(
+        name: Name,
+        entry: Arc<Topic>,
+        partitions: Vec<Arc<PartitionHandle>>,
+        subscriptions: BTreeMap<Name, Arc<SubscriptionHandle>>,
+        caught_up: CaughtUp,
+        metrics: Destination,
+    ) -> Self {
+        let round_robin = AtomicU32::new(0);
+        let admission = BatchAdmission::default();
+        Self {
+            name,
+            entry,
+            key_hash: KeyHash::default(),
+            partitions,
+            subscriptions,
+            metrics,
+            admission,
+            replaced: CancellationToken::new(),
+            round_robin,
+            caught_up,
+        }
+    }
+
+    pub fn subscription(&self, name: &Name) -> Result<Arc<SubscriptionHandle>, NotFound> {
+        let unknown = || {
+            let (topic, name) = (self.name.clone(), name.clone());
+            self.caught_up.or_not_caught_up(NotFound::Subscription { topic, name })
+        };
+        self.subscriptions.get(name).cloned().ok_or_else(unknown)
+    }
+
+    pub fn partition(&self, partition: u32) -> Result<&Arc<PartitionHandle>, NotFound> {
+        self.partitions.get(partition as usize).ok_or_else(|| NotFound::Partition {
+            topic: self.name.clone(),
+            last: self.entry.partition_count() - 1,
+            partition,
+        })
+    }
+
+    /// Returns the number of partitions, which is at least 1.
+    pub fn partition_count(&self) -> u32 {
+        self.entry.partition_count()
+    }
+
+    /// Returns the next partition in round-robin order, for messages without a key.
+    pub(crate) fn next_partition(&self) -> u32 {
+        self.round_robin.fetch_add(1, Ordering::Relaxed) % self.partition_count()
+    }
+
+    /// Like [`Self::next_partition`], without advancing.
+    pub(crate) fn peek_next_partition(&self) -> u32 {
+        self.round_robin.load(Ordering::Relaxed) % self.partition_count()
+    }
+}
+
+impl SubscriptionHandle {
+    pub(crate) fn new(
+        name: Name,
+        entry: SubscriptionEntry,
+        max_waiters: usize,
+        metrics: Destination,
+    ) -> Self {
+        let wait_queue = WaitQueue::new(max_waiters);
+        Self { name, entry, wait_queue, metrics, first: AtomicU32::new(0) }
+    }
+
+    /// Returns the partitions in rotating order, so that none is starved.
+    pub(crate) fn order(&self, partitions: u32) -> impl Iterator<Item = u32> + use<> {
+        let first = self.first.fetch_add(1, Ordering::Relaxed) % partitions;
+        (first..partitions).chain(0..first)
+    }
+}
+
+impl WaitQueue {
+    pub(crate) fn new(max: usize) -> Self {
+        Self { head: Semaphore::new(1), permits: Semaphore::new(max), max }
+    }
+}
+
+impl<K> Default for ReturnedDeliveries<K> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<K> ReturnedDeliveries<K> {
+    pub(crate) fn put(&self, scope: K, leased: Vec<LeasedMessage>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((scope, leased));
+    }
+
+    pub(crate) fn take(&self) -> Vec<(K, Vec<LeasedMessage>)> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_resource_is_not_reported_before_catch_up() {
+        let directory = Directory::default();
+        let name: Name = "orders".parse().expect("a name");
+        // Clones share the flag.
+        let later = directory.clone();
+        assert_eq!(later.queue(&name).unwrap_err(), NotFound::NotCaughtUp);
+        assert_eq!(later.topic(&name).unwrap_err(), NotFound::NotCaughtUp);
+        assert_eq!(later.check_caught_up().unwrap_err(), NotFound::NotCaughtUp);
+        directory.caught_up.set();
+        later.check_caught_up().unwrap();
+        assert_eq!(later.queue(&name).unwrap_err(), NotFound::Queue(name.clone()));
+        assert_eq!(later.topic(&name).unwrap_err(), NotFound::Topic(name));
+    }
+}

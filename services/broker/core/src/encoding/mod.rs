@@ -1,0 +1,8 @@
+//! The representations of a message outside the log: as it arrives, as JSON and as a CloudEvent.
+
+pub mod cloudevents;
+pub mod inline_json;
+pub mod kafka;
+pub mod message;
+pub mod outgoing;
+pub mod timestamp;

@@ -1,0 +1,95 @@
+//! The core of the broker: topics, subscriptions, queues and streams, and the operations on them.
+//!
+//! The messaging rules are the I/O-free state machines of `messaging`, and `raft-node` replicates
+//! them over one WAL. Each partition, queue and stream group is a Raft group. One more group, the
+//! catalog, records what exists and where its replicas are. Any broker accepts any request.
+//!
+//! This crate is internal to the broker. Its items are not a public interface, and any release may
+//! change them.
+//!
+//! # The interface for protocols
+//!
+//! [`start()`] returns a [`Broker`], whose fields have the operations. A protocol looks up a topic or
+//! queue in the [`directory`], passes its handle to an operation, and maps the [`error`] types to its
+//! own codes. Routing, Raft groups, state machines and storage are private to this crate.
+//!
+//! The future of an `async fn` is compiled again in each crate that awaits it. An operation therefore
+//! returns a boxed future, unless it is on the path of every message.
+//!
+//! # Modules
+//!
+//! From the top down. A module imports only modules that are listed after it.
+//!
+//! - `start`: opens the data directory, builds the features and spawns the background tasks.
+//! - `handlers`: the peer listener, and the parts of handlers that all HTTP APIs share.
+//! - `broker`: one instance of each feature, as the state of the handlers.
+//! - `peer_ops`: the dispatch table for the requests of other brokers.
+//! - `cluster`: membership, reconciliation, replica placement and recovery.
+//! - `backup`: online backup, and its file format.
+//! - `backlog`: the backlog gauges.
+//! - `maintenance`: the leader tasks of queues and partitions, including dead-lettering.
+//! - `webhooks`: push delivery of subscriptions.
+//! - `consumer_groups`: the coordinators of Kafka's consumer groups.
+//! - `streams`: Durable Streams.
+//! - `request_reply`: request-reply over queues.
+//! - `subscriptions`: pull, settle and seek.
+//! - `queues`: send, receive, settle, peek and redrive.
+//! - `topics`: publish, read and SSE fan-out.
+//! - `storage_limits`: measures and enforces the storage limits of name prefixes.
+//! - `catalog`: creates, changes and deletes topics, subscriptions and queues.
+//! - `delivery`: long polls and settlement, shared by queues and subscriptions.
+//! - `idempotency`: `Idempotency-Key` for operations other than a publish or send.
+//! - `replicas`: the lifecycle of a local replica and its leader task.
+//! - `route`: executes an operation on the local replica or on a peer.
+//! - `node`: the local Raft groups, directory, clocks and task tracker.
+//! - `directory`: an immutable view of the catalog, with a handle per group.
+//! - `admission`: backpressure for large publishes and sends.
+//! - `storage`: the state machines, and reads of messages from the WAL.
+//! - `trace`: messaging spans.
+//! - `encoding`: incoming messages, CloudEvents, Kafka records, JSON payloads and timestamps.
+//! - `error`: the shared error types and their problem codes.
+//! - `config`: the settings.
+//! - `metrics`: the messaging counters and histograms.
+//! - `time`: cluster time.
+//!
+//! **Invariant:** a publish, send or ack succeeds only after a majority has it on disk.
+//! **Invariant:** a message is removed from a queue only after its dead-letter queue has stored it.
+//! **Invariant:** a delivery needs no write of its own; see the delivery rules in `messaging`.
+//! **Invariant:** if a consumer disconnects before its response, its messages go to the next
+//! consumer.
+
+mod admission;
+mod backlog;
+pub mod backup;
+mod broker;
+pub mod catalog;
+pub mod cluster;
+pub mod config;
+mod consumer_groups;
+pub mod delivery;
+pub mod directory;
+pub mod encoding;
+pub mod error;
+pub mod handlers;
+pub mod idempotency;
+mod maintenance;
+mod metrics;
+pub mod node;
+mod peer_ops;
+pub mod queues;
+mod replicas;
+pub mod request_reply;
+mod route;
+mod start;
+mod storage;
+pub mod storage_limits;
+pub mod streams;
+pub mod subscriptions;
+pub mod time;
+pub mod topics;
+pub mod trace;
+pub mod webhooks;
+
+pub use broker::Broker;
+pub use route::served_by;
+pub use start::{Started, start};

@@ -1,0 +1,167 @@
+//! Messaging metrics, named after the OpenTelemetry semantic conventions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use telemetry::metrics::{Counter, Family, Histogram, Owner, Registry, SECONDS, SeriesCache};
+
+/// The metric families of topics, subscriptions and queues.
+#[derive(Clone, Debug)]
+pub(crate) struct Metrics {
+    sent: Family<Counter>,
+    consumed: Family<Counter>,
+    settled: Family<Counter>,
+    dead_lettered: Family<Counter>,
+    duration: Family<Histogram>,
+    pushed: Family<Counter>,
+    push_duration: Family<Histogram>,
+}
+
+/// The series of one topic, subscription or queue. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Destination(Arc<Handles>);
+
+#[derive(Debug)]
+struct Handles {
+    families: Metrics,
+    name: String,
+    /// Empty for a topic or queue.
+    subscription: String,
+    owner: Owner,
+    caches: Caches,
+}
+
+#[derive(Debug, Default)]
+struct Caches {
+    sent: SeriesCache<Counter>,
+    consumed: SeriesCache<Counter>,
+    settled: SeriesCache<Counter>,
+    dead_lettered: SeriesCache<Counter>,
+    publish: SeriesCache<Histogram>,
+    receive: SeriesCache<Histogram>,
+    ack: SeriesCache<Histogram>,
+}
+
+const DESTINATION: &[&str] =
+    &["messaging_destination_name", "messaging_destination_subscription_name"];
+const PUSH: &[&str] =
+    &["messaging_destination_name", "messaging_destination_subscription_name", "outcome"];
+const OPERATION: &[&str] = &["messaging_operation_name", "messaging_destination_name"];
+
+impl Metrics {
+    pub(crate) fn new(registry: &Registry) -> Self {
+        let counters = |name, help| registry.counters(name, help, DESTINATION);
+        Self {
+            sent: counters("messaging_client_sent_messages", "Messages stored in a topic or queue"),
+            consumed: counters(
+                "messaging_client_consumed_messages",
+                "Messages delivered to consumers",
+            ),
+            settled: counters(
+                "messaging_quartet_settled_messages",
+                "Messages acknowledged by consumers",
+            ),
+            dead_lettered: counters(
+                "messaging_quartet_dead_lettered_messages",
+                "Messages moved to a dead-letter queue",
+            ),
+            duration: registry.histograms(
+                "messaging_client_operation_duration_seconds",
+                "Duration of publish, receive and ack operations, excluding long-poll waits",
+                OPERATION,
+                SECONDS,
+            ),
+            pushed: registry.counters(
+                "messaging_quartet_push_calls",
+                "Webhook requests by outcome: delivered, failed, away (endpoint unavailable) or \
+                 stopped",
+                PUSH,
+            ),
+            push_duration: registry.histograms(
+                "messaging_quartet_push_duration_seconds",
+                "Duration of webhook requests",
+                DESTINATION,
+                SECONDS,
+            ),
+        }
+    }
+
+    /// Creates the series of a topic or queue, or of a subscription of a topic.
+    pub(crate) fn destination(&self, name: &str, subscription: &str) -> Destination {
+        let handles = Handles {
+            families: self.clone(),
+            name: name.to_owned(),
+            subscription: subscription.to_owned(),
+            owner: Owner::default(),
+            caches: Caches::default(),
+        };
+        // The series start at 0, so that `increase` sees the first message.
+        let Handles { caches, .. } = &handles;
+        handles.counter(&caches.sent, &self.sent);
+        handles.counter(&caches.consumed, &self.consumed);
+        handles.counter(&caches.settled, &self.settled);
+        handles.counter(&caches.dead_lettered, &self.dead_lettered);
+        handles.duration(&caches.publish, "publish");
+        handles.duration(&caches.receive, "receive");
+        handles.duration(&caches.ack, "ack");
+        Destination(Arc::new(handles))
+    }
+}
+
+impl Handles {
+    fn counter<'a>(
+        &self,
+        cache: &'a SeriesCache<Counter>,
+        family: &Family<Counter>,
+    ) -> &'a Counter {
+        self.owner.cached(cache, family, &[&self.name, &self.subscription])
+    }
+
+    fn duration<'a>(&self, cache: &'a SeriesCache<Histogram>, operation: &str) -> &'a Histogram {
+        self.owner.cached(cache, &self.families.duration, &[operation, &self.name])
+    }
+}
+
+impl Destination {
+    /// Counts stored messages.
+    pub(crate) fn sent(&self, count: u64, elapsed: Duration) {
+        let Handles { families, caches, .. } = &*self.0;
+        self.0.counter(&caches.sent, &families.sent).add(count);
+        self.0.duration(&caches.publish, "publish").observe(elapsed.as_secs_f64());
+    }
+
+    /// Counts messages that were delivered to a consumer.
+    pub fn consumed(&self, count: u64, elapsed: Duration) {
+        let Handles { families, caches, .. } = &*self.0;
+        self.0.counter(&caches.consumed, &families.consumed).add(count);
+        self.0.duration(&caches.receive, "receive").observe(elapsed.as_secs_f64());
+    }
+
+    /// Counts acknowledged messages.
+    pub(crate) fn settled(&self, count: u64, elapsed: Duration) {
+        let Handles { families, caches, .. } = &*self.0;
+        self.0.counter(&caches.settled, &families.settled).add(count);
+        self.0.duration(&caches.ack, "ack").observe(elapsed.as_secs_f64());
+    }
+
+    /// Counts messages that were moved to the dead-letter queue.
+    pub(crate) fn dead_lettered(&self, count: u64) {
+        let Handles { families, caches, .. } = &*self.0;
+        self.0.counter(&caches.dead_lettered, &families.dead_lettered).add(count);
+    }
+
+    /// Counts a webhook request.
+    pub(crate) fn pushed(&self, outcome: &str, elapsed: Duration) {
+        let Handles { families, name, subscription, owner, .. } = &*self.0;
+        owner.series(&families.pushed, &[name, subscription, outcome]).inc();
+        owner.series(&families.push_duration, &[name, subscription]).observe(elapsed.as_secs_f64());
+    }
+
+    /// Removes the series unless `successor`, the destination that now has this name, shares them.
+    /// Requests that still hold this handle cannot bring them back.
+    pub(crate) fn retire_unless(&self, successor: Option<&Self>) {
+        if successor.is_none_or(|successor| !Arc::ptr_eq(&self.0, &successor.0)) {
+            self.0.owner.retire();
+        }
+    }
+}

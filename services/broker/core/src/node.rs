@@ -1,0 +1,163 @@
+//! The local node: its Raft groups, its view of the catalog, its clocks and its task lifecycle.
+//!
+//! This is infrastructure that every feature needs. It holds no state of any feature.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chassis::clock::Clock;
+use chassis::clock_file::Skew;
+use chassis::jobs::Jobs;
+use chassis::progress::Progress;
+use consensus::NodeId;
+use messaging::catalog::{Catalog, CatalogCommand, Changed};
+use messaging::frame::{self, Records};
+use raft_node::{Group, Groups, QueryError};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::directory::Directory;
+use crate::encoding::timestamp::rfc3339;
+use crate::error::{AdminError, LogError, NotFound};
+use crate::storage::entry_cache::EntryCache;
+use crate::storage::state_machine::CatalogMachine;
+use crate::time::Time;
+
+/// Maximum time to wait for this broker to apply a catalog revision.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for which a long poll outlasts a stall. Its group may still work and have messages.
+const STALL_GRACE: Duration = Duration::from_secs(1);
+
+/// This process as a node of the cluster.
+pub struct Node {
+    pub name: Arc<str>,
+    /// The local replicas of all Raft groups, and the WAL that they share.
+    pub(crate) groups: Groups,
+    /// Queue entries that were recently read from the WAL.
+    pub(crate) entry_cache: EntryCache,
+    pub(crate) catalog: Group<CatalogMachine>,
+    /// The catalog as this node serves it. Only the reconciler writes it.
+    pub(crate) directory: watch::Sender<Arc<Directory>>,
+    /// The reason that the directory lags behind the catalog, while it does.
+    pub(crate) behind: watch::Sender<Option<String>>,
+    /// The local clock, for timeouts and metrics.
+    pub clock: Clock,
+    /// Cluster time, with which commands are stamped.
+    pub(crate) time: Time,
+    pub tasks: TaskTracker,
+    pub(crate) jobs: Jobs,
+    /// The stall state, on which client streams and long polls end.
+    pub progress: Progress,
+    /// Cancelled when the graceful shutdown starts.
+    pub draining: CancellationToken,
+    /// Cancelled when background tasks must exit.
+    pub(crate) stop: CancellationToken,
+}
+
+impl Node {
+    pub fn id(&self) -> NodeId {
+        self.groups.node()
+    }
+
+    pub fn directory(&self) -> Arc<Directory> {
+        self.directory.borrow().clone()
+    }
+
+    /// Runs a long poll, which fails if this broker is stalled, so that its client moves.
+    pub(crate) async fn unless_stalled<T, E: From<LogError>>(
+        &self,
+        poll: impl Future<Output = Result<T, E>> + Unpin,
+    ) -> Result<T, E> {
+        let stalled = async {
+            Box::pin(self.progress.stalled()).await;
+            Box::pin(tokio::time::sleep(STALL_GRACE)).await;
+        };
+        tokio::select! {
+            biased;
+            outcome = poll => outcome,
+            () = stalled => Err(LogError::NoLeader { hint: None }.into()),
+        }
+    }
+
+    /// Returns the directory for a listing. Fails until this node has caught up with the catalog.
+    pub fn complete_directory(&self) -> Result<Arc<Directory>, NotFound> {
+        let directory = self.directory();
+        directory.check_caught_up()?;
+        Ok(directory)
+    }
+
+    /// Waits until the directory reflects this revision of the catalog.
+    pub(crate) async fn wait_for_revision(&self, revision: u64) -> Result<(), LogError> {
+        let mut directory = self.directory.subscribe();
+        let reached = directory.wait_for(|directory| directory.revision >= revision);
+        match tokio::time::timeout(CATCH_UP_TIMEOUT, reached).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(LogError::Stopped),
+            Err(_) => {
+                let reason = self.behind.borrow().clone();
+                let reason = reason
+                    .unwrap_or_else(|| "this broker has not caught up with the catalog".to_owned());
+                Err(LogError::NotReady { reason })
+            }
+        }
+    }
+
+    /// Returns the catalog as this node has applied it, without a read barrier.
+    pub(crate) async fn local_catalog(&self) -> Result<Catalog, QueryError> {
+        self.catalog.local(|machine| machine.state.clone()).await
+    }
+
+    /// Returns the catalog after a read barrier, so that it has every acknowledged change.
+    pub async fn current_catalog(&self) -> Result<Catalog, AdminError> {
+        Ok(self.catalog.query(|machine| machine.state.clone()).await?)
+    }
+
+    /// Returns the directory once it has every acknowledged change of the catalog.
+    pub async fn current_directory(&self) -> Result<Arc<Directory>, LogError> {
+        self.wait_for_revision(self.catalog.query(|machine| machine.state.revision()).await?)
+            .await?;
+        Ok(self.directory())
+    }
+
+    /// Fails unless every broker has announced this command version. The catalog then admits no older
+    /// broker again.
+    pub async fn require_version(&self, version: u8) -> Result<(), AdminError> {
+        require_version(&self.local_catalog().await?, version)
+    }
+
+    /// Commits a cluster management command to the catalog, even if the disk is full.
+    pub(crate) async fn manage(&self, command: &CatalogCommand) -> Result<Changed, AdminError> {
+        Ok(self.catalog.propose_freeing(self.payload(command)).await?.reply?)
+    }
+
+    /// Returns the cluster time in milliseconds.
+    pub fn now_ms(&self) -> u64 {
+        self.time.now_ms()
+    }
+
+    /// Returns the offset between cluster time and the wall-clock time of the API.
+    pub fn skew(&self) -> Skew {
+        self.time.skew()
+    }
+
+    /// Formats a cluster time for a response.
+    pub fn timestamp(&self, cluster_ms: u64) -> String {
+        rfc3339(self.skew().to_wall(cluster_ms))
+    }
+
+    /// Encodes a command without records as a log entry, stamped with the current time.
+    pub fn payload(&self, command: &impl frame::Command) -> Bytes {
+        frame::encode(self.now_ms(), command, &Records::default())
+    }
+}
+
+/// See [`Node::require_version`].
+pub fn require_version(catalog: &Catalog, version: u8) -> Result<(), AdminError> {
+    let mut brokers = catalog.brokers().values().map(|broker| &broker.announced);
+    match brokers.find(|broker| broker.version < u32::from(version)) {
+        Some(outdated) => Err(AdminError::Outdated { broker: outdated.name.clone() }),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,41 @@
+//! Authorization for queues that a request reaches indirectly, and for internal queues.
+
+use api::auth::Role;
+use api::problem::Code;
+use chassis::Caller;
+use chassis::problem::Problem;
+use messaging::ids::Name;
+
+use crate::directory::{Directory, INTERNAL_QUEUES};
+
+/// Fails unless the caller has `role` for the messages of `queue`.
+pub fn may_use(caller: &Caller, role: Role, queue: &Name) -> Result<(), Problem> {
+    match INTERNAL_QUEUES.contains(&queue.as_str()) {
+        true => caller.may_use_internal(role, queue.as_str()),
+        false => caller.may(role, queue.as_str()),
+    }
+}
+
+/// Fails unless the caller may write to every queue and topic whose dead letters go to `queue`. A
+/// redrive without a destination returns each message to one of them.
+pub fn may_return_dead_letters(
+    caller: &Caller,
+    directory: &Directory,
+    queue: &Name,
+) -> Result<(), Problem> {
+    let is_target = |dead_letter: &Option<Name>| dead_letter.as_ref() == Some(queue);
+    let queues = directory.queues.iter().filter(|(_, it)| is_target(&it.entry.config.dead_letter));
+    let topics = directory.topics.iter().filter(|(_, topic)| {
+        topic.entry.subscriptions.values().any(|it| is_target(&it.config.dead_letter))
+    });
+    let mut sources = queues.map(|(name, _)| name).chain(topics.map(|(name, _)| name));
+    if sources.all(|source| caller.may(Role::Write, source.as_str()).is_ok()) {
+        return Ok(());
+    }
+    let detail = format!(
+        "cannot redrive `{queue}`: it receives dead letters from outside the token's prefixes; \
+         redrive one of your own source queues, name a destination, or use a token with the role \
+         `write` for every source"
+    );
+    Err(Problem::new(Code::Forbidden, detail))
+}

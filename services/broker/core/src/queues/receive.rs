@@ -1,0 +1,146 @@
+//! Receive: leases messages of a queue to a consumer, with an optional long poll.
+
+use std::time::Duration;
+
+use messaging::ack::AckId;
+use messaging::dispatch::NotLeading;
+use messaging::frame::Record;
+use messaging::ids::{Epoch, MessageId, Name};
+use messaging::queue::{Receipt, Received};
+use serde::{Deserialize, Serialize};
+
+use super::Queues;
+use crate::delivery::guard::DeliveryGuard;
+use crate::delivery::long_poll::{self, MessageSource, PollResult, ReceiveOptions, WaitLimit};
+use crate::directory::{GroupVersion, QueueHandle};
+use crate::error::{LogError, MessageError};
+use crate::route::{Op, OpContext, OpKind, RunsOn};
+use crate::storage::log;
+use crate::storage::state_machine::QueueMachine;
+use crate::trace::{self, Destination};
+
+/// A message of a queue that is leased to a consumer.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Job {
+    pub ack_id: AckId,
+    /// The lease and the queue's metadata of the message.
+    pub receipt: Receipt,
+    pub record: Record,
+}
+
+impl Queues {
+    /// Leases up to `max` messages. Returns none if the wait limit passes first.
+    pub async fn receive(
+        &self,
+        queue: &Name,
+        options: ReceiveOptions,
+    ) -> Result<Vec<Job>, MessageError> {
+        let queue = self.node.directory().queue(queue)?;
+        let from = Destination::named(&queue.name);
+        let mut span = trace::receive(from);
+        let ReceiveOptions { max, ack_timeout_ms, wait_limit } = options;
+        let receive = |wait_ms| self.router.run(&queue, Receive { max, ack_timeout_ms, wait_ms });
+        let poll = long_poll::poll_remote(&self.node, &queue.route.deleted, wait_limit, receive);
+        let mut received = span.instrument(poll).await;
+        if matches!(received, Err(MessageError::Log(..)))
+            && let Err(deleted) = self.node.directory().queue(&queue.name)
+        {
+            // The queue was deleted during the wait, so a retry would not help.
+            received = Err(deleted.into());
+        }
+        if let Ok(jobs) = &received {
+            let envelopes = jobs.iter().map(|job: &Job| &job.record.envelope);
+            trace::received(&mut span, self.correlation, from, envelopes);
+        }
+        trace::finish(span, &received);
+        received
+    }
+}
+
+/// Leases messages on the queue's leader.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Receive {
+    max: usize,
+    ack_timeout_ms: Option<u64>,
+    wait_ms: u64,
+}
+
+impl Op for Receive {
+    const KIND: OpKind = OpKind::Receive;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
+    type On = QueueHandle;
+    type Reply = Vec<Job>;
+
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Vec<Job>, MessageError> {
+        let (router, wait_queue) = (ctx.router.clone(), ctx.handle.wait_queue.clone());
+        let wait_limit = WaitLimit { wait: Duration::from_millis(self.wait_ms), deadline: None };
+        let source = QueueSource { ctx, request: self, seen: GroupVersion::default() };
+        long_poll::poll_local(&router, &wait_queue, source, wait_limit).await
+    }
+
+    fn wait_ms(&self) -> u64 {
+        self.wait_ms
+    }
+}
+
+struct QueueSource {
+    ctx: OpContext<QueueHandle>,
+    request: Receive,
+    seen: GroupVersion,
+}
+
+impl MessageSource for QueueSource {
+    type Message = Job;
+
+    async fn poll(&mut self) -> Result<PollResult<Job>, MessageError> {
+        let OpContext { router, handle: queue, group, .. } = &self.ctx;
+        self.seen = queue.route.version(group);
+        let start = router.node.clock.now();
+        let (received, guard) = self.lease().await?;
+        if received.receipts.is_empty() {
+            return Ok(PollResult { messages: Vec::new(), next_due: received.next_due });
+        }
+        let count =
+            log::reserve_fitting(&received.receipts, |receipt| receipt.stored.size.total())?;
+        let receipts = &received.receipts[..count];
+        let stored: Vec<_> =
+            receipts.iter().map(|receipt| (MessageId(receipt.taken.id), &receipt.stored)).collect();
+        let records = log::read_queued(group, &stored, &router.node.entry_cache);
+        let (records, confirmed) = tokio::join!(records, self.ctx.confirm());
+        confirmed?;
+        let records = records?;
+        let (group, epoch) = (group.id().0, received.epoch);
+        let jobs = received.receipts.into_iter().zip(records).map(|(receipt, record)| {
+            let (message, delivery) = (receipt.taken.id, receipt.taken.delivery);
+            let (subscription, generation) = (0, 0);
+            let ack_id = AckId { group, subscription, generation, message, delivery, epoch };
+            Job { ack_id, receipt, record }
+        });
+        let jobs: Vec<_> = jobs.collect();
+        guard.deliver(jobs.len());
+        let elapsed = router.node.clock.now() - start;
+        queue.metrics.consumed(jobs.len() as u64, elapsed);
+        Ok(PollResult { messages: jobs, next_due: None })
+    }
+
+    async fn changed(&mut self) {
+        self.ctx.handle.route.changed_since(&self.ctx.group, self.seen).await;
+    }
+}
+
+impl QueueSource {
+    /// Leases messages. If the consumer disconnects, dropping the guard releases them.
+    async fn lease(&self) -> Result<(Received, DeliveryGuard<Epoch, QueueMachine>), LogError> {
+        let Receive { max, ack_timeout_ms, .. } = self.request;
+        let now = self.ctx.node().now_ms();
+        let (returned, route) = (self.ctx.handle.returned.clone(), self.ctx.handle.route.clone());
+        let receive = move |machine: &mut QueueMachine| {
+            let received = machine.state.receive(now, max, ack_timeout_ms)?;
+            let leased = received.receipts.iter().map(|receipt| receipt.taken).collect();
+            let guard = DeliveryGuard::new(received.epoch, leased, returned, route);
+            Ok::<_, NotLeading>((received, guard))
+        };
+        Ok(self.ctx.group.local(receive).await??)
+    }
+}

@@ -1,0 +1,244 @@
+//! Send: stores a batch in a queue with one atomic command.
+
+use std::sync::Arc;
+
+use api::broker::WouldSend;
+use bytes::Bytes;
+use messaging::config::QueueConfig;
+use messaging::frame::{self, Record, Records};
+use messaging::ids::{Name, stable_hash};
+use messaging::queue::{Outgoing, QueueCommand, QueueReply, SendRejection, SendReply};
+use tokio::time::Instant;
+
+use super::Queues;
+use crate::directory::QueueHandle;
+use crate::encoding::message::{Creator, NewJob};
+use crate::error::{LogError, MessageError};
+use crate::route::served_by::RequestScope;
+use crate::route::{Deduplication, ROUTE_TIMEOUT, Router};
+use crate::trace;
+
+/// A batch for one queue.
+#[derive(Debug, Default)]
+pub struct Batch {
+    /// Not empty.
+    pub jobs: Vec<NewJob>,
+    /// A retry with the same key returns the first result.
+    pub idempotency_key: Option<String>,
+}
+
+/// The treatment of a send while a storage limit is reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AtStorageLimit {
+    Reject,
+    /// For a reply, without which the consumer could not acknowledge its request and free space.
+    Allow,
+}
+
+impl Queues {
+    /// Stores a batch and returns once all of it is durable.
+    pub fn send(
+        &self,
+        queue: &Name,
+        batch: Batch,
+    ) -> impl Future<Output = Result<(Vec<SendReply>, Creator), MessageError>> {
+        self.send_with(queue, batch, AtStorageLimit::Reject)
+    }
+
+    /// Like [`Self::send`], with a choice of whether storage limits apply.
+    pub(crate) async fn send_with(
+        &self,
+        queue: &Name,
+        batch: Batch,
+        at_limit: AtStorageLimit,
+    ) -> Result<(Vec<SendReply>, Creator), MessageError> {
+        let start = self.node.clock.now();
+        let queue = self.node.directory().queue(queue)?;
+        let Batch { jobs, idempotency_key } = batch;
+        jobs.iter().try_for_each(|job| check_deliverable(&queue, job))?;
+        let mut span = trace::publish(&queue.name, jobs.iter().map(|job| &job.message));
+        let creator = Creator::of(&span);
+        let capacity = jobs.iter().map(|job| job.message.size_hint()).sum();
+        let mut records = Records::with_capacity(capacity);
+        let messages = jobs.into_iter().map(|job| outgoing(job, &creator, &mut records)).collect();
+        let deduplication =
+            if idempotency_key.is_some() { Deduplication::Keyed } else { Deduplication::None };
+        let command = QueueCommand::Send { idempotency_key, messages };
+        let payload = frame::encode(self.node.now_ms(), &command, &records);
+        let (count, bytes) = (records.sizes.len() as u64, records.len() as u64);
+        let store = async {
+            let _storage_permit = match at_limit {
+                AtStorageLimit::Reject => {
+                    Some(self.storage_limiter.admit_to_queue(&queue.name, records.len()).await?)
+                }
+                AtStorageLimit::Allow => None,
+            };
+            propose(&self.router, &queue, payload, deduplication).await
+        };
+        let result = span.instrument(store).await;
+        let result =
+            result.map_err(|error| reject_oversized(error, count, bytes, &queue.entry.config));
+        if let Ok(stored) = &result {
+            let new = stored.iter().filter(|reply| !reply.duplicate).count() as u64;
+            queue.metrics.sent(new, self.node.clock.now() - start);
+            if let (Some(span), [one]) = (span.recorded(), &stored[..]) {
+                span.set("messaging.message.id", one.id.0.to_string());
+            }
+        }
+        trace::finish(span, &result);
+        Ok((result?, creator))
+    }
+
+    /// Validates a send without storing it. The queue's capacity is not checked.
+    pub fn dry_run_send(&self, queue: &Name, jobs: &[NewJob]) -> Result<WouldSend, MessageError> {
+        let queue = self.node.directory().queue(queue)?;
+        jobs.iter().try_for_each(|job| check_deliverable(&queue, job))?;
+        let max = queue.entry.config.max_priority;
+        if let Some(&NewJob { priority, .. }) = jobs.iter().find(|job| job.priority > max) {
+            return Err(MessageError::Priority(SendRejection::Priority { priority, max }));
+        }
+        Ok(WouldSend {
+            queue: queue.name.to_string(),
+            count: jobs.len() as u64,
+            leader: self.router.leader_name(&queue.route),
+            replicas: self.router.replica_names(&queue.route),
+        })
+    }
+}
+
+/// Rejects a message that would expire before it is due.
+pub fn check_deliverable(queue: &QueueHandle, job: &NewJob) -> Result<(), MessageError> {
+    let checked = queue.entry.config.check_deliverable(job.delay_ms, job.ttl_ms);
+    checked.map_err(|cause| MessageError::Undeliverable { queue: queue.name.clone(), cause })
+}
+
+/// Turns a retryable `QueueFull` into a permanent error if the send exceeds the queue's total
+/// capacity.
+fn reject_oversized(
+    error: MessageError,
+    len: u64,
+    bytes: u64,
+    config: &QueueConfig,
+) -> MessageError {
+    let MessageError::QueueFull { queue, rejection } = error else { return error };
+    let rejection = if len > config.max_messages {
+        SendRejection::TooMany { len, max: config.max_messages }
+    } else if bytes > config.max_bytes {
+        SendRejection::TooBig { bytes, max: config.max_bytes }
+    } else {
+        return MessageError::QueueFull { queue, rejection };
+    };
+    MessageError::ExceedsCapacity { queue, rejection }
+}
+
+fn outgoing(mut job: NewJob, creator: &Creator, records: &mut Records) -> Outgoing {
+    let correlation = job.correlation_id.as_deref().map(|id| stable_hash(id.as_bytes()));
+    job.message.set_correlation_id(job.correlation_id);
+    let group = job.message.key.as_deref().map(|group| stable_hash(group.as_bytes()));
+    let (envelope, body) = job.message.envelope(creator);
+    records.push(&envelope, &body);
+    Outgoing {
+        size: *records.sizes.last().expect("a record was just pushed"),
+        priority: job.priority,
+        delay_ms: job.delay_ms,
+        ttl_ms: job.ttl_ms,
+        dedup_id: job.dedup_id,
+        group,
+        source: None,
+        dead_lettered: false,
+        correlation,
+    }
+}
+
+/// Proposes an encoded send and converts its reply.
+async fn propose(
+    router: &Arc<Router>,
+    queue: &Arc<QueueHandle>,
+    payload: Bytes,
+    deduplication: Deduplication,
+) -> Result<Vec<SendReply>, MessageError> {
+    let _permit = queue.admission.admit(payload.len()).await?;
+    let attempt = || router.propose_messages(queue, payload.clone(), deduplication, RequestScope);
+    let mut reply = attempt().await?;
+    // A new queue is visible shortly before its leader has logged its configuration.
+    let mut deadline = None;
+    while matches!(reply, QueueReply::Refused(SendRejection::Unconfigured)) {
+        let now = Instant::now();
+        if now >= *deadline.get_or_insert(now + ROUTE_TIMEOUT) {
+            return Err(LogError::NoLeader { hint: None }.into());
+        }
+        Box::pin(queue.route.wait_for_leader_change()).await;
+        reply = attempt().await?;
+    }
+    match reply {
+        QueueReply::Sent(replies) => Ok(replies),
+        QueueReply::Refused(
+            rejection @ (SendRejection::TooMany { .. } | SendRejection::TooBig { .. }),
+        ) => Err(MessageError::QueueFull { queue: queue.name.clone(), rejection }),
+        QueueReply::Refused(rejection @ SendRejection::Priority { .. }) => {
+            Err(MessageError::Priority(rejection))
+        }
+        QueueReply::OtherMessages => Err(MessageError::IdempotencyMismatch),
+        _ => Err(LogError::UnexpectedReply.into()),
+    }
+}
+
+/// A message that is dead-lettered or redriven into a queue.
+pub(crate) struct MovedMessage {
+    pub record: Record,
+    /// Its `size` is set when the record is encoded.
+    pub outgoing: Outgoing,
+}
+
+/// The result of [`store_moved`].
+#[derive(Debug)]
+pub(crate) struct MoveProgress {
+    /// The number of leading messages that were stored.
+    pub count: usize,
+    /// Set if the queue had no capacity for the next message.
+    pub full: Option<MessageError>,
+}
+
+/// Stores as many moved messages as the queue has capacity for, in commands of limited size.
+/// Messages that name their source are deduplicated, so a retry is safe.
+pub(crate) async fn store_moved(
+    router: &Arc<Router>,
+    target: &Arc<QueueHandle>,
+    moved: &[MovedMessage],
+) -> Result<MoveProgress, MessageError> {
+    let (mut count, mut max_len) = (0, usize::MAX);
+    while count < moved.len() {
+        let (len, payload) = encode_moved(router, moved[count..].iter().take(max_len));
+        match propose(router, target, payload, Deduplication::None).await {
+            Ok(_) => count += len,
+            // A command is atomic, so a smaller one may fit.
+            Err(MessageError::QueueFull { .. }) if len > 1 => max_len = len / 2,
+            Err(full @ MessageError::QueueFull { .. }) => {
+                return Ok(MoveProgress { count, full: Some(full) });
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(MoveProgress { count, full: None })
+}
+
+/// Encodes a send of the leading messages, and returns their number.
+fn encode_moved<'a>(
+    router: &Router,
+    moved: impl Iterator<Item = &'a MovedMessage>,
+) -> (usize, Bytes) {
+    /// A command ends with the message that reaches this size.
+    const MAX_BYTES: usize = 1 << 20;
+    let (mut records, mut messages) = (Records::default(), Vec::new());
+    for MovedMessage { record, outgoing } in moved {
+        records.push(&record.envelope, &record.body);
+        let size = *records.sizes.last().expect("a record was just pushed");
+        messages.push(Outgoing { size, ..outgoing.clone() });
+        if records.len() >= MAX_BYTES {
+            break;
+        }
+    }
+    let len = messages.len();
+    let command = QueueCommand::Send { idempotency_key: None, messages };
+    (len, frame::encode(router.node.now_ms(), &command, &records))
+}

@@ -1,0 +1,65 @@
+//! Queue statistics, read from the leader.
+
+use std::sync::Arc;
+
+use messaging::dispatch::Depth;
+use messaging::ids::Millis;
+use messaging::queue;
+use messaging::relocation::MessageStore;
+use serde::{Deserialize, Serialize};
+
+use super::Queues;
+use crate::directory::QueueHandle;
+use crate::error::MessageError;
+use crate::route::{Op, OpContext, OpKind, RunsOn};
+use crate::storage::state_machine::QueueMachine;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct QueueStats {
+    pub messages: u64,
+    pub bytes: u64,
+    /// Message counts by state, indexed by priority.
+    pub depths: Vec<Depth>,
+    /// The send time of the oldest message.
+    pub oldest_ms: Option<Millis>,
+    pub counters: queue::Counters,
+    /// Must stay last: 0.2.0 does not have it.
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
+    pub pinned_bytes: Option<u64>,
+}
+
+impl Queues {
+    pub async fn queue_stats(&self, queue: &Arc<QueueHandle>) -> Result<QueueStats, MessageError> {
+        self.router.run(queue, QueueStatsQuery).await
+    }
+}
+
+/// Reads a queue's statistics on its leader.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct QueueStatsQuery;
+
+impl Op for QueueStatsQuery {
+    const KIND: OpKind = OpKind::QueueLook;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
+    type On = QueueHandle;
+    type Reply = QueueStats;
+
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<QueueStats, MessageError> {
+        let now = ctx.node().now_ms();
+        let query = move |machine: &mut QueueMachine| {
+            machine.state.advance(now);
+            QueueStats {
+                messages: machine.state.len(),
+                bytes: machine.state.bytes(),
+                depths: machine.state.dispatcher().depths().collect(),
+                oldest_ms: machine.state.oldest_ms(),
+                counters: machine.state.counters(),
+                pinned_bytes: Some(MessageStore::Queue(&machine.state).pinned_bytes()),
+            }
+        };
+        let stats = ctx.group.local(query).await?;
+        ctx.confirm().await?;
+        Ok(stats)
+    }
+}

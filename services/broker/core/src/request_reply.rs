@@ -1,0 +1,397 @@
+//! Request-reply over queues. A reply is a message that the caller finds by its correlation id.
+//!
+//! ```text
+//! request ─▶ queue ─▶ consumer ─▶ reply ─▶ reply queue ─▶ caller that waits for the correlation id
+//! ```
+//!
+//! All replies share one queue. The correlation id identifies the caller: see [`correlation`].
+//!
+//! **Invariant:** a reply is durable before its request is acknowledged, so a request whose reply
+//! is lost is redelivered. Duplicate replies are stored once.
+//! **Invariant:** a request gets the stored reply of an earlier one only if their bodies are equal.
+//! **Invariant:** a reply reaches only the caller, and comes only from a client that may receive
+//! from the request's queue.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::auth::Role;
+use api::broker::{CORRELATION_ID, REPLY_QUEUE, REPLY_SECONDS, REPLY_TO};
+use api::problem::Code;
+use chassis::Caller;
+use chassis::config::Correlation;
+use chassis::problem::Problem;
+use messaging::ack::AckId;
+use messaging::config::QueueConfig;
+use messaging::dispatch::{NotLeading, Verdict};
+use messaging::ids::{MessageId, Name, stable_hash};
+use messaging::queue::{QueueCommand, QueueReply, SettleReason};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::catalog::CatalogAdmin;
+use crate::delivery::long_poll::{self, WaitLimit};
+use crate::delivery::settle::{SettleAction, SettleOutcome};
+use crate::directory::QueueHandle;
+use crate::encoding::message::{NewJob, NewMessage};
+use crate::error::{AdminError, LogError, MessageError};
+use crate::node::Node;
+use crate::queues::Queues;
+use crate::queues::peek::StoredMessage;
+use crate::queues::send::{AtStorageLimit, Batch};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, Router, RunsOn, wire};
+use crate::storage::log;
+use crate::storage::state_machine::QueueMachine;
+use crate::trace::{self, Destination};
+
+/// The attribute of a reply in the shared reply queue that has the [`body_digest`] of its request.
+const REQUEST_DIGEST: &str = "quartet.request-digest";
+
+fn body_digest(body: &[u8]) -> String {
+    let digest = Sha256::digest(body);
+    digest[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Returns true if `reply` is known to belong to a request with another body.
+fn is_for_other_request(reply: &StoredMessage, request_body: &[u8]) -> bool {
+    let digest = attribute(&reply.record.envelope.attributes, REQUEST_DIGEST);
+    digest.is_some_and(|digest| digest != body_digest(request_body))
+}
+
+fn without_digest(mut reply: StoredMessage) -> StoredMessage {
+    reply.record.envelope.attributes.retain(|(name, _)| name != REQUEST_DIGEST);
+    reply
+}
+
+/// Returns the stored correlation id, `/QUEUE/CALLER/ID`. It scopes `id` to the caller and the
+/// queue.
+pub fn correlation(queue: &Name, caller: &Caller, id: &str) -> String {
+    // The token name is hashed: it can contain any character, and the consumer need not learn it.
+    let caller_hash = caller.name().map_or_else(String::new, |name| {
+        let digest = Sha256::digest(name);
+        digest[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    });
+    format!("/{queue}/{caller_hash}/{id}")
+}
+
+/// Returns the queue that a [`correlation`] names. Clients may also use ids of their own format.
+fn request_queue(correlation_id: &str) -> Option<&str> {
+    correlation_id.strip_prefix('/')?.split_once('/').map(|(queue, _)| queue)
+}
+
+/// The `reply-to` and `correlation-id` attributes of a request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplyAddress {
+    pub(crate) reply_to: Option<String>,
+    pub correlation_id: Option<String>,
+    /// The [`body_digest`] of the request. Brokers up to release 0.2.0 omit it.
+    #[serde(deserialize_with = "wire::default_if_absent")]
+    request_digest: Option<String>,
+}
+
+/// Sends requests through queues and matches them with their replies.
+pub struct RequestReply {
+    node: Arc<Node>,
+    router: Arc<Router>,
+    catalog: Arc<CatalogAdmin>,
+    queues: Queues,
+    correlation: Correlation,
+}
+
+/// The treatment of a reply after the caller has received it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyRetention {
+    Delete,
+    /// The reply stays until it expires, so that the caller can retry or fetch it by its id.
+    Keep,
+}
+
+impl RequestReply {
+    pub(crate) fn new(
+        router: &Arc<Router>,
+        catalog: Arc<CatalogAdmin>,
+        queues: Queues,
+        correlation: Correlation,
+    ) -> Self {
+        Self { node: router.node.clone(), router: router.clone(), catalog, queues, correlation }
+    }
+
+    /// Sends a request to `queue` and waits for its reply.
+    pub async fn request(
+        &self,
+        queue: &Name,
+        mut job: NewJob,
+        idempotency_key: Option<String>,
+        wait_limit: WaitLimit,
+        retention: ReplyRetention,
+    ) -> Result<Option<StoredMessage>, Problem> {
+        self.node.directory().queue(queue)?;
+        let replies = self.reply_queue().await?;
+        let id = job.correlation_id.take().unwrap_or_default();
+        let body = job.message.body.clone();
+        if retention == ReplyRetention::Keep
+            && let Some(reply) =
+                self.poll_reply(&replies, &id, WaitLimit::default(), retention).await?
+        {
+            if is_for_other_request(&reply, &body) {
+                let detail = "this Idempotency-Key or correlation id was recently used for a request \
+                    with a different body; use a new one for a new request";
+                return Err(Problem::new(Code::IdempotencyMismatch, detail));
+            }
+            return Ok(Some(without_digest(reply)));
+        }
+        job.message.set(REPLY_TO, replies.to_string());
+        job.message.set(CORRELATION_ID, id.clone());
+        self.queues.send(queue, Batch { jobs: vec![job], idempotency_key }).await?;
+        let reply = self.poll_reply(&replies, &id, wait_limit, retention).await?;
+        if reply.as_ref().is_some_and(|reply| is_for_other_request(reply, &body)) {
+            let detail = "the request was sent, but the reply with its correlation id belongs to a \
+                concurrent request with a different body; give each request its own correlation id";
+            return Err(Problem::new(Code::Conflict, detail));
+        }
+        Ok(reply.map(without_digest))
+    }
+
+    /// Returns the retained reply to an earlier [`Self::request`].
+    pub async fn fetch_reply(
+        &self,
+        queue: &Name,
+        correlation_id: &str,
+        wait_limit: WaitLimit,
+    ) -> Result<Option<StoredMessage>, Problem> {
+        self.node.directory().queue(queue)?;
+        let replies = self.reply_queue().await?;
+        Ok(self.await_reply(&replies, correlation_id, wait_limit, ReplyRetention::Keep).await?)
+    }
+
+    /// Waits for the message with this correlation id. Returns `None` if the wait limit passes.
+    pub async fn await_reply(
+        &self,
+        queue: &Name,
+        correlation_id: &str,
+        wait_limit: WaitLimit,
+        retention: ReplyRetention,
+    ) -> Result<Option<StoredMessage>, MessageError> {
+        let reply = self.poll_reply(queue, correlation_id, wait_limit, retention).await?;
+        Ok(reply.map(without_digest))
+    }
+
+    /// Like [`Self::await_reply`], but the reply keeps its [`REQUEST_DIGEST`].
+    async fn poll_reply(
+        &self,
+        queue: &Name,
+        correlation_id: &str,
+        wait_limit: WaitLimit,
+        retention: ReplyRetention,
+    ) -> Result<Option<StoredMessage>, MessageError> {
+        let queue = self.node.directory().queue(queue)?;
+        let retain = retention == ReplyRetention::Keep;
+        let poll = |wait_ms| {
+            let correlation_id = correlation_id.to_owned();
+            let request = self.router.run(&queue, AwaitReply { correlation_id, retain, wait_ms });
+            async { Ok(request.await?.into_iter().collect()) }
+        };
+        let from = Destination::named(&queue.name);
+        let mut span = trace::receive(from);
+        let replies: Result<Vec<StoredMessage>, _> = span
+            .instrument(long_poll::poll_remote(&self.node, &queue.route.deleted, wait_limit, poll))
+            .await;
+        if let Ok(replies) = &replies {
+            let envelopes = replies.iter().map(|reply| &reply.record.envelope);
+            trace::received(&mut span, self.correlation, from, envelopes);
+        }
+        // A correlation ID may be the client's idempotency key.
+        if let Some(span) = span.recorded().filter(|_| telemetry::trace::records_keys()) {
+            span.set("messaging.message.conversation_id", correlation_id);
+        }
+        trace::finish(span, &replies);
+        Ok(replies?.pop())
+    }
+
+    /// Stores the reply to a delivered request, then acknowledges the request. Returns `None` if
+    /// the message has no reply address.
+    pub async fn reply(
+        &self,
+        queue: &Name,
+        id: AckId,
+        mut message: NewMessage,
+        caller: &Caller,
+    ) -> Result<Option<(SettleOutcome, ReplyAddress)>, Problem> {
+        let handle = self.node.directory().queue(queue)?;
+        if id.group != handle.route.id.0 || id.subscription != 0 {
+            return Ok(Some((SettleOutcome::Unknown, ReplyAddress::default())));
+        }
+        let address = match self.router.run(&handle, ReplyAddressQuery { id }).await? {
+            (SettleOutcome::Ok, address) => address,
+            (outcome, address) => return Ok(Some((outcome, address))),
+        };
+        let to = address.reply_to.as_ref().and_then(|name| name.parse::<Name>().ok());
+        let (Some(to), Some(correlation_id)) = (to, address.correlation_id.clone()) else {
+            return Ok(None);
+        };
+        // The requester chose both values, possibly to reach a queue that it may not access.
+        if to.as_str() != REPLY_QUEUE {
+            crate::queues::access::may_use(caller, Role::Write, &to)?;
+        } else if let Some(source) = request_queue(&correlation_id) {
+            caller.may(Role::Consume, source)?;
+        }
+        if to.as_str() == REPLY_QUEUE
+            && let Some(digest) = &address.request_digest
+        {
+            message.set(REQUEST_DIGEST, digest.clone());
+        }
+        let job = NewJob {
+            message,
+            // A redelivered request can be replied to twice. Other requests can have its correlation id.
+            dedup_id: Some(format!("reply:{:x}.{:x}", id.group, id.message)),
+            correlation_id: Some(correlation_id),
+            ttl_ms: Some(REPLY_SECONDS * 1_000),
+            ..NewJob::default()
+        };
+        let batch = Batch { jobs: vec![job], ..Batch::default() };
+        self.queues.send_with(&to, batch, AtStorageLimit::Allow).await?;
+        let outcomes = self.queues.settle_jobs(queue, &[Some(id)], SettleAction::Ack).await?;
+        Ok(outcomes.first().map(|outcome| (*outcome, address)))
+    }
+
+    /// Returns the name of the shared reply queue, and creates the queue if necessary.
+    async fn reply_queue(&self) -> Result<Name, AdminError> {
+        let name: Name = REPLY_QUEUE.parse().expect("REPLY_QUEUE is a valid name");
+        if self.node.directory().queue(&name).is_err() {
+            let ttl_ms = Some(REPLY_SECONDS * 1_000);
+            let config = QueueConfig { ttl_ms, ..QueueConfig::default() };
+            self.catalog.put_queue(name.clone(), config, None).await?;
+        }
+        Ok(name)
+    }
+}
+
+/// Long-polls a queue's leader for the message with a correlation id.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AwaitReply {
+    correlation_id: String,
+    retain: bool,
+    wait_ms: u64,
+}
+
+impl Op for AwaitReply {
+    const KIND: OpKind = OpKind::Answer;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    type On = QueueHandle;
+    type Reply = Option<StoredMessage>;
+
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Option<StoredMessage>, MessageError> {
+        let until = ctx.node().clock.now() + Duration::from_millis(self.wait_ms);
+        let found = find(&ctx, &self.correlation_id, until).await?;
+        if let Some(found) = found.as_ref().filter(|_| !self.retain) {
+            // Only this caller can fetch the reply, so it is deleted now.
+            let (why, items) = (SettleReason::Acked, vec![(found.id.0, found.deliveries)]);
+            match ctx.propose(&QueueCommand::Settle { why, items }, OnFullDisk::Allow).await {
+                Ok(QueueReply::Settled(_)) => (),
+                outcome => {
+                    tracing::debug!(?outcome, "cannot delete a reply; it remains until it expires")
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    fn wait_ms(&self) -> u64 {
+        self.wait_ms
+    }
+}
+
+/// Polls for the reply at least once, and waits for it until `until`.
+async fn find(
+    ctx: &OpContext<QueueHandle>,
+    correlation_id: &str,
+    until: Instant,
+) -> Result<Option<StoredMessage>, MessageError> {
+    let hash = stable_hash(correlation_id.as_bytes());
+    let (id, deliveries, stored) = loop {
+        let query = move |machine: &mut QueueMachine| {
+            let found = machine.state.by_correlation(hash).and_then(|id| {
+                let deliveries = machine.state.deliveries(id);
+                machine.state.get(id).map(|stored| (id, deliveries, stored))
+            });
+            found.ok_or_else(|| machine.reply_waiters.wait(hash))
+        };
+        match ctx.group.local(query).await? {
+            Ok(found) => break found,
+            Err(notified) => {
+                let remaining = until.saturating_duration_since(ctx.node().clock.now());
+                match chassis::long_poll::wait(notified, remaining, None, &ctx.node().draining)
+                    .await
+                {
+                    Some(Ok(())) => (),
+                    Some(Err(_)) => return Err(LogError::NoLeader { hint: None }.into()),
+                    None => return Ok(None),
+                }
+            }
+        }
+    };
+    let mut records =
+        log::read_queued(&ctx.group, &[(id, &stored)], &ctx.node().entry_cache).await?;
+    ctx.confirm().await?;
+    let record = records.pop().ok_or(LogError::Unreadable { source: None })?;
+    // The message may only have a colliding hash.
+    let is_match = attribute(&record.envelope.attributes, CORRELATION_ID) == Some(correlation_id);
+    Ok(is_match.then_some(StoredMessage { id, deliveries, stored, record }))
+}
+
+fn attribute<'a>(attributes: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    attributes.iter().find(|(key, _)| key == name).map(|(_, value)| &**value)
+}
+
+/// Reads the reply address of a delivery on the leader, if its lease is still valid.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplyAddressQuery {
+    id: AckId,
+}
+
+impl Op for ReplyAddressQuery {
+    const KIND: OpKind = OpKind::Question;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
+    type On = QueueHandle;
+    type Reply = (SettleOutcome, ReplyAddress);
+
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Self::Reply, MessageError> {
+        let (id, now) = (self.id, ctx.node().now_ms());
+        let query = move |machine: &mut QueueMachine| {
+            machine.state.advance(now);
+            let message = MessageId(id.message);
+            let verdict = machine.state.verdict(message, id.delivery, id.epoch)?;
+            Ok::<_, NotLeading>((verdict, machine.state.get(message)))
+        };
+        let (verdict, stored) = ctx.group.local(query).await??;
+        let stored = match (verdict, stored) {
+            (Verdict::Held, Some(stored)) => stored,
+            (Verdict::Late, _) => return Ok((SettleOutcome::Late, ReplyAddress::default())),
+            _ => return Ok((SettleOutcome::Unknown, ReplyAddress::default())),
+        };
+        let messages = [(MessageId(id.message), &stored)];
+        let mut records = log::read_queued(&ctx.group, &messages, &ctx.node().entry_cache).await?;
+        let record = records.pop().ok_or(LogError::Unreadable { source: None })?;
+        let named = |name| attribute(&record.envelope.attributes, name).map(str::to_owned);
+        let address = ReplyAddress {
+            reply_to: named(REPLY_TO),
+            correlation_id: named(CORRELATION_ID),
+            request_digest: Some(body_digest(&record.body)),
+        };
+        Ok((SettleOutcome::Ok, address))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn correlation_id_names_request_queue() {
+        let of = |queue: &str, id| correlation(&queue.parse().unwrap(), &Caller::default(), id);
+        assert_eq!(of("jobs", "k/2"), "/jobs//k/2");
+        assert_eq!(request_queue(&of("jobs", "/a/b")), Some("jobs"));
+        assert_eq!(request_queue("a/b"), None);
+    }
+}

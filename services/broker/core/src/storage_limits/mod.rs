@@ -1,0 +1,251 @@
+//! Storage limits per name prefix: one admission check for the new messages of every protocol.
+//!
+//! The broker that receives a write compares the limits of its name with the usage of the whole
+//! cluster. It measures that usage only when a write or a query needs it, and admits up to 1% of the
+//! limit on one measurement. Most writes therefore cost one addition, and an idle limit costs nothing.
+//!
+//! **Invariant:** each broker exceeds a limit by at most 1% of it, plus the requests that it has in
+//! flight. This holds while the brokers can read the current size of every group.
+//!
+//! **Invariant:** messages that the cluster has already accepted are never rejected. Dead letters and
+//! redrives do not pass through this check, but they count toward the usage.
+
+mod account;
+mod gauges;
+mod usage;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use api::broker::{ALL_NAMES, StorageLimitView};
+use futures_util::{StreamExt as _, stream};
+use messaging::catalog::{Changed, StorageLimitCommand};
+use messaging::frame::Records;
+use messaging::ids::Name;
+use telemetry::metrics::{Counter, Family, Registry};
+
+use crate::directory::{GROUPS_TOPIC, INTERNAL_QUEUES, TopicHandle};
+use crate::error::{AdminError, MessageError};
+use crate::route::{Router, retryable_if_upgraded};
+use account::{Account, Decision};
+use usage::{GroupSizes, Scope};
+
+pub(crate) use gauges::register_gauges;
+pub(crate) use usage::UsageQuery;
+
+/// Maximum size of the key and attributes of a tombstone that is accepted at the limit.
+const MAX_EXEMPT_TOMBSTONE_BYTES: u32 = 4_096;
+/// Number of limits that a listing measures concurrently.
+const CONCURRENCY: usize = 16;
+
+/// Sets, measures and enforces the storage limits.
+pub struct StorageLimiter {
+    router: Arc<Router>,
+    /// The prefixes that this broker has measured.
+    meters: Mutex<HashMap<String, Arc<Meter>>>,
+    rejections: Family<Counter>,
+    measurements: Counter,
+}
+
+/// The usage of one prefix.
+#[derive(Debug, Default)]
+struct Meter {
+    account: Mutex<Account>,
+    /// The result of the last measurement. The lock lets concurrent writes share the next one.
+    sizes: tokio::sync::Mutex<GroupSizes>,
+}
+
+impl Meter {
+    fn account(&self) -> MutexGuard<'_, Account> {
+        self.account.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// An admitted write. Hold it until the write has an outcome.
+#[derive(Debug, Default)]
+#[must_use]
+pub(crate) struct StoragePermit {
+    meters: Vec<Arc<Meter>>,
+    bytes: u64,
+}
+
+impl Drop for StoragePermit {
+    fn drop(&mut self) {
+        for meter in &self.meters {
+            meter.account().release(self.bytes);
+        }
+    }
+}
+
+impl StorageLimiter {
+    pub(crate) fn new(router: &Arc<Router>, registry: &Registry) -> Self {
+        Self {
+            router: router.clone(),
+            meters: Mutex::default(),
+            rejections: registry.counters(
+                "messaging_quartet_storage_limit_rejections",
+                "Writes that this broker rejected because a storage limit was reached",
+                &["prefix"],
+            ),
+            measurements: registry.counter(
+                "messaging_quartet_storage_limit_measurements",
+                "Measurements of the usage under a storage limit by this broker",
+            ),
+        }
+    }
+
+    /// Admits the records for one or more partitions of a topic. A write that has only tombstones is
+    /// always admitted, because it deletes keys.
+    pub(crate) async fn admit_to_topic<P: AsRef<Records> + Sync>(
+        &self,
+        topic: &TopicHandle,
+        parts: &[P],
+    ) -> Result<StoragePermit, MessageError> {
+        if topic.entry.compacted && parts.iter().all(|part| has_only_tombstones(part.as_ref())) {
+            return Ok(StoragePermit::default());
+        }
+        let bytes = parts.iter().map(|part| part.as_ref().len()).sum();
+        self.admit(topic.name.as_str(), bytes).await
+    }
+
+    /// Admits messages for a queue.
+    pub(crate) async fn admit_to_queue(
+        &self,
+        queue: &Name,
+        bytes: usize,
+    ) -> Result<StoragePermit, MessageError> {
+        if is_internal(queue) {
+            return Ok(StoragePermit::default());
+        }
+        self.admit(queue.as_str(), bytes).await
+    }
+
+    /// Admits `bytes` for a topic, queue or stream, unless a limit that covers `name` is reached.
+    pub(crate) async fn admit(
+        &self,
+        name: &str,
+        bytes: usize,
+    ) -> Result<StoragePermit, MessageError> {
+        if self.router.node.directory.borrow().storage_limits.is_empty() {
+            return Ok(StoragePermit::default());
+        }
+        // Boxed, to keep the future of a write small.
+        Box::pin(self.admit_under_limits(name, bytes as u64)).await
+    }
+
+    async fn admit_under_limits(
+        &self,
+        name: &str,
+        bytes: u64,
+    ) -> Result<StoragePermit, MessageError> {
+        let directory = self.router.node.directory();
+        let mut permit = StoragePermit { meters: Vec::new(), bytes };
+        for (prefix, limit) in directory.storage_limits.covering(name) {
+            let meter = self.meter(prefix);
+            let decision = self.decide(prefix, &meter, limit, bytes).await;
+            if let Decision::Reject { used_bytes } = decision {
+                let prefix = display_prefix(prefix).to_owned();
+                self.rejections.with(&[&prefix]).inc();
+                return Err(MessageError::StorageLimit { prefix, limit, used_bytes });
+            }
+            permit.meters.push(meter);
+        }
+        Ok(permit)
+    }
+
+    /// Admits or rejects a write under one limit, and measures the usage first if necessary.
+    async fn decide(&self, prefix: &str, meter: &Meter, limit: u64, bytes: u64) -> Decision {
+        let arrival = meter.account().next_measurement();
+        let decide = || meter.account().decide(limit, bytes, arrival, self.router.node.clock.now());
+        let mut decision = decide();
+        if decision != Decision::Measure {
+            return decision;
+        }
+        let mut sizes = meter.sizes.lock().await;
+        // Another write may have measured while this one waited for the lock.
+        decision = decide();
+        if decision == Decision::Measure {
+            self.measure(prefix, meter, &mut sizes).await;
+            decision = decide();
+        }
+        decision
+    }
+
+    /// Updates `sizes` and the account, and returns the stored bytes under the prefix.
+    async fn measure(&self, prefix: &str, meter: &Meter, sizes: &mut GroupSizes) -> u64 {
+        self.measurements.inc();
+        let start = meter.account().start_measurement(self.router.node.clock.now());
+        *sizes = usage::measure(&self.router, Scope::Prefix(prefix.to_owned()), sizes).await;
+        let stored_bytes = sizes.values().sum();
+        meter.account().finish_measurement(start, stored_bytes);
+        stored_bytes
+    }
+
+    fn meter(&self, prefix: &str) -> Arc<Meter> {
+        let mut meters = self.meters.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(meter) = meters.get(prefix) {
+            return meter.clone();
+        }
+        // Only an insertion grows the table, so this is the time to drop the deleted limits.
+        let directory = self.router.node.directory();
+        meters.retain(|prefix, _| {
+            let exists = directory.storage_limits.get(prefix).is_some();
+            if !exists {
+                self.rejections.remove(&[display_prefix(prefix)]);
+            }
+            exists
+        });
+        meters.entry(prefix.to_owned()).or_default().clone()
+    }
+
+    /// Returns a limit with its current usage.
+    pub async fn view(&self, prefix: &str, limit: u64) -> StorageLimitView {
+        let meter = self.meter(prefix);
+        let mut sizes = meter.sizes.lock().await;
+        let used_bytes = self.measure(prefix, &meter, &mut sizes).await;
+        StorageLimitView::new(display_prefix(prefix).to_owned(), limit, used_bytes)
+    }
+
+    /// Returns these limits with their current usage, in the same order.
+    pub async fn views(&self, limits: Vec<(&str, u64)>) -> Vec<StorageLimitView> {
+        let mut views = Vec::new();
+        for (prefix, limit) in limits {
+            views.push(self.view(prefix, limit));
+        }
+        stream::iter(views).buffered(CONCURRENCY).collect().await
+    }
+
+    /// Returns the size of the streams that never expire and are under no limit.
+    pub async fn unlimited_stream_bytes(&self) -> u64 {
+        let sizes = usage::measure(&self.router, Scope::UnlimitedStreams, &GroupSizes::new()).await;
+        sizes.values().sum()
+    }
+
+    /// Commits a change of the limits, and waits until this broker enforces it.
+    pub async fn change(&self, command: &StorageLimitCommand) -> Result<Changed, AdminError> {
+        let node = &self.router.node;
+        node.require_version(StorageLimitCommand::VERSION).await?;
+        // Accepted on a full disk, where a limit keeps a client from filling it again.
+        let applied = node.catalog.propose_freeing(command.payload(node.now_ms())).await;
+        let version = StorageLimitCommand::VERSION.into();
+        let applied = applied.map_err(|error| retryable_if_upgraded(error, version));
+        let changed = applied?.reply?;
+        node.wait_for_revision(node.local_catalog().await?.revision()).await?;
+        Ok(changed)
+    }
+}
+
+/// Returns a prefix as clients write it.
+pub fn display_prefix(prefix: &str) -> &str {
+    if prefix.is_empty() { ALL_NAMES } else { prefix }
+}
+
+/// Returns true for the topic and the queues that the services share among all clients. They hold
+/// offsets, replies and results of accepted work, so no limit covers them.
+fn is_internal(name: &Name) -> bool {
+    name.as_str() == GROUPS_TOPIC || INTERNAL_QUEUES.contains(&name.as_str())
+}
+
+fn has_only_tombstones(records: &Records) -> bool {
+    records.sizes.iter().all(|size| size.body == 0 && size.envelope <= MAX_EXEMPT_TOMBSTONE_BYTES)
+}

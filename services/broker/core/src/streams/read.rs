@@ -1,0 +1,263 @@
+//! The operations that read a stream and wait for its next change.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chassis::budget::Charge;
+use consensus::Index;
+use messaging::frame::{self, Decoded};
+use messaging::stream::{
+    Lifetime, Piece, Position, Stream, StreamCommand, StreamConfig, StreamId, StreamPath,
+    StreamRejection,
+};
+use raft_node::Group;
+use serde::{Deserialize, Serialize};
+
+use super::Streams;
+use super::expiry::TouchStream;
+use crate::directory::StreamsHandle;
+use crate::error::{LogError, MessageError};
+use crate::route::{Op, OpContext, OpKind, RunsOn};
+use crate::storage::state_machine::StreamsMachine;
+
+/// A page ends with the append that brings it to this size.
+const MAX_PAGE_BYTES: u64 = 1 << 20;
+/// Maximum size of one read from the log.
+const READ_BYTES: usize = 1 << 20;
+
+/// Maximum number of attempts to read a stream that is concurrently deleted and re-created.
+const MAX_ATTEMPTS: usize = 3;
+
+/// The start position of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Start {
+    Beginning,
+    /// The current end, so that the read returns no data.
+    Tail,
+    /// An offset that the stream returned earlier.
+    At(Position),
+}
+
+/// The metadata of a stream and one range of its data.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StreamView {
+    pub id: StreamId,
+    pub config: Arc<StreamConfig>,
+    /// The start of the range.
+    pub start: Position,
+    /// The end of the range.
+    pub next: Position,
+    /// The current end of the stream.
+    pub tail: Position,
+    pub closed: bool,
+    /// The data of the range, one element per append.
+    pub appends: Vec<Bytes>,
+}
+
+impl StreamView {
+    /// Returns true if the range reaches the current end of the stream.
+    pub fn is_up_to_date(&self) -> bool {
+        self.next == self.tail
+    }
+
+    /// Returns true if the range reaches the end of a closed stream.
+    pub fn is_end(&self) -> bool {
+        self.is_up_to_date() && self.closed
+    }
+}
+
+impl Streams {
+    /// Reads a stream without resetting its idle TTL.
+    pub async fn peek_stream(
+        &self,
+        path: &StreamPath,
+        start: Start,
+    ) -> Result<(Arc<StreamsHandle>, StreamView), MessageError> {
+        let group = self.stream_group(path).await?.ok_or(StreamRejection::NoStream)?;
+        let view = self.router.run(&group, ReadStream { path: path.clone(), start }).await?;
+        Ok((group, view))
+    }
+
+    /// Reads a stream and resets its idle TTL.
+    pub async fn read_stream(
+        &self,
+        path: &StreamPath,
+        start: Start,
+    ) -> Result<(Arc<StreamsHandle>, StreamView), MessageError> {
+        let (group, view) = self.peek_stream(path, start).await?;
+        self.touch_stream(&group, path, &view.config).await;
+        Ok((group, view))
+    }
+
+    /// Resets the stream's idle TTL, if it has one.
+    pub(super) async fn touch_stream(
+        &self,
+        group: &Arc<StreamsHandle>,
+        path: &StreamPath,
+        config: &StreamConfig,
+    ) {
+        if matches!(config.lifetime, Lifetime::Idle(_)) {
+            let touch = TouchStream { path: path.clone(), is_new: false };
+            if let Err(error) = self.router.run(group, touch).await {
+                tracing::debug!(%error, "cannot report a stream read to its leader");
+            }
+        }
+    }
+}
+
+/// Reads a range of a stream on any replica.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadStream {
+    path: StreamPath,
+    start: Start,
+}
+
+/// The log locations of a range.
+struct Plan {
+    stream: Arc<Stream>,
+    start: Position,
+    pieces: Vec<Piece>,
+}
+
+impl Op for ReadStream {
+    const KIND: OpKind = OpKind::StreamLook;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
+    type On = StreamsHandle;
+    type Reply = StreamView;
+
+    async fn run(self, ctx: OpContext<StreamsHandle>) -> Result<StreamView, MessageError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let plan = self.plan(&ctx).await?;
+            let Some((appends, next)) = bodies(&ctx.group, &plan).await? else {
+                // The stream was deleted after the lookup. The next attempt reports that, or finds
+                // its successor.
+                continue;
+            };
+            let Plan { stream, start, .. } = plan;
+            return Ok(StreamView {
+                id: stream.id,
+                config: stream.config.clone(),
+                start,
+                next: stream.skip_gap(next),
+                tail: stream.tail,
+                closed: stream.is_closed(),
+                appends,
+            });
+        }
+        // A follower that is still backfilling lacks entries, so another replica is tried.
+        match ctx.handle.route.led() {
+            Some(_) => Err(LogError::Unreadable { source: None }.into()),
+            None => Err(LogError::NoLocalReplica.into()),
+        }
+    }
+}
+
+impl ReadStream {
+    async fn plan(&self, ctx: &OpContext<StreamsHandle>) -> Result<Plan, MessageError> {
+        let (path, start, now) = (self.path.clone(), self.start, ctx.node().now_ms());
+        let query = move |machine: &StreamsMachine| {
+            let stream = machine.state.get(&path, now).ok_or(StreamRejection::NoStream)?.clone();
+            let start = match start {
+                Start::Beginning => Position::default(),
+                Start::Tail => stream.tail,
+                Start::At(position) => position,
+            };
+            let start = stream.skip_gap(start);
+            let is_within = start.appends < stream.tail.appends || start == stream.tail;
+            let pieces = stream.from(start, MAX_PAGE_BYTES);
+            let plan = Plan { stream, start, pieces };
+            if is_within { Ok(plan) } else { Err(MessageError::NoSuchPosition) }
+        };
+        ctx.group.query(query).await?
+    }
+}
+
+/// Reads the appends of a plan and returns their end. Returns `None` if the log no longer has them.
+async fn bodies(
+    group: &Group<StreamsMachine>,
+    plan: &Plan,
+) -> Result<Option<(Vec<Bytes>, Position)>, MessageError> {
+    let start = plan.start;
+    let (mut appends, mut end) = (Vec::new(), start);
+    let mut charge = Charge::current();
+    let unread = plan.stream.tail.bytes.saturating_sub(start.bytes);
+    charge.wait_for(unread.min(MAX_PAGE_BYTES)).await.map_err(|_| LogError::Overloaded)?;
+    for piece in &plan.pieces {
+        let mut position = piece.start;
+        let (mut index, last) = (piece.first.0, *piece.indexes().end());
+        while index <= last {
+            let from = index;
+            for entry in group.read(Index(from), READ_BYTES).await?.entries {
+                if index > last || end.bytes - start.bytes >= MAX_PAGE_BYTES {
+                    break;
+                }
+                if entry.index.0 != index {
+                    return Ok(None);
+                }
+                let decoded = frame::decode::<StreamCommand>(&entry.payload);
+                let Decoded { records, .. } =
+                    decoded.map_err(|_| LogError::Unreadable { source: None })?;
+                let body = entry.payload.slice(records..);
+                let after = Position {
+                    appends: position.appends + 1,
+                    bytes: position.bytes + body.len() as u64,
+                };
+                if position.appends == start.appends && position.bytes != start.bytes {
+                    return Err(MessageError::NoSuchPosition);
+                }
+                if start.appends <= position.appends {
+                    appends.push(body);
+                    end = after;
+                }
+                (position, index) = (after, index + 1);
+            }
+            if end.bytes - start.bytes >= MAX_PAGE_BYTES {
+                return Ok(Some((appends, end)));
+            }
+            if index == from {
+                return Ok(None);
+            }
+        }
+    }
+    Ok(Some((appends, end)))
+}
+
+/// Long-polls any replica until a stream grows, closes or is deleted.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct WaitForChange {
+    pub(super) path: StreamPath,
+    pub(super) id: StreamId,
+    pub(super) tail: Position,
+    pub(super) wait_ms: u64,
+}
+
+impl Op for WaitForChange {
+    const KIND: OpKind = OpKind::StreamGrown;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
+    type On = StreamsHandle;
+    type Reply = ();
+
+    async fn run(self, ctx: OpContext<StreamsHandle>) -> Result<(), MessageError> {
+        let Self { path, id, tail, wait_ms } = self;
+        let subscribe = move |machine: &mut StreamsMachine| {
+            let stream = machine.state.get(&path, 0);
+            // A lagging replica has a smaller tail, and also waits.
+            let is_same = stream.is_some_and(|stream| {
+                stream.id == id && stream.tail <= tail && !stream.is_closed()
+            });
+            is_same.then(|| machine.waiters.subscribe(&path))
+        };
+        let Some(mut changes) = ctx.group.local(subscribe).await? else { return Ok(()) };
+        let (wait, draining) = (Duration::from_millis(wait_ms), &ctx.node().draining);
+        // A closed channel means that the replica was removed, and the caller retries on another.
+        chassis::long_poll::wait(changes.changed(), wait, None, draining).await;
+        Ok(())
+    }
+
+    fn wait_ms(&self) -> u64 {
+        self.wait_ms
+    }
+}

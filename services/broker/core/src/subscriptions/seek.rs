@@ -1,0 +1,95 @@
+//! Seek: moves a subscription to another position in each partition.
+
+use messaging::config::Start;
+use messaging::ids::{Name, RequestId, SubscriptionId};
+use messaging::partition::{PartitionCommand, PartitionReply};
+use serde::{Deserialize, Serialize};
+
+use super::Subscriptions;
+use crate::catalog::configure::position;
+use crate::directory::PartitionHandle;
+use crate::error::{LogError, MessageError, NotFound};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, wire};
+use crate::topics::read::{Locate, ReadPosition};
+
+impl Subscriptions {
+    /// Moves a subscription and returns its new position in each partition.
+    pub async fn seek(
+        &self,
+        topic: &Name,
+        name: &Name,
+        to: &ReadPosition,
+        request: Option<RequestId>,
+    ) -> Result<Vec<u64>, MessageError> {
+        let topic = self.node.directory().topic(topic)?;
+        let id = topic.subscription(name)?.entry.id;
+        if let ReadPosition::Offsets(offsets) = to {
+            // A cursor beyond the end is from another history, and would skip the whole backlog.
+            for &(partition, offset) in offsets {
+                let next = self
+                    .router
+                    .run(topic.partition(partition)?, Locate { from: Start::Latest })
+                    .await?;
+                if offset > next {
+                    return Err(MessageError::OffsetOutOfRange { offset, next, partition });
+                }
+            }
+        }
+        let mut positions = Vec::with_capacity(topic.partitions.len());
+        for number in 0..topic.partition_count() {
+            let partition = topic.partition(number)?;
+            let seek = Seek { id, to: start_in(to, number), request };
+            let offset = self.router.run(partition, seek).await?;
+            let deleted =
+                || NotFound::Subscription { topic: topic.name.clone(), name: name.clone() };
+            positions.push(offset.ok_or_else(deleted)?);
+        }
+        Ok(positions)
+    }
+}
+
+/// Moves a subscription on the leader of one partition. The reply is `None` if it does not exist.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Seek {
+    id: SubscriptionId,
+    /// `None` keeps the position.
+    to: Option<Start>,
+    #[serde(deserialize_with = "wire::default_if_absent")]
+    request: Option<RequestId>,
+}
+
+impl Op for Seek {
+    const KIND: OpKind = OpKind::Seek;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    type On = PartitionHandle;
+    type Reply = Option<u64>;
+
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Option<u64>, MessageError> {
+        let Self { id, to, request } = self;
+        let OpContext { handle: partition, group, .. } = &ctx;
+        let Some(to) = to else {
+            let floor =
+                group.query(move |machine| machine.state.subscription(id).map(|it| it.floor()));
+            return Ok(Some(floor.await?.unwrap_or_default()));
+        };
+        let seek = PartitionCommand::Seek { id, to: position(&ctx, to).await? };
+        let offset = match ctx.propose_once(&seek, request, OnFullDisk::Reject).await? {
+            PartitionReply::Sought(offset) => Some(offset.0),
+            PartitionReply::NoSubscription => None,
+            _ => return Err(LogError::UnexpectedReply.into()),
+        };
+        partition.route.wake();
+        Ok(offset)
+    }
+}
+
+/// Returns the target in one partition, or `None` if the position stays.
+fn start_in(to: &ReadPosition, partition: u32) -> Option<Start> {
+    match to {
+        ReadPosition::Start(start) => Some(*start),
+        ReadPosition::Offsets(offsets) => {
+            let offset = offsets.iter().find(|(number, _)| *number == partition)?.1;
+            Some(Start::Offset(offset))
+        }
+    }
+}

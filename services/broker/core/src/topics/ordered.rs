@@ -1,0 +1,157 @@
+//! Appends encoded batches to one partition, in the order in which a connection has received them.
+//!
+//! A connection does not wait for the commit of a batch before it appends the next one, so a producer
+//! can pipeline its requests.
+
+use std::slice;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, ready};
+use messaging::frame::{self, Envelope, Records};
+use messaging::partition::{Fenced, Key, PartitionReply, RecordSequence};
+
+use super::Topics;
+use super::publish::{Appended, command, published};
+use crate::catalog::configure::confirm_gap;
+use crate::directory::{PartitionHandle, RouteTarget, TopicHandle};
+use crate::error::MessageError;
+use crate::route::served_by::ServedBy;
+use crate::route::{OnFullDisk, propose_in_order};
+use crate::storage_limits::StoragePermit;
+use crate::trace;
+
+/// The records of a batch, encoded for the log.
+pub struct EncodedBatch {
+    pub records: Records,
+    /// The compaction key of each record, if the topic is compacted.
+    pub keys: Vec<Key>,
+    /// The first records that have a trace context.
+    pub traced: Vec<Envelope>,
+}
+
+impl AsRef<Records> for EncodedBatch {
+    fn as_ref(&self) -> &Records {
+        &self.records
+    }
+}
+
+/// A batch that fits into the storage limits, for a partition that is ready to accept it.
+pub struct AdmittedBatch {
+    topic: Arc<TopicHandle>,
+    partition: Arc<PartitionHandle>,
+    batch: EncodedBatch,
+    storage_permit: StoragePermit,
+    /// The start of the publish on the local clock, for the duration metric.
+    started: Instant,
+}
+
+/// Resolves once a batch is durable.
+pub type PendingAppend = BoxFuture<'static, Result<Appended, MessageError>>;
+
+impl Topics {
+    /// Checks the storage limits for a batch, and prepares its partition.
+    pub async fn admit_batch(
+        &self,
+        topic: Arc<TopicHandle>,
+        partition: Arc<PartitionHandle>,
+        batch: EncodedBatch,
+    ) -> Result<AdmittedBatch, MessageError> {
+        let started = self.node.clock.now();
+        let storage_permit =
+            self.storage_limiter.admit_to_topic(&topic, slice::from_ref(&batch)).await?;
+        // The gap of a re-created topic decides which producers may start at any sequence number.
+        if let Some(confirmation) = self.confirm_initial_gap(&partition) {
+            confirmation.await?;
+        }
+        Ok(AdmittedBatch { topic, partition, batch, storage_permit, started })
+    }
+
+    /// Returns `None` if the partition has no initial gap, or if the gap is already confirmed.
+    fn confirm_initial_gap<'a>(
+        &'a self,
+        partition: &'a Arc<PartitionHandle>,
+    ) -> Option<BoxFuture<'a, Result<(), MessageError>>> {
+        let gap = partition.initial_gap.as_ref()?;
+        if gap.is_confirmed.load(Ordering::Relaxed) {
+            return None;
+        }
+        Some(Box::pin(confirm_gap(&self.router, partition, gap)))
+    }
+
+    /// Proposes a batch as one log entry. `sequence` is that of an idempotent producer.
+    ///
+    /// Returns once the entry is ordered before those of all later calls.
+    pub async fn append_in_order(
+        &self,
+        admitted: AdmittedBatch,
+        sequence: Option<RecordSequence>,
+    ) -> PendingAppend {
+        let AdmittedBatch { topic, partition, batch, storage_permit, started } = admitted;
+        let EncodedBatch { mut records, keys, traced } = batch;
+        let sizes = std::mem::take(&mut records.sizes);
+        let count = sizes.len();
+        let publish = |producer| command(&topic, keys, sizes, None, producer);
+        let now_ms = self.node.now_ms();
+        let payload = match sequence {
+            Some(sequence) => {
+                sequence.payload(now_ms, |producer| publish(Some(producer)), &records)
+            }
+            None => frame::encode(now_ms, &publish(None), &records),
+        };
+        let span = trace::produce(&topic.name, count, &traced);
+        let proposal = span.instrument(self.propose_batch(&partition, payload)).await;
+        let clock = self.node.clock.clone();
+        Box::pin(async move {
+            let result = proposal.await.and_then(|reply| stored_batch(partition.number, reply));
+            drop(storage_permit);
+            trace::finish(span, &result);
+            let (appended, repeated) = result?;
+            if repeated.is_none() {
+                topic.metrics.sent(appended.count, clock.now() - started);
+            }
+            Ok(appended)
+        })
+    }
+
+    /// Returns once the entry has its position in the log. The result resolves to its reply.
+    async fn propose_batch(
+        &self,
+        partition: &Arc<PartitionHandle>,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<PartitionReply, MessageError>> {
+        if let Ok(RouteTarget::Leader { group, led }) = partition.route.resolve() {
+            let proposal = propose_in_order(group, led.term, payload, OnFullDisk::Reject);
+            return proposal.map(|reply| Ok(reply?)).boxed();
+        }
+        // Forwarded entries could overtake each other, so each waits for its reply.
+        let reply = self.forward_batch(partition, payload).await;
+        ready(reply).boxed()
+    }
+
+    fn forward_batch<'a>(
+        &'a self,
+        partition: &'a Arc<PartitionHandle>,
+        payload: Bytes,
+    ) -> BoxFuture<'a, Result<PartitionReply, MessageError>> {
+        Box::pin(async move {
+            self.router.propose(partition, payload, OnFullDisk::Reject, &mut ServedBy::None).await
+        })
+    }
+}
+
+/// Like [`published`], but rejects a duplicate without a stored result, which may never have been
+/// appended. Kafka clients would take DUPLICATE_SEQUENCE_NUMBER for a success.
+fn stored_batch(
+    partition: u32,
+    reply: PartitionReply,
+) -> Result<(Appended, Option<u64>), MessageError> {
+    if let PartitionReply::Repeated { result: None, highest } = reply {
+        let fenced = Fenced::Gap { expected: highest + 1 };
+        return Err(MessageError::Fenced { partition, fenced });
+    }
+    published(partition, reply)
+}

@@ -1,0 +1,417 @@
+//! Publish: splits a batch by partition and proposes one command to each.
+
+use std::sync::atomic::Ordering;
+
+use futures_util::future::join_all;
+use messaging::catalog::KeyHash;
+use messaging::frame::{self, RecordSize, Records};
+use messaging::ids::{Offset, stable_hash};
+use messaging::partition::keyed::MAX_KEYS;
+use messaging::partition::{
+    Key, KeyedRecord, PartitionCommand, PartitionReply, Producer, Published,
+};
+use sha2::{Digest as _, Sha256};
+use telemetry::trace::TraceContext;
+
+use super::Topics;
+use crate::catalog::configure::confirm_gap;
+use crate::directory::{RouteTarget, TopicHandle};
+use crate::encoding::kafka::key_bytes;
+use crate::encoding::message::{Creator, NewMessage};
+use crate::error::{LogError, MessageError, NotFound};
+use crate::route::served_by::ServedBy;
+use crate::route::{Deduplication, OnFullDisk, Propose, ROUTE_TIMEOUT};
+use crate::trace;
+
+/// A batch for one topic.
+#[derive(Debug, Default)]
+pub struct Batch {
+    /// Not empty.
+    pub messages: Vec<NewMessage>,
+    /// A retry with the same key returns the first result.
+    pub idempotency_key: Option<String>,
+    /// The idempotent producer. If it is set, all messages must map to one partition.
+    pub producer: Option<Producer>,
+}
+
+/// The result of a publish.
+#[derive(Debug)]
+pub struct Receipt {
+    /// The appended offsets, per partition.
+    pub appended: Vec<Appended>,
+    /// For a duplicate, the producer's highest sequence number. `appended` is then the original
+    /// result, or empty if the partition no longer remembers it.
+    pub repeated: Option<u64>,
+    /// The creation context of the messages that did not have their own.
+    pub creator: Creator,
+}
+
+/// The range of offsets that a batch appended to one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Appended {
+    pub partition: u32,
+    pub first: u64,
+    pub count: u64,
+}
+
+/// The handling of an append that its partition does not accept.
+#[derive(Clone, Copy, Debug)]
+enum Retry {
+    /// Wait for the partition.
+    Here(Deduplication),
+    /// Fail early, because the caller tries another partition.
+    Elsewhere,
+}
+
+impl Topics {
+    /// Appends a batch and returns once all of it is durable. Also returns the brokers that served the
+    /// publish, whether it succeeded or not.
+    pub async fn publish(
+        &self,
+        topic: &TopicHandle,
+        batch: Batch,
+    ) -> (Result<Receipt, MessageError>, ServedBy) {
+        let start = self.node.clock.now();
+        let mut span = trace::publish(&topic.name, batch.messages.iter());
+        let creator = Creator::of(&span);
+        let mut served_by = ServedBy::None;
+        let result = span.instrument(self.append(topic, batch, &creator, &mut served_by)).await;
+        if let Ok((appended, _)) = &result {
+            let count = appended.iter().map(|appended| appended.count).sum();
+            topic.metrics.sent(count, self.node.clock.now() - start);
+            if let (Some(span), [one]) = (span.recorded(), &appended[..]) {
+                span.set("messaging.destination.partition.id", one.partition.to_string());
+                span.set("messaging.quartet.message.offset", one.first);
+            }
+        }
+        trace::finish(span, &result);
+        (result.map(|(appended, repeated)| Receipt { appended, repeated, creator }), served_by)
+    }
+
+    /// Splits the batch by partition and appends the parts concurrently. Returns
+    /// [`Receipt::appended`] and [`Receipt::repeated`].
+    async fn append(
+        &self,
+        topic: &TopicHandle,
+        batch: Batch,
+        creator: &Creator,
+        served_by: &mut ServedBy,
+    ) -> Result<(Vec<Appended>, Option<u64>), MessageError> {
+        let Batch { messages, idempotency_key, producer } = batch;
+        check_keys(topic, &messages)?;
+        // A producer's messages without a key go to one partition, which keeps them in order.
+        let id = producer.as_ref().map(|producer| producer.id.as_str());
+        // A retry must reach the partition that remembers its producer or idempotency key.
+        let dedup_key = id.or(idempotency_key.as_deref());
+        let keyless = dedup_key.map_or_else(
+            || self.next_partition(topic),
+            |text| partition_for_key(text, topic.partition_count()),
+        );
+        let is_unpinned = topic.partitions.len() > 1
+            && dedup_key.is_none()
+            && messages.iter().all(|message| message.key.is_none());
+        let parts = split(topic, messages, keyless, creator);
+        parts.iter().try_for_each(|part| check_retention(topic, part.records.len()))?;
+        if producer.is_some() && parts.len() != 1 {
+            return Err(MessageError::SeveralPartitions);
+        }
+        let bytes = parts.iter().map(|part| part.records.len()).sum();
+        let _storage_permit = self.storage_limiter.admit_to_topic(topic, &parts).await?;
+        let _permit = topic.admission.admit(bytes).await?;
+        let is_single_partition = parts.len() == 1;
+        let deduplication =
+            if dedup_key.is_some() { Deduplication::Keyed } else { Deduplication::None };
+        let now = self.node.now_ms();
+        let mut payloads = parts.into_iter().map(|part| {
+            let Part { partition, mut records, keys } = part;
+            let sizes = std::mem::take(&mut records.sizes);
+            let command = command(topic, keys, sizes, idempotency_key.clone(), producer.clone());
+            (partition, frame::encode(now, &command, &records))
+        });
+        if is_single_partition && let Some((partition, payload)) = payloads.next() {
+            let (appended, repeated) = match is_unpinned {
+                true => self.append_to_any(topic, partition, payload, served_by).await?,
+                false => {
+                    self.append_to(topic, partition, payload, Retry::Here(deduplication), served_by)
+                        .await?
+                }
+            };
+            // The partition no longer remembers the result of an old duplicate.
+            let has_result = appended.count > 0;
+            return Ok((if has_result { vec![appended] } else { Vec::new() }, repeated));
+        }
+        // Boxed, to keep the future of a publish to one partition small.
+        let appends = self.append_to_each(topic, payloads.collect(), deduplication, served_by);
+        Ok((Box::pin(appends).await?, None))
+    }
+
+    /// Returns the next partition in round-robin order that is not down, or any if all are.
+    fn next_partition(&self, topic: &TopicHandle) -> u32 {
+        let first = topic.next_partition();
+        let chosen = self.first_up(topic, first);
+        // Skipped partitions use up their turns, so that the others get equal shares.
+        for _ in 0..(chosen + topic.partition_count() - first) % topic.partition_count() {
+            topic.next_partition();
+        }
+        chosen
+    }
+
+    /// Returns the first partition from `first` on that is not down, or `first` if all are. One
+    /// with an impaired disk is the last choice.
+    pub(super) fn first_up(&self, topic: &TopicHandle, first: u32) -> u32 {
+        let count = topic.partition_count();
+        if count == 1 {
+            return first;
+        }
+        let partition = |number: &u32| &topic.partitions[*number as usize];
+        let up = || (first..count).chain(0..first).filter(|it| !self.router.is_down(partition(it)));
+        let healthy = up().find(|it| !self.router.is_impaired(partition(it)));
+        healthy.or_else(|| up().next()).unwrap_or(first)
+    }
+
+    /// Appends to `partition`, or to another one if the messages were certainly not stored there.
+    async fn append_to_any(
+        &self,
+        topic: &TopicHandle,
+        mut partition: u32,
+        payload: bytes::Bytes,
+        served_by: &mut ServedBy,
+    ) -> Result<(Appended, Option<u64>), MessageError> {
+        let until = self.node.clock.now() + ROUTE_TIMEOUT;
+        loop {
+            let error = match self
+                .append_to(topic, partition, payload.clone(), Retry::Elsewhere, served_by)
+                .await
+            {
+                Ok(appended) => return Ok(appended),
+                Err(error) => error,
+            };
+            let failed = topic.partition(partition)?;
+            if error.is_outage() || matches!(error, MessageError::Log(LogError::Indeterminate, _)) {
+                self.router.mark_down(failed);
+            }
+            if !error.is_outage() {
+                return Err(error);
+            }
+            if failed.route.deleted.is_cancelled() {
+                return Err(NotFound::Topic(topic.name.clone()).into());
+            }
+            partition = self.next_partition(topic);
+            let (next, now) = (topic.partition(partition)?, self.node.clock.now());
+            // One attempt can take the whole timeout, so a healthy partition gets a second period.
+            let limit = if self.router.is_down(next) { until } else { until + ROUTE_TIMEOUT };
+            if now >= limit || self.node.stop.is_cancelled() {
+                return Err(error);
+            }
+            Box::pin(next.route.wait_for_leader_change()).await;
+        }
+    }
+
+    /// Appends to several partitions concurrently.
+    async fn append_to_each(
+        &self,
+        topic: &TopicHandle,
+        payloads: Vec<(u32, bytes::Bytes)>,
+        deduplication: Deduplication,
+        served_by: &mut ServedBy,
+    ) -> Result<Vec<Appended>, MessageError> {
+        let appends = payloads.into_iter().map(|(partition, payload)| async move {
+            let mut served_by = ServedBy::None;
+            let append = async {
+                self.router.wait_until_up(topic.partition(partition)?).await?;
+                self.append_to(
+                    topic,
+                    partition,
+                    payload,
+                    Retry::Here(deduplication),
+                    &mut served_by,
+                )
+                .await
+            };
+            let result = append.await;
+            (result, served_by)
+        });
+        let results = join_all(appends).await.into_iter().map(|(result, part_served_by)| {
+            served_by.merge(&part_served_by);
+            result
+        });
+        let results: Vec<_> = results.collect();
+        if results.iter().any(|result| matches!(result, Err(MessageError::IdempotencyMismatch))) {
+            return Err(MessageError::IdempotencyMismatch);
+        }
+        let any_stored = results.iter().any(Result::is_ok);
+        let appended: Result<Vec<_>, _> =
+            results.into_iter().map(|result| result.map(|(appended, _)| appended)).collect();
+        // A partially stored batch has an indeterminate outcome.
+        appended.map_err(|error| if any_stored { LogError::Indeterminate.into() } else { error })
+    }
+
+    /// Appends to one partition. For a duplicate, also returns the producer's highest sequence number.
+    async fn append_to(
+        &self,
+        topic: &TopicHandle,
+        partition: u32,
+        payload: bytes::Bytes,
+        retry: Retry,
+        served_by: &mut ServedBy,
+    ) -> Result<(Appended, Option<u64>), MessageError> {
+        let handle = topic.partition(partition)?;
+        if let Some(gap) = &handle.initial_gap
+            && !gap.is_confirmed.load(Ordering::Relaxed)
+        {
+            Box::pin(confirm_gap(&self.router, handle, gap)).await?;
+        }
+        let reply = match retry {
+            Retry::Here(deduplication) => {
+                self.router.propose_messages(handle, payload, deduplication, served_by).await
+            }
+            Retry::Elsewhere if matches!(handle.route.resolve(), Ok(RouteTarget::Remote)) => {
+                Box::pin(self.router.try_replicas(handle, &Propose::new(payload, false), served_by))
+                    .await
+            }
+            Retry::Elsewhere => {
+                self.router.propose(handle, payload, OnFullDisk::Reject, served_by).await
+            }
+        };
+        published(partition, reply?)
+    }
+}
+
+/// Builds the publish of records with these sizes. `keys` has their compaction keys, if they need any.
+pub(crate) fn command(
+    topic: &TopicHandle,
+    keys: Vec<Key>,
+    sizes: Vec<RecordSize>,
+    idempotency_key: Option<String>,
+    producer: Option<Producer>,
+) -> PartitionCommand {
+    if topic.entry.compacted {
+        let records = keys.into_iter().zip(sizes).map(|(key, size)| KeyedRecord { key, size });
+        PartitionCommand::PublishKeyed { idempotency_key, producer, records: records.collect() }
+    } else if let Some(producer) = producer {
+        PartitionCommand::PublishAs { producer, sizes }
+    } else {
+        PartitionCommand::Publish { idempotency_key, sizes }
+    }
+}
+
+/// Interprets the reply to a publish. For a duplicate, also returns the producer's highest sequence
+/// number.
+pub(crate) fn published(
+    partition: u32,
+    reply: PartitionReply,
+) -> Result<(Appended, Option<u64>), MessageError> {
+    let appended = |Published { first, count }| Appended { partition, first: first.0, count };
+    match reply {
+        PartitionReply::Published(published) => Ok((appended(published), None)),
+        PartitionReply::Repeated { result, highest } => {
+            let result = result.unwrap_or(Published { first: Offset(0), count: 0 });
+            Ok((appended(result), Some(highest)))
+        }
+        PartitionReply::OtherMessages => Err(MessageError::IdempotencyMismatch),
+        PartitionReply::Fenced(fenced) => Err(MessageError::Fenced { partition, fenced }),
+        PartitionReply::TooManyKeys => Err(MessageError::TooManyKeys { partition, max: MAX_KEYS }),
+        _ => Err(LogError::UnexpectedReply.into()),
+    }
+}
+
+/// Rejects messages without a key if the topic is compacted.
+pub(super) fn check_keys(topic: &TopicHandle, messages: &[NewMessage]) -> Result<(), MessageError> {
+    let lacks_key = topic.entry.compacted && messages.iter().any(|it| it.key.is_none());
+    if lacks_key { Err(MessageError::NoKey(topic.name.clone())) } else { Ok(()) }
+}
+
+/// Rejects records for one partition that retention would remove as soon as they are stored.
+pub fn check_retention(topic: &TopicHandle, bytes: usize) -> Result<(), MessageError> {
+    let bytes = bytes as u64;
+    match topic.entry.retention.bytes {
+        Some(max) if bytes > max => {
+            Err(MessageError::ExceedsRetention { topic: topic.name.clone(), bytes, max })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks retention for a dry run, in which messages without a key go to the partition `keyless`.
+pub(super) fn check_retention_of(
+    topic: &TopicHandle,
+    messages: &[NewMessage],
+    keyless: u32,
+) -> Result<(), MessageError> {
+    let creator = Creator { traceparent: TraceContext::random().text(), tracestate: None };
+    let parts = split(topic, messages.to_vec(), keyless, &creator);
+    parts.iter().try_for_each(|part| check_retention(topic, part.records.len()))
+}
+
+/// Returns the partition of a message that has a key.
+pub(super) fn partition_of(topic: &TopicHandle, message: &NewMessage) -> Option<u32> {
+    let key = key_bytes(message.key.as_deref()?, &message.attributes);
+    Some(match topic.key_hash {
+        KeyHash::Murmur2 => kafka::partition_for_key(&key, topic.partition_count()),
+        _ => partition_for_key(key, topic.partition_count()),
+    })
+}
+
+pub(crate) fn partition_for_key(key: impl AsRef<[u8]>, partitions: u32) -> u32 {
+    let partition = stable_hash(key.as_ref()) % u64::from(partitions);
+    u32::try_from(partition).expect("at most 64 partitions")
+}
+
+/// Returns the digest under which a compacted partition stores a key. It must never change.
+pub fn compaction_key(key: &[u8]) -> Key {
+    let digest = Sha256::digest(key);
+    Key(*digest.first_chunk().expect("a SHA-256 digest has 32 bytes"))
+}
+
+/// The records of a batch for one partition.
+struct Part {
+    partition: u32,
+    records: Records,
+    /// The compaction key of each record, if the topic is compacted.
+    keys: Vec<Key>,
+}
+
+impl AsRef<Records> for Part {
+    fn as_ref(&self) -> &Records {
+        &self.records
+    }
+}
+
+/// Groups messages by partition, in their original order. Those without a key go to the partition
+/// `keyless`.
+fn split(
+    topic: &TopicHandle,
+    messages: Vec<NewMessage>,
+    keyless: u32,
+    creator: &Creator,
+) -> Vec<Part> {
+    let partitions = topic.partition_count();
+    let mut parts: Vec<Part> = Vec::with_capacity(messages.len().min(partitions as usize));
+    // Keys spread the messages over the partitions. Messages without one all go to the same.
+    let bytes: usize = messages.iter().map(NewMessage::size_hint).sum();
+    let is_keyed = messages.iter().any(|message| message.key.is_some());
+    let capacity = if is_keyed { bytes / messages.len().min(partitions as usize) } else { bytes };
+    for message in messages {
+        let partition = partition_of(topic, &message).unwrap_or(keyless);
+        let (envelope, body) = message.envelope(creator);
+        let at =
+            parts.binary_search_by_key(&partition, |part| part.partition).unwrap_or_else(|at| {
+                parts.insert(
+                    at,
+                    Part { partition, records: Records::with_capacity(capacity), keys: Vec::new() },
+                );
+                at
+            });
+        let Part { records, keys, .. } = &mut parts[at];
+        if topic.entry.compacted {
+            keys.extend(
+                envelope
+                    .key
+                    .as_deref()
+                    .map(|key| compaction_key(&key_bytes(key, &envelope.attributes))),
+            );
+        }
+        records.push(&envelope, &body);
+    }
+    parts
+}

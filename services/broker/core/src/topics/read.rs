@@ -1,0 +1,451 @@
+//! Reads a topic by offset, without a subscription: pages and long polls.
+
+use std::sync::Arc;
+
+use api::broker::Message;
+use chassis::clock_file::Skew;
+use futures_util::future::BoxFuture;
+use futures_util::future::join_all;
+use messaging::config::Start;
+use messaging::ids::{Name, Offset};
+use serde::{Deserialize, Serialize};
+use telemetry::trace::WithContext as _;
+use tokio::time::Instant;
+
+use super::Topics;
+use super::outage::{self, Grace};
+use crate::delivery::long_poll::{
+    self, MessageSource, POLL_TIMEOUT_MS, PollResult, RETRY_DELAY, WaitLimit,
+};
+use crate::directory::{GroupVersion, PartitionHandle, TopicHandle};
+use crate::encoding::outgoing::Parts;
+use crate::encoding::timestamp::rfc3339;
+use crate::error::{LogError, MessageError, NotFound};
+use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
+use crate::storage::log::{
+    self, Locations, MAX_RESPONSE_BYTES, PartitionMessage, Selection, record_bytes,
+};
+use crate::storage::partition_waiters::Audience;
+use crate::storage::state_machine::PartitionMachine;
+
+/// Maximum number of attempts at a page whose messages are all removed between lookup and read.
+const MAX_ATTEMPTS: usize = 5;
+
+/// A reader of some partitions of a topic, with its offset in each.
+pub struct Reader {
+    router: Arc<Router>,
+    pub(super) topic: Arc<TopicHandle>,
+    positions: Vec<Position>,
+    /// Also reads partitions that are added later.
+    pub(super) includes_new_partitions: bool,
+    max: usize,
+    /// The index of the position that the next read starts with, so that a busy partition cannot
+    /// starve the others.
+    first_position: usize,
+    /// The error of a partition that the last read skipped because it is down.
+    outage: Option<MessageError>,
+    /// False if the last read reached the end of every partition.
+    pub has_more: bool,
+}
+
+struct Position {
+    partition: u32,
+    offset: u64,
+    /// The partition's version at the last read.
+    seen: GroupVersion,
+    /// The start of a live reader that is resolved only when the partition is up again.
+    deferred: Option<Start>,
+}
+
+/// The use of a [`Reader`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadMode {
+    /// Pages of up to this many messages.
+    Pages(usize),
+    /// A live stream, which opens even if partitions are down.
+    Live,
+}
+
+/// The start position of a read or the target of a seek.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReadPosition {
+    /// The same position in every partition.
+    Start(Start),
+    /// An offset per partition, in reading order. Other partitions were added later, and are read
+    /// from their start.
+    Offsets(Vec<(u32, u64)>),
+}
+
+/// A message with its partition.
+#[derive(Debug)]
+pub struct ReadMessage {
+    pub partition: u32,
+    pub(crate) message: PartitionMessage,
+}
+
+impl Topics {
+    /// Opens a reader of one partition or of all.
+    pub async fn reader(
+        &self,
+        topic: &Name,
+        partition: Option<u32>,
+        from: &ReadPosition,
+        mode: ReadMode,
+    ) -> Result<Reader, MessageError> {
+        let topic = self.node.directory().topic(topic)?;
+        let partitions = match partition {
+            Some(partition) => vec![partition],
+            None => from.order(topic.partition_count()),
+        };
+        let start_in = |number: u32| match from {
+            // A bare offset refers to partition 0, and dates from when the topic had only that one.
+            ReadPosition::Start(Start::Offset(_)) if partition.is_none() && number > 0 => {
+                Start::Earliest
+            }
+            ReadPosition::Start(start) => *start,
+            ReadPosition::Offsets(offsets) => offsets
+                .iter()
+                .find(|(other, _)| *other == number)
+                .map_or(Start::Earliest, |(_, offset)| Start::Offset(*offset)),
+        };
+        let positions = partitions
+            .into_iter()
+            .map(|number| self.locate(&topic, number, start_in(number), mode));
+        let positions = join_all(positions).await.into_iter().collect::<Result<_, _>>()?;
+        Ok(Reader {
+            router: self.router.clone(),
+            topic,
+            positions,
+            includes_new_partitions: partition.is_none(),
+            max: if let ReadMode::Pages(max) = mode { max } else { 1 },
+            first_position: 0,
+            outage: None,
+            has_more: false,
+        })
+    }
+
+    /// Resolves the start in one partition. Rejects an offset beyond its end, because waiting there
+    /// would skip new messages.
+    async fn locate(
+        &self,
+        topic: &TopicHandle,
+        partition: u32,
+        start: Start,
+        mode: ReadMode,
+    ) -> Result<Position, MessageError> {
+        let handle = topic.partition(partition)?;
+        let at = |offset, deferred| {
+            Ok(Position { partition, offset, seen: GroupVersion::default(), deferred })
+        };
+        let from = match start {
+            Start::Earliest | Start::Offset(0) => return at(0, None),
+            Start::Offset(_) | Start::Latest => Start::Latest,
+            Start::Time(_) => start,
+        };
+        let now = Start::Time(self.node.skew().to_wall(self.node.now_ms()));
+        match (self.router.run_unless_down(handle, Locate { from }, Grace::Failover).await, start) {
+            (Ok(next), Start::Offset(offset)) if offset > next => {
+                Err(MessageError::OffsetOutOfRange { offset, next, partition })
+            }
+            (Ok(_), Start::Offset(offset)) | (Ok(offset), _) => at(offset, None),
+            (Err(error), _) if mode == ReadMode::Live && error.is_retryable() => match start {
+                Start::Offset(offset) => at(offset, Some(start)),
+                Start::Latest => at(0, Some(now)),
+                _ => at(0, Some(start)),
+            },
+            // The cursor keeps the offset, so the next request checks it.
+            (Err(error), Start::Offset(offset)) if mode != ReadMode::Live && error.is_outage() => {
+                at(offset, None)
+            }
+            (Err(error), _) => Err(error),
+        }
+    }
+}
+
+impl ReadPosition {
+    /// Returns all `count` partitions in reading order.
+    fn order(&self, count: u32) -> Vec<u32> {
+        let Self::Offsets(offsets) = self else { return (0..count).collect() };
+        let mut order: Vec<u32> = offsets.iter().map(|(number, _)| *number).collect();
+        let added = (0..count).filter(|number| !order.contains(number));
+        order.extend(added.collect::<Vec<_>>());
+        order
+    }
+}
+
+impl Reader {
+    /// Returns the cursor, `partition:offset,…`, starting with the partition to read next.
+    #[must_use]
+    pub fn cursor(&self) -> String {
+        let (last, first) = self.positions.split_at(self.first_position);
+        let format = |position: &Position| format!("{}:{}", position.partition, position.offset);
+        first.iter().chain(last).map(format).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns the start in `partition` if it could not be resolved yet.
+    pub(super) fn deferred(&self, partition: u32) -> Option<Start> {
+        self.positions.iter().find(|position| position.partition == partition)?.deferred
+    }
+
+    /// Returns the next offset in each partition.
+    pub fn positions(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
+        self.positions.iter().map(|position| (position.partition, position.offset))
+    }
+}
+
+impl Topics {
+    /// Resolves a start position to an offset of one partition. Rejects an offset beyond its end.
+    pub fn resolve_start<'a>(
+        &'a self,
+        topic: &'a TopicHandle,
+        partition: u32,
+        start: Start,
+    ) -> BoxFuture<'a, Result<u64, MessageError>> {
+        Box::pin(async move {
+            let handle = topic.partition(partition)?;
+            let Start::Offset(offset) = start else {
+                return self.router.run(handle, Locate { from: start }).await;
+            };
+            let next = self.router.run(handle, Locate { from: Start::Latest }).await?;
+            if offset > next {
+                return Err(MessageError::OffsetOutOfRange { offset, next, partition });
+            }
+            Ok(offset)
+        })
+    }
+}
+
+/// Resolves a start position to an offset, on any replica.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Locate {
+    pub(crate) from: Start,
+}
+
+impl Op for Locate {
+    const KIND: OpKind = OpKind::Locate;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
+    type On = PartitionHandle;
+    type Reply = u64;
+
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<u64, MessageError> {
+        Ok(match self.from {
+            Start::Offset(offset) => offset,
+            Start::Earliest => 0,
+            Start::Time(time) => {
+                log::offset_at(&ctx.group, ctx.node().skew().to_service(time)).await?.0
+            }
+            Start::Latest => ctx.group.query(|machine| machine.state.next()).await?.0,
+        })
+    }
+}
+
+/// Reads the next messages of one partition, on any replica.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadPage {
+    pub(crate) from: u64,
+    pub(crate) max: usize,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PageReply {
+    pub(crate) messages: Vec<PartitionMessage>,
+    seen: GroupVersion,
+    /// True if no message follows. Must stay last: 0.1.0 does not have it.
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
+    is_end: bool,
+}
+
+impl Op for ReadPage {
+    const KIND: OpKind = OpKind::Page;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
+    type On = PartitionHandle;
+    type Reply = PageReply;
+
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<PageReply, MessageError> {
+        let Self { from, max } = self;
+        let group = &ctx.group;
+        let seen = ctx.handle.route.version(group);
+        for _ in 0..MAX_ATTEMPTS {
+            let locate = move |machine: &PartitionMachine| Locations::page(machine, from, max);
+            let (from, locations) = group.query(locate).await?;
+            let mut count = 0;
+            let batch = log::read_batch(group, &locations, |offset| {
+                if offset < from {
+                    return Selection::Skip;
+                }
+                count += 1;
+                if count <= max { Selection::Take } else { Selection::Stop }
+            });
+            let messages = batch.await?.reserve()?.messages;
+            // An empty page means the end of the partition, so a page that was just removed is
+            // retried.
+            if !messages.is_empty() || locations.is_empty() {
+                let next = Offset(messages.last().map_or(from, |last| last.offset + 1));
+                let has_more = group.local(move |machine| machine.state.has_messages_from(next));
+                return Ok(PageReply { messages, seen, is_end: !has_more.await? });
+            }
+        }
+        Err(LogError::Unreadable { source: None }.into())
+    }
+}
+
+/// Long-polls any replica of a partition until it may have new messages. The caller usually cancels
+/// it, so it runs untraced.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct WaitForAppend {
+    seen: GroupVersion,
+    wait_ms: u64,
+}
+
+impl Op for WaitForAppend {
+    const KIND: OpKind = OpKind::Grown;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
+    type On = PartitionHandle;
+    type Reply = ();
+
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<(), MessageError> {
+        long_poll::wait_for_change(&ctx, Some(Audience::Readers), self.seen, self.wait_ms).await;
+        Ok(())
+    }
+
+    fn wait_ms(&self) -> u64 {
+        self.wait_ms
+    }
+}
+
+impl MessageSource for Reader {
+    type Message = ReadMessage;
+
+    async fn poll(&mut self) -> Result<PollResult<ReadMessage>, MessageError> {
+        let mut result = PollResult::default();
+        let count = self.positions.len();
+        let mut read_to = Vec::new();
+        let (mut bytes, mut skipped, mut outage) = (0, 0, None);
+        self.has_more = false;
+        for step in 0..count {
+            // After a full page, an empty read only finds out whether more messages follow.
+            let is_too_large = bytes > MAX_RESPONSE_BYTES / 2;
+            let remaining = if is_too_large { 0 } else { self.max - result.messages.len() };
+            if remaining == 0 && self.has_more {
+                break;
+            }
+            let number = (self.first_position + step) % count;
+            let position = &mut self.positions[number];
+            let page = ReadPage { from: position.offset, max: remaining };
+            let (handle, may_skip) =
+                (self.topic.partition(position.partition)?, skipped + 1 < count);
+            let grace = if remaining == 0 { Grace::Transfer } else { Grace::Failover };
+            let reply = match may_skip {
+                true => self.router.run_unless_down(handle, page, grace).await,
+                false => self.router.run(handle, page).await,
+            };
+            self.has_more |= !reply.as_ref().is_ok_and(|reply| reply.is_end);
+            let reply = match reply {
+                Err(_) if remaining == 0 => break,
+                Err(error) if may_skip && error.is_outage() => {
+                    (skipped, outage) = (skipped + 1, Some(error));
+                    continue;
+                }
+                // The messages that were read may be the ones that exhaust the memory budget.
+                Err(MessageError::Log(LogError::Overloaded, _)) if bytes > 0 => break,
+                reply => reply?,
+            };
+            let messages = reply.messages;
+            bytes += messages.iter().map(|message| record_bytes(&message.record)).sum::<u64>();
+            position.seen = reply.seen;
+            read_to.extend(messages.last().map(|last| (number, last.offset + 1)));
+            let partition = position.partition;
+            let messages = messages.into_iter();
+            result.messages.extend(messages.map(|message| ReadMessage { partition, message }));
+        }
+        for (number, offset) in read_to {
+            self.positions[number].offset = offset;
+        }
+        self.outage = outage;
+        self.first_position = (self.first_position + 1) % count.max(1);
+        Ok(result)
+    }
+
+    async fn changed(&mut self) {
+        let (router, topic) = (&self.router, &self.topic);
+        let changes = self.positions.iter().map(|position| {
+            Box::pin(async move {
+                let request = WaitForAppend { seen: position.seen, wait_ms: POLL_TIMEOUT_MS };
+                let Ok(partition) = topic.partition(position.partition) else { return };
+                outage::recovered(partition).await;
+                if router.run(partition, request).untraced().await.is_err() {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            })
+        });
+        futures_util::future::select_all(changes).await;
+    }
+}
+
+impl Reader {
+    /// Waits until `end` for the next messages.
+    async fn next(&mut self, end: Instant) -> Result<Vec<ReadMessage>, MessageError> {
+        loop {
+            let result = self.poll().await?;
+            if !result.messages.is_empty() {
+                return Ok(result.messages);
+            }
+            let deleted = self.topic.partitions[0].route.deleted.clone();
+            tokio::select! {
+                biased;
+                () = tokio::time::sleep_until(end) => return Ok(Vec::new()),
+                () = self.changed() => (),
+                () = deleted.cancelled() => {
+                    return Err(NotFound::Topic(self.topic.name.clone()).into());
+                }
+            }
+        }
+    }
+
+    /// Returns the next messages, or none if the wait limit passes first. An empty page means the
+    /// end of the topic, so it is an error while a partition is down.
+    pub async fn read(&mut self, wait_limit: WaitLimit) -> Result<Vec<ReadMessage>, MessageError> {
+        let messages = self.read_available(wait_limit).await?;
+        self.outage.take().filter(|_| messages.is_empty()).map_or(Ok(messages), Err)
+    }
+
+    async fn read_available(
+        &mut self,
+        wait_limit: WaitLimit,
+    ) -> Result<Vec<ReadMessage>, MessageError> {
+        let result = self.poll().await?;
+        if !result.messages.is_empty() || wait_limit.wait.is_zero() {
+            return Ok(result.messages);
+        }
+        let router = self.router.clone();
+        let next = Box::pin(self.next(wait_limit.end(&router.node)));
+        long_poll::run(&router, wait_limit, next).await
+    }
+}
+
+impl ReadMessage {
+    /// Converts the message to its API representation.
+    pub fn into_api(self, skew: Skew) -> Message {
+        let Self { partition, message } = self;
+        let Parts { key, data, data_base64, content_type, attributes, .. } =
+            Parts::new(message.record, skew);
+        Message {
+            partition,
+            offset: message.offset,
+            key,
+            data,
+            data_base64,
+            content_type,
+            attributes,
+            published_at: rfc3339(skew.to_wall(message.at_ms)),
+        }
+    }
+
+    /// Encodes the message as the data of an SSE event.
+    pub(super) fn into_json(self, skew: Skew) -> String {
+        serde_json::to_string(&self.into_api(skew)).expect("encoding a message as JSON cannot fail")
+    }
+}

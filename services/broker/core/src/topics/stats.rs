@@ -1,0 +1,88 @@
+//! Partition statistics, read from any replica.
+
+use futures_util::future::join_all;
+use messaging::ids::Millis;
+use messaging::relocation::MessageStore;
+use serde::{Deserialize, Serialize};
+
+use super::Topics;
+use super::outage::Grace;
+use crate::directory::{PartitionHandle, TopicHandle};
+use crate::error::MessageError;
+use crate::route::{Op, OpContext, OpKind, RunsOn};
+use crate::storage::state_machine::PartitionMachine;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct PartitionStats {
+    /// Offset of the oldest message.
+    pub earliest: u64,
+    /// Offset of the next message.
+    pub next: u64,
+    pub messages: u64,
+    pub bytes: u64,
+    /// Must stay last: 0.2.0 does not have it.
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
+    pub pinned_bytes: Option<u64>,
+}
+
+impl Topics {
+    /// Returns the statistics of each partition, in order.
+    pub async fn topic_stats(
+        &self,
+        topic: &TopicHandle,
+    ) -> Vec<Result<PartitionStats, MessageError>> {
+        let queries = topic.partitions.iter().map(|partition| {
+            self.router.run_unless_down(partition, PartitionStatsQuery, Grace::Failover)
+        });
+        join_all(queries).await
+    }
+
+    /// Returns the publish time of a topic's oldest message. Also returns `None` if a partition
+    /// fails, because older releases do not support [`OldestMessageQuery`].
+    pub async fn oldest_ms(&self, topic: &TopicHandle) -> Option<Millis> {
+        let queries = topic.partitions.iter().map(|partition| {
+            self.router.run_unless_down(partition, OldestMessageQuery, Grace::Failover)
+        });
+        let oldest: Result<Vec<_>, _> = join_all(queries).await.into_iter().collect();
+        oldest.ok()?.into_iter().flatten().min()
+    }
+}
+
+/// Reads a partition's statistics on any replica.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct PartitionStatsQuery;
+
+impl Op for PartitionStatsQuery {
+    const KIND: OpKind = OpKind::PartitionLook;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
+    type On = PartitionHandle;
+    type Reply = PartitionStats;
+
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<PartitionStats, MessageError> {
+        let query = |machine: &PartitionMachine| PartitionStats {
+            earliest: machine.state.earliest().0,
+            next: machine.state.next().0,
+            messages: machine.state.messages(),
+            bytes: machine.state.bytes(),
+            pinned_bytes: Some(MessageStore::Partition(&machine.state).pinned_bytes()),
+        };
+        Ok(ctx.group.query(query).await?)
+    }
+}
+
+/// Reads the publish time of a partition's oldest message on any replica.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct OldestMessageQuery;
+
+impl Op for OldestMessageQuery {
+    const KIND: OpKind = OpKind::OldestLook;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
+    type On = PartitionHandle;
+    type Reply = Option<Millis>;
+
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Option<Millis>, MessageError> {
+        Ok(ctx.group.query(|machine| machine.state.oldest_ms()).await?)
+    }
+}

@@ -1,0 +1,216 @@
+//! Messaging spans, by the OpenTelemetry semantic conventions.
+//!
+//! Receive and settle spans are internal: the consumer is the client that calls the broker, and
+//! another kind would add a second broker to service graphs.
+
+use chassis::config::Correlation;
+use chassis::operation_span::{KEY, OperationSpan};
+use messaging::frame::Envelope;
+use messaging::ids::Name;
+use telemetry::trace::{self, MAX_LINKS, Span, Value};
+
+use crate::encoding::message::{NewMessage, creation_context, creation_traceparent};
+use crate::error::MessageError;
+
+const SYSTEM: &str = "quartet";
+const MESSAGE_COUNT: &str = "messaging.batch.message_count";
+
+/// A topic, a queue, or a subscription of a topic.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Destination<'a> {
+    name: &'a Name,
+    subscription: Option<&'a Name>,
+}
+
+impl<'a> Destination<'a> {
+    pub(crate) const fn named(name: &'a Name) -> Self {
+        Self { name, subscription: None }
+    }
+
+    pub(crate) const fn subscription(topic: &'a Name, subscription: &'a Name) -> Self {
+        Self { name: topic, subscription: Some(subscription) }
+    }
+
+    /// Adds the destination and the operation's name and type to `span`.
+    fn describe(self, span: Span, operation: &'static str, kind: &'static str) -> Span {
+        let span = span
+            .subject(self.name.as_str())
+            .attr("messaging.system", Value::constant(SYSTEM))
+            .attr("messaging.operation.name", Value::constant(operation))
+            .attr("messaging.operation.type", Value::constant(kind))
+            .attr("messaging.destination.name", self.name.as_str());
+        match self.subscription {
+            Some(name) => span.attr("messaging.destination.subscription.name", name.as_str()),
+            None => span,
+        }
+    }
+}
+
+/// The span of a publish or send. It links the messages that have their own creation context.
+pub(crate) fn publish<'a>(
+    destination: &Name,
+    messages: impl ExactSizeIterator<Item = &'a NewMessage> + Clone,
+) -> OperationSpan {
+    OperationSpan::child(|| {
+        // This span is the producer only of messages without a creation context.
+        let is_producer = messages.clone().any(|message| message.creation_context().is_none());
+        let span = if is_producer { Span::producer("publish") } else { Span::internal("publish") };
+        let mut span = Destination::named(destination).describe(span, "publish", "send");
+        if messages.len() > 1 {
+            span = span.attr(MESSAGE_COUNT, messages.len());
+        } else if trace::records_keys()
+            && let Some(key) = messages.clone().find_map(|message| message.key.as_ref())
+        {
+            span = span.attr(KEY, key);
+        }
+        messages.filter_map(NewMessage::creation_context).fold(span, Span::link)
+    })
+}
+
+/// The span of a Kafka producer's batch of `count` records. The request has no trace context, so the
+/// span continues the trace of the first record that has one, and links to the others.
+pub(crate) fn produce(topic: &Name, count: usize, traced: &[Envelope]) -> OperationSpan {
+    let context = |envelope: &Envelope| creation_context(&envelope.attributes);
+    let Some(parent) = traced.iter().find(|it| context(it).is_some_and(|it| it.sampled)) else {
+        return OperationSpan::child(|| Span::internal("publish"));
+    };
+    let span = child_of_message(Span::internal("publish"), parent);
+    let span =
+        Destination::named(topic).describe(span, "publish", "send").attr(MESSAGE_COUNT, count);
+    OperationSpan::start(traced.iter().filter_map(context).fold(span, Span::link))
+}
+
+/// The span of a receive or pull.
+pub(crate) fn receive(from: Destination<'_>) -> OperationSpan {
+    OperationSpan::child(|| receive_span(Span::internal("receive"), from))
+}
+
+fn receive_span(span: Span, from: Destination<'_>) -> Span {
+    from.describe(span, "receive", "receive")
+}
+
+/// Links a receive span to the creation contexts of its messages. With [`Correlation::Parent`], it
+/// also adds a span to the trace of each publisher.
+pub(crate) fn received<'a>(
+    span: &mut OperationSpan,
+    correlation: Correlation,
+    from: Destination<'_>,
+    envelopes: impl ExactSizeIterator<Item = &'a Envelope>,
+) {
+    let Some(span) = span.recorded() else { return };
+    span.set(MESSAGE_COUNT, envelopes.len());
+    for envelope in envelopes.take(MAX_LINKS) {
+        let Some(context) = creation_context(&envelope.attributes) else { continue };
+        span.link(context);
+        if correlation == Correlation::Parent {
+            let joined = child_of_message(Span::internal("receive"), envelope);
+            receive_span(joined, from).link(span.context()).start().end();
+        }
+    }
+}
+
+/// The span of a webhook delivery. The message's creation context is its link or its parent.
+pub(crate) fn process(
+    correlation: Correlation,
+    from: Destination<'_>,
+    envelope: &Envelope,
+) -> Span {
+    let span = Span::consumer("process");
+    let span = match correlation {
+        Correlation::Parent => child_of_message(span, envelope),
+        Correlation::Link => {
+            creation_context(&envelope.attributes).into_iter().fold(span, Span::link)
+        }
+    };
+    let span = from.describe(span, "process", "process");
+    match envelope.key.as_ref().filter(|_| trace::records_keys()) {
+        Some(key) => span.attr(KEY, key),
+        None => span,
+    }
+}
+
+fn child_of_message(span: Span, envelope: &Envelope) -> Span {
+    let Some(traceparent) = creation_traceparent(&envelope.attributes) else { return span };
+    let is_tracestate = |name: &str| matches!(name, api::headers::TRACESTATE | "ce-tracestate");
+    let tracestate = envelope.attributes.iter().find(|(name, _)| is_tracestate(name));
+    span.remote_parent(traceparent, tracestate.map(|(_, value)| value.as_str()))
+}
+
+/// The span of an ack, nack or extend of `count` deliveries.
+pub(crate) fn settle(operation: &'static str, on: Destination<'_>, count: usize) -> OperationSpan {
+    OperationSpan::child(|| {
+        on.describe(Span::internal(operation), operation, "settle").attr(MESSAGE_COUNT, count)
+    })
+}
+
+/// The span of moving messages into a dead-letter queue. No request causes the move, so it has no parent.
+pub(crate) fn dead_letter<'a>(
+    source: &str,
+    target: &Name,
+    envelopes: impl ExactSizeIterator<Item = &'a Envelope>,
+) -> Span {
+    let mut span = Span::internal("dead-letter");
+    if span.is_recorded() {
+        span = Destination::named(target)
+            .describe(span, "dead-letter", "send")
+            .attr("quartet.dead_letter.source", source)
+            .attr(MESSAGE_COUNT, envelopes.len());
+        span = envelopes.filter_map(|it| creation_context(&it.attributes)).fold(span, Span::link);
+    }
+    span
+}
+
+/// The span of one step of a relocation. No request causes it, so it has no parent.
+pub(crate) fn relocate(destination: &Name) -> Span {
+    Span::internal("relocate")
+        .subject(destination.as_str())
+        .attr("messaging.system", Value::constant(SYSTEM))
+        .attr("messaging.operation.name", Value::constant("relocate"))
+        .attr("messaging.destination.name", destination.as_str())
+}
+
+/// Adds the number of messages and the size of the new log entries to the span of a relocation.
+pub(crate) fn relocated(span: &mut OperationSpan, messages: u64, bytes: u64) {
+    if let Some(span) = span.recorded() {
+        span.set(MESSAGE_COUNT, messages);
+        span.set("quartet.relocation.bytes", bytes);
+    }
+}
+
+/// Describes a Durable Streams request on its server span.
+pub fn stream_request(operation: &'static str, path: &str) {
+    if !trace::is_recorded() {
+        return;
+    }
+    trace::annotate_request("messaging.system", Value::constant(SYSTEM));
+    trace::annotate_request("messaging.operation.name", Value::constant(operation));
+    trace::annotate_request("messaging.destination.name", path);
+    let kind = match operation {
+        "append" => "send",
+        "read" => "receive",
+        _ => return,
+    };
+    trace::annotate_request("messaging.operation.type", Value::constant(kind));
+}
+
+/// Ends a span with the outcome of its operation.
+pub(crate) fn finish<T>(span: OperationSpan, result: &Result<T, MessageError>) {
+    match result {
+        Ok(_) => span.succeed(),
+        Err(error) => span.fail(error.code(), error),
+    }
+}
+
+/// Ends the span of a peer call. A broker that does not lead or host the group only redirects the
+/// caller, whose own span fails if no broker executes the operation.
+pub(crate) fn finish_peer_call<T>(mut span: OperationSpan, result: &Result<T, MessageError>) {
+    match result {
+        Err(error) if error.is_retryable() => {
+            if let Some(span) = span.recorded() {
+                span.set(trace::PROBLEM_CODE, error.code().as_str());
+            }
+            span.succeed();
+        }
+        _ => finish(span, result),
+    }
+}

@@ -1,0 +1,195 @@
+//! Webhooks: the leader of each partition pulls messages like a consumer and posts them to an
+//! endpoint.
+//!
+//! Leases, delivery counts, backoff and dead letters work as for any subscription. This module
+//! decides when to send a request and what its response means. A pusher lives for one term of
+//! leadership. The log rejects its later settlements, and the next leader redelivers the message
+//! with the same `webhook-id`.
+//!
+//! **Invariant:** no message is leased while the endpoint must not be called, so waiting does not
+//! count as a delivery.
+//! **Invariant:** redirects are not followed, and private addresses are rejected unless the
+//! configuration allows them (SSRF protection).
+
+mod attribution;
+mod endpoint;
+mod health;
+mod outcome;
+mod pauses;
+mod pusher;
+mod request;
+mod settlement;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::broker::PushTested;
+use chassis::StartError;
+use chassis::config::Correlation;
+use client::webhook::{AddressPolicy, Caller};
+use client::{TlsConfig, Url};
+use futures_util::future::join_all;
+use messaging::ids::Name;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::catalog::CatalogAdmin;
+use crate::config::Settings;
+use crate::directory::{PartitionHandle, SubscriptionHandle, TopicHandle};
+use crate::node::Node;
+use crate::route::served_by::RequestScope;
+use crate::route::{OpContext, Router};
+use outcome::{Class, classify};
+use pusher::Pusher;
+
+pub(crate) use endpoint::Endpoints;
+pub(crate) use health::FailureQuery;
+pub use health::FailureStreak;
+pub(crate) use pauses::PauseQuery;
+
+/// The state that the webhook pushers of this broker share.
+pub struct Webhooks {
+    node: Arc<Node>,
+    router: Arc<Router>,
+    catalog: Arc<CatalogAdmin>,
+    pub caller: Caller,
+    pub(crate) endpoints: Arc<Endpoints>,
+    correlation: Correlation,
+    /// Time without a successful request after which a webhook is paused. 0 disables that.
+    pause_after_ms: u64,
+}
+
+impl Webhooks {
+    pub(crate) fn new(
+        router: &Arc<Router>,
+        catalog: Arc<CatalogAdmin>,
+        caller: Caller,
+        config: &Settings,
+    ) -> Self {
+        Self {
+            node: router.node.clone(),
+            router: router.clone(),
+            catalog,
+            caller,
+            endpoints: Arc::default(),
+            correlation: config.base.telemetry.messaging.correlation,
+            pause_after_ms: config.broker.webhooks.pause_after_seconds * 1_000,
+        }
+    }
+
+    /// Returns the webhook's current failure streak, merged from the leaders of all partitions.
+    pub async fn push_failing(
+        &self,
+        topic: &TopicHandle,
+        subscription: &SubscriptionHandle,
+    ) -> Option<FailureStreak> {
+        subscription.entry.push.as_ref().filter(|push| push.paused.is_none())?;
+        let query = FailureQuery { id: subscription.entry.id };
+        let queries = topic.partitions.iter().map(|partition| {
+            self.router.run_with(partition, query, self.endpoints.clone(), RequestScope)
+        });
+        // An unreachable leader is assumed to send no requests.
+        let streaks = join_all(queries).await.into_iter().filter_map(|reply| reply.ok().flatten());
+        streaks.reduce(FailureStreak::merge)
+    }
+
+    /// Sends one test message to the subscription's endpoint. Returns `None` if it has no webhook.
+    pub async fn test_push(
+        &self,
+        topic: &str,
+        subscription: &SubscriptionHandle,
+    ) -> Option<PushTested> {
+        /// Maximum size of the response body that is reported.
+        const MAX_DETAIL_BYTES: usize = 1_024;
+        let push = subscription.entry.push.as_ref()?;
+        let url: Url = push.url.parse().ok()?;
+        let request = request::test(topic, &url, push, &self.node.time);
+        let result = self.caller.post(request).await;
+        let delivered = classify(&result).class == Class::Delivered;
+        let detail = match &result {
+            Ok(response) => {
+                let prefix = &response.body[..response.body.len().min(MAX_DETAIL_BYTES)];
+                String::from_utf8_lossy(prefix).into_owned()
+            }
+            Err(error) => error.to_string(),
+        };
+        let status = result.ok().map(|response| response.status);
+        Some(PushTested { delivered, status, detail })
+    }
+}
+
+/// Builds the HTTP client for webhook requests. Fails if `broker.webhooks.ca_file` is unusable.
+pub(crate) fn caller(config: &Settings) -> Result<Caller, StartError> {
+    let policy = match (config.broker.webhooks.allow_private, config.base.listen.ip()) {
+        (true, _) => AddressPolicy::Everything,
+        // Only local clients can configure a webhook, and they can reach local ports anyway.
+        (false, listen) if listen.is_loopback() => AddressPolicy::Loopback,
+        (false, _) => AddressPolicy::Public,
+    };
+    let tls = match &*config.broker.webhooks.ca_file {
+        "" => TlsConfig::default(),
+        file => TlsConfig::with_file(file.as_ref()).map_err(|error| {
+            StartError::with_source("cannot load broker.webhooks.ca_file", error)
+        })?,
+    };
+    Ok(Caller::new(policy, tls))
+}
+
+/// The pushers of one partition in one term. Dropping this stops them.
+pub(crate) struct Pushers {
+    webhooks: Arc<Webhooks>,
+    running: BTreeMap<Name, (Arc<SubscriptionHandle>, DropGuard)>,
+}
+
+impl Pushers {
+    pub(crate) fn new(webhooks: &Arc<Webhooks>) -> Self {
+        Self { webhooks: webhooks.clone(), running: BTreeMap::new() }
+    }
+
+    /// Starts the missing pushers and replaces those whose settings have changed. A replaced pusher
+    /// leases no more messages, and completes its requests in flight.
+    pub(crate) fn reconcile(&mut self, ctx: &OpContext<PartitionHandle>) {
+        let Some(topic) = ctx.handle.topic_in(&ctx.node().directory()) else {
+            return self.running.clear();
+        };
+        let is_same = |name: &Name, running: &Arc<SubscriptionHandle>| {
+            topic.subscriptions.get(name).is_some_and(|current| Arc::ptr_eq(running, current))
+        };
+        let replaced = self.running.extract_if(.., |name, (running, _)| !is_same(name, running));
+        for (_, (_, guard)) in replaced {
+            guard.disarm();
+        }
+        for (name, subscription) in &topic.subscriptions {
+            if !self.running.contains_key(name)
+                && let Some(guard) = spawn(&self.webhooks, ctx, subscription)
+            {
+                self.running.insert(name.clone(), (subscription.clone(), guard));
+            }
+        }
+    }
+}
+
+/// Starts a pusher. Returns `None` if the subscription has no active webhook.
+fn spawn(
+    webhooks: &Arc<Webhooks>,
+    ctx: &OpContext<PartitionHandle>,
+    subscription: &Arc<SubscriptionHandle>,
+) -> Option<DropGuard> {
+    let push = subscription.entry.push.clone().filter(|push| push.paused.is_none())?;
+    let url: Url = push.url.parse().ok()?;
+    let endpoints = &webhooks.endpoints;
+    let id = subscription.entry.id;
+    let (webhook, slots) = (endpoints.webhook(id, &url), endpoints.slots(id));
+    let subscription = subscription.clone();
+    let pusher =
+        Pusher { webhooks: webhooks.clone(), ctx: ctx.clone(), subscription, push, webhook, slots };
+    let (cancel, stop) = (CancellationToken::new(), ctx.node().stop.clone());
+    let guard = cancel.clone().drop_guard();
+    ctx.node().tasks.spawn(async move {
+        tokio::select! {
+            () = stop.cancelled() => (),
+            () = cancel.cancelled() => (),
+            () = pusher.run() => (),
+        }
+    });
+    Some(guard)
+}

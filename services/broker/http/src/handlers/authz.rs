@@ -1,0 +1,92 @@
+//! Authorization rules: the role that each route requires on its topic or queue.
+//!
+//! A client must not reach another client's queue through a resource that it administers: see
+//! [`may_send_to`].
+
+use api::auth::Role::{Admin, Consume, Read, Write};
+use api::broker::{
+    CONSUMER_GROUP, CONSUMER_GROUP_RESET, CONSUMER_GROUPS, PEEK, PULL, PURGE, PUSH_RESUME,
+    PUSH_ROTATE, PUSH_TEST, QUEUE, QUEUE_ACK, QUEUE_EXTEND, QUEUE_MESSAGES, QUEUE_NACK, QUEUE_PULL,
+    QUEUES, RECEIVE, REDRIVE, REDRIVE_TASK, REDRIVES, REPLIES, REQUESTS, SEEK, STORAGE_LIMIT,
+    STORAGE_LIMITS, SUBJECTS, SUBSCRIPTION, SUBSCRIPTION_ACK, SUBSCRIPTION_EXTEND,
+    SUBSCRIPTION_NACK, SUBSCRIPTION_RECEIVE, SUBSCRIPTIONS, TOPIC, TOPIC_MESSAGES, TOPIC_PURGE,
+    TOPICS,
+};
+use broker_core::Broker;
+use broker_core::directory::INTERNAL_QUEUES;
+use broker_core::queues::access::{may_return_dead_letters, may_use};
+use broker_core::queues::redrive::RedriveTo;
+use chassis::Caller;
+use chassis::auth::Need::{All, Known, Matching, Named};
+use chassis::auth::{Rule, rule};
+use chassis::problem::Problem;
+use messaging::ids::Name;
+
+/// The rules of the native API.
+pub const RULES: &[Rule] = &[
+    rule(TOPIC_MESSAGES, Named(Read), Named(Write)),
+    rule(QUEUE_MESSAGES, Named(Read), Named(Write)).internal(INTERNAL_QUEUES),
+    rule(RECEIVE, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_PULL, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_ACK, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_NACK, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_EXTEND, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(PULL, Named(Consume), Named(Consume)),
+    rule(SUBSCRIPTION_RECEIVE, Named(Consume), Named(Consume)),
+    rule(SUBSCRIPTION_ACK, Named(Consume), Named(Consume)),
+    rule(SUBSCRIPTION_NACK, Named(Consume), Named(Consume)),
+    rule(SUBSCRIPTION_EXTEND, Named(Consume), Named(Consume)),
+    rule(SEEK, Named(Consume), Named(Consume)),
+    rule(TOPICS, All(Read), All(Admin)),
+    rule(TOPIC, Named(Read), Named(Admin)),
+    rule(TOPIC_PURGE, Named(Admin), Named(Admin)),
+    rule(SUBJECTS, Matching(Read, "match"), Matching(Read, "match")),
+    rule(SUBSCRIPTIONS, Named(Read), Named(Admin)),
+    rule(SUBSCRIPTION, Named(Read), Named(Admin)),
+    rule(PUSH_RESUME, Named(Admin), Named(Admin)),
+    rule(PUSH_ROTATE, Named(Admin), Named(Admin)),
+    rule(PUSH_TEST, Named(Admin), Named(Admin)),
+    rule(CONSUMER_GROUPS, All(Read), All(Admin)),
+    rule(CONSUMER_GROUP, Named(Read), Named(Admin)),
+    // The handler also authorizes the topic.
+    rule(CONSUMER_GROUP_RESET, Named(Consume), Named(Consume)),
+    rule(QUEUES, All(Read), All(Admin)),
+    rule(QUEUE, Named(Read), Named(Admin)),
+    rule(PEEK, Named(Read), Named(Read)).internal(INTERNAL_QUEUES),
+    rule(REQUESTS, Named(Write), Named(Write)).internal(INTERNAL_QUEUES),
+    rule(REPLIES, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(PURGE, Named(Admin), Named(Admin)),
+    rule(REDRIVE, Named(Admin), Named(Admin)),
+    rule(REDRIVES, Named(Read), Named(Admin)),
+    rule(REDRIVE_TASK, Named(Read), Named(Admin)),
+    // The handler authorizes each resource that the body names.
+    rule(api::plan::PLAN, Known, Known),
+    rule(STORAGE_LIMITS, All(Read), All(Admin)),
+    // The administrator of a prefix must not be able to raise its limit.
+    rule(STORAGE_LIMIT, Named(Read), All(Admin)),
+];
+
+/// Fails unless the caller may send to `queue`, such as a dead-letter queue, if there is one.
+pub(super) fn may_send_to(caller: &Caller, queue: Option<&Name>) -> Result<(), Problem> {
+    queue.map_or(Ok(()), |queue| may_use(caller, Write, queue))
+}
+
+/// Fails unless the caller may write to every destination of a redrive of `queue`.
+pub(super) fn may_redrive(
+    caller: &Caller,
+    broker: &Broker,
+    queue: &Name,
+    to: Option<&RedriveTo>,
+) -> Result<(), Problem> {
+    match to {
+        Some(RedriveTo::Queue(to)) => return may_use(caller, Write, to),
+        Some(RedriveTo::Subscription { topic, .. }) => return caller.may(Write, topic.as_str()),
+        None => (),
+    }
+    let directory = broker.node.directory();
+    match directory.queue(queue)?.entry.config.dead_letter {
+        // Only the queue's own dead letters move, and they return to it.
+        Some(_) => Ok(()),
+        None => may_return_dead_letters(caller, &directory, queue),
+    }
+}

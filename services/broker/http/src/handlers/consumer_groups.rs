@@ -1,0 +1,226 @@
+//! `/v1/consumer-groups`: the members, offsets and lag of Kafka's consumer groups.
+
+use std::sync::Arc;
+
+use api::auth::Role;
+use api::broker::{
+    CONSUMER_GROUP, CONSUMER_GROUP_RESET, CONSUMER_GROUPS, ConsumerGroup, ConsumerGroupList,
+    GroupMember, GroupOffset, GroupReset,
+};
+use api::problem::Code;
+use axum::Router;
+use axum::extract::State;
+use broker_core::Broker;
+use broker_core::directory::TopicHandle;
+use broker_core::error::{LogError, MessageError};
+use broker_core::handlers::params::RetryKeyHeader;
+use broker_core::handlers::retry_key::RetryKey;
+use broker_core::topics::batches::FindOffset;
+use broker_core::topics::read::ReadPosition;
+use chassis::Caller;
+use chassis::extract::{Json, Path, Query};
+use chassis::paging::{PageQuery, Paged};
+use chassis::problem::Problem;
+use chassis::routing::{MethodRouterExt as _, get, post};
+use http::StatusCode;
+use kafka::ErrorCode;
+use kafka::group::{self, Committed, GroupReply, GroupRequest, MemberDescription, MemberRef};
+use messaging::config::Start;
+use messaging::ids::Name;
+
+use super::position;
+use super::settings::invalid;
+
+pub(super) fn router() -> Router<Arc<Broker>> {
+    Router::new()
+        .route(CONSUMER_GROUPS, get(list))
+        .route(CONSUMER_GROUP, get(show).or_delete(delete))
+        .route(CONSUMER_GROUP_RESET, post(reset))
+}
+
+/// List consumer groups
+#[utoipa::path(get, path = "/v1/consumer-groups", tag = "consumer-groups", params(PageQuery),
+    responses((status = 200, body = Paged<ConsumerGroupList>, description = "The groups, ordered by name.")))]
+async fn list(
+    State(broker): State<Arc<Broker>>,
+    Query(query): Query<PageQuery>,
+) -> Result<Json<Paged<ConsumerGroupList>>, Problem> {
+    let (mut names, mut list) = (Vec::new(), ConsumerGroupList::default());
+    for partition in broker.consumer_groups.partitions().await? {
+        names.extend(
+            broker.consumer_groups.list(&partition).await?.into_iter().map(|(name, _)| name),
+        );
+    }
+    names.sort_unstable();
+    let cursor = query.page(&mut names, String::clone)?;
+    for name in names {
+        list.groups.extend(view(&broker, &Caller::default(), &name).await?);
+    }
+    Ok(Json(Paged::new(list, cursor)))
+}
+
+/// Get a consumer group
+///
+/// Returns the members with their partitions, and the committed offsets with their lag.
+#[utoipa::path(get, path = "/v1/consumer-groups/{group}", tag = "consumer-groups",
+    params(("group" = String, Path, description = "The `group.id`.", example = "billing")),
+    responses(
+        (status = 200, body = ConsumerGroup, description = "The group."),
+        (status = 404, description = "`not-found`")))]
+async fn show(
+    State(broker): State<Arc<Broker>>,
+    Path(group): Path<String>,
+    caller: Caller,
+) -> Result<Json<ConsumerGroup>, Problem> {
+    view(&broker, &caller, &group)
+        .await?
+        .map(Json)
+        .ok_or_else(|| problem(ErrorCode::GroupIdNotFound))
+}
+
+/// Delete a consumer group
+///
+/// Also deletes its offsets.
+#[utoipa::path(delete, path = "/v1/consumer-groups/{group}", tag = "consumer-groups",
+    params(("group" = String, Path, description = "The `group.id`.", example = "billing")),
+    responses(
+        (status = 204, description = "The group was deleted."),
+        (status = 404, description = "`not-found`"),
+        (status = 409, description = "`conflict`: the group has members.")))]
+async fn delete(
+    State(broker): State<Arc<Broker>>,
+    Path(group): Path<String>,
+) -> Result<StatusCode, Problem> {
+    let groups = &broker.consumer_groups;
+    let partition =
+        groups.find(&group).await?.ok_or_else(|| problem(ErrorCode::GroupIdNotFound))?;
+    groups.call(&partition, &group, GroupRequest::Delete).await?.map_err(problem)?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Reset the offsets of a consumer group
+///
+/// Commits a position in one topic, and creates the group if it does not exist. An offset before the
+/// oldest message selects that message.
+#[utoipa::path(post, path = "/v1/consumer-groups/{group}/reset", tag = "consumer-groups",
+    params(("group" = String, Path, description = "The `group.id`.", example = "billing"),
+        RetryKeyHeader),
+    request_body = GroupReset,
+    responses(
+        (status = 200, body = ConsumerGroup, description = "The group with its new offsets."),
+        (status = 404, description = "`topic-not-found` or `partition-not-found`"),
+        (status = 409, description = "`conflict`: the group has members, or a broker runs an older release."),
+        (status = 416, description = "`range-not-satisfiable`: an offset is beyond the end of its partition.")))]
+async fn reset(
+    State(broker): State<Arc<Broker>>,
+    Path(group): Path<String>,
+    caller: Caller,
+    key: RetryKey,
+    Json(request): Json<GroupReset>,
+) -> Result<Json<ConsumerGroup>, Problem> {
+    caller.may(Role::Consume, &request.topic)?;
+    let reset = |_| reset_offsets(&broker, &caller, &group, &request);
+    broker.idempotency.once(key.with_body(&request), reset).await.map(Json)
+}
+
+async fn reset_offsets(
+    broker: &Broker,
+    caller: &Caller,
+    group: &str,
+    request: &GroupReset,
+) -> Result<ConsumerGroup, Problem> {
+    let topic = broker.node.directory().topic(&request.topic.parse::<Name>().map_err(invalid)?)?;
+    let positions: Vec<_> = match position::from(&request.to)? {
+        ReadPosition::Start(start) => (0..topic.partition_count()).map(|it| (it, start)).collect(),
+        ReadPosition::Offsets(all) => {
+            all.into_iter().map(|(it, at)| (it, Start::Offset(at))).collect()
+        }
+    };
+    let mut offsets = Vec::new();
+    for (number, start) in positions {
+        let mut committed = Committed::default();
+        committed.offset = resolve(broker, &topic, number, start).await?;
+        committed.topic_created_ms = topic.entry.created_ms;
+        offsets.push(((request.topic.clone(), number.cast_signed()), committed));
+    }
+    let partition = broker.consumer_groups.find_or_create(group).await?;
+    let commit = GroupRequest::Commit(MemberRef::default(), offsets);
+    broker.consumer_groups.call(&partition, group, commit).await?.map_err(problem)?;
+    view(broker, caller, group).await?.ok_or_else(|| problem(ErrorCode::GroupIdNotFound))
+}
+
+/// Returns an offset that a consumer can fetch.
+async fn resolve(
+    broker: &Broker,
+    topic: &TopicHandle,
+    partition: u32,
+    start: Start,
+) -> Result<i64, MessageError> {
+    let offset = broker.topics.resolve_start(topic, partition, start).await?;
+    let handle = topic.partition(partition)?;
+    let earliest = broker.topics.find_offset(handle, FindOffset::Start).await?;
+    Ok(offset.cast_signed().max(earliest.offset))
+}
+
+fn problem(code: ErrorCode) -> Problem {
+    match code {
+        ErrorCode::GroupIdNotFound => {
+            Problem::new(Code::NotFound, "the consumer group does not exist")
+        }
+        ErrorCode::InvalidGroupId => {
+            invalid(format!("a group ID has 1 to {} bytes", group::MAX_NAME_BYTES))
+        }
+        ErrorCode::InvalidCommitOffsetSize => Problem::new(
+            Code::Conflict,
+            "too many offsets are stored; delete unused consumer groups",
+        ),
+        _ => Problem::new(Code::Conflict, "the consumer group has members; stop them and retry"),
+    }
+}
+
+/// Returns `None` if the group does not exist. It omits the topics outside the caller's prefixes.
+async fn view(
+    broker: &Broker,
+    caller: &Caller,
+    name: &str,
+) -> Result<Option<ConsumerGroup>, Problem> {
+    let groups = &broker.consumer_groups;
+    let Some(partition) = groups.find(name).await? else { return Ok(None) };
+    let described =
+        match groups.call(&partition, name, GroupRequest::Describe).await?.map_err(problem)? {
+            GroupReply::Described(described) if described.state == group::State::Dead => {
+                return Ok(None);
+            }
+            GroupReply::Described(described) => described,
+            _ => return Err(MessageError::from(LogError::UnexpectedReply).into()),
+        };
+    let mut offsets = groups.offsets(&partition, name).await?.map_err(problem)?;
+    offsets.retain(|((topic, _), _)| caller.knows(topic));
+    let mut view = ConsumerGroup::default();
+    (view.name, view.state, view.strategy) =
+        (name.into(), described.state.name().into(), described.protocol);
+    view.members =
+        described.members.into_iter().map(|member| member_view(caller, member)).collect();
+    for (lag, ((topic, number), committed)) in groups.lag(&offsets).await.into_iter().zip(offsets) {
+        let mut offset = GroupOffset::default();
+        (offset.topic, offset.partition, offset.committed) =
+            (topic, number.cast_unsigned(), committed.offset);
+        (offset.next, offset.lag) = lag.map(|lag| (lag.end, lag.messages)).unzip();
+        view.lag += offset.lag.unwrap_or(0);
+        view.offsets.push(offset);
+    }
+    Ok(Some(view))
+}
+
+fn member_view(caller: &Caller, member: MemberDescription) -> GroupMember {
+    let mut view = GroupMember::default();
+    let partitions = member.partitions().into_iter().filter(|(topic, _)| caller.knows(topic));
+    view.partitions = partitions.map(|(topic, number)| format!("{topic}:{number}")).collect();
+    view.host = member.client_host.trim_start_matches('/').to_owned();
+    (view.id, view.instance_id, view.client_id) = (member.id, member.instance_id, member.client_id);
+    view
+}
+
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(list, show, delete, reset), components(schemas(ConsumerGroupList)))]
+pub(super) struct Api;

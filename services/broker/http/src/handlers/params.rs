@@ -1,0 +1,50 @@
+//! The OpenAPI descriptions of parameters that several routes share.
+#![expect(dead_code, reason = "utoipa reads only the declarations")]
+
+use utoipa::IntoParams;
+
+/// The headers that set the options of a message in a queue.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header, rename_all = "kebab-case")]
+#[expect(clippy::struct_field_names, reason = "the fields are header names")]
+pub(super) struct DeliveryHeaders {
+    /// Priority, from 0 to the queue's `max_priority`. Higher priorities are delivered first.
+    /// Default: 0.
+    #[param(nullable = false)]
+    x_priority: Option<u8>,
+    /// Delay before the first delivery, in milliseconds, up to 365 days and shorter than the
+    /// message's and the queue's TTL. Default: the queue's `delay_ms`.
+    #[param(nullable = false)]
+    x_delay_ms: Option<u64>,
+    /// Deduplication id of one message. Another message with the same id is not stored within the
+    /// queue's `dedup_window_seconds`.
+    #[param(nullable = false)]
+    x_dedup_id: Option<String>,
+    /// Message group. Messages of one group are delivered in order, to one consumer at a time.
+    #[param(nullable = false)]
+    x_group: Option<String>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct TopicParam {
+    /// Topic name.
+    #[param(example = "orders")]
+    topic: String,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct SubscriptionParam {
+    /// Subscription name.
+    #[param(example = "billing")]
+    name: String,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct QueueParam {
+    /// Queue name.
+    #[param(example = "jobs")]
+    queue: String,
+}

@@ -1,0 +1,192 @@
+//! `PATCH` of topics, subscriptions and queues: JSON merge patches (RFC 7396).
+//!
+//! Each handler converts the stored settings to the body that `PUT` takes, applies the patch and
+//! validates the result as `PUT` does. The read and the write are atomic: see
+//! [`CatalogAdmin::update`](broker_core::catalog::CatalogAdmin::update).
+
+use std::sync::Arc;
+
+use api::broker::latest::{SubscriptionView, TopicSpec};
+use api::broker::{
+    QUEUE, QueueResponse, QueueSpec, Retry, SUBSCRIPTION, SubscriptionSpec, TOPIC, TopicResponse,
+};
+use axum::Router;
+use axum::extract::State;
+use broker_core::Broker;
+use broker_core::catalog::check_queue_type;
+use broker_core::error::{AdminError, NotFound};
+use chassis::Caller;
+use chassis::extract::{Json, MergePatch, Path};
+use chassis::problem::Problem;
+use chassis::routing::patch;
+use messaging::catalog::{Catalog, CatalogCommand, QueueEntry};
+use messaging::config::QueueConfig;
+use messaging::ids::Name;
+
+use super::authz::may_send_to;
+use super::params::{QueueParam, SubscriptionParam, TopicParam};
+use super::subscriptions::{self, NewSettings};
+use super::topic_request::TopicRequest;
+use super::{position, queues, settings, topics};
+
+pub(super) fn router() -> Router<Arc<Broker>> {
+    Router::new()
+        .route(TOPIC, patch(patch_topic))
+        .route(SUBSCRIPTION, patch(patch_subscription))
+        .route(QUEUE, patch(patch_queue))
+}
+
+/// Update a topic
+///
+/// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically. Omitted fields keep
+/// their values, and `null` has the effect of omitting the field from a `PUT`. A `null` for
+/// `retention`, or for one of its limits, always means unlimited.
+#[utoipa::path(patch, path = "/v1/topics/{topic}", tag = "topics",
+    operation_id = "patch", params(TopicParam),
+    request_body(content((TopicSpec = "application/merge-patch+json",
+        example = json!({"retention": {"seconds": 86400}})))),
+    responses((status = 200, body = TopicResponse, description = "The updated topic."),
+        (status = 404, description = "`topic-not-found`"),
+        (status = 409, description = "`conflict`: the setting cannot be changed, or a broker runs \
+            an older release.")))]
+async fn patch_topic(
+    State(broker): State<Arc<Broker>>,
+    Path(name): Path<Name>,
+    patch: MergePatch,
+) -> Result<Json<TopicResponse>, Problem> {
+    let edit = |catalog: &Catalog| {
+        let topic = catalog.topics().get(&name).ok_or_else(|| NotFound::Topic(name.clone()))?;
+        let spec = patch.apply(&TopicSpec {
+            partitions: Some(topic.partition_count()),
+            replicas: Some(topic.replicas.into()),
+            retention: settings::retention_spec(topic.retention),
+            compact_by_key: None,
+            key_hash: None,
+        })?;
+        let request = TopicRequest::of_patch(&broker, &name, spec);
+        request.creation(catalog)?;
+        request.command(catalog)
+    };
+    broker.catalog.update(edit).await?;
+    topics::view(&broker, &name).await.map(Json)
+}
+
+/// Update a subscription
+///
+/// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically. Omitted fields keep
+/// their values, including the webhook secret, and `null` has the effect of omitting the field from
+/// a `PUT`. Setting one form of `retry` replaces the other. Removing `dead_letter` keeps
+/// `max_deliveries`, so remove both unless failed messages should be discarded.
+#[utoipa::path(patch, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
+    operation_id = "patch", params(TopicParam, SubscriptionParam),
+    request_body(content((SubscriptionSpec = "application/merge-patch+json",
+        example = json!({"ack_deadline_seconds": 120})))),
+    responses((status = 200, body = SubscriptionView, description = "The updated subscription."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
+        (status = 409, description = "`conflict`: a broker runs an older release.")))]
+async fn patch_subscription(
+    State(broker): State<Arc<Broker>>,
+    Path((topic, name)): Path<(Name, Name)>,
+    caller: Caller,
+    patch: MergePatch,
+) -> Result<Json<SubscriptionView>, Problem> {
+    let mut generated_secret = None;
+    let edit = |catalog: &Catalog| {
+        let entry = catalog.topics().get(&topic).ok_or_else(|| NotFound::Topic(topic.clone()))?;
+        let missing = || NotFound::Subscription { topic: topic.clone(), name: name.clone() };
+        let entry = entry.subscriptions.get(&name).ok_or_else(missing)?;
+        // The secret is absent here, which keeps the stored one.
+        let stored = settings::subscription_spec(entry);
+        let mut spec = patch.apply(&stored)?;
+        // A client may repeat the settings with which it created the subscription.
+        if spec
+            .start
+            .as_deref()
+            .map(position::start)
+            .transpose()?
+            .is_some_and(|it| it != entry.start)
+        {
+            return Err(settings::invalid(format!(
+                "`start` applies only to a new subscription; move this one with POST \
+                 /v1/topics/{topic}/subscriptions/{name}/seek"
+            )));
+        }
+        drop_replaced_retry(stored.retry.as_ref(), spec.retry.as_mut());
+        let new = NewSettings::validate(&broker, &caller, spec)?;
+        generated_secret = new.generated_secret();
+        Ok::<_, Problem>(new.into_command(topic.clone(), name.clone()))
+    };
+    broker.catalog.update(edit).await?;
+    subscriptions::view_with_secret(&broker, &topic, &name, generated_secret).await.map(Json)
+}
+
+/// Update a queue
+///
+/// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically. Omitted fields keep
+/// their values, as do attributes and tags that were set through the SQS API, and `null` has the
+/// effect of omitting the field from a `PUT`. Setting one form of `retry` replaces the other.
+/// Removing `dead_letter` keeps `max_deliveries`, so remove both unless failed messages should be
+/// discarded.
+#[utoipa::path(patch, path = "/v1/queues/{queue}", tag = "queues",
+    operation_id = "patch", params(QueueParam),
+    request_body(content((QueueSpec = "application/merge-patch+json",
+        example = json!({"capacity": {"messages": 20000}})))),
+    responses((status = 200, body = QueueResponse, description = "The updated queue."),
+        (status = 404, description = "`queue-not-found`"),
+        (status = 409, description = "`conflict`: the patch would change the type of an SQS queue, \
+            or shorten the deduplication window of an SQS FIFO queue below 5 minutes.")))]
+async fn patch_queue(
+    State(broker): State<Arc<Broker>>,
+    Path(name): Path<Name>,
+    caller: Caller,
+    patch: MergePatch,
+) -> Result<Json<QueueResponse>, Problem> {
+    let edit = |catalog: &Catalog| {
+        let queue = catalog.queues().get(&name).ok_or_else(|| NotFound::Queue(name.clone()))?;
+        let (config, replicas) = patched_queue(queue, &patch)?;
+        may_send_to(&caller, config.dead_letter.as_ref())?;
+        check_queue_type(&name, &queue.config, &config).map_err(AdminError::from)?;
+        Ok::<_, Problem>(CatalogCommand::PutQueueAs {
+            name: name.clone(),
+            seen: Some((queue.group, queue.version)),
+            config,
+            notes: queue.notes.to_string(),
+            copies: broker.catalog.replica_request(replicas),
+        })
+    };
+    broker.catalog.update(edit).await?;
+    queues::view(&broker, &name).await.map(Json)
+}
+
+/// The settings and the replica count of a queue after the patch.
+fn patched_queue(
+    queue: &QueueEntry,
+    patch: &MergePatch,
+) -> Result<(QueueConfig, Option<u8>), Problem> {
+    let stored =
+        QueueSpec { replicas: Some(queue.replicas.into()), ..settings::queue_spec(&queue.config) };
+    let mut spec = patch.apply(&stored)?;
+    drop_replaced_retry(stored.retry.as_ref(), spec.retry.as_mut());
+    let replicas = settings::replicas(spec.replicas)?;
+    let mut config = settings::replace_queue(spec, Some(&queue.config))?;
+    config.drop_expired = queue.config.drop_expired;
+    Ok((config, replicas))
+}
+
+/// The two forms of `retry` exclude each other. If the merge produced both, removes the stored one.
+fn drop_replaced_retry(stored: Option<&Retry>, merged: Option<&mut Retry>) {
+    let (Some(stored), Some(merged)) = (stored, merged) else { return };
+    let is_exponential = merged.initial_ms > 0 || merged.max_ms > 0;
+    if !is_exponential || merged.delays_ms.is_empty() {
+        return;
+    }
+    if merged.delays_ms == stored.delays_ms {
+        merged.delays_ms.clear();
+    } else if (merged.initial_ms, merged.max_ms) == (stored.initial_ms, stored.max_ms) {
+        (merged.initial_ms, merged.max_ms) = (0, 0);
+    }
+}
+
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(patch_topic, patch_subscription, patch_queue))]
+pub(super) struct Api;

@@ -1,0 +1,215 @@
+//! `/v1/plan`: executes `PUT` requests on a private copy of the catalog.
+
+use std::sync::Arc;
+
+use api::auth::Role;
+use api::broker::latest::TopicSpec;
+use api::broker::{QueueSpec, StorageLimitSpec};
+use api::plan::{
+    HIDDEN, PLAN, PlanRequest, PlanResponse, PlanResult, PlannedResource, ResourceKind,
+};
+use api::problem::Code;
+use axum::Router;
+use axum::extract::State;
+use broker_core::Broker;
+use broker_core::catalog::check_queue_type;
+use broker_core::error::AdminError;
+use broker_core::handlers::params::RetryHeader;
+use broker_core::node::require_version;
+use chassis::Caller;
+use chassis::extract::{Json, decode_json};
+use chassis::problem::Problem;
+use chassis::routing::post;
+use messaging::catalog::{Catalog, CatalogCommand, Secret, StorageLimitCommand, SubscriptionEntry};
+use messaging::ids::Name;
+use serde_json::{Value, json};
+
+use super::authz::may_send_to;
+use super::settings::{self, invalid};
+use super::subscriptions::NewSettings;
+use super::topic_request::TopicRequest;
+use super::{storage_limits, topics};
+
+pub(super) fn router() -> Router<Arc<Broker>> {
+    Router::new().route(PLAN, post(plan))
+}
+
+/// Plan changes to queues, topics, subscriptions and storage limits
+///
+/// Reports the effect or the error of a `PUT` of each resource, and changes nothing. A resource may
+/// refer to one that precedes it. Each requires the same permissions as its `PUT`.
+#[utoipa::path(post, path = "/v1/plan", tag = "cluster", params(RetryHeader),
+    request_body(content = PlanRequest, example = json!({"resources": [
+        {"kind": "queue", "name": "jobs", "settings": {"max_deliveries": 5}}]})),
+    responses((status = 200, body = PlanResponse, description = "One result per resource.")))]
+async fn plan(
+    State(broker): State<Arc<Broker>>,
+    caller: Caller,
+    Json(request): Json<PlanRequest>,
+) -> Result<Json<PlanResponse>, Problem> {
+    let mut catalog = broker.node.current_catalog().await?;
+    let mut response = PlanResponse::default();
+    for resource in &request.resources {
+        let result = put(&broker, &caller, &mut catalog, resource);
+        let result = result.unwrap_or_else(|problem| PlanResult::rejected(problem.details()));
+        response.push(result).map_err(|detail| Problem::new(Code::TooLarge, detail))?;
+        tokio::task::yield_now().await;
+    }
+    Ok(Json(response))
+}
+
+fn put(
+    broker: &Broker,
+    caller: &Caller,
+    catalog: &mut Catalog,
+    resource: &PlannedResource,
+) -> Result<PlanResult, Problem> {
+    if resource.kind == ResourceKind::StorageLimit {
+        return put_storage_limit(broker, caller, catalog, resource);
+    }
+    let target = Target::parse(resource)?;
+    let (Target::Queue(scope) | Target::Topic(scope) | Target::Subscription { topic: scope, .. }) =
+        &target;
+    caller.may(Role::Admin, scope.as_str())?;
+    let json = resource.settings.get().as_bytes();
+    let (before, old_secret) = (target.settings(catalog), target.secret(catalog));
+    // Stored settings need no write, even if a `PUT` would reject them, as it does an SQS
+    // visibility timeout of 0.
+    if let Some(before) = before.as_ref().filter(|before| is_restated(before, json)) {
+        return Ok(PlanResult::accepted(Some(before), before));
+    }
+    let command = target.command(broker, caller, catalog, json)?;
+    broker_core::catalog::check_name(catalog, &command)?;
+    if let Target::Topic(name) = &target
+        && let Some(create) = topic_request(broker, name, json)?.creation(catalog)?
+    {
+        catalog.apply(&create.payload(broker.node.now_ms())).map_err(AdminError::Catalog)?;
+    }
+    catalog.apply(&broker.node.payload(&command)).map_err(AdminError::Catalog)?;
+    let mut after = target.settings(catalog).unwrap_or_default();
+    if target.secret(catalog).is_some_and(|secret| Some(secret) != old_secret) {
+        after["push"]["secret"] = HIDDEN.into();
+    }
+    Ok(PlanResult::accepted(before.as_ref(), &after))
+}
+
+fn topic_request<'a>(
+    broker: &'a Broker,
+    name: &'a Name,
+    json: &[u8],
+) -> Result<TopicRequest<'a>, Problem> {
+    Ok(TopicRequest::of_put(broker, name, decode_json(json)?, &decode_json(json)?))
+}
+
+fn put_storage_limit(
+    broker: &Broker,
+    caller: &Caller,
+    catalog: &mut Catalog,
+    resource: &PlannedResource,
+) -> Result<PlanResult, Problem> {
+    // Only a token without prefixes covers the empty name.
+    caller.may(Role::Admin, "")?;
+    let prefix = storage_limits::parse_prefix(&resource.name)?;
+    let spec: StorageLimitSpec = decode_json(resource.settings.get().as_bytes())?;
+    let command = storage_limits::command(prefix, &spec)?;
+    require_version(catalog, StorageLimitCommand::VERSION)?;
+    let current = catalog.storage_limits().get(prefix);
+    let before = current.map(|bytes| json!(StorageLimitSpec::new(bytes)));
+    catalog.apply(&command.payload(broker.node.now_ms())).map_err(AdminError::Catalog)?;
+    Ok(PlanResult::accepted(before.as_ref(), &json!(spec)))
+}
+
+/// Returns true if `json` has exactly the `current` settings. An omitted `replicas` is unchanged.
+fn is_restated(current: &Value, json: &[u8]) -> bool {
+    let Ok(Value::Object(mut requested)) = serde_json::from_slice(json) else { return false };
+    if let Some(replicas) = current.get("replicas") {
+        requested.entry("replicas").or_insert_with(|| replicas.clone());
+    }
+    current.as_object() == Some(&requested)
+}
+
+/// The resource that a `PUT` addresses.
+enum Target {
+    Queue(Name),
+    Topic(Name),
+    Subscription { topic: Name, name: Name },
+}
+
+impl Target {
+    fn parse(resource: &PlannedResource) -> Result<Self, Problem> {
+        let parse = |name: &str| name.parse::<Name>().map_err(invalid);
+        match (resource.kind, resource.name.split_once('/')) {
+            (ResourceKind::Queue, _) => parse(&resource.name).map(Self::Queue),
+            (ResourceKind::Topic, _) => parse(&resource.name).map(Self::Topic),
+            (ResourceKind::Subscription, Some((topic, name))) => {
+                Ok(Self::Subscription { topic: parse(topic)?, name: parse(name)? })
+            }
+            (ResourceKind::Subscription, None) => Err(invalid("name a subscription as TOPIC/NAME")),
+            _ => Err(invalid("the broker holds no routes or methods")),
+        }
+    }
+
+    fn command(
+        &self,
+        broker: &Broker,
+        caller: &Caller,
+        catalog: &Catalog,
+        json: &[u8],
+    ) -> Result<CatalogCommand, Problem> {
+        match self {
+            Self::Queue(name) => {
+                let spec: QueueSpec = decode_json(json)?;
+                let copies = broker.catalog.replica_request(settings::replicas(spec.replicas)?);
+                let current = catalog.queues().get(name);
+                let config = settings::replace_queue(spec, current.map(|it| &it.config))?;
+                may_send_to(caller, config.dead_letter.as_ref())?;
+                if let Some(current) = current {
+                    check_queue_type(name, &current.config, &config).map_err(AdminError::from)?;
+                }
+                Ok(CatalogCommand::PutQueue { name: name.clone(), config, copies })
+            }
+            Self::Topic(name) => topic_request(broker, name, json)?.command(catalog),
+            Self::Subscription { topic, name } => {
+                settings::check_name(name)?;
+                let new = NewSettings::validate(broker, caller, decode_json(json)?)?;
+                Ok(new.into_command(topic.clone(), name.clone()))
+            }
+        }
+    }
+
+    fn settings(&self, catalog: &Catalog) -> Option<Value> {
+        Some(match self {
+            Self::Queue(name) => {
+                let queue = catalog.queues().get(name)?;
+                let replicas = Some(queue.replicas.into());
+                json!(QueueSpec { replicas, ..settings::queue_spec(&queue.config) })
+            }
+            Self::Topic(name) => {
+                let topic = catalog.topics().get(name)?;
+                json!(TopicSpec {
+                    partitions: Some(topic.partition_count()),
+                    replicas: Some(topic.replicas.into()),
+                    retention: settings::retention_spec(topic.retention),
+                    compact_by_key: Some(topic.compacted),
+                    key_hash: topics::key_hash_field(catalog.key_hash(name)),
+                })
+            }
+            Self::Subscription { .. } => {
+                json!(settings::subscription_spec(self.subscription(catalog)?))
+            }
+        })
+    }
+
+    fn subscription<'a>(&self, catalog: &'a Catalog) -> Option<&'a SubscriptionEntry> {
+        let Self::Subscription { topic, name } = self else { return None };
+        catalog.topics().get(topic)?.subscriptions.get(name)
+    }
+
+    fn secret(&self, catalog: &Catalog) -> Option<Secret> {
+        Some(self.subscription(catalog)?.push.as_ref()?.secret.clone())
+    }
+}
+
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(plan))]
+pub(super) struct Api;

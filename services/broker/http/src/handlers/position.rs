@@ -1,0 +1,71 @@
+//! Parses read positions: `earliest`, `latest`, an offset, a time or a cursor.
+
+use api::problem::Code;
+use broker_core::topics::read::ReadPosition;
+use chassis::problem::Problem;
+use messaging::config::Start;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+/// Parses `earliest`, `latest`, an offset or an RFC 3339 time.
+pub(super) fn start(text: &str) -> Result<Start, Problem> {
+    match text {
+        "earliest" => return Ok(Start::Earliest),
+        "latest" => return Ok(Start::Latest),
+        _ => (),
+    }
+    if let Ok(offset) = text.parse() {
+        return Ok(Start::Offset(offset));
+    }
+    // The `+` of a UTC offset arrives as a space if the client did not percent-encode it.
+    if let Ok(time) = OffsetDateTime::parse(&text.replace(' ', "+"), &Rfc3339) {
+        let ms = time.unix_timestamp_nanos() / 1_000_000;
+        return Ok(Start::Time(u64::try_from(ms).unwrap_or(0)));
+    }
+    let shown: String = text.chars().take(40).collect();
+    let detail = format!(
+        "invalid position `{shown}`: use earliest, latest, an offset such as 42, or a time such as \
+         2026-01-31T12:00:00Z"
+    );
+    Err(Problem::new(Code::InvalidRequest, detail))
+}
+
+/// Parses a [`start`] position or a cursor, `partition:offset,…`.
+pub(super) fn from(text: &str) -> Result<ReadPosition, Problem> {
+    let pair = |part: &str| {
+        let (partition, offset) = part.split_once(':')?;
+        Some((partition.parse().ok()?, offset.parse().ok()?))
+    };
+    let Some(offsets) = text.split(',').map(pair).collect::<Option<Vec<(u32, u64)>>>() else {
+        return start(text).map(ReadPosition::Start);
+    };
+    let mut partitions = std::collections::BTreeSet::new();
+    if !offsets.iter().all(|(partition, _)| partitions.insert(*partition)) {
+        let detail = "the position lists a partition twice; give one offset per partition";
+        return Err(Problem::new(Code::InvalidRequest, detail));
+    }
+    Ok(ReadPosition::Offsets(offsets))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_position_form_is_parsed() {
+        assert_eq!(from("earliest").unwrap(), ReadPosition::Start(Start::Earliest));
+        assert_eq!(from("42").unwrap(), ReadPosition::Start(Start::Offset(42)));
+        assert_eq!(from("0:7,3:0").unwrap(), ReadPosition::Offsets(vec![(0, 7), (3, 0)]));
+        let noon = Start::Time(1_769_860_800_000);
+        assert_eq!(from("2026-01-31T12:00:00Z").unwrap(), ReadPosition::Start(noon));
+        assert_eq!(from("2026-01-31T13:00:00 01:00").unwrap(), ReadPosition::Start(noon));
+        assert_eq!(from("1960-01-01T00:00:00Z").unwrap(), ReadPosition::Start(Start::Time(0)));
+    }
+
+    #[test]
+    fn invalid_position_is_rejected() {
+        for wrong in ["", "yesterday", "-1", "1:2,", "1:2,1:3", "1.5", "99999999999999999999"] {
+            assert!(from(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! `/v1/queues`: queue administration, send and synchronous redrive.
+
+use std::sync::Arc;
+
+use api::broker::QueueResponse;
+use api::broker::latest::{QueueList, QueueStats, QueueView};
+use api::broker::{
+    MAX_PRIORITY, PriorityDepth, QUEUE, QUEUES, QueueSpec, REDRIVE, RedriveRequest, Redriven,
+    SendLine, Sent, WouldSend,
+};
+use axum::Router;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use broker_core::Broker;
+use broker_core::directory::QueueHandle;
+use broker_core::handlers::params::{BinaryPayload, JsonPayload, RetryKeyHeader};
+use broker_core::handlers::retry_key::RetryKey;
+use broker_core::queues::send::Batch;
+use chassis::Caller;
+use chassis::extract::{HeadersAndBody, Json, Path, Query, Replacement};
+use chassis::paging::{PageQuery, Paged};
+use chassis::problem::Problem;
+use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
+use http::StatusCode;
+use messaging::catalog::CatalogCommand;
+use messaging::ids::Name;
+
+use super::authz::{may_redrive, may_send_to};
+use super::messages::PublishQuery;
+use super::params::{DeliveryHeaders, QueueParam};
+use super::{age_seconds, incoming, put_status, redrives, settings, stored_response};
+
+/// Default number of messages that a synchronous redrive examines.
+const DEFAULT_REDRIVE: u32 = 1_000;
+const MAX_REDRIVE: u32 = 10_000;
+/// The fields that `GET` adds to the settings.
+const READ_ONLY: &[&str] = &["created_at", "stats", "placement", "pinned_bytes"];
+
+pub(super) fn router() -> Router<Arc<Broker>> {
+    Router::new()
+        .route(QUEUES, get(list))
+        .route(QUEUE, put_method(put).or_get(show).or_delete(delete))
+        .route(REDRIVE, post(redrive))
+}
+
+/// Create or replace a queue
+///
+/// Omitted fields take their defaults; use `PATCH` to change individual settings. The exception is
+/// `replicas`, which keeps its value. The body may also be an edited response to `GET`.
+#[utoipa::path(put, path = "/v1/queues/{queue}", tag = "queues",
+    params(
+        ("queue" = String, Path, description = "Queue name: 1 to 80 characters from A-Z, a-z, 0-9, \
+            `.`, `_` and `-`.", example = "jobs")),
+    request_body = QueueSpec,
+    responses(
+        (status = 201, body = QueueResponse, description = "The queue was created."),
+        (status = 200, body = QueueResponse,
+            description = "The queue existed and now has these settings."),
+        (status = 409, description = "`conflict`: the settings would change the type of an SQS \
+            queue, or shorten the deduplication window of an SQS FIFO queue below 5 minutes.")))]
+async fn put(
+    State(broker): State<Arc<Broker>>,
+    Path(queue): Path<Name>,
+    caller: Caller,
+    body: Replacement,
+) -> Result<(StatusCode, Json<QueueResponse>), Problem> {
+    let spec: QueueSpec = body.settings(&[("name", queue.as_str())], READ_ONLY)?;
+    let replicas = settings::replicas(spec.replicas)?;
+    let stored = broker.node.directory().queue(&queue).ok();
+    let config = settings::replace_queue(spec, stored.as_ref().map(|it| &it.entry.config))?;
+    may_send_to(&caller, config.dead_letter.as_ref())?;
+    let changed = broker.catalog.put_queue(queue.clone(), config, replicas).await?;
+    Ok((put_status(changed), Json(view(&broker, &queue).await?)))
+}
+
+/// Get a queue
+///
+/// Returns the settings, depth, counters and replica placement.
+#[utoipa::path(get, path = "/v1/queues/{queue}", tag = "queues", params(QueueParam),
+    responses(
+        (status = 200, body = QueueResponse, description = "The queue."),
+        (status = 404, description = "`queue-not-found`")))]
+async fn show(
+    State(broker): State<Arc<Broker>>,
+    Path(queue): Path<Name>,
+) -> Result<Json<QueueResponse>, Problem> {
+    view(&broker, &queue).await.map(Json)
+}
+
+/// List queues
+#[utoipa::path(get, path = "/v1/queues", tag = "queues", params(PageQuery),
+    responses(
+        (status = 200, body = Paged<QueueList>, description = "The queues, ordered by name."),
+        (status = 503,
+            description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
+async fn list(
+    State(broker): State<Arc<Broker>>,
+    Query(query): Query<PageQuery>,
+) -> Result<Json<Paged<QueueList>>, Problem> {
+    let mut queues = Vec::new();
+    let directory = broker.node.complete_directory()?;
+    let mut page: Vec<_> = directory.queues.values().collect();
+    let cursor = query.page(&mut page, |queue| queue.name.to_string())?;
+    for queue in page {
+        queues.push(describe(&broker, queue).await?.queue);
+    }
+    Ok(Json(Paged::new(QueueList { queues }, cursor)))
+}
+
+/// Delete a queue
+///
+/// Also deletes its messages.
+#[utoipa::path(delete, path = "/v1/queues/{queue}", tag = "queues", params(QueueParam),
+    responses(
+        (status = 204, description = "The queue was deleted."),
+        (status = 404, description = "`queue-not-found`"),
+        (status = 409, description = "`conflict`: the queue is in use as a dead-letter queue.")))]
+async fn delete(
+    State(broker): State<Arc<Broker>>,
+    Path(queue): Path<Name>,
+) -> Result<StatusCode, Problem> {
+    broker.catalog.change(CatalogCommand::DeleteQueue { name: queue }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Send messages
+///
+/// Sends the request body as one message, or a batch with `content-type: application/x-ndjson`. A
+/// batch is stored atomically, and the headers are defaults for its lines. `x-attr-*` headers
+/// become message attributes. The response is sent after the messages are durable.
+///
+/// A retry with the same `Idempotency-Key` returns the first result for 5 minutes. A queue
+/// remembers the latest 100,000 idempotency keys and 1,000,000 deduplication ids, so both windows
+/// are shorter at high rates.
+#[utoipa::path(post, path = "/v1/queues/{queue}/messages", tag = "queues",
+    params(QueueParam, PublishQuery, DeliveryHeaders,
+        ("x-ttl-ms" = Option<u64>, Header,
+            description = "Time after which the message expires, in milliseconds, up to 365 days."),
+        ("x-correlation-id" = Option<String>, Header,
+            description = "Correlation id by which a peek can find the message."),
+        ("idempotency-key" = Option<String>, Header,
+            description = "Deduplicates retries of this request for 5 minutes. Up to 256 bytes.")),
+    request_body(content(
+        (String = "text/plain", example = "hello"),
+        (JsonPayload = "application/json"),
+        (inline(BinaryPayload) = "application/octet-stream"),
+        (SendLine = "application/x-ndjson",
+            example = "{\"data\":{\"task\":\"resize\"},\"priority\":5}\n{\"data\":\"cleanup\"}"))),
+    responses(
+        (status = 201, body = Sent, description = "The messages were stored."),
+        (status = 200, body = WouldSend, description = "The result of a dry run."),
+        (status = 404, description = "`queue-not-found`"),
+        (status = 413, description = "`too-large`: the request exceeds a size limit or the queue's \
+            total capacity."),
+        (status = 422,
+            description = "`idempotency-mismatch`: the key was used with different messages."),
+        (status = 429, description = "`queue-full`")))]
+pub(super) async fn send(
+    State(broker): State<Arc<Broker>>,
+    Path(queue): Path<Name>,
+    Query(PublishQuery { dry_run }): Query<PublishQuery>,
+    caller: Caller,
+    HeadersAndBody { headers: request, body }: HeadersAndBody,
+) -> Result<Response, Problem> {
+    let jobs = incoming::jobs(&request, body, &broker.limits)?;
+    if dry_run {
+        return Ok(Json(broker.queues.dry_run_send(&queue, &jobs)?).into_response());
+    }
+    let batch =
+        Batch { jobs, idempotency_key: incoming::scoped_idempotency_key(&request, &caller)? };
+    let (stored, creator) = broker.queues.send(&queue, batch).await?;
+    let sent = Sent {
+        count: stored.len() as u64,
+        ids: stored.iter().map(|reply| reply.id.0.to_string()).collect(),
+        deduplicated: stored.iter().filter(|reply| reply.duplicate).count() as u64,
+    };
+    Ok(stored_response(StatusCode::CREATED, creator, sent))
+}
+
+/// Redrive a batch of dead letters
+///
+/// If the queue has a dead-letter queue, moves its own dead letters back from there. Otherwise,
+/// treats the queue as a dead-letter queue and returns each message to its source queue or
+/// subscription.
+#[utoipa::path(post, path = "/v1/queues/{queue}/redrive", tag = "queues",
+    params(QueueParam, RetryKeyHeader),
+    request_body = RedriveRequest,
+    responses(
+        (status = 200, body = Redriven, description = "The numbers of moved and skipped messages."),
+        (status = 404, description = "`queue-not-found`")))]
+async fn redrive(
+    State(broker): State<Arc<Broker>>,
+    Path(queue): Path<Name>,
+    caller: Caller,
+    key: RetryKey,
+    request: Option<Json<RedriveRequest>>,
+) -> Result<Json<Redriven>, Problem> {
+    let Json(request) = request.unwrap_or_default();
+    let keyed = key.with_body(&request);
+    let RedriveRequest { to, max } = request;
+    let max = settings::count("max", max, DEFAULT_REDRIVE, MAX_REDRIVE)?;
+    let to = redrives::destination(to.as_deref())?;
+    may_redrive(&caller, &broker, &queue, to.as_ref())?;
+    let redrive = |id| broker.queues.redrive(&queue, to.as_ref(), max, id);
+    let summary = broker.idempotency.once(keyed, redrive).await?;
+    Ok(Json(Redriven { moved: summary.moved, left: summary.left, reason: summary.reason }))
+}
+
+pub(super) async fn view(broker: &Broker, queue: &Name) -> Result<QueueResponse, Problem> {
+    let queue = broker.node.directory().queue(queue)?;
+    let mut response = describe(broker, &queue).await?;
+    response.queue.placement = broker.cluster.placements(&[queue.id()]).await?.pop();
+    Ok(response)
+}
+
+async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueResponse, Problem> {
+    let stats = broker.queues.queue_stats(queue).await?;
+    let by_priority =
+        (0..=MAX_PRIORITY).zip(&stats.depths).rev().map(|(priority, depth)| PriorityDepth {
+            priority,
+            ready: depth.ready,
+            in_flight: depth.in_flight,
+            delayed: depth.delayed,
+        });
+    let is_occupied = |depth: &PriorityDepth| depth.ready + depth.in_flight + depth.delayed > 0;
+    let by_priority: Vec<_> = by_priority.filter(is_occupied).collect();
+    let sum = |of: fn(&PriorityDepth) -> u64| by_priority.iter().map(of).sum();
+    let view = QueueView {
+        name: queue.name.to_string(),
+        config: QueueSpec {
+            replicas: Some(queue.entry.replicas.into()),
+            ..settings::queue_spec(&queue.entry.config)
+        },
+        created_at: broker.node.timestamp(queue.entry.created_ms),
+        stats: QueueStats {
+            messages: stats.messages,
+            bytes: stats.bytes,
+            ready: sum(|depth| depth.ready),
+            in_flight: sum(|depth| depth.in_flight),
+            delayed: sum(|depth| depth.delayed),
+            given_up: stats.depths.iter().map(|depth| depth.doomed).sum(),
+            oldest_age_seconds: age_seconds(broker, stats.oldest_ms),
+            sent: stats.counters.sent,
+            acked: stats.counters.acked,
+            redelivered: stats.counters.redelivered,
+            dead_lettered: stats.counters.dead_lettered,
+            expired: stats.counters.expired,
+            discarded: stats.counters.discarded,
+            refused: stats.counters.refused,
+            dropped: stats.counters.dropped,
+            purged: stats.counters.purged,
+            redriven: stats.counters.redriven,
+            by_priority,
+        },
+        placement: None,
+    };
+    Ok(QueueResponse::new(view, stats.pinned_bytes.filter(|bytes| *bytes > 0)))
+}
+
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(put, show, list, delete, send, redrive), components(schemas(QueueList)))]
+pub(super) struct Api;

@@ -1,0 +1,234 @@
+//! The routes for subscription administration and seek.
+
+use std::sync::Arc;
+
+use api::broker::latest::{SubscriptionList, SubscriptionStats, SubscriptionView};
+use api::broker::{SEEK, SUBSCRIPTION, SUBSCRIPTIONS, SeekRequest, Sought, SubscriptionSpec};
+use axum::Router;
+use axum::extract::State;
+use broker_core::Broker;
+use broker_core::directory::TopicHandle;
+use broker_core::handlers::params::RetryKeyHeader;
+use broker_core::handlers::retry_key::RetryKey;
+use chassis::Caller;
+use chassis::extract::{Json, Path, Query, Replacement};
+use chassis::paging::{PageQuery, Paged};
+use chassis::problem::Problem;
+use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
+use http::StatusCode;
+use messaging::catalog::{CatalogCommand, NewPush, Secret};
+use messaging::config::{Start, SubscriptionConfig};
+use messaging::ids::Name;
+
+use super::authz::may_send_to;
+use super::params::{SubscriptionParam, TopicParam};
+use super::{age_seconds, position, put_status, settings, webhooks};
+
+/// The fields that `GET` adds to the settings.
+const READ_ONLY: &[&str] = &["created_at", "push_paused", "push_failing", "paused", "stats"];
+
+pub(super) fn router() -> Router<Arc<Broker>> {
+    Router::new()
+        .route(SUBSCRIPTIONS, get(list))
+        .route(SUBSCRIPTION, put_method(put).or_get(show).or_delete(delete))
+        .route(SEEK, post(seek))
+}
+
+/// Create or replace a subscription
+///
+/// Omitted fields take their defaults; use `PATCH` to change individual settings. An existing
+/// subscription keeps its position and its webhook secret. With `push`, messages are delivered to a
+/// webhook; a generated secret appears only in this response. The body may also be an edited
+/// response to `GET`.
+#[utoipa::path(put, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
+    params(TopicParam,
+        ("name" = String, Path, description = "Subscription name: 1 to 64 characters from a-z, \
+            0-9, `.`, `_` and `-`.", example = "billing")),
+    request_body = SubscriptionSpec,
+    responses(
+        (status = 201, body = SubscriptionView, description = "The subscription was created."),
+        (status = 200, body = SubscriptionView,
+            description = "The subscription existed and now has these settings."),
+        (status = 404, description = "`topic-not-found`")))]
+async fn put(
+    State(broker): State<Arc<Broker>>,
+    Path((topic, name)): Path<(Name, Name)>,
+    caller: Caller,
+    body: Replacement,
+) -> Result<(StatusCode, Json<SubscriptionView>), Problem> {
+    settings::check_name(&name)?;
+    let spec = body.settings(&[("topic", topic.as_str()), ("name", name.as_str())], READ_ONLY)?;
+    let new = NewSettings::validate(&broker, &caller, spec)?;
+    let secret = new.generated_secret();
+    let changed = broker.catalog.change(new.into_command(topic.clone(), name.clone())).await?;
+    let view = view_with_secret(&broker, &topic, &name, secret).await?;
+    Ok((put_status(changed), Json(view)))
+}
+
+/// Get a subscription
+///
+/// Returns the settings, lag and counters. `paused` reports why delivery is paused, and until when.
+#[utoipa::path(get, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
+    params(TopicParam, SubscriptionParam),
+    responses(
+        (status = 200, body = SubscriptionView, description = "The subscription."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
+async fn show(
+    State(broker): State<Arc<Broker>>,
+    Path((topic, name)): Path<(Name, Name)>,
+) -> Result<Json<SubscriptionView>, Problem> {
+    describe(&broker, &*broker.node.directory().topic(&topic)?, &name).await.map(Json)
+}
+
+/// List the subscriptions of a topic
+#[utoipa::path(get, path = "/v1/topics/{topic}/subscriptions", tag = "subscriptions",
+    params(TopicParam, PageQuery),
+    responses(
+        (status = 200, body = Paged<SubscriptionList>,
+            description = "The subscriptions, ordered by name."),
+        (status = 404, description = "`topic-not-found`")))]
+async fn list(
+    State(broker): State<Arc<Broker>>,
+    Path(topic): Path<Name>,
+    Query(query): Query<PageQuery>,
+) -> Result<Json<Paged<SubscriptionList>>, Problem> {
+    let topic = broker.node.complete_directory()?.topic(&topic)?;
+    let mut subscriptions = Vec::new();
+    let mut page: Vec<_> = topic.subscriptions.keys().collect();
+    let cursor = query.page(&mut page, |name| name.as_str().to_owned())?;
+    for name in page {
+        subscriptions.push(describe(&broker, &topic, name).await?);
+    }
+    Ok(Json(Paged::new(SubscriptionList { subscriptions }, cursor)))
+}
+
+/// Delete a subscription
+///
+/// Discards the subscription's position. The topic keeps its messages.
+#[utoipa::path(delete, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
+    params(TopicParam, SubscriptionParam),
+    responses(
+        (status = 204, description = "The subscription was deleted."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
+async fn delete(
+    State(broker): State<Arc<Broker>>,
+    Path((topic, name)): Path<(Name, Name)>,
+) -> Result<StatusCode, Problem> {
+    broker.catalog.change(CatalogCommand::DeleteSubscription { topic, name }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Seek a subscription
+///
+/// Moves the subscription to another position. The ack ids of messages in flight become invalid.
+/// Unsettled messages before the new position count as `skipped`. Redriven dead letters stay.
+#[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/seek", tag = "subscriptions",
+    params(TopicParam, SubscriptionParam, RetryKeyHeader),
+    request_body = SeekRequest,
+    responses(
+        (status = 200, body = Sought, description = "The new positions."),
+        (status = 416, description = "`range-not-satisfiable`: the cursor is beyond the end of a \
+            partition."),
+        (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
+async fn seek(
+    State(broker): State<Arc<Broker>>,
+    Path((topic, name)): Path<(Name, Name)>,
+    key: RetryKey,
+    Json(request): Json<SeekRequest>,
+) -> Result<Json<Sought>, Problem> {
+    let to = position::from(&request.to)?;
+    let seek = |id| broker.subscriptions.seek(&topic, &name, &to, id);
+    let positions = broker.idempotency.once(key.with_body(&request), seek).await?;
+    Ok(Json(Sought { positions }))
+}
+
+/// Validated subscription settings from a request.
+pub(super) struct NewSettings {
+    config: SubscriptionConfig,
+    push: Option<NewPush>,
+    start: Start,
+}
+
+impl NewSettings {
+    /// Validates `spec` and checks that the caller may write to its dead-letter queue.
+    pub(super) fn validate(
+        broker: &Broker,
+        caller: &Caller,
+        mut spec: SubscriptionSpec,
+    ) -> Result<Self, Problem> {
+        let push = spec.push.take().map(|push| webhooks::validate(broker, push)).transpose()?;
+        let start = spec.start.as_deref().map_or(Ok(Start::Latest), position::start)?;
+        let config = settings::subscription(spec)?;
+        may_send_to(caller, config.dead_letter.as_ref())?;
+        Ok(Self { config, push, start })
+    }
+
+    /// The random secret that the catalog stores if the webhook has none yet.
+    pub(super) fn generated_secret(&self) -> Option<Secret> {
+        self.push.as_ref().filter(|push| push.is_drawn).map(|push| push.secret.clone())
+    }
+
+    pub(super) fn into_command(self, topic: Name, name: Name) -> CatalogCommand {
+        let Self { config, push, start } = self;
+        CatalogCommand::PutSubscription { topic, name, config, start, push }
+    }
+}
+
+/// The subscription after a change, with the generated secret if the catalog stored it.
+pub(super) async fn view_with_secret(
+    broker: &Broker,
+    topic: &Name,
+    name: &Name,
+    generated: Option<Secret>,
+) -> Result<SubscriptionView, Problem> {
+    let topic = broker.node.directory().topic(topic)?;
+    let mut view = describe(broker, &topic, name).await?;
+    if let Some(secret) = generated {
+        webhooks::reveal_secret(&mut view, &*topic.subscription(name)?, &secret);
+    }
+    Ok(view)
+}
+
+pub(super) async fn describe(
+    broker: &Broker,
+    topic: &TopicHandle,
+    name: &Name,
+) -> Result<SubscriptionView, Problem> {
+    let subscription = topic.subscription(name)?;
+    let stats = broker.subscriptions.subscription_stats(topic, name).await?;
+    Ok(SubscriptionView {
+        topic: topic.name.to_string(),
+        name: name.to_string(),
+        config: settings::subscription_spec(&subscription.entry),
+        created_at: broker.node.timestamp(subscription.entry.created_ms),
+        push_paused: subscription
+            .entry
+            .push
+            .as_ref()
+            .and_then(|it| webhooks::pause_view(broker, it)),
+        push_failing: broker
+            .webhooks
+            .push_failing(topic, &subscription)
+            .await
+            .map(|it| webhooks::failure_view(broker, it)),
+        paused: broker.webhooks.delivery_pauses(topic, &subscription).await,
+        stats: SubscriptionStats {
+            lag: stats.lag,
+            in_flight: stats.depth.in_flight,
+            retrying: stats.depth.delayed,
+            given_up: stats.depth.doomed,
+            oldest_unacked_seconds: age_seconds(broker, stats.oldest_ms),
+            redelivered: stats.counters.redelivered,
+            acked: stats.counters.acked,
+            dead_lettered: stats.counters.dead_lettered,
+            discarded: stats.counters.discarded,
+            dropped: stats.drops.retention,
+            compacted: stats.drops.compaction,
+            skipped: stats.drops.seek,
+        },
+    })
+}
+
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(put, show, list, delete, seek), components(schemas(SubscriptionList)))]
+pub(super) struct Api;

@@ -1,0 +1,183 @@
+//! `/v1/topics`: topic administration.
+
+use std::sync::Arc;
+
+use api::broker::latest::{TopicList, TopicSpec, TopicView};
+use api::broker::{PartitionView, TOPIC, TOPICS, TopicResponse};
+use axum::Router;
+use axum::extract::State;
+use broker_core::Broker;
+use broker_core::directory::TopicHandle;
+use broker_core::error::MessageError;
+use broker_core::topics::stats::PartitionStats;
+use chassis::extract::{Json, Path, Query, Replacement};
+use chassis::paging::{PageQuery, Paged};
+use chassis::problem::Problem;
+use chassis::routing::{MethodRouterExt as _, get, put as put_method};
+use http::StatusCode;
+use messaging::catalog::{CatalogCommand, KeyHash};
+use messaging::ids::Name;
+use serde_json::Value;
+
+use super::params::TopicParam;
+use super::topic_request::TopicRequest;
+use super::{age_seconds, put_status, settings};
+
+/// The fields that `GET` adds to the settings.
+const READ_ONLY: &[&str] = &[
+    "created_at",
+    "subscriptions",
+    "messages",
+    "bytes",
+    "partition_stats",
+    "oldest_age_seconds",
+    "placement",
+    "pinned_bytes",
+];
+
+pub(super) fn router() -> Router<Arc<Broker>> {
+    Router::new()
+        .route(TOPICS, get(list))
+        .route(TOPIC, put_method(put).or_get(show).or_delete(delete))
+}
+
+/// Create or replace a topic
+///
+/// Omitted fields take their defaults; use `PATCH` to change individual settings. The exceptions
+/// are `partitions`, `replicas` and `compact_by_key`, which keep their values. So does `retention`
+/// if `broker.default_retention` is set. The body may also be an edited response to `GET`.
+#[utoipa::path(put, path = "/v1/topics/{topic}", tag = "topics",
+    params(
+        ("topic" = String, Path, description = "Topic name: 1 to 249 characters from A-Z, a-z, 0-9, \
+            `.`, `_` and `-`.", example = "orders")),
+    request_body = TopicSpec,
+    responses(
+        (status = 201, body = TopicResponse, description = "The topic was created."),
+        (status = 200, body = TopicResponse,
+            description = "The topic existed and now has these settings."),
+        (status = 409, description = "`conflict`: partitions cannot be removed, and compaction and \
+            the key hash are fixed at creation.")))]
+async fn put(
+    State(broker): State<Arc<Broker>>,
+    Path(topic): Path<Name>,
+    body: Replacement,
+) -> Result<(StatusCode, Json<TopicResponse>), Problem> {
+    let identity = [("name", topic.as_str())];
+    let spec: TopicSpec = body.settings(&identity, READ_ONLY)?;
+    let document: Value = body.settings(&identity, READ_ONLY)?;
+    let request = TopicRequest::of_put(&broker, &topic, spec, &document);
+    let changed = request.execute().await?;
+    Ok((put_status(changed), Json(view(&broker, &topic).await?)))
+}
+
+/// Get a topic
+///
+/// Returns the settings, partition statistics, subscription names and replica placement.
+/// `partition_stats`, `messages` and `bytes` omit partitions that are down. If all are down, the
+/// request fails.
+#[utoipa::path(get, path = "/v1/topics/{topic}", tag = "topics", params(TopicParam),
+    responses(
+        (status = 200, body = TopicResponse, description = "The topic."),
+        (status = 404, description = "`topic-not-found`")))]
+async fn show(
+    State(broker): State<Arc<Broker>>,
+    Path(topic): Path<Name>,
+) -> Result<Json<TopicResponse>, Problem> {
+    view(&broker, &topic).await.map(Json)
+}
+
+/// List topics
+///
+/// `partition_stats`, `messages` and `bytes` omit partitions that are down.
+#[utoipa::path(get, path = "/v1/topics", tag = "topics", params(PageQuery),
+    responses(
+        (status = 200, body = Paged<TopicList>, description = "The topics, ordered by name."),
+        (status = 503,
+            description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
+async fn list(
+    State(broker): State<Arc<Broker>>,
+    Query(query): Query<PageQuery>,
+) -> Result<Json<Paged<TopicList>>, Problem> {
+    let mut topics = Vec::new();
+    let directory = broker.node.complete_directory()?;
+    let mut page: Vec<_> = directory.user_topics().collect();
+    let cursor = query.page(&mut page, |topic| topic.name.to_string())?;
+    // The grace periods of all failed partitions start together, and not one after the other.
+    for topic in &page {
+        broker.topics.detect_outages(topic);
+    }
+    for topic in page {
+        topics.push(describe(&broker, topic, broker.topics.topic_stats(topic).await)?);
+    }
+    Ok(Json(Paged::new(TopicList { topics }, cursor)))
+}
+
+/// Delete a topic
+///
+/// Also deletes its messages and subscriptions.
+#[utoipa::path(delete, path = "/v1/topics/{topic}", tag = "topics", params(TopicParam),
+    responses(
+        (status = 204, description = "The topic was deleted."),
+        (status = 404, description = "`topic-not-found`")))]
+async fn delete(
+    State(broker): State<Arc<Broker>>,
+    Path(topic): Path<Name>,
+) -> Result<StatusCode, Problem> {
+    broker.catalog.change(CatalogCommand::DeleteTopic { name: topic }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Returns the field `key_hash` of a response, which omits the default.
+pub(super) fn key_hash_field(hash: KeyHash) -> Option<api::broker::KeyHash> {
+    (hash == KeyHash::Murmur2).then_some(api::broker::KeyHash::Murmur2)
+}
+
+pub(super) async fn view(broker: &Broker, topic: &Name) -> Result<TopicResponse, Problem> {
+    let topic = broker.node.directory().topic(topic)?;
+    let mut stats = broker.topics.topic_stats(&topic).await;
+    if stats.iter().all(Result::is_err)
+        && let Some(Err(error)) = stats.pop()
+    {
+        return Err(error.into());
+    }
+    let pinned_bytes: Option<u64> =
+        stats.iter().flatten().map(|partition| partition.pinned_bytes).sum();
+    let mut view = describe(broker, &topic, stats)?;
+    let groups: Vec<_> = topic.partitions.iter().map(|partition| partition.id()).collect();
+    view.placement = broker.cluster.placements(&groups).await?;
+    view.oldest_age_seconds = age_seconds(broker, broker.topics.oldest_ms(&topic).await);
+    Ok(TopicResponse::new(view, pinned_bytes.filter(|bytes| *bytes > 0)))
+}
+
+fn describe(
+    broker: &Broker,
+    topic: &TopicHandle,
+    stats: Vec<Result<PartitionStats, MessageError>>,
+) -> Result<TopicView, Problem> {
+    let mut partition_stats = Vec::new();
+    for (partition, stats) in (0..).zip(stats) {
+        if !stats.as_ref().is_err_and(MessageError::is_outage) {
+            let PartitionStats { earliest, next, messages, bytes, .. } = stats?;
+            partition_stats.push(PartitionView { partition, earliest, next, messages, bytes });
+        }
+    }
+    Ok(TopicView {
+        name: topic.name.to_string(),
+        partitions: topic.partition_count(),
+        replicas: topic.entry.replicas.into(),
+        retention: settings::retention_spec(topic.entry.retention),
+        compact_by_key: topic.entry.compacted,
+        key_hash: key_hash_field(topic.key_hash),
+        created_at: broker.node.timestamp(topic.entry.created_ms),
+        subscriptions: topic.subscriptions.keys().map(Name::to_string).collect(),
+        messages: partition_stats.iter().map(|stats| stats.messages).sum(),
+        bytes: partition_stats.iter().map(|stats| stats.bytes).sum(),
+        partition_stats,
+        oldest_age_seconds: None,
+        placement: Vec::new(),
+    })
+}
+
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(put, show, list, delete), components(schemas(TopicList)))]
+pub(super) struct Api;

@@ -1,0 +1,13 @@
+//! The broker's Durable Streams API.
+//!
+//! - `handlers`: parses a request, calls [`broker_core::streams`] and encodes the result.
+//! - `config`: the `[broker.streams]` settings.
+//!
+//! This crate is internal to the broker. Its items are not a public interface, and any release may
+//! change them.
+
+mod config;
+mod handlers;
+
+pub use config::StreamsSettings;
+pub use handlers::{ROOT, RULES, openapi, register_error_format, router};
