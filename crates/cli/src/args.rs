@@ -5,8 +5,9 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Parser, Subcommand};
 
+use crate::cluster::control::NodeCommand;
 use crate::cluster::plan::OtlpArgs;
-use crate::cluster::{Cluster, Node, Service};
+use crate::cluster::{Cluster, DataDir, Node, Service};
 use crate::commands::bench::BenchArgs;
 use crate::commands::broker::BrokerCommand;
 use crate::commands::consumer_group::ConsumerGroupCommand;
@@ -59,12 +60,15 @@ impl Args {
     pub(crate) fn from_line(line: &[OsString]) -> Self {
         let mut args = Self::parse_from(line);
         // clap keeps the flags of only one level, so `--endpoint a queue ls --endpoint b` loses `a`.
-        let mut words = line.iter().filter_map(|word| word.to_str()).take_while(|it| *it != "--");
+        let mut words =
+            line.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
         let mut lists = Vec::new();
         while let Some(word) = words.next() {
             let value =
                 if word == "--endpoint" { words.next() } else { word.strip_prefix("--endpoint=") };
-            lists.extend(value.and_then(|value| url::endpoint_list(value).ok()));
+            if let Some(Ok(list)) = value.map(url::endpoint_list) {
+                lists.push(list);
+            }
         }
         if let Some(endpoint) = &mut args.global.endpoint {
             *endpoint = lists.join(",");
@@ -117,6 +121,9 @@ pub(crate) enum Command {
     /// The first coordinator also serves Consul's HTTP API on port 8500 and DNS on port 8600. The
     /// first broker serves Kafka clients on port 9092, and the first replica node Redis clients on port
     /// 6379. If one of these ports is in use, the cluster starts without that listener.
+    ///
+    /// With --file, a description lists the nodes with their listeners and settings, and the nodes
+    /// get free ports. `--output json` prints their addresses, process IDs and log files.
     Up(UpArgs),
     /// Stop the local cluster.
     Down {
@@ -128,6 +135,11 @@ pub(crate) enum Command {
     },
     /// Show the processes of the local cluster and their readiness.
     Status(DataDir),
+    /// Kill, stop, pause, resume or restart one node of the local cluster.
+    ///
+    /// Example: quartet node kill broker-2
+    #[command(subcommand)]
+    Node(NodeCommand),
     /// Replay flight data through all four services and verify the totals.
     ///
     /// Starts a temporary cluster, publishes every flight, kills the broker halfway through and
@@ -242,13 +254,6 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct DataDir {
-    /// Directory for the cluster's data, logs, configuration and PID files.
-    #[arg(long, default_value = "data", value_name = "DIR")]
-    pub(crate) data: PathBuf,
-}
-
-#[derive(Debug, clap::Args)]
 pub(crate) struct UpArgs {
     /// Number of nodes per service: 1 or 3. There is always one gateway.
     #[arg(long, default_value = "1", value_name = "N")]
@@ -261,11 +266,21 @@ pub(crate) struct UpArgs {
     /// Start only these services (comma-separated).
     #[arg(long, value_enum, value_delimiter = ',', value_name = "SERVICE")]
     pub(crate) only: Vec<Service>,
+    /// Start the nodes of this cluster description, in TOML or JSON. `-` reads it from stdin.
+    #[arg(long, short, value_name = "FILE", conflicts_with_all = ["nodes", "replicas", "only"])]
+    pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) data: DataDir,
     /// Exit once all processes are ready, leaving them running.
     #[arg(long)]
     pub(crate) detach: bool,
+    /// With --detach, exit once all processes are started, even if they are not ready.
+    #[arg(long, requires = "detach")]
+    pub(crate) no_wait: bool,
+    /// With --detach, kill the nodes when this process exits, such as $$ in a test script.
+    #[arg(long, requires = "detach", value_name = "PID",
+          value_parser = clap::value_parser!(i32).range(1..))]
+    pub(crate) owner: Option<i32>,
     #[command(flatten)]
     pub(crate) otlp: OtlpArgs,
 }

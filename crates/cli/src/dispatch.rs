@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use clap::CommandFactory;
 
 use crate::args::{Args, Command, GlobalArgs, UpArgs};
-use crate::cluster::{Cluster, down, listeners, status, up};
+use crate::cluster::{Cluster, control, described, down, listeners, monitor, status, up};
 use crate::commands::definitions::{apply, export};
 use crate::commands::replica::ReplicaCommand;
 use crate::commands::{
@@ -40,6 +40,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             down::run(&Cluster::new(&data.data, port_offset)?, wipe).await
         }
         Command::Status(data) => status::run(&Cluster::new(&data.data, port_offset)?, output).await,
+        Command::Node(command) => control::run(command, output).await,
         Command::Demo(args) => demo::run(args, port_offset).await,
         Command::Experiment(name) => experiment::run(name, port_offset).await,
         Command::Kv(args) => kv::run(&session()?, args).await,
@@ -112,7 +113,11 @@ const fn is_local(command: &Command) -> bool {
     prints_no_data(command)
         || matches!(
             command,
-            Command::Up(_) | Command::Status(_) | Command::Token(_) | Command::Bench(_)
+            Command::Up(_)
+                | Command::Status(_)
+                | Command::Node(_)
+                | Command::Token(_)
+                | Command::Bench(_)
         )
 }
 
@@ -166,11 +171,28 @@ fn ineffective_flags(Args { global, certificate, command }: &Args) -> Vec<&'stat
 }
 
 async fn up(args: UpArgs, port_offset: u16, output: Output) -> anyhow::Result<()> {
+    let mode = match (args.detach, args.no_wait) {
+        (false, _) => up::Mode::Foreground,
+        (true, false) => up::Mode::Detached,
+        (true, true) => up::Mode::DetachedWithoutWaiting,
+    };
+    if let Some(owner) = args.owner {
+        monitor::check_owner(owner)?;
+    }
+    let options = up::Options { mode, owner: args.owner, output };
+    let cluster = Cluster::new(&args.data.data, port_offset)?;
+    if let Some(file) = &args.file {
+        ensure!(
+            port_offset == 0,
+            "--port-offset cannot be used with --file, whose nodes get free ports; for a fixed \
+             port, set `listen` in a node's `settings`"
+        );
+        return described::run(&cluster, file, args.otlp.endpoint.as_deref(), options).await;
+    }
     let mut plan = up::Plan::new(args.nodes, args.replicas, &args.only)?;
     plan.otlp = args.otlp.endpoint;
-    let cluster = Cluster::new(&args.data.data, port_offset)?;
     plan.listeners = listeners::select(&cluster, &plan.nodes);
-    up::run(&cluster, &plan, args.detach, output).await
+    up::run(&cluster, &plan, options).await
 }
 
 #[cfg(test)]

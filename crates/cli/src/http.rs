@@ -111,6 +111,12 @@ impl Http {
         Ok(Self { authorization: Some(value), trust, ..Self::default() })
     }
 
+    /// Creates clients for the readiness probes of a local cluster. They accept any certificate,
+    /// because a probe sends no credentials and reads only a status.
+    pub(crate) fn for_probes() -> Self {
+        Self { trust: Arc::new(TlsConfig::unverified()), ..Self::default() }
+    }
+
     /// Sends a `GET` request to any URL and reads the whole response.
     pub(crate) async fn get(&self, url: &str, timeout: Duration) -> Result<Reply, HttpError> {
         Ok(self.call("GET", url)?.timeout(timeout).send().await?)

@@ -16,10 +16,11 @@
 //! - `commands`: the API commands, one module per noun, each with its flags.
 //! - `demo`, `experiment`: `quartet demo` and `quartet experiment`.
 //! - `endpoints`: identification of the user's endpoints, and failover between them.
-//! - [`cluster`]: the local cluster of `quartet up`, `down` and `status`.
+//! - [`cluster`]: the local cluster of `quartet up`, `down`, `status` and `node`.
 //! - `http`: HTTP clients and the formatting of their errors.
 //! - [`output`]: tables, JSON and diagnostics.
 //! - `terminal`: escaping of control characters.
+//! - `token_secret`: generation and hashing of bearer tokens.
 //! - `url`: validation of names, keys and URLs.
 //! - `program`: lookup of the other Quartet executables.
 //! - `exit`: custom exit codes.
@@ -39,6 +40,7 @@ mod exit;
 mod http;
 mod program;
 mod terminal;
+mod token_secret;
 mod url;
 
 pub mod cluster;

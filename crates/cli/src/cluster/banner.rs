@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::listeners::Api;
 use super::plan::Plan;
+use super::up::Mode;
 use super::{Cluster, Node, Service, process};
 use crate::output::{Output, say};
 
@@ -15,7 +16,7 @@ pub(crate) const JAEGER_OTLP: &str = "http://localhost:4318";
 pub(crate) fn print(
     cluster: &Cluster,
     plan: &Plan,
-    detached: bool,
+    mode: Mode,
     output: Output,
 ) -> anyhow::Result<()> {
     if output == Output::Json {
@@ -23,7 +24,7 @@ pub(crate) fn print(
             plan.nodes.iter().map(|&node| describe(cluster, plan, node)).collect();
         return output.json(&json!({ "data": cluster.data, "processes": processes }));
     }
-    say!("{}", text(cluster, plan, detached));
+    say!("{}", text(cluster, plan, mode));
     Ok(())
 }
 
@@ -31,7 +32,7 @@ fn describe(cluster: &Cluster, plan: &Plan, node: Node) -> serde_json::Value {
     let mut process = json!({
         "name": node.name(),
         "url": cluster.url(node),
-        "pid": process::running(cluster, node).map(|pid| pid.as_raw_nonzero().get()),
+        "pid": process::running(&cluster.files(node)).map(|pid| pid.as_raw_nonzero().get()),
         "log": cluster.log_file(node),
     });
     if let Some(address) = plan.listener_address(node, Api::Http) {
@@ -51,22 +52,31 @@ fn describe(cluster: &Cluster, plan: &Plan, node: Node) -> serde_json::Value {
 
 /// Returns the line with a node's Consul addresses, if it has any.
 fn consul_line(plan: &Plan, node: Node) -> Option<String> {
-    let (http, dns) =
-        (plan.listener_address(node, Api::Http), plan.listener_address(node, Api::Dns));
-    http.or(dns)?;
+    let http = plan.listener_address(node, Api::Http);
+    let dns = plan.listener_address(node, Api::Dns);
+    if http.is_none() && dns.is_none() {
+        return None;
+    }
     let url = http.map_or_else(|| "HTTP: off".to_owned(), |address| format!("http://{address}"));
     Some(format!("    {:<12} {url:<24} DNS:  {}", "Consul API", dns.unwrap_or("off")))
 }
 
-fn text(cluster: &Cluster, plan: &Plan, detached: bool) -> String {
-    let mut lines = vec![String::new(), "Quartet is up.".to_owned(), String::new()];
+fn text(cluster: &Cluster, plan: &Plan, mode: Mode) -> String {
+    let headline = match mode {
+        Mode::Foreground | Mode::Detached => "Quartet is up.",
+        Mode::DetachedWithoutWaiting => "Quartet is starting.",
+    };
+    let mut lines = vec![String::new(), headline.to_owned(), String::new()];
     for &node in &plan.nodes {
         let url = cluster.url(node);
         lines.push(format!("  {:<14} {url:<24} docs: {url}/docs", node.name()));
-        lines.extend(consul_line(plan, node));
+        if let Some(line) = consul_line(plan, node) {
+            lines.push(line);
+        }
         for (name, api) in [("Kafka", Api::Kafka), ("Redis", Api::Redis)] {
-            let address = plan.listener_address(node, api);
-            lines.extend(address.map(|address| format!("    {name:<12} {address}")));
+            if let Some(address) = plan.listener_address(node, api) {
+                lines.push(format!("    {name:<12} {address}"));
+            }
         }
     }
     lines.push(String::new());
@@ -81,10 +91,10 @@ fn text(cluster: &Cluster, plan: &Plan, detached: bool) -> String {
     });
     lines.push(format!("  data    {}", cluster.data.display()));
     lines.push(format!("  logs    {}", cluster.data.join("log").display()));
-    lines.push(if detached {
-        format!("  stop    quartet down --data {}", cluster.data.display())
-    } else {
+    lines.push(if mode == Mode::Foreground {
         "  stop    Ctrl-C".to_owned()
+    } else {
+        format!("  stop    quartet down --data {}", cluster.data.display())
     });
     lines.push(format!("  try     {}", sample_command(cluster, plan)));
     lines.join("\n") + "\n"
@@ -119,7 +129,7 @@ mod tests {
     fn banner_lists_urls_and_sample_command() {
         let cluster = Cluster::new(Path::new("/tmp/c"), 0).unwrap();
         let plan = Plan::new(1, Some(2), &[]).unwrap();
-        let text = text(&cluster, &plan, true);
+        let text = text(&cluster, &plan, Mode::Detached);
         for part in
             ["http://127.0.0.1:16300", "http://127.0.0.1:8080", "down --data /tmp/c", "curl"]
         {

@@ -12,38 +12,39 @@ pub fn write_file(cluster: &Cluster, node: Node, plan: &Plan) -> anyhow::Result<
     write(&cluster.config_file(node), &text(cluster, node, plan))
 }
 
+/// A node as the configuration of the other nodes refers to it.
+pub(super) struct Peer {
+    pub(super) name: String,
+    pub(super) service: Service,
+    pub(super) url: String,
+    pub(super) peer_url: String,
+}
+
+impl Peer {
+    fn standard(cluster: &Cluster, node: Node) -> Self {
+        Self {
+            name: node.name(),
+            service: node.service,
+            url: cluster.url(node),
+            peer_url: format!("http://127.0.0.1:{}", cluster.peer_port(node)),
+        }
+    }
+}
+
 fn text(cluster: &Cluster, node: Node, plan: &Plan) -> String {
-    let peer_listen = match node.service {
-        Service::Gateway => String::new(),
-        _ => format!("peer_listen = \"127.0.0.1:{}\"\n", cluster.peer_port(node)),
-    };
-    let mut text = format!(
-        "# Configuration of {name} in a local cluster. `quartet up` overwrites this file.\n\
-         # Settings that are not listed keep the defaults of quartet-{service}.\n\n\
-         node = {quoted_name}\n\
-         listen = \"127.0.0.1:{port}\"\n\
-         {peer_listen}\
-         data_dir = {data_dir}\n",
-        name = node.name(),
-        service = node.service.name(),
-        quoted_name = quoted(&node.name()),
-        port = cluster.port(node),
-        data_dir = quoted(&cluster.data_dir(node).to_string_lossy()),
-    );
-    let members = match node.service {
-        Service::Replica => replication(cluster, node, &plan.nodes),
-        Service::Coordinator | Service::Broker => initial_peers(cluster, node.service, &plan.nodes),
-        Service::Gateway => String::new(),
-    };
-    text.push_str(&members);
+    let mut text = header(&node.name(), node.service);
+    let _ = writeln!(text, "node = {}", quoted(&node.name()));
+    let _ = writeln!(text, "listen = \"127.0.0.1:{}\"", cluster.port(node));
+    if node.service != Service::Gateway {
+        let _ = writeln!(text, "peer_listen = \"127.0.0.1:{}\"", cluster.peer_port(node));
+    }
+    let _ = writeln!(text, "data_dir = {}", quoted(&cluster.data_dir(node).to_string_lossy()));
+
+    let peers: Vec<Peer> = plan.nodes.iter().map(|&peer| Peer::standard(cluster, peer)).collect();
+    text.push_str(&membership(&Peer::standard(cluster, node), &peers));
     text.push_str(&listeners(node, plan));
     if node.service != Service::Coordinator {
-        let endpoints: Vec<String> = plan
-            .nodes
-            .iter()
-            .filter(|other| other.service == Service::Coordinator)
-            .map(|&other| quoted(&cluster.url(other)))
-            .collect();
+        let endpoints: Vec<String> = coordinator_urls(&peers).into_iter().map(quoted).collect();
         // The list is empty without a coordinator: every service also runs standalone.
         let _ = write!(text, "\n[coordinator]\nendpoints = [{}]\n", endpoints.join(", "));
     }
@@ -53,59 +54,79 @@ fn text(cluster: &Cluster, node: Node, plan: &Plan) -> String {
     text
 }
 
-/// Returns the `[cluster.initial_peers]` section, which a single node does not need.
-fn initial_peers(cluster: &Cluster, service: Service, nodes: &[Node]) -> String {
-    let initial_peers: Vec<Node> =
-        nodes.iter().copied().filter(|node| node.service == service).collect();
-    if initial_peers.len() < 2 {
+/// Returns the comment at the top of a configuration file.
+pub(super) fn header(name: &str, service: Service) -> String {
+    format!(
+        "# Configuration of {name} in a local cluster. `quartet up` overwrites this file.\n\
+         # Settings that are not listed keep the defaults of {}.\n\n",
+        service.program()
+    )
+}
+
+pub(super) fn coordinator_urls(peers: &[Peer]) -> Vec<&str> {
+    let coordinators = peers.iter().filter(|peer| peer.service == Service::Coordinator);
+    coordinators.map(|coordinator| coordinator.url.as_str()).collect()
+}
+
+/// Returns the sections that join `node` with the other nodes of its service. A single node needs
+/// none. `peers` are all nodes of the cluster.
+pub(super) fn membership(node: &Peer, peers: &[Peer]) -> String {
+    let members: Vec<&Peer> = peers.iter().filter(|peer| peer.service == node.service).collect();
+    if members.len() < 2 {
         return String::new();
     }
+    match node.service {
+        Service::Replica => replication(node, &members, peers),
+        Service::Coordinator | Service::Broker => initial_peers(&members),
+        Service::Gateway => String::new(),
+    }
+}
+
+fn initial_peers(members: &[&Peer]) -> String {
     let mut text = "\n[cluster.initial_peers]\n".to_owned();
-    for node in initial_peers {
-        let url = quoted(&format!("http://127.0.0.1:{}", cluster.peer_port(node)));
-        let _ = writeln!(text, "{} = {url}", node.name());
+    for member in members {
+        let _ = writeln!(text, "{} = {}", member.name, quoted(&member.peer_url));
     }
     text
 }
 
 /// Returns the `[consul]`, `[kafka]` or `[redis]` section, if the node has such a listener.
 fn listeners(node: Node, plan: &Plan) -> String {
-    let setting = |api: Api| {
-        Some(format!("{} = [{}]\n", api.setting(), quoted(plan.listener_address(node, api)?)))
-    };
-    let (apis, table) = Api::of(node.service);
-    let settings: String = apis.iter().copied().filter_map(setting).collect();
-    if settings.is_empty() { settings } else { format!("\n[{table}]\n{settings}") }
+    let mut text = String::new();
+    for &api in Api::of(node.service) {
+        let Some(address) = plan.listener_address(node, api) else { continue };
+        if text.is_empty() {
+            let _ = writeln!(text, "\n[{}]", api.section());
+        }
+        let _ = writeln!(text, "{} = [{}]", api.setting(), quoted(address));
+    }
+    text
 }
 
-/// Returns the `[replication]` section, which a single node does not need.
+/// Returns the `[replication]` section.
 ///
-/// With two nodes, the first is the static primary. Three nodes fail over automatically if there is
+/// With two nodes, the first is the static primary. More nodes fail over automatically if there is
 /// a coordinator to hold the lease, and manually otherwise.
-fn replication(cluster: &Cluster, node: Node, nodes: &[Node]) -> String {
-    let members: Vec<Node> =
-        nodes.iter().copied().filter(|other| other.service == Service::Replica).collect();
-    if members.len() < 2 {
-        return String::new();
-    }
-    let role = if node.number == 1 { "primary" } else { "replica" };
-    let has_coordinator = nodes.iter().any(|other| other.service == Service::Coordinator);
-    let failover = match has_coordinator {
-        _ if members.len() < 3 => "static",
-        true => "lease",
-        false => "manual",
+fn replication(node: &Peer, members: &[&Peer], peers: &[Peer]) -> String {
+    let failover = if members.len() < 3 {
+        "static"
+    } else if coordinator_urls(peers).is_empty() {
+        "manual"
+    } else {
+        "lease"
     };
     let mut text = format!("\n[replication]\nfailover = \"{failover}\"\n");
     if failover != "lease" {
+        let role = if node.name == members[0].name { "primary" } else { "replica" };
         let _ = writeln!(text, "role = \"{role}\"");
     }
     for member in members {
         let _ = write!(
             text,
             "\n[[replication.members]]\nname = {}\nurl = {}\npeer_url = {}\n",
-            quoted(&member.name()),
-            quoted(&cluster.url(member)),
-            quoted(&format!("http://127.0.0.1:{}", cluster.peer_port(member))),
+            quoted(&member.name),
+            quoted(&member.url),
+            quoted(&member.peer_url),
         );
     }
     text

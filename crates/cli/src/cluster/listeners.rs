@@ -19,17 +19,25 @@ pub(crate) enum Api {
 }
 
 impl Api {
-    /// Returns the APIs of a service, and the table of their settings.
-    pub(crate) const fn of(service: Service) -> (&'static [Self], &'static str) {
+    pub(crate) const fn of(service: Service) -> &'static [Self] {
         match service {
-            Service::Coordinator => (&[Self::Http, Self::Dns], "consul"),
-            Service::Broker => (&[Self::Kafka], "kafka"),
-            Service::Replica => (&[Self::Redis], "redis"),
-            Service::Gateway => (&[], ""),
+            Service::Coordinator => &[Self::Http, Self::Dns],
+            Service::Broker => &[Self::Kafka],
+            Service::Replica => &[Self::Redis],
+            Service::Gateway => &[],
         }
     }
 
-    /// The key in the table.
+    /// The section of the configuration file. All APIs of a service share one.
+    pub(crate) const fn section(self) -> &'static str {
+        match self {
+            Self::Http | Self::Dns => "consul",
+            Self::Kafka => "kafka",
+            Self::Redis => "redis",
+        }
+    }
+
+    /// The key in the section.
     pub(crate) const fn setting(self) -> &'static str {
         match self {
             Self::Http | Self::Kafka | Self::Redis => "listen",
@@ -78,8 +86,8 @@ pub(crate) struct Listener {
 pub(crate) fn select(cluster: &Cluster, nodes: &[Node]) -> Vec<Listener> {
     let mut listeners = Vec::new();
     for &node in nodes {
-        let is_running = process::running(cluster, node).is_some();
-        for &api in Api::of(node.service).0 {
+        let is_running = process::running(&cluster.files(node)).is_some();
+        for &api in Api::of(node.service) {
             let address = match is_running {
                 true => configured_address(cluster, node, api).ok_or_else(|| {
                     "the node is already running without it; restart it with `quartet down` and \
@@ -115,7 +123,7 @@ fn free_address(port: u16, api: Api) -> Result<String, String> {
 /// Returns the address of the listener in the node's existing configuration file.
 fn configured_address(cluster: &Cluster, node: Node, api: Api) -> Option<String> {
     let file: toml::Table = fs::read_to_string(cluster.config_file(node)).ok()?.parse().ok()?;
-    Some(file.get(Api::of(node.service).1)?.get(api.setting())?.get(0)?.as_str()?.to_owned())
+    Some(file.get(api.section())?.get(api.setting())?.get(0)?.as_str()?.to_owned())
 }
 
 #[cfg(test)]
@@ -126,34 +134,44 @@ mod tests {
 
     use super::*;
 
-    /// Returns the ports that the nodes of a cluster need, and its optional ports.
-    fn all_ports(offset: u16) -> (BTreeSet<u16>, BTreeSet<u16>) {
+    struct ClusterPorts {
+        needed: BTreeSet<u16>,
+        optional: BTreeSet<u16>,
+    }
+
+    fn all_ports(offset: u16) -> ClusterPorts {
         let cluster = Cluster::new(Path::new("data"), offset).unwrap();
         let needed = Node::all().flat_map(|node| [cluster.port(node), cluster.peer_port(node)]);
         let listeners =
-            Node::all().flat_map(|node| Api::of(node.service).0.iter().map(move |api| (node, api)));
-        (needed.collect(), listeners.map(|(node, api)| api.port(&cluster, node)).collect())
+            Node::all().flat_map(|node| Api::of(node.service).iter().map(move |api| (node, api)));
+        let optional = listeners.map(|(node, api)| api.port(&cluster, node));
+        ClusterPorts { needed: needed.collect(), optional: optional.collect() }
     }
 
     #[test]
     fn ports_follow_offset_and_stay_in_range() {
         assert_eq!(
-            all_ports(0).1,
+            all_ports(0).optional,
             [
                 6379, 8500, 8600, 9092, 16_479, 18_500, 18_600, 19_092, 26_479, 28_500, 28_600,
                 29_092
             ]
             .into()
         );
-        assert_eq!(all_ports(Cluster::MAX_PORT_OFFSET).1.last(), Some(&62_092));
+        assert_eq!(all_ports(Cluster::MAX_PORT_OFFSET).optional.last(), Some(&62_092));
     }
 
     #[test]
     fn clusters_at_documented_offsets_share_only_redis_port() {
-        let (mut used, mut shared) = (BTreeSet::new(), Vec::new());
+        let mut used = BTreeSet::new();
+        let mut shared = Vec::new();
         for offset in (0..=9_000).step_by(1_000) {
-            let (needed, optional) = all_ports(offset);
-            shared.extend(needed.into_iter().chain(optional).filter(|port| !used.insert(*port)));
+            let ClusterPorts { needed, optional } = all_ports(offset);
+            for port in needed.into_iter().chain(optional) {
+                if !used.insert(port) {
+                    shared.push(port);
+                }
+            }
         }
         // Redis's standard port is 4,000 above the coordinator's.
         assert_eq!(shared, [6379, 7379, 8379, 9379, 10_379, 11_379]);

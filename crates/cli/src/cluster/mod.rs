@@ -1,7 +1,9 @@
 //! The local cluster: child processes on this machine, their ports and their files.
 //!
-//! A process's ports and paths are derived from its [`Node`], the data directory and the port
-//! offset, so `up`, `down`, `status` and the demo need no other shared state.
+//! The flags of `quartet up` select standard nodes, whose ports and paths are derived from their
+//! [`Node`], the data directory and the port offset. With `--file`, a description names the nodes
+//! instead (`described`). Either way, each node gets a configuration file, a start script and a
+//! record, and all other commands work from those files.
 //!
 //! **Invariant:** a process is identified only through `DIR/run/<name>.pid`, and the PID is trusted
 //! only while its command line names this cluster's configuration file or start script.
@@ -9,23 +11,40 @@
 pub(crate) mod banner;
 pub(crate) mod cleanup;
 pub mod config;
+pub(crate) mod control;
+pub(crate) mod described;
 pub(crate) mod down;
+pub(crate) mod files;
 pub(crate) mod listeners;
+pub(crate) mod monitor;
 pub(crate) mod plan;
 pub mod ports;
 pub(crate) mod process;
 pub(crate) mod ready;
+pub(crate) mod record;
 pub(crate) mod status;
 pub mod up;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use serde::{Deserialize, Serialize};
 
+use self::files::{NodeFiles, SHARED_DIRECTORIES};
 use crate::program;
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct DataDir {
+    /// Directory for the cluster's data, logs, configuration and PID files.
+    #[arg(long, default_value = "data", value_name = "DIR")]
+    pub(crate) data: PathBuf,
+}
+
 /// The four services, in the order in which they are started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Serialize, Deserialize,
+)]
+#[serde(rename_all = "lowercase")]
 pub enum Service {
     Coordinator,
     Broker,
@@ -49,6 +68,11 @@ impl Service {
             Self::Replica => "replica",
             Self::Gateway => "gateway",
         }
+    }
+
+    /// The file name of the service's executable.
+    pub(crate) fn program(self) -> String {
+        format!("quartet-{}", self.name())
     }
 
     /// Returns the client port of each node. The peer port is the next higher one.
@@ -120,7 +144,7 @@ impl Cluster {
 
     /// The service's executable. If it is not installed, the returned path does not exist.
     pub fn binary(&self, service: Service) -> PathBuf {
-        let name = format!("quartet-{}", service.name());
+        let name = service.program();
         program::find(&self.binaries, &name).unwrap_or_else(|| self.binaries.join(name))
     }
 
@@ -138,24 +162,28 @@ impl Cluster {
     }
 
     pub fn config_file(&self, node: Node) -> PathBuf {
-        self.data.join("config").join(node.name() + ".toml")
+        self.files(node).config()
     }
 
     pub fn log_file(&self, node: Node) -> PathBuf {
-        self.data.join("log").join(node.name() + ".log")
-    }
-
-    pub(crate) fn pid_file(&self, node: Node) -> PathBuf {
-        self.data.join("run").join(node.name() + ".pid")
-    }
-
-    /// Returns the path of the script that starts this node, which `up` also uses.
-    pub(crate) fn script(&self, node: Node) -> PathBuf {
-        self.data.join("run").join(node.name() + ".sh")
+        self.files(node).log()
     }
 
     pub fn data_dir(&self, node: Node) -> PathBuf {
-        self.data.join(node.name())
+        self.files(node).data_dir()
+    }
+
+    pub(crate) fn files(&self, node: Node) -> NodeFiles {
+        NodeFiles::new(&self.data, &node.name())
+    }
+
+    fn create_directories(&self) -> anyhow::Result<()> {
+        for name in SHARED_DIRECTORIES {
+            let directory = self.data.join(name);
+            std::fs::create_dir_all(&directory)
+                .with_context(|| format!("cannot create {}", directory.display()))?;
+        }
+        Ok(())
     }
 }
 

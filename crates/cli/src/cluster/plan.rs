@@ -37,7 +37,8 @@ impl Plan {
 
     /// Returns the `host:port` of a node's listener, if that is enabled.
     pub(crate) fn listener_address(&self, node: Node, api: Api) -> Option<&str> {
-        let listener = self.listeners.iter().find(|it| it.node == node && it.api == api)?;
+        let listener =
+            self.listeners.iter().find(|listener| listener.node == node && listener.api == api)?;
         Some(&listener.address)
     }
 }

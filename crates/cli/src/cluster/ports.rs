@@ -1,12 +1,14 @@
 //! Detects port conflicts and identifies the process that holds a port.
 
 use std::ffi::OsStr;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::{fmt, fs};
 
 use anyhow::bail;
 
-use super::{Cluster, Node};
+use super::record::NodeRecord;
+use super::{Cluster, Node, process};
 
 /// The transport protocol of a port.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +45,27 @@ pub fn check_free(cluster: &Cluster, nodes: &[Node]) -> anyhow::Result<()> {
     )
 }
 
+/// Fails if another process listens on an address of a stopped node. That process could otherwise
+/// respond to the node's readiness probe.
+pub(super) fn check_addresses_free(nodes: &[NodeRecord]) -> anyhow::Result<()> {
+    for node in nodes.iter().filter(|node| process::running(&node.files).is_none()) {
+        for (setting, address) in &node.addresses {
+            // The node itself reports all other faults. It may also have other interfaces than this
+            // process, if a wrapper moves it into a network namespace.
+            let Ok(address) = address.parse::<SocketAddr>() else { continue };
+            if TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
+                bail!(
+                    "{address}, needed for `{setting}` of {}, {}\nhint: stop that process, or set \
+                     another address in the node's `settings`",
+                    node.name(),
+                    in_use(Transport::Tcp, address.port())
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Returns `is in use`, followed by the process if it is known, or `None` if the port is free.
 pub(crate) fn conflict(transport: Transport, port: u16) -> Option<String> {
     let address = (Ipv4Addr::LOCALHOST, port);
@@ -50,8 +73,14 @@ pub(crate) fn conflict(transport: Transport, port: u16) -> Option<String> {
         Transport::Tcp => TcpListener::bind(address).err()?,
         Transport::Udp => UdpSocket::bind(address).err()?,
     };
-    let holder = holder(transport, port).map(|process| format!(" by {process}"));
-    Some(format!("is in use{}", holder.unwrap_or_default()))
+    Some(in_use(transport, port))
+}
+
+fn in_use(transport: Transport, port: u16) -> String {
+    match holder(transport, port) {
+        Some(process) => format!("is in use by {process}"),
+        None => "is in use".to_owned(),
+    }
 }
 
 /// Describes the process that listens on `port`, if this user may inspect it. Linux only.
@@ -91,7 +120,9 @@ fn listening_inode(table: &str, transport: Transport, port: u16) -> Option<&str>
     };
     table.lines().skip(1).find_map(|line| {
         let mut fields = line.split_whitespace();
-        let (local, state) = (fields.nth(1)?, fields.nth(1)?);
+        let local = fields.nth(1)?;
+        // The remote address is between the two.
+        let state = fields.nth(1)?;
         let (_, hex) = local.rsplit_once(':')?;
         let listens = state == listening && u16::from_str_radix(hex, 16) == Ok(port);
         if listens { fields.nth(5) } else { None }

@@ -1,16 +1,22 @@
 //! `quartet status`: the state and readiness of each process of a local cluster.
 
+use rustix::process::Pid;
 use serde_json::{Value, json};
 
+use super::record::{NodeRecord, Origin};
 use super::{Cluster, Node, process, ready};
 use crate::http::Http;
 use crate::output::{Listing, Output, say};
 
-/// Lists the processes that `up` has started in this directory, and any other that responds on one
-/// of the cluster's ports.
+/// Lists the processes that `up` has started in this directory. For a cluster on the standard
+/// ports, it also lists any other process that responds on one of them.
 pub(crate) async fn run(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
-    let http = Http::default();
-    let probes = Node::all().map(|node| probe(&http, cluster, node));
+    let mut nodes = NodeRecord::load_all(cluster);
+    if nodes.iter().all(|node| node.origin == Origin::Flags) {
+        nodes = Node::all().map(|node| NodeRecord::standard(cluster, node)).collect();
+    }
+    let http = Http::for_probes();
+    let probes = nodes.into_iter().map(|node| probe(&http, node));
     let rows: Vec<Row> =
         futures_util::future::join_all(probes).await.into_iter().flatten().collect();
     if output == Output::Json {
@@ -23,38 +29,48 @@ pub(crate) async fn run(cluster: &Cluster, output: Output) -> anyhow::Result<()>
     Listing::of(&rows)
         .column("PROCESS", |row| row.node.name())
         .column("STATE", |row| row.state)
-        .column("PID", |row| row.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()))
-        .column("URL", |row| &row.url)
+        .column("PID", |row| row.pid_number().map_or_else(|| "-".to_owned(), |pid| pid.to_string()))
+        .column("URL", |row| &row.node.url)
         .column("LOG", |row| &row.log)
         .print();
     Ok(())
 }
 
 struct Row {
-    node: Node,
+    node: NodeRecord,
     state: &'static str,
-    pid: Option<i32>,
-    url: String,
+    pid: Option<Pid>,
     log: String,
 }
 
 impl Row {
+    fn pid_number(&self) -> Option<i32> {
+        self.pid.map(|pid| pid.as_raw_nonzero().get())
+    }
+
     fn json(&self) -> Value {
-        json!({
-            "name": self.node.name(),
-            "state": self.state,
-            "pid": self.pid,
-            "url": self.url,
-            "log": self.log,
-        })
+        match self.node.origin {
+            Origin::Flags => json!({
+                "name": self.node.name(),
+                "state": self.state,
+                "pid": self.pid_number(),
+                "url": self.node.url,
+                "log": self.log,
+            }),
+            Origin::Description => {
+                let mut description = self.node.describe(self.pid);
+                description["state"] = self.state.into();
+                description
+            }
+        }
     }
 }
 
 /// Returns `None` if the node is not part of the cluster.
-async fn probe(http: &Http, cluster: &Cluster, node: Node) -> Option<Row> {
-    let pid = process::running(cluster, node).map(|pid| pid.as_raw_nonzero().get());
-    let readiness = ready::status(http, cluster, node).await;
-    let has_script = cluster.script(node).exists();
+async fn probe(http: &Http, node: NodeRecord) -> Option<Row> {
+    let pid = process::running(&node.files);
+    let readiness = ready::status(http, &node).await;
+    let has_script = node.files.script().exists();
     let state = match (readiness, pid) {
         (Some(200), _) => "ready",
         (Some(_), _) => "not ready",
@@ -62,7 +78,6 @@ async fn probe(http: &Http, cluster: &Cluster, node: Node) -> Option<Row> {
         (None, None) if has_script => "stopped",
         (None, None) => return None,
     };
-    let log =
-        if has_script { cluster.log_file(node).display().to_string() } else { "-".to_owned() };
-    Some(Row { node, state, pid, url: cluster.url(node), log })
+    let log = if has_script { node.files.log().display().to_string() } else { "-".to_owned() };
+    Some(Row { node, state, pid, log })
 }

@@ -1,31 +1,80 @@
 //! `quartet up`: starts the processes in waves, each after the previous one is ready.
 
-use std::fs;
 use std::io::IsTerminal;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures_util::future::try_join_all;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use rustix::process::Pid;
 use tokio::process::Child;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 pub use super::plan::Plan;
-use super::{Cluster, Node, Service, banner, config, down, ports, process, ready};
+use super::process::{Launch, Started};
+use super::ready::Wait;
+use super::record::NodeRecord;
+use super::{Cluster, Node, Service, banner, config, down, monitor, ports, process, ready};
 use crate::http::Http;
 use crate::output::Output;
 
-/// Runs until Ctrl-C or SIGTERM; with `detach`, returns when every process is ready.
-pub(crate) async fn run(
-    cluster: &Cluster,
-    plan: &Plan,
-    detach: bool,
-    output: Output,
-) -> anyhow::Result<()> {
+/// The point at which `quartet up` exits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// At Ctrl-C or SIGTERM, after it has stopped the cluster.
+    Foreground,
+    /// When every node is ready.
+    Detached,
+    /// When every node has been started.
+    DetachedWithoutWaiting,
+}
+
+impl Mode {
+    pub(super) const fn wait(self) -> Wait {
+        match self {
+            Self::Foreground | Self::Detached => Wait::UntilReady,
+            Self::DetachedWithoutWaiting => Wait::No,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Options {
+    pub(crate) mode: Mode,
+    /// The ID of the process that the nodes must not outlive.
+    pub(crate) owner: Option<i32>,
+    pub(crate) output: Output,
+}
+
+pub(crate) struct RunningNode {
+    pub(crate) record: NodeRecord,
+    pub(crate) pid: Pid,
+    /// `None` if the node was already running.
+    pub(crate) child: Option<Child>,
+}
+
+/// Runs `quartet up` for the standard nodes of `plan`.
+pub(crate) async fn run(cluster: &Cluster, plan: &Plan, options: Options) -> anyhow::Result<()> {
     // Checked first, because a failure during startup also stops the processes that already run.
     check_members(cluster, plan)?;
+    let startup = async {
+        let records = prepare(cluster, plan, options.owner)?;
+        start_nodes(&records, options.mode.wait()).await
+    };
+    let report = |_: &[RunningNode]| banner::print(cluster, plan, options.mode, options.output);
+    supervise(cluster, startup, report, options.mode).await
+}
+
+/// Runs `startup` and reports its nodes. Stops the cluster if the startup fails or is interrupted,
+/// and in the foreground at Ctrl-C or SIGTERM.
+pub(super) async fn supervise(
+    cluster: &Cluster,
+    startup: impl Future<Output = anyhow::Result<Vec<RunningNode>>>,
+    report: impl FnOnce(&[RunningNode]) -> anyhow::Result<()>,
+    mode: Mode,
+) -> anyhow::Result<()> {
     let mut interrupt =
         signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
     let mut terminate =
@@ -38,59 +87,82 @@ pub(crate) async fn run(
     };
 
     let started = tokio::select! {
-        started = start(cluster, plan) => started,
+        started = startup => started,
         () = stop() => Err(anyhow::anyhow!("interrupted before the cluster was ready")),
     };
-    let children = match started {
-        Ok(children) => children,
+    let nodes = match started {
+        Ok(nodes) => nodes,
         Err(error) => {
             down::stop_all(cluster).await?;
             return Err(error);
         }
     };
-    banner::print(cluster, plan, detach, output)?;
-    if detach {
+    report(&nodes)?;
+    if mode != Mode::Foreground {
         return Ok(());
     }
     tokio::select! {
-        () = reap_children(cluster, children) => (),
+        () = reap_children(nodes) => (),
         () = stop() => (),
     }
     crate::output::note!("");
     down::stop_all(cluster).await
 }
 
-/// Starts the processes that are not running yet, and waits until all are ready.
-pub(crate) async fn start(cluster: &Cluster, plan: &Plan) -> anyhow::Result<Vec<(Node, Child)>> {
-    prepare(cluster, plan)?;
-    let stopped: Vec<Node> = plan
-        .nodes
-        .iter()
-        .copied()
-        .filter(|&node| process::running(cluster, node).is_none())
-        .collect();
-    ports::check_free(cluster, &stopped)?;
+/// Starts the standard nodes of `plan` that are not running yet, and waits until all are ready.
+pub(crate) async fn start(cluster: &Cluster, plan: &Plan) -> anyhow::Result<Vec<RunningNode>> {
+    let records = prepare(cluster, plan, None)?;
+    start_nodes(&records, Wait::UntilReady).await
+}
 
+/// Starts the nodes that are not running yet. Their files must have been written.
+pub(super) async fn start_nodes(
+    records: &[NodeRecord],
+    wait: Wait,
+) -> anyhow::Result<Vec<RunningNode>> {
     let progress = Progress::new();
-    let http = Http::default();
-    let mut children = Vec::new();
+    let http = Http::for_probes();
+    let mut nodes = Vec::new();
     for wave in Service::STARTUP_WAVES {
         let mut starting = Vec::new();
-        for &node in plan.nodes.iter().filter(|node| wave.contains(&node.service)) {
-            let start = Instant::now();
-            let child =
-                if stopped.contains(&node) { Some(process::start(cluster, node)?) } else { None };
-            starting.push((node, child, progress.add_spinner(node), start));
+        // The nodes are spawned one by one, so that a failure cancels no spawn halfway, which would
+        // leave a process that has no PID file yet.
+        for record in records.iter().filter(|record| wave.contains(&record.service)) {
+            starting.push(start_node(record, wait, &http, &progress).await?);
         }
-        let (http, progress) = (&http, &progress);
-        let ready = starting.into_iter().map(|(node, mut child, bar, start)| async move {
-            ready::wait(http, cluster, node, child.as_mut()).await?;
-            progress.ready(cluster, node, &bar, child.is_some().then(|| start.elapsed()));
-            anyhow::Ok(child.map(|child| (node, child)))
-        });
-        children.extend(try_join_all(ready).await?.into_iter().flatten());
+        nodes.extend(try_join_all(starting).await?);
     }
-    Ok(children)
+    Ok(nodes)
+}
+
+/// Starts a node unless it is running. Returns a future that waits until the node is ready.
+async fn start_node<'a>(
+    record: &'a NodeRecord,
+    wait: Wait,
+    http: &'a Http,
+    progress: &'a Progress,
+) -> anyhow::Result<impl Future<Output = anyhow::Result<RunningNode>> + use<'a>> {
+    let start = Instant::now();
+    let mut node = match process::running(&record.files) {
+        Some(pid) => RunningNode { record: record.clone(), pid, child: None },
+        None => {
+            let Started { pid, child } = monitor::start_node(record).await?;
+            RunningNode { record: record.clone(), pid, child: Some(child) }
+        }
+    };
+    let spinner = progress.add_spinner(record);
+    Ok(async move {
+        if wait == Wait::UntilReady {
+            ready::wait(http, record, node.child.as_mut()).await?;
+        }
+        let message = match (&node.child, wait) {
+            (None, _) => "already running".to_owned(),
+            (Some(_), Wait::UntilReady) => format!("ready in {} ms", start.elapsed().as_millis()),
+            (Some(_), Wait::No) => "started".to_owned(),
+        };
+        progress.finish(record, &spinner, message);
+        Ok(node)
+    })
 }
 
 /// Rejects a node count that differs from that of the existing data. The initial members of a Raft
@@ -116,34 +188,42 @@ fn check_members(cluster: &Cluster, plan: &Plan) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates the directories, configuration files and start scripts.
-fn prepare(cluster: &Cluster, plan: &Plan) -> anyhow::Result<()> {
-    for directory in ["run", "log", "config"].map(|name| cluster.data.join(name)) {
-        fs::create_dir_all(&directory)
-            .with_context(|| format!("cannot create {}", directory.display()))?;
-    }
+/// Writes the files of the standard nodes, and checks that the ports of the stopped ones are free.
+fn prepare(cluster: &Cluster, plan: &Plan, owner: Option<i32>) -> anyhow::Result<Vec<NodeRecord>> {
+    cluster.create_directories()?;
+    let mut records = Vec::new();
+    let mut stopped = Vec::new();
     for &node in &plan.nodes {
-        cluster.installed(node.service)?;
+        let launch = Launch { program: cluster.installed(node.service)?, ..Launch::default() };
+        let record = NodeRecord { owner, ..NodeRecord::standard(cluster, node) };
         config::write_file(cluster, node, plan)?;
-        process::write_script(cluster, node)?;
+        process::write_script(&record.files, &launch)?;
+        record.save()?;
+        if process::running(&record.files).is_none() {
+            stopped.push(node);
+        }
+        records.push(record);
     }
-    Ok(())
+    ports::check_free(cluster, &stopped)?;
+    Ok(records)
 }
 
 /// Reaps the children and reports each exit. Never returns.
-async fn reap_children(cluster: &Cluster, children: Vec<(Node, Child)>) {
+async fn reap_children(nodes: Vec<RunningNode>) {
     let mut exits = JoinSet::new();
-    for (node, mut child) in children {
-        exits.spawn(async move { (node, child.wait().await) });
+    for node in nodes {
+        if let Some(mut child) = node.child {
+            exits.spawn(async move { (node.record.files, child.wait().await) });
+        }
     }
     while let Some(exit) = exits.join_next().await {
-        let Ok((node, status)) = exit else { continue };
+        let Ok((files, status)) = exit else { continue };
         let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
         crate::output::note!(
             "{} exited ({status}); restart it with {} or `quartet up`; see {}",
-            node.name(),
-            cluster.script(node).display(),
-            cluster.log_file(node).display()
+            files.name,
+            files.script().display(),
+            files.log().display()
         );
     }
     // The user may restart processes through their scripts, so keep running until Ctrl-C.
@@ -160,28 +240,24 @@ impl Progress {
         Self { bars: std::io::stderr().is_terminal().then(MultiProgress::new) }
     }
 
-    fn add_spinner(&self, node: Node) -> ProgressBar {
+    fn add_spinner(&self, node: &NodeRecord) -> ProgressBar {
         let Some(bars) = &self.bars else { return ProgressBar::hidden() };
         let bar = bars.add(ProgressBar::new_spinner());
         bar.set_style(
             ProgressStyle::with_template("  {spinner} {prefix:<14} {msg}")
                 .expect("the template is valid"),
         );
-        bar.set_prefix(node.name());
+        bar.set_prefix(node.name().to_owned());
         bar.set_message("starting");
         bar.enable_steady_tick(Duration::from_millis(100));
         bar
     }
 
-    fn ready(&self, cluster: &Cluster, node: Node, bar: &ProgressBar, elapsed: Option<Duration>) {
-        let message = elapsed.map_or_else(
-            || "already running".to_owned(),
-            |elapsed| format!("ready in {} ms", elapsed.as_millis()),
-        );
+    fn finish(&self, node: &NodeRecord, bar: &ProgressBar, message: String) {
         if self.bars.is_some() {
             bar.finish_with_message(message);
         } else {
-            crate::output::note!("  {:<14} {:<24} {message}", node.name(), cluster.url(node));
+            crate::output::note!("  {:<14} {:<24} {message}", node.name(), node.url);
         }
     }
 }

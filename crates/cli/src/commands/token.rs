@@ -7,18 +7,14 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use api::auth::Role;
 use api::auth::latest::{Rate, RateLimit, TokenEntry, TokenFile};
-use api::auth::{Role, TOKEN_PREFIX};
 use clap::Subcommand;
-use rand::distr::{Alphanumeric, SampleString as _};
-use sha2::{Digest as _, Sha256};
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
 use crate::output::{Output, Table, note, say};
-
-/// 43 alphanumeric characters carry 256 bits of entropy.
-const SECRET_LENGTH: usize = 43;
+use crate::token_secret;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
@@ -88,12 +84,10 @@ pub(crate) fn run(command: TokenCommand, output: Output) -> anyhow::Result<()> {
             let expiry = days.map(|days| OffsetDateTime::now_utc() + Duration::days(days.into()));
             let expires =
                 expiry.and_then(|expiry| expiry.replace_nanosecond(0).ok()?.format(&Rfc3339).ok());
-            let secret = Alphanumeric.sample_string(&mut rand::rng(), SECRET_LENGTH);
-            let token = format!("{TOKEN_PREFIX}{secret}");
+            let token = token_secret::generate();
             let mut entry = TokenEntry::default();
             entry.name = name;
-            entry.sha256 =
-                Sha256::digest(&token).iter().map(|byte| format!("{byte:02x}")).collect();
+            entry.sha256 = token_secret::hash(&token);
             entry.roles = roles;
             entry.prefixes = prefixes;
             entry.expires = expires;

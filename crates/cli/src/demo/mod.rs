@@ -111,7 +111,7 @@ pub(crate) async fn run(args: DemoArgs, port_offset: u16) -> anyhow::Result<()> 
     let data = args.data.clone().unwrap_or(temporary);
     let cluster = Cluster::new(&data, port_offset)?;
     // These directories are deleted at the end.
-    if let Some(existing) = down::own_directories(&cluster).find(|path| path.exists()) {
+    if let Some(existing) = down::own_directories(&cluster).into_iter().find(|path| path.exists()) {
         bail!("{} already exists; pass a new directory with --data", existing.display());
     }
     let mut plan = up::Plan::new(1, Some(2), &[])?;
@@ -167,10 +167,10 @@ async fn replay(
     let expected = expected::totals(&rows);
     let flights = flights::messages(rows);
     let total = flights.len() as u64;
-    let children = up::start(cluster, plan).await?;
+    let nodes = up::start(cluster, plan).await?;
     // Reaps killed children, because a zombie would appear to be running.
     let mut reaper = JoinSet::new();
-    for (_, mut child) in children {
+    for mut child in nodes.into_iter().filter_map(|node| node.child) {
         reaper.spawn(async move { child.wait().await });
     }
     let Clients { broker, replica, .. } =

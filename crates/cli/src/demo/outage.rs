@@ -7,6 +7,7 @@ use anyhow::Context;
 use tokio::time::{Instant, sleep};
 
 use super::{BROKER, Demo};
+use crate::cluster::record::NodeRecord;
 use crate::cluster::{process, ready};
 
 /// Time for which the broker stays down, so that publishers and workers notice the outage.
@@ -17,12 +18,13 @@ pub(crate) async fn crash_broker_halfway(demo: &Demo, flights: u64) -> anyhow::R
     while demo.published.load(Ordering::Relaxed) < flights / 2 {
         sleep(Duration::from_millis(5)).await;
     }
+    let broker = NodeRecord::standard(&demo.cluster, BROKER);
     let start = Instant::now();
-    process::kill(&demo.cluster, BROKER).await?;
+    process::kill(&broker.files).await?;
     print_progress(demo, "killed broker-1 with SIGKILL; publishers and workers are retrying");
     sleep(RESTART_DELAY).await;
-    let mut child = process::start(&demo.cluster, BROKER)?;
-    ready::wait(&demo.http, &demo.cluster, BROKER, Some(&mut child))
+    let mut child = process::start(&broker.files)?.child;
+    ready::wait(&demo.http, &broker, Some(&mut child))
         .await
         .context("the broker did not restart")?;
     let downtime = start.elapsed();

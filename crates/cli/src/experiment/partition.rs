@@ -61,8 +61,11 @@ pub(super) async fn run(scenario: &Scenario, port_offset: u16) -> anyhow::Result
         () = interruption => Err(anyhow!("interrupted")),
     };
     // A paused process would ignore SIGTERM, and the data is no longer needed.
-    for &node in plan.nodes.iter().filter(|&&node| process::running(&cluster, node).is_some()) {
-        process::kill(&cluster, node).await?;
+    for &node in &plan.nodes {
+        let files = cluster.files(node);
+        if process::running(&files).is_some() {
+            process::kill(&files).await?;
+        }
     }
     watchdog.dismiss();
     outcome
@@ -85,18 +88,19 @@ impl Run<'_> {
         self.wait_for(isolated, local, "blue").await?;
         self.print(&format!("write color=blue; {name} has it"));
 
-        let pid = process::running(self.cluster, isolated).context("the third node has exited")?;
-        process::stop(self.cluster, isolated, pid).await?;
+        let isolated_files = self.cluster.files(isolated);
+        let pid = process::running(&isolated_files).context("the third node has exited")?;
+        process::stop(&isolated_files, pid).await?;
         self.write(first, "green").await?;
         self.print(&format!("write color=green; the majority has it, and {name} misses it"));
 
         let signal_majority = |signal| {
             [first, second]
                 .into_iter()
-                .try_for_each(|node| process::send(self.cluster, node, signal))
+                .try_for_each(|node| process::send(&self.cluster.files(node), signal))
         };
         signal_majority(Signal::STOP)?;
-        process::start(self.cluster, isolated)?;
+        process::start(&isolated_files)?;
         self.print(&format!("partition: {name} cannot reach the majority"));
 
         self.wait_for(isolated, local, "blue").await?;

@@ -1,0 +1,18 @@
+//! Generates bearer tokens, and the hashes under which a token file lists them.
+
+use api::auth::TOKEN_PREFIX;
+use rand::distr::{Alphanumeric, SampleString as _};
+use sha2::{Digest as _, Sha256};
+
+/// 43 alphanumeric characters carry 256 bits of entropy.
+const SECRET_LENGTH: usize = 43;
+
+pub(crate) fn generate() -> String {
+    let secret = Alphanumeric.sample_string(&mut rand::rng(), SECRET_LENGTH);
+    format!("{TOKEN_PREFIX}{secret}")
+}
+
+/// Returns the SHA-256 of a token in hexadecimal.
+pub(crate) fn hash(token: &str) -> String {
+    Sha256::digest(token).iter().map(|byte| format!("{byte:02x}")).collect()
+}
