@@ -55,7 +55,9 @@ impl Cluster {
                 match self.probe.version(endpoint).await {
                     Ok(member_version) => version = member_version,
                     Err(error) => {
-                        process.as_mut().map_or(Ok(()), Server::ensure_running)?;
+                        if let Some(server) = process {
+                            server.ensure_running()?;
+                        }
                         let seconds = READY_TIMEOUT.as_secs();
                         problem = format!("{endpoint} is not ready after {seconds} s: {error:#}");
                         return Ok(None);

@@ -51,8 +51,15 @@ pub(crate) struct SystemInfo {
 
 impl Launcher {
     pub(crate) fn new(directory: PathBuf, port_offset: u16) -> Self {
-        let (programs, baselines, external_urls, failures, measured) = Default::default();
-        Self { directory, port_offset, programs, baselines, external_urls, failures, measured }
+        Self {
+            directory,
+            port_offset,
+            programs: BTreeMap::new(),
+            baselines: Vec::new(),
+            external_urls: Vec::new(),
+            failures: RefCell::default(),
+            measured: RefCell::default(),
+        }
     }
 
     /// Fails if a port of one of the selected nodes is in use.
@@ -82,7 +89,8 @@ impl Launcher {
         } else if system == System::Etcd {
             etcd::start(&self.prepare(system)?, COORDINATOR_NODES)?
         } else {
-            quartet::start(&self.prepare(system)?, Service::Coordinator, COORDINATOR_NODES, &[])?
+            let dir = self.prepare(system)?;
+            quartet::start(&dir, Service::Coordinator, COORDINATOR_NODES, &[]).await?
         };
         let mut cluster = Cluster::ready(system, members, Probe::Etcd).await?;
         if system == System::Quartet {

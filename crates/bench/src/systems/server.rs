@@ -1,4 +1,4 @@
-//! A restartable server process, on top of [`testkit::Process`], and the directory it runs in.
+//! A restartable server process, and the directory it runs in.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,11 +12,12 @@ use cli::cluster::{Cluster as Layout, Node, Service};
 use rustix::process::{Pid, kill_process_group};
 use testkit::{Process, Signal};
 
+use super::quartet::QuartetNode;
 use super::system::System;
 
 /// Grace period after SIGTERM. The server is then killed, since its data is discarded anyway.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-const LOG_TAIL_LINES: usize = 12;
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const LOG_TAIL_LINES: usize = 12;
 
 /// Environment variables to set in addition to the inherited ones.
 pub(crate) type Environment = Vec<(&'static str, String)>;
@@ -78,7 +79,7 @@ impl ClusterDir<'_> {
     }
 }
 
-/// Everything needed to start or restart a server.
+/// Everything needed to start or restart a server of another system than Quartet.
 pub(super) struct ServerSpec {
     name: String,
     pub(super) command: Command,
@@ -90,7 +91,8 @@ pub(super) struct ServerSpec {
 
 impl ServerSpec {
     pub(super) fn start(mut self) -> anyhow::Result<Server> {
-        Ok(Server { process: self.spawn()?, spec: self })
+        let process = self.spawn()?;
+        Ok(Server::Baseline(Box::new(ChildServer { process, spec: self })))
     }
 
     fn spawn(&mut self) -> anyhow::Result<Process> {
@@ -103,50 +105,107 @@ impl ServerSpec {
 }
 
 /// A server process that is killed on drop.
-pub(crate) struct Server {
-    process: Process,
-    spec: ServerSpec,
+pub(crate) enum Server {
+    Quartet(QuartetNode),
+    Baseline(Box<ChildServer>),
 }
 
 impl Server {
     pub(crate) fn pid(&self) -> u32 {
-        self.process.pid()
+        match self {
+            Self::Quartet(node) => node.pid(),
+            Self::Baseline(child) => child.process.pid(),
+        }
     }
 
     pub(crate) fn data_dir(&self) -> &Path {
-        &self.spec.data_dir
+        match self {
+            Self::Quartet(node) => node.data_dir(),
+            Self::Baseline(child) => &child.spec.data_dir,
+        }
     }
 
     /// Sends SIGKILL and waits for the process to exit.
     pub(crate) async fn kill(&mut self) -> anyhow::Result<()> {
-        self.process.kill().await.with_context(|| format!("cannot kill {}", self.spec.name))
+        match self {
+            Self::Quartet(node) => node.kill().await,
+            Self::Baseline(child) => child.kill().await,
+        }
     }
 
     /// Sends SIGKILL and returns immediately.
     pub(crate) fn start_kill(&self) -> anyhow::Result<()> {
-        self.process.signal(Signal::KILL).with_context(|| format!("cannot kill {}", self.spec.name))
+        match self {
+            Self::Quartet(node) => node.signal(Signal::KILL),
+            Self::Baseline(child) => child.start_kill(),
+        }
     }
 
     /// Kills the process if it is running, and starts it again on the same data.
     pub(crate) async fn restart(&mut self) -> anyhow::Result<()> {
+        match self {
+            Self::Quartet(node) => node.restart().await,
+            Self::Baseline(child) => child.restart().await,
+        }
+    }
+
+    /// Fails with the end of the log if the process has exited.
+    pub(crate) fn ensure_running(&mut self) -> anyhow::Result<()> {
+        match self {
+            Self::Quartet(node) => node.ensure_running(),
+            Self::Baseline(child) => child.ensure_running(),
+        }
+    }
+
+    /// Kills the process and its children, and waits for the process to exit.
+    pub(super) async fn discard(self) -> anyhow::Result<()> {
+        match self {
+            Self::Quartet(mut node) => node.kill().await,
+            Self::Baseline(child) => child.discard().await,
+        }
+    }
+
+    /// Sends SIGTERM, then SIGKILL if necessary, and waits for the process to exit.
+    pub(super) async fn stop(self) -> anyhow::Result<()> {
+        match self {
+            Self::Quartet(mut node) => node.stop().await,
+            Self::Baseline(child) => child.stop().await,
+        }
+    }
+}
+
+/// A server that runs as a child of the benchmark.
+pub(crate) struct ChildServer {
+    process: Process,
+    spec: ServerSpec,
+}
+
+impl ChildServer {
+    async fn kill(&mut self) -> anyhow::Result<()> {
+        self.process.kill().await.with_context(|| format!("cannot kill {}", self.spec.name))
+    }
+
+    fn start_kill(&self) -> anyhow::Result<()> {
+        self.process.signal(Signal::KILL).with_context(|| format!("cannot kill {}", self.spec.name))
+    }
+
+    async fn restart(&mut self) -> anyhow::Result<()> {
         self.kill().await?;
         self.process = self.spec.spawn()?;
         Ok(())
     }
 
-    /// Fails with the end of the log if the process has exited.
-    pub(crate) fn ensure_running(&mut self) -> anyhow::Result<()> {
+    fn ensure_running(&mut self) -> anyhow::Result<()> {
         let Some(status) = self.process.exit_status() else { return Ok(()) };
         let tail = self.process.log_tail(LOG_TAIL_LINES);
         bail!("{} exited ({status}); last lines of its log:\n{tail}", self.spec.name)
     }
 
-    /// Sends SIGKILL to the process and its children, such as a Redis that is writing a snapshot,
-    /// and waits for the process to exit.
-    pub(super) async fn discard(mut self) -> anyhow::Result<()> {
+    /// Kills the whole process group, which includes a Redis that is writing a snapshot.
+    async fn discard(mut self) -> anyhow::Result<()> {
         // The ID of a process that has been reaped may belong to another process.
         if self.process.exit_status().is_none()
-            && let Some(group) = self.pid().try_into().ok().and_then(Pid::from_raw)
+            && let Some(group) = self.process.pid().try_into().ok().and_then(Pid::from_raw)
         {
             let _ = kill_process_group(group, Signal::KILL);
         }
@@ -155,8 +214,7 @@ impl Server {
         Ok(())
     }
 
-    /// Sends SIGTERM, then SIGKILL if necessary, and waits for the process to exit.
-    pub(super) async fn stop(mut self) -> anyhow::Result<()> {
+    async fn stop(mut self) -> anyhow::Result<()> {
         let _ = self.process.signal(Signal::TERM);
         if self.process.wait(STOP_TIMEOUT).await.is_none() {
             self.kill().await?;
