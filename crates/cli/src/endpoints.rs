@@ -43,6 +43,12 @@ struct Endpoint {
     health: Health,
 }
 
+/// The result of a probe that got a response.
+struct Identity {
+    service: Option<Service>,
+    health: Health,
+}
+
 /// The endpoints of a command. Empty if it uses the local cluster.
 pub(crate) struct Endpoints {
     current: watch::Receiver<Vec<Endpoint>>,
@@ -54,13 +60,15 @@ impl Endpoints {
     /// Takes the URLs as they are, without sending a request.
     pub(crate) fn unprobed(urls: Vec<String>) -> Self {
         let endpoints = urls.into_iter().map(Endpoint::new).collect();
-        Self { current: watch::channel(endpoints).1, clients: BTreeMap::new() }
+        let (_publish, current) = watch::channel(endpoints);
+        Self { current, clients: BTreeMap::new() }
     }
 
     /// Probes the endpoints, and keeps probing if there are several. Fails if none responds.
     pub(crate) async fn connect(http: &Http, urls: Vec<String>) -> anyhow::Result<Self> {
         // A single URL with a path leaves nothing to choose, and a gateway's own URL has none.
-        let has_path = |url: &String| crate::url::split(url).is_ok_and(|it| !it.1.is_empty());
+        let has_path =
+            |url: &String| crate::url::split(url).is_ok_and(|parts| !parts.path.is_empty());
         if urls.len() <= 1 && urls.iter().all(has_path) {
             return Ok(Self::unprobed(urls));
         }
@@ -68,10 +76,11 @@ impl Endpoints {
         let failures = probe_all(http, &mut endpoints).await;
         ensure!(failures.len() < endpoints.len(), "{}", failures.join("\n"));
         let (publish, current) = watch::channel(endpoints.clone());
-        let (mut clients, mut lists) = (BTreeMap::new(), Vec::new());
+        let mut clients = BTreeMap::new();
         if endpoints.len() == 1 {
             return Ok(Self { current, clients });
         }
+        let mut lists = Vec::new();
         for service in Service::ALL {
             let (list, source) = watch::channel(base_urls(&endpoints, service));
             clients.insert(service, http.failover_client(source, endpoints.len())?);
@@ -110,7 +119,8 @@ impl Endpoints {
     /// Returns false if every endpoint is known to be a different service.
     pub(crate) fn may_serve(&self, service: Service) -> bool {
         let endpoints = self.current.borrow();
-        endpoints.is_empty() || endpoints.iter().any(|it| it.base_url(service).is_some())
+        endpoints.is_empty()
+            || endpoints.iter().any(|endpoint| endpoint.base_url(service).is_some())
     }
 
     /// Fails unless a request for `service` can reach it. Several services share paths such as
@@ -118,7 +128,8 @@ impl Endpoints {
     pub(crate) fn require(&self, service: Service) -> anyhow::Result<()> {
         // `quartet kv` works with either store, whatever `--store` says.
         let stores = [Service::Coordinator, Service::Replica];
-        let is_store = stores.contains(&service) && stores.iter().any(|it| self.may_serve(*it));
+        let is_store =
+            stores.contains(&service) && stores.iter().any(|&store| self.may_serve(store));
         if is_store || self.may_serve(service) {
             return Ok(());
         }
@@ -134,13 +145,14 @@ impl Endpoints {
     /// Returns true if the user cannot know which node receives a request.
     pub(crate) fn is_balanced(&self) -> bool {
         let endpoints = self.current.borrow();
-        endpoints.len() > 1 || endpoints.iter().any(|it| it.service == Some(Service::Gateway))
+        endpoints.len() > 1
+            || endpoints.iter().any(|endpoint| endpoint.service == Some(Service::Gateway))
     }
 }
 
 impl Endpoint {
     fn new(url: String) -> Self {
-        let path = crate::url::split(&url).map_or("", |(_, path, _)| path);
+        let path = crate::url::split(&url).map_or("", |parts| parts.path);
         let service = path.rsplit_once('/').and_then(|(_, name)| service_named(name));
         Self { url, service, health: Health::Unresponsive }
     }
@@ -163,13 +175,15 @@ fn service_named(name: &str) -> Option<Service> {
 /// Returns the base URLs of the healthiest endpoints that may offer `service`. If none does, the
 /// healthiest of all are used as they are.
 fn select(endpoints: &[Endpoint], service: Service) -> Vec<String> {
-    let mut candidates: Vec<_> =
-        endpoints.iter().filter_map(|it| Some((it.health, it.base_url(service)?))).collect();
-    if candidates.is_empty() {
-        candidates = endpoints.iter().map(|it| (it.health, it.url.clone())).collect();
-    }
-    let best = candidates.iter().map(|(health, _)| *health).min();
-    candidates.into_iter().filter(|(health, _)| Some(*health) == best).map(|it| it.1).collect()
+    let has_offer = endpoints.iter().any(|endpoint| endpoint.base_url(service).is_some());
+    let url_of = |endpoint: &Endpoint| match has_offer {
+        true => endpoint.base_url(service),
+        false => Some(endpoint.url.clone()),
+    };
+    let candidates = endpoints.iter().filter(|endpoint| url_of(endpoint).is_some());
+    let best_health = candidates.map(|endpoint| endpoint.health).min();
+    let healthiest = endpoints.iter().filter(|endpoint| Some(endpoint.health) == best_health);
+    healthiest.filter_map(url_of).collect()
 }
 
 fn base_urls(endpoints: &[Endpoint], service: Service) -> Arc<Vec<Url>> {
@@ -185,17 +199,21 @@ async fn probe_all(http: &Http, endpoints: &mut [Endpoint]) -> Vec<String> {
         let url = endpoint.url.clone();
         probes.push(async move { (index, probe(http, &url, has_choice).await) });
     }
-    let (mut failures, mut deadline) = (Vec::new(), None);
+    let mut failures = Vec::new();
+    let mut deadline = None;
     loop {
         let next = match deadline {
             Some(deadline) => timeout_at(deadline, probes.next()).await.unwrap_or_default(),
             None => probes.next().await,
         };
         match next {
-            Some((index, Ok((service, health)))) => {
+            Some((index, Ok(Identity { service, health }))) => {
                 let endpoint = &mut endpoints[index];
-                (endpoint.service, endpoint.health) = (service.or(endpoint.service), health);
-                deadline = deadline.or_else(|| service.map(|_| Instant::now() + GRACE_PERIOD));
+                endpoint.service = service.or(endpoint.service);
+                endpoint.health = health;
+                if deadline.is_none() && service.is_some() {
+                    deadline = Some(Instant::now() + GRACE_PERIOD);
+                }
             }
             Some((_, Err(failure))) => failures.push(failure),
             None => return failures,
@@ -204,11 +222,7 @@ async fn probe_all(http: &Http, endpoints: &mut [Endpoint]) -> Vec<String> {
 }
 
 /// Identifies the service at `url`. Readiness matters only if there is a choice of endpoints.
-async fn probe(
-    http: &Http,
-    url: &str,
-    has_choice: bool,
-) -> Result<(Option<Service>, Health), String> {
+async fn probe(http: &Http, url: &str, has_choice: bool) -> Result<Identity, String> {
     let client = http.client(url).map_err(|error| error.to_string())?;
     let get = |path: &'static str| client.call(::http::Method::GET, path).send();
     let version: Value = match get("/version").await {
@@ -226,7 +240,7 @@ async fn probe(
         Some(_) if has_choice && get("/readyz").await.is_err() => Health::NotReady,
         Some(_) => Health::Ready,
     };
-    Ok((service, health))
+    Ok(Identity { service, health })
 }
 
 #[cfg(test)]

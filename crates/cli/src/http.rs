@@ -20,6 +20,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::watch;
 
+use crate::url;
+
 /// Default request timeout; long polls set their own. It exceeds the services' own timeouts, whose
 /// errors name a cause.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -124,7 +126,7 @@ impl Http {
 
     /// Starts building an untyped request to any URL.
     pub(crate) fn call(&self, method: &'static str, url: &str) -> Result<Call, HttpError> {
-        let (origin, path, query) = crate::url::split(url).map_err(HttpError::local)?;
+        let url::UrlParts { origin, path, query } = url::split(url).map_err(HttpError::local)?;
         let method = method.parse().expect("the method is a valid constant");
         let call = self.client(origin)?.call(method, Path::encoded(path));
         Ok(call.query(Query::raw(query)).timeout(REQUEST_TIMEOUT))

@@ -48,7 +48,8 @@ pub fn line(text: fmt::Arguments<'_>) {
 
 /// Writes a line to stderr. Implements [`note!`].
 pub fn aside(text: fmt::Arguments<'_>) {
-    let (mut stderr, line) = (std::io::stderr(), format!("{text}\n"));
+    let mut stderr = std::io::stderr();
+    let line = format!("{text}\n");
     let line = safe_for(&stderr, line.as_bytes());
     let _ = stderr.write_all(&line);
 }

@@ -52,13 +52,22 @@ pub(crate) fn key_bytes(key: &str) -> anyhow::Result<&[u8]> {
     Ok(key.as_bytes())
 }
 
-/// Splits a URL into `http://host:port`, `/path` and `a=1&b=2`. Fails if URL normalization would
-/// turn the path into a different one.
-pub(crate) fn split(url: &str) -> Result<(&str, &str, &str), String> {
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct UrlParts<'a> {
+    /// `http://host:port`.
+    pub(crate) origin: &'a str,
+    /// Empty, or starts with a slash.
+    pub(crate) path: &'a str,
+    /// Without the question mark.
+    pub(crate) query: &'a str,
+}
+
+/// Splits a URL. Fails if URL normalization would turn the path into a different one.
+pub(crate) fn split(url: &str) -> Result<UrlParts<'_>, String> {
     let (url, query) = url.split_once('?').unwrap_or((url, ""));
     let authority = url.find("://").map_or(0, |at| at + 3);
-    let (origin, path) =
-        url.split_at(url[authority..].find('/').map_or(url.len(), |at| authority + at));
+    let path_start = url[authority..].find('/').map_or(url.len(), |at| authority + at);
+    let (origin, path) = url.split_at(path_start);
     let is_dots =
         |segment: &str| matches!(&*segment.to_ascii_lowercase().replace("%2e", "."), "." | "..");
     if path.split('/').any(is_dots) {
@@ -72,12 +81,13 @@ pub(crate) fn split(url: &str) -> Result<(&str, &str, &str), String> {
             "the path {path} contains a backslash, tab or line break; percent-encode it"
         ));
     }
-    Ok((origin, path, query))
+    Ok(UrlParts { origin, path, query })
 }
 
 /// Parses endpoints that are separated by commas or whitespace, and joins them with commas.
 pub(crate) fn endpoint_list(text: &str) -> Result<String, String> {
-    let items = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|it| !it.is_empty());
+    let items =
+        text.split(|c: char| c == ',' || c.is_whitespace()).filter(|address| !address.is_empty());
     let urls = items.map(endpoint).collect::<Result<Vec<_>, _>>()?;
     if urls.is_empty() { Err("expected a URL or host:port".to_owned()) } else { Ok(urls.join(",")) }
 }
@@ -111,8 +121,11 @@ mod tests {
 
     #[test]
     fn split_rejects_paths_that_normalization_would_change() {
-        assert_eq!(split("http://a:1/b/c?d=/.."), Ok(("http://a:1", "/b/c", "d=/..")));
-        assert_eq!(split("http://a:1"), Ok(("http://a:1", "", "")));
+        assert_eq!(
+            split("http://a:1/b/c?d=/.."),
+            Ok(UrlParts { origin: "http://a:1", path: "/b/c", query: "d=/.." })
+        );
+        assert_eq!(split("http://a:1"), Ok(UrlParts { origin: "http://a:1", path: "", query: "" }));
         for path in ["/b/..", "/b/./c", "/b/%2E%2e", "/b\\c"] {
             assert!(split(&format!("http://a:1{path}")).is_err(), "{path}");
         }

@@ -61,7 +61,10 @@ pub(crate) async fn run(session: &Session, command: ConsumerGroupCommand) -> any
 
 async fn show(session: &Session, request: Request<ConsumerGroup>) -> anyhow::Result<()> {
     let Some(group) = session.call(request).await? else { return Ok(()) };
-    let known = |number: Option<u64>| number.map_or_else(|| "down".to_owned(), |it| it.to_string());
+    let known = |number: Option<u64>| match number {
+        Some(number) => number.to_string(),
+        None => "down".to_owned(),
+    };
     say!("consumer group {}: {}, lag of {}", group.name, group.state, count(group.lag, "message"));
     Listing::of(&group.offsets)
         .column("TOPIC", |offset| &offset.topic)

@@ -241,7 +241,8 @@ pub(crate) async fn run(session: &Session, args: KvArgs) -> anyhow::Result<()> {
 }
 
 async fn put(session: &Session, store: Store, args: &PutArgs) -> anyhow::Result<()> {
-    let (key, value) = (key_bytes(&args.key)?, payload(&args.value)?);
+    let key = key_bytes(&args.key)?;
+    let value = payload(&args.value)?;
     let done = format!("wrote {}", args.key);
     if store == Store::Coordinator {
         let request = session.coordinator()?.requests().put(key, value);

@@ -53,7 +53,9 @@ pub(crate) async fn run(session: &Session, args: RpcArgs) -> anyhow::Result<()> 
     let key = args.idempotency_key.as_deref();
     if args.respond_async {
         let stored = session.call(gateway.rpc_async(&call).idempotency_key(key)).await?;
-        stored.inspect(|call| say!("{}", call.id));
+        if let Some(call) = stored {
+            say!("{}", call.id);
+        }
         return Ok(());
     }
     let result = match http::send(gateway.rpc(&call).idempotency_key(key)).await {

@@ -32,7 +32,7 @@ pub(crate) async fn run(session: &Session, args: SafeToStopArgs) -> anyhow::Resu
     let [node] = &urls[..] else {
         bail!("give the URL of one node, either as an argument or with --endpoint")
     };
-    let (origin, path, _) = url::split(node).map_err(anyhow::Error::msg)?;
+    let url::UrlParts { origin, path, .. } = url::split(node).map_err(anyhow::Error::msg)?;
     ensure!(
         path.trim_matches('/').is_empty(),
         "{node} is not the URL of a node; a gateway would check an arbitrary node"

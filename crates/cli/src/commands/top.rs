@@ -82,10 +82,11 @@ impl Sample {
 
     fn counts(&self) -> Counts {
         let endpoints = self.upstreams.upstreams.iter().flat_map(|upstream| &upstream.endpoints);
-        let endpoints = endpoints.map(|it| (format!("endpoint/{}", it.endpoint), it.requests));
+        let endpoints = endpoints
+            .map(|endpoint| (format!("endpoint/{}", endpoint.endpoint), endpoint.requests));
         let queues = self.queues.iter().flat_map(|list| &list.queues).flat_map(|queue| {
-            let (name, stats) = (&queue.name, &queue.stats);
-            [(format!("in/{name}"), stats.sent), (format!("out/{name}"), stats.acked)]
+            let name = &queue.name;
+            [(format!("in/{name}"), queue.stats.sent), (format!("out/{name}"), queue.stats.acked)]
         });
         let topics = self.topics.iter().flat_map(|list| &list.topics);
         let topics =
@@ -158,13 +159,15 @@ impl Sample {
 /// reset, or that jumped, because its topic skipped offsets.
 fn rates(before: &Sample, now: &Sample) -> Counts {
     const MAX_INCREASE: f64 = 4e9;
-    let (previous, seconds) = (before.counts(), (now.at - before.at).as_secs_f64());
-    let rates = now.counts().into_iter().filter_map(|(key, count)| {
-        let before = previous
-            .get(&key)
-            .copied()
-            .filter(|before| (0.0..MAX_INCREASE).contains(&(count - before)))?;
-        Some((key, (count - before) / seconds))
-    });
-    rates.collect()
+    let previous = before.counts();
+    let seconds = (now.at - before.at).as_secs_f64();
+    let mut rates = Counts::new();
+    for (key, count) in now.counts() {
+        let Some(previous_count) = previous.get(&key) else { continue };
+        let increase = count - previous_count;
+        if (0.0..MAX_INCREASE).contains(&increase) {
+            rates.insert(key, increase / seconds);
+        }
+    }
+    rates
 }

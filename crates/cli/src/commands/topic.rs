@@ -190,7 +190,9 @@ pub(crate) async fn run(session: &Session, command: TopicCommand) -> anyhow::Res
         }
         TopicCommand::Purge { topic, before, partition } => {
             let purged = session.call(broker.purge_topic(&topic, partition, &before)).await?;
-            purged.inspect(|purged| say!("purged {}", count(purged.removed, "message")));
+            if let Some(purged) = purged {
+                say!("purged {}", count(purged.removed, "message"));
+            }
             Ok(())
         }
         TopicCommand::Rm { topic } => {
@@ -217,7 +219,8 @@ fn show(session: &Session, response: &Response<TopicView>) -> anyhow::Result<()>
     let compaction = if topic.compact_by_key { ", compacted by key" } else { "" };
     let oldest = topic.oldest_age_seconds.map(|age| format!(", oldest {age:.0} s"));
     let oldest = oldest.unwrap_or_default();
-    let (messages, bytes) = (count(topic.messages, "message"), count(topic.bytes, "byte"));
+    let messages = count(topic.messages, "message");
+    let bytes = count(topic.bytes, "byte");
     say!("topic {}: {messages}, {bytes}{oldest}{compaction}", topic.name);
     Listing::of(&topic.partition_stats)
         .column("PARTITION", |stats| stats.partition)
@@ -232,9 +235,13 @@ fn show(session: &Session, response: &Response<TopicView>) -> anyhow::Result<()>
 }
 
 fn note_partitions_down(topic: &TopicView) {
-    let (name, up, all) = (&topic.name, topic.partition_stats.len(), topic.partitions as usize);
-    if up < all {
-        crate::output::note!("topic {name}: counted {up} of {all} partitions; the others are down");
+    let name = &topic.name;
+    let counted = topic.partition_stats.len();
+    let total = topic.partitions as usize;
+    if counted < total {
+        crate::output::note!(
+            "topic {name}: counted {counted} of {total} partitions; the others are down"
+        );
     }
 }
 

@@ -176,10 +176,8 @@ fn span_lines(depth: usize, span: &Span, trace_start_ns: u64) -> Vec<String> {
     let follower = span.follower.as_ref().map(|name| format!(" to {name}")).unwrap_or_default();
     let name = escape::line(&format!("{indent}{} {}{follower}", span.service, span.name));
     let node = escape::line(&span.node);
-    let (start, duration) = (
-        format_millis(span.start_ns.saturating_sub(trace_start_ns)),
-        format_millis(span.end_ns.saturating_sub(span.start_ns)),
-    );
+    let start = format_millis(span.start_ns.saturating_sub(trace_start_ns));
+    let duration = format_millis(span.end_ns.saturating_sub(span.start_ns));
     let failed = if span.failed { "  FAILED" } else { "" };
     let mut lines = vec![format!("{name:<70} {node:<14} +{start:>9}  {duration:>9}{failed}")];
     lines.extend(span.error().map(|error| format!("{indent}  ! {}", escape::line(&error))));

@@ -174,7 +174,8 @@ impl Header {
             );
         }
         let invalid = |name: &str, index: usize, reason: String| {
-            let (column, value) = (index + 1, excerpt(&record[index]));
+            let column = index + 1;
+            let value = excerpt(&record[index]);
             anyhow::anyhow!("line {line}, column {column} ({name}): `{value}` {reason}")
         };
         let carrier = carrier(&record[self.carrier])

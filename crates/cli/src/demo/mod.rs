@@ -219,7 +219,8 @@ async fn replay(
 
 /// Creates the topic, the subscription and the queue. It is idempotent.
 async fn prepare(demo: &Demo) -> anyhow::Result<()> {
-    let (ack_deadline_seconds, max_deliveries) = (Some(ACK_DEADLINE_SECONDS), Some(100));
+    let ack_deadline_seconds = Some(ACK_DEADLINE_SECONDS);
+    let max_deliveries = Some(100);
     let topic = TopicSpec { partitions: Some(PARTITIONS), ..TopicSpec::default() };
     let subscription = SubscriptionSpec {
         start: Some("earliest".to_owned()),
@@ -248,7 +249,9 @@ async fn prepare(demo: &Demo) -> anyhow::Result<()> {
 async fn drain(demo: &Demo) -> anyhow::Result<()> {
     let subscription = demo.broker.requests().subscription(TOPIC, SUBSCRIPTION).get();
     let queue = demo.broker.requests().queue(QUEUE).get();
-    let (mut smallest, mut deadline) = (u64::MAX, Instant::now());
+    // Each new minimum of the backlog counts as progress, and extends the deadline.
+    let mut smallest_backlog = u64::MAX;
+    let mut deadline = Instant::now();
     loop {
         let view = subscription.send_with_retry(RETRY_LIMIT).await?.parse()?;
         let jobs = queue.send_with_retry(RETRY_LIMIT).await?.parse()?;
@@ -258,8 +261,9 @@ async fn drain(demo: &Demo) -> anyhow::Result<()> {
             return Ok(());
         }
         demo.progress.set_message(format!("{backlog} left to process"));
-        if backlog < smallest {
-            (smallest, deadline) = (backlog, Instant::now() + DRAIN_TIMEOUT);
+        if backlog < smallest_backlog {
+            smallest_backlog = backlog;
+            deadline = Instant::now() + DRAIN_TIMEOUT;
         } else if Instant::now() >= deadline {
             bail!(
                 "the workers made no progress for {} s; {backlog} messages are unacknowledged",

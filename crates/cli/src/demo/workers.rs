@@ -28,7 +28,8 @@ pub(crate) fn spawn(demo: &Arc<Demo>) -> JoinSet<anyhow::Result<()>> {
         (Source::Queue(QUEUE), QUEUE_WORKERS, Stage::Jobs),
     ] {
         let consumer = demo.broker.consumer(source).concurrency(workers);
-        let (demo, done) = (Arc::clone(demo), demo.done.clone());
+        let done = demo.done.clone();
+        let demo = Arc::clone(demo);
         let handler = move |messages: Vec<Message>| async move {
             let result = process(&demo, &messages, stage).await;
             Ok(result.inspect_err(|error| note!("warning: {error:#}; retrying"))?)
@@ -101,7 +102,8 @@ async fn count(demo: &Demo, batch: &[TracedFlight], stage: Stage) -> anyhow::Res
     }
     for (carrier, (items, trace)) in by_carrier {
         let key = key(kind, carrier);
-        let update = demo.replica.update_json(key.as_bytes(), |it: &mut Account| it.count(&items));
+        let update =
+            demo.replica.update_json(key.as_bytes(), |account: &mut Account| account.count(&items));
         update.with_context(trace).await?;
     }
     Ok(())

@@ -112,7 +112,9 @@ impl Simulation {
     }
 
     fn deliver(&mut self, envelope: Envelope) {
-        let (from, to, term) = (envelope.from.0, envelope.to.0, envelope.message.term());
+        let from = envelope.from.0;
+        let to = envelope.to.0;
+        let term = envelope.message.term();
         if envelope.is_granted_vote() {
             let note = if self.node(envelope.to).term() > term { ", too late" } else { "" };
             self.record_in(term, format!("node {to} receives the vote of node {from}{note}"));

@@ -260,7 +260,8 @@ mod tests {
     #[test]
     fn move_description_names_source_and_destination() {
         let text = |from: Option<&str>, to: Option<&str>, cancelled| {
-            let (from, to) = (from.map(str::to_owned), to.map(str::to_owned));
+            let from = from.map(str::to_owned);
+            let to = to.map(str::to_owned);
             describe_move(&GroupView {
                 group: 7,
                 topic: Some("t".to_owned()),

@@ -168,7 +168,9 @@ async fn list(session: &Session, request: Request<Cluster>) -> anyhow::Result<()
         .column("CLIENT URL", |member| &member.client_url)
         .column("PEER URL", |member| &member.peer_url)
         .print();
-    let (leader, term, revision) = (or_dash(cluster.leader), cluster.term, cluster.revision);
+    let leader = or_dash(cluster.leader);
+    let term = cluster.term;
+    let revision = cluster.revision;
     say!("leader: {leader}, term: {term}, revision: {revision}, keys: {}", cluster.keys);
     copy_wait::print_copies(&copy_wait::copies_in(&response)?);
     Ok(())

@@ -71,13 +71,15 @@ pub(crate) async fn run(session: &Session, args: ApplyArgs) -> anyhow::Result<()
         return Err(invalid_file(&source, errors));
     }
     let changes: Vec<_> = definitions.iter().zip(&results).map(Change::new).collect();
-    let writes: Vec<_> = changes.iter().filter(|it| it.action != Action::Unchanged).collect();
+    let writes: Vec<_> =
+        changes.iter().filter(|change| change.action != Action::Unchanged).collect();
     for (done, change) in writes.iter().enumerate() {
         if !args.dry_run {
-            let (definition, all) = (change.definition, writes.len());
+            let definition = change.definition;
+            let total = writes.len();
             change.write(session).await.with_context(|| {
                 format!(
-                    "stopped after {done} of {all} changes; apply the file again to finish\n\
+                    "stopped after {done} of {total} changes; apply the file again to finish\n\
                      {source}:{}: {definition}",
                     definition.line
                 )
@@ -115,9 +117,9 @@ async fn plan(
     service: Service,
     definitions: &[Definition],
 ) -> anyhow::Result<Vec<PlanResult>> {
-    let own = definitions.iter().filter(|it| it.kind.service == service);
+    let own = definitions.iter().filter(|definition| definition.kind.service == service);
     let resources: Vec<_> = own
-        .map(|it| json!({ "kind": it.kind.name, "name": it.name, "settings": it.settings }))
+        .map(|Definition { kind, name, settings, .. }| json!({ "kind": kind.name, "name": name, "settings": settings }))
         .collect();
     if resources.is_empty() {
         return Ok(Vec::new());
@@ -142,13 +144,16 @@ async fn plan(
 
 /// Returns the errors of a plan, except those that may only result from an earlier one.
 fn errors(definitions: &[Definition], results: &[PlanResult]) -> Vec<FileError> {
-    let (mut failed, mut errors) = (Vec::<&Definition>::new(), Vec::new());
+    let mut failed: Vec<&Definition> = Vec::new();
+    let mut errors = Vec::new();
     for (definition, result) in definitions.iter().zip(results) {
         let Some(problem) = &result.error else { continue };
         if !failed.iter().any(|earlier| definition.refers_to(earlier)) {
             // The service saw the settings as one line of JSON.
             let detail = problem.detail.trim_start_matches("invalid JSON document: ");
-            let detail = detail.rsplit_once(" at line 1 column ").map_or(detail, |it| it.0);
+            let detail = detail
+                .rsplit_once(" at line 1 column ")
+                .map_or(detail, |(message, _position)| message);
             let message = format!("{definition}: {detail}");
             errors.push(FileError { line: definition.line_of(detail), message });
         }
@@ -160,7 +165,7 @@ fn errors(definitions: &[Definition], results: &[PlanResult]) -> Vec<FileError> 
 fn invalid_file(source: &str, mut errors: Vec<FileError>) -> anyhow::Error {
     errors.sort_by_key(|error| error.line);
     let total = count(errors.len() as u64, "error");
-    let lines = errors.iter().map(|it| format!("\n{source}:{}: {}", it.line, it.message));
+    let lines = errors.iter().map(|error| format!("\n{source}:{}: {}", error.line, error.message));
     anyhow::anyhow!("{source} has {total}, so nothing was changed{}", lines.collect::<String>())
 }
 
@@ -175,8 +180,14 @@ impl<'a> Change<'a> {
         };
         let has_secret = |settings: &Value| settings["push"]["secret"].is_string();
         let generates_secret = has_secret(&after) && !has_secret(&definition.settings);
-        let (kind, name) = (definition.kind.name, &*definition.name);
-        Self { kind, name, action, differences, definition, generates_secret }
+        Self {
+            kind: definition.kind.name,
+            name: &definition.name,
+            action,
+            differences,
+            definition,
+            generates_secret,
+        }
     }
 
     async fn write(&self, session: &Session) -> anyhow::Result<()> {

@@ -64,11 +64,18 @@ fn shown(path: &str, value: &Value) -> Option<Value> {
 
 /// Returns every value that is not an object, by its dotted path.
 pub(super) fn flatten(settings: &Value) -> BTreeMap<String, &Value> {
-    let (mut values, mut pending) = (BTreeMap::new(), vec![(String::new(), settings)]);
+    let mut values = BTreeMap::new();
+    let mut pending = vec![(String::new(), settings)];
     while let Some((path, value)) = pending.pop() {
         match value.as_object() {
-            Some(object) => pending.extend(object.iter().map(|(key, it)| (join(&path, key), it))),
-            None => values.extend([(path, value)]),
+            Some(object) => {
+                for (key, child) in object {
+                    pending.push((join(&path, key), child));
+                }
+            }
+            None => {
+                values.insert(path, value);
+            }
         }
     }
     values
@@ -86,7 +93,7 @@ pub(super) fn is_secret(path: &str, value: &Value) -> bool {
         _ => return false,
     };
     let examined = examined.to_ascii_lowercase();
-    text.contains(api::auth::TOKEN_PREFIX) || MARKERS.iter().any(|it| examined.contains(it))
+    text.contains(api::auth::TOKEN_PREFIX) || MARKERS.iter().any(|marker| examined.contains(marker))
 }
 
 impl fmt::Display for Difference {

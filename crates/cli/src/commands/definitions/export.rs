@@ -28,7 +28,7 @@ pub(crate) struct ExportArgs {
 struct Document(Map<String, Value>);
 
 pub(crate) async fn run(session: &Session, args: ExportArgs) -> anyhow::Result<()> {
-    let is_wanted = |service: Service| args.only.as_ref().is_none_or(|it| it == service.name());
+    let is_wanted = |service: Service| args.only.as_ref().is_none_or(|only| only == service.name());
     let mut document = Document::default();
     if is_wanted(Service::Broker) {
         document.add_broker(session).await.context(failure("broker", "gateway"))?;
@@ -125,7 +125,8 @@ impl Document {
     fn add(&mut self, kind: &Kind, names: &[&str], mut settings: Value) {
         for (path, value) in diff::flatten(&settings) {
             if diff::is_secret(&path, value) {
-                let (kind, name) = (kind.name, names.join("/"));
+                let kind = kind.name;
+                let name = names.join("/");
                 note!("warning: {path} of {kind} {name} may be a credential; protect the export");
             }
         }

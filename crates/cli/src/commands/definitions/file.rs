@@ -58,7 +58,9 @@ pub(super) fn parse(text: &str) -> Result<Vec<Definition>, FileError> {
 }
 
 fn definition(kind: &'static Kind, name: String, node: Node) -> Result<Definition, FileError> {
-    let (line, mut lines, label) = (node.line, BTreeMap::new(), format!("{} {name}", kind.name));
+    let line = node.line;
+    let mut lines = BTreeMap::new();
+    let label = format!("{} {name}", kind.name);
     let table = Content::Table(node.into_table(&label)?);
     let mut settings = table.into_value("", &mut lines);
     let invalid = |path: &str, cause: &dyn fmt::Display| FileError {
@@ -93,7 +95,9 @@ impl Content {
     fn into_value(self, path: &str, lines: &mut BTreeMap<String, usize>) -> Value {
         match self {
             Self::Scalar(value) => value,
-            Self::Array(items) => items.into_iter().map(|it| it.into_value(path, lines)).collect(),
+            Self::Array(items) => {
+                items.into_iter().map(|element| element.into_value(path, lines)).collect()
+            }
             Self::Table(table) => {
                 let entries = table.into_iter().map(|(key, node)| {
                     let path = join(path, &key);
@@ -133,7 +137,8 @@ impl Source<'_> {
         Ok(match value.into_inner() {
             DeValue::Table(table) => {
                 let entries = table.into_iter().map(|(key, value)| {
-                    let (line, content) = (self.line(key.span().start), self.toml_content(value)?);
+                    let line = self.line(key.span().start);
+                    let content = self.toml_content(value)?;
                     Ok((key.into_inner().into_owned(), Node { line, content }))
                 });
                 Content::Table(entries.collect::<Result<_, FileError>>()?)

@@ -16,17 +16,20 @@ pub(super) struct WriteOrder {
 /// Orders definitions that are already sorted by kind.
 pub(super) fn sort(definitions: Vec<Definition>) -> WriteOrder {
     let (queues, others): (Vec<_>, Vec<_>) =
-        definitions.into_iter().partition(|it| *it.kind == Kind::QUEUE);
-    let mut pending: BTreeMap<_, _> = queues.into_iter().map(|it| (it.name.clone(), it)).collect();
+        definitions.into_iter().partition(|definition| *definition.kind == Kind::QUEUE);
+    let mut pending: BTreeMap<_, _> =
+        queues.into_iter().map(|queue| (queue.name.clone(), queue)).collect();
     let mut order = WriteOrder { cycle_starts: Vec::new(), definitions: Vec::new() };
     while let Some((_, first)) = pending.pop_first() {
+        // Each queue of a chain is followed by its dead-letter queue, so it is written in reverse.
         let mut chain = vec![first];
         let target = |chain: &[Definition]| chain.last()?.dead_letter_queue().map(str::to_owned);
         while let Some(next) = target(&chain).and_then(|name| pending.remove(&name)) {
             chain.push(next);
         }
-        if let Some(start) = target(&chain).and_then(|name| chain.iter().find(|it| it.name == name))
-        {
+        // The chain is a cycle if its last queue sends its dead letters to an earlier one.
+        let last_target = target(&chain);
+        if let Some(start) = chain.iter().find(|queue| Some(&queue.name) == last_target.as_ref()) {
             let settings = except(start.settings.clone(), &["dead_letter"]);
             order.cycle_starts.push(Definition { settings, ..start.clone() });
         }
@@ -45,7 +48,9 @@ mod tests {
         let text = "[topics.t]\n[queues]\na.dead_letter = 'queue/c'\nb.dead_letter = 'a'\nc = {}\n\
                     x.dead_letter = 'y'\ny.dead_letter = 'z'\nz.dead_letter = 'y'";
         let order = sort(super::super::file::parse(text).unwrap());
-        let names = |list: &[Definition]| list.iter().map(|it| &*it.name).collect::<String>();
+        let names = |list: &[Definition]| {
+            list.iter().map(|definition| &*definition.name).collect::<String>()
+        };
         assert_eq!(names(&order.definitions), "cabzyxt");
         assert_eq!(names(&order.cycle_starts), "y");
         assert_eq!(order.cycle_starts[0].dead_letter_queue(), None);

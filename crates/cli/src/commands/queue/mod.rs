@@ -165,15 +165,17 @@ pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Res
         }
         QueueCommand::Purge { queue } => {
             let purged = session.call(broker.purge(&queue)).await?;
-            purged.inspect(|purged| say!("purged {}", count(purged.removed, "message")));
+            if let Some(purged) = purged {
+                say!("purged {}", count(purged.removed, "message"));
+            }
             Ok(())
         }
         QueueCommand::Redrive { queue, to, max } => {
             let redriven =
                 session.call(broker.redrive(&queue, &RedriveRequest { to, max })).await?;
-            redriven.inspect(|done| {
-                say!("moved {}, skipped {}", count(done.moved, "message"), done.left)
-            });
+            if let Some(redriven) = redriven {
+                say!("moved {}, skipped {}", count(redriven.moved, "message"), redriven.left);
+            }
             Ok(())
         }
         QueueCommand::Redrives(command) => redrives::run(session, command).await,

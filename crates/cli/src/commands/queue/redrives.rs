@@ -52,7 +52,9 @@ pub(super) async fn run(session: &Session, command: RedrivesCommand) -> anyhow::
     match command {
         RedrivesCommand::Ls { queue } => {
             let list = session.call(broker.redrive_tasks(&queue)).await?;
-            list.inspect(|list| table(&list.redrives));
+            if let Some(list) = list {
+                table(&list.redrives);
+            }
             Ok(())
         }
         RedrivesCommand::Begin { queue, to, rate, max } => {

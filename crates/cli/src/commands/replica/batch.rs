@@ -44,7 +44,8 @@ fn version_of(text: &str) -> Result<(String, Position), String> {
 }
 
 pub(super) async fn run(session: &Session, mut args: BatchArgs) -> anyhow::Result<()> {
-    let (ack, idempotency_key) = (args.ack.take(), args.idempotency_key.take());
+    let ack = args.ack.take();
+    let idempotency_key = args.idempotency_key.take();
     let request = session
         .replica()?
         .batch_json(&args.body()?)

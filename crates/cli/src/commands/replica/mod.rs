@@ -198,7 +198,8 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
             let request = MoveSlots { adopt: true, ..MoveSlots::default() };
             let request = replica.move_slots(&request);
             let Some(response) = session.call(request).await? else { return Ok(()) };
-            say!("adopted slots: {}", or_dash(Some(response.adopted).filter(|it| !it.is_empty())));
+            let adopted = Some(response.adopted).filter(|slots| !slots.is_empty());
+            say!("adopted slots: {}", or_dash(adopted));
             Ok(())
         }
         ReplicaCommand::Move { slots, to, wait, .. } => {
@@ -298,8 +299,9 @@ fn print_verification(result: &Verification) {
             (None, Some(false)) => "corrupt".to_owned(),
             (None, None) => "-".to_owned(),
         };
-        let (digest, history) = (node.digest.as_ref(), node.history.as_ref());
-        table.row([node.node.clone(), or_dash(digest), or_dash(history), records]);
+        let digest = or_dash(node.digest.as_ref());
+        let history = or_dash(node.history.as_ref());
+        table.row([node.node.clone(), digest, history, records]);
     }
     table.print();
     if result.equal {

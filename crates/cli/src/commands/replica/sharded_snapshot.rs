@@ -43,7 +43,8 @@ pub(super) async fn transfer(
     let headers: Vec<_> = downloads.iter().map(|download| &download.header).collect();
     let manifest = json!({ "sharded_snapshot": 1, "groups": headers });
     // The downloads run concurrently, because a node closes a response that is not being read.
-    let parts = try_join_all(downloads.into_iter().map(|it| it.spool(destination))).await?;
+    let parts =
+        try_join_all(downloads.into_iter().map(|download| download.spool(destination))).await?;
     destination.write(format!("{manifest}\n").as_bytes())?;
     let mut total = 0;
     for (file, count) in parts {
@@ -70,7 +71,8 @@ async fn start_all<'a>(
             started.with_context(|| format!("group `{group}`"))
         });
         let downloads = try_join_all(starts).await?;
-        let slots: Vec<_> = downloads.iter().map(|it| (it.group, it.slots)).collect();
+        let slots: Vec<_> =
+            downloads.iter().map(|download| (download.group, download.slots)).collect();
         match check_coverage(&slots) {
             Ok(()) => return Ok(downloads),
             Err(error) if attempt == ATTEMPTS => {
@@ -104,7 +106,8 @@ impl<'a> GroupDownload<'a> {
 
     /// Returns the verified snapshot in a temporary file, and its number of keys.
     async fn spool(self, destination: &Destination) -> anyhow::Result<(File, u64)> {
-        let (mut file, mut verifier) = (destination.spool()?, SnapshotVerifier::default());
+        let mut file = destination.spool()?;
+        let mut verifier = SnapshotVerifier::default();
         let mut write = |chunk: &[u8]| file.write_all(chunk).context("cannot write the file");
         verifier.update(&self.received)?;
         write(&self.received)?;

@@ -142,7 +142,9 @@ async fn rotate(session: &Session, args: RotateArgs) -> anyhow::Result<()> {
     let RotateArgs { sub: SubscriptionName { topic, name }, secret, keep_seconds } = args;
     let request = RotateSecretRequest { secret, keep_seconds };
     let rotated = session.call(session.broker()?.rotate_secret(&topic, &name, &request)).await?;
-    rotated.inspect(|rotated| say!("{}", rotated.secret));
+    if let Some(rotated) = rotated {
+        say!("{}", rotated.secret);
+    }
     Ok(())
 }
 

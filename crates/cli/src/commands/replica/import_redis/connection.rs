@@ -44,20 +44,23 @@ impl Address {
             "the URL must start with redis:// or rediss://"
         );
         ensure!(url.query().is_none(), "the URL must have no query");
-        let database =
-            Some(url.path().trim_matches('/')).filter(|path| !path.is_empty()).map(str::parse);
-        let parts = [url.username(), url.password().unwrap_or_default()]
+        let host = url.host_str().context("the URL has no host")?;
+        let database = match url.path().trim_matches('/') {
+            "" => None,
+            number => Some(number.parse().context("the path must be the number of a database")?),
+        };
+        // These are the arguments of AUTH: a password, or a user and a password.
+        let credentials = [url.username(), url.password().unwrap_or_default()]
             .into_iter()
-            .filter(|it| !it.is_empty());
+            .filter(|credential| !credential.is_empty())
+            .map(|credential| percent_decode_str(credential).collect())
+            .collect();
         Ok(Self {
-            host: url
-                .host_str()
-                .context("the URL has no host")?
-                .trim_matches(['[', ']'])
-                .to_owned(),
+            // An IPv6 address is in brackets.
+            host: host.trim_matches(['[', ']']).to_owned(),
             port: url.port().unwrap_or(6379),
-            database: database.transpose().context("the path must be the number of a database")?,
-            credentials: parts.map(|it| percent_decode_str(it).collect()).collect(),
+            database,
+            credentials,
             trust: (url.scheme() == "rediss").then(|| Arc::clone(trust)),
         })
     }

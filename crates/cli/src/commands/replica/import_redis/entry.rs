@@ -12,65 +12,114 @@ use super::connection::{Command, Connection, command};
 const TTL_TOLERANCE: Duration = Duration::from_secs(1);
 /// The smallest size of an element in a stored collection.
 const ELEMENT_BYTES: usize = 6;
+/// The reply to PTTL for a key that does not exist.
+const NO_SUCH_KEY: i64 = -2;
 
 /// A type of value, and its commands.
-pub(super) struct Type {
+pub(super) struct ValueType {
     name: &'static str,
-    len: &'static str,
-    /// The words before and after the key.
-    read: (&'static str, &'static [&'static str]),
-    write: &'static str,
+    length_command: &'static str,
+    read_command: &'static str,
+    /// The arguments of `read_command` after the key.
+    read_options: &'static [&'static str],
+    write_command: &'static str,
 }
 
-const TYPES: [Type; 5] = [
-    Type { name: "string", len: "STRLEN", read: ("GET", &[]), write: "SET" },
-    Type { name: "hash", len: "HLEN", read: ("HGETALL", &[]), write: "HSET" },
-    Type { name: "list", len: "LLEN", read: ("LRANGE", &["0", "-1"]), write: "RPUSH" },
-    Type { name: "set", len: "SCARD", read: ("SMEMBERS", &[]), write: "SADD" },
-    Type {
+const VALUE_TYPES: [ValueType; 5] = [
+    ValueType {
+        name: "string",
+        length_command: "STRLEN",
+        read_command: "GET",
+        read_options: &[],
+        write_command: "SET",
+    },
+    ValueType {
+        name: "hash",
+        length_command: "HLEN",
+        read_command: "HGETALL",
+        read_options: &[],
+        write_command: "HSET",
+    },
+    ValueType {
+        name: "list",
+        length_command: "LLEN",
+        read_command: "LRANGE",
+        read_options: &["0", "-1"],
+        write_command: "RPUSH",
+    },
+    ValueType {
+        name: "set",
+        length_command: "SCARD",
+        read_command: "SMEMBERS",
+        read_options: &[],
+        write_command: "SADD",
+    },
+    ValueType {
         name: "zset",
-        len: "ZCARD",
-        read: ("ZRANGE", &["0", "-1", "WITHSCORES"]),
-        write: "ZADD",
+        length_command: "ZCARD",
+        read_command: "ZRANGE",
+        read_options: &["0", "-1", "WITHSCORES"],
+        write_command: "ZADD",
     },
 ];
 
-/// The state of a key. The error is the reason why it cannot be copied.
-pub(super) type Found<T> = Result<Option<T>, String>;
+/// The state of a key: `None` if it does not exist. The error is the reason why it cannot be copied.
+pub(super) type KeyState<T> = Result<Option<T>, String>;
 
+/// The type and the length of a value that has not been read yet.
+pub(super) struct Measurement {
+    value_type: &'static ValueType,
+    /// In bytes for a string, and otherwise in elements.
+    length: usize,
+}
+
+/// A value with its expiry time.
 pub(super) struct Entry {
-    of: &'static Type,
+    value_type: &'static ValueType,
     /// The arguments of the command that writes it.
     items: Vec<Bytes>,
     expiry: Option<Instant>,
 }
 
-fn keyed(name: &'static str, key: &Bytes) -> Command {
+fn key_command(name: &'static str, key: &Bytes) -> Command {
     command(name, [key.clone()])
 }
 
-/// Sends the commands of each key that is still readable, and passes their replies to `next`.
-async fn refine<T, U>(
+/// Advances the state of each key by one round trip. It sends the commands of all keys that exist
+/// and can be copied as one pipeline, and passes each key's replies to `next_state`.
+async fn advance<T, U>(
     server: &mut Connection,
     keys: &[Bytes],
-    states: Vec<Found<T>>,
-    commands: impl Fn(&Bytes, &T) -> Vec<Command>,
-    next: impl Fn(T, &[Reply]) -> Found<U>,
-) -> anyhow::Result<Vec<Found<U>>> {
-    let of_key = |(key, state): (_, &Found<T>)| {
-        state.iter().flatten().flat_map(|it| commands(key, it)).collect()
-    };
-    let commands: Vec<Vec<Command>> = keys.iter().zip(&states).map(of_key).collect();
-    let replies = server.pipeline(&commands.concat()).await?;
-    let mut rest = &replies[..];
-    let advance = |(state, commands): (Found<T>, &Vec<Command>)| {
-        let replies = rest.split_off(..commands.len()).unwrap_or_default();
-        state?.map_or(Ok(None), |state| next(state, replies))
-    };
-    Ok(states.into_iter().zip(&commands).map(advance).collect())
+    states: Vec<KeyState<T>>,
+    commands_of: impl Fn(&Bytes, &T) -> Vec<Command>,
+    next_state: impl Fn(T, &[Reply]) -> KeyState<U>,
+) -> anyhow::Result<Vec<KeyState<U>>> {
+    let mut pipeline = Vec::new();
+    let mut reply_counts = Vec::new();
+    for (key, state) in keys.iter().zip(&states) {
+        let commands = match state {
+            Ok(Some(known)) => commands_of(key, known),
+            Ok(None) | Err(_) => Vec::new(),
+        };
+        reply_counts.push(commands.len());
+        pipeline.extend(commands);
+    }
+    let all_replies = server.pipeline(&pipeline).await?;
+
+    let mut remaining = all_replies.as_slice();
+    let mut next_states = Vec::new();
+    for (state, reply_count) in states.into_iter().zip(reply_counts) {
+        let replies = remaining.split_off(..reply_count).unwrap_or_default();
+        next_states.push(match state {
+            Ok(Some(known)) => next_state(known, replies),
+            Ok(None) => Ok(None),
+            Err(reason) => Err(reason),
+        });
+    }
+    Ok(next_states)
 }
 
-fn unexpected<T>(replies: &[Reply]) -> Found<T> {
+fn unexpected<T>(replies: &[Reply]) -> KeyState<T> {
     Err(match replies {
         [Reply::Error(error), ..] | [_, Reply::Error(error)] => error.to_string(),
         _ => "the server sent an unexpected reply".to_owned(),
@@ -81,112 +130,149 @@ fn unexpected<T>(replies: &[Reply]) -> Found<T> {
 pub(super) async fn measure(
     server: &mut Connection,
     keys: &[Bytes],
-) -> anyhow::Result<Vec<Found<(&'static Type, usize)>>> {
-    let type_of = |(), replies: &[Reply]| match replies {
-        [Reply::Status(name)] if name == "none" => Ok(None),
-        [Reply::Status(name)] => TYPES
-            .iter()
-            .find(|it| it.name == name)
-            .map(Some)
-            .ok_or(format!("the type {name} is not supported")),
-        _ => unexpected(replies),
-    };
-    let all = vec![Ok(Some(())); keys.len()];
-    let types = refine(server, keys, all, |key, ()| vec![keyed("TYPE", key)], type_of).await?;
-    let check = |of: &'static Type, replies: &[Reply]| {
-        let [Reply::Integer(len)] = replies else { return unexpected(replies) };
-        let (unit, max) = if of.name == "string" {
-            (1, MAX_VALUE_BYTES)
-        } else {
-            (ELEMENT_BYTES, MAX_COLLECTION_BYTES)
-        };
-        let len = len.unsigned_abs() as usize;
-        if len > max / unit {
-            Err(format!("the {} exceeds {max} bytes", of.name))
-        } else {
-            Ok(Some((of, len)))
-        }
-    };
-    refine(server, keys, types, |key, of| vec![keyed(of.len, key)], check).await
+) -> anyhow::Result<Vec<KeyState<Measurement>>> {
+    let unexamined = vec![Ok(Some(())); keys.len()];
+    let type_command = |key: &Bytes, (): &()| vec![key_command("TYPE", key)];
+    let types =
+        advance(server, keys, unexamined, type_command, |(), replies| parse_type(replies)).await?;
+    let length_command =
+        |key: &Bytes, value_type: &&ValueType| vec![key_command(value_type.length_command, key)];
+    advance(server, keys, types, length_command, check_length).await
 }
 
-/// Estimates the memory of a measured key.
-pub(super) fn bytes(measured: &Found<(&Type, usize)>) -> usize {
-    let of_key = |&(of, len): &(&Type, usize)| {
-        if of.name == "string" { len } else { MAX_COLLECTION_BYTES / 4 }
-    };
-    measured.iter().flatten().map(of_key).sum()
+fn parse_type(replies: &[Reply]) -> KeyState<&'static ValueType> {
+    let [Reply::Status(name)] = replies else { return unexpected(replies) };
+    if name == "none" {
+        return Ok(None);
+    }
+    match VALUE_TYPES.iter().find(|value_type| value_type.name == name) {
+        Some(value_type) => Ok(Some(value_type)),
+        None => Err(format!("the type {name} is not supported")),
+    }
+}
+
+/// Rejects a value that is certainly too large for the replica, before it is read into memory.
+fn check_length(value_type: &'static ValueType, replies: &[Reply]) -> KeyState<Measurement> {
+    let [Reply::Integer(length)] = replies else { return unexpected(replies) };
+    let length = length.unsigned_abs() as usize;
+    let is_string = value_type.name == "string";
+    let max_bytes = if is_string { MAX_VALUE_BYTES } else { MAX_COLLECTION_BYTES };
+    let max_length = if is_string { max_bytes } else { max_bytes / ELEMENT_BYTES };
+    if length > max_length {
+        return Err(format!("the {} exceeds {max_bytes} bytes", value_type.name));
+    }
+    Ok(Some(Measurement { value_type, length }))
+}
+
+/// Estimates the memory of a measured key. The size of a collection's elements is unknown.
+pub(super) fn estimated_bytes(state: &KeyState<Measurement>) -> usize {
+    match state {
+        Ok(Some(measurement)) if measurement.value_type.name == "string" => measurement.length,
+        Ok(Some(_)) => MAX_COLLECTION_BYTES / 4,
+        Ok(None) | Err(_) => 0,
+    }
 }
 
 pub(super) async fn read(
     server: &mut Connection,
     keys: &[Bytes],
-    measured: Vec<Found<(&'static Type, usize)>>,
-) -> anyhow::Result<Vec<Found<Entry>>> {
-    let commands = |key: &Bytes, (of, _): &(&Type, usize)| {
-        let options = of.read.1.iter().copied().map(Bytes::from);
-        vec![command(of.read.0, [key.clone()].into_iter().chain(options)), keyed("PTTL", key)]
+    measurements: Vec<KeyState<Measurement>>,
+) -> anyhow::Result<Vec<KeyState<Entry>>> {
+    let commands = |key: &Bytes, measurement: &Measurement| {
+        let ValueType { read_command, read_options, .. } = *measurement.value_type;
+        let options = read_options.iter().copied().map(Bytes::from);
+        let read_value = command(read_command, [key.clone()].into_iter().chain(options));
+        vec![read_value, key_command("PTTL", key)]
     };
     let now = Instant::now();
-    let entry = |(of, _), replies: &[Reply]| match replies {
+    let entry = |measurement: Measurement, replies: &[Reply]| match replies {
         [Reply::Error(_), _] => unexpected(replies),
-        [value, Reply::Integer(ttl_ms)] => Ok(Entry::new(of, value, *ttl_ms, now)),
+        [value, Reply::Integer(ttl_ms)] => {
+            Ok(Entry::new(measurement.value_type, value, *ttl_ms, now))
+        }
         _ => unexpected(replies),
     };
-    refine(server, keys, measured, commands, entry).await
+    advance(server, keys, measurements, commands, entry).await
 }
 
 /// Rejects the hashes whose fields have TTLs, which Redis has since 7.4.
 pub(super) async fn check_fields(
     server: &mut Connection,
     keys: &[Bytes],
-    entries: Vec<Found<Entry>>,
-) -> anyhow::Result<Vec<Found<Entry>>> {
+    entries: Vec<KeyState<Entry>>,
+) -> anyhow::Result<Vec<KeyState<Entry>>> {
     let commands = |key: &Bytes, entry: &Entry| {
-        let start = [key.clone(), "FIELDS".into(), (entry.items.len() / 2).to_string().into()];
+        if entry.value_type.name != "hash" {
+            return Vec::new();
+        }
+        // The items alternate between fields and values.
         let fields = entry.items.iter().step_by(2).cloned();
-        Vec::from_iter(
-            (entry.of.name == "hash").then(|| command("HTTL", start.into_iter().chain(fields))),
-        )
+        let field_count = entry.items.len() / 2;
+        let start = [key.clone(), "FIELDS".into(), field_count.to_string().into()];
+        vec![command("HTTL", start.into_iter().chain(fields))]
     };
-    let check = |entry, replies: &[Reply]| match replies
-        .iter()
-        .filter_map(Reply::items)
-        .flatten()
-        .any(|ttl| matches!(ttl, Reply::Integer(0..)))
-    {
-        true => Err("fields with a TTL are not supported".to_owned()),
-        false => Ok(Some(entry)),
+    let check = |entry, replies: &[Reply]| {
+        // A field without a TTL has a negative one, and an older Redis replies with an error.
+        let mut ttls = replies.iter().filter_map(Reply::items).flatten();
+        if ttls.any(|ttl| matches!(ttl, Reply::Integer(0..))) {
+            return Err("fields with a TTL are not supported".to_owned());
+        }
+        Ok(Some(entry))
     };
-    refine(server, keys, entries, commands, check).await
+    advance(server, keys, entries, commands, check).await
+}
+
+/// Returns the bulk strings among `replies`.
+pub(super) fn bulk_strings(replies: &[Reply]) -> Vec<Bytes> {
+    let mut strings = Vec::new();
+    for reply in replies {
+        if let Reply::Bulk(bytes) = reply {
+            strings.push(bytes.clone());
+        }
+    }
+    strings
+}
+
+/// Versions of Redis print the same score with different digits, so scores are printed again.
+fn normalized_score(score: &Bytes) -> Bytes {
+    match String::from_utf8_lossy(score).parse::<f64>() {
+        // Adding zero turns -0 into 0.
+        Ok(number) => (number + 0.0).to_string().into(),
+        Err(_) => score.clone(),
+    }
 }
 
 impl Entry {
-    fn new(of: &'static Type, value: &Reply, ttl_ms: i64, now: Instant) -> Option<Self> {
-        let bulks = value.items().unwrap_or(std::slice::from_ref(value)).iter();
-        let mut items: Vec<_> = bulks
-            .filter_map(|it| if let Reply::Bulk(it) = it { Some(it.clone()) } else { None })
-            .collect();
-        for [member, score] in items.as_chunks_mut().0.iter_mut().filter(|_| of.name == "zset") {
-            // Versions of Redis print the same score with different digits.
-            let number = str::from_utf8(score).ok().and_then(|it| it.parse::<f64>().ok());
-            *score = std::mem::replace(
-                member,
-                number.map_or(score.clone(), |it| (it + 0.0).to_string().into()),
-            );
+    /// Returns `None` if the key has disappeared since it was measured.
+    fn new(
+        value_type: &'static ValueType,
+        value: &Reply,
+        ttl_ms: i64,
+        now: Instant,
+    ) -> Option<Self> {
+        let mut items = bulk_strings(value.items().unwrap_or(std::slice::from_ref(value)));
+        if ttl_ms == NO_SUCH_KEY || items.is_empty() {
+            return None;
+        }
+        if value_type.name == "zset" {
+            // ZRANGE returns each member before its score, and ZADD takes the score first.
+            for pair in items.chunks_exact_mut(2) {
+                pair.swap(0, 1);
+                pair[0] = normalized_score(&pair[0]);
+            }
         }
         let expiry = u64::try_from(ttl_ms).ok().map(|ms| now + Duration::from_millis(ms));
-        (ttl_ms != -2 && !items.is_empty()).then_some(Self { of, items, expiry })
+        Some(Self { value_type, items, expiry })
     }
 
-    /// Returns the items in an order that does not depend on the server.
+    /// Returns the elements in an order that does not depend on the server.
     fn sorted(&self) -> Vec<&[Bytes]> {
-        let mut parts =
-            Vec::from_iter(self.items.chunks(if self.of.name == "hash" { 2 } else { 1 }));
-        if matches!(self.of.name, "hash" | "set") {
-            parts.sort();
+        let items_per_element = if self.value_type.name == "hash" { 2 } else { 1 };
+        let mut elements: Vec<&[Bytes]> = self.items.chunks(items_per_element).collect();
+        if matches!(self.value_type.name, "hash" | "set") {
+            elements.sort();
         }
-        parts
+        elements
     }
 
     /// Returns whether `other` is a copy. A key that is about to expire needs none.
@@ -198,16 +284,24 @@ impl Entry {
             (Some(own), Some(other)) => own.max(other) - own.min(other) < TTL_TOLERANCE,
             (own, other) => own == other,
         };
-        has_same_ttl && self.of.name == other.of.name && self.sorted() == other.sorted()
+        has_same_ttl
+            && self.value_type.name == other.value_type.name
+            && self.sorted() == other.sorted()
     }
 
     /// Returns the transaction that replaces `key` with this entry.
     pub(super) fn commands(&self, key: &Bytes) -> Vec<Command> {
-        let write =
-            command(self.of.write, [key.clone()].into_iter().chain(self.items.iter().cloned()));
-        let ttl_ms = self.expiry.map(|at| at.saturating_duration_since(Instant::now()).as_millis());
-        let expire = ttl_ms.map(|ms| command("PEXPIRE", [key.clone(), ms.to_string().into()]));
-        let start = [command("MULTI", []), keyed("DEL", key), write];
-        start.into_iter().chain(expire).chain([command("EXEC", [])]).collect()
+        let arguments = [key.clone()].into_iter().chain(self.items.iter().cloned());
+        let mut commands = vec![
+            command("MULTI", []),
+            key_command("DEL", key),
+            command(self.value_type.write_command, arguments),
+        ];
+        if let Some(expiry) = self.expiry {
+            let ttl_ms = expiry.saturating_duration_since(Instant::now()).as_millis();
+            commands.push(command("PEXPIRE", [key.clone(), ttl_ms.to_string().into()]));
+        }
+        commands.push(command("EXEC", []));
+        commands
     }
 }

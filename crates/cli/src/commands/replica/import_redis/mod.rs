@@ -17,8 +17,8 @@ use serde_json::json;
 
 use crate::commands::Session;
 use crate::output::{Output, count, note, say};
-use connection::{Address, Connection, command};
-use entry::{Entry, Found};
+use connection::{Address, Command, Connection, command};
+use entry::{Entry, KeyState, Measurement};
 
 /// The last pass only compares.
 const MAX_PASSES: u32 = 4;
@@ -38,6 +38,19 @@ pub(crate) struct ImportArgs {
     /// Overwrite keys that already have another value in the replica.
     #[arg(long)]
     replace: bool,
+}
+
+/// A database of the source that has keys.
+struct Database {
+    number: u32,
+    key_count: u64,
+}
+
+/// The state of one key on both sides.
+struct Comparison<'a> {
+    key: &'a Bytes,
+    source: KeyState<Entry>,
+    target: KeyState<Entry>,
 }
 
 struct Import {
@@ -63,10 +76,13 @@ pub(super) async fn run(session: &Session, args: ImportArgs) -> anyhow::Result<(
         to.database.is_none() || from.database.is_some(),
         "--to names a database, so --from must name one too"
     );
-    if to.credentials.is_empty() {
-        to.credentials.extend(session.http.token().map(Bytes::copy_from_slice));
+    if to.credentials.is_empty()
+        && let Some(token) = session.http.token()
+    {
+        to.credentials.push(Bytes::copy_from_slice(token));
     }
-    let (only, into) = (from.database, to.database);
+    let source_database = from.database;
+    let target_database = to.database;
     let mut import = Import {
         source: Connection::open(from).await?,
         target: connect_to_primary(to).await?,
@@ -81,12 +97,16 @@ pub(super) async fn run(session: &Session, args: ImportArgs) -> anyhow::Result<(
         progress: ProgressBar::hidden(),
     };
     let mut databases = databases(&mut import.source).await?;
-    databases.retain(|(number, _)| only.is_none_or(|only| only == *number));
+    if let Some(selected) = source_database {
+        databases.retain(|database| database.number == selected);
+    }
+    let key_count = databases.iter().map(|database| database.key_count).sum();
     for pass in 1..=MAX_PASSES {
-        (import.only_compares, import.differences) = (pass == MAX_PASSES, 0);
-        import.progress = progress_bar(pass, databases.iter().map(|(_, keys)| keys).sum());
-        for &(database, _) in &databases {
-            import.copy_database(database, into.unwrap_or(database)).await?;
+        import.only_compares = pass == MAX_PASSES;
+        import.differences = 0;
+        import.progress = progress_bar(pass, key_count);
+        for &Database { number, .. } in &databases {
+            import.copy_database(number, target_database.unwrap_or(number)).await?;
         }
         import.progress.finish_and_clear();
         note!(
@@ -98,8 +118,8 @@ pub(super) async fn run(session: &Session, args: ImportArgs) -> anyhow::Result<(
             break;
         }
     }
-    let (copied, rejected) =
-        (import.copied.difference(&import.rejected).count(), import.rejected.len());
+    let copied = import.copied.difference(&import.rejected).count();
+    let rejected = import.rejected.len();
     match session.output {
         Output::Json => say!("{}", json!({ "copied": copied, "rejected": rejected })),
         Output::Table => say!("copied and verified {}", count(copied as u64, "key")),
@@ -136,12 +156,12 @@ async fn connect_to_primary(mut address: Address) -> anyhow::Result<Connection> 
     let primary = field("master_host:").zip(field("master_port:"));
     let (host, port) =
         primary.with_context(|| format!("{address} knows of no primary; retry shortly"))?;
-    (address.host, address.port) = (host.to_owned(), port.parse()?);
+    address.host = host.to_owned();
+    address.port = port.parse()?;
     Connection::open(address).await
 }
 
-/// Returns the number and the key count of each database that has keys.
-async fn databases(source: &mut Connection) -> anyhow::Result<Vec<(u32, u64)>> {
+async fn databases(source: &mut Connection) -> anyhow::Result<Vec<Database>> {
     let info = info(source).await?;
     if info.contains("cluster_enabled:1") {
         note!("warning: the source is one node of a Redis Cluster; import each of its primaries");
@@ -151,9 +171,11 @@ async fn databases(source: &mut Connection) -> anyhow::Result<Vec<(u32, u64)>> {
             "--from must be a Redis server with data; to copy a replica, use `quartet replica snapshot`"
         );
     }
+    // Such a line reads `db0:keys=12,expires=0,avg_ttl=0`.
     let database = |line: &str| {
         let (number, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-        Some((number.parse().ok()?, rest.split(',').next()?.parse().ok()?))
+        let key_count = rest.split(',').next()?;
+        Some(Database { number: number.parse().ok()?, key_count: key_count.parse().ok()? })
     };
     Ok(info.lines().filter_map(database).collect())
 }
@@ -168,26 +190,43 @@ async fn scan(
     let Some([Reply::Bulk(next), Reply::Array(keys)]) = reply.items() else {
         bail!("the reply to SCAN is invalid")
     };
-    *cursor = Some(next.clone()).filter(|next| next != "0");
-    Ok(Some(
-        keys.iter()
-            .filter_map(|key| if let Reply::Bulk(key) = key { Some(key.clone()) } else { None })
-            .collect(),
-    ))
+    // The cursor 0 ends a scan.
+    if next != "0" {
+        *cursor = Some(next.clone());
+    }
+    Ok(Some(entry::bulk_strings(keys)))
+}
+
+/// Returns the number of leading keys whose values on both sides fit into one chunk, at least 1.
+fn chunk_length(sources: &[KeyState<Measurement>], targets: &[KeyState<Measurement>]) -> usize {
+    let mut bytes = 0;
+    let mut length = 0;
+    for (source, target) in sources.iter().zip(targets) {
+        bytes += entry::estimated_bytes(source) + entry::estimated_bytes(target);
+        if bytes > CHUNK_BYTES {
+            break;
+        }
+        length += 1;
+    }
+    length.max(1)
 }
 
 impl Import {
+    /// Returns a 128-bit hash of a key in the current database. It takes less memory than the key.
     fn id(&self, key: &[u8]) -> u128 {
-        let [high, low] =
-            self.hashers.each_ref().map(|it| u128::from(it.hash_one((self.database, key))));
+        let hash = |hasher: &RandomState| u128::from(hasher.hash_one((self.database, key)));
+        let [high, low] = self.hashers.each_ref().map(hash);
         high << 64 | low
     }
 
+    /// Reports a key that cannot be copied, unless an earlier pass has reported it.
     fn reject(&mut self, key: &[u8], reason: &str) {
-        let (is_new, database, key) =
-            (self.rejected.insert(self.id(key)), self.database, key.escape_ascii());
+        if !self.rejected.insert(self.id(key)) {
+            return;
+        }
+        let database = self.database;
+        let key = key.escape_ascii();
         self.progress.suspend(|| match self.output {
-            _ if !is_new => (),
             Output::Json => say!(
                 "{}",
                 json!({ "database": database, "key": key.to_string(), "reason": reason })
@@ -205,15 +244,19 @@ impl Import {
         while let Some(mut keys) = scan(&mut self.source, &mut cursor).await? {
             self.progress.inc(keys.len() as u64);
             keys.retain(|key| !self.rejected.contains(&self.id(key)));
-            match has_target {
-                true => self.copy_page(&keys).await?,
-                false => keys
-                    .iter()
-                    .for_each(|key| self.reject(key, "the replica has the databases 0 to 15")),
+            if has_target {
+                self.copy_page(&keys).await?;
+            } else {
+                for key in &keys {
+                    self.reject(key, "the replica has the databases 0 to 15");
+                }
             }
         }
+        if !has_target {
+            return Ok(());
+        }
         // A key that the source has deleted since its copy shows only in a scan of the target.
-        cursor = has_target.then(|| "0".into());
+        cursor = Some("0".into());
         while let Some(mut keys) = scan(&mut self.target, &mut cursor).await? {
             keys.retain(|key| self.copied.contains(&self.id(key)));
             let exists = Vec::from_iter(keys.iter().map(|key| command("EXISTS", [key.clone()])));
@@ -224,42 +267,43 @@ impl Import {
         Ok(())
     }
 
+    /// Compares and copies the keys in chunks, so that about [`CHUNK_BYTES`] are in memory.
     async fn copy_page(&mut self, mut keys: &[Bytes]) -> anyhow::Result<()> {
-        let mut ours = entry::measure(&mut self.source, keys).await?;
-        let mut theirs = entry::measure(&mut self.target, keys).await?;
+        let mut source_sizes = entry::measure(&mut self.source, keys).await?;
+        let mut target_sizes = entry::measure(&mut self.target, keys).await?;
         while !keys.is_empty() {
-            let mut bytes = 0;
-            let fits = |size: &usize| {
-                bytes += size;
-                bytes <= CHUNK_BYTES
-            };
-            let sizes = ours
-                .iter()
-                .zip(&theirs)
-                .map(|(one, other)| entry::bytes(one) + entry::bytes(other));
-            let len = sizes.take_while(fits).count().max(1);
-            let chunk = keys.split_off(..len).unwrap_or_default();
-            let wanted = entry::read(&mut self.source, chunk, ours.drain(..len).collect()).await?;
-            let wanted = entry::check_fields(&mut self.source, chunk, wanted).await?;
-            let present =
-                entry::read(&mut self.target, chunk, theirs.drain(..len).collect()).await?;
-            self.write(chunk.iter().zip(wanted.into_iter().zip(present))).await?;
+            let length = chunk_length(&source_sizes, &target_sizes);
+            let chunk = keys.split_off(..length).unwrap_or_default();
+            let measured = source_sizes.drain(..length).collect();
+            let sources = entry::read(&mut self.source, chunk, measured).await?;
+            let sources = entry::check_fields(&mut self.source, chunk, sources).await?;
+            let measured = target_sizes.drain(..length).collect();
+            let targets = entry::read(&mut self.target, chunk, measured).await?;
+            let states = sources.into_iter().zip(targets);
+            let comparisons = chunk.iter().zip(states).map(|(key, (source, target))| Comparison {
+                key,
+                source,
+                target,
+            });
+            self.write(comparisons).await?;
         }
         Ok(())
     }
 
-    /// Returns whether a key must be written, or the reason why it cannot be.
-    fn differs(
-        &mut self,
-        key: &[u8],
-        wanted: Option<&Entry>,
-        present: Found<Entry>,
-    ) -> Result<bool, String> {
-        let (id, present) = (self.id(key), present?);
-        let is_equal = wanted.map_or(present.is_none() || !self.copied.contains(&id), |it| {
-            it.is_copied_as(present.as_ref())
-        });
-        if !is_equal && present.is_some() && !self.replaces && !self.copied.contains(&id) {
+    /// Returns the commands that make the target equal to the source, which are none if it is. The
+    /// error is the reason why the key cannot be copied.
+    fn commands_for(&mut self, comparison: Comparison<'_>) -> Result<Vec<Command>, String> {
+        let key = comparison.key;
+        let source = comparison.source?;
+        let target = comparison.target?;
+        let id = self.id(key);
+        let was_copied = self.copied.contains(&id);
+        let is_equal = match &source {
+            Some(source) => source.is_copied_as(target.as_ref()),
+            // The import deletes only keys that it has written.
+            None => target.is_none() || !was_copied,
+        };
+        if !is_equal && target.is_some() && !self.replaces && !was_copied {
             return Err("the replica has another value; --replace overwrites it".to_owned());
         }
         if !is_equal && self.only_compares {
@@ -267,33 +311,39 @@ impl Import {
                 "it keeps changing; stop its writers, and import again with --replace".to_owned()
             );
         }
-        _ = if wanted.is_some() { self.copied.insert(id) } else { self.copied.remove(&id) };
-        Ok(!is_equal)
+        if source.is_some() {
+            self.copied.insert(id);
+        } else {
+            self.copied.remove(&id);
+        }
+        Ok(match source {
+            _ if is_equal => Vec::new(),
+            Some(source) => source.commands(key),
+            None => vec![command("DEL", [key.clone()])],
+        })
     }
 
     async fn write(
         &mut self,
-        keys: impl Iterator<Item = (&Bytes, (Found<Entry>, Found<Entry>))>,
+        comparisons: impl Iterator<Item = Comparison<'_>>,
     ) -> anyhow::Result<()> {
-        let (mut commands, mut ends) = (Vec::new(), Vec::new());
-        for (key, (wanted, present)) in keys {
-            match wanted
-                .and_then(|wanted| Ok((self.differs(key, wanted.as_ref(), present)?, wanted)))
-            {
-                Ok((false, _)) => (),
-                Ok((true, wanted)) => {
-                    commands.extend(wanted.map_or_else(
-                        || vec![command("DEL", [key.clone()])],
-                        |it| it.commands(key),
-                    ));
-                    ends.push((key, commands.len() - 1));
+        let mut pipeline = Vec::new();
+        // The reply to a key's last command, which is EXEC or DEL, is the outcome of its write.
+        let mut last_commands = Vec::new();
+        for comparison in comparisons {
+            let key = comparison.key;
+            match self.commands_for(comparison) {
+                Ok(commands) if commands.is_empty() => {}
+                Ok(commands) => {
+                    pipeline.extend(commands);
+                    last_commands.push((key, pipeline.len() - 1));
                 }
                 Err(reason) => self.reject(key, &reason),
             }
         }
-        let replies = self.target.pipeline(&commands).await?;
-        for (key, end) in ends {
-            match &replies[end] {
+        let replies = self.target.pipeline(&pipeline).await?;
+        for (key, index) in last_commands {
+            match &replies[index] {
                 Reply::Error(error) if matches!(error.code(), "ERR" | "NOPERM") => {
                     self.reject(key, &error.to_string())
                 }
