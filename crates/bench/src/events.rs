@@ -53,7 +53,8 @@ impl Scanner {
             StreamFormat::Watch | StreamFormat::EtcdWatch => b"\"value\":\"",
             StreamFormat::Topic => b"\"data\":\"",
         };
-        let (revision, value) = (Finder::new(revision), Finder::new(value));
+        let revision = Finder::new(revision);
+        let value = Finder::new(value);
         Self { format, revision, value, pending: Vec::new() }
     }
 
@@ -122,7 +123,8 @@ mod tests {
     use super::*;
 
     fn scan(format: StreamFormat, text: &str, chunk: usize) -> Vec<Event> {
-        let (mut scanner, mut events) = (Scanner::new(format), Vec::new());
+        let mut scanner = Scanner::new(format);
+        let mut events = Vec::new();
         for chunk in text.as_bytes().chunks(chunk) {
             scanner.feed(chunk, |event| events.push(event));
         }

@@ -136,7 +136,8 @@ async fn kill_leader<W: Workload>(
     };
     let recovery = with_background(next_ack, workload.promote(&survivors));
     let acknowledged = timeout(RECOVERY_TIMEOUT, recovery).await.ok().with_context(|| {
-        let (write, leader) = (W::WRITE, W::LEADER);
+        let write = W::WRITE;
+        let leader = W::LEADER;
         format!("no {write} was acknowledged within {RECOVERY_TIMEOUT:?} of killing the {leader}")
     })?;
     process.restart().await?;

@@ -26,7 +26,8 @@ pub(crate) fn cpu_time(pid: u32) -> Option<Duration> {
 pub(crate) fn thread_cpu_time(pid: u32, name: &str) -> Option<Duration> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
     let stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
-    let ticks: u64 = stats.filter(|it| it.contains(name)).filter_map(|it| cpu_ticks(&it)).sum();
+    let ticks: u64 =
+        stats.filter(|stat| stat.contains(name)).filter_map(|stat| cpu_ticks(&stat)).sum();
     Some(Duration::from_millis(ticks * 1_000 / TICKS_PER_SECOND))
 }
 

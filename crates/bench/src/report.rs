@@ -266,7 +266,8 @@ pub(crate) fn print(title: &str, rows: &[Row]) {
         return;
     }
     let cells = |row: &Row| {
-        let (median, ratio) = (&row.median, row.ratio.as_ref());
+        let median = &row.median;
+        let ratio = row.ratio.as_ref();
         [
             ("OPERATION", row.operation.to_owned()),
             ("CONNECTIONS", row.connections.to_string()),

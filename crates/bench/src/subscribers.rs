@@ -110,7 +110,8 @@ impl Subscribers {
         let config = Rc::new(self);
         let mut tasks = JoinSet::new();
         for index in 0..config.count {
-            let (config, shared) = (config.clone(), shared.clone());
+            let config = config.clone();
+            let shared = shared.clone();
             tasks.spawn_local(async move {
                 let Err(error) = config.read(index, &shared).await;
                 shared.stats.borrow_mut().fail(1, || format!("{role} {index}: {error:#}"));

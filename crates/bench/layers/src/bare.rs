@@ -37,11 +37,13 @@ where
     let listener = listener.map_err(|error| StartError::with_source("cannot listen", error))?;
     let observer = (context.config.layer >= Layer::Telemetry)
         .then(|| Arc::new(ServerLayer::new(&Registry::default(), LOOKUP).observer()));
-    let (tasks, http) = (context.tasks.clone(), http1::Builder::new());
+    let tasks = context.tasks.clone();
+    let http = http1::Builder::new();
     let accept = async move {
         while let Ok((stream, peer)) = listener.accept().await {
             let _ = stream.set_nodelay(true);
-            let (io, handler) = (TokioIo::new(stream), handler.clone());
+            let io = TokioIo::new(stream);
+            let handler = handler.clone();
             let handler = move |request| handler(request, peer);
             if let Some(observer) = observer.clone() {
                 let service = service_fn(move |request| observer.observe(request, &handler));

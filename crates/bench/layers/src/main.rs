@@ -89,8 +89,13 @@ async fn start(context: Context<Settings>) -> Result<Service, StartError> {
         bare::spawn(&context, move |request, peer| Arc::clone(&proxy).forward(request, peer))
             .await?;
     }
-    let (openapi, failed) = (Default::default(), Box::pin(std::future::pending()));
-    Ok(Service { public, front: Some(front), peer: None, openapi, failed })
+    Ok(Service {
+        public,
+        front: Some(front),
+        peer: None,
+        openapi: Default::default(),
+        failed: Box::pin(std::future::pending()),
+    })
 }
 
 async fn handler(_body: extract::Body) -> JsonBytes {

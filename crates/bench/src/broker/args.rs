@@ -153,15 +153,24 @@ impl BrokerArgs {
     /// Returns the selected baselines. Fails if `--against` names one whose programs are not given.
     pub(super) fn baselines(&self) -> anyhow::Result<Vec<Baseline>> {
         let mut baselines = Vec::new();
-        for against in Against::value_variants().iter().filter(|_| !self.alone) {
-            let (system, is_named) = (against.system(), self.against.contains(against));
+        if self.alone {
+            return Ok(baselines);
+        }
+        for against in Against::value_variants() {
+            let system = against.system();
+            let is_named = self.against.contains(against);
             let baseline = self.baseline(system);
             ensure!(
                 baseline.is_some() || !is_named,
                 "cannot compare with {}: its programs are not given; see --help for their options",
                 system.name()
             );
-            baselines.extend(baseline.filter(|_| is_named || self.against.is_empty()));
+            // Without `--against`, every available baseline is selected.
+            if let Some(baseline) = baseline
+                && (is_named || self.against.is_empty())
+            {
+                baselines.push(baseline);
+            }
         }
         Ok(baselines)
     }

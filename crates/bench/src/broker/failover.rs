@@ -182,7 +182,8 @@ mod tests {
 
     #[test]
     fn summary_distinguishes_lost_duplicated_and_unconsumed_messages() {
-        let (acks, consumer) = (AckLog::default(), Consumer::default());
+        let acks = AckLog::default();
+        let consumer = Consumer::default();
         acks.numbers.borrow_mut().extend([1, 2, 3]);
         consumer.numbers.borrow_mut().extend([1]);
         let result = summarize(vec![5.0, 7.0], &acks, &[1, 2, 2, 2], &consumer);

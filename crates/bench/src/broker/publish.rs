@@ -65,7 +65,9 @@ fn starts_in_run(args: &BrokerArgs, launcher: &Launcher, system: System, run: u8
 
 /// Returns the variant that syncs first, so that the other's unsynced data cannot slow its fsyncs.
 fn kafka_variants(launcher: &Launcher) -> impl Iterator<Item = System> {
-    [System::Kafka, System::KafkaDefault].into_iter().filter(|it| launcher.baselines.contains(it))
+    [System::Kafka, System::KafkaDefault]
+        .into_iter()
+        .filter(|system| launcher.baselines.contains(system))
 }
 
 /// Starts one cluster and measures every request size on it.

@@ -93,8 +93,14 @@ pub(super) fn print<'a>(title: &str, rows: impl Iterator<Item = &'a Row> + Clone
             ("RATIO", report::format_ratio(row.quartet_rate)),
             ("P50 MS", format!("{:.2}", row.median.p50_ms)),
             ("P99 MS", format!("{:.2}", row.median.p99_ms)),
-            ("REJECTED %", optional(admission.map(|it| it.rejected_share * 100.0), 1)),
-            ("P99 WITH RETRIES", optional(admission.map(|it| it.p99_with_retries_ms), 2)),
+            (
+                "REJECTED %",
+                optional(admission.map(|admission| admission.rejected_share * 100.0), 1),
+            ),
+            (
+                "P99 WITH RETRIES",
+                optional(admission.map(|admission| admission.p99_with_retries_ms), 2),
+            ),
             ("ERRORS", row.median.errors.to_string()),
             ("SERVER CPU US", report::servers(&row.median.cpu_us_per_request)),
             ("RATIO PER CORE", report::format_ratio(row.quartet_per_core)),

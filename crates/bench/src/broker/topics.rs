@@ -35,18 +35,19 @@ pub(super) async fn measure(args: &BrokerArgs, launcher: &Launcher) -> anyhow::R
     host::raise_open_files();
     let count: u16 = args.common.short_or(100, 1_000);
     let names: Vec<String> = (0..count).map(|number| format!("many-{number}")).collect();
-    let (mut one, mut many) = (Vec::new(), Vec::new());
+    let mut one_topic = Vec::new();
+    let mut many_topics = Vec::new();
     for run in args.common.runs() {
         args.common.announce(run, &format!("publish to 1 topic and to {count} topics"));
         let cluster = launcher.start_brokers(System::Quartet, 1).await?;
         let creates = stream::iter(&names).map(|name| api::create_topic(&cluster, name));
         creates.buffer_unordered(CONCURRENT_CREATES).try_collect::<()>().await?;
         api::leader(&cluster, &names[names.len() - 1]).await?;
-        one.push(sample(args, &cluster, &names[..1], count).await?);
-        many.push(sample(args, &cluster, &names, count).await?);
+        one_topic.push(sample(args, &cluster, &names[..1], count).await?);
+        many_topics.push(sample(args, &cluster, &names, count).await?);
         cluster.stop().await?;
     }
-    Ok(vec![combine(&one), combine(&many)])
+    Ok(vec![combine(&one_topic), combine(&many_topics)])
 }
 
 async fn sample(

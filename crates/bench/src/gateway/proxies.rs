@@ -27,7 +27,8 @@ pub(super) const ALL_POLICIES: &str = "policy = { adaptive_limit = true, max_in_
     rate_limit = { requests = 1000000, burst = 1000000 } }\n";
 
 pub(super) async fn start_backend(launcher: &Launcher) -> anyhow::Result<Cluster> {
-    let (small, large) = ("x".repeat(SMALL_BYTES), "x".repeat(LARGE_BYTES));
+    let small = "x".repeat(SMALL_BYTES);
+    let large = "x".repeat(LARGE_BYTES);
     launcher.start_backend(&[(nginx::PATH, &small), (LARGE_PATH, &large)]).await
 }
 

@@ -37,8 +37,9 @@ pub(super) fn throughput(rows: &[Row]) -> Vec<Target> {
         let same_case = small().filter(|other| other.connections == row.connections);
         for baseline in same_case.filter(|other| other.system != System::Quartet) {
             let unit = format!("x {}", baseline.system.name());
-            let cpu = cpu_ratio(row, baseline);
-            targets.extend(cpu.map(|cpu| at_most(&id(row, "CPU"), CPU_RATIO, cpu, &unit)));
+            if let Some(cpu) = cpu_ratio(row, baseline) {
+                targets.push(at_most(&id(row, "CPU"), CPU_RATIO, cpu, &unit));
+            }
             let p99 = row.median.p99_ms / baseline.median.p99_ms;
             targets.push(at_most(&id(row, "p99"), 1.0, p99, &unit));
         }

@@ -66,8 +66,15 @@ impl Load {
         threads: u8,
     ) -> Self {
         let window = Window::after(WARM_UP, length);
-        let (interval, retry_pause) = (Duration::ZERO, None);
-        Self { endpoints, connections, requests, window, threads, interval, retry_pause }
+        Self {
+            endpoints,
+            connections,
+            requests,
+            window,
+            threads,
+            interval: Duration::ZERO,
+            retry_pause: None,
+        }
     }
 
     /// Limits each connection to one request per `interval`.

@@ -121,16 +121,15 @@ fn parse(input: &[u8]) -> anyhow::Result<Option<ResponseFrame>> {
         let found = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
         found.map(|header| header.value)
     };
+    let is_chunked = || {
+        header("transfer-encoding").is_some_and(|coding| coding.eq_ignore_ascii_case(b"chunked"))
+    };
     let length = match header("content-length") {
         Some(length) => {
             let length = std::str::from_utf8(length).ok().and_then(|text| text.parse().ok());
             Some(length.context("invalid Content-Length header")?)
         }
-        None if header("transfer-encoding")
-            .is_some_and(|it| it.eq_ignore_ascii_case(b"chunked")) =>
-        {
-            chunks_end(&input[body..])?
-        }
+        None if is_chunked() => chunks_end(&input[body..])?,
         None if status == StatusCode::NO_CONTENT => Some(0),
         None => bail!("the response has neither Content-Length nor chunked encoding"),
     };

@@ -154,7 +154,8 @@ mod tests {
     fn chunk_framing_is_removed_at_any_read_boundary() {
         let body = b"5\r\nhello\r\na;x=y\r\n\r\n23456789\r\n001\r\n!\r\n";
         for part in 1..=body.len() {
-            let (mut chunks, mut data) = (ChunkDecoder::default(), Vec::new());
+            let mut chunks = ChunkDecoder::default();
+            let mut data = Vec::new();
             for part in body.chunks(part) {
                 chunks.feed(part, |bytes| data.extend_from_slice(bytes)).unwrap();
             }

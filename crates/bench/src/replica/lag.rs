@@ -58,7 +58,8 @@ pub(super) async fn measure(
     let probing =
         load::on_thread("lag", async move || probe(&endpoints[0], &endpoints[1], window).await);
     let (writes, probes) = tokio::join!(steady.run(), probing);
-    let (writes, probes) = (writes?, probes?);
+    let writes = writes?;
+    let probes = probes?;
     cluster.stop().await?;
     Ok(Some(Lag {
         max_writes_per_second: max_rate,

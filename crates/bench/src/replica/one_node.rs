@@ -20,7 +20,8 @@ const ACK: &str = "quorum";
 pub(super) async fn measure(args: &ReplicaArgs, launcher: &Launcher) -> anyhow::Result<Vec<Row>> {
     let puts = (0..KEY_COUNT).map(|key| api::put(key, ACK, VALUE_BYTES));
     let requests = Arc::new(Requests::new(puts, 0));
-    let (connections, window) = (args.connections, args.common.window());
+    let connections = args.connections;
+    let window = args.common.window();
     let mut samples = Samples::new();
     for run in args.common.runs() {
         for system in launcher.systems(run) {
@@ -37,7 +38,8 @@ pub(super) async fn measure(args: &ReplicaArgs, launcher: &Launcher) -> anyhow::
                 announce();
                 let cluster = launcher.start_redis(system, 1).await?;
                 let tool = Tool { path: path.clone(), cluster: &cluster, window };
-                let (keys, value) = (KEY_COUNT.to_string(), payload::text(0, VALUE_BYTES));
+                let keys = KEY_COUNT.to_string();
+                let value = payload::text(0, VALUE_BYTES);
                 let command = ["-r", &keys, "SET", "bench-__rand_int__", &value];
                 let sample = redis::measure(&tool, connections, 1, &command).await?;
                 samples.add(OPERATION, connections, system, "SET", sample);

@@ -84,7 +84,8 @@ impl Cluster {
             Ok(None)
         };
         poll(POLL_INTERVAL, READY_TIMEOUT, find).await?.with_context(|| {
-            let (name, seconds) = (self.system.name(), READY_TIMEOUT.as_secs());
+            let name = self.system.name();
+            let seconds = READY_TIMEOUT.as_secs();
             format!("the {name} cluster has no leader after {seconds} s")
         })
     }

@@ -65,7 +65,8 @@ pub(super) async fn start(
 fn configuration(dir: &ClusterDir<'_>, name: &str, number: u16, nodes: u16) -> String {
     let voter = |number| format!("{number}@127.0.0.1:{}", dir.peer_port(Broker, number));
     let voters = (1..=nodes).map(voter).collect::<Vec<_>>().join(",");
-    let (port, peer_port) = (dir.port(Broker, number), dir.peer_port(Broker, number));
+    let port = dir.port(Broker, number);
+    let peer_port = dir.peer_port(Broker, number);
     format!(
         "process.roles=broker,controller\nnode.id={number}\ncontroller.quorum.voters={voters}\n\
          listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{peer_port}\n\

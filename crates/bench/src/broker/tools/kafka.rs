@@ -60,14 +60,13 @@ impl<'a> Client<'a> {
         std::fs::write(&source, SOURCE)
             .with_context(|| format!("cannot write {}", source.display()))?;
         let servers: Vec<_> =
-            tool.cluster.members.iter().map(|it| it.endpoint.to_string()).collect();
+            tool.cluster.members.iter().map(|member| member.endpoint.to_string()).collect();
         let mut command = Command::new("java");
         command.args([KEEP_COMPILER_THREADS, "-Dorg.slf4j.simpleLogger.defaultLogLevel=off"]);
         command.arg("-cp").arg(tool.path.join("*")).arg(source).arg(servers.join(","));
         let (mut child, pid) = spawn(command, Stdio::piped())?;
-        let pipes = child.stdin.take().zip(child.stdout.take());
-        let (input, output) =
-            pipes.context("cannot connect to the Kafka client's stdin and stdout")?;
+        let input = child.stdin.take().context("cannot connect to the Kafka client's stdin")?;
+        let output = child.stdout.take().context("cannot connect to the Kafka client's stdout")?;
         Ok(Self { tool, child, pid, input, output: BufReader::new(output).lines() })
     }
 
@@ -142,7 +141,7 @@ impl<'a> Client<'a> {
     }
 
     fn jvm_times(&self) -> anyhow::Result<JvmTimes> {
-        let servers = self.tool.cluster.members.iter().filter_map(|it| it.process.as_ref());
+        let servers = self.tool.cluster.members.iter().filter_map(|member| member.process.as_ref());
         let pids = servers.map(|server| server.pid()).chain([self.pid]);
         let total: Option<Duration> = pids.clone().map(host::cpu_time).sum();
         let compilers = pids.map(|pid| host::thread_cpu_time(pid, COMPILER_THREAD)).sum();
@@ -154,8 +153,10 @@ impl<'a> Client<'a> {
 /// Encodes a `Step` of the client.
 fn step(case: PublishCase, system: System, warm_up: Duration, window: Duration) -> String {
     let PublishCase { connections, batch, size, .. } = case;
-    let (sync, warm_up, window) = (!system.skips_sync(), warm_up.as_millis(), window.as_millis());
-    format!("{sync},{connections},{batch},{size},{warm_up},{window}")
+    let sync = !system.skips_sync();
+    let warm_up_ms = warm_up.as_millis();
+    let window_ms = window.as_millis();
+    format!("{sync},{connections},{batch},{size},{warm_up_ms},{window_ms}")
 }
 
 /// Parses the message count, then the window and the p50, p99 and maximum latency in microseconds.
