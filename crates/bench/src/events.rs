@@ -71,6 +71,8 @@ impl Scanner {
 
     /// Calls `on_event` for each event that `chunk` completes.
     pub(crate) fn feed(&mut self, mut chunk: &[u8], mut on_event: impl FnMut(Event)) {
+        // An event that started in an earlier chunk is completed in small steps, so that the rest
+        // of this chunk can be scanned in place.
         while !self.pending.is_empty() && !chunk.is_empty() {
             let before = self.pending.len();
             let step = &chunk[..STEP_BYTES.min(chunk.len())];
@@ -97,6 +99,7 @@ impl Scanner {
         let value = revision + self.value.find(&text[revision..])? + self.value.needle().len();
         let digits = match self.format {
             StreamFormat::Watch | StreamFormat::Topic => TIME_DIGITS,
+            // etcd's JSON API encodes values in Base64.
             StreamFormat::EtcdWatch => TIME_DIGITS / 3 * 4,
         };
         let sent = text.get(value..value + digits)?;

@@ -48,8 +48,13 @@ pub(crate) trait Workload {
 #[derive(Default)]
 pub(crate) struct AckLog {
     pub(crate) numbers: RefCell<BTreeSet<u64>>,
-    /// The send time and the acknowledgement time of the latest one.
-    latest: Cell<Option<(Instant, Instant)>>,
+    latest: Cell<Option<WriteTimes>>,
+}
+
+#[derive(Clone, Copy)]
+struct WriteTimes {
+    sent: Instant,
+    acknowledged: Instant,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -129,7 +134,7 @@ async fn kill_leader<W: Workload>(
     let next_ack = async {
         loop {
             match acks.latest.get() {
-                Some((sent, acknowledged)) if sent > killed => return acknowledged,
+                Some(write) if write.sent > killed => return write.acknowledged,
                 _ => sleep(POLL_INTERVAL).await,
             }
         }
@@ -156,6 +161,6 @@ async fn write<W: Workload>(workload: &W, endpoints: &[Endpoint], acks: &AckLog)
             continue;
         }
         acks.numbers.borrow_mut().insert(number);
-        acks.latest.set(Some((sent, Instant::now())));
+        acks.latest.set(Some(WriteTimes { sent, acknowledged: Instant::now() }));
     }
 }

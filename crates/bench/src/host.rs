@@ -34,8 +34,10 @@ pub(crate) fn thread_cpu_time(pid: u32, name: &str) -> Option<Duration> {
 fn cpu_ticks(stat: &str) -> Option<u64> {
     // The command name, in parentheses, may contain any character.
     let (_, fields) = stat.rsplit_once(") ")?;
+    // `utime` and `stime` are the fields 14 and 15 in proc_pid_stat(5), and these start at field 3.
     let mut fields = fields.split(' ').skip(11);
-    let (user, system): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+    let user: u64 = fields.next()?.parse().ok()?;
+    let system: u64 = fields.next()?.parse().ok()?;
     Some(user + system)
 }
 

@@ -58,9 +58,12 @@ pub(super) async fn measure(args: &BrokerArgs, launcher: &Launcher) -> anyhow::R
 /// Kafka's warm-up takes minutes, so one cluster serves both durabilities and all runs. It starts
 /// in the middle run, which is closest in time to the measurements of the other systems.
 fn starts_in_run(args: &BrokerArgs, launcher: &Launcher, system: System, run: u8) -> bool {
-    system.product() != System::Kafka
-        || kafka_variants(launcher).next() == Some(system)
-            && run == args.common.runs().end().div_ceil(2)
+    if system.product() != System::Kafka {
+        return true;
+    }
+    let is_first_variant = kafka_variants(launcher).next() == Some(system);
+    let middle_run = args.common.runs().end().div_ceil(2);
+    is_first_variant && run == middle_run
 }
 
 /// Returns the variant that syncs first, so that the other's unsynced data cannot slow its fsyncs.
@@ -117,12 +120,12 @@ async fn measure_system(
 }
 
 pub(super) fn rows(samples: Samples) -> Vec<Row> {
-    let (cases, results): (Vec<_>, Vec<_>) = samples
-        .into_iter()
-        .map(|((case, system), runs)| {
-            (case, table::Row::new(case.name(), case.nodes, system, runs))
-        })
-        .unzip();
+    let mut cases = Vec::new();
+    let mut results = Vec::new();
+    for ((case, system), runs) in samples {
+        cases.push(case);
+        results.push(table::Row::new(case.name(), case.nodes, system, runs));
+    }
     let row = |(PublishCase { batch, size, connections, .. }, result)| Row {
         batch,
         message_bytes: size,

@@ -49,7 +49,7 @@ async fn measure_proxy(
         _ => "proxy",
     };
     let window = args.common.window();
-    for (operation, connections) in cases(args) {
+    for Case { operation, connections } in cases(args) {
         // With more connections, the adaptive limit sheds load, which would hide the policies' cost.
         let is_first_case = operation == SMALL && args.connections.first() == Some(&connections);
         if api == ALL_POLICIES_API && !is_first_case {
@@ -68,17 +68,24 @@ async fn measure_proxy(
     cluster.stop().await
 }
 
-/// Returns the operation and the connection count of each selected case.
-fn cases(args: &GatewayArgs) -> Vec<(&'static str, u16)> {
+struct Case {
+    operation: &'static str,
+    connections: u16,
+}
+
+/// Returns the selected cases.
+fn cases(args: &GatewayArgs) -> Vec<Case> {
     let mut cases = Vec::new();
     if args.common.includes(Part::Small) {
-        cases.extend(args.connections.iter().map(|&connections| (SMALL, connections)));
+        cases.extend(
+            args.connections.iter().map(|&connections| Case { operation: SMALL, connections }),
+        );
     }
     if args.common.includes(Part::Http2) && can_run(&args.h2load, "--version") {
-        cases.push((HTTP2, http2::CONNECTIONS));
+        cases.push(Case { operation: HTTP2, connections: http2::CONNECTIONS });
     }
     if args.common.includes(Part::Large) {
-        cases.push((LARGE, LARGE_CONNECTIONS));
+        cases.push(Case { operation: LARGE, connections: LARGE_CONNECTIONS });
     }
     cases
 }

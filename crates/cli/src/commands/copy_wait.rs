@@ -139,11 +139,16 @@ pub(super) fn print_copies(copies: &[CopyStatus]) {
     }
 }
 
+struct PrintedLine {
+    text: String,
+    at: Instant,
+}
+
 struct ProgressDisplay {
     /// `None` if stderr is not a terminal.
     bar: Option<ProgressBar>,
-    /// The last plain line and its time.
-    printed: Option<(String, Instant)>,
+    /// The last line that was printed in place of the bar.
+    printed: Option<PrintedLine>,
     /// The bytes that have left the backlog. A server forgets those of the copies that have finished.
     bytes_done: u64,
     bytes_left: Option<u64>,
@@ -170,11 +175,10 @@ impl ProgressDisplay {
             bar.set_message(escape::line(&text));
             return;
         }
-        let is_due =
-            |(line, at): &(String, Instant)| *line != text && at.elapsed() >= LINE_INTERVAL;
+        let is_due = |last: &PrintedLine| last.text != text && last.at.elapsed() >= LINE_INTERVAL;
         if self.printed.as_ref().is_none_or(is_due) {
             note!("{text}");
-            self.printed = Some((text, Instant::now()));
+            self.printed = Some(PrintedLine { text, at: Instant::now() });
         }
     }
 

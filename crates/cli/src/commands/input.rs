@@ -22,13 +22,16 @@ pub(crate) fn payload(argument: &str) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// One message, or with `is_batch` an NDJSON batch.
-pub(crate) fn messages(argument: &str, is_batch: bool) -> anyhow::Result<Payload> {
+/// Reads an NDJSON batch of messages.
+pub(crate) fn batch(argument: &str) -> anyhow::Result<Payload> {
     let body = payload(argument)?;
-    if is_batch {
-        let lines = text(&body).context("the input is not valid NDJSON")?.replace("\r\n", "\n");
-        return Ok(Payload::bytes(lines).content_type(api::headers::NDJSON));
-    }
+    let lines = text(&body).context("the input is not valid NDJSON")?.replace("\r\n", "\n");
+    Ok(Payload::bytes(lines).content_type(api::headers::NDJSON))
+}
+
+/// Reads one message, and detects its content type.
+pub(crate) fn message(argument: &str) -> anyhow::Result<Payload> {
+    let body = payload(argument)?;
     let content_type = (!body.is_empty()).then(|| content_type(&body).to_owned());
     Ok(Payload { content_type, ..Payload::bytes(body) })
 }
@@ -104,14 +107,14 @@ mod tests {
     #[test]
     fn json_with_bom_and_crlf_is_accepted() {
         assert_eq!(json_argument("\u{feff}{\r\n\"a\": 1\r\n}\r\n").unwrap()["a"], 1);
-        let batch = messages("\u{feff}{\"data\":1}\r\n{\"data\":2}\r\n", true).unwrap();
+        let batch = batch("\u{feff}{\"data\":1}\r\n{\"data\":2}\r\n").unwrap();
         assert_eq!(batch.data, "{\"data\":1}\n{\"data\":2}\n");
     }
 
     #[test]
     fn opaque_message_keeps_bom_and_crlf() {
         let message = "\u{feff}{}\r\n";
-        assert_eq!(messages(message, false).unwrap().data, message.as_bytes());
+        assert_eq!(super::message(message).unwrap().data, message.as_bytes());
     }
 
     #[test]

@@ -46,7 +46,9 @@ impl Patch {
     pub(super) fn insert(&mut self, flag: &str, entries: Vec<(String, String)>) {
         let map: Map<_, _> =
             entries.into_iter().map(|(name, value)| (name, json!(value))).collect();
-        self.set(flag, (!map.is_empty()).then_some(map));
+        if !map.is_empty() {
+            self.set(flag, Some(map));
+        }
     }
 
     /// Clears settings that cannot be combined with one that is being set.
@@ -80,6 +82,7 @@ impl Patch {
                 let flags: Vec<_> = self.flags.iter().map(|(flag, _)| *flag).collect();
                 format!("--unset {name}: unknown setting; expected one of {}", flags.join(", "))
             })?;
+            // Nothing is left to remove if the patch already removes the setting or one of its parents.
             let is_cleared = |at| self.document.pointer(&pointer[..at]) == Some(&Value::Null);
             let mut parents = pointer.match_indices('/').map(|(at, _)| at);
             if parents.any(is_cleared) || is_cleared(pointer.len()) {

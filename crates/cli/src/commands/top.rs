@@ -81,22 +81,24 @@ impl Sample {
     }
 
     fn counts(&self) -> Counts {
-        let endpoints = self.upstreams.upstreams.iter().flat_map(|upstream| &upstream.endpoints);
-        let endpoints = endpoints
-            .map(|endpoint| (format!("endpoint/{}", endpoint.endpoint), endpoint.requests));
-        let queues = self.queues.iter().flat_map(|list| &list.queues).flat_map(|queue| {
-            let name = &queue.name;
-            [(format!("in/{name}"), queue.stats.sent), (format!("out/{name}"), queue.stats.acked)]
-        });
-        let topics = self.topics.iter().flat_map(|list| &list.topics);
-        let topics =
-            topics.filter(|topic| topic.partition_stats.len() >= topic.partitions as usize);
-        let topics = topics.map(|topic| {
+        let mut counts = Counts::new();
+        for endpoint in self.upstreams.upstreams.iter().flat_map(|upstream| &upstream.endpoints) {
+            counts.insert(format!("endpoint/{}", endpoint.endpoint), endpoint.requests as f64);
+        }
+        for queue in self.queues.iter().flat_map(|list| &list.queues) {
+            counts.insert(format!("in/{}", queue.name), queue.stats.sent as f64);
+            counts.insert(format!("out/{}", queue.name), queue.stats.acked as f64);
+        }
+        for topic in self.topics.iter().flat_map(|list| &list.topics) {
+            // With a partition down, the sum would appear to decrease.
+            if topic.partition_stats.len() < topic.partitions as usize {
+                continue;
+            }
             let published: u64 = topic.partition_stats.iter().map(|partition| partition.next).sum();
             // Offsets can be near 2^51, and the sum must stay exact as an `f64`.
-            (format!("topic/{}", topic.name), published % (1 << 52))
-        });
-        endpoints.chain(queues).chain(topics).map(|(key, count)| (key, count as f64)).collect()
+            counts.insert(format!("topic/{}", topic.name), (published % (1 << 52)) as f64);
+        }
+        counts
     }
 
     fn show(&self, rates: &Counts) {

@@ -168,8 +168,9 @@ pub(crate) async fn run(session: &Session, command: TopicCommand) -> anyhow::Res
             show(session, &http::send(broker.topic(&topic).get()).await?)
         }
         TopicCommand::Publish { topic, data, key, attributes, ndjson, idempotency_key } => {
+            let payload = if ndjson { input::batch(&data)? } else { input::message(&data)? };
             let mut request = broker
-                .publish(&topic, key.as_deref(), input::messages(&data, ndjson)?)
+                .publish(&topic, key.as_deref(), payload)
                 .idempotency_key(idempotency_key.as_deref());
             for (name, value) in attributes {
                 request = request.attribute(&name, &value);

@@ -46,7 +46,7 @@ pub(crate) fn parse(bytes: &[u8], limit: usize) -> anyhow::Result<Vec<Row>> {
     let mut rows = Vec::new();
     let mut record = StringRecord::new();
     while rows.len() < limit && reader.read_record(&mut record)? {
-        let (line, source) = locate(&text, &record, &reader);
+        let Location { line, source } = locate(&text, &record, &reader);
         // An unclosed quote swallows the rest of the file into one cell.
         if source.trim_end().contains('\n') && !source.matches('"').count().is_multiple_of(2) {
             bail!("line {line}: a quoted cell is not closed");
@@ -80,13 +80,22 @@ fn decode(bytes: &[u8]) -> anyhow::Result<String> {
     Ok(text.trim_end_matches('\u{1a}').to_owned())
 }
 
-/// The line on which the record that was just read starts, and its source text.
-fn locate<'a>(text: &'a str, record: &StringRecord, reader: &Reader<&[u8]>) -> (u64, &'a str) {
-    let (line, start) = record.position().map_or((1, 0), |at| (at.line(), at.byte() as usize));
+/// The position of a record in the file.
+struct Location<'a> {
+    /// The line on which it starts.
+    line: u64,
+    source: &'a str,
+}
+
+/// Locates the record that `reader` has just read.
+fn locate<'a>(text: &'a str, record: &StringRecord, reader: &Reader<&[u8]>) -> Location<'a> {
+    let line = record.position().map_or(1, csv::Position::line);
+    let start = record.position().map_or(0, csv::Position::byte) as usize;
     let source = text.get(start..reader.position().byte() as usize).unwrap_or_default();
     // The position of a record includes the empty lines before it.
     let trimmed = source.trim_start_matches('\n');
-    (line + (source.len() - trimmed.len()) as u64, trimmed)
+    let empty_lines = source.len() - trimmed.len();
+    Location { line: line + empty_lines as u64, source: trimmed }
 }
 
 struct Header {
@@ -112,7 +121,7 @@ fn find_header(text: &str) -> anyhow::Result<(Header, Reader<&[u8]>)> {
             if !reader.read_record(&mut names)? {
                 break;
             }
-            let (line, _) = locate(text, &names, &reader);
+            let line = locate(text, &names, &reader).line;
             match (column(&names, CARRIER, line)?, column(&names, DELAY, line)?) {
                 (Some(carrier), Some(delay)) => {
                     check_size(&names, line)?;

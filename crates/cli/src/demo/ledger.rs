@@ -15,12 +15,32 @@ pub(crate) struct Item {
     pub(crate) adds: Vec<(&'static str, i64)>,
 }
 
+/// Consecutive flight numbers, stored as `[first, last]`.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "[u64; 2]", into = "[u64; 2]")]
+pub(crate) struct NumberRange {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+}
+
+impl From<[u64; 2]> for NumberRange {
+    fn from([first, last]: [u64; 2]) -> Self {
+        Self { first, last }
+    }
+}
+
+impl From<NumberRange> for [u64; 2] {
+    fn from(range: NumberRange) -> Self {
+        [range.first, range.last]
+    }
+}
+
 /// The stored value of one key.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Account {
     pub(crate) sums: BTreeMap<String, i64>,
     /// The numbers of the counted flights, as sorted, disjoint, inclusive ranges.
-    pub(crate) counted: Vec<(u64, u64)>,
+    pub(crate) counted: Vec<NumberRange>,
 }
 
 impl Account {
@@ -37,21 +57,21 @@ impl Account {
 
     /// Adds a number to the ranges. Returns false if it was already present.
     fn insert(&mut self, number: u64) -> bool {
-        let at = self.counted.partition_point(|&(_, last)| last < number);
-        if self.counted.get(at).is_some_and(|&(first, _)| first <= number) {
+        let at = self.counted.partition_point(|range| range.last < number);
+        if self.counted.get(at).is_some_and(|range| range.first <= number) {
             return false;
         }
         let extends_previous =
-            at.checked_sub(1).is_some_and(|before| self.counted[before].1 + 1 == number);
-        let extends_next = self.counted.get(at).is_some_and(|&(first, _)| number + 1 == first);
+            at.checked_sub(1).is_some_and(|before| self.counted[before].last + 1 == number);
+        let extends_next = self.counted.get(at).is_some_and(|range| number + 1 == range.first);
         match (extends_previous, extends_next) {
             (true, true) => {
-                self.counted[at - 1].1 = self.counted[at].1;
+                self.counted[at - 1].last = self.counted[at].last;
                 self.counted.remove(at);
             }
-            (true, false) => self.counted[at - 1].1 = number,
-            (false, true) => self.counted[at].0 = number,
-            (false, false) => self.counted.insert(at, (number, number)),
+            (true, false) => self.counted[at - 1].last = number,
+            (false, true) => self.counted[at].first = number,
+            (false, false) => self.counted.insert(at, NumberRange { first: number, last: number }),
         }
         true
     }
@@ -79,7 +99,7 @@ mod tests {
         for order in orders {
             let mut account = Account::default();
             account.count(&order.map(item));
-            assert_eq!(account.counted, [(0, 3)], "{order:?}");
+            assert_eq!(account.counted, [NumberRange { first: 0, last: 3 }], "{order:?}");
         }
     }
 
@@ -87,6 +107,6 @@ mod tests {
     fn non_adjacent_numbers_stay_separate_ranges() {
         let mut account = Account::default();
         account.count(&[item(5), item(1), item(7)]);
-        assert_eq!(account.counted, [(1, 1), (5, 5), (7, 7)]);
+        assert_eq!(serde_json::to_string(&account.counted).unwrap(), "[[1,1],[5,5],[7,7]]");
     }
 }

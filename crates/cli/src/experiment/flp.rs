@@ -24,15 +24,23 @@ const MAX_WAIT_MS: u64 = 10 * ELECTION_MS;
 const LAST_PRINTED_TERM: Term = Term(3);
 
 pub(super) fn run() -> anyhow::Result<()> {
-    for (at_ms, event) in simulate(3, 0)? {
-        super::print_event(Duration::from_millis(at_ms), event);
+    for event in simulate(3, 0)? {
+        super::print_event(Duration::from_millis(event.at_ms), event.text);
     }
     say!("Message delays alone can keep Raft from deciding for as long as they last.");
     Ok(())
 }
 
-/// Runs the experiment, and returns its events with their simulated times in milliseconds.
-fn simulate(size: u64, seed: u64) -> anyhow::Result<Vec<(u64, String)>> {
+/// One line of the timeline.
+#[derive(Debug)]
+struct Event {
+    /// The simulated time.
+    at_ms: u64,
+    text: String,
+}
+
+/// Runs the experiment with `size` nodes, and returns its timeline.
+fn simulate(size: u64, seed: u64) -> anyhow::Result<Vec<Event>> {
     let mut cluster = Simulation::new(size, seed);
     let bootstrap = cluster.nodes[0].commit();
     cluster.record(format!("{size} nodes start; the scheduler delays every vote"));
@@ -79,7 +87,7 @@ struct Simulation {
     nodes: Vec<Raft>,
     in_flight: VecDeque<Envelope>,
     is_adversarial: bool,
-    events: Vec<(u64, String)>,
+    events: Vec<Event>,
 }
 
 impl Simulation {
@@ -96,7 +104,9 @@ impl Simulation {
     /// Advances the time by one millisecond.
     fn step(&mut self) -> anyhow::Result<()> {
         self.now_ms += 1;
-        self.nodes.iter_mut().for_each(|node| node.tick(self.now_ms));
+        for node in &mut self.nodes {
+            node.tick(self.now_ms);
+        }
         for envelope in std::mem::take(&mut self.in_flight) {
             let age_ms = self.now_ms - envelope.sent_ms;
             ensure!(age_ms <= MAX_WAIT_MS, "a vote was delayed for {age_ms} ms");
@@ -168,8 +178,8 @@ impl Simulation {
         }
     }
 
-    fn record(&mut self, event: String) {
-        self.events.push((self.now_ms, event));
+    fn record(&mut self, text: String) {
+        self.events.push(Event { at_ms: self.now_ms, text });
     }
 }
 
@@ -182,8 +192,8 @@ mod tests {
         for (size, seed) in [3, 5].into_iter().cycle().zip(0..8) {
             let events =
                 simulate(size, seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-            let elected = events.iter().filter(|(_, event)| event.ends_with("is the leader"));
-            let times_ms: Vec<u64> = elected.map(|(at_ms, _)| *at_ms).collect();
+            let elected = events.iter().filter(|event| event.text.ends_with("is the leader"));
+            let times_ms: Vec<u64> = elected.map(|event| event.at_ms).collect();
             assert!(matches!(times_ms[..], [at_ms] if at_ms > ADVERSARY_MS), "{events:#?}");
         }
     }

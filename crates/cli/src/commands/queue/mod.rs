@@ -188,9 +188,10 @@ pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Res
 async fn send(session: &Session, args: SendArgs) -> anyhow::Result<()> {
     let SendArgs { priority, delay_ms, ttl_ms, dedup_id, group, .. } = args;
     let options = SendOptions { priority, delay_ms, ttl_ms, dedup_id, group };
+    let payload = if args.ndjson { input::batch(&args.data)? } else { input::message(&args.data)? };
     let request = session
         .broker()?
-        .send(&args.queue, input::messages(&args.data, args.ndjson)?, &options)
+        .send(&args.queue, payload, &options)
         .correlation_id(args.correlation_id.as_deref());
     if let Some(sent) = session.call(request).await? {
         say!("{} sent, {} deduplicated: {}", sent.count, sent.deduplicated, sent.ids.join(" "));

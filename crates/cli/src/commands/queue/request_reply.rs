@@ -4,7 +4,7 @@ use anyhow::{Context, bail};
 use api::broker::{AckOutcome, ReplyRequest};
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::commands::input::{messages, seconds};
+use crate::commands::input::{message, seconds};
 use crate::commands::{Session, deliveries, long_poll_timeout, payload};
 use crate::output::{note, say};
 use crate::url::Segment;
@@ -36,7 +36,7 @@ pub(crate) struct ReplyArgs {
 pub(super) async fn request(session: &Session, args: RequestArgs) -> anyhow::Result<()> {
     let request = session
         .broker()?
-        .request(&args.queue, messages(&args.data, false)?, args.wait)
+        .request(&args.queue, message(&args.data)?, args.wait)
         .idempotency_key(args.idempotency_key.as_deref())
         .timeout(long_poll_timeout(args.wait));
     let Some(requested) = session.call(request).await? else { return Ok(()) };

@@ -91,6 +91,12 @@ pub(super) struct Connection {
     input: BytesMut,
 }
 
+struct Received {
+    /// The error is the reason why the reply cannot be decoded.
+    reply: Result<Reply, redis::Error>,
+    encoded_bytes: usize,
+}
+
 impl Connection {
     pub(super) async fn open(address: Address) -> anyhow::Result<Self> {
         let stream = async { timeout(TIMEOUT, address.connect()).await? };
@@ -115,7 +121,7 @@ impl Connection {
     pub(super) async fn call(&mut self, command: Command) -> anyhow::Result<Reply> {
         let name = command[0].escape_ascii().to_string();
         self.send(&[command]).await?;
-        match self.receive().await?.0 {
+        match self.receive().await?.reply {
             Ok(Reply::Error(error)) | Err(error) => {
                 bail!("{name} failed on {}: {error}", self.address)
             }
@@ -129,12 +135,13 @@ impl Connection {
         let mut replies = Vec::new();
         self.send(commands).await?;
         while replies.len() < commands.len() {
-            match self.receive().await? {
-                (Ok(reply), bytes) => {
-                    replies.push(if bytes > MAX_REPLY_BYTES { too_large() } else { reply })
-                }
-                // Only a read has such a reply, so the remaining commands can be sent again.
-                (Err(_), _) => {
+            let Received { reply, encoded_bytes } = self.receive().await?;
+            match reply {
+                Ok(_) if encoded_bytes > MAX_REPLY_BYTES => replies.push(too_large()),
+                Ok(reply) => replies.push(reply),
+                // The rest of the reply cannot be skipped, so the connection is replaced. Only a read
+                // has such a reply, so the remaining commands can be sent again.
+                Err(_) => {
                     replies.push(too_large());
                     *self = Self::open(self.address.clone()).await?;
                     self.send(&commands[replies.len()..]).await?;
@@ -157,12 +164,11 @@ impl Connection {
         sent.with_context(|| format!("cannot send to {}", self.address))
     }
 
-    /// Returns a reply or the reason why it cannot be decoded, and its size.
-    async fn receive(&mut self) -> anyhow::Result<(Result<Reply, redis::Error>, usize)> {
+    async fn receive(&mut self) -> anyhow::Result<Received> {
         loop {
             let before = self.input.len();
             if let Some(reply) = Reply::decode(&mut self.input).transpose() {
-                return Ok((reply, before - self.input.len()));
+                return Ok(Received { reply, encoded_bytes: before - self.input.len() });
             }
             self.input.reserve(1 << 16);
             let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.input)).await;
