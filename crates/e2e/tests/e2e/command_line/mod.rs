@@ -3,6 +3,7 @@
 mod apply;
 mod consul;
 mod demo;
+mod described;
 mod endpoints;
 mod literal;
 mod lock;
