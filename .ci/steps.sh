@@ -3,6 +3,7 @@
 #
 # NEEDS lists tools of .ci/tools.sh. The command also runs without an `optional:` tool, and then skips single tests.
 # A step that needs `programs` uses those of the `build` step, because other features would compile most crates again.
+# `suite_steps` adds the steps that the files scripts/clients/*/suite.sh define.
 
 source .ci/semver.sh
 
@@ -19,48 +20,14 @@ step full optional-code "" "Compilation of the mutants feature and the storage e
 
 step default build optional:nextest "The programs and the test binaries" scripts/test --build
 step default demo programs "The demo" scripts/demo --rows 600
-concurrent_step default etcd-client "programs etcd-client" "etcd's gRPC API with the npm package etcd3" \
-    scripts/test-etcd --only node
-concurrent_step default consul-client "programs consul-client" "Consul's API with its Python clients" \
-    scripts/test-consul --only python
-concurrent_step default kafka-client "programs openssl kafka-client" "The Kafka listener with librdkafka and kafka-python" \
-    scripts/test-kafka --only python
-concurrent_step default sqs-client programs "The SQS API with boto3" scripts/test-sqs --boto3
-concurrent_step default streams-client "programs npm" "The short form of the Durable Streams conformance suite" \
-    scripts/test-streams --short
-concurrent_step default python-client programs "A Python client generated from the OpenAPI documents" \
-    scripts/test-openapi --clients python
-# Beside other steps, its primary could lose the lease.
-step default redis-client "programs openssl redis-client" "The Redis listener with redis-py, and next to Redis" \
-    scripts/test-redis --only python,differential --short
-step default browser "programs npm chromium openssl certutil" "The dashboard and the TLS recipe in Chromium" \
-    scripts/test-ui
+suite_steps default
 step default test "$test_tools" "Rust tests, short fault runs, compatibility, the manual and the tutorial" scripts/test
 
 step full systemd "programs systemd" "The systemd units" scripts/check-systemd
 step full manifests "programs kubectl" "The Kubernetes manifests" scripts/check-kubernetes
 step full prometheus "programs prometheus" "Alert rules, scraping and the dashboard's queries" scripts/check-prometheus
 step full packages "programs optional:gdb" "The tarball and the Debian packages" scripts/test-package --rows 100
-# With a random seed, a change could be rejected for a fault that it did not cause.
-step full openapi programs "The OpenAPI documents, with Schemathesis" env SEED=1 scripts/test-openapi 5
-step full openapi-clients "programs go npm" "Clients generated for Python, TypeScript and Go" \
-    scripts/test-openapi --clients
-step full sqs "programs npm" "All SQS clients" scripts/test-sqs
-step full streams "programs npm" "The Durable Streams conformance suite" scripts/test-streams
-step full etcd-json programs "etcd's JSON API with etcd3gw and tooz" scripts/test-clients
-step full etcd "programs go npm" "All gRPC clients of etcd" scripts/test-etcd --only etcdctl,clientv3,gateway,node
-step full kubernetes "programs go" "kube-apiserver on the coordinator: faults and migration from etcd" \
-    scripts/test-etcd --only kubernetes,migration
-step full differential "programs go" "The differential test against etcd 3.7" scripts/test-etcd --only differential
-step full kafka "programs go npm java openssl" "All Kafka clients, and their faults" scripts/test-kafka
-step full redis "programs go npm openssl" "All Redis clients and frameworks, and the import" scripts/test-redis
-step full consul "programs go haproxy nginx unbound" "All Consul clients, and the differential test against Consul" \
-    scripts/test-consul
-step full patroni "programs postgresql" "A PostgreSQL failover under Patroni, through etcd's API" scripts/test-patroni
-step full proxy "programs haproxy nginx npm git openssl" "Applications behind the gateway, compared with nginx and direct calls" \
-    scripts/test-proxy
-step full oauth2-proxy "programs npm openssl" "Logins with oauth2-proxy, behind the gateway and behind Traefik" \
-    scripts/test-oauth2-proxy
+suite_steps full
 step full tutorial "programs openssl" "The tutorial as written, with the client crate as a Git dependency" \
     scripts/test-docs --literal docs/tutorial.md
 step full upgrade programs "Rolling upgrades from the latest release" scripts/test-upgrade
@@ -75,6 +42,7 @@ step full mistakes "$fault_tools" "Random operator mistakes, three seeds for eac
     scripts/chaos mistakes all 3 1 2
 step full mutants "programs $fault_tools" "Injected bugs, each of which a test must detect" scripts/mutants
 
+suite_steps manual
 step manual advisories cargo-deny "Security advisories; needs access to the RustSec database" \
     cargo deny --locked check advisories
 step manual jaeger "programs go" "Traces in Jaeger; downloads or builds it" scripts/check-jaeger

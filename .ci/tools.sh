@@ -51,6 +51,9 @@ install_semver_checks() {
         PATH="$directory/bin:$PATH"
 }
 
+# install_clients SUITE:PART: lets the prefetch install the clients of a suite's part.
+install_clients() { scripts/test-suite "${1%:*}" --only "${1#*:}" --install; }
+
 # provide TOOL: makes the tool available to this shell, or fails.
 provide() {
     case "$1" in
@@ -77,11 +80,8 @@ provide() {
             ;;
         npm) has npm || find_conda_package nodejs 22 ;;
         go) has go || find_conda_package go 1.26 go-nocgo ;;
-        etcd-client) provide npm && scripts/test-etcd --only node --install ;;
         java) debian_program javac default-jdk-headless && debian_program mvn maven ;;
-        kafka-client) scripts/test-kafka --only python --install ;;
-        redis-client) scripts/test-redis --only differential --install ;;
-        consul-client) scripts/test-consul --only python --install ;;
+        clients:*:*) install_clients "${1#clients:}" ;;
         *) die "no rule installs '$1'; add one to .ci/tools.sh" ;;
     esac
 }

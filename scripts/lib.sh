@@ -21,6 +21,8 @@ die() {
 
 # shellcheck source=scripts/lib/summary.sh
 source "$root/scripts/lib/summary.sh"
+# shellcheck source=scripts/lib/cluster.sh
+source "$root/scripts/lib/cluster.sh"
 
 # Builds all programs and shows Cargo's progress.
 build() { build_targets --bins; }
@@ -136,10 +138,15 @@ eventually() {
     done
 }
 
+# with_programs COMMAND...: runs the command with the built programs on PATH, and with what scripts/qa needs.
+with_programs() {
+    TEST_LAUNCHER=$(find_launcher || true) PATH="$bin:$PATH" PYTHONPATH="$root/scripts" PYTHONDONTWRITEBYTECODE=1 "$@"
+}
+
 # qa MODULE ARGUMENTS...: runs a Python check from scripts/qa with the built programs on PATH.
 qa() {
     command -v python3 >/dev/null || die "python3 is not on PATH; this check needs Python 3.11 or later"
-    PATH="$bin:$PATH" PYTHONPATH="$root/scripts" PYTHONDONTWRITEBYTECODE=1 python3 -m "qa.$1" "${@:2}"
+    with_programs python3 -m "qa.$1" "${@:2}"
 }
 
 # isolated COMMAND...: runs the command in private network and PID namespaces, if the system allows them.

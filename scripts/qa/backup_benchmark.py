@@ -92,8 +92,6 @@ def back_up(workload: Workload, total_bytes: int, directory: Path) -> tuple[int,
     nodes = cluster(workload.brokers)
     with ExitStack() as stack:
         processes = [stack.enter_context(start(node, directory)) for node in nodes]
-        for process in processes:
-            stack.callback(process.kill)
         for node, process in zip(nodes, processes, strict=True):
             wait_until_ready(node, process, directory)
         port = nodes[0].port

@@ -74,11 +74,8 @@ def serving(path: HotPath) -> Iterator[tuple[int, Path]]:
         directory = Path(name)
         node = Node(path.service, "node", PORT, path.all_settings(UPSTREAM_PORT, directory))
         with start(node, directory, on_core(choose_last=True)) as process:
-            try:
-                wait_until_ready(node, process, directory)
-                yield process.pid, directory
-            finally:
-                process.kill()
+            wait_until_ready(node, process, directory)
+            yield process.pid, directory
 
 
 def instructions(path: HotPath) -> int:

@@ -13,7 +13,6 @@ import json
 import re
 import resource
 import socket
-import subprocess
 import sys
 import tempfile
 import time
@@ -25,6 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from qa import namespaces
+from qa.launcher import Process
 from qa.servers import Node, request, running, start, succeed, wait_until_ready
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -142,14 +142,14 @@ def limit_mib(service: str) -> int:
     return int(amount) * (1024 if unit == "G" else 1)
 
 
-def peak_mib(process: subprocess.Popen[bytes]) -> int:
+def peak_mib(process: Process) -> int:
     found = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text())
     if found is None:
-        raise RuntimeError(f"{process.args!r} exited during the measurement")
+        raise RuntimeError(f"{process.name} exited during the measurement")
     return int(found[1]) // 1024
 
 
-def load(workload: Workload, process: subprocess.Popen[bytes], count: int, seconds: float) -> bool:
+def load(workload: Workload, process: Process, count: int, seconds: float) -> bool:
     """Prints one row, and returns whether the service stayed within its limit and kept responding."""
     reads, limit = workload.fill(), limit_mib(workload.service)
     before = peak_mib(process)
@@ -184,14 +184,9 @@ def measure(workload: Workload, count: int, seconds: float, directory: Path) -> 
     if workload.service == "gateway":
         node.settings = f'[upstreams.replica]\nendpoints = ["http://127.0.0.1:{UPSTREAM_PORT}"]\n'
         upstreams = [Node("replica", "upstream", UPSTREAM_PORT)]
-    with running(upstreams, directory):
-        process = start(node, directory)
-        try:
-            wait_until_ready(node, process, directory)
-            return load(workload, process, count, seconds)
-        finally:
-            process.kill()
-            process.wait()
+    with running(upstreams, directory), start(node, directory) as process:
+        wait_until_ready(node, process, directory)
+        return load(workload, process, count, seconds)
 
 
 def main() -> int:

@@ -1,17 +1,20 @@
-"""Starts service processes and sends HTTP requests to them."""
+"""Starts single nodes on fixed ports through `qa.launcher`, and sends HTTP requests to them."""
 
 from __future__ import annotations
 
 import http.client
 import json
 import os
-import subprocess
 import time
+import tomllib
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
+
+from qa import SERVICES
+from qa.launcher import AnyProcess, Process, find_program, up
 
 TIMEOUT_SECONDS = 60
 
@@ -77,33 +80,45 @@ def environment() -> dict[str, str]:
 @contextmanager
 def running(nodes: list[Node], directory: Path) -> Iterator[None]:
     """Starts the nodes, waits until each is ready, and sends SIGKILL at the end."""
-    processes = [start(node, directory) for node in nodes]
-    try:
+    with ExitStack() as stack:
+        processes = [stack.enter_context(start(node, directory)) for node in nodes]
         for node, process in zip(nodes, processes, strict=True):
             wait_until_ready(node, process, directory)
         yield
-    finally:
-        for process in processes:
-            process.kill()
-            process.wait()
 
 
-def start(node: Node, directory: Path, launcher: Sequence[str] = ()) -> subprocess.Popen[bytes]:
-    """`launcher` is a command that executes the service in its own process, such as `valgrind`."""
-    (directory / f"{node.name}.toml").write_text(
-        f'node = "{node.name}"\ndata_dir = "{node.name}"\nlisten = "127.0.0.1:{node.port}"\n'
-        f'peer_listen = "127.0.0.1:{node.port + 1}"\n{node.settings}'
-    )
-    command = [*launcher, f"quartet-{node.service}", "--config", f"{node.name}.toml", *node.flags]
-    with (directory / f"{node.name}.log").open("ab") as log:
-        return subprocess.Popen(command, cwd=directory, env=environment(), stdout=log, stderr=log)
+def start(node: Node, directory: Path, wrapper: Sequence[str] = ()) -> Process:
+    """`wrapper` is a command that executes the service in its own process, such as `valgrind`."""
+    addresses = {"listen": f"127.0.0.1:{node.port}", "peer_listen": f"127.0.0.1:{node.port + 1}"}
+    described = {
+        # The program of the layer benchmark takes the settings that a gateway gets.
+        "service": node.service if node.service in SERVICES else "gateway",
+        "program": find_program(node.service),
+        "name": node.name,
+        "settings": addresses | tomllib.loads(node.settings),
+        "flags": list(node.flags),
+        "wrapper": list(wrapper),
+    }
+    (process,) = up([described], directory, wait=False)
+    return process
 
 
-def wait_until_ready(node: Node, process: subprocess.Popen[bytes], directory: Path) -> None:
+def open_log(name: str, directory: Path) -> BinaryIO:
+    """Opens the log of another system's server, beside those of the nodes."""
+    (directory / "log").mkdir(exist_ok=True)
+    return (directory / "log" / f"{name}.log").open("ab")
+
+
+def check_running(name: str, process: AnyProcess, directory: Path) -> None:
+    """Raises an error with the server's log if it has exited."""
+    if process.poll() is not None:
+        log = (directory / "log" / f"{name}.log").read_text()
+        raise RuntimeError(f"{name} exited with status {process.returncode}:\n{log}")
+
+
+def wait_until_ready(node: Node, process: AnyProcess, directory: Path) -> None:
     def responds() -> bool:
-        if process.poll() is not None:
-            log = (directory / f"{node.name}.log").read_text()
-            raise RuntimeError(f"{node.name} exited with status {process.returncode}:\n{log}")
+        check_running(node.name, process, directory)
         try:
             return request(node.port, "GET", "/readyz").status == 200
         except OSError:

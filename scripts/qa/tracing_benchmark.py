@@ -105,15 +105,12 @@ def serving(workload: Workload, search_path: str, telemetry: str, port: int) -> 
     node = Node(workload.service, "node", port, workload.settings + telemetry)
     os.environ["PATH"] = search_path
     with tempfile.TemporaryDirectory() as directory, start(node, Path(directory)) as process:
-        try:
-            wait_until_ready(node, process, Path(directory))
-            if workload.create:
-                succeed(port, "PUT", workload.create, {})
-            server = Server(workload, port, process.pid, Path(directory))
-            server.measure(1)
-            yield server
-        finally:
-            process.kill()
+        wait_until_ready(node, process, Path(directory))
+        if workload.create:
+            succeed(port, "PUT", workload.create, {})
+        server = Server(workload, port, process.pid, Path(directory))
+        server.measure(1)
+        yield server
 
 
 def cpu_ratios(reference: Server, candidate: Server, runs: int, seconds: int) -> list[float]:

@@ -48,9 +48,9 @@ def run_behind(proxy: ProxyName, directory: Path) -> list[bool]:
                 with Browser(certificate, http_version) as browser:
                     results.append(passes(scenario, proxy, browser))
     if not all(results):
-        for log_file in sorted(directory.glob("*.log")):
+        for log_file in sorted([*directory.glob("*.log"), *directory.glob("log/*.log")]):
             last_lines = log_file.read_text().splitlines()[-10:]
-            print(f"last log lines of the server on port {log_file.stem}:", *last_lines, sep="\n    ")
+            print(f"last log lines of the server {log_file.stem}:", *last_lines, sep="\n    ")
     return results
 
 

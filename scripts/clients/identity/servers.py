@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Literal
 
 from proxy.lanes import is_listening, wait_until
+from qa import launcher
 
 ProxyName = Literal["traefik", "gateway"]
 HERE = Path(__file__).parent
@@ -20,25 +21,24 @@ PUBLIC_PORT = 8443
 PROVIDER_URL = "http://127.0.0.1:9003"
 COOKIE_REFRESH_SECONDS = 1
 
-PROXY_COMMANDS: dict[ProxyName, list[str]] = {
-    "traefik": [
-        "traefik",
-        f"--entrypoints.public.address=127.0.0.1:{PUBLIC_PORT}",
-        "--entrypoints.public.http.tls=true",
-        "--providers.file.filename=dynamic.toml",
-        "--global.checknewversion=false",
-        "--global.sendanonymoususage=false",
-    ],
-    "gateway": [
-        "quartet-gateway",
-        f"--set=listen=127.0.0.1:{PUBLIC_PORT}",
-        "--set=admin_listen=http://127.0.0.1:8081",
-        "--set=routes_file=routes.toml",
-        "--set=tls.certificate_file=server.pem",
-        "--set=tls.key_file=server.key",
+TRAEFIK = [
+    "traefik",
+    f"--entrypoints.public.address=127.0.0.1:{PUBLIC_PORT}",
+    "--entrypoints.public.http.tls=true",
+    "--providers.file.filename=dynamic.toml",
+    "--global.checknewversion=false",
+    "--global.sendanonymoususage=false",
+]
+GATEWAY = {
+    "service": "gateway",
+    "settings": {
+        "listen": f"127.0.0.1:{PUBLIC_PORT}",
+        "admin_listen": "http://127.0.0.1:8081",
+        "routes_file": "routes.toml",
+        "tls": {"certificate_file": "server.pem", "key_file": "server.key"},
         # All servers share the machine's cores.
-        "--set=pool.connect_timeout_ms=10000",
-    ],
+        "pool": {"connect_timeout_ms": 10000},
+    },
 }
 
 
@@ -86,5 +86,8 @@ def deployment(proxy: ProxyName, directory: Path) -> Iterator[None]:
         servers.enter_context(running(directory, 9003, ["node", "provider.mjs", client_secret]))
         servers.enter_context(running(directory, 9001, ["node", "app.mjs"]))
         servers.enter_context(running(directory, 4180, oauth2_proxy, variables))
-        servers.enter_context(running(directory, PUBLIC_PORT, PROXY_COMMANDS[proxy]))
+        if proxy == "gateway":
+            servers.enter_context(launcher.cluster([GATEWAY], directory))
+        else:
+            servers.enter_context(running(directory, PUBLIC_PORT, TRAEFIK))
         yield

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from qa.launcher import Process
 from qa.servers import Node, start, succeed, wait_until_ready
 
 FIRST_PORT = 29100
@@ -32,7 +33,7 @@ class Cluster:
             listen = json.dumps(self.addresses[number : number + 1])
             lines = f"cluster.initial_peers = {{ {peers} }}\nkafka.listen = {listen}\n{settings}"
             self.nodes.append(Node("broker", name, port, lines))
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, Process] = {}
 
     def start(self, *nodes: Node, ready_port: int | None = None) -> None:
         """Starts these nodes, or all. `ready_port` replaces the client port for the readiness probe."""
@@ -46,7 +47,6 @@ class Cluster:
         for node in nodes or self.nodes:
             if process := self.processes.pop(node.name, None):
                 process.kill()
-                process.wait()
 
     def close(self) -> None:
         self.kill()

@@ -65,15 +65,14 @@ test_client() {
 
 # test_clients LANGUAGE...: starts a cluster that requires a token, and tests each language against it.
 test_clients() {
-    local name url failed=()
+    local name url_variable failed=()
     "$bin/quartet" token new clients --role admin --file "$work/tokens.toml" >"$work/token" 2>/dev/null
     QUARTET_TOKEN=$(<"$work/token")
     export QUARTET_TOKEN no_proxy="127.0.0.1,${no_proxy:-}"
-    QUARTET_AUTH__TOKENS_FILE="$work/tokens.toml" QUARTET_COORDINATOR__TOKEN_FILE="$work/token" start_cluster
+    QUARTET_AUTH__TOKENS_FILE="$work/tokens.toml" QUARTET_COORDINATOR__TOKEN_FILE="$work/token" start_services
     for name in "${services[@]}"; do
-        url="http://127.0.0.1:$((${ports[$name]} + offset))"
-        export "${name^^}_URL=$url"
-        curl -fsS "$url/openapi.json" -o "$work/$name.json"
+        url_variable=${name^^}_URL
+        curl -fsS "${!url_variable}/openapi.json" -o "$work/$name.json"
     done
     eventually 60 curl -fs "$GATEWAY_URL/broker/readyz" || die "the gateway has not discovered the broker"
     start_summary

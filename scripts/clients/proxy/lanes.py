@@ -9,7 +9,9 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
+
+from qa import launcher
 
 Via = Literal["direct", "nginx", "gateway"]
 APPS = ("uvicorn", "node", "grpc")
@@ -84,7 +86,7 @@ class Lane:
         self.directory.mkdir()
         self.certificate, self.key = str(root / "server.pem"), str(root / "server.key")
         self.ports = {name: free_port() for name in (*APPS, "proxy", "second")}
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, launcher.AnyProcess] = {}
         self.extra_routes = ""
 
     def port(self, app: str) -> int:
@@ -98,10 +100,15 @@ class Lane:
 
     def start(self, *names: str) -> None:
         for name in names:
-            with (self.directory / f"{name}.log").open("ab") as log:
-                self.processes[name] = subprocess.Popen(self.command(name), cwd=self.directory, stdout=log, stderr=log)
+            self.processes[name] = self.spawn(name)
         for name in names:
             self.wait_for(name)
+
+    def spawn(self, name: str) -> launcher.AnyProcess:
+        if name == "proxy" and self.via == "gateway":
+            return launcher.up([self.gateway()], self.directory, wait=False)[0]
+        with (self.directory / f"{name}.log").open("ab") as log:
+            return subprocess.Popen(self.command(name), cwd=self.directory, stdout=log, stderr=log)
 
     def wait_for(self, name: str) -> None:
         wait_until(f"{name} of {self.name} listens", lambda: is_listening(self.ports[name]))
@@ -116,7 +123,7 @@ class Lane:
             return ["node", str(HERE / "node_app.mjs"), port, *tls]
         if name == "grpc":
             return [sys.executable, str(HERE / "grpc_app.py"), port, *tls]
-        return self.nginx() if self.via == "nginx" else self.gateway()
+        return self.nginx()
 
     def nginx(self) -> list[str]:
         ssl, s = ("ssl", "s") if self.has_tls else ("", "")
@@ -124,7 +131,7 @@ class Lane:
         (self.directory / "nginx.conf").write_text(text)
         return ["nginx", "-p", str(self.directory), "-c", "nginx.conf", "-e", "stderr"]
 
-    def gateway(self) -> list[str]:
+    def gateway(self) -> dict[str, Any]:
         scheme, tls = ("https", f"tls.ca_file = '{self.certificate}'") if self.has_tls else ("http", "")
         routes = [
             f"[routes.{app}]\nmatch.path_prefix = '{prefix}'\n{settings}\n{tls}\n"
@@ -132,12 +139,17 @@ class Lane:
             for app, (prefix, settings) in ROUTES.items()
         ]
         (self.directory / "routes.toml").write_text("".join(routes) + self.extra_routes)
-        settings = [f"admin_listen=127.0.0.1:{self.ports['second']}", "routes_file=routes.toml"]
-        settings += [f"listen=127.0.0.1:{self.ports['proxy']}", f"drain.timeout_seconds={DRAIN_SECONDS}"]
-        settings += [f"tls.certificate_file={self.certificate}", f"tls.key_file={self.key}"] if self.has_tls else []
-        # All lanes and their applications share the machine's cores.
-        settings += ["pool.connect_timeout_ms=10000"]
-        return ["quartet-gateway", *(word for setting in settings for word in ("--set", setting))]
+        settings: dict[str, Any] = {
+            "listen": f"127.0.0.1:{self.ports['proxy']}",
+            "admin_listen": f"127.0.0.1:{self.ports['second']}",
+            "routes_file": "routes.toml",
+            "drain": {"timeout_seconds": DRAIN_SECONDS},
+            # All lanes and their applications share the machine's cores.
+            "pool": {"connect_timeout_ms": 10000},
+        }
+        if self.has_tls:
+            settings["tls"] = {"certificate_file": self.certificate, "key_file": self.key}
+        return {"service": "gateway", "settings": settings}
 
     def kill(self, *names: str) -> None:
         for name in names:

@@ -13,11 +13,18 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import Any
+
+from qa import launcher
 
 from .lanes import free_port, is_listening, wait_until
 
 BALANCER = "127.0.0.2"
 CONNECTIONS_PER_CLIENT = 8
+SHARED_SETTINGS: dict[str, Any] = {
+    "proxy_protocol": {"trusted": [BALANCER]},
+    "limits": {"max_connections": 256, "address_share": CONNECTIONS_PER_CLIENT / 256},
+}
 # The HAProxy server option of each frontend, and the listener that it connects to.
 FRONTENDS = {
     "v1": ("send-proxy", "plain"),
@@ -78,9 +85,7 @@ class Site:
                 threading.Thread(target=server.serve_forever, daemon=True).start()
                 stack.callback(server.shutdown)
                 urls.append(f"http://127.0.0.1:{server.server_port}")
-            self.start(stack, self.gateway(urls))
-            self.start(stack, self.replica())
-            wait_until("the gateway is ready", lambda: self.get(self.listeners["admin"], "/readyz")[0] == 200)
+            stack.enter_context(launcher.cluster([self.gateway(urls), self.replica()], self.directory))
             wait_until("the replica is ready", lambda: ping(self.connect(self.listeners["redis"], "127.0.0.1")))
             self.start(stack, self.haproxy())
             wait_until("HAProxy listens", lambda: all(is_listening(port) for port in self.frontends.values()))
@@ -91,29 +96,27 @@ class Site:
         process = stack.enter_context(subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log))
         stack.callback(process.kill)
 
-    def gateway(self, urls: list[str]) -> list[str]:
+    def gateway(self, urls: list[str]) -> dict[str, Any]:
         routes = [
             f"[routes.{name}]\nmatch.path_prefix = '/{name}'\nendpoints = {urls}\n{settings}\n"
             for name, settings in ROUTES.items()
         ]
         (self.directory / "routes.toml").write_text("".join(routes))
-        return service_command(
-            "quartet-gateway",
-            f"listen=127.0.0.1:{self.listeners['tls']}",
-            f"extra_listen=http://127.0.0.1:{self.listeners['plain']}",
-            f"admin_listen=http://127.0.0.1:{self.listeners['admin']}",
-            "tls.certificate_file=server.pem",
-            "tls.key_file=server.key",
-            "routes_file=routes.toml",
-            "access_log.file=access.log",
-            f"telemetry.otlp_endpoint={urls[0]}",
-            "telemetry.otlp_protocol=http/json",
-            "pool.connect_timeout_ms=10000",
-        )
+        settings = {
+            "listen": f"127.0.0.1:{self.listeners['tls']}",
+            "extra_listen": [f"http://127.0.0.1:{self.listeners['plain']}"],
+            "admin_listen": f"http://127.0.0.1:{self.listeners['admin']}",
+            "tls": {"certificate_file": "server.pem", "key_file": "server.key"},
+            "routes_file": "routes.toml",
+            "access_log": {"file": "access.log"},
+            "telemetry": {"otlp_endpoint": urls[0], "otlp_protocol": "http/json"},
+            "pool": {"connect_timeout_ms": 10000},
+        }
+        return {"service": "gateway", "settings": SHARED_SETTINGS | settings}
 
-    def replica(self) -> list[str]:
-        redis = f"redis.listen=127.0.0.1:{self.listeners['redis']}"
-        return service_command("quartet-replica", "listen=127.0.0.1:0", "peer_listen=127.0.0.1:0", redis)
+    def replica(self) -> dict[str, Any]:
+        redis = {"listen": [f"127.0.0.1:{self.listeners['redis']}"]}
+        return {"service": "replica", "settings": SHARED_SETTINGS | {"redis": redis}}
 
     def haproxy(self) -> list[str]:
         text = "global\n maxconn 400\ndefaults\n mode tcp\n timeout connect 30s\n timeout client 60s\n"
@@ -133,12 +136,6 @@ class Site:
     def get(self, port: int, path: str, client: str = "127.0.0.1", preamble: str = "") -> tuple[int, str]:
         with self.connect(port, client) as connection:
             return request(connection, path, preamble)
-
-
-def service_command(program: str, *settings: str) -> list[str]:
-    shared = [f"proxy_protocol.trusted={BALANCER}", "limits.max_connections=256"]
-    shared.append(f"limits.address_share={CONNECTIONS_PER_CLIENT / 256}")
-    return [program, *(word for setting in (*shared, *settings) for word in ("--set", setting))]
 
 
 def request(connection: socket.socket, path: str, preamble: str = "") -> tuple[int, str]:

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from qa.servers import Node, start, succeed, wait_until
+from qa.launcher import AnyProcess
+from qa.servers import Node, check_running, open_log, start, succeed, wait_until
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
@@ -48,7 +49,7 @@ class Processes:
     def __init__(self) -> None:
         self.temporary = tempfile.TemporaryDirectory()
         self.directory = Path(self.temporary.name)
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, AnyProcess] = {}
 
     def kill(self, name: str) -> None:
         process = self.processes.pop(name)
@@ -62,8 +63,7 @@ class Processes:
 
     def await_listener(self, name: str, host: str, port: int) -> None:
         def is_up() -> bool:
-            if self.processes[name].poll() is not None:
-                raise RuntimeError(f"{name} exited:\n{(self.directory / f'{name}.log').read_text()}")
+            check_running(name, self.processes[name], self.directory)
             return listens(host, port)
 
         wait_until(f"{name} listens", is_up)
@@ -74,7 +74,7 @@ class Processes:
         (self.directory / name).mkdir()
         (self.directory / name / "conf").write_text(f'bind {host}\nport {port}\nprotected-mode no\nsave ""\n{settings}')
         command = [*launcher, "redis-server", "./conf", *(["--sentinel"] if "sentinel" in settings else [])]
-        with (self.directory / f"{name}.log").open("ab") as log:
+        with open_log(name, self.directory) as log:
             self.processes[name] = subprocess.Popen(command, cwd=self.directory / name, stdout=log, stderr=log)
         self.await_listener(name, host, port)
 

@@ -17,11 +17,16 @@ import (
 // Timeout limits every wait. It only ends a run that hangs, and asserts nothing about speed.
 const Timeout = 2 * time.Minute
 
-// Process is a child process that writes its output to a log file.
+// Process is a child process or a node of Quartet. It writes its output to a log file.
 type Process struct {
-	command *exec.Cmd
+	name    string
+	handle  *os.Process
 	logPath string
+	// exited is closed after outcome and state have been set.
 	exited  chan struct{}
+	outcome string
+	// state is nil for a node, which is not a child of this process.
+	state *os.ProcessState
 }
 
 // Command prepares a program to run without the caller's QUARTET_*, ETCD* and CONSUL_* settings.
@@ -40,43 +45,52 @@ func Start(logPath string, arguments ...string) (*Process, error) {
 		return nil, err
 	}
 	defer log.Close()
-	process := &Process{command: Command(arguments...), logPath: logPath, exited: make(chan struct{})}
-	process.command.Stdout, process.command.Stderr = log, log
-	if err := process.command.Start(); err != nil {
+	command := Command(arguments...)
+	command.Stdout, command.Stderr = log, log
+	if err := command.Start(); err != nil {
 		return nil, err
 	}
+	process := &Process{name: command.Path, handle: command.Process, logPath: logPath, exited: make(chan struct{})}
 	go func() {
-		_ = process.command.Wait()
+		_ = command.Wait()
+		process.state = command.ProcessState
+		process.outcome = command.ProcessState.String()
 		close(process.exited)
 	}()
 	return process, nil
 }
 
 // PID returns the process ID.
-func (p *Process) PID() int { return p.command.Process.Pid }
+func (p *Process) PID() int { return p.handle.Pid }
 
 // Signal sends a signal, such as SIGSTOP.
-func (p *Process) Signal(signal os.Signal) error { return p.command.Process.Signal(signal) }
+func (p *Process) Signal(signal os.Signal) error {
+	// The ID of a process that has exited may belong to another process.
+	if p.Exited() {
+		return os.ErrProcessDone
+	}
+	return p.handle.Signal(signal)
+}
 
 // Kill sends SIGKILL and waits for the process to exit.
 func (p *Process) Kill() {
-	_ = p.command.Process.Kill()
+	_ = p.Signal(syscall.SIGKILL)
 	<-p.exited
 }
 
 // Terminate sends SIGTERM and waits for the process to exit.
 func (p *Process) Terminate() (*os.ProcessState, error) {
-	_ = p.command.Process.Signal(syscall.SIGTERM)
+	_ = p.Signal(syscall.SIGTERM)
 	return p.Wait()
 }
 
-// Wait waits for the process to exit.
+// Wait waits for the process to exit. The state is nil for a node.
 func (p *Process) Wait() (*os.ProcessState, error) {
 	select {
 	case <-p.exited:
-		return p.command.ProcessState, nil
+		return p.state, nil
 	case <-time.After(Timeout):
-		return nil, fmt.Errorf("%s did not exit\n%s", p.command.Path, p.LogTail())
+		return nil, fmt.Errorf("%s did not exit\n%s", p.name, p.LogTail())
 	}
 }
 
@@ -109,7 +123,7 @@ func (p *Process) Await(check func() error) error {
 		exited := p.Exited()
 		err := check()
 		if err != nil && exited {
-			exit = fmt.Errorf("%s: %v: %w", p.command.Path, p.command.ProcessState, err)
+			exit = fmt.Errorf("%s: %v: %w", p.name, p.outcome, err)
 			return nil
 		}
 		return err

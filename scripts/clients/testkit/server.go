@@ -1,24 +1,38 @@
 package testkit
 
-import "sync/atomic"
+import (
+	"slices"
+	"sync/atomic"
+)
 
 // Server is a cluster member that can be restarted and, behind a PeerProxy, partitioned.
 type Server struct {
-	logPath   string
-	arguments []string
-	process   atomic.Pointer[Process]
-	isolated  atomic.Bool
+	start    func(flags []string) (*Process, error)
+	flags    []string
+	process  atomic.Pointer[Process]
+	isolated atomic.Bool
 }
 
-// NewServer returns a server that is not started yet.
+// NewServer returns a server of another system than Quartet that is not started yet.
 func NewServer(logPath string, arguments ...string) *Server {
-	return &Server{logPath: logPath, arguments: arguments}
+	return &Server{start: func(flags []string) (*Process, error) {
+		return Start(logPath, slices.Concat(arguments, flags)...)
+	}}
+}
+
+// NewNodeServer returns a node of Quartet that is not started yet.
+func NewNodeServer(directory string, node Node) *Server {
+	return &Server{flags: slices.Clone(node.Flags), start: func(flags []string) (*Process, error) {
+		node.Flags = flags
+		process, _, err := StartNode(directory, node)
+		return process, err
+	}}
 }
 
 // Start starts or restarts the server. The flags also apply to later restarts.
 func (s *Server) Start(flags ...string) error {
-	s.arguments = append(s.arguments, flags...)
-	process, err := Start(s.logPath, s.arguments...)
+	s.flags = append(s.flags, flags...)
+	process, err := s.start(s.flags)
 	if err == nil {
 		s.process.Store(process)
 	}

@@ -10,10 +10,11 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from qa.servers import Node, environment, request, start, wait_until
+from qa import launcher
+from qa.servers import check_running, environment, open_log, request, wait_until
 
-FIRST_PORTS = {"Quartet": 21400, "Consul": 21500}
-SYSTEMS = list(FIRST_PORTS)
+SYSTEMS = ["Quartet", "Consul"]
+CONSUL_PORTS = {"n1": 21510, "n2": 21520, "n3": 21530}
 
 
 @dataclass
@@ -29,12 +30,6 @@ class Server:
     def cpu_seconds(self) -> float:
         fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(") ")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
-def start_coordinator(name: str, ports: dict[str, int], directory: Path) -> subprocess.Popen[bytes]:
-    peers = ", ".join(f'{peer} = "http://127.0.0.1:{port + 2}"' for peer, port in ports.items())
-    settings = f'cluster.initial_peers = {{ {peers} }}\nconsul.listen = ["127.0.0.1:{ports[name]}"]\n'
-    return start(Node("coordinator", name, ports[name] + 1, settings), directory)
 
 
 def start_consul(name: str, ports: dict[str, int], directory: Path) -> subprocess.Popen[bytes]:
@@ -54,7 +49,7 @@ def start_consul(name: str, ports: dict[str, int], directory: Path) -> subproces
     }
     (directory / f"{name}.json").write_text(json.dumps(settings))
     command = ["consul", "agent", f"-config-file={name}.json"]
-    with (directory / f"{name}.log").open("ab") as log:
+    with open_log(name, directory) as log:
         return subprocess.Popen(command, cwd=directory, env=environment(), stdout=log, stderr=log)
 
 
@@ -71,21 +66,25 @@ def find_leader(ports: dict[str, int]) -> str | None:
 @contextmanager
 def cluster(system: str) -> Iterator[Server]:
     """Runs an empty cluster, and yields its leader."""
-    ports = {f"n{number}": FIRST_PORTS[system] + 10 * number for number in (1, 2, 3)}
-    start_server = start_consul if system == "Consul" else start_coordinator
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        processes = {}
-        for name in ports:
-            processes[name] = stack.enter_context(start_server(name, ports, directory))
-            stack.callback(processes[name].kill)
+        processes: dict[str, launcher.AnyProcess] = {}
+        if system == "Consul":
+            ports = CONSUL_PORTS
+            for name in ports:
+                processes[name] = stack.enter_context(start_consul(name, ports, directory))
+                stack.callback(processes[name].kill)
+        else:
+            coordinators = {"service": "coordinator", "count": 3, "listeners": ["consul.listen"]}
+            nodes = stack.enter_context(launcher.cluster([coordinators], directory))
+            ports = {node.name: node.port("consul.listen") for node in nodes}
+            processes |= {node.name: node for node in nodes}
         leader = None
 
         def has_leader() -> bool:
             nonlocal leader
             for name, process in processes.items():
-                if process.poll() is not None:
-                    raise RuntimeError(f"{system} {name} exited:\n{(directory / f'{name}.log').read_text()}")
+                check_running(name, process, directory)
             leader = find_leader(ports)
             return leader is not None
 

@@ -27,7 +27,6 @@ def measure(path: HotPath, directory: Path, simulate_cache: bool) -> Path:
         settings = path.all_settings(upstream.port if upstream else 0, directory)
         node = Node(path.service, path.service, free_port_pair(), settings)
         process = resources.enter_context(start(node, directory, [*on_one_core(), *callgrind.launcher()]))
-        resources.callback(process.kill)
         wait_until_ready(node, process, directory)
         if path.create:
             succeed(node.port, "PUT", path.create, {})

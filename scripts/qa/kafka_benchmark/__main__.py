@@ -14,7 +14,7 @@ from statistics import median
 
 from qa.namespaces import enter_if_available
 
-from .clusters import FIRST_PORTS, JAVA, Cluster
+from .clusters import JAVA, SYSTEMS, Cluster
 
 BATCH_BYTES = {"16 KiB": 16384, "256 KiB": 262144}
 # The time in which a restarted node catches up.
@@ -65,7 +65,7 @@ def measure_failover(client: Client, cluster: Cluster, runs: int) -> list[float]
         leader = int(client.call(client.new_topic(cluster, "default"), "fail-over"))
         results.append(1000 * client.call(cluster.processes[leader].pid))
         cluster.processes[leader].wait()
-        cluster.start(leader)
+        cluster.restart(leader)
         time.sleep(REJOIN_SECONDS)
     return results
 
@@ -74,9 +74,8 @@ def compare(client: Client, nodes: int, arguments: argparse.Namespace) -> None:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         columns: dict[str, Cluster] = {}
-        for system in ["Quartet"] if arguments.alone else FIRST_PORTS:
+        for system in ["Quartet"] if arguments.alone else SYSTEMS:
             cluster = stack.enter_context(closing(Cluster(system, nodes, directory)))
-            cluster.start(*cluster.ports)
             columns |= {"Kafka, synced": cluster, "Kafka, default": cluster} if system == "Kafka" else {system: cluster}
         # The first round only warms up the JVMs.
         measure_rates(client, columns, arguments.seconds, defaultdict(lambda: defaultdict(list)))

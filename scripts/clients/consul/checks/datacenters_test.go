@@ -89,9 +89,8 @@ func TestDatacentersGatewayFailsOver(t *testing.T) {
 	local, remote := startDatacenters(t, nil, nil)
 	register(t, local.Client(""), instance("shop", "near", startBackend(t, "near")))
 	register(t, remote.Client(""), instance("shop", "far", startBackend(t, "far")))
-	failover := fmt.Sprintf("[failover.datacenters.dc2]\nendpoints = [%q]\n[failover.services]\nshop = [\"dc2\"]\n",
-		remote.NativeURL())
-	url := startGateway(t, local, "shop", "--config="+writeFile(t, "gateway.toml", failover))
+	datacenters := fmt.Sprintf(`failover.datacenters={"dc2": {"endpoints": [%q]}}`, remote.NativeURL())
+	url := startGateway(t, local, "shop", datacenters, `failover.services={"shop": ["dc2"]}`)
 	awaitBackends(t, url, "near")
 	setStatus(t, local.Client(""), "near", api.HealthCritical)
 	awaitBackends(t, url, "far")

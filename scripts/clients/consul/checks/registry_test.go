@@ -24,13 +24,20 @@ func nativeInstances(t *testing.T, member *harness.Member, service string) strin
 }
 
 // startGateway starts a gateway with a route to the service, and returns the URL of that route.
-func startGateway(t *testing.T, member *harness.Member, service string, flags ...string) string {
-	host := testkit.NewHost()
+// Each further setting has the form KEY=VALUE.
+func startGateway(t *testing.T, member *harness.Member, service string, settings ...string) string {
 	routes := fmt.Sprintf("[routes.app]\nmatch = { path_prefix = \"/app\" }\nservice = %q\n", service)
-	startProgram(t, append([]string{"quartet-gateway", "--listen=" + host + ":28080", "--peer-listen=" + host + ":28081",
-		"--data-dir=" + t.TempDir(), "--set=coordinator.endpoints=" + member.NativeURL(),
-		"--set=routes_file=" + writeFile(t, "routes.toml", routes)}, flags...)...)
-	return "http://" + host + ":28080/app"
+	node := testkit.Node{Service: "gateway", Settings: map[string]any{
+		"coordinator": map[string]any{"endpoints": []string{member.NativeURL()}},
+		"routes_file": writeFile(t, "routes.toml", routes),
+	}}
+	for _, setting := range settings {
+		node.Flags = append(node.Flags, "--set="+setting)
+	}
+	gateway, url, err := testkit.StartNode(t.TempDir(), node)
+	Check(t, err)
+	KillAtEnd(t, gateway)
+	return url + "/app"
 }
 
 func TestRegistryConsulInstanceIsListedAndRouted(t *testing.T) {

@@ -1,7 +1,6 @@
-"""Compares the coordinator in $QUARTET_BIN with the `consul` on PATH."""
+"""Compares the coordinator with Consul. Both programs must be on PATH."""
 
 import argparse
-import os
 import shutil
 import signal
 import sys
@@ -16,7 +15,7 @@ from .messages import HOSTS
 from .mutants import MUTANTS, is_detected
 from .runner import Round, Runner
 from .scenarios import compare_hosts, compare_sizes
-from .servers import agent_command, consul_command, coordinator_command, running
+from .servers import agent_command, consul_command, running, running_coordinator
 
 MAX_SCENARIO_DIFFERENCES = 20
 
@@ -32,8 +31,8 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("--seeds and --history must be at least 1")
     if not shutil.which("consul"):
         parser.error("consul is not on PATH")
-    if not arguments.two_consuls and not shutil.which("quartet-coordinator", path=os.environ.get("QUARTET_BIN", "")):
-        parser.error("set QUARTET_BIN to the directory that contains quartet-coordinator")
+    if not arguments.two_consuls and not shutil.which("quartet-coordinator"):
+        parser.error("quartet-coordinator is not on PATH")
     return arguments
 
 
@@ -65,7 +64,7 @@ def run_mutants(runner: Runner) -> bool:
 def run_scenarios(directory: Path, seeds: range) -> bool:
     with ExitStack() as stack:
         consul = stack.enter_context(running(consul_command, directory / "consul"))
-        candidate = stack.enter_context(running(partial(coordinator_command, host_nodes=True), directory / "candidate"))
+        candidate = stack.enter_context(running_coordinator(directory / "candidate", host_nodes=True))
         hosts = []
         for host in HOSTS:
             agent = stack.enter_context(running(partial(agent_command, consul, host), directory / host, host))
@@ -82,11 +81,11 @@ def main() -> int:
     arguments = parse_arguments()
     # Exiting by an exception stops the servers.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    command = consul_command if arguments.two_consuls else coordinator_command
+    running_candidate = partial(running, consul_command) if arguments.two_consuls else running_coordinator
     with (
         tempfile.TemporaryDirectory() as directory,
         running(consul_command, Path(directory, "consul")) as consul,
-        running(command, Path(directory, "candidate")) as candidate,
+        running_candidate(Path(directory, "candidate")) as candidate,
     ):
         runner = Runner(consul, candidate)
         seeds = range(arguments.first_seed, arguments.first_seed + arguments.seeds)

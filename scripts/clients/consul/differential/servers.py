@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from qa import launcher
+
 from .client import Client, wait_until
 from .messages import AGENT_NODE, Request, host_node
 
@@ -51,20 +53,22 @@ def agent_command(server: Client, host: str, ports: list[int]) -> list[str]:
     return ["consul", "agent", *flags, *consul_flags(ports)]
 
 
-def coordinator_command(ports: list[int], *, host_nodes: bool = False) -> list[str]:
-    http, dns, native, peer = (f"127.0.0.1:{port}" for port in ports)
-    settings = {
-        "listen": http,
-        "dns_listen": dns,
-        "node_name": AGENT_NODE,
-        "check_update_interval_seconds": 0,
-        "host_nodes": json.dumps(host_nodes),
-    }
-    return [
-        str(Path(os.environ["QUARTET_BIN"], "quartet-coordinator").resolve()),
-        *("--data-dir", "data", "--listen", native, "--peer-listen", peer),
-        *(f"--set=consul.{name}={value}" for name, value in settings.items()),
-    ]
+@contextmanager
+def running_coordinator(directory: Path, *, host_nodes: bool = False) -> Iterator[Client]:
+    """Starts a coordinator and kills it at the end."""
+    consul = {"node_name": AGENT_NODE, "check_update_interval_seconds": 0, "host_nodes": host_nodes}
+    listeners = ["consul.listen", "consul.dns_listen"]
+    node = {"service": "coordinator", "listeners": listeners, "settings": {"consul": consul}}
+    directory.mkdir(parents=True)
+    with launcher.cluster([node], directory) as (coordinator,):
+        ports = [coordinator.port(listener) for listener in (*listeners, "listen", "peer_listen")]
+        client = Client(ports, is_consul=False, host=None)
+        try:
+            wait_until("the coordinator is ready", lambda: is_ready(client))
+            yield client
+        except Exception as error:
+            error.add_note(f"end of the log of {directory.name}:\n{coordinator.log.read_text()[-2000:]}")
+            raise
 
 
 def is_ready(client: Client) -> bool:
@@ -78,12 +82,12 @@ def is_ready(client: Client) -> bool:
 
 @contextmanager
 def running(command: Callable[[list[int]], list[str]], directory: Path, host: str | None = None) -> Iterator[Client]:
-    """Starts a server and kills it at the end. Retries if it exits, since another process can take its ports."""
+    """Starts a Consul agent and kills it at the end. Retries if it exits, since another process can take its ports."""
     for attempt in range(START_ATTEMPTS):
         home = directory / str(attempt)
         home.mkdir(parents=True)
         ports = free_ports(4)
-        client = Client(ports, is_consul=command(ports)[0] == "consul", host=host)
+        client = Client(ports, is_consul=True, host=host)
         with (home / "log").open("wb") as log:
             environment = {"PATH": os.environ["PATH"]}
             process = subprocess.Popen(command(ports), cwd=home, env=environment, stdout=log, stderr=log)

@@ -71,7 +71,11 @@ func NewCluster(options Options) *Cluster {
 	cluster := &Cluster{options: options}
 	for index := range max(options.Size, 1) {
 		member := &Member{Name: fmt.Sprintf("m%d", index+1), Host: testkit.NewHost()}
-		member.Server = testkit.NewServer(cluster.path(member.Name+".log"), string(options.System))
+		if options.System == Coordinator {
+			member.Server = testkit.NewNodeServer(options.Directory, cluster.coordinatorNode(member))
+		} else {
+			member.Server = testkit.NewServer(cluster.path(member.Name+".log"), string(Consul))
+		}
 		cluster.Members = append(cluster.Members, member)
 	}
 	return cluster

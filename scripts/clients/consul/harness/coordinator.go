@@ -7,6 +7,23 @@ import (
 	"quartet/testkit"
 )
 
+// coordinatorNode describes a member without the settings that depend on the other members.
+func (c *Cluster) coordinatorNode(member *Member) testkit.Node {
+	return testkit.Node{Service: "coordinator", Name: member.Name, Settings: map[string]any{
+		"listen":      member.address(nativePort),
+		"peer_listen": c.peerListener(member),
+		"consul":      map[string][]string{"listen": {member.HTTPAddress()}, "dns_listen": {member.DNSAddress()}},
+	}}
+}
+
+// peerListener returns the address on which a coordinator listens for its peers.
+func (c *Cluster) peerListener(member *Member) string {
+	if c.options.Partitionable {
+		return member.address(proxiedPeerPort)
+	}
+	return member.address(peerPort)
+}
+
 func (c *Cluster) startCoordinators() error {
 	settings, err := c.coordinatorSettings()
 	if err != nil {
@@ -17,23 +34,14 @@ func (c *Cluster) startCoordinators() error {
 		servers = append(servers, member.Server)
 	}
 	for _, member := range c.Members {
-		listenPeer := member.address(peerPort)
 		if c.options.Partitionable {
-			listenPeer = member.address(proxiedPeerPort)
-			proxy, err := testkit.StartPeerProxy(member.address(peerPort), listenPeer, member.Server, servers)
+			proxy, err := testkit.StartPeerProxy(member.address(peerPort), c.peerListener(member), member.Server, servers)
 			if err != nil {
 				return err
 			}
 			c.proxies = append(c.proxies, proxy)
 		}
-		flags := []string{
-			"--node=" + member.Name,
-			"--data-dir=" + c.path(member.Name),
-			"--listen=" + member.address(nativePort),
-			"--peer-listen=" + listenPeer,
-			"--set=consul.listen=" + member.HTTPAddress(),
-			"--set=consul.dns_listen=" + member.DNSAddress(),
-		}
+		var flags []string
 		for _, setting := range settings {
 			flags = append(flags, "--set="+setting)
 		}

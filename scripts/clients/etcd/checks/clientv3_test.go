@@ -59,7 +59,7 @@ func TestGatewayProxiesGRPC(t *testing.T) {
 
 // startGateway starts a gateway that routes etcd's services to upstream, and returns its URL.
 func startGateway(t *testing.T, upstream string) string {
-	directory, host := t.TempDir(), testkit.NewHost()
+	directory := t.TempDir()
 	var routes strings.Builder
 	for _, service := range []string{"KV", "Watch", "Lease"} {
 		fmt.Fprintf(&routes, "[routes.%s]\nmatch = { path_prefix = %q }\nendpoints = [%q]\nprotocol = \"http2\"\n",
@@ -67,11 +67,10 @@ func startGateway(t *testing.T, upstream string) string {
 	}
 	routesPath := filepath.Join(directory, "routes.toml")
 	Check(t, os.WriteFile(routesPath, []byte(routes.String()), 0o600))
-	gateway := Must(testkit.Start(filepath.Join(directory, "gateway.log"), "quartet-gateway",
-		"--listen", host+":28080", "--peer-listen", host+":28081",
-		"--data-dir", filepath.Join(directory, "data"), "--set", "routes_file="+routesPath))(t)
+	node := testkit.Node{Service: "gateway", Settings: map[string]any{"routes_file": routesPath}}
+	gateway, url, err := testkit.StartNode(directory, node)
+	Check(t, err)
 	KillAtEnd(t, gateway)
-	url := "http://" + host + ":28080"
 	Check(t, gateway.Await(func() error { return testkit.Probe(url + "/readyz") }))
 	return url
 }

@@ -72,15 +72,22 @@ func (c *Cluster) AddMember() *Member {
 	if c.options.Partitionable {
 		member.listenPeer = host + ":22381"
 	}
-	member.Server = testkit.NewServer(member.DataDir+".log", append([]string{
-		string(c.options.System),
+	flags := append([]string{
 		"--name=" + name,
 		"--data-dir=" + member.DataDir,
 		"--listen-client-urls=" + member.ClientURL,
 		"--advertise-client-urls=" + member.ClientURL,
 		"--listen-peer-urls=http://" + member.listenPeer,
 		"--initial-advertise-peer-urls=" + member.PeerURL,
-	}, c.options.Flags...)...)
+	}, c.options.Flags...)
+	if c.options.System == Coordinator {
+		// The launcher must know the addresses, and the checks cover etcd's flags for them.
+		addresses := map[string]any{"listen": host + ":22379", "peer_listen": member.listenPeer}
+		node := testkit.Node{Service: "coordinator", Name: name, Settings: addresses, Flags: flags}
+		member.Server = testkit.NewNodeServer(c.options.Directory, node)
+	} else {
+		member.Server = testkit.NewServer(member.DataDir+".log", append([]string{string(Etcd)}, flags...)...)
+	}
 	c.Members = append(c.Members, member)
 	return member
 }

@@ -1,7 +1,4 @@
-"""Runs a client against one new server, whose address becomes the client's last argument.
-
-Clients that need no cluster use this instead of the Go harness, which takes minutes to compile.
-"""
+"""Runs a client against one new etcd or Consul server, whose address becomes the client's last argument."""
 
 import argparse
 import subprocess
@@ -32,21 +29,16 @@ class Server:
         return response.status == 200 and response.body.strip() != b"[]"
 
 
-def etcd_server(original: bool) -> Server:
+def etcd_server() -> Server:
     url = "http://127.0.0.1:19379"
-    program = "etcd" if original else "quartet-coordinator"
     urls = f"--listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls=http://127.0.0.1:19380"
-    return Server(f"{program} --data-dir=data {urls}", url, 19379)
+    return Server(f"etcd --data-dir=data {urls}", url, 19379)
 
 
-def consul_server(original: bool) -> Server:
-    address = "127.0.0.1:19500"
-    if original:
-        ports = "-http-port=19500 -server-port=19501 -serf-lan-port=19502 -serf-wan-port=-1 -dns-port=-1 -grpc-port=-1"
-        command = f"consul agent -dev -hcl=disable_update_check=true {ports}"
-        return Server(command, address, 19500, "/v1/health/service/consul")
-    listeners = f"--set=consul.listen={address} --listen=127.0.0.1:19501 --peer-listen=127.0.0.1:19502"
-    return Server(f"quartet-coordinator --data-dir=data {listeners}", address, 19501)
+def consul_server() -> Server:
+    ports = "-http-port=19500 -server-port=19501 -serf-lan-port=19502 -serf-wan-port=-1 -dns-port=-1 -grpc-port=-1"
+    command = f"consul agent -dev -hcl=disable_update_check=true {ports}"
+    return Server(command, "127.0.0.1:19500", 19500, "/v1/health/service/consul")
 
 
 def run(server: Server, client: list[str], directory: Path) -> None:
@@ -67,13 +59,12 @@ def run(server: Server, client: list[str], directory: Path) -> None:
 def main() -> None:
     servers = {"etcd": etcd_server, "consul": consul_server}
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--original", action="store_true", help="start etcd or Consul instead of the coordinator")
     parser.add_argument("api", choices=servers)
     parser.add_argument("client", nargs=argparse.REMAINDER)
     arguments = parser.parse_args()
     namespaces.enter_if_available()
     with tempfile.TemporaryDirectory() as directory:
-        run(servers[arguments.api](arguments.original), arguments.client, Path(directory))
+        run(servers[arguments.api](), arguments.client, Path(directory))
 
 
 if __name__ == "__main__":

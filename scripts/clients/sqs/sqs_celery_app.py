@@ -1,4 +1,4 @@
-"""The Celery application that scripts/clients/sqs_celery.py runs: a broker by URL, and tasks that leave marks in files."""
+"""The Celery application that scripts/clients/sqs/sqs_celery.py runs: a broker by URL, and tasks that leave marks in files."""
 
 import os
 import pathlib

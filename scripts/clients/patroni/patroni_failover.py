@@ -164,8 +164,7 @@ def main():
         assert leads.role() == "primary", "a coordinator that dies must not cost PostgreSQL its primary"
         time.sleep(0.5)
     say(f"{killed} was killed: {leads.name} stayed primary beyond the life of its lease")
-    subprocess.Popen(["sh", f"{QUARTET}/run/{killed}.sh"], stdout=subprocess.DEVNULL,
-                     stderr=subprocess.DEVNULL, start_new_session=True)
+    subprocess.run([os.environ["TEST_LAUNCHER"], "node", "restart", killed, "--no-wait", "--data", QUARTET], check=True)
 
     _, other = roles()
     began = time.monotonic()

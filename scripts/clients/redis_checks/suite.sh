@@ -1,0 +1,52 @@
+# shellcheck shell=bash disable=SC2034,SC2154
+# Runs Redis's clients against three replica nodes with tokens. The flags after `--` are those of unittest.
+#
+# Parts:
+#   python        redis-py: pipelines, locks, failover, limits, TLS and tokens
+#   differential  compares every reply with that of Redis, for 20 seeds or with --short for 2; needs micromamba
+#   operations    redis-cli, `quartet replica import-redis` and a restore; needs micromamba
+#   frameworks    Django, django-redis, Flask-Session, Flask-Caching and limits
+#   node          ioredis, node-redis, connect-redis, redlock and two rate limiters; needs npm
+#   go            go-redis; needs Go
+#   upgrade       a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
+#
+# The benchmark measures the replica's Redis listener and Redis 8.8; see scripts/bench-redis.
+
+services=(replica coordinator)
+all_parts=(python differential operations frameworks node go ${OTHER_VERSION_BIN:+upgrade})
+short_parts=("${all_parts[@]}")
+
+ci_steps() {
+    # Beside other steps, its primary could lose the lease.
+    step default redis-client "programs openssl clients:redis:differential" \
+        "The Redis listener with redis-py, and next to Redis" scripts/test-suite redis --only python,differential --short
+    step full redis "programs go npm openssl" "All Redis clients and frameworks, and the import" scripts/test-suite redis
+}
+
+install_tool() {
+    install_python_packages "$tools/python" redis==8.2.1 || return
+    case "$1" in
+        differential | operations) find_redis_server ;;
+        frameworks) install_python_packages "$tools/frameworks" redis==8.2.1 django==5.2.20 django-redis==7.0.0 \
+            flask==3.1.3 flask-caching==2.5.1 flask-session==0.8.0 limits==5.8.0 ;;
+        go) go build -C "$suite/go" -o "$tools/go-redis" . ;;
+        node) install_node_packages "$tools" connect-redis@9.0.0 express@5.3.0 express-rate-limit@8.7.6 \
+            express-session@1.19.0 ioredis@6.2.0 rate-limit-redis@6.0.1 rate-limiter-flexible@11.7.1 redis@6.4.0 \
+            redlock@4.2.0 ;;
+    esac
+}
+
+# Each test class starts its own cluster, with cluster.py.
+run_part() {
+    local environment=python
+    [ "$1" != frameworks ] || environment=frameworks
+    REDIS_SEEDS="$seeds" REDIS_TOOLS="$tools" TMPDIR="$work" isolated "$tools/$environment/bin/python3" \
+        -m unittest --verbose "${test_flags[@]}" "clients.redis_checks.test_$1"
+}
+
+benchmark() {
+    "$root/scripts/test-suite" redis --only python --install >&2
+    find_redis_server || die "cannot install Redis"
+    [[ " $* " == *" --help "* ]] || build_suite
+    isolated "$tools/python/bin/python3" -m clients.redis_checks.benchmark "$@"
+}
