@@ -1,8 +1,7 @@
 //! Runs pipelined commands together, so that they share one log entry or one leadership check.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,10 +9,11 @@ use replication::command::Change;
 
 use crate::commands::{Call, Kind, scan};
 use crate::error::{Error, Result};
-use crate::keyspace::{Context, Keyspace, Store};
+use crate::keyspace::{Context, Keyspace, Role, Store};
 use crate::reply::{Reply, check_size};
-use crate::script;
+use crate::script::ScriptCall;
 use crate::shared::Shared;
+use crate::watch::WatchedKey;
 
 /// A run starts no further command after this time, or with this many bytes of changes or replies.
 const RUN_TIME: Duration = Duration::from_millis(10);
@@ -21,95 +21,96 @@ const RUN_BYTES: usize = 1 << 20;
 /// Time limit of a command or transaction, unless it is a scan on a thread of its own.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A key of `WATCH`.
-#[derive(Debug)]
-pub(crate) struct Watched {
-    pub(crate) context: Arc<Context>,
-    pub(crate) name: Bytes,
-    /// The counter of its puts, the count at the time of `WATCH`, and whether the key existed.
-    pub(crate) seen: OnceLock<(Arc<AtomicU64>, u64, bool)>,
-}
-
-impl Watched {
-    fn start(&self, keys: &mut Keyspace<'_>) -> Result<()> {
-        let (key, existed) = (keys.locate(&self.name)?, keys.get(&self.name)?.is_some());
-        let puts = key.map(|key| keys.store.watch(&key)).unwrap_or_default();
-        self.seen.get_or_init(|| (Arc::clone(&puts), puts.load(Relaxed), existed));
-        Ok(())
-    }
-
-    fn has_changed(&self, keys: &mut Keyspace<'_>) -> Result<bool> {
-        // A transaction must not run unguarded after a `WATCH` that failed.
-        let Some((puts, count, existed)) = self.seen.get() else { return Ok(true) };
-        let current = std::mem::replace(&mut keys.context, Arc::clone(&self.context));
-        let record = keys.get(&self.name);
-        keys.context = current;
-        Ok(puts.load(Relaxed) != *count || record?.is_some() != *existed)
-    }
-}
-
 /// The work for one reply.
 #[derive(Debug)]
 pub(crate) enum Work {
+    /// A reply that the session has already computed.
     Reply(Reply),
     Call(Call),
-    /// The arguments of a command that runs or manages scripts.
-    Script(Vec<Bytes>),
-    Watch(Vec<Arc<Watched>>),
-    Exec(Vec<Self>, Vec<Arc<Watched>>),
+    Script(ScriptCall),
+    /// Starts the watches of these keys.
+    Watch(Vec<Arc<WatchedKey>>),
+    /// Runs a transaction, unless a watched key has changed.
+    Exec {
+        queued: Vec<Self>,
+        watched: Vec<Arc<WatchedKey>>,
+    },
 }
 
 impl Work {
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Self::Reply(_) => Kind::Local,
-            Self::Call(call) => call.command.kind,
-            Self::Exec(queued, watched) if watched.is_empty() => {
-                let is_read = |it: &Self| it.kind() <= Kind::Read;
-                if queued.iter().all(is_read) { Kind::Read } else { Kind::Write }
+            Self::Call(call) => call.command.effect.kind(),
+            Self::Exec { queued, watched } if watched.is_empty() => {
+                let only_reads = queued.iter().all(|work| work.kind() <= Kind::Read);
+                if only_reads { Kind::Read } else { Kind::Write }
             }
-            Self::Script(_) | Self::Watch(_) | Self::Exec(..) => Kind::Write,
+            // Only the primary runs scripts and counts the puts of watched keys.
+            Self::Script(_) | Self::Watch(_) | Self::Exec { .. } => Kind::Write,
         }
     }
 
-    /// The counters of watched keys see only changes that are logged.
-    const fn uses_watches(&self) -> bool {
-        matches!(self, Self::Watch(watched) | Self::Exec(_, watched) if !watched.is_empty())
+    /// Returns the memory of a reply that is already computed.
+    pub(crate) fn reply_bytes(&self) -> usize {
+        match self {
+            Self::Reply(reply) => reply.bytes(),
+            _ => 0,
+        }
     }
 
-    fn run(&self, keys: &mut Keyspace<'_>, shared: &Shared) -> Result<Reply> {
-        if self.uses_watches() && !keys.store.is_writable() {
+    const fn uses_watches(&self) -> bool {
+        matches!(self, Self::Watch(watched) | Self::Exec { watched, .. } if !watched.is_empty())
+    }
+
+    fn run(&self, keyspace: &mut Keyspace<'_>, shared: &Shared) -> Result<Reply> {
+        if self.uses_watches() && !keyspace.store.is_writable() {
             return Err(Error::read_only());
         }
         match self {
             Self::Reply(reply) => Ok(reply.clone()),
-            Self::Call(call) => call.run(keys),
-            Self::Script(arguments) => script::run(shared.scripts.as_ref(), keys, arguments),
+            Self::Call(call) => call.run(keyspace),
+            Self::Script(call) => call.run(shared.scripts.as_ref(), keyspace),
             Self::Watch(watched) => {
-                watched.iter().try_for_each(|key| key.start(keys)).map(|()| Reply::OK)
-            }
-            Self::Exec(queued, watched) => {
                 for key in watched {
-                    if key.has_changed(keys)? {
-                        return Ok(Reply::NullArray);
-                    }
+                    key.start(keyspace)?;
                 }
-                let (mut replies, mut bytes) = (Vec::new(), 0);
-                for work in queued {
-                    let reply = match keys.atomically(|keys| work.run(keys, shared)) {
-                        Err(error) if error.is_fatal => return Err(error),
-                        result => result.unwrap_or_else(Reply::Error),
-                    };
-                    bytes += reply.bytes();
-                    check_size(bytes)?;
-                    replies.push(reply);
-                }
-                Ok(Reply::Array(replies))
+                Ok(Reply::OK)
             }
+            Self::Exec { queued, watched } => run_transaction(queued, watched, keyspace, shared),
         }
     }
 }
 
+/// Runs the commands of a transaction. One that fails has an error as its reply, and the others
+/// still run. Only a fatal error discards the whole transaction.
+fn run_transaction(
+    queued: &[Work],
+    watched: &[Arc<WatchedKey>],
+    keyspace: &mut Keyspace<'_>,
+    shared: &Shared,
+) -> Result<Reply> {
+    for key in watched {
+        if key.has_changed(keyspace)? {
+            return Ok(Reply::NullArray);
+        }
+    }
+    let mut replies = Vec::new();
+    let mut reply_bytes = 0;
+    for work in queued {
+        let reply = match keyspace.atomically(|keyspace| work.run(keyspace, shared)) {
+            Ok(reply) => reply,
+            Err(error) if error.is_fatal => return Err(error),
+            Err(error) => Reply::Error(error),
+        };
+        reply_bytes += reply.bytes();
+        check_size(reply_bytes)?;
+        replies.push(reply);
+    }
+    Ok(Reply::Array(replies))
+}
+
+/// One request of a batch.
 #[derive(Debug)]
 pub(crate) struct Unit {
     /// The name of the command in lower case, or `unknown`.
@@ -140,6 +141,14 @@ pub struct Output {
 }
 
 impl Output {
+    /// Reserves the node's memory for `reply`, before the changes of its command are kept.
+    fn reserve_for(&mut self, reply: &Reply, store: &mut dyn Store) -> Result<()> {
+        let bytes = reply.bytes();
+        check_size(bytes)?;
+        self.replies.reserve(bytes.min(RUN_BYTES));
+        if store.reserve(self.replies.len() + bytes) { Ok(()) } else { Err(Error::out_of_memory()) }
+    }
+
     fn push(&mut self, unit: &Unit, reply: &Reply) {
         reply.encode(unit.context.protocol, &mut self.replies);
         self.count += 1;
@@ -169,39 +178,39 @@ impl Batch {
     /// Returns whether it reads at most one key, and so needs no snapshot of the store.
     #[must_use]
     pub fn reads_one_key(&self) -> bool {
-        let is_single = |call: &Call| call.arguments.len() == 2 && self.kind == Kind::Read;
-        matches!(&self.units[..], [Unit { work: Work::Call(call), .. }] if is_single(call))
+        let [Unit { work: Work::Call(call), .. }] = &self.units[..] else { return false };
+        self.kind == Kind::Read && call.arguments().len() == 1
     }
 
     /// Runs at least one command, starting with that at the index `from`.
     pub fn run(&self, from: usize, store: &mut dyn Store, shared: &Shared) -> Output {
-        let (mut output, units) = (Output::default(), &self.units[from..]);
-        let mut keys = Keyspace::new(store, &shared.resources, Arc::clone(&units[0].context));
-        let started = (shared.resources.clock)();
+        let units = &self.units[from..];
+        let mut output = Output::default();
+        let mut keyspace = Keyspace::new(store, &shared.resources, Arc::clone(&units[0].context));
+        let started = shared.resources.now();
         for unit in units {
-            let now = if output.count == 0 { started } else { (shared.resources.clock)() };
-            if now > started + RUN_TIME
-                || keys.changed_bytes().max(output.replies.len()) >= RUN_BYTES
-                || unit.work.uses_watches() && keys.changed_bytes() > 0
-            {
+            let now = if output.count == 0 { started } else { shared.resources.now() };
+            let is_full =
+                keyspace.changed_bytes() >= RUN_BYTES || output.replies.len() >= RUN_BYTES;
+            // The counters of watched keys see only changes that are logged.
+            let needs_logged_changes = unit.work.uses_watches() && keyspace.changed_bytes() > 0;
+            if now > started + RUN_TIME || is_full || needs_logged_changes {
                 break;
             }
             if output.count > 0 {
-                keys.advance_time();
+                keyspace.advance_time();
             }
-            keys.context = Arc::clone(&unit.context);
-            keys.deadline = (self.kind != Kind::Scan).then(|| now + COMMAND_TIMEOUT);
-            let result = keys.atomically(|keys| {
-                let reply = unit.work.run(keys, shared)?;
-                let bytes = reply.bytes();
-                check_size(bytes)?;
-                output.replies.reserve(bytes.min(RUN_BYTES));
-                let has_memory = keys.store.reserve(output.replies.len() + bytes);
-                has_memory.then_some(reply).ok_or_else(Error::out_of_memory)
+            keyspace.context = Arc::clone(&unit.context);
+            keyspace.deadline =
+                if self.kind == Kind::Scan { None } else { Some(now + COMMAND_TIMEOUT) };
+            let result = keyspace.atomically(|keyspace| {
+                let reply = unit.work.run(keyspace, shared)?;
+                output.reserve_for(&reply, keyspace.store)?;
+                Ok(reply)
             });
             output.push(unit, &result.unwrap_or_else(Reply::Error));
         }
-        output.changes = keys.into_changes();
+        output.changes = keyspace.into_changes();
         output
     }
 
@@ -210,7 +219,10 @@ impl Batch {
     pub fn answer(&self, from: usize, reply: &Reply) -> Output {
         let mut output = Output::default();
         for unit in &self.units[from..] {
-            output.push(unit, if let Work::Reply(own) = &unit.work { own } else { reply });
+            match &unit.work {
+                Work::Reply(local_reply) => output.push(unit, local_reply),
+                _ => output.push(unit, reply),
+            }
         }
         output
     }
@@ -220,8 +232,8 @@ impl Batch {
         let [Unit { work: Work::Call(call), context, .. }] = &self.units[..] else {
             return Err(Error::syntax());
         };
-        context.access.require(false, true, call.command.name)?;
-        let databases = scan::flushed_databases(&call.arguments, context.database)?;
+        context.access.require(Role::Write, call.command.name)?;
+        let databases = scan::flushed_databases(call.arguments(), context.database)?;
         Ok(Flush { context: Arc::clone(context), databases, after: None })
     }
 }
@@ -230,7 +242,9 @@ impl Batch {
 #[derive(Debug)]
 pub struct Flush {
     context: Arc<Context>,
+    /// The databases that may still have keys. The first is in progress.
     databases: Range<u8>,
+    /// The last deleted key of the first database.
     after: Option<Bytes>,
 }
 
@@ -241,9 +255,11 @@ impl Flush {
             return Ok(None);
         }
         let context = Context { database: self.databases.start, ..Context::clone(&self.context) };
-        let mut keys = Keyspace::new(store, &shared.resources, Arc::new(context));
-        self.after = scan::delete_page(&mut keys, self.after.as_ref())?;
-        self.databases.start += u8::from(self.after.is_none());
-        Ok(Some(keys.into_changes()))
+        let mut keyspace = Keyspace::new(store, &shared.resources, Arc::new(context));
+        self.after = scan::delete_page(&mut keyspace, self.after.as_ref())?;
+        if self.after.is_none() {
+            self.databases.start += 1;
+        }
+        Ok(Some(keyspace.into_changes()))
     }
 }

@@ -41,6 +41,11 @@ impl Error {
         self.message.split(' ').next().unwrap_or_default()
     }
 
+    pub(crate) fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Creates an error with the code `ERR`.
     pub(crate) fn generic(message: impl fmt::Display) -> Self {
         Self::new(format_args!("ERR {message}"))
     }

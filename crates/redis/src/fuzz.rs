@@ -8,8 +8,9 @@ use sim::given_anything;
 
 use crate::number::{add_floats, decimal, parse_float, parse_integer, score_text};
 use crate::request::Parser;
+use crate::session::AnyCommand;
 use crate::tests::Server;
-use crate::{ITEM_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, Protocol, Reply, commands, glob};
+use crate::{Error, ITEM_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, Protocol, Reply, glob};
 
 /// The limit on a request. It is small, so that inputs reach it.
 const MAX_REQUEST_BYTES: usize = 256;
@@ -88,6 +89,21 @@ const ARGUMENTS: &[&str] = &[
     "left ",
     "byscore ",
     "withscores ",
+    "bylex ",
+    "rev ",
+    "incr ",
+    "gt ",
+    "get ",
+    "keepttl ",
+    "match ",
+    "before ",
+    "3 ",
+    "auth ",
+    "setname ",
+    "info ",
+    "load ",
+    "master ",
+    "+event ",
 ];
 const KEYS: &[u8] =
     b"set string 1\nhset hash a 1\nrpush list a 1 a\nsadd set a 1\nzadd zset 1 a inf b\n";
@@ -128,8 +144,14 @@ given_anything! {
     script_replies_and_leaves_connection_usable: script, LUA;
 }
 
-/// Returns the requests in `input`, and the error that ends them, if any.
-fn parse(input: &[u8], chunk_len: usize, max: usize) -> (Vec<Vec<Bytes>>, Option<String>) {
+/// The requests in an input, and the error that ends them, if any.
+#[derive(Debug, PartialEq)]
+struct Parsed {
+    requests: Vec<Vec<Bytes>>,
+    error: Option<Error>,
+}
+
+fn parse(input: &[u8], chunk_len: usize, max: usize) -> Parsed {
     let mut parser = Parser::default();
     let mut buffer = BytesMut::new();
     let mut requests = Vec::new();
@@ -139,12 +161,12 @@ fn parse(input: &[u8], chunk_len: usize, max: usize) -> (Vec<Vec<Bytes>>, Option
             match parser.next(&mut buffer, max) {
                 Ok(Some(request)) => requests.push(request),
                 Ok(None) => break,
-                Err(error) => return (requests, Some(error.to_string())),
+                Err(error) => return Parsed { requests, error: Some(error.reply) },
             }
         }
         assert!(buffer.len() <= max + ITEM_BYTES, "an incomplete request exceeds the limit");
     }
-    (requests, None)
+    Parsed { requests, error: None }
 }
 
 fn encode(reply: &Reply) -> Vec<u8> {
@@ -156,10 +178,13 @@ fn encode(reply: &Reply) -> Vec<u8> {
 fn requests(input: &[u8]) {
     let whole = parse(input, usize::MAX, MAX_REQUEST_BYTES);
     assert_eq!(parse(input, 1, MAX_REQUEST_BYTES), whole);
-    for request in whole.0 {
+    for request in whole.requests {
         assert!(!request.is_empty(), "a request has a command");
         let encoded = encode(&Reply::Array(Reply::bulks(request.clone())));
-        assert_eq!(parse(&encoded, usize::MAX, 1 << 20), (vec![request], None));
+        assert_eq!(
+            parse(&encoded, usize::MAX, 1 << 20),
+            Parsed { requests: vec![request], error: None }
+        );
     }
 }
 
@@ -211,21 +236,22 @@ fn pattern(input: &[u8]) {
 
 #[track_caller]
 fn assert_is_reply(text: &str) {
-    assert!(text.starts_with(['+', '-', ':', '$', '*']), "{text:?}");
+    // `HELLO 3` replies with a map.
+    assert!(text.starts_with(['+', '-', ':', '$', '*', '%']), "{text:?}");
 }
 
-/// Runs every command that uses keys with the words of `input` as its arguments.
+/// Runs every command with the words of `input` as its arguments.
 fn arguments(input: &[u8]) {
     let words = input.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
     let words: Vec<Bytes> = words.map(Bytes::copy_from_slice).collect();
-    for command in commands::all() {
+    for command in AnyCommand::all() {
         let mut server = Server::with_clock(CLOCK_STEP);
         server.feed(KEYS);
-        let request = [Bytes::from(command.name)].into_iter().chain(words.iter().cloned());
+        let request = [Bytes::from(command.name())].into_iter().chain(words.iter().cloned());
         assert_is_reply(&server.feed(&encode(&Reply::Array(Reply::bulks(request)))));
         for (key, record) in server.records() {
-            assert!(key.len() <= MAX_KEY_BYTES, "{}", command.name);
-            assert!(record.value.len() <= MAX_VALUE_BYTES, "{}", command.name);
+            assert!(key.len() <= MAX_KEY_BYTES, "{}", command.name());
+            assert!(record.value.len() <= MAX_VALUE_BYTES, "{}", command.name());
         }
     }
 }

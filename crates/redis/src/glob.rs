@@ -5,23 +5,39 @@ pub(crate) const MAX_PATTERN_BYTES: usize = 2048;
 
 /// Returns the bytes that every match starts with.
 pub(crate) fn literal_prefix(pattern: &[u8]) -> &[u8] {
-    &pattern[..pattern.iter().take_while(|byte| !b"*?[\\".contains(byte)).count()]
+    let len = pattern.iter().take_while(|byte| !b"*?[\\".contains(byte)).count();
+    &pattern[..len]
 }
 
-pub(crate) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
+/// The latest `*` of a match in progress.
+struct Star<'a> {
+    /// The pattern after the `*`.
+    pattern: &'a [u8],
+    /// The text after the bytes that the `*` covers so far.
+    text: &'a [u8],
+}
+
+pub(crate) fn matches<'a>(mut pattern: &'a [u8], mut text: &'a [u8]) -> bool {
     // Only the last `*` needs to be retried, which keeps the time quadratic.
-    let mut retry = None;
+    let mut last_star = None;
     loop {
         if let [b'*', rest @ ..] = pattern {
-            (pattern, retry) = (rest, Some((rest, text)));
-        } else if let [byte, others @ ..] = text
-            && let Some(rest) = match_one(pattern, *byte)
+            pattern = rest;
+            last_star = Some(Star { pattern, text });
+        } else if let [byte, remaining_text @ ..] = text
+            && let Some(remaining_pattern) = match_one(pattern, *byte)
         {
-            (pattern, text) = (rest, others);
+            pattern = remaining_pattern;
+            text = remaining_text;
         } else if pattern.is_empty() && text.is_empty() {
             return true;
-        } else if let Some((rest, [_, shorter @ ..])) = retry {
-            (pattern, text, retry) = (rest, shorter, Some((rest, shorter)));
+        } else if let Some(star) = &mut last_star
+            && !star.text.is_empty()
+        {
+            // After a mismatch, the `*` covers one more byte.
+            star.text = &star.text[1..];
+            pattern = star.pattern;
+            text = star.text;
         } else {
             return false;
         }
@@ -30,24 +46,36 @@ pub(crate) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
 
 /// Returns the rest of the pattern if its first element matches `byte`.
 fn match_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
-    let (mut class, is_negated) = match pattern {
-        [] => return None,
-        [b'?', rest @ ..] => return Some(rest),
-        [b'[', b'^', rest @ ..] => (rest, true),
-        [b'[', rest @ ..] => (rest, false),
-        [b'\\', literal, rest @ ..] | [literal, rest @ ..] => {
-            return (*literal == byte).then_some(rest);
-        }
-    };
+    match pattern {
+        [] => None,
+        [b'?', rest @ ..] => Some(rest),
+        [b'[', class @ ..] => match_class(class, byte),
+        [b'\\', literal, rest @ ..] | [literal, rest @ ..] => (*literal == byte).then_some(rest),
+    }
+}
+
+/// Like [`match_one`], for a pattern that starts after the `[` of a class. As in Redis, the end of
+/// the pattern also closes the class.
+fn match_class(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+    let is_negated = pattern.starts_with(b"^");
+    let mut class = pattern.strip_prefix(b"^").unwrap_or(pattern);
     let mut is_member = false;
     loop {
-        let (one, other, rest) = match class {
+        class = match class {
             [b']', rest @ ..] | rest @ [] => return (is_member != is_negated).then_some(rest),
-            [b'\\', one, rest @ ..] => (one, one, rest),
-            [one, b'-', other, rest @ ..] => (one, other, rest),
-            [one, rest @ ..] => (one, one, rest),
+            [b'\\', escaped, rest @ ..] => {
+                is_member |= *escaped == byte;
+                rest
+            }
+            // The ends of a range may be in either order.
+            [first, b'-', last, rest @ ..] => {
+                is_member |= (*first.min(last)..=*first.max(last)).contains(&byte);
+                rest
+            }
+            [member, rest @ ..] => {
+                is_member |= *member == byte;
+                rest
+            }
         };
-        is_member |= (one.min(other)..=one.max(other)).contains(&&byte);
-        class = rest;
     }
 }

@@ -19,6 +19,8 @@ use crate::{MAX_KEY_BYTES, MAX_VALUE_BYTES, MAX_WRITE_BYTES};
 const OTHER_DATABASES: &[u8] = b"\xffdb";
 /// The size of a change in the log, besides its key and value.
 const CHANGE_BYTES: usize = 16;
+/// A stored key starts with its key space, which does not count against [`MAX_KEY_BYTES`].
+const KEY_SPACE_BYTES: usize = 1;
 
 /// The records that commands run against. Keys include their key space.
 pub trait Store {
@@ -59,10 +61,17 @@ pub trait Store {
 /// The permissions of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    pub(crate) may_read: bool,
-    pub(crate) may_write: bool,
-    /// In order. None starts with another.
+    may_read: bool,
+    may_write: bool,
+    /// The allowed key prefixes, in order. No prefix starts with another.
     prefixes: Vec<Bytes>,
+}
+
+/// A role of a token.
+#[derive(Clone, Copy)]
+pub(crate) enum Role {
+    Read,
+    Write,
 }
 
 impl Access {
@@ -72,15 +81,19 @@ impl Access {
         let mut prefixes: Vec<Bytes> = prefixes.iter().cloned().map(Bytes::from).collect();
         prefixes.sort();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
-        prefixes.resize(prefixes.len().max(1), Bytes::new());
+        if prefixes.is_empty() {
+            // Every key starts with the empty prefix.
+            prefixes.push(Bytes::new());
+        }
         Self { may_read, may_write, prefixes }
     }
 
-    pub(crate) fn require(&self, read: bool, write: bool, command: &str) -> Result<()> {
-        let role = match (read && !self.may_read, write && !self.may_write) {
-            (false, false) => return Ok(()),
-            (true, _) => "read",
-            (_, true) => "write",
+    /// Fails unless the connection has `role`, which `command` needs.
+    pub(crate) fn require(&self, role: Role, command: &str) -> Result<()> {
+        let role = match role {
+            Role::Read if !self.may_read => "read",
+            Role::Write if !self.may_write => "write",
+            Role::Read | Role::Write => return Ok(()),
         };
         Err(Error::fatal(format_args!("NOPERM the token lacks the role `{role}` for '{command}'")))
     }
@@ -98,22 +111,38 @@ pub(crate) struct Context {
 #[derive(Default)]
 struct Layer {
     changes: BTreeMap<Bytes, Option<Record>>,
+    /// The size of the changes in the log.
     bytes: usize,
 }
 
 impl Layer {
     fn insert(&mut self, key: Bytes, record: Option<Record>) {
         let key_bytes = key.len() + CHANGE_BYTES;
-        let size = |record: &Option<Record>| {
-            let len =
-                |it: &Record| it.value.len() + it.content_type.as_ref().map_or(0, String::len);
-            key_bytes + record.as_ref().map_or(0, len)
-        };
-        self.bytes += size(&record);
-        self.bytes -= self.changes.insert(key, record).as_ref().map_or(0, size);
+        self.bytes += key_bytes + record_bytes(record.as_ref());
+        if let Some(replaced) = self.changes.insert(key, record) {
+            self.bytes -= key_bytes + record_bytes(replaced.as_ref());
+        }
+    }
+
+    /// Adds the changes of `newer`, which replace those of the same keys.
+    fn merge(&mut self, newer: Self) {
+        if self.changes.is_empty() {
+            *self = newer;
+            return;
+        }
+        for (key, record) in newer.changes {
+            self.insert(key, record);
+        }
     }
 }
 
+fn record_bytes(record: Option<&Record>) -> usize {
+    let Some(record) = record else { return 0 };
+    record.value.len() + record.content_type.as_ref().map_or(0, String::len)
+}
+
+/// The keys that a batch reads and writes. Methods take a key by its name, as the client sends it.
+/// The stored key also has a prefix for the key space and the database.
 pub(crate) struct Keyspace<'a> {
     pub(crate) store: &'a mut dyn Store,
     pub(crate) resources: &'a Resources,
@@ -131,12 +160,17 @@ pub(crate) struct Keyspace<'a> {
     running: Vec<Layer>,
 }
 
-/// Keys without their database's prefix, and the key after which a scan continues.
-pub(crate) type Page = (Vec<(Bytes, Record)>, Option<Bytes>);
+/// One step of a scan.
+pub(crate) struct Page {
+    /// The names of the keys, with their records.
+    pub(crate) records: Vec<(Bytes, Record)>,
+    /// The name after which the scan continues, or `None` at its end.
+    pub(crate) continue_after: Option<Bytes>,
+}
 
-pub(crate) fn record(value: Bytes, content_type: Option<&str>, expiry: Option<u64>) -> Record {
-    let (version, content_type) = (Default::default(), content_type.map(str::to_owned));
-    Record { version, expires_at_ms: expiry, content_type, value }
+/// Returns a record without a TTL or a content type. The log assigns its version.
+pub(crate) fn new_record(value: Bytes) -> Record {
+    Record { version: Default::default(), expires_at_ms: None, content_type: None, value }
 }
 
 impl<'a> Keyspace<'a> {
@@ -162,7 +196,9 @@ impl<'a> Keyspace<'a> {
     /// Gives the next command, transaction or script of a batch its own time.
     pub(crate) fn advance_time(&mut self) {
         self.store.advance_time();
-        (self.now_ms, self.wall_ms) = self.store.time_ms();
+        let (now_ms, wall_ms) = self.store.time_ms();
+        self.now_ms = now_ms;
+        self.wall_ms = wall_ms;
         self.reported_time_us = None;
     }
 
@@ -182,6 +218,7 @@ impl<'a> Keyspace<'a> {
         }
     }
 
+    /// Returns whether `name` would reach from database 0 into the keys of another database.
     fn is_reserved(&self, name: &[u8]) -> bool {
         self.context.database == 0 && name.starts_with(OTHER_DATABASES)
     }
@@ -194,19 +231,29 @@ impl<'a> Keyspace<'a> {
                 "NOPERM the token has no prefix for the key '{key}'"
             )));
         }
-        let key = (!self.is_reserved(name)).then(|| self.stored_key(name));
-        Ok(key.filter(|key| (1..=MAX_KEY_BYTES).contains(&(key.len() - 1))))
+        if self.is_reserved(name) {
+            return Ok(None);
+        }
+        let stored_key = self.stored_key(name);
+        let len = stored_key.len() - KEY_SPACE_BYTES;
+        Ok((1..=MAX_KEY_BYTES).contains(&len).then_some(stored_key))
     }
 
     pub(crate) fn check_time(&self) -> Result<()> {
         match self.deadline {
-            Some(deadline) if (self.resources.clock)() > deadline => {
+            Some(deadline) if self.resources.now() > deadline => {
                 Err(Error::fatal("ERR the command exceeded its time limit; nothing was changed"))
             }
             _ => Ok(()),
         }
     }
 
+    /// Returns the layer that receives new changes.
+    fn innermost_layer(&mut self) -> &mut Layer {
+        self.running.last_mut().unwrap_or(&mut self.complete)
+    }
+
+    /// Returns all layers, oldest first.
     fn layers(&self) -> impl DoubleEndedIterator<Item = &Layer> {
         std::iter::once(&self.complete).chain(&self.running)
     }
@@ -215,7 +262,10 @@ impl<'a> Keyspace<'a> {
         self.check_time()?;
         let Some(key) = self.locate(name)? else { return Ok(None) };
         let changed = self.layers().rev().find_map(|layer| layer.changes.get(&key)).cloned();
-        let record = changed.map_or_else(|| self.store.get(&key), Ok)?;
+        let record = match changed {
+            Some(record) => record,
+            None => self.store.get(&key)?,
+        };
         // The record may have expired since the start of the batch.
         Ok(record.filter(|record| record.is_live(self.now_ms)))
     }
@@ -228,25 +278,38 @@ impl<'a> Keyspace<'a> {
         self.change(name, record.is_live(self.now_ms).then_some(record))
     }
 
-    /// Deletes a key, and returns its record.
+    /// Deletes a key if it exists, and returns its record.
     pub(crate) fn remove(&mut self, name: &[u8]) -> Result<Option<Record>> {
         let record = self.get(name)?;
-        record.map(|record| self.change(name, None).map(|()| record)).transpose()
+        if record.is_some() {
+            self.delete(name)?;
+        }
+        Ok(record)
     }
 
-    pub(crate) fn change(&mut self, name: &[u8], record: Option<Record>) -> Result<()> {
-        let Some(key) = self.locate(name)? else {
-            let max = MAX_KEY_BYTES + 1 - self.stored_key(b"").len();
-            return Err(Error::fatal(match self.is_reserved(name) {
-                true => "ERR keys that start with \"\\xffdb\" belong to other databases".to_owned(),
-                false => format!("ERR a key must have 1 to {max} bytes"),
-            }));
-        };
-        self.running.last_mut().unwrap_or(&mut self.complete).insert(key, record);
-        match self.running.iter().map(|layer| layer.bytes).sum::<usize>() > MAX_WRITE_BYTES {
-            true => Err(Error::too_large("the changes", MAX_WRITE_BYTES)),
-            false => Ok(()),
+    /// Deletes a key that is known to exist, without reading it again.
+    pub(crate) fn delete(&mut self, name: &[u8]) -> Result<()> {
+        self.change(name, None)
+    }
+
+    fn change(&mut self, name: &[u8], record: Option<Record>) -> Result<()> {
+        let Some(key) = self.locate(name)? else { return Err(self.invalid_name(name)) };
+        self.innermost_layer().insert(key, record);
+        let running_bytes: usize = self.running.iter().map(|layer| layer.bytes).sum();
+        if running_bytes > MAX_WRITE_BYTES {
+            return Err(Error::too_large("the changes", MAX_WRITE_BYTES));
         }
+        Ok(())
+    }
+
+    /// Returns the error for a write to a name that no record can have.
+    fn invalid_name(&self, name: &[u8]) -> Error {
+        if self.is_reserved(name) {
+            return Error::fatal("ERR keys that start with \"\\xffdb\" belong to other databases");
+        }
+        let database_prefix_len = self.stored_key(b"").len() - KEY_SPACE_BYTES;
+        let max_len = MAX_KEY_BYTES - database_prefix_len;
+        Error::fatal(format_args!("ERR a key must have 1 to {max_len} bytes"))
     }
 
     /// Runs `work`, and discards its changes if it fails.
@@ -256,10 +319,9 @@ impl<'a> Keyspace<'a> {
         let result = work(self);
         // A panic that a script's caller has caught leaves layers behind.
         self.running.truncate(depth);
-        let layer = self.running.pop().filter(|_| result.is_ok()).unwrap_or_default();
-        match self.running.last_mut().unwrap_or(&mut self.complete) {
-            outer if outer.changes.is_empty() => *outer = layer,
-            outer => layer.changes.into_iter().for_each(|(key, record)| outer.insert(key, record)),
+        let layer = self.running.pop().unwrap_or_default();
+        if result.is_ok() {
+            self.innermost_layer().merge(layer);
         }
         result
     }
@@ -272,22 +334,27 @@ impl<'a> Keyspace<'a> {
         limit: usize,
     ) -> Result<Page> {
         self.check_time()?;
-        let (context, mut found) = (Arc::clone(&self.context), Vec::new());
-        for allowed in context.access.prefixes.iter().map(|allowed| &allowed[..]) {
-            let (shorter, longer) = (prefix.min(allowed), prefix.max(allowed));
-            if !longer.starts_with(shorter) || longer.len() > MAX_KEY_BYTES {
+        let context = Arc::clone(&self.context);
+        let mut records = Vec::new();
+        for allowed in &context.access.prefixes {
+            let Some(visible_prefix) = narrower_prefix(prefix, allowed) else { continue };
+            if visible_prefix.len() > MAX_KEY_BYTES {
                 continue;
             }
-            let (keys, next) = self.page_of_prefix(longer, after, limit)?;
-            found.extend(keys);
-            if next.is_some() || found.len() >= limit {
-                let next = next.or_else(|| Some(found.last()?.0.clone()));
-                return Ok((found, next));
+            let page = self.page_of_prefix(visible_prefix, after, limit)?;
+            records.extend(page.records);
+            if page.continue_after.is_some() {
+                return Ok(Page { records, continue_after: page.continue_after });
+            }
+            if records.len() >= limit {
+                let continue_after = records.last().map(|(name, _)| name.clone());
+                return Ok(Page { records, continue_after });
             }
         }
-        Ok((found, None))
+        Ok(Page { records, continue_after: None })
     }
 
+    /// Lists one page of the store, with the unlogged changes in its range applied.
     fn page_of_prefix(
         &mut self,
         prefix: &[u8],
@@ -298,25 +365,42 @@ impl<'a> Keyspace<'a> {
             Some(after) => Bound::Excluded(self.stored_key(after)),
             None => Bound::Included(self.stored_key(prefix)),
         };
-        let (prefix, skipped) = (self.stored_key(prefix), self.stored_key(b"").len());
-        let (stored, has_more) = self.store.list(&prefix, start.clone(), limit)?;
-        let last = stored.last().filter(|_| has_more).map(|(key, _)| key.clone());
-        let mut merged: BTreeMap<_, _> =
-            stored.into_iter().map(|(key, it)| (key, Some(it))).collect();
+        let stored_prefix = self.stored_key(prefix);
+        let (stored, has_more) = self.store.list(&stored_prefix, start.clone(), limit)?;
+        // Changes after the last stored key belong to the next page, if there is one.
+        let last_key = if has_more { stored.last().map(|(key, _)| key.clone()) } else { None };
+        let end = last_key.clone().map_or(Bound::Unbounded, Bound::Included);
+
+        let mut merged: BTreeMap<Bytes, Option<Record>> =
+            stored.into_iter().map(|(key, record)| (key, Some(record))).collect();
         for layer in self.layers() {
-            let end = last.clone().map_or(Bound::Unbounded, Bound::Included);
-            let changed = layer.changes.range((start.clone(), end));
-            let changed = changed.take_while(|(key, _)| key.starts_with(&prefix));
-            merged.extend(changed.map(|(key, record)| (key.clone(), record.clone())));
+            let changes = layer.changes.range((start.clone(), end.clone()));
+            for (key, record) in changes.take_while(|(key, _)| key.starts_with(&stored_prefix)) {
+                merged.insert(key.clone(), record.clone());
+            }
         }
-        let keys = merged.into_iter().filter_map(|(key, it)| Some((key.slice(skipped..), it?)));
-        let next = last.map(|key| match self.is_reserved(&key[skipped..]) {
-            true => Bytes::from([OTHER_DATABASES, b"\xff"].concat()).max(key.slice(skipped..)),
-            false => key.slice(skipped..),
-        });
-        let keys =
-            keys.filter(|(name, record)| record.is_live(self.now_ms) && !self.is_reserved(name));
-        Ok((keys.collect(), next))
+
+        let name_start = self.stored_key(b"").len();
+        let mut records = Vec::new();
+        for (key, record) in merged {
+            let Some(record) = record else { continue };
+            let name = key.slice(name_start..);
+            if record.is_live(self.now_ms) && !self.is_reserved(&name) {
+                records.push((name, record));
+            }
+        }
+        let continue_after = last_key.map(|key| self.skip_other_databases(key.slice(name_start..)));
+        Ok(Page { records, continue_after })
+    }
+
+    /// Moves a scan of database 0 past the keys of the other databases, once it has reached them.
+    fn skip_other_databases(&self, position: Bytes) -> Bytes {
+        if !self.is_reserved(&position) {
+            return position;
+        }
+        // The number of a database follows the prefix in digits, all of which are below 0xFF.
+        let after_all_databases = Bytes::from([OTHER_DATABASES, b"\xff"].concat());
+        position.max(after_all_databases)
     }
 
     /// Returns the size of the changes of the completed commands.
@@ -332,5 +416,16 @@ impl<'a> Keyspace<'a> {
             None => Change::Delete { key },
         };
         self.complete.changes.into_iter().map(change).collect()
+    }
+}
+
+/// Returns the prefix of the keys that have both prefixes, or `None` if no key has both.
+fn narrower_prefix<'a>(first: &'a [u8], second: &'a [u8]) -> Option<&'a [u8]> {
+    if first.starts_with(second) {
+        Some(first)
+    } else if second.starts_with(first) {
+        Some(second)
+    } else {
+        None
     }
 }

@@ -8,17 +8,22 @@
 //! has the keys of the REST API, and database N those that start with the byte 0xFF and `dbN/`. A
 //! collection is one record with a reserved content type.
 //!
-//! The codec is ours because it is 200 lines that enforce limits before they allocate. The crate
-//! `redis-protocol` has 16,500.
+//! The codec is ours because it is a few hundred lines that enforce limits before they allocate. The
+//! crate `redis-protocol` has 16,500.
+//!
+//! The default feature `lua` adds the interpreter for scripts. A program that needs only the codec
+//! and the limits, such as a client, turns it off.
 //!
 //! **Invariant:** a command, a transaction or a script that exceeds a limit changes nothing.
 
+mod arguments;
 mod batch;
 mod commands;
 mod error;
 #[cfg(test)]
 mod fuzz;
 mod glob;
+mod inline;
 mod keyspace;
 mod number;
 mod reply;
@@ -29,12 +34,14 @@ mod session;
 mod shared;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 pub use batch::{Batch, Flush, Output};
 pub use commands::Kind;
 pub use error::Error;
 pub use keyspace::{Access, Store};
 pub use reply::{Protocol, Reply};
+pub use request::Violation;
 pub use session::{Member, Node, Session, Topology};
 pub use shared::Shared;
 

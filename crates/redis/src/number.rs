@@ -4,9 +4,16 @@ use bytes::Bytes;
 
 use crate::error::{Error, Result};
 
+/// The length of the longest `i64`, with its sign.
+const MAX_INTEGER_BYTES: usize = 20;
+/// Redis's limit on the text of a floating-point number.
+const MAX_FLOAT_BYTES: usize = 5119;
+
 /// Parses a canonical decimal integer: no `+`, leading zeros or whitespace.
 pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
-    if text.len() > 20 || matches!(text, [b'+', ..] | [b'0', _, ..] | [b'-', b'0', ..]) {
+    if text.len() > MAX_INTEGER_BYTES
+        || matches!(text, [b'+', ..] | [b'0', _, ..] | [b'-', b'0', ..])
+    {
         return None;
     }
     str::from_utf8(text).ok()?.parse().ok()
@@ -16,20 +23,19 @@ pub(crate) fn integer(text: &[u8]) -> Result<i64> {
     parse_integer(text).ok_or_else(|| Error::generic("value is not an integer or out of range"))
 }
 
-/// Parses the optional count of a command that pops elements.
-pub(crate) fn count(arguments: &[Bytes]) -> Result<Option<usize>> {
-    let parse = |text| parse_integer(text).and_then(|it| usize::try_from(it).ok());
-    match arguments {
-        [] => Ok(None),
-        [text] => parse(text)
-            .map(Some)
-            .ok_or_else(|| Error::generic("value is out of range, must be positive")),
-        _ => Err(Error::syntax()),
-    }
+/// Parses the count of a command that pops elements.
+pub(crate) fn pop_count(text: &[u8]) -> Result<usize> {
+    parse_integer(text)
+        .and_then(|count| usize::try_from(count).ok())
+        .ok_or_else(|| Error::generic("value is out of range, must be positive"))
 }
 
+/// Parses a number or `inf`. NaN and a number that is too large for an `f64` are invalid.
 pub(crate) fn parse_float(text: &[u8]) -> Option<f64> {
-    let number: f64 = str::from_utf8(text).ok().filter(|it| it.len() < 5120)?.parse().ok()?;
+    if text.len() > MAX_FLOAT_BYTES {
+        return None;
+    }
+    let number: f64 = str::from_utf8(text).ok()?.parse().ok()?;
     let has_overflowed = number.is_infinite() && text.last().is_some_and(u8::is_ascii_digit);
     (!number.is_nan() && !has_overflowed).then_some(number)
 }
@@ -53,7 +59,29 @@ const PLACES: usize = 17;
 fn fixed_point(text: &[u8]) -> Option<i128> {
     let text = str::from_utf8(text).ok()?;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    format!("{whole}{fraction:0<PLACES$}").parse().ok().filter(|_| fraction.len() <= PLACES)
+    if fraction.len() > PLACES {
+        return None;
+    }
+    format!("{whole}{fraction:0<PLACES$}").parse().ok()
+}
+
+/// Like [`fixed_point`], but also for a number with an exponent or with too many places.
+fn any_fixed_point(text: &[u8]) -> Option<i128> {
+    fixed_point(text).or_else(|| {
+        let without_exponent = parse_float(text)?.to_string();
+        fixed_point(without_exponent.as_bytes())
+    })
+}
+
+/// Formats a result of [`fixed_point`] without trailing zeros.
+fn fixed_point_text(number: i128) -> String {
+    let sign = if number < 0 { "-" } else { "" };
+    let digits = format!("{:0>width$}", number.unsigned_abs(), width = PLACES + 1);
+    let (whole, fraction) = digits.split_at(digits.len() - PLACES);
+    match fraction.trim_end_matches('0') {
+        "" => format!("{sign}{whole}"),
+        fraction => format!("{sign}{whole}.{fraction}"),
+    }
 }
 
 /// Returns the text of a sum. Redis adds with more precision than `f64` has, so that 0.1 + 0.2 is
@@ -63,17 +91,14 @@ pub(crate) fn add_floats(left: &[u8], right: &[u8]) -> Result<Bytes> {
     if !sum.is_finite() {
         return Err(Error::generic("increment would produce NaN or Infinity"));
     }
-    let fixed =
-        |text| fixed_point(text).or_else(|| fixed_point(parse_float(text)?.to_string().as_bytes()));
-    let Some(exact) =
-        fixed(left).zip(fixed(right)).and_then(|(left, right)| left.checked_add(right))
-    else {
-        return Ok((sum + 0.0).to_string().into());
-    };
-    let digits = format!("{:0>1$}", exact.unsigned_abs(), PLACES + 1);
-    let (whole, fraction) = digits.split_at(digits.len() - PLACES);
-    let text = format!("{}{whole}.{fraction}", if exact < 0 { "-" } else { "" });
-    Ok(text.trim_end_matches('0').trim_end_matches('.').to_owned().into())
+    if let Some(left) = any_fixed_point(left)
+        && let Some(right) = any_fixed_point(right)
+        && let Some(exact_sum) = left.checked_add(right)
+    {
+        return Ok(fixed_point_text(exact_sum).into());
+    }
+    // Adding 0 turns -0 into 0.
+    Ok((sum + 0.0).to_string().into())
 }
 
 /// Returns the shortest text that parses to the same score.
@@ -82,9 +107,12 @@ pub(crate) fn score_text(score: f64) -> String {
     let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific };
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
     let exponent: i32 = exponent.parse().unwrap_or_default();
-    let is_plain = match exponent - digits + 1 {
-        0.. => score.abs() <= 2_f64.powi(62) || exponent < digits + 7,
-        last => last > -7 || exponent.abs() < 4,
+    // Redis omits the exponent unless that would take many zeros before or after the digits.
+    let last_digit_exponent = exponent - digits + 1;
+    let is_plain = if last_digit_exponent >= 0 {
+        score.abs() <= 2_f64.powi(62) || exponent < digits + 7
+    } else {
+        last_digit_exponent > -7 || exponent.abs() < 4
     };
     if is_plain { score.to_string() } else { format!("{mantissa}e{exponent:+}") }
 }
@@ -94,5 +122,6 @@ pub(crate) fn index_range(start: i64, end: i64, len: usize) -> std::ops::Range<u
     let len = len as i64;
     let absolute = |index: i64| if index < 0 { index + len } else { index };
     let start = absolute(start).clamp(0, len);
-    start as usize..absolute(end).saturating_add(1).clamp(start, len) as usize
+    let exclusive_end = absolute(end).saturating_add(1).clamp(start, len);
+    start as usize..exclusive_end as usize
 }

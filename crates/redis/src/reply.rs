@@ -6,8 +6,11 @@ use bytes::{Buf as _, Bytes, BytesMut};
 
 use crate::error::{Error, Result};
 use crate::number::score_text;
-use crate::request::header;
+use crate::request::{LINE_END, parse_header};
 use crate::{ITEM_BYTES, MAX_REPLY_BYTES};
+
+/// Maximum nesting of the arrays that [`Reply::decode`] accepts.
+const MAX_DECODED_DEPTH: usize = 8;
 
 /// The version of the protocol, which `HELLO` selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,16 +56,20 @@ impl Reply {
         items.into_iter().map(Self::Bulk).collect()
     }
 
+    pub(crate) fn map<'a>(fields: impl IntoIterator<Item = (&'a str, Self)>) -> Self {
+        Self::Map(fields.into_iter().flat_map(|(name, value)| [Self::text(name), value]).collect())
+    }
+
     /// Returns an upper bound of its size in memory and when encoded.
     pub(crate) fn bytes(&self) -> usize {
-        ITEM_BYTES
-            + match self {
-                Self::Bulk(bytes) => bytes.len(),
-                Self::Text(text) => text.len(),
-                Self::Status(text) => text.len(),
-                Self::Error(error) => error.to_string().len(),
-                _ => self.items().map_or(0, |items| items.iter().map(Self::bytes).sum()),
-            }
+        let content_bytes = match self {
+            Self::Bulk(bytes) => bytes.len(),
+            Self::Text(text) => text.len(),
+            Self::Status(text) => text.len(),
+            Self::Error(error) => error.message().len(),
+            _ => self.items().unwrap_or_default().iter().map(Self::bytes).sum(),
+        };
+        ITEM_BYTES + content_bytes
     }
 
     /// Returns the elements of an aggregate, as RESP2 has them.
@@ -82,30 +89,37 @@ impl Reply {
     /// Appends the encoded reply to `out`. An array of bulk strings is also a request.
     pub fn encode(&self, protocol: Protocol, out: &mut Vec<u8>) {
         let is_resp3 = protocol == Protocol::Resp3;
-        let items = self.items().unwrap_or_default();
         match self {
-            Self::Status(text) => line(b'+', text, out),
-            Self::Error(error) => line(b'-', &error.to_string(), out),
-            Self::Integer(number) => numbered(b':', *number, out),
-            Self::Bulk(bytes) => bulk(b'$', bytes, out),
-            Self::Text(text) if is_resp3 => bulk(b'=', format!("txt:{text}").as_bytes(), out),
-            Self::Text(text) => bulk(b'$', text.as_bytes(), out),
-            Self::Double(score) if is_resp3 => line(b',', &score_text(*score), out),
-            Self::Double(score) => bulk(b'$', score_text(*score).as_bytes(), out),
-            Self::Null | Self::NullArray if is_resp3 => line(b'_', "", out),
-            Self::Null => numbered(b'$', -1, out),
-            Self::NullArray => numbered(b'*', -1, out),
-            Self::Several(_) => (),
-            Self::Set(_) if is_resp3 => numbered(b'~', items.len(), out),
-            Self::Push(_) if is_resp3 => numbered(b'>', items.len(), out),
-            Self::Map(_) if is_resp3 => numbered(b'%', items.len() / 2, out),
-            Self::Pairs(_) if is_resp3 => {
-                numbered(b'*', items.len() / 2, out);
-                return items.chunks(2).for_each(|it| Self::Array(it.into()).encode(protocol, out));
+            Self::Status(text) => write_line(b'+', text, out),
+            Self::Error(error) => write_line(b'-', error.message(), out),
+            Self::Integer(number) => write_number(b':', *number, out),
+            Self::Bulk(bytes) => write_bulk(b'$', bytes, out),
+            Self::Text(text) if is_resp3 => write_bulk(b'=', format!("txt:{text}").as_bytes(), out),
+            Self::Text(text) => write_bulk(b'$', text.as_bytes(), out),
+            Self::Double(score) if is_resp3 => write_line(b',', &score_text(*score), out),
+            Self::Double(score) => write_bulk(b'$', score_text(*score).as_bytes(), out),
+            Self::Null | Self::NullArray if is_resp3 => write_line(b'_', "", out),
+            Self::Null => write_number(b'$', -1, out),
+            Self::NullArray => write_number(b'*', -1, out),
+            Self::Several(replies) => write_all(replies, protocol, out),
+            Self::Set(items) if is_resp3 => write_aggregate(b'~', items, protocol, out),
+            Self::Push(items) if is_resp3 => write_aggregate(b'>', items, protocol, out),
+            Self::Map(items) if is_resp3 => {
+                write_number(b'%', items.len() / 2, out);
+                write_all(items, protocol, out);
             }
-            _ => numbered(b'*', items.len(), out),
+            Self::Pairs(items) if is_resp3 => {
+                write_number(b'*', items.len() / 2, out);
+                for pair in items.chunks(2) {
+                    write_aggregate(b'*', pair, protocol, out);
+                }
+            }
+            Self::Array(items)
+            | Self::Set(items)
+            | Self::Push(items)
+            | Self::Map(items)
+            | Self::Pairs(items) => write_aggregate(b'*', items, protocol, out),
         }
-        items.iter().for_each(|item| item.encode(protocol, out));
     }
 
     /// Removes one RESP2 reply from `input`, for a client. Returns `None` until it is complete.
@@ -116,63 +130,91 @@ impl Reply {
     pub fn decode(input: &mut BytesMut) -> Result<Option<Self>> {
         let mut rest = &input[..];
         let Some(reply) = decode(&mut rest, 0)? else {
-            return check_size(input.len()).map(|()| None);
+            check_size(input.len())?;
+            return Ok(None);
         };
         input.advance(input.len() - rest.len());
         Ok(Some(reply))
     }
 }
 
+/// Fails if a reply of this size exceeds the limit.
 pub(crate) fn check_size(bytes: usize) -> Result<()> {
-    (bytes <= MAX_REPLY_BYTES)
-        .then_some(())
-        .ok_or_else(|| Error::too_large("the reply", MAX_REPLY_BYTES))
+    if bytes > MAX_REPLY_BYTES {
+        return Err(Error::too_large("the reply", MAX_REPLY_BYTES));
+    }
+    Ok(())
 }
 
-fn line(kind: u8, text: &str, out: &mut Vec<u8>) {
-    out.push(kind);
+/// Writes `text` after the `marker` of its type. Line breaks become spaces, because a client would
+/// take the rest for another reply.
+fn write_line(marker: u8, text: &str, out: &mut Vec<u8>) {
+    out.push(marker);
     out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
-    out.extend_from_slice(b"\r\n");
+    out.extend_from_slice(LINE_END);
 }
 
-pub(crate) fn numbered(kind: u8, number: impl itoa::Integer, out: &mut Vec<u8>) {
-    line(kind, itoa::Buffer::new().format(number), out);
+pub(crate) fn write_number(marker: u8, number: impl itoa::Integer, out: &mut Vec<u8>) {
+    write_line(marker, itoa::Buffer::new().format(number), out);
 }
 
-pub(crate) fn bulk(kind: u8, bytes: &[u8], out: &mut Vec<u8>) {
-    numbered(kind, bytes.len(), out);
+pub(crate) fn write_bulk(marker: u8, bytes: &[u8], out: &mut Vec<u8>) {
+    write_number(marker, bytes.len(), out);
     out.extend_from_slice(bytes);
-    out.extend_from_slice(b"\r\n");
+    out.extend_from_slice(LINE_END);
 }
 
+fn write_aggregate(marker: u8, items: &[Reply], protocol: Protocol, out: &mut Vec<u8>) {
+    write_number(marker, items.len(), out);
+    write_all(items, protocol, out);
+}
+
+fn write_all(replies: &[Reply], protocol: Protocol, out: &mut Vec<u8>) {
+    for reply in replies {
+        reply.encode(protocol, out);
+    }
+}
+
+/// Reads one reply from `input`. Returns `None` if it is incomplete.
 fn decode(input: &mut &[u8], depth: usize) -> Result<Option<Reply>> {
-    let Some(&kind) = input.first() else { return Ok(None) };
-    if !b"+-:$*".contains(&kind) || depth > 8 {
+    let Some(&marker) = input.first() else { return Ok(None) };
+    if !b"+-:$*".contains(&marker) || depth > MAX_DECODED_DEPTH {
         return Err(Error::generic("the server does not use the Redis protocol"));
     }
-    if kind == b'+' || kind == b'-' {
-        let Some(end) = memchr::memchr(b'\n', input) else { return Ok(None) };
-        let text = String::from_utf8_lossy(input[1..end].trim_ascii_end()).into_owned();
-        input.advance(end + 1);
-        return Ok(Some(match kind {
-            b'+' => Reply::Status(text.into()),
-            _ => Reply::Error(Error::new(text)),
-        }));
+    match marker {
+        b'+' => return Ok(decode_line(input).map(|text| Reply::Status(text.into()))),
+        b'-' => return Ok(decode_line(input).map(|text| Reply::Error(Error::new(text)))),
+        _ => (),
     }
-    let Some((number, len)) = header(input, "reply")? else { return Ok(None) };
-    input.advance(len);
-    Ok(match (kind, usize::try_from(number)) {
-        (b':', _) => Some(Reply::Integer(number)),
-        (_, Err(_)) => Some(Reply::Null),
-        (b'$', Ok(len)) => {
-            let bulk = input.split_off(..len.saturating_add(2));
-            bulk.map(|it| Reply::Bulk(Bytes::copy_from_slice(&it[..len])))
-        }
-        (_, Ok(count)) => {
-            let items = (0..count).map(|_| decode(input, depth + 1));
-            items.collect::<Result<Option<_>>>()?.map(Reply::Array)
-        }
-    })
+
+    let header = parse_header(input, "reply").map_err(|error| error.reply)?;
+    let Some(header) = header else { return Ok(None) };
+    input.advance(header.line_len);
+    if marker == b':' {
+        return Ok(Some(Reply::Integer(header.number)));
+    }
+    // A negative length is a null.
+    let Ok(len) = usize::try_from(header.number) else { return Ok(Some(Reply::Null)) };
+    if marker == b'$' {
+        let Some(line) = input.split_off(..len.saturating_add(LINE_END.len())) else {
+            return Ok(None);
+        };
+        return Ok(Some(Reply::Bulk(Bytes::copy_from_slice(&line[..len]))));
+    }
+    let mut items = Vec::new();
+    for _ in 0..len {
+        let Some(item) = decode(input, depth + 1)? else { return Ok(None) };
+        items.push(item);
+    }
+    Ok(Some(Reply::Array(items)))
+}
+
+/// Reads the text of a status or an error, if its line is complete.
+fn decode_line(input: &mut &[u8]) -> Option<String> {
+    let newline = memchr::memchr(b'\n', input)?;
+    let text = String::from_utf8_lossy(input[1..newline].trim_ascii_end()).into_owned();
+    input.advance(newline + 1);
+    Some(text)
 }
 
 impl From<Option<Bytes>> for Reply {

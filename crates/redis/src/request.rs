@@ -1,139 +1,173 @@
 //! Parses requests: arrays of bulk strings, and the inline commands that people type.
 
+use std::fmt::Display;
+
 use bytes::{Buf as _, Bytes, BytesMut};
 
-use crate::ITEM_BYTES;
 use crate::error::{Error, Result, excerpt};
 use crate::number::parse_integer;
+use crate::{ITEM_BYTES, inline};
 
+pub(crate) const LINE_END: &[u8] = b"\r\n";
 const MAX_INLINE_BYTES: usize = 64 << 10;
 /// Maximum size of the line that announces an array or a bulk string.
 const MAX_HEADER_BYTES: usize = 24;
+/// An announced number of arguments reserves memory for at most this many before they arrive.
+const MAX_RESERVED_ARGUMENTS: usize = 16;
 
-/// The arguments that have arrived of an incomplete request.
+/// A kind of input after which a connection closes, because the next request cannot be found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Violation {
+    /// A request exceeds the size limit.
+    TooLarge,
+    /// The input is not the Redis protocol.
+    Malformed,
+}
+
+/// A violation of the protocol, with the reply that reports it.
+#[derive(Debug)]
+pub(crate) struct ProtocolError {
+    pub(crate) violation: Violation,
+    pub(crate) reply: Error,
+}
+
+impl ProtocolError {
+    fn new(violation: Violation, cause: impl Display) -> Self {
+        Self { violation, reply: Error::generic(format_args!("Protocol error: {cause}")) }
+    }
+
+    fn malformed(cause: impl Display) -> Self {
+        Self::new(Violation::Malformed, cause)
+    }
+
+    fn too_large(max_bytes: usize) -> Self {
+        Self::new(Violation::TooLarge, format_args!("the request exceeds {max_bytes} bytes"))
+    }
+}
+
+/// An incremental parser. It keeps the arguments that have arrived of an incomplete request, so that
+/// it reads each byte once.
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
     arguments: Vec<Bytes>,
-    missing: usize,
+    missing_arguments: usize,
     /// The memory of the latest request.
-    pub(crate) bytes: usize,
-}
-
-fn invalid(what: impl std::fmt::Display) -> Error {
-    Error::generic(format_args!("Protocol error: {what}"))
+    pub(crate) request_bytes: usize,
 }
 
 impl Parser {
     pub(crate) const fn is_receiving(&self) -> bool {
-        self.missing > 0
+        self.missing_arguments > 0
     }
 
-    /// Removes the next request from `input`. Returns `None` until it is complete.
-    pub(crate) fn next(&mut self, input: &mut BytesMut, max: usize) -> Result<Option<Vec<Bytes>>> {
-        let too_large = || invalid(format_args!("the request exceeds {max} bytes"));
-        while self.missing == 0 {
-            self.bytes = 0;
-            if input.first() != Some(&b'*') {
-                match inline(input, max.min(MAX_INLINE_BYTES))? {
-                    Some(words) if words.is_empty() => continue,
-                    Some(words) => {
-                        self.bytes = words.iter().map(|it| it.len() + ITEM_BYTES).sum();
-                        return Ok(Some(words));
-                    }
-                    None => return Ok(None),
+    /// Removes the next request from `input`. Returns `None` until it is complete. A request has at
+    /// least the name of a command, and takes at most `max_bytes` of memory.
+    pub(crate) fn next(
+        &mut self,
+        input: &mut BytesMut,
+        max_bytes: usize,
+    ) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+        // Like Redis, this loop skips empty lines and empty arrays.
+        while self.missing_arguments == 0 {
+            self.request_bytes = 0;
+            if input.first() == Some(&b'*') {
+                let Some(count) = take_array_header(input, max_bytes)? else { return Ok(None) };
+                self.missing_arguments = count;
+                self.arguments.reserve_exact(count.min(MAX_RESERVED_ARGUMENTS));
+            } else {
+                let Some(words) = take_inline(input, max_bytes)? else { return Ok(None) };
+                if !words.is_empty() {
+                    self.request_bytes = words.iter().map(|word| word.len() + ITEM_BYTES).sum();
+                    return Ok(Some(words));
                 }
             }
-            let Some((count, len)) = header(input, "multibulk")? else { return Ok(None) };
-            input.advance(len);
-            self.missing = usize::try_from(count).unwrap_or_default();
-            if self.missing > max / ITEM_BYTES {
-                return Err(too_large());
-            }
-            self.arguments.reserve_exact(self.missing.min(16));
         }
-        while self.missing > 0 {
-            match input.first() {
-                None => return Ok(None),
-                Some(b'$') => (),
-                Some(_) => {
-                    return Err(invalid(format_args!(
-                        "expected '$', got '{}'",
-                        excerpt(&input[..1])
-                    )));
-                }
-            }
-            let Some((len, start)) = header(input, "bulk")? else { return Ok(None) };
-            let len = usize::try_from(len).map_err(|_| invalid("invalid bulk length"))?;
-            if len.saturating_add(self.bytes + ITEM_BYTES) > max {
-                return Err(too_large());
-            }
-            let Some(bulk) = input.get(start..start + len + 2) else { return Ok(None) };
-            let bulk = bulk.strip_suffix(b"\r\n").ok_or_else(|| invalid("invalid bulk length"))?;
-            // A slice would keep the whole input buffer alive for as long as a value waits.
-            self.arguments.push(Bytes::copy_from_slice(bulk));
-            input.advance(start + len + 2);
-            (self.missing, self.bytes) = (self.missing - 1, self.bytes + len + ITEM_BYTES);
+        while self.missing_arguments > 0 {
+            let Some(argument) = self.take_argument(input, max_bytes)? else { return Ok(None) };
+            self.request_bytes += argument.len() + ITEM_BYTES;
+            self.missing_arguments -= 1;
+            self.arguments.push(argument);
         }
         Ok(Some(std::mem::take(&mut self.arguments)))
     }
-}
 
-/// Returns the number after the first byte of a line, and the size of the line.
-pub(crate) fn header(input: &[u8], what: &str) -> Result<Option<(i64, usize)>> {
-    let number = match input.iter().take(MAX_HEADER_BYTES).position(|byte| *byte == b'\n') {
-        None if input.len() < MAX_HEADER_BYTES => return Ok(None),
-        None => None,
-        Some(end) => {
-            let digits = input.get(1..end).and_then(|it| it.strip_suffix(b"\r"));
-            digits.and_then(parse_integer).map(|number| (number, end + 1))
+    /// Removes a bulk string from `input`, if it is complete.
+    fn take_argument(
+        &self,
+        input: &mut BytesMut,
+        max_bytes: usize,
+    ) -> Result<Option<Bytes>, ProtocolError> {
+        let Some(&marker) = input.first() else { return Ok(None) };
+        if marker != b'$' {
+            let cause = format!("expected '$', got '{}'", excerpt(&[marker]));
+            return Err(ProtocolError::malformed(cause));
         }
-    };
-    number.map(Some).ok_or_else(|| invalid(format_args!("invalid {what} length")))
+        let invalid_length = || ProtocolError::malformed("invalid bulk length");
+        let Some(header) = parse_header(input, "bulk")? else { return Ok(None) };
+        let len = usize::try_from(header.number).map_err(|_| invalid_length())?;
+        // The limit applies to the announced length, before the bytes arrive.
+        if len.saturating_add(self.request_bytes + ITEM_BYTES) > max_bytes {
+            return Err(ProtocolError::too_large(max_bytes));
+        }
+        let end = header.line_len + len + LINE_END.len();
+        let Some(line) = input.get(header.line_len..end) else { return Ok(None) };
+        let content = line.strip_suffix(LINE_END).ok_or_else(invalid_length)?;
+        // A slice would keep the whole input buffer alive for as long as a value waits.
+        let argument = Bytes::copy_from_slice(content);
+        input.advance(end);
+        Ok(Some(argument))
+    }
 }
 
-fn inline(input: &mut BytesMut, max: usize) -> Result<Option<Vec<Bytes>>> {
-    let Some(end) = memchr::memchr(b'\n', &input[..input.len().min(max)]) else {
-        return if input.len() < max { Ok(None) } else { Err(invalid("too big inline request")) };
-    };
-    let (mut words, mut rest) = (Vec::new(), input[..end].trim_ascii());
-    while !rest.is_empty() {
-        let (word, others) = word(rest).ok_or_else(|| invalid("unbalanced quotes in request"))?;
-        words.push(word.into());
-        rest = others.trim_ascii_start();
+/// Removes the header of an array from `input`, if it is complete. Returns the number of elements.
+fn take_array_header(
+    input: &mut BytesMut,
+    max_bytes: usize,
+) -> Result<Option<usize>, ProtocolError> {
+    let Some(header) = parse_header(input, "multibulk")? else { return Ok(None) };
+    input.advance(header.line_len);
+    // A negative count is a null array, which counts as empty.
+    let count = usize::try_from(header.number).unwrap_or(0);
+    if count > max_bytes / ITEM_BYTES {
+        return Err(ProtocolError::too_large(max_bytes));
     }
-    input.advance(end + 1);
+    Ok(Some(count))
+}
+
+/// Removes a line from `input`, if it is complete. Returns its words.
+fn take_inline(
+    input: &mut BytesMut,
+    max_bytes: usize,
+) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+    let max_line_bytes = max_bytes.min(MAX_INLINE_BYTES);
+    let searched = &input[..input.len().min(max_line_bytes)];
+    let Some(newline) = memchr::memchr(b'\n', searched) else {
+        if input.len() >= max_line_bytes {
+            return Err(ProtocolError::new(Violation::TooLarge, "too big inline request"));
+        }
+        return Ok(None);
+    };
+    let words = inline::split_words(&input[..newline])
+        .ok_or_else(|| ProtocolError::malformed("unbalanced quotes in request"))?;
+    input.advance(newline + 1);
     Ok(Some(words))
 }
 
-/// Splits off the first word of a line, and resolves its quotes and escapes.
-fn word(mut line: &[u8]) -> Option<(Vec<u8>, &[u8])> {
-    let (mut word, mut quote) = (Vec::new(), None);
-    let hex = |digit: &u8| char::from(*digit).to_digit(16).map(|it| it as u8);
-    loop {
-        let (byte, rest) = match (quote, line) {
-            (None, [] | [b' ' | b'\t' | b'\r', ..]) => return Some((word, line)),
-            (None, [opening @ (b'"' | b'\''), rest @ ..]) => {
-                (quote, line) = (Some(*opening), rest);
-                continue;
-            }
-            (Some(_), []) => return None,
-            (Some(opening), [closing, rest @ ..]) if opening == *closing => {
-                return rest.first().is_none_or(u8::is_ascii_whitespace).then_some((word, rest));
-            }
-            (Some(b'"'), [b'\\', b'x', high, low, rest @ ..])
-                if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
-            {
-                (hex(high)? << 4 | hex(low)?, rest)
-            }
-            (Some(b'"'), [b'\\', escaped, rest @ ..]) => {
-                let control = b"nrtba".iter().position(|letter| letter == escaped);
-                (control.map_or(*escaped, |at| b"\n\r\t\x08\x07"[at]), rest)
-            }
-            (Some(b'\''), [b'\\', byte @ b'\'', rest @ ..]) | (_, [byte, rest @ ..]) => {
-                (*byte, rest)
-            }
-        };
-        word.push(byte);
-        line = rest;
-    }
+/// A line with a type marker and a number, such as `$5\r\n`.
+pub(crate) struct Header {
+    pub(crate) number: i64,
+    /// The size of the line, including its end.
+    pub(crate) line_len: usize,
+}
+
+/// Parses the header at the start of `input`, if it is complete. `kind` names it in an error.
+pub(crate) fn parse_header(input: &[u8], kind: &str) -> Result<Option<Header>, ProtocolError> {
+    let invalid = || ProtocolError::malformed(format_args!("invalid {kind} length"));
+    let Some(newline) = input.iter().take(MAX_HEADER_BYTES).position(|byte| *byte == b'\n') else {
+        return if input.len() < MAX_HEADER_BYTES { Ok(None) } else { Err(invalid()) };
+    };
+    let [_marker, digits @ .., b'\r'] = &input[..newline] else { return Err(invalid()) };
+    let number = parse_integer(digits).ok_or_else(invalid)?;
+    Ok(Some(Header { number, line_len: newline + 1 }))
 }

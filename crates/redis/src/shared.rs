@@ -4,13 +4,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::resources::Resources;
-use crate::script::Scripts;
+use crate::script::ScriptEngine;
 
 /// The scripts and the `SCAN` cursors of a node.
 pub struct Shared {
     pub(crate) resources: Resources,
     /// `None` if scripts are turned off.
-    pub(crate) scripts: Option<Mutex<Scripts>>,
+    pub(crate) scripts: Option<Mutex<ScriptEngine>>,
 }
 
 impl Shared {
@@ -20,7 +20,7 @@ impl Shared {
         seed: u64,
         script_timeout: Option<Duration>,
     ) -> Self {
-        let scripts = script_timeout.map(|timeout| Mutex::new(Scripts::new(timeout)));
+        let scripts = script_timeout.map(|timeout| Mutex::new(ScriptEngine::new(timeout)));
         Self { resources: Resources::new(Arc::new(clock), seed), scripts }
     }
 }

@@ -11,7 +11,9 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use replication::command::{Command, Record};
 
+use crate::arguments::Arity;
 use crate::error::Result;
+use crate::session::AnyCommand;
 use crate::*;
 
 #[derive(Default)]
@@ -38,7 +40,8 @@ impl Store for Memory {
     }
 
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>> {
-        Ok(self.records.get(key).filter(|it| it.is_live(self.time_ms().0)).cloned())
+        let (now_ms, _) = self.time_ms();
+        Ok(self.records.get(key).filter(|record| record.is_live(now_ms)).cloned())
     }
 
     fn list(
@@ -47,10 +50,12 @@ impl Store for Memory {
         start: Bound<Bytes>,
         limit: usize,
     ) -> Result<(Vec<(Bytes, Record)>, bool)> {
-        let mut found =
-            self.records.range((start, Bound::Unbounded)).take_while(|it| it.0.starts_with(prefix));
-        let page = found.by_ref().take(limit).map(|(key, it)| (key.clone(), it.clone())).collect();
-        Ok((page, found.next().is_some()))
+        let from_start = self.records.range((start, Bound::Unbounded));
+        let mut found = from_start.take_while(|(key, _)| key.starts_with(prefix));
+        let page =
+            found.by_ref().take(limit).map(|(key, record)| (key.clone(), record.clone())).collect();
+        let has_more = found.next().is_some();
+        Ok((page, has_more))
     }
 
     fn watch(&mut self, key: &Bytes) -> Arc<AtomicU64> {
@@ -65,9 +70,12 @@ impl Store for Memory {
 impl Memory {
     fn apply(&mut self, changes: Vec<replication::command::Change>) {
         for (key, record) in (Command::Write { changes }).mutations(Default::default()) {
-            self.watch(&key).fetch_add(record.is_some().into(), Relaxed);
-            _ = self.records.remove(&key);
-            self.records.extend(record.map(|record| (key, record)));
+            if let Some(record) = record {
+                self.watch(&key).fetch_add(1, Relaxed);
+                self.records.insert(key, record);
+            } else {
+                self.records.remove(&key);
+            }
         }
     }
 }
@@ -78,7 +86,8 @@ struct Tokens;
 impl Node for Tokens {
     fn authenticate(&mut self, token: &[u8]) -> Result<Access> {
         let words: Vec<_> = String::from_utf8_lossy(token).split(' ').map(str::to_owned).collect();
-        Ok(Access::new(words[0].contains('r'), words[0].contains('w'), &words[1..]))
+        let (roles, prefixes) = words.split_first().expect("a split yields at least one word");
+        Ok(Access::new(roles.contains('r'), roles.contains('w'), prefixes))
     }
 
     fn topology(&self) -> Topology {
@@ -101,7 +110,8 @@ impl Server {
     /// The clock advances by `step` whenever it is read.
     pub(crate) fn with_clock(step: Duration) -> Self {
         #[expect(clippy::disallowed_methods, reason = "an instant has no other constructor")]
-        let (start, reads) = (Instant::now(), AtomicU64::default());
+        let start = Instant::now();
+        let reads = AtomicU64::default();
         let clock = move || start + step * reads.fetch_add(1, Relaxed) as u32;
         let shared = Shared::new(clock, 7, Some(Duration::from_millis(250)));
         Self { store: Memory::default(), shared, session: open_session(), input: BytesMut::new() }
@@ -162,8 +172,9 @@ proptest! {
         ], 0..12),
         step in 1..9_usize,
     ) {
-        let (input, mut split) = (parts.concat().into_bytes(), Server::new());
-        let replies = input.chunks(step).map(|chunk| split.feed(chunk)).filter(|it| !it.is_empty());
+        let input = parts.concat().into_bytes();
+        let mut server = Server::new();
+        let replies = input.chunks(step).map(|chunk| server.feed(chunk));
         let words = |text: String| Vec::from_iter(text.split_whitespace().map(str::to_owned));
         prop_assert_eq!(words(Vec::from_iter(replies).join(" ")), words(Server::new().feed(&input)));
     }
@@ -175,30 +186,57 @@ proptest! {
             "ex|pxat|nx|count|match|limit|rev|left|withscores|byscore|incr",
         ], 0..5)), 1..60),
     ) {
-        let (mut server, all) = (Server::new(), Vec::from_iter(commands::all().map(|it| it.name)));
+        let mut server = Server::new();
+        let names = Vec::from_iter(commands::all().map(|command| command.name));
         for (index, arguments) in &commands {
-            let request = [vec![*index.get(&all)], arguments.iter().map(|it| &**it).collect()].concat();
+            let mut request = vec![*index.get(&names)];
+            request.extend(arguments.iter().map(String::as_str));
             prop_assert!(server.call(&request).starts_with(['+', '-', ':', '$', '*']));
         }
     }
 }
 
 #[test]
+fn every_command_accepts_its_declared_arity_and_rejects_fewer_arguments() {
+    for command in AnyCommand::all() {
+        let (Arity::Exactly(count) | Arity::AtLeast(count)) = command.arity();
+        let mut request = vec![command.name()];
+        request.extend(std::iter::repeat_n("1", count.into()));
+        let arity_error = format!("-{}", Error::arity(command.name()));
+        assert_ne!(Server::new().call(&request), arity_error);
+        if count > 0 {
+            request.pop();
+            assert_eq!(Server::new().call(&request), arity_error);
+        }
+    }
+}
+
+#[test]
+fn command_names_are_unique_and_in_lower_case() {
+    let mut names = std::collections::BTreeSet::new();
+    for name in AnyCommand::all().map(AnyCommand::name) {
+        assert_eq!(name, name.to_lowercase());
+        assert!(names.insert(name), "{name}");
+    }
+}
+
+#[test]
 fn malformed_or_oversized_input_closes_connection_and_changes_nothing() {
-    for input in [
-        &b"*3\r\n$3\r\nset\r\n$1\r\na\r\n$99999999\r\n"[..],
-        b"*3\r\n$3\r\nset\r\n$1\r\na\r\n$1\r\nxx\r\n",
-        b"*99999999999\r\n",
-        b"*1\r\n$-1\r\n",
-        b"*1\r\n:1\r\n",
-        b"set a \"b\r\n",
-        &[b'a'; 70_000],
-        b"POST / HTTP/1.1\r\n\r\n",
-        b"PUT / HTTP/1.1\r\nHost: localhost\r\n\r\n",
+    for (input, violation) in [
+        (&b"*3\r\n$3\r\nset\r\n$1\r\na\r\n$99999999\r\n"[..], Violation::TooLarge),
+        (b"*3\r\n$3\r\nset\r\n$1\r\na\r\n$1\r\nxx\r\n", Violation::Malformed),
+        (b"*99999999999\r\n", Violation::TooLarge),
+        (b"*1\r\n$-1\r\n", Violation::Malformed),
+        (b"*1\r\n:1\r\n", Violation::Malformed),
+        (b"set a \"b\r\n", Violation::Malformed),
+        (&[b'a'; 70_000], Violation::TooLarge),
+        (b"POST / HTTP/1.1\r\n\r\n", Violation::Malformed),
+        (b"PUT / HTTP/1.1\r\nHost: localhost\r\n\r\n", Violation::Malformed),
     ] {
         let mut server = Server::new();
         assert_contains(&server.feed(&[input, b"set a b\r\n"].concat()), "-ERR");
         assert!(server.session.is_closed() && server.store.records.is_empty());
+        assert_eq!(server.session.violation(), Some(violation));
     }
 }
 
@@ -251,8 +289,9 @@ fn databases_are_separate() {
 fn collections_keep_their_stored_format() {
     let mut server = Server::new();
     server.send("hset h f v; rpush l b a; sadd s b a; zadd z 2 a 1.5 b");
-    let stored =
-        |it: &Record| format!("{} {}", it.content_type.as_ref().unwrap(), it.value.escape_ascii());
+    let stored = |record: &Record| {
+        format!("{} {}", record.content_type.as_ref().unwrap(), record.value.escape_ascii())
+    };
     assert_eq!(
         Vec::from_iter(server.store.records.values().map(stored)),
         [
@@ -262,7 +301,9 @@ fn collections_keep_their_stored_format() {
             r"application/vnd.quartet.redis-zset *4\r\n$1\r\nb\r\n$3\r\n1.5\r\n$1\r\na\r\n$1\r\n2\r\n",
         ]
     );
-    server.store.records.values_mut().for_each(|record| record.value.truncate(9));
+    for record in server.store.records.values_mut() {
+        record.value.truncate(9);
+    }
     assert_eq!(
         server
             .send("hlen h; llen l; scard s; zcard z")
@@ -274,7 +315,8 @@ fn collections_keep_their_stored_format() {
 
 #[test]
 fn exceeded_limit_changes_nothing() {
-    let (mut server, half) = (Server::new(), "x".repeat(MAX_VALUE_BYTES / 2 + 1));
+    let mut server = Server::new();
+    let half = "x".repeat(MAX_VALUE_BYTES / 2 + 1);
     server.call(&["set", "big", &half]);
     let before = server.store.records.clone();
     for request in [
@@ -381,8 +423,12 @@ fn watch_sees_key_that_came_and_went_or_expired() {
         let mut server = Server::new();
         server.send("set expiring 1 px 10; watch absent expiring; multi; incr n");
         let watching = std::mem::replace(&mut server.session, open_session());
-        change.split(';').for_each(|command| drop(server.send(command)));
-        (server.session, server.store.now_ms) = (watching, elapsed_ms);
+        // Each command is a batch of its own, because a batch logs only its net effect.
+        for command in change.split(';') {
+            server.send(command);
+        }
+        server.session = watching;
+        server.store.now_ms = elapsed_ms;
         assert_eq!(server.send("exec"), expected, "{change}");
     }
     assert_contains(&Server::new().send("watch a; set a 1; multi; get a; exec"), "*-1");
@@ -395,7 +441,8 @@ fn replica_serves_only_reads() {
     server.store.is_replica = true;
     let replies = server
         .send("get a; incr a; flushdb; watch a; unwatch; multi; del a; exec; eval 'return 1' 0");
-    assert_eq!((&replies[..4], replies.matches("-READONLY").count()), ("$1 1", 5));
+    assert!(replies.starts_with("$1 1"), "{replies}");
+    assert_eq!(replies.matches("-READONLY").count(), 5);
 }
 
 #[test]

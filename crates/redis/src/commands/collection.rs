@@ -8,13 +8,16 @@ use replication::command::Record;
 
 use crate::MAX_COLLECTION_BYTES;
 use crate::error::{Error, Result};
-use crate::keyspace::{Keyspace, record};
-use crate::reply::{bulk, numbered};
-use crate::request::header;
+use crate::keyspace::{Keyspace, new_record};
+use crate::reply::{write_bulk, write_number};
+use crate::request::{LINE_END, parse_header};
 
-/// The name of the type follows.
-const CONTENT_TYPE: &str = "application/vnd.quartet.redis-";
+/// The content type of a collection is this prefix, followed by the name of its type.
+const CONTENT_TYPE_PREFIX: &str = "application/vnd.quartet.redis-";
+/// The usual size of the header and the line ends of a short item.
+const ITEM_FRAMING_BYTES: usize = 8;
 
+/// The type of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Type {
     String,
@@ -25,101 +28,144 @@ pub(super) enum Type {
 }
 
 impl Type {
+    const COLLECTIONS: [Self; 4] = [Self::Hash, Self::List, Self::Set, Self::SortedSet];
+
+    /// Returns the name that `TYPE` reports, which is also part of the stored content type.
     pub(super) const fn name(self) -> &'static str {
-        ["string", "hash", "list", "set", "zset"][self as usize]
+        match self {
+            Self::String => "string",
+            Self::Hash => "hash",
+            Self::List => "list",
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+        }
     }
 
+    /// A record with any other content type, or with none, is a string.
     pub(super) fn of(record: &Record) -> Self {
-        let name = record.content_type.as_deref().and_then(|it| it.strip_prefix(CONTENT_TYPE));
-        let collections = [Self::Hash, Self::List, Self::Set, Self::SortedSet];
-        collections.into_iter().find(|it| name == Some(it.name())).unwrap_or(Self::String)
+        let content_type = record.content_type.as_deref().unwrap_or_default();
+        let Some(name) = content_type.strip_prefix(CONTENT_TYPE_PREFIX) else {
+            return Self::String;
+        };
+        let collection = Self::COLLECTIONS.into_iter().find(|candidate| candidate.name() == name);
+        collection.unwrap_or(Self::String)
     }
 
     /// Returns the record of a key, which must have this type.
-    pub(super) fn get(self, keys: &mut Keyspace<'_>, key: &[u8]) -> Result<Option<Record>> {
-        match keys.get(key)? {
+    pub(super) fn get(self, keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Option<Record>> {
+        match keyspace.get(key)? {
             Some(record) if Self::of(&record) != self => Err(Error::wrong_type()),
             record => Ok(record),
         }
     }
 }
 
+/// A collection in memory. A missing key is an empty collection.
 pub(super) trait Collection: Default {
     const TYPE: Type;
 
+    /// Builds the collection from the items of its stored array. Returns `None` if they are invalid.
     fn from_items(items: Vec<Bytes>) -> Option<Self>;
 
     fn into_items(self) -> Vec<Bytes>;
 
-    /// A missing key is an empty collection.
-    fn read(keys: &mut Keyspace<'_>, key: &[u8]) -> Result<Self> {
-        Self::of(Self::TYPE.get(keys, key)?.as_ref())
+    fn read(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Self> {
+        let record = Self::TYPE.get(keyspace, key)?;
+        Self::from_record(record.as_ref())
     }
 
-    fn of(record: Option<&Record>) -> Result<Self> {
+    fn from_record(record: Option<&Record>) -> Result<Self> {
         let Some(record) = record else { return Ok(Self::default()) };
         // The REST API can store any value with any content type.
-        let malformed =
-            || Error::generic("the stored value is not what its content type announces");
-        decode(record.value.clone()).and_then(Self::from_items).ok_or_else(malformed)
+        decode(record.value.clone()).and_then(Self::from_items).ok_or_else(|| {
+            Error::generic("the stored value is not what its content type announces")
+        })
     }
 
     /// Changes a collection and keeps its TTL. Removing the last element deletes the key.
     fn update<T>(
-        keys: &mut Keyspace<'_>,
+        keyspace: &mut Keyspace<'_>,
         key: &[u8],
         change: impl FnOnce(&mut Self) -> Result<T>,
     ) -> Result<T> {
-        let old = Self::TYPE.get(keys, key)?;
-        let mut collection = Self::of(old.as_ref())?;
+        let old_record = Self::TYPE.get(keyspace, key)?;
+        let mut collection = Self::from_record(old_record.as_ref())?;
         let result = change(&mut collection)?;
-        store(keys, key, Self::TYPE, &collection.into_items(), old).map(|()| result)
+        store(keyspace, key, Self::TYPE, &collection.into_items(), old_record)?;
+        Ok(result)
     }
 }
 
+/// Writes the items of a collection, unless `old_record` already has them.
 fn store(
-    keys: &mut Keyspace<'_>,
+    keyspace: &mut Keyspace<'_>,
     key: &[u8],
-    of: Type,
+    collection_type: Type,
     items: &[Bytes],
-    old: Option<Record>,
+    old_record: Option<Record>,
 ) -> Result<()> {
     if items.is_empty() {
-        return old.map_or(Ok(()), |_| keys.change(key, None));
+        if old_record.is_some() {
+            keyspace.delete(key)?;
+        }
+        return Ok(());
     }
-    let mut value = Vec::with_capacity(items.iter().map(|item| item.len() + 8).sum());
-    numbered(b'*', items.len(), &mut value);
-    items.iter().for_each(|item| bulk(b'$', item, &mut value));
+    let value = encode(items);
+    let type_name = collection_type.name();
     if value.len() > MAX_COLLECTION_BYTES {
-        return Err(Error::too_large(&format!("the {}", of.name()), MAX_COLLECTION_BYTES));
+        return Err(Error::too_large(&format!("the {type_name}"), MAX_COLLECTION_BYTES));
     }
-    match old {
-        Some(old) if old.value == value => Ok(()),
-        Some(old) => keys.put(key, Record { value: value.into(), ..old }),
+    match old_record {
+        Some(old_record) if old_record.value == value => Ok(()),
+        Some(old_record) => keyspace.put(key, Record { value: value.into(), ..old_record }),
         None => {
-            keys.put(key, record(value.into(), Some(&format!("{CONTENT_TYPE}{}", of.name())), None))
+            let content_type = Some(format!("{CONTENT_TYPE_PREFIX}{type_name}"));
+            keyspace.put(key, Record { content_type, ..new_record(value.into()) })
         }
     }
 }
 
-fn decode(mut value: Bytes) -> Option<Vec<Bytes>> {
-    fn length(value: &mut Bytes, kind: u8) -> Option<usize> {
-        let (number, len) = header(value, "").ok()?.filter(|_| value[0] == kind)?;
-        value.advance(len);
-        number.try_into().ok()
+fn encode(items: &[Bytes]) -> Vec<u8> {
+    let capacity = items.iter().map(|item| item.len() + ITEM_FRAMING_BYTES).sum();
+    let mut value = Vec::with_capacity(capacity);
+    write_number(b'*', items.len(), &mut value);
+    for item in items {
+        write_bulk(b'$', item, &mut value);
     }
-    let count = length(&mut value, b'*')?;
-    let item = |_| {
-        let len = length(&mut value, b'$').filter(|len| len.saturating_add(2) <= value.len())?;
-        let item = value.split_to(len);
-        value.advance(2);
-        Some(item)
-    };
-    (0..count).map(item).collect::<Option<_>>().filter(|_| value.is_empty())
+    value
+}
+
+/// Returns the items as slices of `value`, or `None` if it is not exactly one array of bulk strings.
+fn decode(mut value: Bytes) -> Option<Vec<Bytes>> {
+    let count = take_length(&mut value, b'*')?;
+    // The count is not trusted, so it reserves no memory.
+    let mut items = Vec::new();
+    for _ in 0..count {
+        let len = take_length(&mut value, b'$')?;
+        if len.saturating_add(LINE_END.len()) > value.len() {
+            return None;
+        }
+        items.push(value.split_to(len));
+        value.advance(LINE_END.len());
+    }
+    value.is_empty().then_some(items)
+}
+
+/// Removes a header line that starts with `marker`, and returns the length that it announces.
+fn take_length(value: &mut Bytes, marker: u8) -> Option<usize> {
+    if value.first() != Some(&marker) {
+        return None;
+    }
+    let Ok(Some(header)) = parse_header(value, "stored") else { return None };
+    value.advance(header.line_len);
+    usize::try_from(header.number).ok()
 }
 
 /// Returns the items in pairs, unless one is left over.
 pub(super) fn paired(items: Vec<Bytes>) -> Option<impl Iterator<Item = (Bytes, Bytes)>> {
-    let mut items = items.len().is_multiple_of(2).then_some(items)?.into_iter();
+    if !items.len().is_multiple_of(2) {
+        return None;
+    }
+    let mut items = items.into_iter();
     Some(std::iter::from_fn(move || items.next().zip(items.next())))
 }

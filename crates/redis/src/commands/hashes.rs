@@ -5,106 +5,194 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use indexmap::IndexMap;
 
+use super::Command;
+use super::Effect::{Read, Write};
 use super::collection::{Collection, Type, paired};
-use super::{Command, pairs, read, scan, write};
+use super::scan::{Element, ScanOptions, ScanTarget};
+use crate::arguments::Arguments;
+use crate::arguments::Arity::{AtLeast, Exactly};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::{add, add_floats, decimal, float, integer, parse_float, parse_integer};
 use crate::reply::Reply;
 
+pub(super) const COMMANDS: &[Command] = &[
+    Command { name: "hget", arity: Exactly(2), effect: Read, run: hget },
+    Command { name: "hexists", arity: Exactly(2), effect: Read, run: hexists },
+    Command { name: "hstrlen", arity: Exactly(2), effect: Read, run: hstrlen },
+    Command { name: "hlen", arity: Exactly(1), effect: Read, run: hlen },
+    Command { name: "hkeys", arity: Exactly(1), effect: Read, run: hkeys },
+    Command { name: "hvals", arity: Exactly(1), effect: Read, run: hvals },
+    Command { name: "hgetall", arity: Exactly(1), effect: Read, run: hgetall },
+    Command { name: "hmget", arity: AtLeast(2), effect: Read, run: hmget },
+    Command { name: "hscan", arity: AtLeast(2), effect: Read, run: hscan },
+    Command { name: "hset", arity: AtLeast(3), effect: Write, run: hset },
+    Command { name: "hmset", arity: AtLeast(3), effect: Write, run: hmset },
+    Command { name: "hsetnx", arity: Exactly(3), effect: Write, run: hsetnx },
+    Command { name: "hdel", arity: AtLeast(2), effect: Write, run: hdel },
+    Command { name: "hincrby", arity: Exactly(3), effect: Write, run: hincrby },
+    Command { name: "hincrbyfloat", arity: Exactly(3), effect: Write, run: hincrbyfloat },
+];
+
+/// The values by field.
 type Hash = IndexMap<Bytes, Bytes>;
 
 impl Collection for Hash {
     const TYPE: Type = Type::Hash;
 
     fn from_items(items: Vec<Bytes>) -> Option<Self> {
-        paired(items).map(Iterator::collect)
+        Some(paired(items)?.collect())
     }
 
     fn into_items(self) -> Vec<Bytes> {
-        self.into_iter().flat_map(<[Bytes; 2]>::from).collect()
+        self.into_iter().flat_map(|(field, value)| [field, value]).collect()
     }
 }
 
-pub(super) const COMMANDS: &[Command] = &[
-    read("hget", 3, |keys, it| Ok(field(keys, it)?.into())),
-    read("hexists", 3, |keys, it| Ok(field(keys, it)?.is_some().into())),
-    read("hstrlen", 3, |keys, it| Ok(field(keys, it)?.unwrap_or_default().len().into())),
-    read("hlen", 2, |keys, it| Ok(Hash::read(keys, &it[1])?.len().into())),
-    read("hkeys", 2, |keys, it| {
-        Ok(Reply::Array(Reply::bulks(Hash::read(keys, &it[1])?.into_keys())))
-    }),
-    read("hvals", 2, |keys, it| {
-        Ok(Reply::Array(Reply::bulks(Hash::read(keys, &it[1])?.into_values())))
-    }),
-    read("hgetall", 2, |keys, it| {
-        Ok(Reply::Map(Reply::bulks(Hash::read(keys, &it[1])?.into_items())))
-    }),
-    read("hmget", -3, |keys, it| {
-        let hash = Hash::read(keys, &it[1])?;
-        Ok(Reply::Array(it[2..].iter().map(|field| hash.get(field).cloned().into()).collect()))
-    }),
-    read("hscan", -3, |keys, it| {
-        let (options, hash) = (scan::Options::parse("hscan", &it[2..])?, Hash::read(keys, &it[1])?);
-        let field = |(name, value)| (name, options.has_values.then_some(value));
-        options.all_of(keys, hash.into_iter().map(field))
-    }),
-    write("hset", -4, |keys, it| set(keys, it).map(Reply::from)),
-    write("hmset", -4, |keys, it| set(keys, it).map(|_| Reply::OK)),
-    write("hsetnx", 4, |keys, it| {
-        resize(keys, &it[1], |hash| _ = hash.entry(it[2].clone()).or_insert(it[3].clone()))
-            .map(Reply::from)
-    }),
-    write("hdel", -3, |keys, it| {
-        let fields = BTreeSet::from_iter(&it[2..]);
-        resize(keys, &it[1], |hash| hash.retain(|field, _| !fields.contains(field)))
-            .map(Reply::from)
-    }),
-    write("hincrby", 4, |keys, it| {
-        let by = integer(&it[3])?;
-        update_number(keys, it, |old| {
-            let old =
-                parse_integer(old).ok_or_else(|| Error::generic("hash value is not an integer"))?;
-            add(old, by).map(|sum| (Reply::Integer(sum), decimal(sum)))
-        })
-    }),
-    write("hincrbyfloat", 4, |keys, it| {
-        if float(&it[3])?.is_infinite() {
-            return Err(Error::generic("value is NaN or Infinity"));
+fn read_field(keyspace: &mut Keyspace<'_>, key: &[u8], field: &Bytes) -> Result<Option<Bytes>> {
+    let mut hash = Hash::read(keyspace, key)?;
+    Ok(hash.swap_remove(field))
+}
+
+/// `HGET key field`
+fn hget(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, field] = arguments.exactly()?;
+    Ok(read_field(keyspace, key, field)?.into())
+}
+
+/// `HEXISTS key field`
+fn hexists(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, field] = arguments.exactly()?;
+    Ok(read_field(keyspace, key, field)?.is_some().into())
+}
+
+/// `HSTRLEN key field`
+fn hstrlen(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, field] = arguments.exactly()?;
+    let value = read_field(keyspace, key, field)?.unwrap_or_default();
+    Ok(value.len().into())
+}
+
+/// `HLEN key`
+fn hlen(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.exactly()?;
+    Ok(Hash::read(keyspace, key)?.len().into())
+}
+
+/// `HKEYS key`
+fn hkeys(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.exactly()?;
+    let hash = Hash::read(keyspace, key)?;
+    Ok(Reply::Array(Reply::bulks(hash.into_keys())))
+}
+
+/// `HVALS key`
+fn hvals(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.exactly()?;
+    let hash = Hash::read(keyspace, key)?;
+    Ok(Reply::Array(Reply::bulks(hash.into_values())))
+}
+
+/// `HGETALL key`
+fn hgetall(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.exactly()?;
+    let hash = Hash::read(keyspace, key)?;
+    Ok(Reply::Map(Reply::bulks(hash.into_items())))
+}
+
+/// `HMGET key field [field ...]`
+fn hmget(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.take()?;
+    let fields = arguments.rest();
+    let hash = Hash::read(keyspace, key)?;
+    let values = fields.iter().map(|field| Reply::from(hash.get(field).cloned()));
+    Ok(Reply::Array(values.collect()))
+}
+
+/// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
+fn hscan(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.take()?;
+    let options = ScanOptions::parse(arguments, ScanTarget::Fields)?;
+    let hash = Hash::read(keyspace, key)?;
+    let elements = hash.into_iter().map(|(name, value)| Element { name, value: Some(value) });
+    options.scan_collection(keyspace, elements)
+}
+
+/// `HSET key field value [field value ...]`
+fn hset(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.take()?;
+    let pairs = arguments.pairs()?;
+    Hash::update(keyspace, key, |hash| {
+        let old_len = hash.len();
+        hash.extend(pairs.iter().map(|[field, value]| (field.clone(), value.clone())));
+        let added = hash.len() - old_len;
+        Ok(added.into())
+    })
+}
+
+/// `HMSET key field value [field value ...]`
+fn hmset(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    hset(keyspace, arguments)?;
+    Ok(Reply::OK)
+}
+
+/// `HSETNX key field value`
+fn hsetnx(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, field, value] = arguments.exactly()?;
+    Hash::update(keyspace, key, |hash| {
+        let is_new = !hash.contains_key(field);
+        if is_new {
+            hash.insert(field.clone(), value.clone());
         }
-        update_number(keys, it, |old| {
-            parse_float(old).ok_or_else(|| Error::generic("hash value is not a float"))?;
-            add_floats(old, &it[3]).map(|sum| (Reply::Bulk(sum.clone()), sum))
-        })
-    }),
-];
-
-fn field(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Option<Bytes>> {
-    Ok(Hash::read(keys, &arguments[1])?.swap_remove(&arguments[2]))
-}
-
-/// Returns the number of fields that `change` has added or removed.
-fn resize(keys: &mut Keyspace<'_>, key: &[u8], change: impl FnOnce(&mut Hash)) -> Result<usize> {
-    Hash::update(keys, key, |hash| {
-        let before = hash.len();
-        change(hash);
-        Ok(hash.len().abs_diff(before))
+        Ok(is_new.into())
     })
 }
 
-fn set(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<usize> {
-    let fields = pairs(arguments, 2)?.iter().cloned().map(<(Bytes, Bytes)>::from);
-    resize(keys, &arguments[1], |hash| hash.extend(fields))
+/// `HDEL key field [field ...]`
+fn hdel(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.take()?;
+    let fields = BTreeSet::from_iter(arguments.rest());
+    Hash::update(keyspace, key, |hash| {
+        let old_len = hash.len();
+        hash.retain(|field, _| !fields.contains(field));
+        let removed = old_len - hash.len();
+        Ok(removed.into())
+    })
 }
 
-fn update_number(
-    keys: &mut Keyspace<'_>,
-    arguments: &[Bytes],
-    change: impl FnOnce(&[u8]) -> Result<(Reply, Bytes)>,
-) -> Result<Reply> {
-    Hash::update(keys, &arguments[1], |hash| {
-        let (reply, new) = change(hash.get(&arguments[2]).map_or(b"0", |old| old))?;
-        hash.insert(arguments[2].clone(), new);
-        Ok(reply)
+/// `HINCRBY key field increment`
+fn hincrby(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, field, increment] = arguments.exactly()?;
+    let increment = integer(increment)?;
+    Hash::update(keyspace, key, |hash| {
+        let current = parse_integer(value_or_zero(hash, field))
+            .ok_or_else(|| Error::generic("hash value is not an integer"))?;
+        let sum = add(current, increment)?;
+        hash.insert(field.clone(), decimal(sum));
+        Ok(Reply::Integer(sum))
     })
+}
+
+/// `HINCRBYFLOAT key field increment`
+fn hincrbyfloat(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, field, increment] = arguments.exactly()?;
+    if float(increment)?.is_infinite() {
+        return Err(Error::generic("value is NaN or Infinity"));
+    }
+    Hash::update(keyspace, key, |hash| {
+        let current = value_or_zero(hash, field);
+        if parse_float(current).is_none() {
+            return Err(Error::generic("hash value is not a float"));
+        }
+        let sum = add_floats(current, increment)?;
+        hash.insert(field.clone(), sum.clone());
+        Ok(Reply::Bulk(sum))
+    })
+}
+
+fn value_or_zero<'a>(hash: &'a Hash, field: &Bytes) -> &'a [u8] {
+    match hash.get(field) {
+        Some(value) => value,
+        None => b"0",
+    }
 }

@@ -1,12 +1,22 @@
-//! The commands that use keys. Each module has a table of its commands.
+//! The commands that use keys. Each module has a table of its commands, and a function for each.
 //!
-//! A function gets all arguments, starting with the name, and only as many as its arity allows.
+//! To add a command, add a [`Command`] to the table of its family and write its function. The
+//! function runs only if the request has the declared [`Arity`] and the client has the roles of the
+//! declared [`Effect`]. It names its [`Arguments`], and reads and writes through the [`Keyspace`],
+//! which checks key prefixes and limits and discards the changes of a command that fails. `COMMAND`,
+//! transactions, scripts, the metrics and the fuzz test all find the command through the table.
+//!
+//! A function validates its arguments in the same order as Redis does, because that order decides
+//! which error a request with several mistakes gets.
 
 mod collection;
+mod conditions;
+mod expiry;
 mod hashes;
 mod keys;
 mod lists;
 pub(crate) mod scan;
+mod score_range;
 mod sets;
 mod sorted_sets;
 mod strings;
@@ -17,16 +27,12 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
+use crate::arguments::{Arguments, Arity, Keyword};
 use crate::error::{Error, Result};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, Role};
 use crate::reply::Reply;
 
-type Run = fn(&mut Keyspace<'_>, &[Bytes]) -> Result<Reply>;
-
-/// No command and no option has a longer name.
-const MAX_WORD_BYTES: usize = 32;
-
-/// What a batch needs from the node.
+/// The work that a batch needs from the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Kind {
@@ -42,107 +48,107 @@ pub enum Kind {
     Flush,
 }
 
+/// The effect of a command on the store. It decides where the command runs and which roles it needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// It reads single keys.
+    Read,
+    /// It changes keys, and reveals no value.
+    Write,
+    /// It changes keys, and returns values or moves them to another key.
+    ReadWrite,
+    /// It reads a range of keys.
+    Scan,
+    /// It deletes a range of keys.
+    Flush,
+}
+
+impl Effect {
+    pub(crate) const fn kind(self) -> Kind {
+        match self {
+            Self::Read => Kind::Read,
+            Self::Write | Self::ReadWrite => Kind::Write,
+            Self::Scan => Kind::Scan,
+            Self::Flush => Kind::Flush,
+        }
+    }
+
+    const fn reads(self) -> bool {
+        matches!(self, Self::Read | Self::ReadWrite | Self::Scan)
+    }
+
+    pub(crate) const fn writes(self) -> bool {
+        matches!(self, Self::Write | Self::ReadWrite | Self::Flush)
+    }
+}
+
+/// A command that uses keys.
 #[derive(Debug)]
 pub(crate) struct Command {
+    /// The name in lower case.
     pub(crate) name: &'static str,
-    /// The number of arguments with the name. A negative number is a minimum.
-    pub(crate) arity: i8,
-    pub(crate) kind: Kind,
-    /// It reveals values, and needs the role `read`.
-    reads: bool,
-    pub(crate) writes: bool,
-    run: Run,
+    pub(crate) arity: Arity,
+    pub(crate) effect: Effect,
+    run: fn(&mut Keyspace<'_>, Arguments<'_>) -> Result<Reply>,
 }
 
-const fn read(name: &'static str, arity: i8, run: Run) -> Command {
-    Command { name, arity, kind: Kind::Read, reads: true, writes: false, run }
-}
-
-const fn write(name: &'static str, arity: i8, run: Run) -> Command {
-    Command { name, arity, kind: Kind::Write, reads: false, writes: true, run }
-}
-
-/// A write that returns values, or moves them to another key.
-const fn take(name: &'static str, arity: i8, run: Run) -> Command {
-    Command { reads: true, ..write(name, arity, run) }
-}
-
-static COMMANDS: LazyLock<BTreeMap<&[u8], &Command>> = LazyLock::new(|| {
+static COMMANDS: LazyLock<BTreeMap<&str, &Command>> = LazyLock::new(|| {
     let tables = [
         strings::COMMANDS,
         keys::COMMANDS,
+        expiry::COMMANDS,
         scan::COMMANDS,
         hashes::COMMANDS,
         lists::COMMANDS,
         sets::COMMANDS,
         sorted_sets::COMMANDS,
     ];
-    tables.into_iter().flatten().map(|command| (command.name.as_bytes(), command)).collect()
+    let mut by_name = BTreeMap::new();
+    for command in tables.into_iter().flatten() {
+        let duplicate = by_name.insert(command.name, command);
+        assert!(duplicate.is_none(), "two commands have the name {}", command.name);
+    }
+    by_name
 });
 
+/// Returns the commands in the order of their names.
 pub(crate) fn all() -> impl Iterator<Item = &'static Command> {
     COMMANDS.values().copied()
 }
 
-pub(crate) fn find(name: &Word) -> Option<&'static Command> {
-    COMMANDS.get(name.as_bytes()).copied()
+pub(crate) fn find(name: &Keyword) -> Option<&'static Command> {
+    COMMANDS.get(name.as_str()).copied()
 }
 
-/// A name or an option in lower case. It is empty if the argument is too long to be one.
-pub(crate) struct Word([u8; MAX_WORD_BYTES], usize);
-
-pub(crate) fn word(argument: &[u8]) -> Word {
-    let mut word = Word([0; MAX_WORD_BYTES], 0);
-    if let Some(bytes) = word.0.get_mut(..argument.len()) {
-        bytes.copy_from_slice(argument);
-        bytes.make_ascii_lowercase();
-        word.1 = argument.len();
-    }
-    word
-}
-
-impl std::ops::Deref for Word {
-    type Target = str;
-
-    fn deref(&self) -> &str {
-        str::from_utf8(&self.0[..self.1]).unwrap_or_default()
-    }
-}
-
-pub(crate) fn check_arity(name: &str, arity: i8, count: usize) -> Result<()> {
-    let expected = usize::from(arity.unsigned_abs());
-    (count == expected || arity < 0 && count > expected)
-        .then_some(())
-        .ok_or_else(|| Error::arity(name))
-}
-
-/// Returns the arguments from the index `from` on in pairs.
-fn pairs(arguments: &[Bytes], from: usize) -> Result<&[[Bytes; 2]]> {
-    match arguments[from..].as_chunks() {
-        (pairs, []) => Ok(pairs),
-        _ => Err(Error::arity(&word(&arguments[0]))),
-    }
-}
-
-/// A command with the right number of arguments.
+/// A request for a command, with a valid number of arguments.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) command: &'static Command,
-    pub(crate) arguments: Vec<Bytes>,
+    /// The name of the command, followed by its arguments.
+    request: Vec<Bytes>,
 }
 
 impl Call {
-    pub(crate) fn new(command: &'static Command, arguments: Vec<Bytes>) -> Result<Self> {
-        check_arity(command.name, command.arity, arguments.len())?;
-        Ok(Self { command, arguments })
+    pub(crate) fn new(command: &'static Command, request: Vec<Bytes>) -> Result<Self> {
+        command.arity.check(command.name, &request)?;
+        Ok(Self { command, request })
     }
 
-    pub(crate) fn run(&self, keys: &mut Keyspace<'_>) -> Result<Reply> {
-        let Command { name, reads, writes, run, .. } = *self.command;
-        keys.context.access.require(reads, writes, name)?;
-        if writes && !keys.store.is_writable() {
-            return Err(Error::read_only());
+    pub(crate) fn arguments(&self) -> Arguments<'_> {
+        Arguments::of_request(self.command.name, &self.request)
+    }
+
+    pub(crate) fn run(&self, keyspace: &mut Keyspace<'_>) -> Result<Reply> {
+        let command = self.command;
+        if command.effect.reads() {
+            keyspace.context.access.require(Role::Read, command.name)?;
         }
-        run(keys, &self.arguments)
+        if command.effect.writes() {
+            keyspace.context.access.require(Role::Write, command.name)?;
+            if !keyspace.store.is_writable() {
+                return Err(Error::read_only());
+            }
+        }
+        (command.run)(keyspace, self.arguments())
     }
 }

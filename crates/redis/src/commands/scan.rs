@@ -1,12 +1,15 @@
-//! The commands that visit a range of keys.
+//! The commands that visit a range of keys, and the options of all scans.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Command;
+use super::Effect::{Flush, Scan};
 use super::collection::Type;
-use super::{Command, Kind, Run, read, word, write};
+use crate::arguments::Arity::{AtLeast, Exactly};
+use crate::arguments::{Arguments, Keyword};
 use crate::error::{Error, Result};
 use crate::glob::{self, MAX_PATTERN_BYTES};
 use crate::keyspace::{Context, Keyspace};
@@ -15,158 +18,250 @@ use crate::reply::{Reply, check_size};
 use crate::{DATABASES, ITEM_BYTES};
 
 /// Maximum number of keys in one read of the store.
-const PAGE: usize = 1000;
+const PAGE_KEYS: usize = 1000;
+/// The number of keys that `SCAN` visits without the option `COUNT`.
+const DEFAULT_COUNT: usize = 10;
+/// Limits the time of one match against a long member of a collection.
+const MAX_MATCH_STEPS: usize = 1 << 26;
+const MATCH_ALL: &[u8] = b"*";
 
 pub(super) const COMMANDS: &[Command] = &[
-    scanning("scan", -2, scan),
-    scanning("keys", 2, list),
-    scanning("dbsize", 1, |keys, _| {
-        let mut count = 0_usize;
-        visit(keys, b"*", |_| {
-            count += 1;
-            Ok(())
-        })?;
-        Ok(count.into())
-    }),
-    Command { kind: Kind::Flush, ..write("flushdb", -1, flush) },
-    Command { kind: Kind::Flush, ..write("flushall", -1, flush) },
+    Command { name: "scan", arity: AtLeast(1), effect: Scan, run: scan },
+    Command { name: "keys", arity: Exactly(1), effect: Scan, run: keys },
+    Command { name: "dbsize", arity: Exactly(0), effect: Scan, run: dbsize },
+    Command { name: "flushdb", arity: AtLeast(0), effect: Flush, run: flush_atomically },
+    Command { name: "flushall", arity: AtLeast(0), effect: Flush, run: flush_atomically },
 ];
 
-const fn scanning(name: &'static str, arity: i8, run: Run) -> Command {
-    Command { kind: Kind::Scan, ..read(name, arity, run) }
+/// The things that a scan visits, which decide the options that it accepts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ScanTarget {
+    /// The keys of a database.
+    Keys,
+    /// The fields of a hash.
+    Fields,
+    /// The members of a set or a sorted set.
+    Members,
+}
+
+/// A field with its value, a member with its score, or a member alone.
+pub(super) struct Element {
+    pub(super) name: Bytes,
+    pub(super) value: Option<Bytes>,
 }
 
 /// The arguments of a scan, from its cursor on.
-pub(super) struct Options<'a> {
+pub(super) struct ScanOptions<'a> {
     cursor: u64,
     pattern: &'a [u8],
     count: usize,
-    of_type: Option<&'a Bytes>,
-    pub(super) has_values: bool,
+    /// The option `TYPE`.
+    type_name: Option<Keyword>,
+    /// False with the option `NOVALUES`.
+    returns_values: bool,
 }
 
-impl<'a> Options<'a> {
-    pub(super) fn parse(command: &str, mut rest: &'a [Bytes]) -> Result<Self> {
-        let cursor = rest.split_off_first().and_then(|it| str::from_utf8(it).ok()?.parse().ok());
-        let cursor = cursor.ok_or_else(|| Error::generic("invalid cursor"))?;
-        let mut options =
-            Self { cursor, pattern: b"*", count: 10, of_type: None, has_values: true };
-        while let Some(option) = rest.split_off_first() {
-            let mut value = || rest.split_off_first().ok_or_else(Error::syntax);
-            match (&*word(option), command) {
-                ("match", _) => options.pattern = checked(value()?)?,
-                ("count", _) => {
-                    let count = usize::try_from(integer(value()?)?).ok().filter(|it| *it > 0);
-                    options.count = count.ok_or_else(Error::syntax)?.min(PAGE);
+impl<'a> ScanOptions<'a> {
+    pub(super) fn parse(mut arguments: Arguments<'a>, target: ScanTarget) -> Result<Self> {
+        let [cursor] = arguments.take()?;
+        let mut options = Self {
+            cursor: parse_cursor(cursor).ok_or_else(|| Error::generic("invalid cursor"))?,
+            pattern: MATCH_ALL,
+            count: DEFAULT_COUNT,
+            type_name: None,
+            returns_values: true,
+        };
+        while let Some(option) = arguments.next_option() {
+            match option.as_str() {
+                "match" => {
+                    let [pattern] = arguments.option_values()?;
+                    check_pattern(pattern)?;
+                    options.pattern = pattern;
                 }
-                ("type", "scan") => options.of_type = Some(value()?),
-                ("novalues", "hscan") => options.has_values = false,
+                "count" => {
+                    let [count] = arguments.option_values()?;
+                    options.count = match usize::try_from(integer(count)?) {
+                        Ok(0) | Err(_) => return Err(Error::syntax()),
+                        Ok(count) => count.min(PAGE_KEYS),
+                    };
+                }
+                "type" if target == ScanTarget::Keys => {
+                    let [type_name] = arguments.option_values()?;
+                    options.type_name = Some(Keyword::new(type_name));
+                }
+                "novalues" if target == ScanTarget::Fields => options.returns_values = false,
                 _ => return Err(Error::syntax()),
             }
         }
         Ok(options)
     }
 
-    /// Returns the reply to a scan of a collection, which is small enough for one reply.
-    pub(super) fn all_of(
+    /// Returns all matching elements with the final cursor 0, since a collection fits into one reply.
+    pub(super) fn scan_collection(
         &self,
-        keys: &Keyspace<'_>,
-        members: impl Iterator<Item = (Bytes, Option<Bytes>)>,
+        keyspace: &Keyspace<'_>,
+        elements: impl Iterator<Item = Element>,
     ) -> Result<Reply> {
         let mut found = Vec::new();
-        for (member, value) in members {
-            if matches(keys, self.pattern, &member)? {
-                found.extend(Reply::bulks([member].into_iter().chain(value)));
+        for element in elements {
+            if !matches(keyspace, self.pattern, &element.name)? {
+                continue;
+            }
+            found.push(Reply::Bulk(element.name));
+            if self.returns_values
+                && let Some(value) = element.value
+            {
+                found.push(Reply::Bulk(value));
             }
         }
-        Ok(Reply::Array(vec![Reply::text(0), Reply::Array(found)]))
+        Ok(scan_reply(0, found))
+    }
+
+    fn accepts_type(&self, actual: Type) -> bool {
+        self.type_name.as_ref().is_none_or(|name| name.as_str() == actual.name())
     }
 }
 
-fn checked(pattern: &[u8]) -> Result<&[u8]> {
-    let too_large = || Error::too_large("the pattern", MAX_PATTERN_BYTES);
-    (pattern.len() <= MAX_PATTERN_BYTES).then_some(pattern).ok_or_else(too_large)
+fn parse_cursor(text: &[u8]) -> Option<u64> {
+    let text = str::from_utf8(text).ok()?;
+    text.parse().ok()
 }
 
-fn matches(keys: &Keyspace<'_>, pattern: &[u8], text: &[u8]) -> Result<bool> {
-    /// Bounds the time of one match against a long member of a collection.
-    const MAX_STEPS: usize = 1 << 26;
-    if pattern.len() * text.len() > MAX_STEPS {
+fn scan_reply(next_cursor: u64, found: Vec<Reply>) -> Reply {
+    Reply::Array(vec![Reply::text(next_cursor), Reply::Array(found)])
+}
+
+fn check_pattern(pattern: &[u8]) -> Result<()> {
+    if pattern.len() > MAX_PATTERN_BYTES {
+        return Err(Error::too_large("the pattern", MAX_PATTERN_BYTES));
+    }
+    Ok(())
+}
+
+/// Matches a key or a member within the time limit of the command.
+fn matches(keyspace: &Keyspace<'_>, pattern: &[u8], text: &[u8]) -> Result<bool> {
+    if pattern.len() * text.len() > MAX_MATCH_STEPS {
         return Err(Error::generic("the pattern is too long for a member of this size"));
     }
-    Ok(pattern == b"*" || keys.check_time().map(|()| glob::matches(pattern, text))?)
+    if pattern == MATCH_ALL {
+        return Ok(true);
+    }
+    keyspace.check_time()?;
+    Ok(glob::matches(pattern, text))
 }
 
-fn scan(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Reply> {
-    let Options { cursor, pattern, count, of_type, .. } = Options::parse("scan", &arguments[1..])?;
-    let after = keys.resources.cursor(cursor);
-    let (page, next) = keys.page(glob::literal_prefix(pattern), after.as_ref(), count)?;
+/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
+fn scan(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let options = ScanOptions::parse(arguments, ScanTarget::Keys)?;
+    let after = keyspace.resources.last_key_of_cursor(options.cursor);
+    let prefix = glob::literal_prefix(options.pattern);
+    let page = keyspace.page(prefix, after.as_ref(), options.count)?;
     let mut found = Vec::new();
-    for (key, record) in page {
-        let has_type = of_type.is_none_or(|name| *word(name) == *Type::of(&record).name());
-        if has_type && matches(keys, pattern, &key)? {
+    for (key, record) in page.records {
+        if options.accepts_type(Type::of(&record)) && matches(keyspace, options.pattern, &key)? {
             found.push(Reply::Bulk(key));
         }
     }
-    let cursor = next.map_or(0, |last| keys.resources.new_cursor(last));
-    Ok(Reply::Array(vec![Reply::text(cursor), Reply::Array(found)]))
+    let next_cursor = match page.continue_after {
+        Some(last_key) => keyspace.resources.new_cursor(last_key),
+        None => 0,
+    };
+    Ok(scan_reply(next_cursor, found))
 }
 
-fn visit(
-    keys: &mut Keyspace<'_>,
-    pattern: &[u8],
-    mut found: impl FnMut(Bytes) -> Result<()>,
-) -> Result<()> {
-    let mut after = None;
-    loop {
-        let (page, next) = keys.page(glob::literal_prefix(pattern), after.as_ref(), PAGE)?;
-        for (key, _) in page {
-            if matches(keys, pattern, &key)? {
-                found(key)?;
-            }
-        }
-        if next.is_none() {
-            return Ok(());
-        }
-        after = next;
-    }
-}
-
-fn list(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Reply> {
-    let (mut found, mut bytes) = (Vec::new(), 0);
-    visit(keys, checked(&arguments[1])?, |key| {
-        bytes += key.len() + ITEM_BYTES;
+/// `KEYS pattern`
+fn keys(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [pattern] = arguments.exactly()?;
+    check_pattern(pattern)?;
+    let mut found = Vec::new();
+    let mut reply_bytes = 0;
+    for_each_key(keyspace, pattern, |key| {
+        reply_bytes += key.len() + ITEM_BYTES;
         found.push(Reply::Bulk(key));
-        check_size(bytes)
+        check_size(reply_bytes)
     })?;
     Ok(Reply::Array(found))
 }
 
-pub(crate) fn flushed_databases(arguments: &[Bytes], selected: u8) -> Result<Range<u8>> {
-    let is_mode = |option: &Bytes| matches!(&*word(option), "sync" | "async");
-    if arguments.len() > 2 || !arguments[1..].iter().all(is_mode) {
+/// `DBSIZE`
+fn dbsize(keyspace: &mut Keyspace<'_>, _: Arguments<'_>) -> Result<Reply> {
+    let mut count = 0_usize;
+    for_each_key(keyspace, MATCH_ALL, |_| {
+        count += 1;
+        Ok(())
+    })?;
+    Ok(count.into())
+}
+
+/// Calls `visit` with each key of the database that matches `pattern`.
+fn for_each_key(
+    keyspace: &mut Keyspace<'_>,
+    pattern: &[u8],
+    mut visit: impl FnMut(Bytes) -> Result<()>,
+) -> Result<()> {
+    let prefix = glob::literal_prefix(pattern);
+    let mut after = None;
+    loop {
+        let page = keyspace.page(prefix, after.as_ref(), PAGE_KEYS)?;
+        for (key, _) in page.records {
+            if matches(keyspace, pattern, &key)? {
+                visit(key)?;
+            }
+        }
+        after = page.continue_after;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+/// Returns the databases that `FLUSHDB [SYNC | ASYNC]` or `FLUSHALL [SYNC | ASYNC]` deletes.
+pub(crate) fn flushed_databases(arguments: Arguments<'_>, selected: u8) -> Result<Range<u8>> {
+    if let Some(mode) = arguments.optional()?
+        && !is_flush_mode(mode)
+    {
         return Err(Error::syntax());
     }
-    Ok(if *word(&arguments[0]) == *"flushall" { 0..DATABASES } else { selected..selected + 1 })
+    if arguments.command() == "flushall" { Ok(0..DATABASES) } else { Ok(selected..selected + 1) }
 }
 
-/// Deletes some keys, and returns the key after which the next call continues.
-pub(crate) fn delete_page(keys: &mut Keyspace<'_>, after: Option<&Bytes>) -> Result<Option<Bytes>> {
-    let (page, next) = keys.page(b"", after, PAGE)?;
-    page.iter().try_for_each(|(key, _)| keys.change(key, None)).map(|()| next)
+/// Both modes have the same effect here.
+pub(crate) fn is_flush_mode(argument: &[u8]) -> bool {
+    matches!(Keyword::new(argument).as_str(), "sync" | "async")
 }
 
-/// The atomic form, for transactions and scripts.
-fn flush(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Reply> {
-    let selected = Arc::clone(&keys.context);
-    let result = flushed_databases(arguments, selected.database)?.try_for_each(|database| {
-        keys.context = Arc::new(Context { database, ..Context::clone(&selected) });
-        let mut after = delete_page(keys, None)?;
+/// Deletes one page of keys, and returns the key after which the next call continues.
+pub(crate) fn delete_page(
+    keyspace: &mut Keyspace<'_>,
+    after: Option<&Bytes>,
+) -> Result<Option<Bytes>> {
+    let page = keyspace.page(b"", after, PAGE_KEYS)?;
+    for (key, _) in &page.records {
+        keyspace.delete(key)?;
+    }
+    Ok(page.continue_after)
+}
+
+/// `FLUSHDB` and `FLUSHALL` in a transaction or a script. Elsewhere they run in steps, as a
+/// [`Flush`](crate::Flush).
+fn flush_atomically(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let databases = flushed_databases(arguments, keyspace.context.database)?;
+    let original = Arc::clone(&keyspace.context);
+    let result = delete_databases(keyspace, databases);
+    // The commands that follow use the selected database again, also after an error.
+    keyspace.context = original;
+    result?;
+    Ok(Reply::OK)
+}
+
+/// Selects each of `databases` in turn, and deletes its keys.
+fn delete_databases(keyspace: &mut Keyspace<'_>, databases: Range<u8>) -> Result<()> {
+    for database in databases {
+        keyspace.context = Arc::new(Context { database, ..Context::clone(&keyspace.context) });
+        let mut after = delete_page(keyspace, None)?;
         while after.is_some() {
-            after = delete_page(keys, after.as_ref())?;
+            after = delete_page(keyspace, after.as_ref())?;
         }
-        Ok(())
-    });
-    keys.context = selected;
-    result.map(|()| Reply::OK)
+    }
+    Ok(())
 }

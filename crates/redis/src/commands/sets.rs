@@ -4,21 +4,39 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::Command;
+use super::Effect::{Read, ReadWrite, Write};
 use super::collection::{Collection, Type};
-use super::{Command, read, scan, take, write};
+use super::scan::{Element, ScanOptions, ScanTarget};
 use crate::ITEM_BYTES;
-use crate::error::{Error, Result};
+use crate::arguments::Arguments;
+use crate::arguments::Arity::{AtLeast, Exactly};
+use crate::error::Result;
 use crate::keyspace::Keyspace;
-use crate::number::{count, integer};
+use crate::number::{integer, pop_count};
 use crate::reply::{Reply, check_size};
 use crate::resources::Resources;
 
-type Set = BTreeSet<Bytes>;
-type Operation = fn(&mut Set, Set);
+pub(super) const COMMANDS: &[Command] = &[
+    Command { name: "scard", arity: Exactly(1), effect: Read, run: scard },
+    Command { name: "smembers", arity: Exactly(1), effect: Read, run: smembers },
+    Command { name: "sismember", arity: Exactly(2), effect: Read, run: sismember },
+    Command { name: "smismember", arity: AtLeast(2), effect: Read, run: smismember },
+    Command { name: "sscan", arity: AtLeast(2), effect: Read, run: sscan },
+    Command { name: "srandmember", arity: AtLeast(1), effect: Read, run: srandmember },
+    Command { name: "sunion", arity: AtLeast(1), effect: Read, run: sunion },
+    Command { name: "sinter", arity: AtLeast(1), effect: Read, run: sinter },
+    Command { name: "sdiff", arity: AtLeast(1), effect: Read, run: sdiff },
+    Command { name: "sunionstore", arity: AtLeast(2), effect: ReadWrite, run: sunionstore },
+    Command { name: "sinterstore", arity: AtLeast(2), effect: ReadWrite, run: sinterstore },
+    Command { name: "sdiffstore", arity: AtLeast(2), effect: ReadWrite, run: sdiffstore },
+    Command { name: "sadd", arity: AtLeast(2), effect: Write, run: sadd },
+    Command { name: "srem", arity: AtLeast(2), effect: Write, run: srem },
+    Command { name: "spop", arity: AtLeast(1), effect: ReadWrite, run: spop },
+    Command { name: "smove", arity: Exactly(3), effect: Write, run: smove },
+];
 
-const UNION: Operation = |set, other| set.extend(other);
-const INTERSECTION: Operation = |set, other| set.retain(|it| other.contains(it));
-const DIFFERENCE: Operation = |set, other| set.retain(|it| !other.contains(it));
+type Set = BTreeSet<Bytes>;
 
 impl Collection for Set {
     const TYPE: Type = Type::Set;
@@ -32,113 +50,218 @@ impl Collection for Set {
     }
 }
 
-pub(super) const COMMANDS: &[Command] = &[
-    read("scard", 2, |keys, it| Ok(Set::read(keys, &it[1])?.len().into())),
-    read("smembers", 2, |keys, it| Set::read(keys, &it[1]).map(members)),
-    read("sismember", 3, |keys, it| Ok(Set::read(keys, &it[1])?.contains(&it[2]).into())),
-    read("smismember", -3, |keys, it| {
-        let set = Set::read(keys, &it[1])?;
-        Ok(Reply::Array(it[2..].iter().map(|member| set.contains(member).into()).collect()))
-    }),
-    read("sscan", -3, |keys, it| {
-        let (options, set) = (scan::Options::parse("sscan", &it[2..])?, Set::read(keys, &it[1])?);
-        options.all_of(keys, set.into_iter().map(|member| (member, None)))
-    }),
-    read("srandmember", -2, random_members),
-    read("sunion", -2, |keys, it| combine(keys, &it[1..], UNION).map(members)),
-    read("sinter", -2, |keys, it| combine(keys, &it[1..], INTERSECTION).map(members)),
-    read("sdiff", -2, |keys, it| combine(keys, &it[1..], DIFFERENCE).map(members)),
-    take("sunionstore", -3, |keys, it| store(keys, it, UNION)),
-    take("sinterstore", -3, |keys, it| store(keys, it, INTERSECTION)),
-    take("sdiffstore", -3, |keys, it| store(keys, it, DIFFERENCE)),
-    write("sadd", -3, |keys, it| change(keys, &it[1], &it[2..], Set::insert).map(Reply::from)),
-    write("srem", -3, |keys, it| change(keys, &it[1], &it[2..], remove).map(Reply::from)),
-    take("spop", -2, pop),
-    write("smove", 4, move_member),
-];
-
-fn members(set: Set) -> Reply {
+fn set_reply(set: Set) -> Reply {
     Reply::Set(Reply::bulks(set))
 }
 
-fn remove(set: &mut Set, member: Bytes) -> bool {
-    set.remove(&member)
+/// `SCARD key`
+fn scard(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.exactly()?;
+    Ok(Set::read(keyspace, key)?.len().into())
 }
 
-/// Returns the number of members for which `apply` has changed the set.
-fn change(
-    keys: &mut Keyspace<'_>,
-    key: &[u8],
-    members: &[Bytes],
-    apply: fn(&mut Set, Bytes) -> bool,
-) -> Result<usize> {
-    Set::update(keys, key, |set| Ok(members.iter().filter(|it| apply(set, (*it).clone())).count()))
+/// `SMEMBERS key`
+fn smembers(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.exactly()?;
+    Set::read(keyspace, key).map(set_reply)
 }
 
-fn move_member(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Reply> {
-    let (from, to, member) = (&arguments[1], &arguments[2], &arguments[3..]);
-    let source = Set::read(keys, from)?;
-    if !source.is_empty() {
-        Type::Set.get(keys, to)?;
+/// `SISMEMBER key member`
+fn sismember(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, member] = arguments.exactly()?;
+    Ok(Set::read(keyspace, key)?.contains(member).into())
+}
+
+/// `SMISMEMBER key member [member ...]`
+fn smismember(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.take()?;
+    let members = arguments.rest();
+    let set = Set::read(keyspace, key)?;
+    Ok(Reply::Array(members.iter().map(|member| set.contains(member).into()).collect()))
+}
+
+/// `SSCAN key cursor [MATCH pattern] [COUNT count]`
+fn sscan(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.take()?;
+    let options = ScanOptions::parse(arguments, ScanTarget::Members)?;
+    let set = Set::read(keyspace, key)?;
+    options.scan_collection(keyspace, set.into_iter().map(|name| Element { name, value: None }))
+}
+
+/// `SADD key member [member ...]`
+fn sadd(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.take()?;
+    let members = arguments.rest();
+    Set::update(keyspace, key, |set| {
+        let old_len = set.len();
+        set.extend(members.iter().cloned());
+        let added = set.len() - old_len;
+        Ok(added.into())
+    })
+}
+
+/// `SREM key member [member ...]`
+fn srem(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.take()?;
+    let members = arguments.rest();
+    Set::update(keyspace, key, |set| {
+        let old_len = set.len();
+        for member in members {
+            set.remove(member);
+        }
+        let removed = old_len - set.len();
+        Ok(removed.into())
+    })
+}
+
+/// `SMOVE source destination member`
+fn smove(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [source, destination, member] = arguments.exactly()?;
+    let source_set = Set::read(keyspace, source)?;
+    // Redis checks the type of the destination if the source exists, even without the member.
+    if !source_set.is_empty() {
+        Type::Set.get(keyspace, destination)?;
     }
-    if from != to && change(keys, from, member, remove)? > 0 {
-        change(keys, to, member, Set::insert)?;
+    if source != destination {
+        let was_member = Set::update(keyspace, source, |set| Ok(set.remove(member)))?;
+        if was_member {
+            Set::update(keyspace, destination, |set| Ok(set.insert(member.clone())))?;
+        }
     }
-    Ok(source.contains(&member[0]).into())
+    Ok(source_set.contains(member).into())
 }
 
-fn combine(keys: &mut Keyspace<'_>, names: &[Bytes], operation: Operation) -> Result<Set> {
-    let mut result = Set::read(keys, &names[0])?;
-    let mut bytes = 0;
-    for name in &names[1..] {
-        let (before, record) = (result.len(), Type::Set.get(keys, name)?);
-        operation(&mut result, Set::of(record.as_ref())?);
-        // A member keeps the whole record of its set in memory.
-        if let Some(record) = record.filter(|_| result.len() > before) {
-            bytes += record.value.len() + (result.len() - before) * ITEM_BYTES;
-            check_size(bytes)?;
+/// A way to combine sets.
+#[derive(Clone, Copy)]
+enum Operation {
+    Union,
+    Intersection,
+    Difference,
+}
+
+impl Operation {
+    fn apply(self, result: &mut Set, other: Set) {
+        match self {
+            Self::Union => result.extend(other),
+            Self::Intersection => result.retain(|member| other.contains(member)),
+            Self::Difference => result.retain(|member| !other.contains(member)),
+        }
+    }
+}
+
+/// `SUNION key [key ...]`
+fn sunion(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    combine(keyspace, arguments, Operation::Union).map(set_reply)
+}
+
+/// `SINTER key [key ...]`
+fn sinter(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    combine(keyspace, arguments, Operation::Intersection).map(set_reply)
+}
+
+/// `SDIFF key [key ...]`
+fn sdiff(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    combine(keyspace, arguments, Operation::Difference).map(set_reply)
+}
+
+/// `SUNIONSTORE destination key [key ...]`
+fn sunionstore(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    combine_and_store(keyspace, arguments, Operation::Union)
+}
+
+/// `SINTERSTORE destination key [key ...]`
+fn sinterstore(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    combine_and_store(keyspace, arguments, Operation::Intersection)
+}
+
+/// `SDIFFSTORE destination key [key ...]`
+fn sdiffstore(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    combine_and_store(keyspace, arguments, Operation::Difference)
+}
+
+/// Combines the sets at `keys` from left to right.
+fn combine(
+    keyspace: &mut Keyspace<'_>,
+    mut keys: Arguments<'_>,
+    operation: Operation,
+) -> Result<Set> {
+    let [first_key] = keys.take()?;
+    let mut result = Set::read(keyspace, first_key)?;
+    let mut retained_bytes = 0;
+    for key in keys.rest() {
+        let record = Type::Set.get(keyspace, key)?;
+        let old_len = result.len();
+        operation.apply(&mut result, Set::from_record(record.as_ref())?);
+        // A member is a slice of the record of its set, and keeps that whole record in memory.
+        if result.len() > old_len
+            && let Some(record) = record
+        {
+            retained_bytes += record.value.len() + (result.len() - old_len) * ITEM_BYTES;
+            check_size(retained_bytes)?;
         }
     }
     Ok(result)
 }
 
-fn store(keys: &mut Keyspace<'_>, arguments: &[Bytes], operation: Operation) -> Result<Reply> {
-    let result = combine(keys, &arguments[2..], operation)?;
-    keys.remove(&arguments[1])?;
-    Set::update(keys, &arguments[1], |set| {
+fn combine_and_store(
+    keyspace: &mut Keyspace<'_>,
+    mut arguments: Arguments<'_>,
+    operation: Operation,
+) -> Result<Reply> {
+    let [destination] = arguments.take()?;
+    let result = combine(keyspace, arguments, operation)?;
+    // The result replaces a destination of any type, and does not inherit its TTL.
+    keyspace.remove(destination)?;
+    Set::update(keyspace, destination, |set| {
         *set = result;
         Ok(set.len().into())
     })
 }
 
-/// Returns up to `count` distinct members.
+/// Returns up to `count` distinct random members.
 fn sample(set: &Set, count: usize, resources: &Resources) -> Vec<Bytes> {
-    let mut rest = Vec::from_iter(set);
-    (0..count.min(set.len()))
-        .map(|_| rest.swap_remove(resources.random(rest.len())).clone())
-        .collect()
+    let count = count.min(set.len());
+    let mut candidates = Vec::from_iter(set);
+    let mut chosen = Vec::with_capacity(count);
+    for _ in 0..count {
+        let index = resources.random(candidates.len());
+        chosen.push(candidates.swap_remove(index).clone());
+    }
+    chosen
 }
 
-fn pop(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Reply> {
-    let (count, resources) = (count(&arguments[2..])?, keys.resources);
-    Set::update(keys, &arguments[1], |set| {
+/// `SPOP key [count]`
+fn spop(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.take()?;
+    let count = arguments.optional()?.map(|count| pop_count(count)).transpose()?;
+    let resources = keyspace.resources;
+    Set::update(keyspace, key, |set| {
         let mut popped = sample(set, count.unwrap_or(1), resources);
-        popped.iter().for_each(|member| _ = set.remove(member));
-        Ok(if count.is_some() { Reply::Set(Reply::bulks(popped)) } else { popped.pop().into() })
+        for member in &popped {
+            set.remove(member);
+        }
+        match count {
+            Some(_) => Ok(Reply::Set(Reply::bulks(popped))),
+            None => Ok(popped.pop().into()),
+        }
     })
 }
 
-fn random_members(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Reply> {
-    let count = match &arguments[2..] {
-        [] => return Ok(sample(&Set::read(keys, &arguments[1])?, 1, keys.resources).pop().into()),
-        [count] => integer(count)?,
-        _ => return Err(Error::syntax()),
-    };
-    let (set, len) = (Set::read(keys, &arguments[1])?, count.unsigned_abs() as usize);
+/// `SRANDMEMBER key [count]`
+///
+/// A negative count allows a member to appear several times.
+fn srandmember(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.take()?;
+    let count = arguments.optional()?.map(|count| integer(count)).transpose()?;
+    let set = Set::read(keyspace, key)?;
+    let resources = keyspace.resources;
+    let Some(count) = count else { return Ok(sample(&set, 1, resources).pop().into()) };
+    let reply_len = count.unsigned_abs() as usize;
     if count >= 0 || set.is_empty() {
-        return Ok(Reply::Array(Reply::bulks(sample(&set, len, keys.resources))));
+        return Ok(Reply::Array(Reply::bulks(sample(&set, reply_len, resources))));
     }
-    check_size(len.saturating_mul(ITEM_BYTES))?;
-    let all = set.into_items();
-    Ok(Reply::Array(Reply::bulks((0..len).map(|_| all[keys.resources.random(all.len())].clone()))))
+    check_size(reply_len.saturating_mul(ITEM_BYTES))?;
+    let members = set.into_items();
+    let chosen = (0..reply_len).map(|_| members[resources.random(members.len())].clone());
+    Ok(Reply::Array(Reply::bulks(chosen)))
 }

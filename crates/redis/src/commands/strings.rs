@@ -3,222 +3,403 @@
 use bytes::Bytes;
 use replication::command::Record;
 
+use super::Command;
+use super::Effect::{Read, ReadWrite, Write};
 use super::collection::Type;
-use super::keys::{TimeUnit, invalid_expiry};
-use super::{Command, pairs, read, take, word, write};
+use super::expiry::{TimeUnit, invalid_expiry};
 use crate::MAX_VALUE_BYTES;
+use crate::arguments::Arguments;
+use crate::arguments::Arity::{AtLeast, Exactly};
 use crate::error::{Error, Result};
-use crate::keyspace::{Keyspace, record};
+use crate::keyspace::{Keyspace, Role, new_record};
 use crate::number::{add, add_floats, decimal, index_range, integer};
 use crate::reply::{Reply, check_size};
 
+/// The content type of a new counter, as in the REST API.
+const COUNTER_CONTENT_TYPE: &str = "text/plain";
+
 pub(super) const COMMANDS: &[Command] = &[
-    read("get", 2, |keys, it| Ok(value(keys, &it[1])?.into())),
-    read("mget", -2, get_many),
-    read("strlen", 2, |keys, it| Ok(value(keys, &it[1])?.unwrap_or_default().len().into())),
-    read("getrange", 4, get_range),
-    take("getex", -2, get_and_expire),
-    take("getdel", 2, |keys, it| {
-        let old = value(keys, &it[1])?;
-        keys.remove(&it[1]).map(|_| old.into())
-    }),
-    take("getset", 3, |keys, it| {
-        let old = value(keys, &it[1])?;
-        put(keys, &it[1], &it[2], None).map(|_| old.into())
-    }),
-    write("set", -3, set),
-    write("setex", 4, |keys, it| set_expiring(keys, it, TimeUnit::SECONDS)),
-    write("psetex", 4, |keys, it| set_expiring(keys, it, TimeUnit::MILLISECONDS)),
-    write("setnx", 3, set_all_new),
-    write("msetnx", -3, set_all_new),
-    write("mset", -3, |keys, it| set_all(keys, pairs(it, 1)?).map(|()| Reply::OK)),
-    write("append", 3, |keys, it| {
-        update(keys, &it[1], None, |old| {
-            let new = Bytes::from([old.unwrap_or_default(), &it[2]].concat());
-            Ok((new.len().into(), new))
-        })
-    }),
-    write("setrange", 4, set_range),
-    write("incr", 2, |keys, it| increment(keys, &it[1], 1)),
-    write("decr", 2, |keys, it| increment(keys, &it[1], -1)),
-    write("incrby", 3, |keys, it| increment(keys, &it[1], integer(&it[2])?)),
-    write("decrby", 3, |keys, it| {
-        let by = integer(&it[2])?.checked_neg();
-        increment(keys, &it[1], by.ok_or_else(|| Error::generic("decrement would overflow"))?)
-    }),
-    write("incrbyfloat", 3, |keys, it| {
-        update(keys, &it[1], NUMBER, |old| {
-            let sum = add_floats(old.unwrap_or(b"0"), &it[2])?;
-            Ok((Reply::Bulk(sum.clone()), sum))
-        })
-    }),
+    Command { name: "get", arity: Exactly(1), effect: Read, run: get },
+    Command { name: "mget", arity: AtLeast(1), effect: Read, run: mget },
+    Command { name: "strlen", arity: Exactly(1), effect: Read, run: strlen },
+    Command { name: "getrange", arity: Exactly(3), effect: Read, run: getrange },
+    Command { name: "getex", arity: AtLeast(1), effect: ReadWrite, run: getex },
+    Command { name: "getdel", arity: Exactly(1), effect: ReadWrite, run: getdel },
+    Command { name: "getset", arity: Exactly(2), effect: ReadWrite, run: getset },
+    Command { name: "set", arity: AtLeast(2), effect: Write, run: set },
+    Command { name: "setex", arity: Exactly(3), effect: Write, run: setex },
+    Command { name: "psetex", arity: Exactly(3), effect: Write, run: psetex },
+    Command { name: "setnx", arity: Exactly(2), effect: Write, run: msetnx },
+    Command { name: "msetnx", arity: AtLeast(2), effect: Write, run: msetnx },
+    Command { name: "mset", arity: AtLeast(2), effect: Write, run: mset },
+    Command { name: "append", arity: Exactly(2), effect: Write, run: append },
+    Command { name: "setrange", arity: Exactly(3), effect: Write, run: setrange },
+    Command { name: "incr", arity: Exactly(1), effect: Write, run: incr },
+    Command { name: "decr", arity: Exactly(1), effect: Write, run: decr },
+    Command { name: "incrby", arity: Exactly(2), effect: Write, run: incrby },
+    Command { name: "decrby", arity: Exactly(2), effect: Write, run: decrby },
+    Command { name: "incrbyfloat", arity: Exactly(2), effect: Write, run: incrbyfloat },
 ];
 
-/// The content type of a new counter, as in the REST API.
-const NUMBER: Option<&str> = Some("text/plain");
-
-fn string(keys: &mut Keyspace<'_>, key: &[u8]) -> Result<Option<Record>> {
-    Type::String.get(keys, key)
+/// Returns the value of a key, which must be a string.
+fn read_value(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Option<Bytes>> {
+    let record = Type::String.get(keyspace, key)?;
+    Ok(record.map(|record| record.value))
 }
 
-fn value(keys: &mut Keyspace<'_>, key: &[u8]) -> Result<Option<Bytes>> {
-    Ok(string(keys, key)?.map(|record| record.value))
-}
-
-fn put(keys: &mut Keyspace<'_>, key: &[u8], value: &Bytes, expiry: Option<u64>) -> Result<Reply> {
-    keys.put(key, record(value.clone(), None, expiry)).map(|()| Reply::OK)
-}
-
-/// Replaces a value, and keeps its TTL and content type. A new key gets `content_type`.
-fn update(
-    keys: &mut Keyspace<'_>,
+/// Replaces a key of any type with a string.
+fn overwrite(
+    keyspace: &mut Keyspace<'_>,
     key: &[u8],
-    content_type: Option<&str>,
-    change: impl FnOnce(Option<&[u8]>) -> Result<(Reply, Bytes)>,
-) -> Result<Reply> {
-    let old = string(keys, key)?;
-    let (reply, value) = change(old.as_ref().map(|record| &record.value[..]))?;
-    let old = old.unwrap_or_else(|| record(Bytes::new(), content_type, None));
-    keys.put(key, Record { value, ..old }).map(|()| reply)
+    value: &Bytes,
+    expires_at_ms: Option<u64>,
+) -> Result<()> {
+    keyspace.put(key, Record { expires_at_ms, ..new_record(value.clone()) })
 }
 
-fn increment(keys: &mut Keyspace<'_>, key: &[u8], by: i64) -> Result<Reply> {
-    update(keys, key, NUMBER, |old| {
-        let sum = add(old.map_or(Ok(0), integer)?, by)?;
-        Ok((Reply::Integer(sum), decimal(sum)))
-    })
+/// Returns the record of a string, or a new record with an empty value.
+fn read_or_empty(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Record> {
+    let record = Type::String.get(keyspace, key)?;
+    Ok(record.unwrap_or_else(|| new_record(Bytes::new())))
 }
 
-fn get_many(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Reply> {
-    let mut bytes = 0;
-    let get = |key: &Bytes| {
-        let record = keys.get(key)?.filter(|record| Type::of(record) == Type::String);
-        let reply = Reply::from(record.map(|record| record.value));
-        bytes += reply.bytes();
-        check_size(bytes).map(|()| reply)
-    };
-    arguments[1..].iter().map(get).collect::<Result<_>>().map(Reply::Array)
+/// Returns the record of a counter, or a new record with the value 0.
+fn read_or_zero(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Record> {
+    let record = Type::String.get(keyspace, key)?;
+    Ok(record.unwrap_or_else(|| Record {
+        content_type: Some(COUNTER_CONTENT_TYPE.to_owned()),
+        ..new_record(Bytes::from_static(b"0"))
+    }))
 }
 
-fn get_range(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Reply> {
-    let (start, end) = (integer(&arguments[2])?, integer(&arguments[3])?);
-    let value = value(keys, &arguments[1])?.unwrap_or_default();
-    // Unlike in a list, an end before the first byte means the first byte.
-    let end = if start < 0 && start > end { i64::MIN } else { end.max(-(value.len() as i64)) };
-    Ok(Reply::Bulk(value.slice(index_range(start, end, value.len()))))
+/// `GET key`
+fn get(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.exactly()?;
+    Ok(read_value(keyspace, key)?.into())
 }
 
-fn set_range(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Reply> {
-    let (key, part) = (&arguments[1], &arguments[3]);
-    let start = usize::try_from(integer(&arguments[2])?);
-    let start = start.map_err(|_| Error::generic("offset is out of range"))?;
-    if part.is_empty() {
-        return Ok(value(keys, key)?.unwrap_or_default().len().into());
+/// `MGET key [key ...]`
+fn mget(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let keys = arguments.rest();
+    let mut values = Vec::new();
+    let mut reply_bytes = 0;
+    for key in keys {
+        let value = match keyspace.get(key)? {
+            Some(record) if Type::of(&record) == Type::String => Reply::Bulk(record.value),
+            // A key of another type is not an error here.
+            _ => Reply::Null,
+        };
+        reply_bytes += value.bytes();
+        check_size(reply_bytes)?;
+        values.push(value);
     }
-    update(keys, key, None, |old| {
-        let (mut new, end) = (old.unwrap_or_default().to_vec(), start + part.len());
-        if end > MAX_VALUE_BYTES {
-            return Err(Error::too_large("the value", MAX_VALUE_BYTES));
+    Ok(Reply::Array(values))
+}
+
+/// `STRLEN key`
+fn strlen(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.exactly()?;
+    let value = read_value(keyspace, key)?.unwrap_or_default();
+    Ok(value.len().into())
+}
+
+/// `GETRANGE key start end`
+fn getrange(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, start, end] = arguments.exactly()?;
+    let start = integer(start)?;
+    let end = integer(end)?;
+    let value = read_value(keyspace, key)?.unwrap_or_default();
+    if start < 0 && start > end {
+        return Ok(Reply::Bulk(Bytes::new()));
+    }
+    // Unlike in a list, an end before the first byte means the first byte.
+    let first_byte = -(value.len() as i64);
+    let range = index_range(start, end.max(first_byte), value.len());
+    Ok(Reply::Bulk(value.slice(range)))
+}
+
+/// `GETDEL key`
+fn getdel(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.exactly()?;
+    let old_value = read_value(keyspace, key)?;
+    keyspace.remove(key)?;
+    Ok(old_value.into())
+}
+
+/// `GETSET key value`
+fn getset(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, value] = arguments.exactly()?;
+    let old_value = read_value(keyspace, key)?;
+    overwrite(keyspace, key, value, None)?;
+    Ok(old_value.into())
+}
+
+/// The option of `SET` or `GETEX` that decides the TTL of the key.
+#[derive(Clone, Copy)]
+enum TtlOption<'a> {
+    /// `KEEPTTL`
+    Keep,
+    /// `PERSIST`
+    Remove,
+    /// `EX`, `PX`, `EXAT` or `PXAT`. The time is parsed after all options are known to be valid.
+    Expire { unit: TimeUnit, time: &'a Bytes },
+}
+
+impl<'a> TtlOption<'a> {
+    /// Reads the time of `option`, which must be `EX`, `PX`, `EXAT` or `PXAT`.
+    fn parse_expire(option: &str, arguments: &mut Arguments<'a>) -> Result<Self> {
+        let unit = TimeUnit::of_option(option).ok_or_else(Error::syntax)?;
+        let [time] = arguments.option_values()?;
+        Ok(Self::Expire { unit, time })
+    }
+
+    /// Stores this option in `chosen`. A request may repeat an option, but not combine two.
+    fn choose(self, chosen: &mut Option<Self>) -> Result<()> {
+        let is_compatible = match (*chosen, self) {
+            (None, _) | (Some(Self::Keep), Self::Keep) | (Some(Self::Remove), Self::Remove) => true,
+            (Some(Self::Expire { unit: earlier, .. }), Self::Expire { unit, .. }) => {
+                earlier == unit
+            }
+            _ => false,
+        };
+        if !is_compatible {
+            return Err(Error::syntax());
         }
-        new.resize(new.len().max(end), 0);
-        new[start..end].copy_from_slice(part);
-        Ok((new.len().into(), new.into()))
-    })
+        *chosen = Some(self);
+        Ok(())
+    }
 }
 
-/// The options of `SET` and `GETEX`.
+/// Parses a time, which must be positive, into the store's time.
+fn parse_expiry(
+    keyspace: &Keyspace<'_>,
+    unit: TimeUnit,
+    time: &[u8],
+    command: &str,
+) -> Result<u64> {
+    let time = integer(time)?;
+    if time <= 0 {
+        return Err(invalid_expiry(command));
+    }
+    unit.to_store_ms(keyspace, time).ok_or_else(|| invalid_expiry(command))
+}
+
+/// `GETEX key [EX seconds | PX milliseconds | EXAT time | PXAT time | PERSIST]`
+fn getex(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.take()?;
+    let mut ttl = None;
+    while let Some(option) = arguments.next_option() {
+        match option.as_str() {
+            "persist" => TtlOption::Remove.choose(&mut ttl)?,
+            other => TtlOption::parse_expire(other, &mut arguments)?.choose(&mut ttl)?,
+        }
+    }
+    let Some(record) = Type::String.get(keyspace, key)? else { return Ok(Reply::Null) };
+    match ttl {
+        Some(TtlOption::Expire { unit, time }) => {
+            let expires_at_ms = parse_expiry(keyspace, unit, time, arguments.command())?;
+            keyspace.put(key, Record { expires_at_ms: Some(expires_at_ms), ..record.clone() })?;
+        }
+        Some(TtlOption::Remove) if record.expires_at_ms.is_some() => {
+            keyspace.put(key, Record { expires_at_ms: None, ..record.clone() })?;
+        }
+        _ => (),
+    }
+    Ok(Reply::Bulk(record.value))
+}
+
+/// The state that a key must have for `SET` to write it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Precondition {
+    /// `NX`
+    Absent,
+    /// `XX`
+    Present,
+}
+
+/// The options of `SET`.
 #[derive(Default)]
-struct Options {
-    /// `XX` or `NX`.
-    must_exist: Option<bool>,
-    returns_old: bool,
-    /// `KEEPTTL` for `SET`, and `PERSIST` for `GETEX`.
-    has_ttl_flag: bool,
-    expiry: Option<(TimeUnit, Bytes)>,
+struct SetOptions<'a> {
+    precondition: Option<Precondition>,
+    /// `GET`: the reply is the old value.
+    returns_old_value: bool,
+    ttl: Option<TtlOption<'a>>,
 }
 
-impl Options {
-    fn parse(mut rest: &[Bytes], is_set: bool) -> Result<Self> {
+impl<'a> SetOptions<'a> {
+    fn parse(mut arguments: Arguments<'a>) -> Result<Self> {
         let mut options = Self::default();
-        while let Some(option) = rest.split_off_first() {
-            let (option, unit) = (word(option), options.expiry.as_ref().map(|(unit, _)| *unit));
-            match (&*option, is_set) {
-                ("nx", true) if options.must_exist != Some(true) => {
-                    options.must_exist = Some(false)
-                }
-                ("xx", true) if options.must_exist != Some(false) => {
-                    options.must_exist = Some(true)
-                }
-                ("get", true) => options.returns_old = true,
-                ("keepttl", true) | ("persist", false) if unit.is_none() => {
-                    options.has_ttl_flag = true
-                }
-                _ => {
-                    let is_allowed =
-                        |new: &TimeUnit| !options.has_ttl_flag && unit.is_none_or(|it| it == *new);
-                    let new = TimeUnit::of_option(&option).filter(is_allowed);
-                    let expiry = new.zip(rest.split_off_first().cloned());
-                    options.expiry = Some(expiry.ok_or_else(Error::syntax)?);
+        while let Some(option) = arguments.next_option() {
+            match option.as_str() {
+                "nx" => options.require(Precondition::Absent)?,
+                "xx" => options.require(Precondition::Present)?,
+                "get" => options.returns_old_value = true,
+                "keepttl" => TtlOption::Keep.choose(&mut options.ttl)?,
+                other => {
+                    TtlOption::parse_expire(other, &mut arguments)?.choose(&mut options.ttl)?
                 }
             }
         }
         Ok(options)
     }
 
-    fn expiry(&self, keys: &Keyspace<'_>, command: &[u8]) -> Result<Option<u64>> {
-        self.expiry.as_ref().map(|(unit, time)| expiry(keys, *unit, time, command)).transpose()
+    fn require(&mut self, precondition: Precondition) -> Result<()> {
+        if self.precondition.is_some_and(|earlier| earlier != precondition) {
+            return Err(Error::syntax());
+        }
+        self.precondition = Some(precondition);
+        Ok(())
     }
 }
 
-/// Parses a time that must be positive.
-fn expiry(keys: &Keyspace<'_>, unit: TimeUnit, time: &[u8], command: &[u8]) -> Result<u64> {
-    let time = integer(time)?;
-    unit.expiry(keys, time).filter(|_| time > 0).ok_or_else(|| invalid_expiry(command))
-}
+/// `SET key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT time | PXAT time | KEEPTTL]`
+fn set(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, value] = arguments.take()?;
+    let options = SetOptions::parse(arguments)?;
+    let keeps_ttl = matches!(options.ttl, Some(TtlOption::Keep));
+    let mut expires_at_ms = None;
+    if let Some(TtlOption::Expire { unit, time }) = options.ttl {
+        expires_at_ms = Some(parse_expiry(keyspace, unit, time, arguments.command())?);
+    }
 
-fn set(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Reply> {
-    let (key, options) = (&arguments[1], Options::parse(&arguments[3..], true)?);
-    let expiry = options.expiry(keys, &arguments[0])?;
-    let Options { must_exist, returns_old, has_ttl_flag: keeps_ttl, .. } = options;
-    keys.context.access.require(returns_old, true, "set")?;
-    let old = match (returns_old, must_exist.is_some() || keeps_ttl) {
-        (true, _) => string(keys, key)?,
-        (_, true) => keys.get(key)?,
-        _ => None,
+    let old_record = if options.returns_old_value {
+        keyspace.context.access.require(Role::Read, arguments.command())?;
+        Type::String.get(keyspace, key)?
+    } else if options.precondition.is_some() || keeps_ttl {
+        keyspace.get(key)?
+    } else {
+        // A plain `SET` saves the read.
+        None
     };
-    let mut reply = Reply::Null;
-    if must_exist.is_none_or(|must_exist| must_exist == old.is_some()) {
-        let kept = old.as_ref().filter(|_| keeps_ttl).and_then(|old| old.expires_at_ms);
-        reply = put(keys, key, &arguments[2], expiry.or(kept))?;
+    if keeps_ttl && let Some(old_record) = &old_record {
+        expires_at_ms = old_record.expires_at_ms;
     }
-    Ok(if returns_old { old.map(|old| old.value).into() } else { reply })
-}
-
-fn set_expiring(keys: &mut Keyspace<'_>, arguments: &[Bytes], unit: TimeUnit) -> Result<Reply> {
-    let expiry = expiry(keys, unit, &arguments[2], &arguments[0])?;
-    put(keys, &arguments[1], &arguments[3], Some(expiry))
-}
-
-fn get_and_expire(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Reply> {
-    let (key, options) = (&arguments[1], Options::parse(&arguments[2..], false)?);
-    let Some(old) = string(keys, key)? else { return Ok(Reply::Null) };
-    let expires_at_ms = options.expiry(keys, &arguments[0])?;
-    if expires_at_ms.is_some() || options.has_ttl_flag && old.expires_at_ms.is_some() {
-        keys.put(key, Record { expires_at_ms, ..old.clone() })?;
+    let is_allowed = match options.precondition {
+        Some(Precondition::Absent) => old_record.is_none(),
+        Some(Precondition::Present) => old_record.is_some(),
+        None => true,
+    };
+    if is_allowed {
+        overwrite(keyspace, key, value, expires_at_ms)?;
     }
-    Ok(Reply::Bulk(old.value))
+
+    if options.returns_old_value {
+        return Ok(old_record.map(|record| record.value).into());
+    }
+    Ok(if is_allowed { Reply::OK } else { Reply::Null })
 }
 
-fn set_all(keys: &mut Keyspace<'_>, pairs: &[[Bytes; 2]]) -> Result<()> {
-    pairs.iter().try_for_each(|[key, value]| put(keys, key, value, None).map(drop))
+/// `SETEX key seconds value`
+fn setex(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    set_with_ttl(keyspace, arguments, TimeUnit::Seconds)
 }
 
-fn set_all_new(keys: &mut Keyspace<'_>, arguments: &[Bytes]) -> Result<Reply> {
-    let pairs = pairs(arguments, 1)?;
-    for [key, _] in pairs {
-        if keys.get(key)?.is_some() {
+/// `PSETEX key milliseconds value`
+fn psetex(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    set_with_ttl(keyspace, arguments, TimeUnit::Milliseconds)
+}
+
+fn set_with_ttl(
+    keyspace: &mut Keyspace<'_>,
+    arguments: Arguments<'_>,
+    unit: TimeUnit,
+) -> Result<Reply> {
+    let [key, ttl, value] = arguments.exactly()?;
+    let expires_at_ms = parse_expiry(keyspace, unit, ttl, arguments.command())?;
+    overwrite(keyspace, key, value, Some(expires_at_ms))?;
+    Ok(Reply::OK)
+}
+
+/// `MSET key value [key value ...]`
+fn mset(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    for [key, value] in arguments.pairs()? {
+        overwrite(keyspace, key, value, None)?;
+    }
+    Ok(Reply::OK)
+}
+
+/// `MSETNX key value [key value ...]`, and `SETNX key value`
+fn msetnx(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    for [key, _] in arguments.pairs()? {
+        if keyspace.get(key)?.is_some() {
             return Ok(false.into());
         }
     }
-    set_all(keys, pairs).map(|()| true.into())
+    mset(keyspace, arguments)?;
+    Ok(true.into())
+}
+
+/// `APPEND key suffix`
+fn append(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, suffix] = arguments.exactly()?;
+    let record = read_or_empty(keyspace, key)?;
+    let value = [&record.value[..], suffix].concat();
+    let new_len = value.len();
+    keyspace.put(key, Record { value: value.into(), ..record })?;
+    Ok(new_len.into())
+}
+
+/// `SETRANGE key offset part`
+fn setrange(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, offset, part] = arguments.exactly()?;
+    let start =
+        usize::try_from(integer(offset)?).map_err(|_| Error::generic("offset is out of range"))?;
+    let record = read_or_empty(keyspace, key)?;
+    // An empty part neither pads the value nor creates the key.
+    if part.is_empty() {
+        return Ok(record.value.len().into());
+    }
+    let end = start + part.len();
+    if end > MAX_VALUE_BYTES {
+        return Err(Error::too_large("the value", MAX_VALUE_BYTES));
+    }
+    let mut value = record.value.to_vec();
+    let new_len = value.len().max(end);
+    value.resize(new_len, 0);
+    value[start..end].copy_from_slice(part);
+    keyspace.put(key, Record { value: value.into(), ..record })?;
+    Ok(new_len.into())
+}
+
+/// `INCR key`
+fn incr(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.exactly()?;
+    add_to_counter(keyspace, key, 1)
+}
+
+/// `DECR key`
+fn decr(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key] = arguments.exactly()?;
+    add_to_counter(keyspace, key, -1)
+}
+
+/// `INCRBY key increment`
+fn incrby(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, increment] = arguments.exactly()?;
+    add_to_counter(keyspace, key, integer(increment)?)
+}
+
+/// `DECRBY key decrement`
+fn decrby(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, decrement] = arguments.exactly()?;
+    let increment = integer(decrement)?
+        .checked_neg()
+        .ok_or_else(|| Error::generic("decrement would overflow"))?;
+    add_to_counter(keyspace, key, increment)
+}
+
+fn add_to_counter(keyspace: &mut Keyspace<'_>, key: &[u8], increment: i64) -> Result<Reply> {
+    let record = read_or_zero(keyspace, key)?;
+    let sum = add(integer(&record.value)?, increment)?;
+    keyspace.put(key, Record { value: decimal(sum), ..record })?;
+    Ok(Reply::Integer(sum))
+}
+
+/// `INCRBYFLOAT key increment`
+fn incrbyfloat(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, increment] = arguments.exactly()?;
+    let record = read_or_zero(keyspace, key)?;
+    let sum = add_floats(&record.value, increment)?;
+    keyspace.put(key, Record { value: sum.clone(), ..record })?;
+    Ok(Reply::Bulk(sum))
 }

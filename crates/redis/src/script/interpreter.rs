@@ -14,9 +14,12 @@ use mlua::{
     Table, Value, VmState,
 };
 
-use super::pattern::{self, Capture};
-use super::{sha1, source, values};
-use crate::commands::{self, Call, unsupported, word};
+use super::cache::{ENTRY_BYTES, sha1};
+use super::pattern::{self, Capture, Match};
+use super::{source, values};
+use crate::MAX_REQUEST_BYTES;
+use crate::arguments::Keyword;
+use crate::commands::{self, Call, unsupported};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::reply::Reply;
@@ -31,16 +34,39 @@ const MAX_JSON_BYTES: usize = 1 << 20;
 /// One instruction can take more than 100 ms, as a comparison of long strings of zero bytes does.
 const INSTRUCTIONS_PER_CHECK: u32 = 4;
 
-/// The deadline of the running script.
-#[derive(Clone, Default)]
-struct Deadline(Arc<Mutex<Option<(Clock, Instant)>>>);
+/// The end of a script's time, with the clock that measures it.
+struct Deadline {
+    clock: Clock,
+    expires_at: Instant,
+}
 
-impl Deadline {
+/// The deadline of the running script, which the interpreter shares with its callbacks.
+#[derive(Clone, Default)]
+struct SharedDeadline {
+    current: Arc<Mutex<Option<Deadline>>>,
+}
+
+impl SharedDeadline {
+    fn set(&self, deadline: Option<Deadline>) {
+        *lock(&self.current) = deadline;
+    }
+
     fn has_passed(&self) -> bool {
-        lock(&self.0).as_ref().is_some_and(|(clock, deadline)| clock() > *deadline)
+        match &*lock(&self.current) {
+            Some(Deadline { clock, expires_at }) => clock() > *expires_at,
+            None => false,
+        }
     }
 }
 
+/// The globals `KEYS` and `ARGV` of one run of a script.
+#[derive(Clone, Copy)]
+pub(super) struct Inputs<'a> {
+    pub(super) keys: &'a [Bytes],
+    pub(super) arguments: &'a [Bytes],
+}
+
+/// A compiled script.
 #[derive(Clone)]
 pub(super) struct Script {
     function: Function,
@@ -52,7 +78,8 @@ pub(super) struct Interpreter {
     globals: Table,
     /// The prelude's function that runs a script.
     run: Function,
-    deadline: Deadline,
+    deadline: SharedDeadline,
+    /// The compiled scripts by their hashes.
     compiled: BTreeMap<String, Script>,
     compiled_bytes: usize,
 }
@@ -83,27 +110,26 @@ impl Interpreter {
 
     fn start() -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
-        let deadline = Deadline::default();
-        let (of_patterns, of_hook) = (deadline.clone(), deadline.clone());
-        let natives = (
-            lua.create_function(move |lua, arguments| find(lua, arguments, &of_patterns))?,
-            lua.create_function(|_, text: LuaString| Ok(sha1(&text.as_bytes())))?,
-            lua.create_function(|lua, text| decode_json(lua, &text))?,
-            Value::NULL,
-        );
+        let deadline = SharedDeadline::default();
+
+        let pattern_deadline = deadline.clone();
+        let native_find =
+            lua.create_function(move |lua, arguments| find(lua, arguments, &pattern_deadline))?;
+        let native_sha1 = lua.create_function(|_, text: LuaString| Ok(sha1(&text.as_bytes())))?;
+        let native_decode_json = lua.create_function(|lua, text| decode_json(lua, &text))?;
+        let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let (globals, run) =
-            lua.load(include_str!("prelude.lua")).set_name("=prelude").call(natives)?;
+            prelude.call((native_find, native_sha1, native_decode_json, Value::NULL))?;
+
         lua.set_memory_limit(MAX_MEMORY_BYTES)?;
-        lua.set_hook(
-            HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK),
-            move |_, _| {
-                if of_hook.has_passed() {
-                    Err(mlua::Error::runtime("time limit"))
-                } else {
-                    Ok(VmState::Continue)
-                }
-            },
-        )?;
+        let hook_deadline = deadline.clone();
+        let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
+        lua.set_hook(triggers, move |_, _| {
+            if hook_deadline.has_passed() {
+                return Err(mlua::Error::runtime("time limit"));
+            }
+            Ok(VmState::Continue)
+        })?;
         Ok(Self { lua, globals, run, deadline, compiled: BTreeMap::new(), compiled_bytes: 0 })
     }
 
@@ -112,9 +138,10 @@ impl Interpreter {
             return Ok(script.clone());
         }
         if self.compiled_bytes > COMPILED_BYTES {
-            (self.compiled, self.compiled_bytes) = Default::default();
+            self.compiled.clear();
+            self.compiled_bytes = 0;
         }
-        let (code, may_write) = source::split_flags(text)?;
+        let source::Parts { code, may_write } = source::split_flags(text)?;
         let chunk = self
             .lua
             .load(source::translate(code))
@@ -123,40 +150,39 @@ impl Interpreter {
         let function = chunk.set_environment(self.globals.clone()).into_function();
         let script = Script { function: function.map_err(|error| failure(&error))?, may_write };
         self.compiled.insert(hash.to_owned(), script.clone());
-        self.compiled_bytes += text.len() + super::ENTRY_BYTES;
+        self.compiled_bytes += text.len() + ENTRY_BYTES;
         Ok(script)
     }
 
-    /// Runs a script with its `KEYS` and `ARGV` until the deadline of `keys`.
+    /// Runs a script with its `KEYS` and `ARGV` until the deadline of `keyspace`.
     pub(super) fn run(
         &self,
         script: &Script,
-        inputs: (&[Bytes], &[Bytes]),
-        keys: &mut Keyspace<'_>,
+        inputs: Inputs<'_>,
+        keyspace: &mut Keyspace<'_>,
     ) -> Result<Reply> {
-        *lock(&self.deadline.0) = keys.deadline.map(|at| (Arc::clone(&keys.resources.clock), at));
-        let seed = keys.resources.random(usize::MAX) as i64;
+        let clock = &keyspace.resources.clock;
+        let deadline =
+            keyspace.deadline.map(|expires_at| Deadline { clock: Arc::clone(clock), expires_at });
+        self.deadline.set(deadline);
+        let seed = keyspace.resources.random(usize::MAX) as i64;
         let outcome = self.lua.scope(|scope| {
-            let call = scope.create_function_mut(|lua, arguments: MultiValue| {
-                match call(keys, &arguments, script.may_write) {
-                    Err(error) if error.is_fatal => Err(mlua::Error::external(error)),
-                    result => values::from_reply(lua, &result.unwrap_or_else(Reply::Error)),
-                }
-            })?;
-            let list = |items: &[Bytes]| {
-                self.lua.create_sequence_from(items.iter().map(|it| mlua::BString::from(&it[..])))
-            };
-            self.run.call::<Option<Value>>((
-                &script.function,
-                list(inputs.0)?,
-                list(inputs.1)?,
-                call,
-                seed,
-            ))
+            let redis_call =
+                scope.create_function_mut(|lua, request: MultiValue| {
+                    match run_command(keyspace, &request, script) {
+                        Ok(reply) => values::from_reply(lua, &reply),
+                        Err(error) if error.is_fatal => Err(mlua::Error::external(error)),
+                        Err(error) => values::from_reply(lua, &Reply::Error(error)),
+                    }
+                })?;
+            let keys = self.string_sequence(inputs.keys)?;
+            let arguments = self.string_sequence(inputs.arguments)?;
+            self.run.call::<Option<Value>>((&script.function, keys, arguments, redis_call, seed))
         });
-        *lock(&self.deadline.0) = None;
-        let result = keys.check_time().and_then(|()| match outcome {
-            Ok(Some(value)) => values::to_reply(&value, 0, &mut 0),
+        self.deadline.set(None);
+        // The time limit takes precedence, because it can surface as any error of the script.
+        let result = keyspace.check_time().and_then(|()| match outcome {
+            Ok(Some(value)) => values::to_reply(&value),
             Ok(None) => Err(out_of_memory()),
             Err(error) => Err(failure(&error)),
         });
@@ -166,48 +192,63 @@ impl Interpreter {
         }
         result
     }
+
+    fn string_sequence(&self, strings: &[Bytes]) -> mlua::Result<Table> {
+        self.lua.create_sequence_from(strings.iter().map(|string| mlua::BString::from(&string[..])))
+    }
 }
 
-/// Runs the command of `redis.call`.
-fn call(keys: &mut Keyspace<'_>, values: &MultiValue, may_write: bool) -> Result<Reply> {
-    let bytes = values.iter().filter_map(Value::as_string).map(|text| text.as_bytes().len());
-    if bytes.sum::<usize>() > crate::MAX_REQUEST_BYTES {
-        return Err(Error::too_large("the command", crate::MAX_REQUEST_BYTES));
+/// Runs the command that `script` has passed to `redis.call`.
+fn run_command(
+    keyspace: &mut Keyspace<'_>,
+    request: &MultiValue,
+    script: &Script,
+) -> Result<Reply> {
+    // A request can refer to one long string many times, so its size is checked before it is copied.
+    let strings = request.iter().filter_map(Value::as_string);
+    let request_bytes: usize = strings.map(|string| string.as_bytes().len()).sum();
+    if request_bytes > MAX_REQUEST_BYTES {
+        return Err(Error::too_large("the command", MAX_REQUEST_BYTES));
     }
-    let arguments = values.iter().map(values::to_argument).collect::<Result<Vec<_>>>()?;
-    let name = arguments.first().ok_or_else(|| {
-        Error::generic("Please specify at least one argument for this redis lib call")
-    })?;
-    let command = match (&*word(name), &arguments[1..]) {
+    let request = request.iter().map(values::to_argument).collect::<Result<Vec<_>>>()?;
+    let Some((name, arguments)) = request.split_first() else {
+        return Err(Error::generic("Please specify at least one argument for this redis lib call"));
+    };
+    let keyword = Keyword::new(name);
+    // A script has no connection, so these are its only commands without keys.
+    match (keyword.as_str(), arguments) {
         ("ping", []) => return Ok(Reply::Status("PONG".into())),
         ("ping" | "echo", [message]) => return Ok(Reply::Bulk(message.clone())),
-        _ => commands::find(&word(name)).ok_or_else(|| unsupported::error(name))?,
-    };
-    if command.writes && !may_write {
+        _ => (),
+    }
+    let command = commands::find(&keyword).ok_or_else(|| unsupported::error(name))?;
+    if command.effect.writes() && !script.may_write {
         return Err(Error::generic("Write commands are not allowed from read-only scripts."));
     }
-    let call = Call::new(command, arguments)?;
-    keys.atomically(|keys| call.run(keys))
+    let call = Call::new(command, request)?;
+    keyspace.atomically(|keyspace| call.run(keyspace))
 }
 
 /// Returns what `string.find` does, or `false` and the message of an error.
 fn find(
     lua: &Lua,
     (text, pattern, start, is_plain): (LuaString, LuaString, usize, bool),
-    deadline: &Deadline,
+    deadline: &SharedDeadline,
 ) -> mlua::Result<MultiValue> {
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     let start = start.min(text.len());
-    let found = match is_plain {
-        true => Ok(memchr::memmem::find(&text[start..], &pattern)
-            .map(|at| (start + at..start + at + pattern.len(), Vec::new()))),
-        false => pattern::find(&text, &pattern, start, &|| deadline.has_passed()),
+    let found = if is_plain {
+        Ok(pattern::find_plain(&text, &pattern, start))
+    } else {
+        pattern::find(&text, &pattern, start, &|| deadline.has_passed())
     };
-    let (range, captures) = match found {
+    let Match { range, captures } = match found {
         Ok(Some(found)) => found,
         Ok(None) => return Value::Nil.into_lua_multi(lua),
         Err(message) => return (false, message).into_lua_multi(lua),
     };
+    // Lua counts from 1, and its ranges include their end.
     let mut results = (range.start + 1, range.end).into_lua_multi(lua)?;
     for capture in captures {
         results.push_back(match capture {

@@ -14,32 +14,72 @@ type Result<T> = std::result::Result<T, &'static str>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Capture {
+    /// A capture that starts at this offset, and whose `)` has not been reached.
     Open(usize),
     Text(Range<usize>),
+    /// The empty capture `()`, which yields its offset.
     Position(usize),
 }
 
-/// Returns the first match at or after `start`, and its captures.
+pub(super) struct Match {
+    pub(super) range: Range<usize>,
+    pub(super) captures: Vec<Capture>,
+}
+
+/// The suffix that repeats a class of single bytes.
+#[derive(Clone, Copy)]
+enum Quantifier {
+    /// `*`
+    ZeroOrMore,
+    /// `+`
+    OneOrMore,
+    /// `?`
+    Optional,
+    /// `-`
+    Shortest,
+}
+
+impl Quantifier {
+    const fn parse(suffix: u8) -> Option<Self> {
+        match suffix {
+            b'*' => Some(Self::ZeroOrMore),
+            b'+' => Some(Self::OneOrMore),
+            b'?' => Some(Self::Optional),
+            b'-' => Some(Self::Shortest),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the first occurrence of `needle` at or after `start`.
+pub(super) fn find_plain(text: &[u8], needle: &[u8], start: usize) -> Option<Match> {
+    let offset = start + memchr::memmem::find(&text[start..], needle)?;
+    Some(Match { range: offset..offset + needle.len(), captures: Vec::new() })
+}
+
+/// Returns the first match at or after `start`.
 pub(super) fn find(
     text: &[u8],
     pattern: &[u8],
     start: usize,
     is_overdue: &dyn Fn() -> bool,
-) -> Result<Option<(Range<usize>, Vec<Capture>)>> {
-    let (pattern, last) =
-        pattern.strip_prefix(b"^").map_or((pattern, text.len()), |rest| (rest, start));
+) -> Result<Option<Match>> {
+    let is_anchored = pattern.starts_with(b"^");
+    let pattern = pattern.strip_prefix(b"^").unwrap_or(pattern);
+    let last_start = if is_anchored { start.min(text.len()) } else { text.len() };
     let mut matcher = Matcher { text, captures: Vec::new(), steps: 0, is_overdue };
-    for start in start..=last.min(text.len()) {
-        if let Some(end) = matcher.run(start, pattern, 0)? {
-            return match matcher.captures.iter().any(|it| matches!(it, Capture::Open(_))) {
-                true => Err("unfinished capture"),
-                false => Ok(Some((start..end, matcher.captures))),
-            };
+    for start in start..=last_start {
+        let Some(end) = matcher.run(start, pattern, 0)? else { continue };
+        if matcher.captures.iter().any(|capture| matches!(capture, Capture::Open(_))) {
+            return Err("unfinished capture");
         }
+        return Ok(Some(Match { range: start..end, captures: matcher.captures }));
     }
     Ok(None)
 }
 
+/// A backtracking matcher. Its methods take an offset `at` in the text, and return the offset after
+/// their match, or `None` for a mismatch.
 struct Matcher<'a> {
     text: &'a [u8],
     captures: Vec<Capture>,
@@ -48,6 +88,7 @@ struct Matcher<'a> {
 }
 
 impl Matcher<'_> {
+    /// Counts work, and checks the time limit at intervals.
     fn spend(&mut self, steps: usize) -> Result<()> {
         self.steps += steps + 1;
         if self.steps < STEPS_PER_CHECK {
@@ -69,7 +110,9 @@ impl Matcher<'_> {
         }
         loop {
             self.spend(1)?;
-            let (next, rest) = match pattern {
+            // An element that can match in only one way moves `pattern` on and yields the next offset.
+            // The others recurse, so that they can backtrack.
+            let next = match pattern {
                 [] => return Ok(Some(at)),
                 [b'$'] => return Ok((at == self.text.len()).then_some(at)),
                 [b'(', b')', rest @ ..] => {
@@ -77,51 +120,92 @@ impl Matcher<'_> {
                 }
                 [b'(', rest @ ..] => return self.open(Capture::Open(at), at, rest, depth),
                 [b')', rest @ ..] => return self.close(at, rest, depth),
-                [b'%', b'b', open, close, rest @ ..] => (self.balanced(at, *open, *close)?, rest),
-                [b'%', b'b', ..] => return Err("unbalanced pattern"),
-                [b'%', b'f', set @ ..] => {
-                    let (set, rest) = split_class(set)?;
-                    self.spend(set.len())?;
-                    let has = |at: usize| contains(set, self.text.get(at).copied().unwrap_or(0));
-                    ((!has(at.wrapping_sub(1)) && has(at)).then_some(at), rest)
+                [b'%', b'b', open, close, rest @ ..] => {
+                    pattern = rest;
+                    self.balanced(at, *open, *close)?
                 }
-                [b'%', digit @ b'0'..=b'9', rest @ ..] => (self.repeated(at, *digit)?, rest),
-                _ => match split_class(pattern)? {
-                    (class, [kind @ (b'*' | b'+' | b'-' | b'?'), rest @ ..]) => {
-                        return self.quantified(at, class, *kind, rest, depth + 1);
+                [b'%', b'b', ..] => return Err("unbalanced pattern"),
+                [b'%', b'f', rest @ ..] => {
+                    pattern = rest;
+                    let set = take_class(&mut pattern)?;
+                    self.frontier(at, set)?
+                }
+                [b'%', digit @ b'0'..=b'9', rest @ ..] => {
+                    pattern = rest;
+                    self.back_reference(at, *digit)?
+                }
+                _ => {
+                    let class = take_class(&mut pattern)?;
+                    if let [suffix, rest @ ..] = pattern
+                        && let Some(quantifier) = Quantifier::parse(*suffix)
+                    {
+                        return self.quantified(at, class, quantifier, rest, depth + 1);
                     }
-                    (class, rest) => (self.is_in(class, at)?.then_some(at + 1), rest),
-                },
+                    self.is_in(class, at)?.then_some(at + 1)
+                }
             };
             let Some(next) = next else { return Ok(None) };
-            (at, pattern) = (next, rest);
+            at = next;
         }
     }
 
+    /// Matches a repeated `class`, followed by `rest`.
     fn quantified(
         &mut self,
         at: usize,
         class: &[u8],
-        kind: u8,
+        quantifier: Quantifier,
         rest: &[u8],
         depth: usize,
     ) -> Result<Option<usize>> {
-        let mut end = at;
-        while kind != b'?' || end == at {
-            if kind == b'-'
-                && let Some(found) = self.run(end, rest, depth)?
-            {
-                return Ok(Some(found));
-            }
-            if !self.is_in(class, end)? {
-                break;
-            }
-            end += 1;
+        let counts = match quantifier {
+            Quantifier::ZeroOrMore => 0..=usize::MAX,
+            Quantifier::OneOrMore => 1..=usize::MAX,
+            Quantifier::Optional => 0..=1,
+            Quantifier::Shortest => return self.shortest(at, class, rest, depth),
+        };
+        let mut longest = 0;
+        while longest < *counts.end() && self.is_in(class, at + longest)? {
+            longest += 1;
         }
-        let shorter = (at + usize::from(kind == b'+')..=end).rev().take_while(|_| kind != b'-');
-        shorter.map(|end| self.run(end, rest, depth)).find_map(Result::transpose).transpose()
+        for count in (*counts.start()..=longest).rev() {
+            if let Some(end) = self.run(at + count, rest, depth)? {
+                return Ok(Some(end));
+            }
+        }
+        Ok(None)
     }
 
+    /// Matches as few bytes of `class` as `rest` allows.
+    fn shortest(
+        &mut self,
+        mut at: usize,
+        class: &[u8],
+        rest: &[u8],
+        depth: usize,
+    ) -> Result<Option<usize>> {
+        loop {
+            if let Some(end) = self.run(at, rest, depth)? {
+                return Ok(Some(end));
+            }
+            if !self.is_in(class, at)? {
+                return Ok(None);
+            }
+            at += 1;
+        }
+    }
+
+    /// Matches `%f`: the empty string between a byte outside `set` and a byte in it. Both ends of the
+    /// text count as the byte 0.
+    fn frontier(&mut self, at: usize, set: &[u8]) -> Result<Option<usize>> {
+        self.spend(set.len())?;
+        let previous = if at == 0 { 0 } else { self.text[at - 1] };
+        let current = self.text.get(at).copied().unwrap_or(0);
+        let is_frontier = !contains(set, previous) && contains(set, current);
+        Ok(is_frontier.then_some(at))
+    }
+
+    /// Starts a capture, and removes it again if `rest` does not match.
     fn open(
         &mut self,
         capture: Capture,
@@ -134,10 +218,13 @@ impl Matcher<'_> {
         }
         self.captures.push(capture);
         let end = self.run(at, rest, depth + 1)?;
-        self.captures.pop_if(|_| end.is_none());
+        if end.is_none() {
+            self.captures.pop();
+        }
         Ok(end)
     }
 
+    /// Ends the innermost open capture, and opens it again if `rest` does not match.
     fn close(&mut self, at: usize, rest: &[u8], depth: usize) -> Result<Option<usize>> {
         let open =
             self.captures.iter().enumerate().rev().find_map(|(index, capture)| match capture {
@@ -153,21 +240,26 @@ impl Matcher<'_> {
         Ok(end)
     }
 
+    /// Matches `%bxy`: the text from `open` to the `close` that balances it.
     fn balanced(&mut self, at: usize, open: u8, close: u8) -> Result<Option<usize>> {
         let Some(inner) = self.text[at..].strip_prefix(&[open]) else { return Ok(None) };
         let mut level = 1;
         let len = inner.iter().position(|byte| {
-            level += if *byte == close { -1 } else { i32::from(*byte == open) };
+            if *byte == close {
+                level -= 1;
+            } else if *byte == open {
+                level += 1;
+            }
             level == 0
         });
         self.spend(len.unwrap_or(inner.len()))?;
         Ok(len.map(|len| at + len + 2))
     }
 
-    fn repeated(&mut self, at: usize, digit: u8) -> Result<Option<usize>> {
-        let Some(Capture::Text(range)) =
-            self.captures.get(usize::from(digit.wrapping_sub(b'1'))).cloned()
-        else {
+    /// Matches `%1` to `%9`: the text of an earlier capture.
+    fn back_reference(&mut self, at: usize, digit: u8) -> Result<Option<usize>> {
+        let index = usize::from(digit.wrapping_sub(b'1'));
+        let Some(Capture::Text(range)) = self.captures.get(index).cloned() else {
             return Err("invalid capture index");
         };
         self.spend(range.len())?;
@@ -175,18 +267,28 @@ impl Matcher<'_> {
     }
 }
 
-/// Splits off the class of single bytes that a pattern starts with.
-fn split_class(pattern: &[u8]) -> Result<(&[u8], &[u8])> {
-    let mut len = 1 + usize::from(pattern.starts_with(b"%") || pattern.starts_with(b"[^"));
-    if pattern.starts_with(b"[") {
+/// Removes the class of single bytes that `pattern` starts with, such as `a`, `%d` or `[^a-z]`.
+fn take_class<'a>(pattern: &mut &'a [u8]) -> Result<&'a [u8]> {
+    let len = match *pattern {
+        [b'%', ..] => 2,
+        [b'[', b'^', members @ ..] => 2 + set_len(members),
+        [b'[', members @ ..] => 1 + set_len(members),
+        _ => 1,
+    };
+    pattern.split_off(..len).ok_or("malformed pattern")
+}
+
+/// Returns the size of the members of a set with its `]`. An unfinished set exceeds `members`.
+fn set_len(members: &[u8]) -> usize {
+    let mut len = 0;
+    while let Some(&byte) = members.get(len) {
         // The first member of a set may be `]`.
-        let first = len;
-        while let Some(byte) = pattern.get(len).filter(|byte| **byte != b']' || len == first) {
-            len += 1 + usize::from(*byte == b'%');
+        if byte == b']' && len > 0 {
+            break;
         }
-        len += 1;
+        len += if byte == b'%' { 2 } else { 1 };
     }
-    pattern.split_at_checked(len).ok_or("malformed pattern")
+    len + 1
 }
 
 fn contains(class: &[u8], byte: u8) -> bool {
@@ -213,6 +315,7 @@ fn is_member(mut members: &[u8], byte: u8) -> bool {
     }
 }
 
+/// Matches `%name`. A capital letter negates its class, and any other byte stands for itself.
 fn is_named(name: u8, byte: u8) -> bool {
     let is_member = match name.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),
@@ -252,7 +355,7 @@ mod tests {
             // Lua searches for plain text if the pattern has no special character but `)`.
             if is_valid && found.is_ok() {
                 let expected = start.as_usize().zip(end).map(|(start, end)| start - 1..end);
-                prop_assert_eq!(found.unwrap().map(|(range, _)| range), expected);
+                prop_assert_eq!(found.unwrap().map(|found| found.range), expected);
             } else {
                 prop_assert!(!is_valid || pattern.contains([')', '%']));
             }

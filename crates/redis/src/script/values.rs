@@ -10,6 +10,7 @@ use crate::reply::{Reply, check_size};
 
 const MAX_REPLY_DEPTH: usize = 64;
 
+/// Returns a table with one field, which is how a script sees a status or an error.
 fn field(lua: &Lua, name: &str, text: impl ToString) -> mlua::Result<Value> {
     lua.create_table_from([(name, text.to_string())]).map(Value::Table)
 }
@@ -25,14 +26,22 @@ pub(super) fn from_reply(lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
         _ => {
             let Some(items) = reply.items() else { return Ok(Value::Boolean(false)) };
             let table = lua.create_table_with_capacity(items.len(), 0)?;
-            items.iter().try_for_each(|item| table.raw_push(from_reply(lua, item)?))?;
+            for item in items {
+                table.raw_push(from_reply(lua, item)?)?;
+            }
             Ok(Value::Table(table))
         }
     }
 }
 
+/// Converts the result of a script.
+pub(super) fn to_reply(value: &Value) -> Result<Reply> {
+    let mut bytes = 0;
+    to_nested_reply(value, 0, &mut bytes)
+}
+
 /// `bytes` counts the size of the reply, which can refer to one table many times.
-pub(super) fn to_reply(value: &Value, depth: usize, bytes: &mut usize) -> Result<Reply> {
+fn to_nested_reply(value: &Value, depth: usize, bytes: &mut usize) -> Result<Reply> {
     *bytes += ITEM_BYTES + value.as_string().map_or(0, |text| text.as_bytes().len());
     check_size(*bytes)?;
     let table = match value {
@@ -58,7 +67,11 @@ pub(super) fn to_reply(value: &Value, depth: usize, bytes: &mut usize) -> Result
         return Ok(Reply::Status(status.into()));
     }
     let items = table.sequence_values::<Value>().map_while(|item| item.ok());
-    items.map(|item| to_reply(&item, depth + 1, bytes)).collect::<Result<_>>().map(Reply::Array)
+    let mut replies = Vec::new();
+    for item in items {
+        replies.push(to_nested_reply(&item, depth + 1, bytes)?);
+    }
+    Ok(Reply::Array(replies))
 }
 
 pub(super) fn to_argument(value: &Value) -> Result<Bytes> {
@@ -72,21 +85,24 @@ pub(super) fn to_argument(value: &Value) -> Result<Bytes> {
 
 pub(super) fn from_json(lua: &Lua, json: &serde_json::Value) -> mlua::Result<Value> {
     use serde_json::Value as Json;
-    let table = || lua.create_table();
     match json {
         Json::Null => Ok(Value::NULL),
         Json::Bool(is_true) => Ok(Value::Boolean(*is_true)),
         Json::Number(number) => number.as_f64().into_lua(lua),
         Json::String(text) => text.as_str().into_lua(lua),
-        Json::Array(items) => items
-            .iter()
-            .try_fold(table()?, |table, item| table.raw_push(from_json(lua, item)?).map(|()| table))
-            .map(Value::Table),
-        Json::Object(fields) => fields
-            .iter()
-            .try_fold(table()?, |table, (name, it)| {
-                table.raw_set(&**name, from_json(lua, it)?).map(|()| table)
-            })
-            .map(Value::Table),
+        Json::Array(items) => {
+            let table = lua.create_table()?;
+            for item in items {
+                table.raw_push(from_json(lua, item)?)?;
+            }
+            Ok(Value::Table(table))
+        }
+        Json::Object(fields) => {
+            let table = lua.create_table()?;
+            for (name, value) in fields {
+                table.raw_set(name.as_str(), from_json(lua, value)?)?;
+            }
+            Ok(Value::Table(table))
+        }
     }
 }

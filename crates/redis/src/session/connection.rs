@@ -4,66 +4,183 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::InMulti::{Queued, Rejected, Runs};
+use super::InMulti::{Immediate, Queued, Rejected};
 use super::server::VERSION;
-use super::{Local, Node, Session};
+use super::{LocalCommand, Node, Session};
 use crate::DATABASES;
-use crate::commands::word;
+use crate::arguments::Arity::{AtLeast, Exactly};
+use crate::arguments::{Arguments, Keyword};
 use crate::error::{Error, Result, excerpt};
 use crate::number::{integer, parse_integer};
 use crate::reply::{Protocol, Reply};
 
 const MAX_NAME_BYTES: usize = 1024;
 
-pub(super) const COMMANDS: &[Local] = &[
-    Local("ping", -1, Queued, ping),
-    Local("echo", 2, Queued, |_, _, it| Ok(Reply::Bulk(it[1].clone()))),
-    Local("quit", -1, Runs, |session, _, _| {
-        session.is_closed = true;
-        Ok(Reply::OK)
-    }),
-    Local("auth", -2, Rejected, |session, node, it| match it {
-        [_, token] | [_, _, token] => authenticate(session, node, token).map(|()| Reply::OK),
-        _ => Err(Error::syntax()),
-    }),
-    Local("hello", -1, Rejected, hello),
-    Local("select", 2, Rejected, |session, _, it| {
-        let number = u8::try_from(integer(&it[1])?).ok().filter(|number| *number < DATABASES);
-        let number = number.ok_or_else(|| Error::generic("DB index is out of range"))?;
-        Arc::make_mut(&mut session.context).database = number;
-        Ok(Reply::OK)
-    }),
-    Local("unwatch", 1, Queued, |session, _, _| {
-        if session.transaction.is_none() {
-            session.unwatch();
-        }
-        Ok(Reply::OK)
-    }),
-    Local("client", -2, Queued, client),
+pub(super) const COMMANDS: &[LocalCommand] = &[
+    LocalCommand { name: "ping", arity: AtLeast(0), in_multi: Queued, run: ping },
+    LocalCommand { name: "echo", arity: Exactly(1), in_multi: Queued, run: echo },
+    LocalCommand { name: "quit", arity: AtLeast(0), in_multi: Immediate, run: quit },
+    LocalCommand { name: "auth", arity: AtLeast(1), in_multi: Rejected, run: auth },
+    LocalCommand { name: "hello", arity: AtLeast(0), in_multi: Rejected, run: hello },
+    LocalCommand { name: "select", arity: Exactly(1), in_multi: Rejected, run: select },
+    LocalCommand { name: "unwatch", arity: Exactly(0), in_multi: Queued, run: unwatch },
+    LocalCommand { name: "client", arity: AtLeast(1), in_multi: Queued, run: client },
 ];
 
-fn ping(session: &mut Session, _: &mut dyn Node, arguments: &[Bytes]) -> Result<Reply> {
-    let is_subscribed =
-        !session.subscriptions.is_empty() && session.context.protocol == Protocol::Resp2;
-    match arguments {
-        [_, _, _, ..] => Err(Error::arity("ping")),
-        _ if is_subscribed => Ok(Reply::Array(Reply::bulks([
-            "pong".into(),
-            arguments.get(1).cloned().unwrap_or_default(),
-        ]))),
-        [_, message] => Ok(Reply::Bulk(message.clone())),
-        _ => Ok(Reply::Status("PONG".into())),
+/// `PING [message]`
+fn ping(session: &mut Session, _: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
+    let message = match arguments.rest() {
+        [] => None,
+        [message] => Some(message.clone()),
+        _ => return Err(arguments.arity_error()),
+    };
+    if session.is_resp2_subscriber() {
+        return Ok(Reply::Array(Reply::bulks(["pong".into(), message.unwrap_or_default()])));
     }
+    Ok(message.map_or(Reply::Status("PONG".into()), Reply::Bulk))
 }
 
+/// `ECHO message`
+fn echo(_: &mut Session, _: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
+    let [message] = arguments.exactly()?;
+    Ok(Reply::Bulk(message.clone()))
+}
+
+/// `QUIT`
+fn quit(session: &mut Session, _: &mut dyn Node, _: Arguments<'_>) -> Result<Reply> {
+    session.is_closed = true;
+    Ok(Reply::OK)
+}
+
+/// `AUTH [user] token`
+///
 /// The password is a token, which has its own name, so the user name has no meaning.
+fn auth(session: &mut Session, node: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
+    let ([token] | [_, token]) = arguments.rest() else { return Err(Error::syntax()) };
+    authenticate(session, node, token)?;
+    Ok(Reply::OK)
+}
+
 fn authenticate(session: &mut Session, node: &mut dyn Node, token: &[u8]) -> Result<()> {
     Arc::make_mut(&mut session.context).access = node.authenticate(token)?;
     session.is_authenticated = true;
     Ok(())
 }
 
-fn set_name(session: &mut Session, name: &Bytes) -> Result<Reply> {
+/// The options of `HELLO`.
+#[derive(Default)]
+struct HelloOptions<'a> {
+    token: Option<&'a Bytes>,
+    client_name: Option<&'a Bytes>,
+}
+
+impl<'a> HelloOptions<'a> {
+    fn parse(mut arguments: Arguments<'a>) -> Result<Self> {
+        let mut options = Self::default();
+        while let Some(option) = arguments.next_argument() {
+            let invalid = || {
+                Error::generic(format_args!("Syntax error in HELLO option '{}'", excerpt(option)))
+            };
+            match Keyword::new(option).as_str() {
+                "auth" => {
+                    let [_user, token] = arguments.option_values().map_err(|_| invalid())?;
+                    options.token = Some(token);
+                }
+                "setname" => {
+                    let [name] = arguments.option_values().map_err(|_| invalid())?;
+                    options.client_name = Some(name);
+                }
+                _ => return Err(invalid()),
+            }
+        }
+        Ok(options)
+    }
+}
+
+fn parse_protocol(version: &[u8]) -> Result<Protocol> {
+    match parse_integer(version) {
+        Some(2) => Ok(Protocol::Resp2),
+        Some(3) => Ok(Protocol::Resp3),
+        Some(_) => Err(Error::new("NOPROTO unsupported protocol version")),
+        None => Err(Error::generic("Protocol version is not an integer or out of range")),
+    }
+}
+
+/// `HELLO [version [AUTH user token] [SETNAME name]]`
+fn hello(
+    session: &mut Session,
+    node: &mut dyn Node,
+    mut arguments: Arguments<'_>,
+) -> Result<Reply> {
+    let protocol = match arguments.next_argument() {
+        Some(version) => parse_protocol(version)?,
+        None => session.context.protocol,
+    };
+    let options = HelloOptions::parse(arguments)?;
+    if let Some(token) = options.token {
+        authenticate(session, node, token)?;
+    }
+    if !session.is_authenticated {
+        return Err(Error::new(
+            "NOAUTH HELLO must be called with the client already authenticated, or with the option AUTH",
+        ));
+    }
+    if let Some(name) = options.client_name {
+        set_name(session, name)?;
+    }
+    Arc::make_mut(&mut session.context).protocol = protocol;
+
+    let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
+    let role = if node.topology().is_primary() { "master" } else { "replica" };
+    Ok(Reply::map([
+        ("server", Reply::text("redis")),
+        ("version", Reply::text(VERSION)),
+        ("proto", Reply::Integer(version)),
+        ("id", Reply::Integer(session.id.cast_signed())),
+        ("mode", Reply::text("standalone")),
+        ("role", Reply::text(role)),
+        ("modules", Reply::Array(Vec::new())),
+    ]))
+}
+
+/// `SELECT database`
+fn select(session: &mut Session, _: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
+    let [database] = arguments.exactly()?;
+    let database = match u8::try_from(integer(database)?) {
+        Ok(database) if database < DATABASES => database,
+        _ => return Err(Error::generic("DB index is out of range")),
+    };
+    Arc::make_mut(&mut session.context).database = database;
+    Ok(Reply::OK)
+}
+
+/// `UNWATCH`
+fn unwatch(session: &mut Session, _: &mut dyn Node, _: Arguments<'_>) -> Result<Reply> {
+    // Within a transaction, it takes effect after `EXEC` has checked and removed the watched keys.
+    if session.transaction.is_none() {
+        session.unwatch();
+    }
+    Ok(Reply::OK)
+}
+
+/// `CLIENT <ID | GETNAME | SETNAME name | SETINFO attribute value>`
+fn client(session: &mut Session, _: &mut dyn Node, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [subcommand] = arguments.take()?;
+    match (Keyword::new(subcommand).as_str(), arguments.rest()) {
+        ("id", []) => Ok(Reply::Integer(session.id.cast_signed())),
+        ("getname", []) => Ok(session.name.clone().into()),
+        ("setname", [name]) => {
+            set_name(session, name)?;
+            Ok(Reply::OK)
+        }
+        // The name and version of the library show only in `CLIENT LIST`, which does not exist here.
+        ("setinfo", [_attribute, _value]) => Ok(Reply::OK),
+        _ => Err(Error::subcommand("CLIENT", subcommand)),
+    }
+}
+
+/// An empty name removes the name of the connection.
+fn set_name(session: &mut Session, name: &Bytes) -> Result<()> {
     if name.len() > MAX_NAME_BYTES {
         return Err(Error::too_large("the name", MAX_NAME_BYTES));
     }
@@ -72,62 +189,6 @@ fn set_name(session: &mut Session, name: &Bytes) -> Result<Reply> {
             "Client names cannot contain spaces, newlines or special characters.",
         ));
     }
-    session.name = Some(name.clone()).filter(|name| !name.is_empty());
-    Ok(Reply::OK)
-}
-
-fn hello(session: &mut Session, node: &mut dyn Node, arguments: &[Bytes]) -> Result<Reply> {
-    let protocol = match arguments.get(1).map(|version| parse_integer(version)) {
-        None => session.context.protocol,
-        Some(Some(2)) => Protocol::Resp2,
-        Some(Some(3)) => Protocol::Resp3,
-        Some(Some(_)) => return Err(Error::new("NOPROTO unsupported protocol version")),
-        Some(None) => {
-            return Err(Error::generic("Protocol version is not an integer or out of range"));
-        }
-    };
-    let (mut rest, mut token, mut name) = (arguments.get(2..).unwrap_or_default(), None, None);
-    while let Some(option) = rest.split_off_first() {
-        match (&*word(option), rest) {
-            ("auth", [_, password, others @ ..]) => (token, rest) = (Some(password), others),
-            ("setname", [new, others @ ..]) => (name, rest) = (Some(new), others),
-            _ => {
-                return Err(Error::generic(format_args!(
-                    "Syntax error in HELLO option '{}'",
-                    excerpt(option)
-                )));
-            }
-        }
-    }
-    token.map(|token| authenticate(session, node, token)).transpose()?;
-    if !session.is_authenticated {
-        return Err(Error::new(
-            "NOAUTH HELLO must be called with the client already authenticated, or with the option AUTH",
-        ));
-    }
-    name.map(|name| set_name(session, name)).transpose()?;
-    Arc::make_mut(&mut session.context).protocol = protocol;
-    let fields = [
-        ("server", Reply::text("redis")),
-        ("version", Reply::text(VERSION)),
-        ("proto", Reply::Integer(if protocol == Protocol::Resp3 { 3 } else { 2 })),
-        ("id", Reply::Integer(session.id.cast_signed())),
-        ("mode", Reply::text("standalone")),
-        ("role", Reply::text(if node.topology().is_primary() { "master" } else { "replica" })),
-        ("modules", Reply::Array(Vec::new())),
-    ];
-    Ok(Reply::Map(
-        fields.into_iter().flat_map(|(name, value)| [Reply::text(name), value]).collect(),
-    ))
-}
-
-fn client(session: &mut Session, _: &mut dyn Node, arguments: &[Bytes]) -> Result<Reply> {
-    match (&*word(&arguments[1]), &arguments[2..]) {
-        ("id", []) => Ok(Reply::Integer(session.id.cast_signed())),
-        ("getname", []) => Ok(session.name.clone().into()),
-        ("setname", [name]) => set_name(session, name),
-        // The name and version of the library show only in `CLIENT LIST`, which does not exist here.
-        ("setinfo", [_, _]) => Ok(Reply::OK),
-        _ => Err(Error::subcommand("CLIENT", &arguments[1])),
-    }
+    session.name = if name.is_empty() { None } else { Some(name.clone()) };
+    Ok(())
 }

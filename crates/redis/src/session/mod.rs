@@ -1,23 +1,35 @@
 //! The state of one connection: its credentials, database, transaction and subscriptions.
+//!
+//! A session turns each request into a unit of work. A [`LocalCommand`] needs no keys, so it runs
+//! here and its work is only its reply. All other work runs later, as part of a [`Batch`].
 
 mod connection;
 mod sentinel;
 mod server;
+mod subscriptions;
+mod table;
 mod topology;
+mod transaction;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::batch::{Batch, Unit, Watched, Work};
-use crate::commands::{self, Call, Kind, Word, check_arity, unsupported, word};
+use crate::MAX_REQUEST_BYTES;
+use crate::arguments::{Arguments, Arity, Keyword};
+use crate::batch::{Batch, Unit, Work};
+use crate::commands::{Call, Kind, unsupported};
 use crate::error::{Error, Result};
 use crate::keyspace::{Access, Context};
-use crate::reply::{Protocol, Reply};
-use crate::request::Parser;
-use crate::{MAX_REQUEST_BYTES, script};
+use crate::reply::Reply;
+use crate::request::{Parser, Violation};
+use crate::script::ScriptCall;
+use crate::watch::WatchedKey;
+use subscriptions::Subscription;
+use transaction::Transaction;
 
+pub(crate) use table::AnyCommand;
 pub use topology::{Member, Topology};
 
 /// Maximum size of a request before authentication.
@@ -25,8 +37,8 @@ const MAX_ANONYMOUS_BYTES: usize = 16 << 10;
 /// A batch ends with this many commands, or with this many bytes of requests or local replies.
 const BATCH_COMMANDS: usize = 1024;
 const BATCH_BYTES: usize = 1 << 20;
-/// The memory of a queued command or a watched key, besides its arguments.
-const ENTRY_BYTES: usize = 160;
+/// The name of a request that is rejected before its command is known.
+const UNKNOWN_COMMAND: &str = "unknown";
 
 /// The node that a connection belongs to.
 pub trait Node {
@@ -36,33 +48,24 @@ pub trait Node {
     fn topology(&self) -> Topology;
 }
 
-/// The effect of `MULTI` on a command of the connection.
+/// The treatment of a [`LocalCommand`] between `MULTI` and `EXEC`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum InMulti {
-    Runs,
+    /// It has its own reply, as outside a transaction.
+    Immediate,
     /// Its reply is part of that of `EXEC`.
     Queued,
+    /// It is an error, which also fails the transaction.
     Rejected,
 }
 
-type Run = fn(&mut Session, &mut dyn Node, &[Bytes]) -> Result<Reply>;
-
-/// A command that needs no keys: its name, its arity and its function.
-struct Local(&'static str, i8, InMulti, Run);
-
-fn local_commands() -> impl Iterator<Item = &'static Local> {
-    [connection::COMMANDS, server::COMMANDS, sentinel::COMMANDS].into_iter().flatten()
-}
-
-/// The names and arities of the commands that [`Session::transact`] handles.
-const TRANSACTION_COMMANDS: [(&str, i8); 4] =
-    [("multi", 1), ("exec", 1), ("discard", 1), ("watch", -2)];
-
-#[derive(Default)]
-struct Transaction {
-    queued: Vec<Work>,
-    /// A command was rejected, so `EXEC` must fail.
-    has_failed: bool,
+/// A command that needs no keys.
+pub(crate) struct LocalCommand {
+    /// The name in lower case.
+    name: &'static str,
+    arity: Arity,
+    in_multi: InMulti,
+    run: fn(&mut Session, &mut dyn Node, Arguments<'_>) -> Result<Reply>,
 }
 
 /// One connection.
@@ -74,17 +77,18 @@ pub struct Session {
     is_authenticated: bool,
     name: Option<Bytes>,
     transaction: Option<Transaction>,
-    watched: Vec<Arc<Watched>>,
+    watched: Vec<Arc<WatchedKey>>,
     /// The memory of `transaction` and `watched`.
     retained_bytes: usize,
-    /// Each subscription, and whether it is a pattern.
-    subscriptions: BTreeSet<(bool, Bytes)>,
+    subscriptions: BTreeSet<Subscription>,
+    /// The client has sent the command `SENTINEL`.
     uses_sentinel: bool,
     /// A command that did not fit into the previous batch.
-    held: Option<Unit>,
+    postponed: Option<Unit>,
     /// The memory of the latest batch.
     batch_bytes: usize,
     is_closed: bool,
+    violation: Option<Violation>,
 }
 
 impl Session {
@@ -104,7 +108,13 @@ impl Session {
     /// Returns whether the connection must close after the replies of the last batch.
     #[must_use]
     pub const fn is_closed(&self) -> bool {
-        self.is_closed && self.held.is_none()
+        self.is_closed && self.postponed.is_none()
+    }
+
+    /// Returns the kind of invalid input that has closed the session. `QUIT` is none.
+    #[must_use]
+    pub const fn violation(&self) -> Option<Violation> {
+        self.violation
     }
 
     /// Returns whether the client treats this node as a Sentinel, and so stays when its role changes.
@@ -122,7 +132,7 @@ impl Session {
     /// Returns the memory of the session and of its latest batch.
     #[must_use]
     pub const fn bytes(&self) -> usize {
-        self.parser.bytes + self.retained_bytes + self.batch_bytes
+        self.parser.request_bytes + self.retained_bytes + self.batch_bytes
     }
 
     /// Removes complete requests from `input`. Returns `None` if there are none.
@@ -137,174 +147,129 @@ impl Session {
         input: &mut BytesMut,
         node: &mut dyn Node,
     ) -> Option<Batch> {
+        let max_commands = max_commands.min(BATCH_COMMANDS);
         let mut batch = Batch { units: Vec::new(), kind: Kind::Local };
         self.batch_bytes = 0;
-        while batch.units.len() < max_commands.min(BATCH_COMMANDS)
-            && self.batch_bytes < BATCH_BYTES
-            && batch.kind <= Kind::Write
-            && let Some(unit) = self.held.take().or_else(|| self.next_unit(input, node))
-        {
-            if unit.work.kind() > Kind::Write && !batch.units.is_empty() {
-                self.held = Some(unit);
+        while batch.units.len() < max_commands && self.batch_bytes < BATCH_BYTES {
+            let Some(unit) = self.postponed.take().or_else(|| self.next_unit(input, node)) else {
+                break;
+            };
+            let kind = unit.work.kind();
+            // A scan or a flush can take long, so it gets a batch of its own.
+            let runs_alone = matches!(kind, Kind::Scan | Kind::Flush);
+            if runs_alone && !batch.units.is_empty() {
+                self.postponed = Some(unit);
                 break;
             }
-            batch.kind = batch.kind.max(unit.work.kind());
+            batch.kind = batch.kind.max(kind);
             batch.units.push(unit);
+            if runs_alone {
+                break;
+            }
         }
-        (!batch.units.is_empty()).then_some(batch)
+        if batch.units.is_empty() { None } else { Some(batch) }
     }
 
+    /// Removes one request from `input`, if it is complete.
     fn next_unit(&mut self, input: &mut BytesMut, node: &mut dyn Node) -> Option<Unit> {
-        let max = if self.is_authenticated { MAX_REQUEST_BYTES } else { MAX_ANONYMOUS_BYTES };
-        let request = (!self.is_closed).then(|| self.parser.next(input, max).transpose())??;
-        let mut name = "unknown";
-        let work = match request {
-            Ok(arguments) => self.dispatch(arguments, node, &mut name),
-            Err(error) => self.close(error),
-        };
-        let work = work.unwrap_or_else(|error| Work::Reply(Reply::Error(error)));
-        self.batch_bytes += std::mem::take(&mut self.parser.bytes) + local_bytes(&work);
-        Some(Unit { name, context: Arc::clone(&self.context), work })
-    }
-
-    fn close(&mut self, error: Error) -> Result<Work> {
-        self.is_closed = true;
-        Err(error)
-    }
-
-    fn dispatch(
-        &mut self,
-        arguments: Vec<Bytes>,
-        node: &mut dyn Node,
-        name: &mut &str,
-    ) -> Result<Work> {
-        let command = word(&arguments[0]);
-        // A web page can send lines of its choice in the body of an HTTP request.
-        if matches!(&*command, "post" | "host:") {
-            return self.close(Error::generic("this port serves the Redis protocol, not HTTP"));
+        if self.is_closed {
+            return None;
         }
-        if !self.is_authenticated && !matches!(&*command, "auth" | "hello" | "quit") {
+        let max_bytes = if self.is_authenticated { MAX_REQUEST_BYTES } else { MAX_ANONYMOUS_BYTES };
+        let request = match self.parser.next(input, max_bytes) {
+            Ok(Some(request)) => request,
+            Ok(None) => return None,
+            Err(error) => {
+                self.close_for(error.violation);
+                return Some(self.finish_unit(UNKNOWN_COMMAND, Err(error.reply)));
+            }
+        };
+        let command = match self.admit(&request[0]) {
+            Ok(command) => command,
+            Err(error) => return Some(self.finish_unit(UNKNOWN_COMMAND, Err(error))),
+        };
+        let work = self.dispatch(command, request, node);
+        Some(self.finish_unit(command.name(), work))
+    }
+
+    /// Adds the memory of the latest request to that of the batch, and returns its unit.
+    fn finish_unit(&mut self, name: &'static str, work: Result<Work>) -> Unit {
+        let work = work.unwrap_or_else(|error| Work::Reply(Reply::Error(error)));
+        self.batch_bytes += std::mem::take(&mut self.parser.request_bytes) + work.reply_bytes();
+        Unit { name, context: Arc::clone(&self.context), work }
+    }
+
+    const fn close_for(&mut self, violation: Violation) {
+        self.is_closed = true;
+        self.violation = Some(violation);
+    }
+
+    /// Returns the command `name`, if the state of the connection allows it.
+    fn admit(&mut self, name: &[u8]) -> Result<AnyCommand> {
+        let keyword = Keyword::new(name);
+        let lowercase_name = keyword.as_str();
+        // A web page can send lines of its choice in the body of an HTTP request.
+        if matches!(lowercase_name, "post" | "host:") {
+            self.close_for(Violation::Malformed);
+            return Err(Error::generic("this port serves the Redis protocol, not HTTP"));
+        }
+        if !self.is_authenticated && !matches!(lowercase_name, "auth" | "hello" | "quit") {
             return Err(Error::new("NOAUTH Authentication required."));
         }
-        if !self.subscriptions.is_empty() && self.context.protocol == Protocol::Resp2 {
-            sentinel::check_subscribed_command(&command)?;
+        if self.is_resp2_subscriber() {
+            subscriptions::check_subscriber_command(lowercase_name)?;
         }
-        if let Some((known, arity)) = TRANSACTION_COMMANDS.into_iter().find(|it| *it.0 == *command)
-        {
-            *name = known;
-            check_arity(known, arity, arguments.len()).map_err(|error| self.abort(error))?;
-            return self.transact(known, &arguments[1..]);
-        }
-        let (work, in_multi) =
-            self.prepare(&command, arguments, node, name).map_err(|it| self.abort(it))?;
-        if in_multi == InMulti::Runs || self.transaction.is_none() {
-            return Ok(work);
-        }
-        self.retain(self.parser.bytes + local_bytes(&work) + ENTRY_BYTES)
-            .map_err(|it| self.abort(it))?;
-        self.transaction.get_or_insert_default().queued.push(work);
-        Ok(Work::Reply(Reply::Status("QUEUED".into())))
+        let Some(command) = AnyCommand::find(&keyword) else {
+            self.fail_transaction();
+            return Err(unsupported::error(name));
+        };
+        Ok(command)
     }
 
-    fn prepare(
+    /// Returns the work for a request. As in Redis, a request that cannot be queued fails the open
+    /// transaction.
+    fn dispatch(
         &mut self,
-        command: &Word,
-        arguments: Vec<Bytes>,
+        command: AnyCommand,
+        request: Vec<Bytes>,
         node: &mut dyn Node,
-        name: &mut &str,
-    ) -> Result<(Work, InMulti)> {
-        if let Some(found) = commands::find(command) {
-            *name = found.name;
-            return Ok((Work::Call(Call::new(found, arguments)?), InMulti::Queued));
-        }
-        if let Some((known, arity)) = script::COMMANDS.into_iter().find(|it| *it.0 == **command) {
-            *name = known;
-            return check_arity(known, arity, arguments.len())
-                .map(|()| (Work::Script(arguments), InMulti::Queued));
-        }
-        let Some(&Local(known, arity, in_multi, run)) =
-            local_commands().find(|it| *it.0 == **command)
-        else {
-            return Err(unsupported::error(&arguments[0]));
+    ) -> Result<Work> {
+        let work = match command {
+            AnyCommand::Keyed(command) => Call::new(command, request)
+                .and_then(|call| self.queue_if_in_transaction(Work::Call(call))),
+            AnyCommand::Script(command) => ScriptCall::new(command, request)
+                .and_then(|call| self.queue_if_in_transaction(Work::Script(call))),
+            AnyCommand::Local(command) => self.run_local(command, &request, node),
+            AnyCommand::Transaction(command) => match command.arity.check(command.name, &request) {
+                // A misplaced `MULTI` or `WATCH` is an error that leaves the transaction intact.
+                Ok(()) => {
+                    return (command.run)(self, Arguments::of_request(command.name, &request));
+                }
+                Err(error) => Err(error),
+            },
         };
-        *name = known;
-        check_arity(known, arity, arguments.len())?;
-        if in_multi == InMulti::Rejected && self.transaction.is_some() {
+        if work.is_err() {
+            self.fail_transaction();
+        }
+        work
+    }
+
+    fn run_local(
+        &mut self,
+        command: &LocalCommand,
+        request: &[Bytes],
+        node: &mut dyn Node,
+    ) -> Result<Work> {
+        command.arity.check(command.name, request)?;
+        if command.in_multi == InMulti::Rejected && self.transaction.is_some() {
             return Err(Error::generic("Command not allowed inside a transaction"));
         }
-        Ok((Work::Reply(run(self, node, &arguments).unwrap_or_else(Reply::Error)), in_multi))
-    }
-
-    /// Makes the `EXEC` of the current transaction fail.
-    fn abort(&mut self, error: Error) -> Error {
-        self.transaction.iter_mut().for_each(|it| it.has_failed = true);
-        error
-    }
-
-    fn retain(&mut self, bytes: usize) -> Result<()> {
-        if self.retained_bytes + bytes > MAX_REQUEST_BYTES {
-            return Err(Error::too_large("the transaction", MAX_REQUEST_BYTES));
+        let arguments = Arguments::of_request(command.name, request);
+        // An error of the command itself is its reply, and does not fail a transaction.
+        let reply = (command.run)(self, node, arguments).unwrap_or_else(Reply::Error);
+        if command.in_multi == InMulti::Immediate {
+            return Ok(Work::Reply(reply));
         }
-        self.retained_bytes += bytes;
-        Ok(())
+        self.queue_if_in_transaction(Work::Reply(reply))
     }
-
-    fn transact(&mut self, command: &str, names: &[Bytes]) -> Result<Work> {
-        match (command, self.transaction.is_some()) {
-            ("multi", true) => return Err(Error::generic("MULTI calls can not be nested")),
-            ("multi", false) => self.transaction = Some(Transaction::default()),
-            ("watch", true) => return Err(Error::generic("WATCH inside MULTI is not allowed")),
-            ("watch", false) => return self.watch(names),
-            (_, false) => {
-                return Err(Error::generic(format_args!(
-                    "{} without MULTI",
-                    command.to_uppercase()
-                )));
-            }
-            (_, true) => {
-                let Transaction { queued, has_failed } =
-                    self.transaction.take().unwrap_or_default();
-                self.batch_bytes += self.retained_bytes;
-                let watched = self.unwatch();
-                if command == "exec" && has_failed {
-                    return Err(Error::new(
-                        "EXECABORT Transaction discarded because of previous errors.",
-                    ));
-                } else if command == "exec" {
-                    return Ok(Work::Exec(queued, watched));
-                }
-            }
-        }
-        Ok(Work::Reply(Reply::OK))
-    }
-
-    fn watch(&mut self, names: &[Bytes]) -> Result<Work> {
-        let context = Arc::clone(&self.context);
-        let watch = |name: &Bytes| {
-            Arc::new(Watched {
-                context: Arc::clone(&context),
-                name: name.clone(),
-                seen: Default::default(),
-            })
-        };
-        // The primary keeps a second copy of each key.
-        let result = self.retain(2 * self.parser.bytes + names.len() * ENTRY_BYTES);
-        // A key whose watch never starts makes the transaction fail.
-        let kept = if result.is_ok() { names } else { &[Bytes::new()] };
-        let watched: Vec<_> = kept.iter().map(watch).collect();
-        if result.is_err() {
-            self.unwatch();
-        }
-        self.watched.extend(watched.iter().cloned());
-        result.map(|()| Work::Watch(watched))
-    }
-
-    fn unwatch(&mut self) -> Vec<Arc<Watched>> {
-        self.retained_bytes = 0;
-        std::mem::take(&mut self.watched)
-    }
-}
-
-fn local_bytes(work: &Work) -> usize {
-    if let Work::Reply(reply) = work { reply.bytes() } else { 0 }
 }

@@ -1,144 +1,198 @@
 //! The commands that describe the server.
 
-use std::fmt::Write as _;
-
 use bytes::Bytes;
 
 use super::InMulti::Queued;
-use super::{Local, Node, Session, TRANSACTION_COMMANDS, Topology, local_commands};
-use crate::commands::{self, word};
+use super::{AnyCommand, LocalCommand, Node, Session, Topology};
+use crate::arguments::Arity::{AtLeast, Exactly};
+use crate::arguments::{Arguments, Keyword};
 use crate::error::{Error, Result};
 use crate::number::integer;
 use crate::reply::Reply;
-use crate::{DATABASES, glob, script};
+use crate::{DATABASES, glob};
 
 /// The version of Redis whose commands and options clients may use.
 pub(super) const VERSION: &str = "7.2.0";
 
-pub(super) const COMMANDS: &[Local] = &[
-    Local("info", -1, Queued, |_, node, it| Ok(info(&node.topology(), &it[1..]))),
-    Local("role", 1, Queued, |_, node, _| Ok(role(&node.topology()))),
-    // Every earlier write of the connection has reached its level before this reply is sent.
-    Local("wait", 3, Queued, |_, node, it| {
-        integer(&it[1]).and(integer(&it[2])).map(|_| node.topology().acknowledging_replicas.into())
-    }),
-    Local("command", -1, Queued, command),
-    Local("config", -2, Queued, config),
+pub(super) const COMMANDS: &[LocalCommand] = &[
+    LocalCommand { name: "info", arity: AtLeast(0), in_multi: Queued, run: info },
+    LocalCommand { name: "role", arity: Exactly(0), in_multi: Queued, run: role },
+    LocalCommand { name: "wait", arity: Exactly(2), in_multi: Queued, run: wait },
+    LocalCommand { name: "command", arity: AtLeast(0), in_multi: Queued, run: command },
+    LocalCommand { name: "config", arity: AtLeast(1), in_multi: Queued, run: config },
 ];
 
-fn replication(topology: &Topology) -> String {
-    let mut text = String::new();
-    if topology.is_primary() {
-        let replicas: Vec<_> = topology.replicas().filter(|it| !it.is_down).collect();
-        let _ = write!(text, "role:master connected_slaves:{}", replicas.len());
-        for (number, it) in replicas.into_iter().enumerate() {
-            let _ = write!(text, " slave{number}:ip={},port={},state=online", it.host, it.port);
-        }
-    } else if let Some(it) = topology.primary_member() {
-        text = format!(
-            "role:slave master_host:{} master_port:{} master_link_status:up",
-            it.host, it.port
-        );
-    } else {
-        text += "role:slave master_link_status:down";
+/// A section of the reply to `INFO`.
+struct InfoSection {
+    title: &'static str,
+    /// Each has the form `name:value`.
+    lines: Vec<String>,
+}
+
+impl InfoSection {
+    fn constant(title: &'static str, lines: &[&str]) -> Self {
+        Self { title, lines: lines.iter().copied().map(str::to_owned).collect() }
     }
-    format!("{text} master_repl_offset:{}", topology.offset)
+
+    fn is_selected_by(&self, argument: &[u8]) -> bool {
+        let name = Keyword::new(argument);
+        matches!(name.as_str(), "all" | "default" | "everything")
+            || name.as_str().eq_ignore_ascii_case(self.title)
+    }
 }
 
-fn info(topology: &Topology, wanted: &[Bytes]) -> Reply {
-    let (own, uptime) = (env!("CARGO_PKG_VERSION"), topology.uptime_seconds);
-    let server = format!(
-        "redis_version:{VERSION} server_name:quartet quartet_version:{own} redis_mode:standalone \
-         uptime_in_seconds:{uptime}"
-    );
-    let sections = [
-        ("Server", server),
-        ("Clients", format!("connected_clients:{}", topology.connections)),
-        ("Memory", "maxmemory:0 maxmemory_policy:noeviction".to_owned()),
-        ("Persistence", "loading:0 aof_enabled:1".to_owned()),
-        ("Replication", replication(topology)),
-        ("Cluster", "cluster_enabled:0".to_owned()),
+/// `INFO [section ...]`
+fn info(_: &mut Session, node: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
+    let selection = arguments.rest();
+    let mut texts = Vec::new();
+    for section in info_sections(&node.topology()) {
+        if selection.is_empty() || selection.iter().any(|name| section.is_selected_by(name)) {
+            texts.push(format!("# {}\r\n{}\r\n", section.title, section.lines.join("\r\n")));
+        }
+    }
+    Ok(Reply::Text(texts.join("\r\n")))
+}
+
+fn info_sections(topology: &Topology) -> [InfoSection; 6] {
+    let server = vec![
+        format!("redis_version:{VERSION}"),
+        "server_name:quartet".to_owned(),
+        format!("quartet_version:{}", env!("CARGO_PKG_VERSION")),
+        "redis_mode:standalone".to_owned(),
+        format!("uptime_in_seconds:{}", topology.uptime_seconds),
     ];
-    let is_wanted = |name: &str| {
-        let selects = |it: &Bytes| {
-            [name, "all", "default", "everything"]
-                .iter()
-                .any(|name| word(it).eq_ignore_ascii_case(name))
-        };
-        wanted.is_empty() || wanted.iter().any(selects)
-    };
-    let sections = sections.iter().filter(|(name, _)| is_wanted(name));
-    let sections =
-        sections.map(|(name, fields)| format!("# {name}\r\n{}\r\n", fields.replace(' ', "\r\n")));
-    Reply::Text(Vec::from_iter(sections).join("\r\n"))
+    let clients = vec![format!("connected_clients:{}", topology.connections)];
+    [
+        InfoSection { title: "Server", lines: server },
+        InfoSection { title: "Clients", lines: clients },
+        InfoSection::constant("Memory", &["maxmemory:0", "maxmemory_policy:noeviction"]),
+        InfoSection::constant("Persistence", &["loading:0", "aof_enabled:1"]),
+        InfoSection { title: "Replication", lines: replication_lines(topology) },
+        InfoSection::constant("Cluster", &["cluster_enabled:0"]),
+    ]
 }
 
-fn role(topology: &Topology) -> Reply {
+fn replication_lines(topology: &Topology) -> Vec<String> {
+    let mut lines = Vec::new();
+    if topology.is_primary() {
+        lines.push("role:master".to_owned());
+        lines.push(format!("connected_slaves:{}", topology.reachable_replicas().count()));
+        for (number, replica) in topology.reachable_replicas().enumerate() {
+            let address = format!("ip={},port={}", replica.host, replica.port);
+            lines.push(format!("slave{number}:{address},state=online"));
+        }
+    } else if let Some(primary) = topology.primary_member() {
+        lines.push("role:slave".to_owned());
+        lines.push(format!("master_host:{}", primary.host));
+        lines.push(format!("master_port:{}", primary.port));
+        lines.push("master_link_status:up".to_owned());
+    } else {
+        lines.push("role:slave".to_owned());
+        lines.push("master_link_status:down".to_owned());
+    }
+    lines.push(format!("master_repl_offset:{}", topology.offset));
+    lines
+}
+
+/// `ROLE`
+fn role(_: &mut Session, node: &mut dyn Node, _: Arguments<'_>) -> Result<Reply> {
+    let topology = node.topology();
     let offset = Reply::Integer(topology.offset.cast_signed());
     if topology.is_primary() {
-        let replicas = topology.replicas().filter(|it| !it.is_down);
-        let replicas = replicas.map(|it| {
-            Reply::Array(vec![Reply::text(&it.host), Reply::text(it.port), Reply::text(0)])
+        let replicas = topology.reachable_replicas().map(|replica| {
+            let unknown_offset = Reply::text(0);
+            Reply::Array(vec![
+                Reply::text(&replica.host),
+                Reply::text(replica.port),
+                unknown_offset,
+            ])
         });
-        return Reply::Array(vec![Reply::text("master"), offset, Reply::Array(replicas.collect())]);
+        let replicas = Reply::Array(replicas.collect());
+        return Ok(Reply::Array(vec![Reply::text("master"), offset, replicas]));
     }
-    let (host, port, state) = match topology.primary_member() {
-        Some(primary) => (&*primary.host, primary.port, "connected"),
-        None => ("", 0, "connect"),
-    };
-    Reply::Array(vec![
+    let primary = topology.primary_member();
+    let host = primary.map_or("", |primary| &primary.host);
+    let port = primary.map_or(0, |primary| primary.port);
+    let link_state = if primary.is_some() { "connected" } else { "connect" };
+    Ok(Reply::Array(vec![
         Reply::text("slave"),
         Reply::text(host),
         Reply::Integer(port.into()),
-        Reply::text(state),
+        Reply::text(link_state),
         offset,
-    ])
+    ]))
 }
 
-/// Only Cluster clients need the positions of keys, so no command lists any.
-fn command(_: &mut Session, _: &mut dyn Node, arguments: &[Bytes]) -> Result<Reply> {
-    let keyed = commands::all().map(|it| (it.name, it.arity, it.writes));
-    let local =
-        local_commands().map(|it| (it.0, it.1)).chain(TRANSACTION_COMMANDS).chain(script::COMMANDS);
-    let all: Vec<_> = keyed.chain(local.map(|(name, arity)| (name, arity, false))).collect();
-    let describe = |&(name, arity, writes): &(&str, i8, bool)| {
-        let flags = Reply::Set(Vec::from_iter(writes.then(|| Reply::Status("write".into()))));
-        let fields = [Reply::text(name), Reply::Integer(arity.into()), flags].into_iter();
-        Reply::Array(fields.chain([0; 3].map(Reply::Integer)).collect())
+/// `WAIT replicas timeout`
+///
+/// It never waits, because every earlier write of the connection has reached its ack level before
+/// this reply is sent.
+fn wait(_: &mut Session, node: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
+    let [replicas, timeout] = arguments.exactly()?;
+    integer(replicas)?;
+    integer(timeout)?;
+    Ok(node.topology().acknowledging_replicas.into())
+}
+
+/// `COMMAND [COUNT | LIST | INFO [name ...]]`
+fn command(_: &mut Session, _: &mut dyn Node, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let Some(subcommand) = arguments.next_argument() else {
+        return Ok(Reply::Array(AnyCommand::all().map(describe_command).collect()));
     };
-    let Some(subcommand) = arguments.get(1) else {
-        return Ok(Reply::Array(all.iter().map(describe).collect()));
-    };
-    match (&*word(subcommand), &arguments[2..]) {
-        ("count", []) => Ok(all.len().into()),
-        ("list", []) => Ok(Reply::Array(all.iter().map(|it| Reply::text(it.0)).collect())),
-        ("info", names) if names.len() <= all.len() => {
-            let find = |name: &Bytes| {
-                all.iter().find(|it| *it.0 == *word(name)).map_or(Reply::Null, describe)
+    let command_count = AnyCommand::all().count();
+    match (Keyword::new(subcommand).as_str(), arguments.rest()) {
+        ("count", []) => Ok(command_count.into()),
+        ("list", []) => {
+            Ok(Reply::Array(AnyCommand::all().map(AnyCommand::name).map(Reply::text).collect()))
+        }
+        ("info", names) if names.len() <= command_count => {
+            let describe = |name: &Bytes| {
+                AnyCommand::find(&Keyword::new(name)).map_or(Reply::Null, describe_command)
             };
-            Ok(Reply::Array(names.iter().map(find).collect()))
+            Ok(Reply::Array(names.iter().map(describe).collect()))
         }
         // After this error for `COMMAND DOCS`, redis-cli uses its own help.
         _ => Err(Error::subcommand("COMMAND", subcommand)),
     }
 }
 
-fn config(_: &mut Session, _: &mut dyn Node, arguments: &[Bytes]) -> Result<Reply> {
-    if *word(&arguments[1]) != *"get" || arguments.len() < 3 {
+fn describe_command(command: AnyCommand) -> Reply {
+    let flags = if command.writes() { vec![Reply::Status("write".into())] } else { Vec::new() };
+    // Only Cluster clients need the positions of keys, so no command lists any.
+    let first_key = Reply::Integer(0);
+    let last_key = Reply::Integer(0);
+    let key_step = Reply::Integer(0);
+    Reply::Array(vec![
+        Reply::text(command.name()),
+        Reply::Integer(command.arity().reported()),
+        Reply::Set(flags),
+        first_key,
+        last_key,
+        key_step,
+    ])
+}
+
+/// `CONFIG GET pattern [pattern ...]`
+fn config(_: &mut Session, _: &mut dyn Node, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [subcommand] = arguments.take()?;
+    let patterns = arguments.rest();
+    if Keyword::new(subcommand).as_str() != "get" || patterns.is_empty() {
         return Err(Error::generic(
             "only CONFIG GET is supported; settings are in the replica's configuration",
         ));
     }
     let settings = [
-        ["appendonly", "yes"],
-        ["appendfsync", "always"],
-        ["save", ""],
-        ["databases", &DATABASES.to_string()],
-        ["maxmemory", "0"],
-        ["maxmemory-policy", "noeviction"],
+        ("appendonly", Reply::text("yes")),
+        ("appendfsync", Reply::text("always")),
+        ("save", Reply::text("")),
+        ("databases", Reply::text(DATABASES)),
+        ("maxmemory", Reply::text(0)),
+        ("maxmemory-policy", Reply::text("noeviction")),
     ];
-    let is_wanted = |[name, _]: &&[&str; 2]| {
-        arguments[2..].iter().any(|it| glob::matches(word(it).as_bytes(), name.as_bytes()))
+    let is_selected = |name: &str| {
+        let mut lowercase_patterns = patterns.iter().map(|pattern| Keyword::new(pattern));
+        lowercase_patterns
+            .any(|pattern| glob::matches(pattern.as_str().as_bytes(), name.as_bytes()))
     };
-    Ok(Reply::Map(settings.iter().filter(is_wanted).flatten().map(Reply::text).collect()))
+    Ok(Reply::map(settings.into_iter().filter(|(name, _)| is_selected(name))))
 }

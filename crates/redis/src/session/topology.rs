@@ -47,4 +47,8 @@ impl Topology {
     pub(super) fn replicas(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| self.primary.as_ref() != Some(&member.name))
     }
+
+    pub(super) fn reachable_replicas(&self) -> impl Iterator<Item = &Member> {
+        self.replicas().filter(|replica| !replica.is_down)
+    }
 }

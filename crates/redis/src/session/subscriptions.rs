@@ -1,0 +1,146 @@
+//! Subscriptions to Sentinel's events.
+//!
+//! Only Sentinel's channels exist, so that an application that needs Pub/Sub fails visibly.
+
+use bytes::Bytes;
+
+use super::InMulti::Rejected;
+use super::{LocalCommand, Node, Session};
+use crate::arguments::Arguments;
+use crate::arguments::Arity::AtLeast;
+use crate::commands::unsupported::PUB_SUB;
+use crate::error::{Error, Result};
+use crate::glob;
+use crate::reply::{Protocol, Reply};
+
+const MAX_SUBSCRIPTIONS: usize = 64;
+const MAX_CHANNEL_BYTES: usize = 64;
+/// The name of each of Sentinel's events starts with a sign, and so do the patterns for them.
+const EVENT_PREFIXES: [&[u8]; 4] = [b"+", b"-", b"[-+]", b"[+-]"];
+
+pub(super) const COMMANDS: &[LocalCommand] = &[
+    LocalCommand { name: "subscribe", arity: AtLeast(1), in_multi: Rejected, run: subscribe },
+    LocalCommand { name: "psubscribe", arity: AtLeast(1), in_multi: Rejected, run: psubscribe },
+    LocalCommand { name: "unsubscribe", arity: AtLeast(0), in_multi: Rejected, run: unsubscribe },
+    LocalCommand { name: "punsubscribe", arity: AtLeast(0), in_multi: Rejected, run: punsubscribe },
+];
+
+/// The way in which a subscription selects channels.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Selector {
+    Channel,
+    Pattern,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Subscription {
+    selector: Selector,
+    /// The channel or the pattern.
+    name: Bytes,
+}
+
+/// `SUBSCRIBE channel [channel ...]`
+fn subscribe(session: &mut Session, _: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
+    session.add_subscriptions(arguments, Selector::Channel)
+}
+
+/// `PSUBSCRIBE pattern [pattern ...]`
+fn psubscribe(session: &mut Session, _: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
+    session.add_subscriptions(arguments, Selector::Pattern)
+}
+
+/// `UNSUBSCRIBE [channel ...]`
+fn unsubscribe(session: &mut Session, _: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
+    session.remove_subscriptions(arguments, Selector::Channel)
+}
+
+/// `PUNSUBSCRIBE [pattern ...]`
+fn punsubscribe(
+    session: &mut Session,
+    _: &mut dyn Node,
+    arguments: Arguments<'_>,
+) -> Result<Reply> {
+    session.remove_subscriptions(arguments, Selector::Pattern)
+}
+
+/// Rejects a command that a RESP2 subscriber must not send.
+pub(super) fn check_subscriber_command(command: &str) -> Result<()> {
+    if command.ends_with("subscribe") || matches!(command, "ping" | "quit") {
+        return Ok(());
+    }
+    Err(Error::generic(
+        "only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT are allowed in this context",
+    ))
+}
+
+impl Session {
+    /// RESP2 has no push type, so its subscribers cannot distinguish a reply from a message.
+    pub(super) fn is_resp2_subscriber(&self) -> bool {
+        !self.subscriptions.is_empty() && self.context.protocol == Protocol::Resp2
+    }
+
+    fn add_subscriptions(&mut self, arguments: Arguments<'_>, selector: Selector) -> Result<Reply> {
+        let names = arguments.rest();
+        let are_events = names.iter().all(|name| self.selects_events(selector, name));
+        if !are_events || self.subscriptions.len() + names.len() > MAX_SUBSCRIPTIONS {
+            return Err(Error::generic(PUB_SUB));
+        }
+        let mut confirmations = Vec::with_capacity(names.len());
+        for name in names {
+            self.subscriptions.insert(Subscription { selector, name: name.clone() });
+            confirmations.push(self.confirmation(arguments.command(), Some(name.clone())));
+        }
+        Ok(Reply::Several(confirmations))
+    }
+
+    fn selects_events(&self, selector: Selector, name: &[u8]) -> bool {
+        let has_sign = EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        // `*` stands for all events only on a connection that is known to use Sentinel.
+        let is_all_events = selector == Selector::Pattern && self.uses_sentinel && name == b"*";
+        name.len() <= MAX_CHANNEL_BYTES && (has_sign || is_all_events)
+    }
+
+    /// Without arguments, it removes all subscriptions with `selector`.
+    fn remove_subscriptions(
+        &mut self,
+        arguments: Arguments<'_>,
+        selector: Selector,
+    ) -> Result<Reply> {
+        if arguments.len() > MAX_SUBSCRIPTIONS {
+            return Err(Error::generic(PUB_SUB));
+        }
+        let mut names = arguments.rest().to_vec();
+        if names.is_empty() {
+            let all = self.subscriptions.iter().filter(|current| current.selector == selector);
+            names.extend(all.map(|subscription| subscription.name.clone()));
+        }
+        if names.is_empty() {
+            return Ok(self.confirmation(arguments.command(), None));
+        }
+        let mut confirmations = Vec::with_capacity(names.len());
+        for name in names {
+            self.subscriptions.remove(&Subscription { selector, name: name.clone() });
+            confirmations.push(self.confirmation(arguments.command(), Some(name)));
+        }
+        Ok(Reply::Several(confirmations))
+    }
+
+    fn confirmation(&self, command: &str, name: Option<Bytes>) -> Reply {
+        Reply::Push(vec![Reply::text(command), name.into(), self.subscriptions.len().into()])
+    }
+
+    /// Appends `message` to `out` once for each subscription that selects `channel`.
+    pub(super) fn deliver(&self, channel: &str, message: &str, out: &mut Vec<u8>) {
+        for Subscription { selector, name } in &self.subscriptions {
+            let mut fields = match selector {
+                Selector::Channel if name == channel => vec![Reply::text("message")],
+                Selector::Pattern if glob::matches(name, channel.as_bytes()) => {
+                    vec![Reply::text("pmessage"), Reply::Bulk(name.clone())]
+                }
+                _ => continue,
+            };
+            fields.extend([Reply::text(channel), Reply::text(message)]);
+            Reply::Push(fields).encode(self.context.protocol, out);
+        }
+    }
+}
