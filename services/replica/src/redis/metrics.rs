@@ -12,8 +12,9 @@ pub(super) struct Metrics {
     pub(super) connections: Gauge,
     pub(super) commands: Family<Counter>,
     errors: Family<Counter>,
-    /// For reads, writes and scans.
-    durations: [Histogram; 3],
+    read_duration: Histogram,
+    write_duration: Histogram,
+    scan_duration: Histogram,
 }
 
 impl Metrics {
@@ -37,7 +38,9 @@ impl Metrics {
                 "Error replies by their first word",
                 &["error"],
             ),
-            durations: ["read", "write", "scan"].map(|kind| durations.with(&[kind])),
+            read_duration: durations.with(&["read"]),
+            write_duration: durations.with(&["write"]),
+            scan_duration: durations.with(&["scan"]),
         }
     }
 
@@ -47,12 +50,12 @@ impl Metrics {
     }
 
     pub(super) fn observe(&self, kind: Kind, duration: Duration) {
-        let index = match kind {
+        let histogram = match kind {
             Kind::Local => return,
-            Kind::Read => 0,
-            Kind::Write => 1,
-            _ => 2,
+            Kind::Read => &self.read_duration,
+            Kind::Write => &self.write_duration,
+            _ => &self.scan_duration,
         };
-        self.durations[index].observe(duration.as_secs_f64());
+        histogram.observe(duration.as_secs_f64());
     }
 }

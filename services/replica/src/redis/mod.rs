@@ -21,14 +21,25 @@ use std::time::Duration;
 use chassis::auth::TokenVerifier;
 use chassis::budget::Budget;
 use chassis::rate_limit::RateLimits;
+use chassis::wire::{self, MemoryPolicy};
 use chassis::{Context, StartError};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::config::{RedisAddress, RedisSettings, Settings};
 use crate::replica::ReplicaHandle;
+use connection::Connection;
 use lanes::Lanes;
 use metrics::Metrics;
+
+/// Many clients send a whole pipeline before they read, so a connection keeps reading this much while
+/// its replies wait.
+const READ_AHEAD_BYTES: usize = 64 << 20;
+
+/// The time that a client has to read its last replies during the drain.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The error that clients recognize as a connection limit.
+const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// The state that all connections share.
 struct Server {
@@ -39,12 +50,8 @@ struct Server {
     tokens: Option<TokenVerifier>,
     rate_limits: RateLimits,
     budget: Budget,
-    /// The limit on authentication, and on a pause within a request or a reply.
-    transfer_timeout: Duration,
-    draining: CancellationToken,
     /// The primary, as far as this node knows.
     primary: watch::Sender<Option<redis::Member>>,
-    lanes: Lanes,
     metrics: Metrics,
     last_id: AtomicU64,
     connections: AtomicU64,
@@ -64,7 +71,8 @@ pub(crate) fn advertised_address(
 
 /// Serves the listener, which clients reach at `address`.
 pub(crate) fn serve(context: &Context<Settings>, replica: &ReplicaHandle, address: RedisAddress) {
-    let (config, clock) = (&context.config, context.clock.clone());
+    let config = &context.config;
+    let clock = context.clock.clone();
     let server = Arc::new(Server {
         replica: replica.clone(),
         shared: redis::Shared::new(
@@ -76,19 +84,29 @@ pub(crate) fn serve(context: &Context<Settings>, replica: &ReplicaHandle, addres
         tokens: context.token_verifier(),
         rate_limits: context.rate_limits().clone(),
         budget: context.budget().clone(),
-        transfer_timeout: Duration::from_secs(config.base.limits.body_timeout_seconds),
-        draining: context.draining.clone(),
         primary: watch::Sender::default(),
-        lanes: Lanes::start(&context.tasks),
         metrics: Metrics::new(&context.metrics),
         last_id: AtomicU64::default(),
         connections: AtomicU64::default(),
     });
-    // The listeners belong to the context, which the replica's tasks keep alive.
-    let weak = Arc::downgrade(&server);
-    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(server.follow_primary()));
-    context.listeners().serve_raw_connections(RedisSettings::LISTENER, move |accepted| {
-        let Some(server) = weak.upgrade() else { return Box::pin(async {}) };
-        server.lanes.run(Box::pin(connection::serve(Arc::clone(&server), accepted)))
-    });
+    let following = Arc::clone(&server).follow_primary();
+    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(following));
+    let lanes = Arc::new(Lanes::start(&context.tasks));
+    serve_listener(context, RedisSettings::LISTENER, server, lanes);
+}
+
+/// Serves the listener whose setting is `name`.
+fn serve_listener(
+    context: &Context<Settings>,
+    name: &'static str,
+    server: Arc<Server>,
+    lanes: Arc<Lanes>,
+) {
+    wire::Listener::new(name, move |client| Connection::new(&server, client))
+        .read_ahead_bytes(READ_AHEAD_BYTES)
+        .memory_policy(MemoryPolicy::Close)
+        .drain_timeout(DRAIN_TIMEOUT)
+        .on_rejection(|| TOO_MANY_CLIENTS.to_vec())
+        .run_with(move |connection| lanes.run(connection))
+        .serve(context);
 }

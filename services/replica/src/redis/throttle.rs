@@ -42,11 +42,15 @@ impl Throttle {
         limiter.charge(Resource::Bytes, bytes);
     }
 
-    /// Charges replies. If their batch `has_more_commands`, those wait for the debt.
-    pub(super) fn charge_replies(&mut self, bytes: usize, has_more_commands: bool) {
-        let Some(limiter) = &self.limiter else { return };
-        limiter.charge(Resource::Bytes, bytes as u64);
-        if has_more_commands {
+    pub(super) fn charge_replies(&self, bytes: usize) {
+        if let Some(limiter) = &self.limiter {
+            limiter.charge(Resource::Bytes, bytes as u64);
+        }
+    }
+
+    /// Makes the remaining commands of a batch wait for the debt of its replies so far.
+    pub(super) fn pause_for_replies(&mut self) {
+        if let Some(limiter) = &self.limiter {
             self.pause = limiter.pause(&[Resource::Bytes]);
         }
     }
