@@ -60,6 +60,22 @@ struct LastActions {
     rebuilt: Option<Instant>,
 }
 
+/// The work that a node does for its digest report.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CheckDepth {
+    /// It reports its stored digest.
+    Digest,
+    /// It also scans all records, to check that they add up to that digest.
+    Records,
+}
+
+impl CheckDepth {
+    /// Converts the flag `count` of a request.
+    const fn of_flag(count: bool) -> Self {
+        if count { Self::Records } else { Self::Digest }
+    }
+}
+
 /// The digests that this node and the other members report for one position.
 struct DigestReports {
     own: DigestReport,
@@ -68,7 +84,11 @@ struct DigestReports {
 
 impl DigestReports {
     fn members_where(&self, predicate: impl Fn(&DigestReport) -> bool) -> Vec<MemberId> {
-        self.others.iter().filter(|(_, it)| predicate(it)).map(|(member, _)| *member).collect()
+        self.others
+            .iter()
+            .filter(|(_, report)| predicate(report))
+            .map(|(member, _)| *member)
+            .collect()
     }
 }
 
@@ -115,13 +135,14 @@ impl DivergenceChecker {
                 return MemberReply::Done;
             }
             _ => {
-                let history = request.sender.as_ref().and_then(|it| it.log.committed_history());
-                return survey
-                    .discount_other_history(history, promotion.handle_request(request).await);
+                let history =
+                    request.sender.as_ref().and_then(|sender| sender.log.committed_history());
+                let reply = promotion.handle_request(request).await;
+                return survey.discount_other_history(history, reply);
             }
         };
         let deadline = self.replica.shared.clock.now() + operation.timeout() / 2;
-        match self.local_report(from_wire(at), count, deadline).await {
+        match self.local_report(from_wire(at), CheckDepth::of_flag(count), deadline).await {
             Ok((report, history)) => {
                 let DigestReport { digest, adds_up } = report;
                 MemberReply::Digest { digest, history, adds_up }
@@ -130,19 +151,18 @@ impl DivergenceChecker {
         }
     }
 
-    /// Returns this node's digest and history hash at `at`. With `count`, it also scans all
-    /// records.
+    /// Returns this node's digest and history hash at `at`.
     async fn local_report(
         &self,
         at: Position,
-        count: bool,
+        depth: CheckDepth,
         deadline: Instant,
     ) -> Result<(DigestReport, Hash), String> {
         let digest = self.replica.digest_at(at, deadline).await;
         let (head, digest) = digest.map_err(|error| error.to_string())?;
-        let adds_up = match count {
-            true => Some(self.scan_records().await?),
-            false => None,
+        let adds_up = match depth {
+            CheckDepth::Digest => None,
+            CheckDepth::Records => Some(self.scan_records().await?),
         };
         Ok((DigestReport { digest, adds_up }, head.hash))
     }
@@ -184,12 +204,13 @@ impl DivergenceChecker {
         if view.quarantine == Some(Quarantine::Rebuilding) {
             return;
         }
-        let mut reports = self.collect_digests(false).await;
+        let mut reports = self.collect_digests(CheckDepth::Digest).await;
         let mut finding = self.evaluate(&reports);
-        let is_due = last.scanned.is_none_or(|at| at + SCAN_INTERVAL <= now);
+        // If the digests alone do not decide, a scan shows whose records contradict their digest.
+        let is_due = last.scanned.is_none_or(|at| now >= at + SCAN_INTERVAL);
         if finding == Finding::Open && view.quarantine.is_some() && is_due {
             last.scanned = Some(now);
-            reports = self.collect_digests(true).await;
+            reports = self.collect_digests(CheckDepth::Records).await;
             finding = self.evaluate(&reports);
         }
         match finding {
@@ -200,30 +221,34 @@ impl DivergenceChecker {
                 let target = Arc::clone(&view.engine);
                 self.notify_driver(Input::Verdict { target, quarantine: None }).await;
                 // Each of these members verifies the finding itself.
-                for member in reports.members_where(|it| it.digest != reports.own.digest) {
+                for member in reports.members_where(|report| report.digest != reports.own.digest) {
                     let _ = self.members.call(member, MemberOp::Compare, STEP_TIMEOUT).await;
                 }
             }
             Finding::Wrong { truth } => {
                 self.quarantine_engine(Arc::clone(&view.engine)).await;
-                let sources =
-                    reports.members_where(|it| it.is_credible() && Some(it.digest) == truth);
+                let sources = reports
+                    .members_where(|report| report.is_credible() && Some(report.digest) == truth);
                 self.repair(&sources, last).await;
             }
         }
     }
 
     /// Collects every member's digest for this node's latest state.
-    async fn collect_digests(&self, count: bool) -> DigestReports {
+    async fn collect_digests(&self, depth: CheckDepth) -> DigestReports {
+        let count = depth == CheckDepth::Records;
         let deadline = self.replica.shared.clock.now() + STEP_TIMEOUT;
         let (head, digest) = self.replica.newest_digest(deadline).await;
         let at = to_wire(head.position);
         let mut replies = self.members.broadcast(MemberOp::Digest { at, count });
         let is_corrupt = matches!(self.replica.view().quarantine, Some(Quarantine::Corrupt(_)));
-        let adds_up = match count && !is_corrupt {
-            true => self.scan_records().await.ok(),
+        let adds_up = if is_corrupt {
             // A corrupt state stays corrupt, so skip the scan.
-            false => is_corrupt.then_some(false),
+            Some(false)
+        } else if count {
+            self.scan_records().await.ok()
+        } else {
+            None
         };
         let mut others = Vec::new();
         while let Some((member, reply)) = replies.recv().await {
@@ -306,7 +331,8 @@ impl DivergenceChecker {
         let (min_head, _) = shared.digests.last().ok_or(PeerError::Stopped)?;
         // The entries after the snapshot are replayed from the local log.
         let log_pin = shared.pins.pin(min_head.index());
-        let (group, node) = (self.members.group.clone(), shared.node.clone());
+        let group = self.members.group.clone();
+        let node = shared.node.clone();
         let request =
             FetchRequest { group, node, source: self.members.name(source).to_owned(), min_head };
         let url = self.members.peer_url(source);
@@ -321,11 +347,12 @@ impl DivergenceChecker {
 
     /// Waits until the snapshot's last entry is committed here, and compares the history hashes.
     async fn check_history(&self, installed: &InstalledSnapshot) -> Result<(), PeerError> {
-        let (shared, at) = (&self.replica.shared, installed.applied.head);
+        let shared = &self.replica.shared;
+        let at = installed.applied.head;
         let mut views = shared.view.clone();
         let committed = views.wait_for(|view| at.index() <= view.commit);
-        let committed = timeout(STEP_TIMEOUT, committed).await.map(|view| view.is_ok());
-        if committed != Ok(true) {
+        let is_committed = matches!(timeout(STEP_TIMEOUT, committed).await, Ok(Ok(_)));
+        if !is_committed {
             return Err(PeerError::ForeignHistory);
         }
         let applied = self.replica.view().engine.applied().head;
@@ -363,7 +390,7 @@ impl DivergenceChecker {
             None => self.replica.shared.clock.now() + operation.timeout(),
         };
         let own = async {
-            let result = self.local_report(at, count, until).await;
+            let result = self.local_report(at, CheckDepth::of_flag(count), until).await;
             to_verified_node(&self.replica.shared.node, result)
         };
         let left = until.saturating_duration_since(self.replica.shared.clock.now());

@@ -140,10 +140,8 @@ impl FeedDispatcher {
         let (sender, wakeup) = oneshot::channel();
         let waiter = Waiter { read: read.index, wakeup: sender };
         parked.by_prefix.entry(prefix.clone()).or_default().insert(id, waiter);
-        let checkpoint_interval = match parked.count > FEW_FEEDS {
-            true => SPARSE_CHECKPOINT_INTERVAL,
-            false => CHECKPOINT_INTERVAL,
-        };
+        let checkpoint_interval =
+            if parked.count > FEW_FEEDS { SPARSE_CHECKPOINT_INTERVAL } else { CHECKPOINT_INTERVAL };
         let prefix = prefix.clone();
         Some(ParkedFeed { dispatcher: self.clone(), prefix, id, checkpoint_interval, wakeup })
     }

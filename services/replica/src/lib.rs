@@ -103,10 +103,11 @@ use view::{RoleState, View};
 #[must_use]
 pub fn run() -> ExitCode {
     let args = ProcessArgs::current();
-    match args.arguments.get(1).is_some_and(|first| first == "restore") {
-        true => restore::run(args.arguments),
-        false => chassis::offline::run::<salvage::ReplicaData>(&args.arguments)
-            .unwrap_or_else(|| chassis::run_service(args, start_service)),
+    if args.arguments.get(1).is_some_and(|first| first == "restore") {
+        restore::run(args.arguments)
+    } else {
+        chassis::offline::run::<salvage::ReplicaData>(&args.arguments)
+            .unwrap_or_else(|| chassis::run_service(args, start_service))
     }
 }
 
@@ -118,7 +119,8 @@ pub fn start(context: Context<Config>) -> impl Future<Output = Result<Service, S
 
 async fn start_service(mut context: Context<Settings>) -> Result<Service, StartError> {
     context.check_options(&["/v1/"]);
-    let (tasks, trust) = (context.tasks.clone(), Arc::clone(&context.peer_trust));
+    let tasks = context.tasks.clone();
+    let trust = Arc::clone(&context.peer_trust);
     let redis_address = redis::advertised_address(&context)?;
     let process = peer::Process::new(&context.config, redis_address.as_ref());
     let connector = PeerConnector { tasks, trust, process };
@@ -127,11 +129,13 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let hosts = context.config.replication.hosts();
     context.members.set(move |is| hosts.iter().any(|host| is(host)));
     let mut dir = data_dir::prepare(&mut context, &connector).await?;
-    let (config, node) = (Arc::clone(&context.config), context.node.clone());
+    let config = Arc::clone(&context.config);
+    let node = context.node.clone();
     let clock = context.clock.clone();
     let open = move || driver::open(config, node, clock, &mut dir).map(|opened| (opened, dir));
     let ((driver, handle), dir) = blocking::run(open).await?;
-    let (generations, was_primary) = (driver.generations.clone(), handle.was_primary);
+    let generations = driver.generations.clone();
+    let was_primary = handle.was_primary;
     let members = Members::new(&context.config.replication, &context.node, connector.clone())?;
     let members = members.with_profile(handle.view.clone());
     let (replica, lease_task) = assemble(&context, &driver, handle, &members)?;
@@ -149,7 +153,9 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let checker = spawn_replication(&context, &replica, members, generations, connector);
     spawn_until_stop(&context, replica.shared.feeds.clone().run(view.clone()));
     if replica.shared.groups.is_some() {
-        jobs.spawn("slot_migration", |job| migration::import::run(replica.clone(), job).untraced());
+        jobs.spawn("slot_migration", |job| {
+            migration::maintenance::run(replica.clone(), job).untraced()
+        });
     }
     jobs.spawn("compaction", |job| {
         replica::compaction::run(replica.clone(), context.tasks.clone(), job)
@@ -213,7 +219,8 @@ fn assemble(
     let survey = Survey::new(context, members.clone(), view.clone(), copies.clone());
     let groups = Groups::new(context)?;
     let metrics = Metrics::new(&context.metrics);
-    let (clock, promotions) = (context.clock.clone(), metrics.promotions.clone());
+    let clock = context.clock.clone();
+    let promotions = metrics.promotions.clone();
     let disk = DiskHealth { progress: context.progress().clone(), space: driver.disk.clone() };
     let promotion =
         Promotion::new(members.clone(), inbox.clone(), view.clone(), clock, promotions, disk);
@@ -269,7 +276,8 @@ fn spawn_supervision(
     if lease.is_some() {
         jobs.spawn("switchover", |job| promotion.clone().leave_impaired_disk(job));
     }
-    let (wal, session) = (log.wal().clone(), log.wal().repair_session());
+    let wal = log.wal().clone();
+    let session = log.wal().repair_session();
     let repair = SegmentRepair { wal, session, members: members.clone(), inbox: inbox.clone() };
     jobs.spawn("log_repair", |job| repair.run(job));
     let node = context.node.clone();

@@ -84,7 +84,9 @@ pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
     };
     match restore(&options) {
         Ok(groups) => {
-            groups.iter().for_each(Restored::report);
+            for group in &groups {
+                group.report();
+            }
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -110,7 +112,8 @@ fn restore(options: &RestoreOptions) -> Result<Vec<Restored>, RestoreError> {
             reader.read_group(header, |_| Ok::<(), SnapshotError>(()))?;
             continue;
         }
-        let (mut staging, mut data_dir) = (target.path().to_owned(), options.data_dir.clone());
+        let mut staging = target.path().to_owned();
+        let mut data_dir = options.data_dir.clone();
         if reader.has_manifest() && options.group.is_none() {
             if group.is_empty() || group.starts_with('.') || group.contains('/') {
                 return Err(RestoreError::GroupName(group));
@@ -157,9 +160,9 @@ pub(crate) fn start_history(
 ) -> Result<(), RestoreError> {
     let position = first_position(from);
     let epochs = earlier.and_then(|earlier| earlier.continued(from, position));
-    let (hash, epochs) =
-        (Hash(nonce()), epochs.unwrap_or_else(|| Epochs::restored(from, position)));
-    store.loaded(Applied { head: Head { position, hash }, birth: Some(hash), epochs })?;
+    let hash = Hash(nonce());
+    let epochs = epochs.unwrap_or_else(|| Epochs::restored(from, position));
+    store.loaded(Applied { head: Head { position, hash }, history: Some(hash), epochs })?;
     let (wal, _) =
         Wal::open(Arc::new(RealFileSystem), &dir.join("log"), storage::Config::default())
             .map_err(|error| RestoreError::Log(StartError::from_error(error).into()))?;
@@ -169,7 +172,9 @@ pub(crate) fn start_history(
     let mut durable = wal.durable();
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let runtime = runtime.map_err(|error| RestoreError::Log(error.into()))?;
-    let done = runtime.block_on(durable.wait_for(|it| token <= it.token || it.failed.is_some()));
+    let done = runtime.block_on(
+        durable.wait_for(|progress| progress.token >= token || progress.failed.is_some()),
+    );
     match done.map(|done| done.failed.clone()) {
         Ok(None) => Ok(()),
         Ok(Some(error)) => Err(RestoreError::Log(error.into())),

@@ -68,12 +68,14 @@ impl GroupTime {
     /// Adjusts to the primary's time, which is [`Self::local_ms`] minus `offset_ms`. Only the
     /// driver calls it, every 100 ms and before an election.
     pub(crate) fn follow(&self, offset_ms: i64) {
-        let (theirs, ours) = (-offset_ms, self.start_ms.load(Relaxed));
+        let theirs = -offset_ms;
+        let ours = self.start_ms.load(Relaxed);
         let ahead = ours - theirs;
-        let next = match (1..SLEW_LIMIT_MS).contains(&ahead) {
+        let next = if (1..SLEW_LIMIT_MS).contains(&ahead) {
             // A step back would resurrect keys that have just expired.
-            true => ours - ahead.min(SLEW_STEP_MS),
-            false => theirs,
+            ours - ahead.min(SLEW_STEP_MS)
+        } else {
+            theirs
         };
         self.start_ms.store(next, Relaxed);
     }

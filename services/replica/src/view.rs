@@ -139,7 +139,8 @@ impl Page {
         found: impl Iterator<Item = Result<(Bytes, Record), EngineError>>,
         range: &Range,
     ) -> Result<Self, EngineError> {
-        let (mut page, mut bytes) = (Self::default(), 0);
+        let mut page = Self::default();
+        let mut bytes = 0;
         for found in found {
             let (key, record) = found?;
             bytes += key.len() + record.value.len();
@@ -148,10 +149,11 @@ impl Page {
                 page.more = true;
                 break;
             }
-            page.records.push(match range.keys_only {
+            page.records.push(if range.keys_only {
                 // A key that the engine returns may share its buffer with the value.
-                true => (Bytes::copy_from_slice(&key), Record { value: Bytes::new(), ..record }),
-                false => (key, record),
+                (Bytes::copy_from_slice(&key), Record { value: Bytes::new(), ..record })
+            } else {
+                (key, record)
             });
         }
         Ok(page)
@@ -194,7 +196,7 @@ impl View {
 
     /// Identity of this node's history: the hash of its first entry. `None` while the log is empty.
     pub(crate) fn history(&self) -> Option<Hash> {
-        self.engine.applied().birth.or(self.first_hash)
+        self.engine.applied().history.or(self.first_hash)
     }
 
     /// Identity of the group, once an entry of its history is known to be committed.
@@ -241,7 +243,8 @@ impl View {
     ) -> Result<(Page, Position), EngineError> {
         let snapshot = self.engine.snapshot()?;
         let at = snapshot.applied().head.position;
-        let (mut page, mut bytes) = (Page::default(), 0);
+        let mut page = Page::default();
+        let mut bytes = 0;
         for key in keys {
             let (record, _) = self.get_in(&*snapshot, &key)?;
             let Some(record) = record.filter(|record| record.is_live(now_ms)) else { continue };
@@ -273,9 +276,10 @@ impl View {
                 (Some(_), None) => true,
                 (_, Some(Err(_))) | (None, _) => false,
             };
-            match take_newer {
-                true => newer.next().map(|(key, (_, record))| Ok((key.clone(), record.cloned()))),
-                false => Some(older.next()?.map(|(key, record)| (key, Some(record)))),
+            if take_newer {
+                newer.next().map(|(key, (_, record))| Ok((key.clone(), record.cloned())))
+            } else {
+                Some(older.next()?.map(|(key, record)| (key, Some(record))))
             }
         });
         let live = |(key, record): (Bytes, Option<Record>)| {
@@ -303,7 +307,8 @@ impl View {
     pub(crate) fn is_connected(&self) -> bool {
         match &self.role_state {
             RoleState::Primary { replicas, .. } => {
-                replicas.iter().filter(|(_, it)| it.connected).count() >= replicas.len().div_ceil(2)
+                replicas.iter().filter(|(_, progress)| progress.connected).count()
+                    >= replicas.len().div_ceil(2)
             }
             RoleState::Replica { connected, .. } => *connected,
         }
@@ -359,10 +364,14 @@ mod tests {
                 count += 1;
                 Ok((Bytes::from(vec![i]), record(10)))
             });
-            let (prefix, start) = (Bytes::new(), Bound::Unbounded);
-            let page =
-                Page::fill(found, &Range { prefix, start, limit, max_bytes, keys_only: false })
-                    .unwrap();
+            let range = Range {
+                prefix: Bytes::new(),
+                start: Bound::Unbounded,
+                limit,
+                max_bytes,
+                keys_only: false,
+            };
+            let page = Page::fill(found, &range).unwrap();
             assert_eq!((page.records.len(), count), (records, read), "{limit}, {max_bytes}");
             assert_eq!(page.more, records < 10);
         }

@@ -138,7 +138,8 @@ pub(crate) struct PendingWrite {
 
 impl WriteResponder {
     pub(crate) fn new() -> (Self, PendingWrite) {
-        let (accepted, (reply, acked)) = (Arc::default(), oneshot::channel());
+        let accepted = Arc::default();
+        let (reply, acked) = oneshot::channel();
         (Self { accepted: Arc::clone(&accepted), reply }, PendingWrite { accepted, acked })
     }
 }

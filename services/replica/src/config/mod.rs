@@ -323,9 +323,10 @@ fn check_base_url(url: &str) -> Result<(), String> {
     const REMEDY: &str = "use http://host:port or https://host:port";
     api::address::check_url(url).map_err(|cause| format!("is invalid ({cause}); {REMEDY}"))?;
     let client = |url| client::http::Client::new(client::http::Config::default(), [url]);
-    match url.parse::<http::Uri>().is_ok() && url.parse().is_ok_and(|url| client(url).is_ok()) {
-        true => Ok(()),
-        false => Err(format!("is invalid; {REMEDY}")),
+    if url.parse::<http::Uri>().is_ok() && url.parse().is_ok_and(|url| client(url).is_ok()) {
+        Ok(())
+    } else {
+        Err(format!("is invalid; {REMEDY}"))
     }
 }
 
@@ -384,11 +385,12 @@ impl ServiceSettings for Settings {
 
     /// Service discovery metadata, so that clients find the primary without querying every node.
     fn meta(&self) -> BTreeMap<String, String> {
-        let entry = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-        let mut meta = BTreeMap::from([entry("group", &self.replication.group)]);
+        let mut meta = BTreeMap::new();
+        meta.insert("group".to_owned(), self.replication.group.clone());
         if !self.replication.groups.is_empty() {
-            let names: Vec<_> = self.replication.groups.iter().map(|it| it.name.as_str()).collect();
-            meta.extend([entry(client::etcd::ClusterIdentity::GROUPS_KEY, &names.join(","))]);
+            let names: Vec<_> =
+                self.replication.groups.iter().map(|group| group.name.as_str()).collect();
+            meta.insert(client::etcd::ClusterIdentity::GROUPS_KEY.to_owned(), names.join(","));
         }
         // An elected role changes, but this metadata does not. Any member forwards writes.
         if !self.replication.elects() {
@@ -396,10 +398,10 @@ impl ServiceSettings for Settings {
                 Role::Primary => "primary",
                 Role::Replica => "replica",
             };
-            meta.extend([entry("role", role)]);
+            meta.insert("role".to_owned(), role.to_owned());
         }
         if self.replication.failover == Failover::Lease {
-            meta.extend([entry("primary_key", &self.replication.lease_key())]);
+            meta.insert("primary_key".to_owned(), self.replication.lease_key());
         }
         meta
     }
@@ -466,7 +468,7 @@ const GROUPS_MAX: usize = 64;
 impl Replication {
     fn validate_groups(&self) -> Result<(), String> {
         let Self { group, groups, .. } = self;
-        if !groups.is_empty() && !groups.iter().any(|it| it.name == *group) {
+        if !groups.is_empty() && !groups.iter().any(|listed| listed.name == *group) {
             return Err(format!(
                 "replication.groups does not list this node's group; add an entry with name = \
                  \"{group}\", in the same order on every node"
@@ -475,20 +477,20 @@ impl Replication {
         if groups.len() > GROUPS_MAX {
             return Err(format!("replication.groups lists more than {GROUPS_MAX} groups"));
         }
-        for (i, it) in groups.iter().enumerate() {
-            let name = &it.name;
+        for (i, listed) in groups.iter().enumerate() {
+            let name = &listed.name;
             if groups[..i].iter().any(|other| GroupTag::of(&other.name) == GroupTag::of(name)) {
                 return Err(format!(
                     "replication.groups: `{name}` is listed twice, or its name has the same hash \
                      as another group's; choose another name"
                 ));
             }
-            if it.members.is_empty() && name != group {
+            if listed.members.is_empty() && name != group {
                 return Err(format!(
                     "replication.groups: group `{name}` needs members; list them in its `members`"
                 ));
             }
-            validate_members(&format!("replication.groups: group `{name}`"), &it.members)?;
+            validate_members(&format!("replication.groups: group `{name}`"), &listed.members)?;
         }
         Ok(())
     }
@@ -564,9 +566,10 @@ mod tests {
             replication.awaits_primary()
         };
         assert!(!awaits(|_| ()));
-        assert!(awaits(|it| it.failover = Failover::Manual));
-        assert!(awaits(|it| it.follow = "replica-2".to_owned()));
-        assert!(awaits(|it| it.groups = vec![Group { name: "a".to_owned(), members: Vec::new() }]));
+        assert!(awaits(|replication| replication.failover = Failover::Manual));
+        assert!(awaits(|replication| replication.follow = "replica-2".to_owned()));
+        assert!(awaits(|replication| replication.groups =
+            vec![Group { name: "a".to_owned(), members: Vec::new() }]));
     }
 
     #[test]
@@ -591,7 +594,8 @@ mod tests {
         config.replication.follow = "replica-3".to_owned();
         assert_error(config, "does not list");
         let mut config = with(&["replica-1", "replica-2"]);
-        (config.replication.follow, config.replication.role) = ("replica-2".into(), Role::Replica);
+        config.replication.follow = "replica-2".into();
+        config.replication.role = Role::Replica;
         assert_error(config, "remove it");
         let mut config = with(&["replica-1"]);
         config.replication.members[0].url = "localhost:6300".to_owned();

@@ -65,7 +65,8 @@ pub(super) fn check(
     config: &Settings,
     contents: &Contents,
 ) -> Result<(), DirectoryError> {
-    let (dir, replication) = (data_dir.path.clone(), &config.replication);
+    let dir = data_dir.path.clone();
+    let replication = &config.replication;
     let was_replica = contents.last_role == Some(Role::Replica) && !contents.is_empty();
     if data_dir.stored.is_none() && was_replica && replication.members.is_empty() {
         return Err(DirectoryError::FormerReplica { dir });

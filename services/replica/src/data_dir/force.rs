@@ -7,16 +7,14 @@
 //! **Invariant:** the manifest records the flag last, so a crash in between repeats the procedure
 //! before any write is accepted.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chassis::{Context, StartError};
+use futures_util::StreamExt as _;
 use replication::{Epoch, Hash, Head, Index, Position};
 
 use super::recovery::{Survivor, open_survivor, reset_durably};
-use super::{
-    DataDir, DirectoryError, FENCED_BY, FORCED, PEER_URLS, PREVIOUS_MEMBERS, list, membership,
-};
+use super::{DataDir, DirectoryError, list, membership};
 use crate::blocking;
 use crate::config::{Failover, Member, Replication, Role, Settings};
 use crate::log::{self, Log};
@@ -42,19 +40,22 @@ pub(crate) async fn prepare(
     let config = Arc::clone(&context.config);
     let mut dir = DataDir::load(&config)?;
     if !context.config.base.force_new_cluster {
-        dir.set(FORCED, None);
-    } else if let Some(members) = dir.names(FORCED) {
+        dir.clear_forced();
+    } else if let Some(members_when_forced) = dir.members_when_forced() {
+        // A supervisor restarts the node with the same flags, which must not start another history.
         tracing::warn!(
             "ignoring --force-new-cluster, which has already taken effect; remove the flag"
         );
-        if members == membership::configured(&config) && dir.manifest.members.len() == 1 {
+        // The node stays alone until the operator removes the flag or edits the member list.
+        let is_list_unchanged = members_when_forced == membership::configured(&config);
+        if is_list_unchanged && dir.manifest.members.len() == 1 {
             context.config = Arc::new(single_node(&config));
         }
     } else {
         check_group_is_lost(&dir, &config, connector).await?;
         context.config = Arc::new(single_node(&config));
         let now_seconds = context.clock.unix_ms() / 1000;
-        dir = blocking::run(move || force(dir, &config, now_seconds)).await?;
+        dir = blocking::run(move || start_new_history(dir, &config, now_seconds)).await?;
     }
     dir.check(&context.config)?;
     Ok(dir)
@@ -66,7 +67,8 @@ fn single_node(config: &Settings) -> Settings {
     let replication = &mut config.replication;
     replication.members.retain(|member| member.name == config.base.node);
     replication.follow.clear();
-    (replication.failover, replication.role) = (Failover::Static, Role::Primary);
+    replication.failover = Failover::Static;
+    replication.role = Role::Primary;
     config
 }
 
@@ -80,78 +82,123 @@ async fn check_group_is_lost(
     let replication =
         Replication { members: old_members(dir, config), ..config.replication.clone() };
     let members = Members::new(&replication, node, connector.clone())?;
-    let history = dir.manifest.cluster.as_ref();
-    let (mut available, mut has_quorum) = (Vec::new(), false);
-    let mut replies = query_all(&members);
-    while let Some((member, reply)) = futures_util::StreamExt::next(&mut replies).await {
-        let name = members.name(member).to_owned();
-        match reply {
-            Reply::Report(report) => {
-                if history.is_some_and(|history| report.replaces.contains(history)) {
-                    return Err(dir.fenced(&name).into());
-                }
-                let theirs = report.profile.log.history.map(|history| history.to_string());
-                if theirs.is_some() && (history.is_none() || theirs.as_ref() == history) {
-                    has_quorum |= report.has_quorum;
-                    available.extend((!report.is_filling).then_some(name));
-                }
-            }
-            Reply::OlderRelease { .. } => available.push(name),
-            Reply::OtherNode { .. } | Reply::Unreachable(_) => (),
-        }
-    }
+    let mut others = survey_old_group(dir, &members).await?;
+    // This node counts toward a majority too, unless it is a follower.
     let is_member = replication.members.iter().any(|member| member.name == *node);
-    let is_majority = available.len() + usize::from(is_member) > replication.members.len() / 2;
-    if !available.is_empty() && (is_majority || has_quorum) {
-        available.sort();
-        return Err(DirectoryError::MajorityAvailable { members: list(&available) }.into());
+    let available_count = others.available.len() + usize::from(is_member);
+    let is_majority = available_count > replication.members.len() / 2;
+    if !others.available.is_empty() && (is_majority || others.has_working_primary) {
+        others.available.sort();
+        return Err(DirectoryError::MajorityAvailable { members: list(&others.available) }.into());
     }
     Ok(())
 }
 
-/// The recorded members, at their configured addresses where the configuration still lists them.
-fn old_members(dir: &DataDir, config: &Settings) -> Vec<Member> {
-    let configured = &config.replication.members;
-    let recorded = dir.attribute(PEER_URLS).map(serde_json::from_str::<BTreeMap<String, String>>);
-    let Some(Ok(recorded)) = recorded else { return configured.clone() };
-    let member = |(name, peer_url)| {
-        let current = configured.iter().find(|member| member.name == name).cloned();
-        current.unwrap_or(Member { name, url: String::new(), peer_url })
-    };
-    recorded.into_iter().map(member).collect()
+/// The other members of the old group that still respond.
+#[derive(Default)]
+struct OtherMembers {
+    /// The names of those that could vote in an election.
+    available: Vec<String>,
+    /// One of them is a primary with a connected majority.
+    has_working_primary: bool,
 }
 
-/// Starts the new history. Blocks on the disk.
-fn force(mut dir: DataDir, config: &Settings, now_seconds: u64) -> Result<DataDir, StartError> {
+/// Queries the other members. Fails if one of them has already replaced this node's history.
+async fn survey_old_group(
+    dir: &DataDir,
+    members: &Members,
+) -> Result<OtherMembers, DirectoryError> {
+    let own_history = dir.manifest.cluster.as_ref();
+    let mut others = OtherMembers::default();
+    let mut replies = query_all(members);
+    while let Some((member, reply)) = replies.next().await {
+        let name = members.name(member).to_owned();
+        let report = match reply {
+            Reply::Report(report) => report,
+            // Its log is unknown, so the safe assumption is that it can vote.
+            Reply::OlderRelease { .. } => {
+                others.available.push(name);
+                continue;
+            }
+            Reply::OtherNode { .. } | Reply::Unreachable(_) => continue,
+        };
+        if own_history.is_some_and(|history| report.replaces.contains(history)) {
+            return Err(dir.fenced(&name));
+        }
+        // A member with an empty log or another history has none of the old group's writes.
+        let Some(member_history) = report.profile.log.history else { continue };
+        if own_history.is_some_and(|history| *history != member_history.to_string()) {
+            continue;
+        }
+        others.has_working_primary |= report.has_quorum;
+        if !report.is_filling {
+            others.available.push(name);
+        }
+    }
+    Ok(others)
+}
+
+/// The recorded members, at their configured addresses where the configuration still lists them.
+///
+/// The operator may already have removed the lost members from the configuration, and a majority of
+/// that shorter list would prove nothing.
+fn old_members(dir: &DataDir, config: &Settings) -> Vec<Member> {
+    let configured = &config.replication.members;
+    let Some(peer_urls) = dir.recorded_peer_urls() else { return configured.clone() };
+    let mut members = Vec::new();
+    for (name, peer_url) in peer_urls {
+        let current = configured.iter().find(|member| member.name == name).cloned();
+        members.push(current.unwrap_or(Member { name, url: String::new(), peer_url }));
+    }
+    members
+}
+
+/// Returns an epoch that the old group has not reached, although its lost members may have held
+/// elections that this node never saw. Epochs grow far more slowly than the clock's seconds.
+fn unused_epoch(highest_known: Epoch, now_seconds: u64) -> Epoch {
+    let by_margin = highest_known.0 + EPOCH_MARGIN;
+    let by_clock = now_seconds.min(CLOCK_EPOCH_MAX);
+    Epoch(by_margin.max(by_clock))
+}
+
+/// Commits the whole log, and starts the new history after it. Blocks on the disk.
+fn start_new_history(
+    mut dir: DataDir,
+    config: &Settings,
+    now_seconds: u64,
+) -> Result<DataDir, StartError> {
     let no_data = DirectoryError::NothingToForce { dir: dir.path.clone() };
     if !dir.path.join("log").exists() && !dir.path.join("state").exists() {
         return Err(no_data.into());
     }
-    let Survivor { log, engine, tail, epoch } = open_survivor(config)?;
-    let failed = |error| StartError::with_source("cannot start the new history", error);
-    for batch in tail.between(Index::ZERO, Index(u64::MAX), usize::MAX).chunks(BATCH_MAX) {
-        engine.apply(batch).map_err(failed)?;
+    let Survivor { log, engine, tail, epoch: recorded_epoch } = open_survivor(config)?;
+    let engine_error = |error| StartError::with_source("cannot start the new history", error);
+    // Any entry of the log may have been acknowledged, even if this node has not seen its commit.
+    let unapplied = tail.between(Index::ZERO, Index(u64::MAX), usize::MAX);
+    for batch in unapplied.chunks(BATCH_MAX) {
+        engine.apply(batch).map_err(engine_error)?;
     }
-    let Applied { head: last, birth: Some(old), mut epochs } = engine.applied() else {
+    let Applied { head: last, history: Some(old_history), mut epochs } = engine.applied() else {
         return Err(no_data.into());
     };
-    dir.add_replaced([old.to_string()]);
+    // The engine is about to forget the old history, which the node needs to fence the old members.
+    dir.add_replaced([old_history.to_string()]);
     dir.store().map_err(StartError::from_error)?;
 
-    let highest = epoch.max(last.position.epoch);
-    let epoch = Epoch((highest.0 + EPOCH_MARGIN).max(now_seconds.min(CLOCK_EPOCH_MAX)));
+    // The new history starts with a position of its own, whose random hash is its identity.
+    let epoch = unused_epoch(recorded_epoch.max(last.position.epoch), now_seconds);
     let position = Position { epoch, index: last.index().next() };
     let history = Hash(log::nonce());
     epochs.push(position);
     let head = Head { position, hash: history };
-    engine.loaded(Applied { head, birth: Some(history), epochs }).map_err(failed)?;
+    engine.loaded(Applied { head, history: Some(history), epochs }).map_err(engine_error)?;
     restart_log(&log, position)?;
 
     dir.record_config(&single_node(config));
     dir.set_history(history.to_string());
-    dir.set(PREVIOUS_MEMBERS, None);
-    dir.set(FENCED_BY, None);
-    dir.set_names(FORCED, &membership::configured(config));
+    dir.confirm_members();
+    dir.clear_fence();
+    dir.mark_forced(&membership::configured(config));
     dir.store().map_err(StartError::from_error)?;
     tracing::warn!(
         last_position = %last.position,

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Contents, DataDir, DirectoryError, FOLLOW, PREVIOUS_MEMBERS, list};
+use super::{Contents, DataDir, DirectoryError, list};
 use crate::config::{Role, Settings};
 
 /// Names of the configured members and of this node.
@@ -18,7 +18,8 @@ pub(super) fn configured(config: &Settings) -> BTreeSet<String> {
 
 /// Checks the configured members against the recorded ones.
 pub(super) fn check(data_dir: &DataDir, config: &Settings) -> Result<(), DirectoryError> {
-    let (dir, recorded) = (data_dir.path.clone(), &data_dir.manifest.members);
+    let dir = data_dir.path.clone();
+    let recorded = &data_dir.manifest.members;
     let configured = configured(config);
     if config.replication.follows() {
         return Ok(());
@@ -26,12 +27,12 @@ pub(super) fn check(data_dir: &DataDir, config: &Settings) -> Result<(), Directo
     if config.replication.members.is_empty() && recorded.len() > 1 {
         return Err(DirectoryError::NoMembers { dir, members: list(recorded) });
     }
-    let was_follower = data_dir.attribute(FOLLOW).is_some();
+    let was_follower = data_dir.was_follower();
     if configured == *recorded || (was_follower && configured.len() > 1) {
         return Ok(());
     }
     let is_single_step = configured.symmetric_difference(recorded).count() == 1;
-    match data_dir.names(PREVIOUS_MEMBERS) {
+    match data_dir.previous_members() {
         Some(previous) if previous == configured => Ok(()),
         Some(previous) => Err(DirectoryError::UnconfirmedChange {
             dir,
@@ -53,10 +54,11 @@ pub(super) fn begin_change(
     config: &Settings,
     contents: &Contents,
 ) -> Result<bool, DirectoryError> {
-    let (recorded, configured) = (data_dir.manifest.members.clone(), configured(config));
-    let was_follower = data_dir.attribute(FOLLOW).is_some();
+    let recorded = data_dir.manifest.members.clone();
+    let configured = configured(config);
+    let was_follower = data_dir.was_follower();
     if config.replication.follows() {
-        data_dir.set(PREVIOUS_MEMBERS, None);
+        data_dir.confirm_members();
         return Ok(!was_follower);
     }
     if configured == recorded && !was_follower {
@@ -72,9 +74,9 @@ pub(super) fn begin_change(
         data_dir.mark_unverified();
     }
     if was_follower || data_dir.is_changing_members() || configured.len() == 1 {
-        data_dir.set(PREVIOUS_MEMBERS, None);
+        data_dir.confirm_members();
     } else {
-        data_dir.set_names(PREVIOUS_MEMBERS, &recorded);
+        data_dir.start_member_change(&recorded);
     }
     tracing::info!(from = list(&recorded), to = list(&configured), "member list changed");
     Ok(true)
@@ -94,7 +96,7 @@ mod tests {
         let mut dir = DataDir { path: "data".into(), manifest, stored: None };
         dir.manifest.members = names(recorded);
         if let Some(previous) = previous {
-            dir.set_names(PREVIOUS_MEMBERS, &names(previous));
+            dir.start_member_change(&names(previous));
         }
         let mut config = Settings::default();
         config.base.node = "a".to_owned();

@@ -83,9 +83,10 @@ pub(crate) fn open_stores(
         }
         opened => opened,
     }
-    .map_err(|error| match error.is_corruption() {
-        true => StartError::with_source(CORRUPT_STATE, error),
-        false => StartError::with_source("cannot open the storage engine", error),
+    .map_err(|error| {
+        let message =
+            if error.is_corruption() { CORRUPT_STATE } else { "cannot open the storage engine" };
+        StartError::with_source(message, error)
     })?;
     Ok((log, generations, store))
 }
@@ -127,8 +128,13 @@ pub(crate) fn reconcile(
     );
     let epoch = consensus::Term(head.position.epoch.0);
     reset(log, head.index(), epoch)?;
-    let (first, last, filling) = (head.index().next(), head.index(), true);
-    Ok(GroupState { first, last, filling, faulty: None, ..state })
+    Ok(GroupState {
+        first: head.index().next(),
+        last: head.index(),
+        filling: true,
+        faulty: None,
+        ..state
+    })
 }
 
 /// Marks an empty log as incomplete: it may replace the lost disk of a member that has acknowledged
@@ -151,7 +157,7 @@ pub(super) fn reset_durably(log: &Log, writes: Vec<storage::Write>) -> Result<()
     const FAILED: &str = "cannot reset the WAL";
     let token = log.wal().submit(writes).map_err(|error| StartError::with_source(FAILED, error))?;
     let mut durable = log.wal().durable();
-    let written = durable.wait_for(|it| it.token >= token || it.failed.is_some());
+    let written = durable.wait_for(|progress| progress.token >= token || progress.failed.is_some());
     let written = tokio::runtime::Handle::current().block_on(written);
     match written.map_err(|closed| StartError::with_source(FAILED, closed))?.failed.clone() {
         Some(error) => Err(StartError::with_source(FAILED, error)),
@@ -188,7 +194,8 @@ pub(crate) fn replay(
     applied: &Applied,
     state: &GroupState,
 ) -> Result<(Recovered, Tail), StartError> {
-    let (mut head, mut epochs) = (applied.head, applied.epochs.clone());
+    let mut head = applied.head;
+    let mut epochs = applied.epochs.clone();
     let mut tail = Tail::default();
     while head.index() < state.last {
         let entries = log.read(head.index().next(), READ_BYTES).map_err(unreadable)?;
@@ -210,7 +217,8 @@ pub(crate) fn replay(
     }
     let HardState { term, commit, .. } = state.hard_state;
     let commit = commit.max(applied.head.index()).min(head.index());
-    let (epoch, is_filling) = (Epoch(term.0), state.filling);
+    let epoch = Epoch(term.0);
+    let is_filling = state.filling;
     Ok((Recovered { epoch, head, commit, epochs, is_filling }, tail))
 }
 

@@ -32,14 +32,20 @@ impl PutCounters {
     }
 
     pub(super) fn count(&self, mutations: &[Mutation]) {
-        let puts = mutations.iter().filter(|(_, record)| record.is_some());
-        puts.filter_map(|(key, _)| self.counters.get(key)).for_each(increment);
+        for (key, record) in mutations {
+            let is_put = record.is_some();
+            if is_put && let Some(counter) = self.counters.get(key) {
+                increment(counter);
+            }
+        }
     }
 
     /// Another primary may have written any key before a new epoch.
     pub(super) fn enter(&mut self, epoch: Epoch) {
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
-            std::mem::take(&mut self.counters).values().for_each(increment);
+            for counter in std::mem::take(&mut self.counters).values() {
+                increment(counter);
+            }
         }
     }
 }
@@ -60,7 +66,8 @@ impl State for Appended<'_> {
 
     fn list(&mut self, range: &Range) -> Result<Page, EngineError> {
         let Driver { tail, core, engine, .. } = &mut *self.driver;
-        let (overlay, visible) = (tail.overlay(), core.head().position);
+        let overlay = tail.overlay();
+        let visible = core.head().position;
         let view = View { overlay, visible, ..View::empty(Arc::clone(engine)) };
         Ok(view.list(range, self.now_ms)?.0)
     }

@@ -15,7 +15,8 @@ pub(super) struct Reclamation {
 
 impl Reclamation {
     pub(super) const fn finished(&mut self) {
-        (self.is_running, self.idle_ticks) = (false, 0);
+        self.is_running = false;
+        self.idle_ticks = 0;
     }
 }
 

@@ -146,7 +146,7 @@ impl Driver {
         let tail = &mut self.tail;
         let unchanged = |(key, version): &(Bytes, Position)| match tail.newest(key) {
             None => true,
-            Some((_, record)) => record.is_some_and(|it| it.version == *version),
+            Some((_, record)) => record.is_some_and(|record| record.version == *version),
         };
         let keys: Vec<_> = expired.into_iter().filter(unchanged).map(|(key, _)| key).collect();
         if !keys.is_empty() && self.may_write().is_ok() {

@@ -163,10 +163,11 @@ impl Driver {
         self.execute_effects(&stop).await?;
         // These futures outlive an iteration, so that they are registered once. Registering a timer can
         // also wake another thread.
-        let (mut stopped, mut batch_timer) =
-            (pin!(stop.cancelled()), pin!(sleep_until(self.last_batch_at)));
+        let mut stopped = pin!(stop.cancelled());
+        let mut batch_timer = pin!(sleep_until(self.last_batch_at));
         loop {
-            let (is_accepting, is_idle) = (self.accepts_proposals(), proposals.is_empty());
+            let is_accepting = self.accepts_proposals();
+            let is_idle = proposals.is_empty();
             if self.is_batch_delayed
                 && batch_timer.deadline() != self.last_batch_at + APPLY_INTERVAL
             {
@@ -325,7 +326,7 @@ impl Driver {
                 self.tokens.push_back((wal_token, token));
             }
             Effect::Append { token, entries }
-                if self.core.primary().is_some_and(|it| it.is_open()) =>
+                if self.core.primary().is_some_and(|primary| primary.is_open()) =>
             {
                 self.append(token, &entries)?
             }
@@ -333,7 +334,9 @@ impl Driver {
             Effect::Append { token, entries } => {
                 let wal_token = self.submit_when_ready(vec![log::append(&entries)], stop).await?;
                 if !self.core.is_primary() {
-                    entries.iter().try_for_each(|entry| self.push_entry(entry))?;
+                    for entry in entries.iter() {
+                        self.push_entry(entry)?;
+                    }
                 }
                 self.on_appended(wal_token, token, &entries);
             }
@@ -425,7 +428,8 @@ impl Driver {
         let Some(last) = batch.last().map(|decoded| decoded.head.index()) else { return };
         // If the queue is full, the next result triggers another attempt.
         if self.apply.try_send(ApplyTask::Apply(batch)).is_ok() {
-            (self.sent, self.last_batch_at) = (last, now);
+            self.sent = last;
+            self.last_batch_at = now;
         }
     }
 
@@ -441,7 +445,8 @@ impl Driver {
             }
             ApplyResult::Rebuilt { through } => self.on_rebuilt(through),
             ApplyResult::Persisted { through } => {
-                (self.maintenance.persisted, self.maintenance.is_persisting) = (through, false);
+                self.maintenance.persisted = through;
+                self.maintenance.is_persisting = false;
             }
             ApplyResult::Expired(keys) => self.expire(keys),
             ApplyResult::Reclaimed => self.reclamation.finished(),
@@ -468,7 +473,8 @@ impl Driver {
         if *self.epochs != *self.core.epochs() {
             self.epochs = Arc::new(self.core.epochs().clone());
         }
-        let (durable, commit) = (self.core.durable(), self.core.commit());
+        let durable = self.core.durable();
+        let commit = self.core.commit();
         let view = View {
             role: if self.core.is_primary() { Role::Primary } else { Role::Replica },
             slots: self.slots.as_mut().map(|slots| slots.visible(durable, commit)),

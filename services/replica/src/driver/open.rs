@@ -55,10 +55,10 @@ pub(crate) fn open(
     let applied = engine.applied();
     let state = reconcile(&log, &applied, if can_resync { Role::Replica } else { Role::Primary })?;
     let (mut recovered, tail) = replay(&log, &applied, &state)?;
-    let birth = applied.birth.or_else(|| tail.head_at(Index(1)).map(|head| head.hash));
+    let history = applied.history.or_else(|| tail.head_at(Index(1)).map(|head| head.hash));
     let contents = Contents {
         last: recovered.head.index(),
-        history: birth.filter(|_| recovered.commit != Index::ZERO),
+        history: history.filter(|_| recovered.commit != Index::ZERO),
         last_role: last_role(&state.hard_state),
         owned_slots: owned_slots(&engine),
     };
@@ -81,7 +81,7 @@ pub(crate) fn open(
             group,
             node.clone(),
             recovered,
-            birth,
+            history,
             log.base(applied.head),
         ))
     };
@@ -157,7 +157,8 @@ pub(crate) fn open(
         discarded,
     };
     driver.publish();
-    let (view, signals) = (driver.published.subscribe(), driver.signals.subscribe());
+    let view = driver.published.subscribe();
+    let signals = driver.signals.subscribe();
     let was_primary = state.hard_state.voted_for.is_some();
     Ok((driver, DriverHandle { inbox, writes, view, signals, lag_history, was_primary }))
 }
@@ -172,7 +173,7 @@ fn last_role(hard_state: &HardState) -> Option<Role> {
 fn resume_time(config: &Settings, clock: &Clock, engine: &dyn Engine, tail: &Tail) -> GroupTime {
     let unapplied = tail.between(engine.applied().head.index(), Index(u64::MAX), usize::MAX);
     let mut records =
-        unapplied.iter().flat_map(|decoded| &decoded.mutations).flat_map(|(_, it)| it);
+        unapplied.iter().flat_map(|decoded| &decoded.mutations).flat_map(|(_, record)| record);
     let has_expiries = records.any(|record| record.expires_at_ms.is_some())
         || !engine.expired(u64::MAX, 1).is_ok_and(|keys| keys.is_empty());
     let resumed_ms = ClockFile::new(&config.base.data_dir, clock.clone()).resume();

@@ -77,8 +77,9 @@ impl PrimaryState {
     }
 
     pub(super) fn queue_reply(&mut self, ticket: Ticket, acked: AckOutcome) {
-        self.pending_replies
-            .extend(self.waiting.remove(&ticket).map(|responder| (responder, acked)));
+        if let Some(responder) = self.waiting.remove(&ticket) {
+            self.pending_replies.push((responder, acked));
+        }
     }
 
     /// Must run after the view is published, so that a client can read its own write.
@@ -271,7 +272,8 @@ impl Driver {
     /// Builds the put that stores a request's outcome for the idempotency window.
     fn idempotency_record(&self, request: &IdempotentRequest, value: Bytes, now_ms: u64) -> Change {
         let window_ms = self.config.store.idempotency_window_seconds * 1000;
-        let (key, expires_at_ms) = (request.key.clone(), Some(now_ms + window_ms));
+        let key = request.key.clone();
+        let expires_at_ms = Some(now_ms + window_ms);
         Change::Put { key, value, content_type: None, expires_at_ms }
     }
 
@@ -353,9 +355,9 @@ impl Driver {
             return Err(JoinRefusal::UnknownMember { member: hello.member.clone() });
         };
         let first = self.tail.head_at(Index(1)).map(|head| head.hash);
-        let birth = applied.birth.or(first);
+        let history = applied.history.or(first);
         // The epochs of another history are unrelated to this one, so they must not fence it.
-        if hello.commit != Index::ZERO && hello.birth.is_some() && hello.birth != birth {
+        if hello.commit != Index::ZERO && hello.birth.is_some() && hello.birth != history {
             return Err(JoinRefusal::ForeignHistory);
         }
         primary.observe(hello.epoch);
@@ -367,7 +369,7 @@ impl Driver {
             local: Local {
                 group,
                 epoch: primary.epoch(),
-                birth,
+                birth: history,
                 // Not the core's head: the WAL may still reject the entries after this one.
                 head: self.logged,
                 base: self.log.base(applied.head),
@@ -430,7 +432,9 @@ impl Driver {
                 fenced_by: primary.fenced_by(),
                 check_round: primary.leadership_round(),
                 awaited_index: self.as_primary.awaited_index,
-                replicas: Arc::new(primary.replicas().map(|(id, it)| (id, *it)).collect()),
+                replicas: Arc::new(
+                    primary.replicas().map(|(id, progress)| (id, *progress)).collect(),
+                ),
             },
             Core::Replica(replica) => self.as_replica.role_state(replica),
         }

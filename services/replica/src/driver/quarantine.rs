@@ -61,7 +61,8 @@ impl Driver {
         self.start_quarantine(Quarantine::Corrupt(self.applied));
         if is_alone {
             let (name, empty) = self.generations.create(&self.config.replication.group)?;
-            let (applied, log_pin) = (empty.applied(), self.pins.pin(Index::ZERO));
+            let applied = empty.applied();
+            let log_pin = self.pins.pin(Index::ZERO);
             self.handle_rebuilt(
                 InstalledSnapshot { name, engine: Arc::new(empty), applied },
                 log_pin,

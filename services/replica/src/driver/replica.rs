@@ -31,7 +31,7 @@ pub(super) struct ReplicaState {
 
 impl ReplicaState {
     fn is_current(&self, connection: u64) -> bool {
-        self.connection.as_ref().is_some_and(|it| it.number == connection)
+        self.connection.as_ref().is_some_and(|current| current.number == connection)
     }
 
     /// The member at the other end of the connection.
@@ -62,9 +62,10 @@ impl ReplicaState {
 
     /// Records a message's stamp. A relayed stamp is old, so it cannot synchronize the clock.
     fn record_stamp(&mut self, stamp: Stamp, relayed: bool, local_ms: u64) {
-        match relayed {
-            true => self.lag.ended(stamp.last, stamp.now_ms),
-            false => self.lag.stamped(stamp.last, stamp.now_ms, local_ms),
+        if relayed {
+            self.lag.ended(stamp.last, stamp.now_ms)
+        } else {
+            self.lag.stamped(stamp.last, stamp.now_ms, local_ms)
         }
         self.primary_last = Some(stamp.last);
     }
@@ -81,7 +82,8 @@ impl ReplicaState {
     /// Permits the connection task to install the snapshot that follows.
     pub(super) fn install(&mut self, at: Head) {
         self.is_resyncing = self.connection.is_some();
-        if self.connection.as_ref().is_some_and(|it| it.install.try_send(at).is_err()) {
+        let Some(connection) = &self.connection else { return };
+        if connection.install.try_send(at).is_err() {
             self.disconnect();
         }
     }
@@ -122,7 +124,8 @@ impl Driver {
             return;
         }
         let Some(replica) = self.core.replica() else { return };
-        let (relayed, local_ms) = (self.config.replication.follows(), self.time.local_ms());
+        let relayed = self.config.replication.follows();
+        let local_ms = self.time.local_ms();
         if let FromPrimary::Entries { stamp, .. } | FromPrimary::Heartbeat { stamp, .. } = &message
         {
             self.as_replica.record_stamp(*stamp, relayed, local_ms);
@@ -178,7 +181,8 @@ impl Driver {
         installed: InstalledSnapshot,
     ) -> Result<()> {
         let InstalledSnapshot { name, engine, applied } = installed;
-        let fault = self.core.replica().and_then(|it| it.snapshot_conflict(&applied.epochs));
+        let fault =
+            self.core.replica().and_then(|replica| replica.snapshot_conflict(&applied.epochs));
         if let Some(fault) = fault.filter(|_| self.as_replica.is_current(connection)) {
             self.reject_primary(self.as_replica.member().unwrap_or_default(), &fault);
         }
@@ -212,9 +216,11 @@ impl Driver {
         self.rebuilding = None;
         self.as_replica.is_resyncing = false;
         self.end_quarantine();
-        (self.logged, self.sent, self.applied) = (at, at.index(), at.index());
+        self.logged = at;
+        self.sent = at.index();
+        self.applied = at.index();
         if let Some(replica) = self.core.replica() {
-            replica.installed(at, applied.birth, applied.epochs);
+            replica.installed(at, applied.history, applied.epochs);
         }
         Ok(())
     }

@@ -168,7 +168,8 @@ impl Driver {
     pub(super) fn compact(&mut self) -> Result<()> {
         let replicas = self.as_primary.streams.values().map(|stream| stream.needs);
         let needed = replicas.chain(self.pins.slowest()).min();
-        let (growth, now_ms) = (&self.maintenance.growth, self.time.local_ms());
+        let growth = &self.maintenance.growth;
+        let now_ms = self.time.local_ms();
         let through = growth.compactable(&self.config.store, needed, now_ms);
         let through = through.max(self.compactable_for_space(needed));
         self.compact_through(through.unwrap_or_default().min(self.maintenance.persisted))

@@ -122,11 +122,13 @@ impl Driver {
     fn demote(&mut self) {
         let applied = self.engine.applied();
         let first = self.tail.head_at(Index(1)).map(|head| head.hash);
-        let (birth, base) = (applied.birth.or(first), self.log.base(applied.head));
-        let (group, node) = (self.config.replication.group.clone(), self.node.clone());
+        let history = applied.history.or(first);
+        let base = self.log.base(applied.head);
+        let group = self.config.replication.group.clone();
+        let node = self.node.clone();
         self.core.change(|core| match core {
             Core::Primary(primary) => {
-                Core::Replica(Replica::from_primary(primary, group, node, birth, base))
+                Core::Replica(Replica::from_primary(primary, group, node, history, base))
             }
             replica @ Core::Replica(_) => replica,
         });

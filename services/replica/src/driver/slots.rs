@@ -72,10 +72,16 @@ pub(crate) fn owned_slots(engine: &dyn Engine) -> Option<u32> {
     Table::decode(&record.value).ok().map(|table| table.mine().len())
 }
 
+/// One version of the slot table.
+struct TableVersion {
+    written_at: Index,
+    table: Arc<Table>,
+}
+
 /// The recent versions of this group's slot table, and its write fences.
 pub(crate) struct SlotTables {
-    /// Each table with the index that wrote it, oldest first. Never empty.
-    tables: VecDeque<(Index, Arc<Table>)>,
+    /// Oldest first. Never empty.
+    tables: VecDeque<TableVersion>,
     fences: Fences,
     key: Bytes,
 }
@@ -102,7 +108,7 @@ impl SlotTables {
     pub(super) fn reload(&mut self, engine: &dyn Engine) -> Result<(), EngineError> {
         let record = engine.get(&self.key)?;
         let table = record.map_or_else(Arc::default, |record| read(&record.value));
-        self.tables = VecDeque::from([(Index::ZERO, table)]);
+        self.tables = VecDeque::from([TableVersion { written_at: Index::ZERO, table }]);
         Ok(())
     }
 
@@ -110,28 +116,31 @@ impl SlotTables {
     pub(super) fn record(&mut self, decoded: &DecodedEntry) {
         let tables = decoded.mutations.iter().filter(|(key, _)| *key == self.key);
         if let Some((_, Some(record))) = tables.last() {
-            self.tables.push_back((decoded.head.index(), read(&record.value)));
+            let table = read(&record.value);
+            self.tables.push_back(TableVersion { written_at: decoded.head.index(), table });
         }
     }
 
     /// Drops the tables written after `last`.
     pub(super) fn truncate(&mut self, last: Index) {
-        while self.tables.len() > 1 && self.tables.back().is_some_and(|(index, _)| last < *index) {
+        while self.tables.len() > 1
+            && self.tables.back().is_some_and(|newest| newest.written_at > last)
+        {
             self.tables.pop_back();
         }
     }
 
     fn newest(&self) -> &Arc<Table> {
-        &self.tables.back().expect("there is always a slot table").1
+        &self.tables.back().expect("there is always a slot table").table
     }
 
     /// Returns the table as of `visible`, and drops those that a committed table supersedes.
     pub(super) fn visible(&mut self, visible: Index, commit: Index) -> Arc<Table> {
-        while self.tables.get(1).is_some_and(|(index, _)| *index <= commit.min(visible)) {
+        while self.tables.get(1).is_some_and(|second| second.written_at <= commit.min(visible)) {
             self.tables.pop_front();
         }
-        let current = self.tables.iter().rev().find(|(index, _)| *index <= visible);
-        Arc::clone(&current.or(self.tables.front()).expect("there is always a slot table").1)
+        let current = self.tables.iter().rev().find(|version| version.written_at <= visible);
+        Arc::clone(&current.or(self.tables.front()).expect("there is always a slot table").table)
     }
 }
 
@@ -149,16 +158,15 @@ fn read(bytes: &[u8]) -> Arc<Table> {
 impl Driver {
     /// Rejects a write to a slot that this group does not own or has fenced.
     pub(super) fn admit(&self, slot: Option<Slot>) -> Result<(), WriteError> {
-        let (Some(slots), Some(slot)) = (&self.slots, slot) else { return Ok(()) };
+        let Some(slots) = &self.slots else { return Ok(()) };
+        let Some(slot) = slot else { return Ok(()) };
         let is_fenced = slots.fences.holds(slot, self.core.epoch(), self.time.local_ms());
-        match slots.newest().owns(slot) && !is_fenced {
-            true => Ok(()),
-            false => Err(WriteError::SlotMoving),
-        }
+        if slots.newest().owns(slot) && !is_fenced { Ok(()) } else { Err(WriteError::SlotMoving) }
     }
 
     pub(super) fn expire_fences(&mut self) {
-        let (epoch, now_ms) = (self.core.epoch(), self.time.local_ms());
+        let epoch = self.core.epoch();
+        let now_ms = self.time.local_ms();
         if let Some(slots) = &mut self.slots
             && slots.fences.expire(epoch, now_ms)
         {
@@ -173,7 +181,8 @@ impl Driver {
         command: SlotCommand,
     ) -> Result<AcceptedWrite, WriteError> {
         self.may_write()?;
-        let (epoch, now_ms) = (self.core.epoch(), self.time.local_ms());
+        let epoch = self.core.epoch();
+        let now_ms = self.time.local_ms();
         let head = self.core.head().position;
         let Some(slots) = &mut self.slots else { return Err(Refused::NotMine.into()) };
         let table = Arc::clone(slots.newest());
@@ -223,10 +232,11 @@ impl Driver {
         import_id: Option<u64>,
         records: Vec<Mutation>,
     ) -> Result<AcceptedWrite, WriteError> {
-        let moved = table.litter();
+        let slots_to_clean_up = table.litter();
         let has_moved = |(key, _): &Mutation| {
-            Slot::of_stored(key, None).is_none_or(|slot| moved.contains(slot))
+            Slot::of_stored(key, None).is_none_or(|slot| slots_to_clean_up.contains(slot))
         };
+        // A command that was delayed past the end of its move must not touch slots that are in use.
         let is_due = match import_id {
             Some(id) => table.arrivals().first().is_some_and(|first| first.id == id),
             None => records.iter().all(has_moved),
@@ -256,15 +266,20 @@ mod tests {
 
     fn decoded(index: u64, table: &Table) -> DecodedEntry {
         let position = Position { epoch: Epoch(1), index: Index(index) };
-        let (value, content_type, expires_at_ms) = (table.encode().into(), None, None);
-        let change = Change::Put { key: table_key(), value, content_type, expires_at_ms };
+        let change = Change::Put {
+            key: table_key(),
+            value: table.encode().into(),
+            content_type: None,
+            expires_at_ms: None,
+        };
         let mutations = Command::Write { changes: vec![change] }.mutations(position);
         DecodedEntry { head: Head { position, ..Head::genesis("g") }, mutations, check: None }
     }
 
     #[test]
     fn visible_table_follows_visible_index() {
-        let (mut replication, engine) = (Replication::default(), Memory::new("g"));
+        let mut replication = Replication::default();
+        let engine = Memory::new("g");
         assert!(SlotTables::open(&replication, &engine, &Tail::default()).unwrap().is_none());
         replication.groups = vec![crate::config::Group::default(); 2];
         let mut tail = Tail::default();

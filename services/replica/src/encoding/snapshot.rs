@@ -130,11 +130,15 @@ impl<R: BufRead> SnapshotReader<R> {
             Some(MANIFEST_VERSION) => (),
             Some(_) => return Err(reader.malformed("the format requires a newer version")),
         }
-        if groups.iter().map(|it| &it.group).collect::<BTreeSet<_>>().len() < groups.len() {
+        let distinct_names: BTreeSet<_> = groups.iter().map(|header| &header.group).collect();
+        if distinct_names.len() < groups.len() {
             return Err(reader.malformed("a group is listed twice"));
         }
-        let slots = groups.iter().map(|it| Ok((&*it.group, it.slots()?.unwrap_or_default())));
-        check_coverage(&slots.collect::<Result<Vec<_>>>()?)?;
+        let mut slots_by_group = Vec::new();
+        for header in &groups {
+            slots_by_group.push((header.group.as_str(), header.slots()?.unwrap_or_default()));
+        }
+        check_coverage(&slots_by_group)?;
         reader.backup = Some(fingerprint([strip_bom(&reader.line).trim_ascii()]) as u64);
         Ok((reader, groups))
     }
@@ -150,9 +154,13 @@ impl<R: BufRead> SnapshotReader<R> {
         mut store: impl FnMut(Vec<(Bytes, Record)>) -> Result<(), E>,
     ) -> Result<GroupContents, E> {
         self.check_header(header)?;
-        let (tag, listed) = (GroupTag::of(&header.group), header.slots()?);
-        let (mut chunk, mut count, mut digest) = (Vec::new(), 0, Sum::default());
-        let (mut used, mut is_tagged) = (SlotSet::default(), true);
+        let tag = GroupTag::of(&header.group);
+        let listed = header.slots()?;
+        let mut chunk = Vec::new();
+        let mut count = 0;
+        let mut digest = Sum::default();
+        let mut used = SlotSet::default();
+        let mut is_tagged = true;
         let trailer = loop {
             self.expect_line("the final line is missing")?;
             let item = match Line::parse(&self.line, self.number)? {
@@ -162,7 +170,8 @@ impl<R: BufRead> SnapshotReader<R> {
             is_tagged &= is_foreign(from_wire(item.version));
             let (key, record) = record(item, tag).map_err(|cause| self.malformed(cause))?;
             used.insert(Slot::of(&key[1..]));
-            (count, digest) = (count + 1, digest.plus(of_record(&key, &record)));
+            count += 1;
+            digest = digest.plus(of_record(&key, &record));
             chunk.push((key, record));
             if chunk.len() == CHUNK {
                 store(std::mem::take(&mut chunk))?;
@@ -221,7 +230,7 @@ impl<R: BufRead> SnapshotReader<R> {
     }
 
     fn expect_line(&mut self, otherwise: &'static str) -> Result<()> {
-        self.next_line()?.then_some(()).ok_or(SnapshotError::Incomplete(otherwise))
+        if self.next_line()? { Ok(()) } else { Err(SnapshotError::Incomplete(otherwise)) }
     }
 
     fn decode<T: serde::de::DeserializeOwned>(&self) -> Result<T> {

@@ -93,10 +93,8 @@ impl Groups {
         let me = replication.group.clone();
         let mut all = Vec::new();
         for group in &replication.groups {
-            let mut members = match group.name == me {
-                true => replication.members.clone(),
-                false => group.members.clone(),
-            };
+            let mut members =
+                if group.name == me { replication.members.clone() } else { group.members.clone() };
             members.retain(|member| group.name != me || member.name != context.node);
             let forward = Forwarder::for_members(&context.node, &context.trust, &members, 0)?;
             let peers = members.iter().map(|member| peer(member, &context.peer_trust));

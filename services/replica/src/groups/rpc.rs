@@ -121,11 +121,13 @@ impl Groups {
                     }
                 }
                 Err(error) if error.outcome == Outcome::NotDone => {
-                    let (group, cause) = (name.to_owned(), error.to_string());
+                    let group = name.to_owned();
+                    let cause = error.to_string();
                     failure = GroupError::Unreachable { group, cause };
                 }
                 Err(error) => {
-                    let (group, detail) = (name.to_owned(), error.to_string());
+                    let group = name.to_owned();
+                    let detail = error.to_string();
                     return Err(GroupError::Failed { group, detail });
                 }
             }

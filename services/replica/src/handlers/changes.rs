@@ -211,9 +211,10 @@ impl ChangeFeed {
             }
             // The client resumes from the last position that it has received.
             self.log_pin.advance(self.sent);
-            let parked = match self.is_caught_up {
-                true => self.dispatcher.park(&self.prefix, self.read),
-                false => None,
+            let parked = if self.is_caught_up {
+                self.dispatcher.park(&self.prefix, self.read)
+            } else {
+                None
             };
             match parked {
                 Some(parked) => self.wait(parked).await?,

@@ -121,9 +121,10 @@ pub(super) fn advice(replica: &ReplicaHandle) -> &'static str {
 pub(super) async fn send_to_group(call: Call<'_>, group: &Group, body: Bytes) -> Result<Reply> {
     let groups = call.replica.shared.groups.as_ref();
     let groups = groups.ok_or_else(|| GroupError::NoGroup(group.name.clone()))?;
-    let node = match group.name == groups.me() {
-        true => call.replica.primary_name().or_else(|| group.forward.any().map(str::to_owned)),
-        false => groups.target(group).await,
+    let node = if group.name == groups.me() {
+        call.replica.primary_name().or_else(|| group.forward.any().map(str::to_owned))
+    } else {
+        groups.target(group).await
     };
     let node = node.ok_or_else(|| GroupError::NoPrimary(group.name.clone()))?;
     let reply = send(call, &group.forward, &node, body).await;

@@ -49,7 +49,10 @@ pub(super) async fn route_to_group(
         }
     }
     // A stall ends a proxied change feed like a local one. A download may finish.
-    let is_feed = reply.headers.get(header::CONTENT_TYPE).is_some_and(|it| it == EVENT_STREAM);
+    let is_feed = reply
+        .headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|content_type| content_type == EVENT_STREAM);
     let end = if is_feed {
         replica.shared.progress.check()?;
         replica.shared.progress.serving()
@@ -90,9 +93,10 @@ fn chunks(reply: Streaming) -> impl Stream<Item = Result<Bytes, client::Error>> 
 fn without_group(uri: &Uri) -> Uri {
     let others = uri.query().unwrap_or_default().split('&');
     let others: Vec<_> = others.filter(|pair| !pair.starts_with("group=")).collect();
-    let target = match others.is_empty() {
-        true => uri.path().to_owned(),
-        false => format!("{}?{}", uri.path(), others.join("&")),
+    let target = if others.is_empty() {
+        uri.path().to_owned()
+    } else {
+        format!("{}?{}", uri.path(), others.join("&"))
     };
     target.parse().unwrap_or_else(|_| uri.clone())
 }

@@ -283,7 +283,10 @@ pub(super) fn tags(
             if inner.is_none() && weak.is_none() && WirePosition::from_str(tag).is_err() {
                 return Err(invalid_etag(name));
             }
-            tags.extend(WirePosition::from_str(inner.unwrap_or(tag)).ok().map(from_wire));
+            // A tag that is not a position is valid, and matches no version.
+            if let Ok(position) = WirePosition::from_str(inner.unwrap_or(tag)) {
+                tags.push(from_wire(position));
+            }
         }
         found = true;
     }

@@ -23,6 +23,7 @@ async fn safe_to_stop(
     Query(params): Query<Params>,
 ) -> Result<Json<SafeToStopResponse>> {
     let survey = &replica.shared.survey;
-    let check = || survey.reason_not_to_stop(params).map(|it| Ok(Vec::from_iter(it))).boxed();
+    let check =
+        || survey.reason_not_to_stop(params).map(|reason| Ok(Vec::from_iter(reason))).boxed();
     respond(&replica.shared.node, params, deadline, &draining, &check).await
 }

@@ -51,14 +51,16 @@ fn common_slot(write: &Write) -> Result<Option<Slot>> {
 }
 
 fn cross_slot(first: &[u8], other: &[u8]) -> Problem {
-    let (ours, others) = (Slot::of(first).number(), Slot::of(other).number());
-    let (one, another) = (String::from_utf8_lossy(first), String::from_utf8_lossy(other));
+    let first_slot = Slot::of(first).number();
+    let other_slot = Slot::of(other).number();
+    let first_key = String::from_utf8_lossy(first);
+    let other_key = String::from_utf8_lossy(other);
     let detail = format!(
-        "all keys of a batch must be in one hash slot, but `{one}` is in slot {ours} and \
-         `{another}` is in slot {others}; give related keys the same hash tag, such as \
+        "all keys of a batch must be in one hash slot, but `{first_key}` is in slot {first_slot} \
+         and `{other_key}` is in slot {other_slot}; give related keys the same hash tag, such as \
          `{{user7}}/name` and `{{user7}}/mail`"
     );
-    let slots = serde_json::json!({ encode(first): ours, encode(other): others });
+    let slots = serde_json::json!({ encode(first): first_slot, encode(other): other_slot });
     Problem::new(Code::CrossSlot, detail).with("slots", slots)
 }
 
@@ -67,7 +69,9 @@ fn cross_slot(first: &[u8], other: &[u8]) -> Problem {
 pub(super) fn to_stored_versions(tag: Option<GroupTag>, versions: &mut Vec<Position>) {
     let Some(tag) = tag else { return };
     versions.retain(|version| is_foreign(*version));
-    versions.iter_mut().for_each(|version| *version = tag.take(*version));
+    for version in versions {
+        *version = tag.take(*version);
+    }
 }
 
 /// Converts a position in this group's history, with or without the group's tag.
@@ -125,8 +129,9 @@ pub(super) fn join(groups: impl Iterator<Item = GroupTag>, tokens: Vec<Position>
 pub(super) fn covered(replica: &ReplicaHandle, before: &Table) -> SlotSet {
     let view = replica.view();
     let Some(now) = &view.slots else { return SlotSet::default() };
-    let both = before.mine().intersection(now.mine());
-    both.iter().filter(|slot| before.epoch(*slot) == now.epoch(*slot)).collect()
+    let owned_both_times = before.mine().intersection(now.mine());
+    // A slot that has left and returned in between has a new epoch.
+    owned_both_times.iter().filter(|slot| before.epoch(*slot) == now.epoch(*slot)).collect()
 }
 
 /// Forwards the request to the group that owns `slot`. Returns `None` if that is this group.
@@ -148,9 +153,8 @@ pub(super) async fn forward_to_owner(
 pub(super) fn other_owner(call: Call<'_>, slot: Slot) -> Result<Option<&Group>> {
     let Call { replica, parts, .. } = call;
     let view = replica.view();
-    let (Some(groups), Some(table)) = (&replica.shared.groups, &view.slots) else {
-        return Ok(None);
-    };
+    let Some(groups) = &replica.shared.groups else { return Ok(None) };
+    let Some(table) = &view.slots else { return Ok(None) };
     if table.owns(slot) {
         return Ok(None);
     }
@@ -181,11 +185,14 @@ mod tests {
 
     #[test]
     fn session_keeps_newest_token_of_each_known_group() {
-        let (a, b, gone) = (GroupTag::of("a"), GroupTag::of("b"), GroupTag::of("gone"));
+        let a = GroupTag::of("a");
+        let b = GroupTag::of("b");
+        let gone = GroupTag::of("gone");
         let tokens = vec![a.put(at(1, 5)), b.put(at(1, 7)), a.put(at(2, 3)), gone.put(at(9, 9))];
         let joined = join([a, b].into_iter(), tokens);
         let mut parts: Vec<_> = joined.split(',').map(str::to_owned).collect();
-        let mut expected = [a.put(at(2, 3)), b.put(at(1, 7))].map(|it| to_wire(it).to_string());
+        let mut expected =
+            [a.put(at(2, 3)), b.put(at(1, 7))].map(|token| to_wire(token).to_string());
         parts.sort();
         expected.sort();
         assert_eq!(parts, expected);
@@ -193,7 +200,8 @@ mod tests {
 
     #[test]
     fn untagged_version_matches_nothing() {
-        let (a, b) = (GroupTag::of("a"), GroupTag::of("b"));
+        let a = GroupTag::of("a");
+        let b = GroupTag::of("b");
         let mut versions = vec![at(1, 5), a.put(at(1, 6)), b.put(at(1, 7))];
         to_stored_versions(None, &mut versions);
         assert_eq!(versions.len(), 3);

@@ -76,12 +76,12 @@ pub(super) async fn slots(
         }
         None => SlotTableResponse { table: unsharded_table(&replica), copies: CopyList::default() },
     };
-    table.slot = slot.map(Slot::number);
-    let range = table
-        .ranges
-        .iter()
-        .find(|range| table.slot.is_some_and(|slot| (range.first..=range.last).contains(&slot)));
-    table.group = range.map(|range| range.group.clone());
+    if let Some(slot) = slot {
+        let number = slot.number();
+        let range = table.ranges.iter().find(|range| (range.first..=range.last).contains(&number));
+        table.group = range.map(|range| range.group.clone());
+        table.slot = Some(number);
+    }
     Ok(Json(SlotTableResponse { table, copies }))
 }
 
@@ -103,21 +103,28 @@ fn unsharded_table(replica: &ReplicaHandle) -> SlotTable {
     }
 }
 
-fn table(replica: &ReplicaHandle, groups: &Groups) -> SlotTableResponse {
-    let own = replica.view().slots.clone().unwrap_or_default();
+/// Returns the runs of consecutive slots that have the same owner and epoch.
+fn owned_ranges(groups: &Groups, own_table: &Table) -> Vec<SlotRange> {
     let mut ranges: Vec<SlotRange> = Vec::new();
-    for (slot, holder) in groups.holders(&own) {
+    for (slot, holder) in groups.holders(own_table) {
         let Some((group, epoch)) = holder else { continue };
         let number = slot.number();
         match ranges.last_mut() {
             Some(range)
-                if range.last + 1 == number && (&range.group, range.epoch) == (&group, epoch) =>
+                if range.last + 1 == number && range.group == group && range.epoch == epoch =>
             {
                 range.last = number;
             }
             _ => ranges.push(SlotRange { first: number, last: number, group, epoch }),
         }
     }
+    ranges
+}
+
+/// Returns the table of a sharded store. The other groups appear as of the last refresh.
+fn table(replica: &ReplicaHandle, groups: &Groups) -> SlotTableResponse {
+    let own = replica.view().slots.clone().unwrap_or_default();
+    let ranges = owned_ranges(groups, &own);
     let mut all = Vec::new();
     let mut moves = Vec::new();
     let mut copies = Vec::new();
@@ -130,22 +137,30 @@ fn table(replica: &ReplicaHandle, groups: &Groups) -> SlotTableResponse {
             None => Default::default(),
         };
         let mut progress = cached.as_ref().and_then(|cached| cached.progress.clone());
-        progress = if is_own { replica.import_progress(groups).or(progress) } else { progress };
+        if is_own && let Some(local_progress) = replica.import_progress(groups) {
+            progress = Some(local_progress);
+        }
         let owned = ranges.iter().filter(|range| range.group == group.name);
         all.push(SlotGroup {
             name: group.name.clone(),
             count: owned.map(|range| u32::from(range.last - range.first) + 1).sum(),
-            primary: match is_own {
-                true => replica.primary_name(),
-                false => cached.and_then(|cached| cached.primary),
+            primary: if is_own {
+                replica.primary_name()
+            } else {
+                cached.and_then(|cached| cached.primary)
             },
             clearing: table.litter().len(),
             problem: progress.as_ref().and_then(|progress| progress.problem.clone()),
         });
-        moves.extend(table.arrivals().iter().map(|arrival| {
-            let records = progress.as_ref().filter(|it| it.id == arrival.id).map(|it| it.records);
-            SlotMove { records, ..planned(arrival, &group.name) }
-        }));
+        for arrival in table.arrivals() {
+            let mut slot_move = planned(arrival, &group.name);
+            if let Some(progress) = &progress
+                && progress.id == arrival.id
+            {
+                slot_move.records = Some(progress.records);
+            }
+            moves.push(slot_move);
+        }
         if let Some(progress) = progress {
             copies.extend(progress.copies);
         }
@@ -207,7 +222,8 @@ pub(super) async fn move_slots(
             return adopt(&replica, groups).await;
         }
         MoveSlots { rebalance: true, slots: None, to: None, cancel: false, adopt: false } => {
-            balance(&holdings(&replica, groups))
+            let moves = balance(&holdings(&replica, groups));
+            moves.into_iter().map(|(from, to, slots)| RequestedMove { from, to, slots }).collect()
         }
         MoveSlots {
             slots: Some(slots),
@@ -218,9 +234,7 @@ pub(super) async fn move_slots(
         } => {
             let slots: SlotSet =
                 slots.parse().map_err(|error| input::invalid(&format!("{error}")))?;
-            let theirs = holdings(&replica, groups).into_iter().filter(|it| it.group != to);
-            let moves = theirs.map(|it| (it.group, to.clone(), it.slots.intersection(&slots)));
-            moves.filter(|(.., slots)| !slots.is_empty()).collect()
+            moves_to(&to, &slots, holdings(&replica, groups))
         }
         _ => {
             return Err(input::invalid(
@@ -232,9 +246,33 @@ pub(super) async fn move_slots(
     schedule_moves(&replica, groups, moves).await
 }
 
+/// A move of slots between two groups that is not scheduled yet.
+struct RequestedMove {
+    from: String,
+    to: String,
+    slots: SlotSet,
+}
+
+/// Returns one move for each other group that owns some of `slots`.
+fn moves_to(destination: &str, slots: &SlotSet, holdings: Vec<Holding>) -> Vec<RequestedMove> {
+    let mut moves = Vec::new();
+    for holding in holdings {
+        let moving = holding.slots.intersection(slots);
+        if holding.group != destination && !moving.is_empty() {
+            moves.push(RequestedMove {
+                from: holding.group,
+                to: destination.to_owned(),
+                slots: moving,
+            });
+        }
+    }
+    moves
+}
+
 /// Makes the first group take over the slots that no group owns.
 async fn adopt(replica: &ReplicaHandle, groups: &Groups) -> Result<Json<MovingSlots>> {
-    let (mut all, mut restored) = (Vec::new(), SlotSet::default());
+    let mut all = Vec::new();
+    let mut restored = SlotSet::default();
     for (name, state) in replica.collect_tables().await? {
         let claimed = state.claim.map(|claim| claim.slots).unwrap_or_default();
         restored = restored.union(&claimed);
@@ -265,18 +303,19 @@ fn holdings(replica: &ReplicaHandle, groups: &Groups) -> Vec<Holding> {
     groups.all().iter().map(holding).collect()
 }
 
+/// Logs each move as an import of its destination group.
 async fn schedule_moves(
     replica: &ReplicaHandle,
     groups: &Groups,
-    moves: Vec<(String, String, SlotSet)>,
+    moves: Vec<RequestedMove>,
 ) -> Result<Json<MovingSlots>> {
     let mut scheduled = Vec::new();
     for group in groups.all() {
-        let to_group = moves.iter().filter(|(_, to, _)| *to == group.name);
-        let arrival = |(from, _, slots): &(String, String, SlotSet)| Arrival {
+        let to_group = moves.iter().filter(|requested| requested.to == group.name);
+        let arrival = |requested: &RequestedMove| Arrival {
             id: rand::random(),
-            from: from.clone(),
-            slots: *slots,
+            from: requested.from.clone(),
+            slots: requested.slots,
             unwanted: false,
         };
         let arrivals: Vec<_> = to_group.map(arrival).collect();
@@ -285,8 +324,8 @@ async fn schedule_moves(
             replica.request_group(&group.name, GroupOp::ScheduleImports { arrivals }).await?;
         }
     }
-    match moves.iter().find(|(_, to, _)| groups.get(to).is_none()) {
-        Some((_, to, _)) => Err(GroupError::NoGroup(to.clone()).into()),
+    match moves.iter().find(|requested| groups.get(&requested.to).is_none()) {
+        Some(requested) => Err(GroupError::NoGroup(requested.to.clone()).into()),
         None => Ok(Json(MovingSlots { moves: scheduled, ..MovingSlots::default() })),
     }
 }

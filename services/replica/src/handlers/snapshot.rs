@@ -89,7 +89,8 @@ pub(super) async fn snapshot(
     Query(query): Query<SnapshotQuery>,
     parts: Parts,
 ) -> Result<Response> {
-    if let Some(level) = query.consistency.filter(|it| query.stale && *it != Consistency::Eventual)
+    if let Some(level) =
+        query.consistency.filter(|level| query.stale && *level != Consistency::Eventual)
     {
         let level = level.as_str();
         return Err(invalid(&format!("stale=true contradicts consistency={level}; remove one")));
@@ -109,9 +110,12 @@ pub(super) async fn snapshot(
     // The client may continue with the changes after the snapshot.
     let applied = engine.applied().head.index();
     let log_pin = replica.shared.pins.pin(applied).lingering(RECONNECT_TIMEOUT);
-    let pin = move || match is_stale {
-        true => LocalState::pin(&view).map(|state| Arc::new(state) as Arc<dyn Snapshot>),
-        false => view.engine.snapshot(),
+    let pin = move || {
+        if is_stale {
+            LocalState::pin(&view).map(|state| Arc::new(state) as Arc<dyn Snapshot>)
+        } else {
+            view.engine.snapshot()
+        }
     };
     let pinned = blocking::run(pin).await.map_err(|error| replica.read_error(&engine, error))?;
     if is_stale && has_no_data(&*pinned).map_err(|error| replica.read_error(&engine, error))? {
@@ -123,7 +127,8 @@ pub(super) async fn snapshot(
     }
     let skew = replica.shared.time.skew();
     let (chunks, body) = mpsc::channel(CHUNKS_MAX);
-    let (group, tag) = (replica.shared.config.replication.group.clone(), replica.tag());
+    let group = replica.shared.config.replication.group.clone();
+    let tag = replica.tag();
     tokio::task::spawn_blocking(move || {
         if let Err(error) = write(&*pinned, &Origin { group, tag, skew }, &chunks) {
             let error = replica.read_error(&engine, error);
@@ -185,7 +190,8 @@ fn write(
         first["epochs"] = json!(applied.epochs);
     }
     let mut chunk = line(&first);
-    let (mut count, mut records) = (0_u64, Sum::default());
+    let mut count = 0_u64;
+    let mut records = Sum::default();
     for record in snapshot.records(Bound::Included(Space::User.key(b""))) {
         let (key, record) = record?;
         let slot = Slot::of_stored(&key, None);

@@ -37,13 +37,13 @@ impl Discarded {
     pub(crate) fn open(data_dir: &Path) -> io::Result<Self> {
         let discarded = Self { dir: data_dir.join("discarded"), count: Arc::default() };
         for path in discarded.files()? {
-            let hashes: BTreeSet<_> = load(&path)?.0.iter().map(|entry| entry.hash).collect();
+            let hashes: BTreeSet<_> = load(&path)?.entries.iter().map(|entry| entry.hash).collect();
             discarded.count.fetch_add(hashes.len() as u64, Ordering::Relaxed);
         }
         let path = discarded.dir.join("entries");
         if path.exists() {
             // Truncate an entry that a crash tore. It is still in the log and will be saved again.
-            let (_, intact_bytes) = load(&path)?;
+            let intact_bytes = load(&path)?.intact_bytes;
             OpenOptions::new().write(true).open(&path)?.set_len(intact_bytes)?;
         }
         Ok(discarded)
@@ -111,8 +111,9 @@ impl Discarded {
         // The lowest position that did not fit.
         let mut end: Option<Position> = None;
         for path in self.files()? {
-            for entry in load(&path)?.0 {
-                let (position, size) = (entry.position, entry.command.len());
+            for entry in load(&path)?.entries {
+                let position = entry.position;
+                let size = entry.command.len();
                 if Some(position) <= after || end.is_some_and(|end| position >= end) {
                     continue;
                 }
@@ -127,21 +128,28 @@ impl Discarded {
                 }
             }
         }
-        let next = end.and_then(|_| found.keys().next_back().copied());
+        let next = if end.is_some() { found.keys().next_back().copied() } else { None };
         Ok(Page { entries: found.into_values().flat_map(BTreeMap::into_values).collect(), next })
     }
 }
 
-/// Returns the complete entries of a file and their size in bytes.
-fn load(path: &Path) -> io::Result<(Vec<Entry>, u64)> {
+/// The complete entries of an archive file.
+struct FileContents {
+    entries: Vec<Entry>,
+    /// The size of these entries. A torn entry may follow them.
+    intact_bytes: u64,
+}
+
+fn load(path: &Path) -> io::Result<FileContents> {
     let bytes = std::fs::read(path)?;
     let mut buffer = BytesMut::from(&bytes[..]);
-    let (mut entries, mut intact_bytes) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut intact_bytes = 0;
     while let Ok(Some(entry)) = wire::decode::<Entry>(&mut buffer) {
         entries.push(entry);
         intact_bytes = bytes.len() - buffer.len();
     }
-    Ok((entries, intact_bytes as u64))
+    Ok(FileContents { entries, intact_bytes: intact_bytes as u64 })
 }
 
 #[cfg(test)]
@@ -169,7 +177,7 @@ mod tests {
         std::fs::write(&path, bytes).unwrap();
         let reopened = Discarded::open(dir.path()).unwrap();
         reopened.save([&entry].into_iter()).unwrap();
-        assert_eq!(load(&path).unwrap().0.len(), 3);
+        assert_eq!(load(&path).unwrap().entries.len(), 3);
         assert_eq!(reopened.page(None, 10).unwrap().entries, [entry]);
     }
 
@@ -179,7 +187,8 @@ mod tests {
         let discarded = Discarded::open(dir.path()).unwrap();
         let delete = Change::Delete { key: Space::User.key(b"a") };
         let delete = Command::Write { changes: vec![delete] }.encode();
-        let (mut head, mut entries) = (Head::genesis("g"), Vec::new());
+        let mut head = Head::genesis("g");
+        let mut entries = Vec::new();
         for _ in 0..3 {
             let entry = head.extend(Epoch(1), delete.clone());
             discarded.save([&entry].into_iter()).unwrap();

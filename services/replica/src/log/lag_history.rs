@@ -105,7 +105,9 @@ mod tests {
         let lag_history = LagHistory::new(Index(10), 1000);
         let entry =
             |i| LagSample { index: Index(10 + i), at_ms: i * every_ms, bytes: 1000 + 10 * i };
-        (1..=count).for_each(|i| lag_history.add(entry(i)));
+        for i in 1..=count {
+            lag_history.add(entry(i));
+        }
         assert!(lag_history.lock().0.len() <= SAMPLES_MAX);
         (lag_history, count * every_ms)
     }
@@ -138,7 +140,9 @@ mod tests {
     fn truncated_entries_do_not_count() {
         let lag_history = LagHistory::new(Index(0), 0);
         let entry = |index, at_ms| LagSample { index: Index(index), at_ms, bytes: 0 };
-        (1..=9).for_each(|i| lag_history.add(entry(i, i * 100)));
+        for i in 1..=9 {
+            lag_history.add(entry(i, i * 100));
+        }
         lag_history.add(entry(4, 2000));
         let lag_ms = |durable| lag_history.lag(Index(durable), 2500).map(|lag| lag.ms);
         assert_eq!((lag_ms(3), lag_ms(4)), (Some(500), Some(0)));

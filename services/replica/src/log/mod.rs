@@ -144,8 +144,13 @@ pub(crate) fn append(entries: &[Entry]) -> Write {
 /// Builds the WAL write that empties the log and continues it after `last`. `is_incomplete` durably
 /// records that entries are missing which this member may have acknowledged.
 pub(crate) const fn reset_after(last: Index, epoch: consensus::Term, is_incomplete: bool) -> Write {
-    let (group, next) = (GROUP, last.next());
-    Write::Reset { group, next, term: epoch, keep: Vec::new(), filling: is_incomplete }
+    Write::Reset {
+        group: GROUP,
+        next: last.next(),
+        term: epoch,
+        keep: Vec::new(),
+        filling: is_incomplete,
+    }
 }
 
 /// Builds the WAL write that stores the epoch and the commit index. The WAL's format is Raft's, so

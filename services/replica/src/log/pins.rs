@@ -118,7 +118,8 @@ mod tests {
         let clock = Clock::manual(0);
         let pins = LogPins::new(clock.clone());
         assert_eq!(pins.slowest(), None);
-        let (slow, fast) = (pins.pin_for_follower("replica-4", Index(3)), pins.pin(Index(7)));
+        let slow = pins.pin_for_follower("replica-4", Index(3));
+        let fast = pins.pin(Index(7));
         slow.advance(Index(5));
         assert_eq!(pins.slowest(), Some(Index(5)));
         assert_eq!(pins.followers(), [("replica-4".into(), Index(5))]);

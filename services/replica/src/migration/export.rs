@@ -139,7 +139,10 @@ async fn changes(
     let new_commit = views.wait_for(|view| next <= view.commit);
     let _ = timeout_at((now + POLL_TIMEOUT).into(), new_commit).await;
     let commit = replica.view().commit;
-    let (mut records, mut at, mut bytes, mut scanned) = (Vec::new(), after, 0, 0);
+    let mut records = Vec::new();
+    let mut at = after;
+    let mut bytes = 0;
+    let mut scanned = 0;
     while next <= commit && bytes < FRAME_BYTES && scanned < SCAN_BYTES {
         let entries = replica.shared.log.fetch(next, FRAME_BYTES).await?;
         if entries.is_empty() {
@@ -152,9 +155,12 @@ async fn changes(
                 return Ok(ExportFrame::Broken);
             };
             scanned += entry.command.len() + 1;
-            bytes += if found.is_empty() { 0 } else { entry.command.len() };
+            if !found.is_empty() {
+                bytes += entry.command.len();
+            }
             records.extend(found);
-            (at, next) = (entry.position, entry.position.index.next());
+            at = entry.position;
+            next = entry.position.index.next();
             if bytes >= FRAME_BYTES {
                 break;
             }
@@ -190,7 +196,8 @@ fn changed(
         // These records belong to slots that this group does not own.
         return Ok(Some(Vec::new()));
     }
-    let (mut found, table) = (Vec::new(), table_key());
+    let mut found = Vec::new();
+    let table = table_key();
     for (key, record) in command.mutations(entry.position) {
         let value = record.as_ref().map(|record| &record.value[..]);
         if key == table {
@@ -262,7 +269,8 @@ fn read(
     let mut stored = snapshot.records(Bound::Excluded(last_key.clone()));
     let mut frame_count = 0;
     loop {
-        let (records, is_end) = scan(&mut stored, &request.slots, origin, &mut last_key)?;
+        let ScannedFrame { records, is_end } =
+            scan(&mut stored, &request.slots, origin, &mut last_key)?;
         frame_count += 1;
         let next = match request.slice {
             _ if is_end => SliceContinuation::End,
@@ -287,19 +295,28 @@ fn read(
     }
 }
 
-/// Returns the records of one frame, and whether none is left. The frame may be empty: a long scan
+/// The records of one frame.
+struct ScannedFrame {
+    records: Vec<Mutation>,
+    /// No record of the snapshot is left.
+    is_end: bool,
+}
+
+/// Reads the records of the next frame, and advances `last_key`. The frame may be empty: a long scan
 /// without a frame would look like a dead connection.
 fn scan(
     stored: &mut Records<'_>,
     slots: &SlotSet,
     origin: Origin,
     last_key: &mut Bytes,
-) -> Result<(Vec<Mutation>, bool), EngineError> {
+) -> Result<ScannedFrame, EngineError> {
     let mut found = Vec::new();
     let mut found_bytes = 0;
     let mut scanned_bytes = 0;
     for _ in 0..SCAN_RECORDS {
-        let Some((key, record)) = stored.next().transpose()? else { return Ok((found, true)) };
+        let Some((key, record)) = stored.next().transpose()? else {
+            return Ok(ScannedFrame { records: found, is_end: true });
+        };
         let bytes = key.len() + record.value.len();
         scanned_bytes += bytes;
         last_key.clone_from(&key);
@@ -311,5 +328,5 @@ fn scan(
             break;
         }
     }
-    Ok((found, false))
+    Ok(ScannedFrame { records: found, is_end: false })
 }

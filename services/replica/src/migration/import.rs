@@ -1,326 +1,209 @@
-//! The destination's side of slot migration. A group's primary bootstraps the slot table, imports
-//! scheduled slots, and deletes the keys of slots that have moved away.
+//! The destination's side of one slot move.
+//!
+//! [`Migration`] decides the order of the steps, and the [`Importer`] performs their I/O:
+//!
+//! 1. Reconcile: read the source's table, since an earlier attempt may have taken the slots already.
+//! 2. Copy the records and then their changes, while the source still accepts writes.
+//! 3. Fence: the source pauses the writes to the slots, and reports its last position.
+//! 4. Copy the remaining changes up to that position.
+//! 5. Transfer: the source logs that it no longer owns the slots, if its fence still holds.
+//! 6. Claim: this group logs that it owns them.
+//!
+//! After a failure, the outcome of the last request is unknown, so the import reconciles again. The
+//! logged [`Checkpoint`] saves it from copying the same records twice.
 
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use chassis::copy_progress::{CopyHandle, CopyKind, CopySubject};
-use chassis::jobs::Job;
-use chassis::problem::chain;
 use client::http::{Path, Streaming};
 use http::Method;
 use replication::command::{Mutation, Record};
-use replication::slots::{
-    Arrival, CoverageError, Migration, MigrationStep, Ownership, Slot, SlotSet, initial_table,
-};
-use replication::wire::{self, InvalidFrame};
-use replication::{Epoch, Position};
+use replication::slots::{Arrival, Migration, MigrationStep, Table};
+use replication::{Epoch, Position, wire};
 use resilience::retry::Repeat;
-use tokio::sync::mpsc;
 
 use super::checkpoint::{Checkpoint, PartialImport};
+use super::error::{MoveError, Result};
 use super::export::{
     EXPORT, ExportFrame, ExportRequest, SliceContinuation, SliceFrame, SliceRequest,
 };
-use crate::blocking;
+use super::propose::{COMMAND_TIMEOUT, propose};
+use super::sweep::sweep;
 use crate::driver::SlotCommand;
 use crate::groups::rpc::{GroupError, GroupOp, GroupState};
 use crate::groups::{Groups, Progress};
 use crate::peer::copy::copied_bytes;
 use crate::replica::ReplicaHandle;
-use crate::store::engine::{Engine, EngineError};
-use crate::view::{RoleState, View};
+use crate::view::View;
 use crate::write::WriteError;
 
-type Result<T, E = MoveError> = std::result::Result<T, E>;
-
-/// Poll interval for work. Waiting for a view change would wake the task on every write.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Number of polls between refreshes of the other groups' tables.
-const POLLS_PER_REFRESH: u32 = 10;
 /// Delay before a failed step is retried.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Delay before rejected restored groups are compared again. Each attempt writes to every log.
-const COVERAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum backoff between fences. Writes proceed during it.
 const MAX_FENCE_DELAY: Duration = Duration::from_secs(10);
+/// The backoff doubles with each fence up to this count, which keeps it from overflowing.
+const MAX_COUNTED_FENCES: u32 = 16;
 /// The source may fence writes once at most this many entries remain to be copied.
 const FENCE_LAG_ENTRIES: u64 = 1_000;
 /// The same limit in bytes. A larger rest might outlast the fence in every attempt.
 const FENCE_LAG_BYTES: u64 = 2 * 1024 * 1024;
-/// Number of keys deleted per entry.
-const SWEEP_KEYS: usize = 1_000;
-/// Timeout of a slot command, after which it is retried.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle timeout of an export stream.
 const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The reason why a migration step failed.
-#[derive(Debug, thiserror::Error)]
-enum MoveError {
-    #[error(transparent)]
-    Group(#[from] GroupError),
-    #[error("the destination group cannot store the change: {0}")]
-    Write(#[from] WriteError),
-    #[error("cannot fetch records from any node of group `{0}`: {1}")]
-    Unreachable(String, String),
-    #[error("the record stream from the source group failed: {0}")]
-    Stream(#[from] client::Error),
-    #[error("the source group sent an invalid frame")]
-    Frame(#[from] InvalidFrame),
-    #[error("the record stream from the source group ended early")]
-    Truncated,
-    #[error(
-        "the source group cannot continue the export because its slots changed or its log was \
-     compacted; the copy restarts"
-    )]
-    Restart,
-    #[error("{}", chain(.0))]
-    Engine(#[from] EngineError),
-    #[error("the storage engine is still applying the log")]
-    Behind,
-    #[error(
-        "group `{0}` lists `{1}` first in replication.groups; the order must be the same on every node"
-    )]
-    GroupOrderMismatch(String, String),
-    #[error(
-        "the restore is incomplete or inconsistent: {0}; restore every group from one backup, or \
-         give up the keys of missing slots with `quartet replica move --adopt`"
-    )]
-    Coverage(#[from] CoverageError),
-    #[error("the slot move was cancelled")]
-    Cancelled,
-}
-
-enum Work {
-    Bootstrap,
-    Import(Arrival),
-    Sweep(SlotSet),
-}
-
-/// Runs on every node of a sharded store. Only a primary finds work.
-pub(crate) async fn run(replica: ReplicaHandle, job: Job) {
-    let Some(groups) = replica.shared.groups.clone() else { return };
-    tokio::join!(migrate(&replica, &groups), report(&groups, &job));
-}
-
-/// Reports the outcome of the last step as a pass of the job. An import can take hours, but each of
-/// its steps has a timeout.
-async fn report(groups: &Groups, job: &Job) {
-    loop {
-        tokio::time::sleep(POLL_INTERVAL * POLLS_PER_REFRESH).await;
-        job.start();
-        job.finish(&groups.progress().and_then(|progress| progress.problem).map_or(Ok(()), Err));
-    }
-}
-
-async fn migrate(replica: &ReplicaHandle, groups: &Groups) {
-    let mut polls = 0;
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let view = replica.view();
-        groups
-            .metrics()
-            .owned
-            .set_count(view.slots.as_ref().map_or(0, |it| it.mine().len()).into());
-        if polls % POLLS_PER_REFRESH == 0 {
-            groups.refresh().await;
-        }
-        polls += 1;
-        let Some(work) = next_work(&view, groups) else {
-            // A former primary's errors are obsolete.
-            groups.set_progress(None);
-            continue;
-        };
-        execute(replica, groups, work).await;
-    }
-}
-
-fn next_work(view: &View, groups: &Groups) -> Option<Work> {
-    let RoleState::Primary { open: true, fenced_by: None, .. } = view.role_state else {
-        return None;
-    };
-    let table = view.slots.as_ref()?;
-    if table.is_new() && (groups.is_first() || matches!(view.pending_claim(), Ok(Some(_)))) {
-        return Some(Work::Bootstrap);
-    }
-    if let Some(arrival) = table.arrivals().first() {
-        return Some(Work::Import(arrival.clone()));
-    }
-    let to_clean_up = table.litter();
-    (!to_clean_up.is_empty()).then_some(Work::Sweep(to_clean_up))
-}
-
-async fn execute(replica: &ReplicaHandle, groups: &Groups, work: Work) {
-    let done = match work {
-        Work::Bootstrap => bootstrap(replica, groups).await,
-        Work::Import(arrival) => return import(replica, groups, arrival).await,
-        Work::Sweep(slots) => clean_up(replica, &slots).await,
-    };
-    if let Err(error) = done {
-        let problem = Some(error.to_string());
-        if groups.progress().is_none_or(|cached| cached.problem != problem) {
-            tracing::warn!(%error, "slot maintenance failed; retrying");
-        }
-        groups.set_progress(Some(Progress { problem, ..Progress::default() }));
-        let needs_operator = matches!(error, MoveError::Coverage(_));
-        tokio::time::sleep(if needs_operator { COVERAGE_RETRY_DELAY } else { RETRY_DELAY }).await;
-    } else {
-        groups.set_progress(None);
-    }
-}
-
-async fn propose(replica: &ReplicaHandle, command: SlotCommand) -> Result<Position, WriteError> {
-    replica.slot_command(command, command_deadline(replica)).await
-}
-
-fn command_deadline(replica: &ReplicaHandle) -> Instant {
-    replica.shared.clock.now() + COMMAND_TIMEOUT
-}
-
-/// Logs the initial table of the first group or of a restored one. It queries all groups first,
-/// because any of them may own slots or have been restored.
-async fn bootstrap(replica: &ReplicaHandle, groups: &Groups) -> Result<()> {
-    let mut all = Vec::new();
-    for (name, GroupState { table, first, claim, .. }) in replica.collect_tables().await? {
-        if first != groups.first() {
-            return Err(MoveError::GroupOrderMismatch(name, first));
-        }
-        all.push(Ownership::new(name, table, claim.map(|claim| *claim)));
-    }
-    let table = initial_table(groups.me(), &all)?;
-    tracing::info!(slots = %table.mine(), "taking initial ownership of slots");
-    propose(replica, SlotCommand::Bootstrap(Box::new(table))).await?;
-    Ok(())
-}
-
-/// Deletes the remaining keys of slots that have moved away.
-async fn clean_up(replica: &ReplicaHandle, slots: &SlotSet) -> Result<()> {
-    sweep(replica, slots, None).await?;
-    propose(replica, SlotCommand::Swept(*slots)).await?;
-    Ok(())
-}
-
-/// Runs an import until it ends or this node stops being the primary.
-async fn import(replica: &ReplicaHandle, groups: &Groups, arrival: Arrival) {
-    let id = arrival.id;
-    tracing::info!(from = arrival.from, slots = %arrival.slots, "slot import started");
-    let progress = Progress { id, ..Progress::default() };
-    let subject = CopySubject::Named(format!("slots {}", arrival.slots));
-    let tracked = replica.shared.copies.start(CopyKind::SlotMove, subject);
-    tracked.set_source(format_args!("group {}", arrival.from));
-    let epoch = replica.view().epoch;
-    let migration = Migration::new(groups.me().to_owned(), arrival);
-    let mut importer = Importer {
-        replica,
-        groups,
-        migration,
-        epoch,
-        tracked,
-        token: 0,
-        fences: 0,
-        imported_through: None,
-        fenced_at: None,
-        progress,
-    };
-    let is_due = |view: &View| {
-        let is_next = matches!(next_work(view, groups), Some(Work::Import(next)) if next.id == id);
-        is_next && view.epoch == epoch
-    };
-    while is_due(&replica.view()) {
-        match importer.step().await {
-            Ok(()) => importer.progress.problem = None,
-            Err(error) => {
-                tracing::info!(%error, "slot import failed; retrying");
-                importer.progress.problem = Some(error.to_string());
-                importer.tracked.fail(&error);
-                importer.migration.failed();
-                groups.set_progress(Some(importer.progress.clone()));
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-        }
-        groups.set_progress(Some(importer.progress.clone()));
-    }
-    importer.tracked.finish();
-    groups.set_progress(None);
-}
-
-struct Importer<'a> {
+/// One import, for as long as this node is the primary of one epoch.
+pub(super) struct Importer<'a> {
     replica: &'a ReplicaHandle,
     groups: &'a Groups,
     migration: Migration,
     /// The epoch in which this import runs. Another primary may change the records after it.
     epoch: Epoch,
-    tracked: CopyHandle,
-    token: u64,
+    /// The import's entry among the copies that the node reports.
+    copy_status: CopyHandle,
+    /// Identifies the latest fence, so that the source transfers the slots only while that one holds.
+    fence_token: u64,
     /// Number of fences that this import has raised.
-    fences: u32,
-    /// The source position up to which records are imported.
-    imported_through: Option<Position>,
+    fence_count: u32,
     /// Start of the latest fence.
     fenced_at: Option<Instant>,
+    /// The source position up to which records are imported.
+    imported_through: Option<Position>,
     progress: Progress,
 }
 
-impl Importer<'_> {
-    async fn step(&mut self) -> Result<()> {
-        let Self { replica, groups, .. } = *self;
-        let Arrival { id, from, slots, .. } = self.migration.arrival().clone();
-        match self.migration.next().clone() {
-            MigrationStep::Settle => {
-                let GroupState { table, at, .. } =
-                    replica.request_group(&from, GroupOp::Reconcile).await?;
-                let ours = replica.view().slots.as_deref().cloned().unwrap_or_default();
-                self.migration.settled(table, &ours, at);
-            }
-            MigrationStep::Copy { through } => {
-                if through.is_none() && self.fences > 0 {
-                    // Back off, so that a slow destination does not pause writes constantly.
-                    let pause = RETRY_DELAY * 2_u32.saturating_pow(self.fences);
-                    tokio::time::sleep(pause.min(MAX_FENCE_DELAY)).await;
-                }
-                let at = self.copy(through).await?;
-                self.migration.copied(at);
-            }
-            MigrationStep::Fence => {
-                self.token = rand::random();
-                self.fences = (self.fences + 1).min(16);
-                self.fenced_at = Some(replica.shared.clock.now());
-                let fence = GroupOp::Fence { token: self.token, slots };
-                self.migration.fenced(replica.request_group(&from, fence).await?.at);
-            }
-            MigrationStep::Give => {
-                let transfer = GroupOp::Transfer { token: self.token };
-                let GroupState { table, at, .. } = replica.request_group(&from, transfer).await?;
-                self.migration.given(table, at);
-            }
-            MigrationStep::Claim { table, at } => {
-                propose(replica, SlotCommand::Claim { id, table, at }).await?;
-                if let Some(fenced_at) = self.fenced_at {
-                    let pause = replica.shared.clock.now() - fenced_at;
-                    groups.metrics().pause.observe_for(pause.as_secs_f64(), None);
-                }
-                groups.metrics().moves.with(&["ok"]).inc();
-                tracing::info!(from, %slots, records = self.progress.records, "slot import finished");
-                self.wait_until_ended(id).await;
-            }
-            MigrationStep::Abandon => {
-                propose(replica, SlotCommand::Abandon { id }).await?;
-                groups.metrics().moves.with(&["abandoned"]).inc();
-                tracing::info!(from, %slots, "slot import abandoned");
-                self.wait_until_ended(id).await;
+impl<'a> Importer<'a> {
+    pub(super) fn start(replica: &'a ReplicaHandle, groups: &'a Groups, arrival: Arrival) -> Self {
+        tracing::info!(from = arrival.from, slots = %arrival.slots, "slot import started");
+        let subject = CopySubject::Named(format!("slots {}", arrival.slots));
+        let copy_status = replica.shared.copies.start(CopyKind::SlotMove, subject);
+        copy_status.set_source(format_args!("group {}", arrival.from));
+        let progress = Progress { id: arrival.id, ..Progress::default() };
+        Self {
+            replica,
+            groups,
+            migration: Migration::new(groups.me().to_owned(), arrival),
+            epoch: replica.view().epoch,
+            copy_status,
+            fence_token: 0,
+            fence_count: 0,
+            fenced_at: None,
+            imported_through: None,
+            progress,
+        }
+    }
+
+    pub(super) const fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Runs the next step and reports its outcome. After a failure, it waits before it returns.
+    pub(super) async fn advance(&mut self) {
+        match self.step().await {
+            Ok(()) => self.progress.problem = None,
+            Err(error) => {
+                tracing::info!(%error, "slot import failed; retrying");
+                self.progress.problem = Some(error.to_string());
+                self.copy_status.fail(&error);
+                self.migration.failed();
+                self.publish_progress();
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
+        self.publish_progress();
+    }
+
+    pub(super) fn finish(self) {
+        self.copy_status.finish();
+        self.groups.set_progress(None);
+    }
+
+    fn publish_progress(&self) {
+        self.groups.set_progress(Some(self.progress.clone()));
+    }
+
+    async fn step(&mut self) -> Result<()> {
+        match self.migration.next().clone() {
+            MigrationStep::Settle => self.reconcile().await,
+            MigrationStep::Copy { through } => self.catch_up(through).await,
+            MigrationStep::Fence => self.fence_source().await,
+            MigrationStep::Give => self.request_transfer().await,
+            MigrationStep::Claim { table, at } => self.claim(table, at).await,
+            MigrationStep::Abandon => self.abandon().await,
+        }
+    }
+
+    async fn request_source(&self, operation: GroupOp) -> Result<GroupState> {
+        let source_group = &self.migration.arrival().from;
+        Ok(self.replica.request_group(source_group, operation).await?)
+    }
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let source = self.request_source(GroupOp::Reconcile).await?;
+        let own_table = self.replica.view().slots.as_deref().cloned().unwrap_or_default();
+        self.migration.settled(source.table, &own_table, source.at);
         Ok(())
     }
 
-    /// Waits until the view shows that the move has ended.
+    /// `fence_position` is `None` while the source still accepts writes.
+    async fn catch_up(&mut self, fence_position: Option<Position>) -> Result<()> {
+        let has_lost_fence = fence_position.is_none() && self.fence_count > 0;
+        if has_lost_fence {
+            // Back off, so that a slow destination does not pause writes constantly.
+            let pause = RETRY_DELAY * 2_u32.saturating_pow(self.fence_count);
+            tokio::time::sleep(pause.min(MAX_FENCE_DELAY)).await;
+        }
+        let imported_through = self.copy(fence_position).await?;
+        self.migration.copied(imported_through);
+        Ok(())
+    }
+
+    async fn fence_source(&mut self) -> Result<()> {
+        self.fence_token = rand::random();
+        self.fence_count = (self.fence_count + 1).min(MAX_COUNTED_FENCES);
+        self.fenced_at = Some(self.replica.shared.clock.now());
+        let slots = self.migration.arrival().slots;
+        let source = self.request_source(GroupOp::Fence { token: self.fence_token, slots }).await?;
+        self.migration.fenced(source.at);
+        Ok(())
+    }
+
+    async fn request_transfer(&mut self) -> Result<()> {
+        let source = self.request_source(GroupOp::Transfer { token: self.fence_token }).await?;
+        self.migration.given(source.table, source.at);
+        Ok(())
+    }
+
+    /// Takes the ownership that the source's table, as of its position `at`, has released.
+    async fn claim(&self, source_table: Box<Table>, at: Position) -> Result<()> {
+        let Arrival { id, from, slots, .. } = self.migration.arrival();
+        propose(self.replica, SlotCommand::Claim { id: *id, table: source_table, at }).await?;
+        let metrics = self.groups.metrics();
+        if let Some(fenced_at) = self.fenced_at {
+            let pause = self.replica.shared.clock.now() - fenced_at;
+            metrics.pause.observe_for(pause.as_secs_f64(), None);
+        }
+        metrics.moves.with(&["ok"]).inc();
+        tracing::info!(from, %slots, records = self.progress.records, "slot import finished");
+        self.wait_until_ended(*id).await;
+        Ok(())
+    }
+
+    async fn abandon(&self) -> Result<()> {
+        let Arrival { id, from, slots, .. } = self.migration.arrival();
+        propose(self.replica, SlotCommand::Abandon { id: *id }).await?;
+        self.groups.metrics().moves.with(&["abandoned"]).inc();
+        tracing::info!(from, %slots, "slot import abandoned");
+        self.wait_until_ended(*id).await;
+        Ok(())
+    }
+
+    /// Waits until the view shows that the move has ended, so that its last step is not repeated.
     async fn wait_until_ended(&self, id: u64) {
         let mut views = self.replica.shared.view.clone();
         let is_over = |view: &Arc<View>| {
-            view.slots.as_ref().is_none_or(|table| table.arrivals().iter().all(|it| it.id != id))
+            let Some(table) = &view.slots else { return true };
+            table.arrivals().iter().all(|arrival| arrival.id != id)
         };
         let _ = tokio::time::timeout(COMMAND_TIMEOUT, views.wait_for(is_over)).await;
     }
@@ -336,7 +219,7 @@ impl Importer<'_> {
             let at = changes.at;
             let is_caught_up = match through {
                 Some(through) => at.index >= through.index,
-                None => changes.leave_short_fence(imported_through),
+                None => changes.allow_short_fence(imported_through),
             };
             if is_caught_up || !changes.records.is_empty() {
                 self.store(changes.records, &Checkpoint::Complete(at)).await?;
@@ -353,7 +236,9 @@ impl Importer<'_> {
     async fn fetch_changes(&mut self, after: Position) -> Result<Changes> {
         let mut stream = self.export(Some(after), None).await?;
         match next_frame(&mut stream, &mut BytesMut::new()).await? {
-            ExportFrame::Through { records, at, left } => Ok(Changes { records, at, left }),
+            ExportFrame::Through { records, at, left } => {
+                Ok(Changes { records, at, entries_left: left })
+            }
             _ => Err(self.restart().await),
         }
     }
@@ -361,7 +246,10 @@ impl Importer<'_> {
     /// Resets the stored progress, and returns the error that ends this attempt.
     async fn restart(&mut self) -> MoveError {
         self.imported_through = None;
-        self.store(Vec::new(), &Checkpoint::Empty).await.err().unwrap_or(MoveError::Restart)
+        match self.store(Vec::new(), &Checkpoint::Empty).await {
+            Ok(()) => MoveError::Restart,
+            Err(error) => error,
+        }
     }
 
     fn check_not_cancelled(&self) -> Result<()> {
@@ -381,7 +269,7 @@ impl Importer<'_> {
             checkpoint = match checkpoint {
                 Checkpoint::Empty => {
                     self.progress.records = 0;
-                    self.tracked.restart();
+                    self.copy_status.restart();
                     // No checkpoint may describe the records that the sweep deletes.
                     self.store(Vec::new(), &Checkpoint::Empty).await?;
                     sweep(self.replica, &slots, Some(id)).await?;
@@ -427,7 +315,7 @@ impl Importer<'_> {
                 _ => Checkpoint::Partial(copied.clone()),
             };
             self.store(records, &checkpoint).await?;
-            self.tracked.set_bytes_left(total_bytes.saturating_sub(bytes));
+            self.copy_status.set_bytes_left(total_bytes.saturating_sub(bytes));
             match next {
                 SliceContinuation::Frame => partial = Some(copied),
                 SliceContinuation::Slice => return self.update_partial(copied, at).await,
@@ -454,6 +342,7 @@ impl Importer<'_> {
         Ok(Checkpoint::Partial(partial))
     }
 
+    /// Starts an export at the first node of the source group that accepts the request.
     async fn export(
         &self,
         after: Option<Position>,
@@ -472,13 +361,15 @@ impl Importer<'_> {
                 Err(error) => cause = error.to_string(),
             }
         }
-        Err(MoveError::Unreachable(from.clone(), cause))
+        Err(MoveError::Unreachable { group: from.clone(), cause })
     }
 
     /// Logs records together with the checkpoint that they reach.
     async fn store(&mut self, records: Vec<Mutation>, checkpoint: &Checkpoint) -> Result<()> {
         let Self { replica, groups, .. } = *self;
-        let (id, count) = (self.migration.arrival().id, records.len() as u64);
+        let id = self.migration.arrival().id;
+        let count = records.len() as u64;
+        // Versions and expiry times arrive in the form that clients see, and each group stores its own.
         let skew = replica.shared.time.skew();
         let localized = |(key, record): Mutation| {
             let localized = record.map(|record| {
@@ -496,10 +387,10 @@ impl Importer<'_> {
         }
         propose(replica, SlotCommand::Records { import_id: Some(id), records }).await?;
         // A frame without records advances the scan, which is progress too.
-        self.tracked.advance(bytes.max(1));
+        self.copy_status.advance(bytes.max(1));
         self.progress.records += count;
         groups.metrics().records.add(count);
-        groups.set_progress(Some(self.progress.clone()));
+        self.publish_progress();
         Ok(())
     }
 }
@@ -510,16 +401,16 @@ struct Changes {
     /// The source position that `records` reach.
     at: Position,
     /// Number of entries after `at`.
-    left: u64,
+    entries_left: u64,
 }
 
 impl Changes {
     /// Returns whether the remaining entries can be copied during a fence, if they are as large as these
     /// changes, which start after `after`.
-    fn leave_short_fence(&self, after: Position) -> bool {
+    fn allow_short_fence(&self, after: Position) -> bool {
         let entries = self.at.index.0.saturating_sub(after.index.0).max(1);
         let entry_bytes = size_of_records(&self.records) / entries;
-        self.left <= FENCE_LAG_ENTRIES && self.left * entry_bytes <= FENCE_LAG_BYTES
+        self.entries_left <= FENCE_LAG_ENTRIES && self.entries_left * entry_bytes <= FENCE_LAG_BYTES
     }
 }
 
@@ -535,45 +426,4 @@ async fn next_frame(stream: &mut Streaming, buffer: &mut BytesMut) -> Result<Exp
         let chunk = stream.chunk().await?.ok_or(MoveError::Truncated)?;
         buffer.extend_from_slice(&chunk);
     }
-}
-
-/// Deletes every record of `slots`, before the import `import_id` or after they have moved away.
-async fn sweep(replica: &ReplicaHandle, slots: &SlotSet, import_id: Option<u64>) -> Result<()> {
-    // Once the barrier is applied, the engine has all records that former primaries imported.
-    let at = propose(replica, SlotCommand::barrier()).await?;
-    if !replica.wait_applied(at.index, command_deadline(replica)).await {
-        return Err(MoveError::Behind);
-    }
-    let (found, mut keys) = mpsc::channel(1);
-    let (engine, slots) = (Arc::clone(&replica.view().engine), *slots);
-    let search = blocking::run(move || scan_keys(&*engine, &slots, &found));
-    while let Some(keys) = keys.recv().await {
-        let records = keys.into_iter().map(|key| (key, None)).collect();
-        propose(replica, SlotCommand::Records { import_id, records }).await?;
-    }
-    Ok(search.await?)
-}
-
-/// Sends the keys of `slots` in chunks, until the receiver is dropped.
-fn scan_keys(
-    engine: &dyn Engine,
-    slots: &SlotSet,
-    found: &mpsc::Sender<Vec<Bytes>>,
-) -> Result<(), EngineError> {
-    let snapshot = engine.snapshot()?;
-    let mut keys = Vec::new();
-    for record in snapshot.records(Bound::Unbounded) {
-        let (key, record) = record?;
-        let slot = Slot::of_stored(&key, Some(&record.value));
-        if slot.is_some_and(|slot| slots.contains(slot)) {
-            keys.push(key);
-        }
-        if keys.len() >= SWEEP_KEYS && found.blocking_send(std::mem::take(&mut keys)).is_err() {
-            return Ok(());
-        }
-    }
-    if !keys.is_empty() {
-        let _ = found.blocking_send(keys);
-    }
-    Ok(())
 }

@@ -5,5 +5,9 @@
 //! fences writes and transfers the ownership.
 
 mod checkpoint;
+mod error;
 pub(crate) mod export;
-pub(crate) mod import;
+mod import;
+pub(crate) mod maintenance;
+mod propose;
+mod sweep;

@@ -51,9 +51,10 @@ pub(crate) async fn open(
     if response.status() != StatusCode::OK {
         return Err(PeerError::Status(response.status()));
     }
-    let protocol = match response.headers().contains_key(copy::HEADER) {
-        true => CopyProtocol::Resumable,
-        false => CopyProtocol::SingleSnapshot,
+    let protocol = if response.headers().contains_key(copy::HEADER) {
+        CopyProtocol::Resumable
+    } else {
+        CopyProtocol::SingleSnapshot
     };
     let body = response.into_body().into_data_stream();
     Ok((body.map_err(|error| PeerError::Broken(error.into())), protocol))

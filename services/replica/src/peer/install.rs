@@ -166,8 +166,8 @@ impl SnapshotReceiver {
 fn single_snapshot_frame(message: FromPrimary, at: Head) -> Result<CopyFrame> {
     match message {
         FromPrimary::Records { records } => Ok(CopyFrame::Records(records)),
-        FromPrimary::SnapshotEnd { root, birth, epochs } => {
-            Ok(CopyFrame::End { root, applied: Applied { head: at, birth, epochs } })
+        FromPrimary::SnapshotEnd { root, birth: history, epochs } => {
+            Ok(CopyFrame::End { root, applied: Applied { head: at, history, epochs } })
         }
         _ => Err(PeerError::Unexpected),
     }

@@ -19,7 +19,9 @@ pub(super) async fn retry_after_pause<T, E, F: Future<Output = Result<T, E>>>(
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let (mut pending, mut was_paused, mut polled_at) = (pin!(attempt()), false, Instant::now());
+        let mut pending = pin!(attempt());
+        let mut was_paused = false;
+        let mut polled_at = Instant::now();
         let result = loop {
             let step = timeout(STEP, pending.as_mut()).await;
             was_paused |= std::mem::replace(&mut polled_at, Instant::now()).elapsed() > 3 * STEP;

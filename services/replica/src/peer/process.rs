@@ -25,7 +25,7 @@ pub(crate) struct Process {
 
 impl Process {
     pub(crate) fn new(config: &Settings, redis: Option<&RedisAddress>) -> Self {
-        let own = config.replication.members.iter().find(|it| it.name == config.base.node);
+        let own = config.replication.members.iter().find(|member| member.name == config.base.node);
         let peer_url = own.map(|member| member.peer_url.clone()).unwrap_or_default();
         Self {
             instance: rand::random(),

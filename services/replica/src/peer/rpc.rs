@@ -146,7 +146,8 @@ impl Members {
             let mut config = Config { trust: Arc::clone(&connector.trust), ..Config::default() };
             // Disable the breaker: a member has no substitute, and may be needed as soon as it is
             // back.
-            (config.breaker.consecutive_failures, config.breaker.min_volume) = (u32::MAX, u32::MAX);
+            config.breaker.consecutive_failures = u32::MAX;
+            config.breaker.min_volume = u32::MAX;
             let client =
                 http_client(config, &member.peer_url, "replication.members: invalid peer_url")?;
             others.push((member, client));
@@ -176,8 +177,10 @@ impl Members {
     /// Describes this node as of `view`.
     pub(crate) fn profile(&self, view: &View) -> Profile {
         let others = self.others.iter().map(|(member, _)| member.name.clone());
-        let members: BTreeSet<_> =
-            others.chain(self.is_member.then(|| self.node.clone())).collect();
+        let mut members: BTreeSet<_> = others.collect();
+        if self.is_member {
+            members.insert(self.node.clone());
+        }
         Profile { process: self.process.clone(), members, log: LogSummary::of(view) }
     }
 
@@ -262,7 +265,8 @@ impl Members {
     pub(crate) fn broadcast(&self, operation: MemberOp) -> mpsc::Receiver<(MemberId, MemberReply)> {
         let (replies, receiver) = mpsc::channel(self.others.len().max(1));
         for member in self.all() {
-            let (members, replies) = (self.clone(), replies.clone());
+            let members = self.clone();
+            let replies = replies.clone();
             self.tasks.spawn(async move {
                 match members.call(member, operation, operation.timeout()).await {
                     Ok(reply) => {

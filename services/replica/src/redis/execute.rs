@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chassis::budget::Charge;
 use chassis::operation_span::OperationSpan;
-use redis::{Batch, Error, Kind, Output, Reply};
+use redis::{Batch, Error, Flush, Kind, Output, Reply};
 use replication::{AckLevel, Index};
 use telemetry::trace::{Span, Value};
 
@@ -63,13 +63,42 @@ fn write_error(error: WriteError) -> Error {
     }
 }
 
+/// The result of one step of a flush.
+struct FlushStep {
+    remaining: Flush,
+    has_deleted_keys: bool,
+}
+
+/// The consistency that a read needs among the keys that it reads.
+#[derive(Clone, Copy)]
+enum Isolation {
+    /// All keys come from one snapshot of the engine.
+    Snapshot,
+    /// Each key or page is read by itself, which saves the snapshot.
+    PerRead,
+}
+
+/// The result of a read from a view.
+struct ViewRead<T> {
+    result: T,
+    /// The newest entry that the result depends on.
+    newest: Index,
+}
+
+/// The replies of one run of a batch.
+struct ChargedOutput {
+    output: Output,
+    /// Keeps their memory counted until the connection has them.
+    _charge: Charge,
+}
+
 /// The commands of a batch from one index on, as a procedure of the driver.
 struct Commands {
     server: Arc<Server>,
     batch: Arc<Batch>,
     from: usize,
-    /// The result of the latest run, and the charge for its replies.
-    output: Mutex<Option<(Output, Charge)>>,
+    /// The result of the latest run.
+    output: Mutex<Option<ChargedOutput>>,
 }
 
 impl std::fmt::Debug for Commands {
@@ -91,9 +120,12 @@ impl Procedure for Commands {
     fn run(&self, state: &mut dyn State, now_ms: u64) -> Result<Effects, WriteError> {
         let mut store = Store { is_writable: true, ..self.server.store(state, now_ms) };
         let mut output = self.batch.run(self.from, &mut store, &self.server.shared);
-        store.failure.map_or(Ok(()), Err)?;
+        if let Some(failure) = store.failure {
+            return Err(failure.into());
+        }
         let changes = std::mem::take(&mut output.changes);
-        *self.output.lock().unwrap_or_else(PoisonError::into_inner) = Some((output, store.charge));
+        let output = ChargedOutput { output, _charge: store.charge };
+        *self.output.lock().unwrap_or_else(PoisonError::into_inner) = Some(output);
         Ok(Effects { changes, reply: Bytes::new() })
     }
 }
@@ -109,7 +141,8 @@ impl Server {
         if batch.kind() == Kind::Local {
             return batch.answer(from, &Reply::Null);
         }
-        let (clock, mut span) = (&self.replica.shared.clock, self.span(batch, from));
+        let clock = &self.replica.shared.clock;
+        let mut span = self.span(batch, from);
         let started = clock.now();
         let deadline = started + self.replica.shared.config.replication.wait_timeout();
         let result = span.instrument(self.run(batch, from, promise, deadline)).await;
@@ -124,17 +157,19 @@ impl Server {
     /// RESP carries no trace context, so the span starts a trace.
     fn span(&self, batch: &Batch, from: usize) -> OperationSpan {
         let count = batch.names().len() - from;
-        let name = batch.names().nth(from).filter(|_| count == 1).unwrap_or("pipeline");
-        let span = Span::server(name)
+        let name = match batch.names().nth(from) {
+            Some(name) if count == 1 => name,
+            _ => "pipeline",
+        };
+        let mut span = Span::server(name)
             .attr("db.system.name", Value::constant("redis"))
             .attr("db.operation.name", Value::constant(name))
             .attr("db.namespace", u32::from(batch.database()))
             .attr("quartet.node.id", &self.replica.shared.node);
-        OperationSpan::start(if count > 1 {
-            span.attr("db.operation.batch.size", count)
-        } else {
-            span
-        })
+        if count > 1 {
+            span = span.attr("db.operation.batch.size", count);
+        }
+        OperationSpan::start(span)
     }
 
     async fn run(
@@ -144,11 +179,12 @@ impl Server {
         promise: &ReadPromise,
         deadline: Instant,
     ) -> Result<Output, Error> {
-        let (level, is_primary) = {
+        let is_primary = {
             let view = self.replica.shared.view.borrow();
             promise.observe(view.role);
-            (promise.level(self.ack()), self.is_primary(&view))
+            self.is_primary(&view)
         };
+        let level = promise.level(self.ack());
         match batch.kind() {
             Kind::Write if is_primary => self.run_in_driver(batch, from, deadline).await,
             Kind::Flush if is_primary => Box::pin(self.flush(batch, level)).await,
@@ -161,9 +197,10 @@ impl Server {
             // On a replica, the batch itself rejects each command that writes.
             _ => {
                 let view = self.fresh_view(level, deadline).await?;
-                let read = self.read(&view, !batch.reads_one_key(), |store, shared| {
-                    batch.run(from, store, shared)
-                });
+                let isolation =
+                    if batch.reads_one_key() { Isolation::PerRead } else { Isolation::Snapshot };
+                let read =
+                    self.read(&view, isolation, |store, shared| batch.run(from, store, shared));
                 self.confirm(level, &view, read, deadline).await
             }
         }
@@ -184,8 +221,7 @@ impl Server {
         });
         self.write(Action::Run(Arc::clone(&commands) as _), deadline).await?;
         let output = commands.output.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let (output, _charge) = output.expect("an acknowledged procedure has run");
-        Ok(output)
+        Ok(output.expect("an acknowledged procedure has run").output)
     }
 
     fn store<'a>(&'a self, state: &'a mut dyn State, now_ms: u64) -> Store<'a> {
@@ -205,6 +241,7 @@ impl Server {
         level(self.replica.shared.config.redis.ack)
     }
 
+    /// Logs `action`. It retries while the node rejects writes for a reason that passes soon.
     async fn write(&self, action: Action, deadline: Instant) -> Result<(), Error> {
         let write =
             Write { compares: Vec::new(), action, request: None, ack: self.ack(), slot: None };
@@ -241,19 +278,25 @@ impl Server {
         }
     }
 
-    /// Returns the result of `work`, and the newest entry that it depends on.
+    /// Runs `work` against `view`.
     fn read<T>(
         &self,
         view: &View,
-        needs_snapshot: bool,
+        isolation: Isolation,
         work: impl FnOnce(&mut Store<'_>, &redis::Shared) -> T,
-    ) -> Result<(T, Index), EngineError> {
-        let (snapshot, now_ms) =
-            (needs_snapshot.then(|| view.engine.snapshot()).transpose()?, self.replica.now_ms());
+    ) -> Result<ViewRead<T>, EngineError> {
+        let snapshot = match isolation {
+            Isolation::Snapshot => Some(view.engine.snapshot()?),
+            Isolation::PerRead => None,
+        };
+        let now_ms = self.replica.now_ms();
         let mut state = Published { view, snapshot, now_ms, newest: Index::ZERO };
         let mut store = self.store(&mut state, now_ms);
         let result = work(&mut store, &self.shared);
-        store.failure.map_or(Ok(()), Err).map(|()| (result, state.newest))
+        if let Some(failure) = store.failure {
+            return Err(failure);
+        }
+        Ok(ViewRead { result, newest: state.newest })
     }
 
     /// Waits until a failover can no longer undo what was read.
@@ -261,10 +304,10 @@ impl Server {
         &self,
         level: ReadLevel,
         view: &View,
-        read: Result<(T, Index), EngineError>,
+        read: Result<ViewRead<T>, EngineError>,
         deadline: Instant,
     ) -> Result<T, Error> {
-        let (result, newest) =
+        let ViewRead { result, newest } =
             read.map_err(|error| read_error(self.replica.read_error(&view.engine, error)))?;
         if newest > view.commit && level == ReadLevel::Linearizable {
             self.replica.committed(view, newest, deadline).await.map_err(read_error)?;
@@ -279,32 +322,54 @@ impl Server {
         work: impl FnOnce(&mut Store<'_>, &redis::Shared) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let view = self.fresh_view(level, self.replica.deadline_or_default(None)).await?;
-        let (server, pinned) = (Arc::clone(self), Arc::clone(&view));
-        let read =
-            self.replica.shared.read_limits.page(move || server.read(&pinned, false, work)).await;
+        let server = Arc::clone(self);
+        let pinned = Arc::clone(&view);
+        let read = self
+            .replica
+            .shared
+            .read_limits
+            .page(move || server.read(&pinned, Isolation::PerRead, work))
+            .await;
         self.confirm(level, &view, read, self.replica.deadline_or_default(None)).await
     }
 
+    /// Runs `FLUSHDB` or `FLUSHALL` in steps, so that other writes can run in between.
     async fn flush(self: &Arc<Self>, batch: &Batch, level: ReadLevel) -> Result<Output, Error> {
-        let (mut flush, mut has_started) = (Some(batch.flush()?), false);
-        while let Some(mut current) = flush.take() {
-            let step = async {
-                let (changes, rest) = self
-                    .scan(level, move |store, shared| (current.step(store, shared), current))
-                    .await?;
-                let Some(changes) = changes? else { return Ok(false) };
-                flush = Some(rest);
-                let has_changes = !changes.is_empty();
-                self.write(Action::Apply(changes), self.replica.deadline_or_default(None)).await?;
-                Ok::<_, Error>(has_changes)
-            };
-            has_started |= step.await.map_err(|error| match has_started {
-                true => indeterminate(&format!(
-                    "only some keys were deleted; send the command again: {error}"
-                )),
-                false => error,
-            })?;
+        let mut flush = batch.flush()?;
+        let mut has_deleted_keys = false;
+        loop {
+            match self.flush_step(flush, level).await {
+                Ok(Some(step)) => {
+                    has_deleted_keys |= step.has_deleted_keys;
+                    flush = step.remaining;
+                }
+                Ok(None) => return Ok(batch.answer(0, &Reply::Status("OK".into()))),
+                // The error of a step claims that nothing has changed, which is no longer true.
+                Err(error) if has_deleted_keys => {
+                    return Err(indeterminate(&format!(
+                        "only some keys were deleted; send the command again: {error}"
+                    )));
+                }
+                Err(error) => return Err(error),
+            }
         }
-        Ok(batch.answer(0, &Reply::Status("OK".into())))
+    }
+
+    /// Deletes the next page of keys in one log entry. Returns `None` after the last page.
+    async fn flush_step(
+        self: &Arc<Self>,
+        mut flush: Flush,
+        level: ReadLevel,
+    ) -> Result<Option<FlushStep>, Error> {
+        // The flush moves to the blocking thread and back.
+        let find_keys = move |store: &mut Store<'_>, shared: &redis::Shared| {
+            let deletions = flush.step(store, shared);
+            (deletions, flush)
+        };
+        let (deletions, remaining) = self.scan(level, find_keys).await?;
+        let Some(deletions) = deletions? else { return Ok(None) };
+        let has_deleted_keys = !deletions.is_empty();
+        self.write(Action::Apply(deletions), self.replica.deadline_or_default(None)).await?;
+        Ok(Some(FlushStep { remaining, has_deleted_keys }))
     }
 }

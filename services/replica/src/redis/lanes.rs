@@ -25,7 +25,9 @@ impl Lanes {
     pub(super) fn start(tasks: &TaskTracker) -> Self {
         let start = |_| {
             let (sender, connections) = mpsc::channel::<BoxFuture<'static, ()>>(QUEUE_MAX);
-            tasks.spawn(ReceiverStream::new(connections).for_each_concurrent(None, |it| it));
+            tasks.spawn(
+                ReceiverStream::new(connections).for_each_concurrent(None, |connection| connection),
+            );
             sender
         };
         let threads = tokio::runtime::Handle::current().metrics().num_workers();

@@ -55,7 +55,8 @@ impl Server {
             AckLevel::Quorum => others.div_ceil(2),
             AckLevel::All => others,
         };
-        (topology.epoch, topology.offset) = (view.epoch.0, view.commit.0);
+        topology.epoch = view.epoch.0;
+        topology.offset = view.commit.0;
         topology.uptime_seconds = self.replica.local_ms() / 1000;
         topology.connections = self.connections.load(Relaxed);
         topology

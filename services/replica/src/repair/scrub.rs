@@ -72,7 +72,9 @@ impl Scrub for NodeFiles {
 
     fn damaged_files(&self) -> Vec<String> {
         let mut files = self.replica.shared.log.wal().damaged_files();
-        files.extend(self.damaged_state(&self.replica.view()).map(|it| it.display().to_string()));
+        if let Some(path) = self.damaged_state(&self.replica.view()) {
+            files.push(path.display().to_string());
+        }
         files
     }
 
@@ -86,7 +88,8 @@ impl Scrub for NodeFiles {
 /// Returns whether a table matches its checksum, or `None` if `pace` ends the pass.
 fn verify(table: &TableFile, pace: &mut dyn FnMut(u64) -> bool) -> io::Result<Option<bool>> {
     let mut file = File::open(&table.path)?;
-    let (mut hasher, mut buffer) = (Xxh3Default::new(), vec![0; READ_BYTES]);
+    let mut hasher = Xxh3Default::new();
+    let mut buffer = vec![0; READ_BYTES];
     loop {
         let len = file.read(&mut buffer)?;
         if len == 0 {

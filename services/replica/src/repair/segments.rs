@@ -59,7 +59,8 @@ impl SegmentRepair {
     }
 
     async fn repair(&self, fault: &Fault) -> io::Result<()> {
-        let (wal, segment) = (self.wal.clone(), fault.clone());
+        let wal = self.wal.clone();
+        let segment = fault.clone();
         let mut unreadable = blocking::run(move || wal.unreadable(&segment)).await?;
         let mut copies = Vec::new();
         // Newest first, because a compaction also removes the older ranges.
@@ -75,9 +76,10 @@ impl SegmentRepair {
                 copies.extend(entries.into_iter().map(|entry| (GROUP, entry)));
             }
         }
-        match self.wal.replace_segment(fault, copies).await {
-            true => Ok(()),
-            false => Err(io::Error::other(format!("cannot replace the WAL segment ({fault})"))),
+        if self.wal.replace_segment(fault, copies).await {
+            Ok(())
+        } else {
+            Err(io::Error::other(format!("cannot replace the WAL segment ({fault})")))
         }
     }
 
@@ -89,7 +91,8 @@ impl SegmentRepair {
         while let Some(reply) = replies.next().await {
             let Ok(MemberReply::Entries(entries)) = reply else { continue };
             let decode = |((epoch, payload), index): ((u64, String), u64)| {
-                let term = self.wal.term(GROUP, Index(index)).filter(|it| *it == Term(epoch))?;
+                let term =
+                    self.wal.term(GROUP, Index(index)).filter(|term| *term == Term(epoch))?;
                 let payload = Bytes::from(STANDARD.decode(payload).ok()?);
                 Some(Entry::command(term, Index(index), payload))
             };

@@ -36,7 +36,9 @@ impl ReplicaHandle {
         deadline: Instant,
     ) -> Result<(), String> {
         let view = self.view();
-        view.failure().map_or(Ok(()), Err)?;
+        if let Some(failure) = view.failure() {
+            return Err(failure);
+        }
         let position = match &view.role_state {
             RoleState::Primary { .. } => self.confirm_leadership(deadline).await?,
             RoleState::Replica { primary: Some(primary), .. } => {
@@ -53,7 +55,10 @@ impl ReplicaHandle {
         if !self.wait_applied(position.index, deadline).await {
             return Err("its storage engine is still applying the log".to_owned());
         }
-        self.view().quarantine.map_or(Ok(()), |quarantine| Err(quarantine.to_string()))
+        match self.view().quarantine {
+            Some(quarantine) => Err(quarantine.to_string()),
+            None => Ok(()),
+        }
     }
 
     async fn confirm_leadership(&self, deadline: Instant) -> Result<Position, String> {
@@ -101,7 +106,8 @@ pub(crate) struct LocalState {
 impl LocalState {
     pub(crate) fn pin(view: &View) -> Result<Self, EngineError> {
         let base = view.engine.snapshot()?;
-        let (mut applied, mut digest) = (base.applied().clone(), Digest::from_root(base.root()));
+        let mut applied = base.applied().clone();
+        let mut digest = Digest::from_root(base.root());
         let mut changes = BTreeMap::new();
         for (key, (index, record)) in view.overlay.range(&Bound::Unbounded, view.visible.index) {
             if index > applied.head.index() {
@@ -131,8 +137,10 @@ impl Snapshot for LocalState {
             changed.filter_map(|(key, record)| Some((key.clone(), record.clone()?))).peekable();
         let is_changed = |key: &Bytes| self.changes.contains_key(key);
         let older = self.base.records(start);
-        let mut older =
-            older.filter(move |it| !it.as_ref().is_ok_and(|(key, _)| is_changed(key))).peekable();
+        let mut older = older
+            .filter(move |stored| !stored.as_ref().is_ok_and(|(key, _)| is_changed(key)))
+            .peekable();
+        // Merge the two sorted sequences, which have no key in common. An error comes first.
         Box::new(std::iter::from_fn(move || match (newer.peek(), older.peek()) {
             (Some((new, _)), Some(Ok((old, _)))) if new < old => newer.next().map(Ok),
             (_, None) => newer.next().map(Ok),

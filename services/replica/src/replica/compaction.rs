@@ -21,7 +21,8 @@ pub(crate) async fn run(replica: ReplicaHandle, tasks: TaskTracker, job: Job) {
             continue;
         }
         let engine = Arc::clone(&replica.view().engine);
-        let (target, token) = (Arc::clone(&engine), tasks.token());
+        let target = Arc::clone(&engine);
+        let token = tasks.token();
         job.start();
         let mut pass = std::pin::pin!(blocking::run(move || {
             let result = target.collect_garbage();

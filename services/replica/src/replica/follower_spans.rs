@@ -71,8 +71,9 @@ impl<'a> FollowerSpans<'a> {
         self.pending.retain_mut(|follower| {
             let progress = replicas.iter().find(|(id, _)| *id == follower.id);
             let confirmed = progress.and_then(|(_, progress)| progress.confirmed);
-            let has_confirmed = confirmed
-                .is_some_and(|it| count(self.level, position.index, Index::ZERO, &[it]) > 0);
+            let has_confirmed = confirmed.is_some_and(|confirmed| {
+                count(self.level, position.index, Index::ZERO, &[confirmed]) > 0
+            });
             if has_confirmed {
                 follower.span.set("quartet.replication.confirmed", true);
                 self.acknowledged.push(follower.name);

@@ -206,12 +206,16 @@ impl Metrics {
         );
         self.has_primary.set_count(has_primary.into());
         let max_ms = replica.shared.config.replication.ready_max_lag_ms;
-        let out_of_sync =
-            followers.iter().filter(|it| !it.connected || it.lag_ms.is_none_or(|ms| ms > max_ms));
+        let out_of_sync = followers
+            .iter()
+            .filter(|follower| !follower.connected || follower.lag_ms.is_none_or(|ms| ms > max_ms));
         self.out_of_sync.set_count(out_of_sync.count() as u64);
-        let lag_ms = followers.iter().map(|it| ([it.node.as_str()], or_nan(it.lag_ms)));
+        let lag_ms =
+            followers.iter().map(|follower| ([follower.node.as_str()], or_nan(follower.lag_ms)));
         self.lag_ms.set_all(lag_ms.chain(own), Overflow::Max);
-        let lag_entries = followers.iter().map(|it| ([it.node.as_str()], or_nan(it.lag_entries)));
+        let lag_entries = followers
+            .iter()
+            .map(|follower| ([follower.node.as_str()], or_nan(follower.lag_entries)));
         self.lag_entries.set_all(lag_entries, Overflow::Max);
     }
 }

@@ -227,13 +227,10 @@ impl ReplicaHandle {
             Ok(Err(_)) | Err(_) => false,
         };
         let (applied, acked) = self.confirmed(AckLevel::Quorum, position.index);
-        match survived {
-            true => Ok(acked.max(acked_by)),
-            false => Err(WriteError::Indeterminate {
-                position: Some(position),
-                applied,
-                acked: acked_by,
-            }),
+        if survived {
+            Ok(acked.max(acked_by))
+        } else {
+            Err(WriteError::Indeterminate { position: Some(position), applied, acked: acked_by })
         }
     }
 

@@ -173,7 +173,8 @@ impl ReplicaHandle {
         deadline: Instant,
     ) -> Result<ReadResult<Page>, ReadError> {
         let view = self.wait_for_freshness(freshness, deadline).await?;
-        let (pinned, now_ms) = (Arc::clone(&view), self.now_ms());
+        let pinned = Arc::clone(&view);
+        let now_ms = self.now_ms();
         let listed = self.shared.read_limits.page(move || read(&pinned, now_ms)).await;
         let (page, position) = listed.map_err(|error| self.read_error(&view.engine, error))?;
         if freshness.is_strong() {
@@ -220,9 +221,10 @@ impl ReplicaHandle {
             return Ok(view);
         }
         let is_catching_up = view.is_catching_up();
-        let deadline = match is_catching_up {
-            true => deadline.min(self.shared.clock.now() + CATCH_UP_WAIT),
-            false => deadline,
+        let deadline = if is_catching_up {
+            deadline.min(self.shared.clock.now() + CATCH_UP_WAIT)
+        } else {
+            deadline
         };
         match self.wait_for_level(view, freshness, deadline).await {
             // A quarantine may start during the wait.

@@ -8,9 +8,12 @@ use crate::view::RoleState;
 
 pub(crate) fn checks(health: &Health, replica: &ReplicaHandle) {
     let disk = replica.clone();
-    health.probe("disk", move || match disk.shared.log.wal().stats().disk_full {
-        true => Err("the disk is full: writes are rejected, reads are still served".to_owned()),
-        false => disk.shared.disk.check(),
+    health.probe("disk", move || {
+        if disk.shared.log.wal().stats().disk_full {
+            Err("the disk is full: writes are rejected, reads are still served".to_owned())
+        } else {
+            disk.shared.disk.check()
+        }
     });
     if replica.shared.lease.is_some() {
         let lease = replica.clone();

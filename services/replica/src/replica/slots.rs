@@ -77,7 +77,9 @@ impl ReplicaHandle {
 
     /// Handles a request from another group, or from a node of this one.
     pub(crate) async fn handle_group_request(&self, request: GroupRequest) -> GroupReply {
-        let Some(groups) = self.shared.groups.as_ref().filter(|it| it.me() == request.group) else {
+        let Some(groups) =
+            self.shared.groups.as_ref().filter(|groups| groups.me() == request.group)
+        else {
             let detail = format!(
                 "node `{}` belongs to group `{}` or has no replication.groups; use the same list \
                  on every node",

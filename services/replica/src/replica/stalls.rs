@@ -31,23 +31,26 @@ pub(crate) async fn detect(replica: ReplicaHandle, apply: ApplyActivity) {
     let max_lag = Duration::from_millis(config.replication.ready_max_lag_ms);
     let timeout = max_lag.max(config.replication.quorum_timeout());
     let primary = progress.clone().watch(Cause::Quorum, timeout, || gets_fresher(view.clone()));
-    let (engine, majority) =
-        (watch_engine(&replica.shared, apply), watch_majority(&replica.shared));
+    let engine = watch_engine(&replica.shared, apply);
+    let majority = watch_majority(&replica.shared);
     tokio::join!(disk, fenced, primary, engine, majority);
 }
 
 /// Detects a hung engine, which blocks the apply thread or a read in the driver.
 async fn watch_engine(shared: &Shared, apply: ApplyActivity) {
-    let (mut view, mut previous) = (shared.view.clone(), None);
+    let mut view = shared.view.clone();
+    let mut previous_task = None;
     let probe = move || {
         // The driver publishes a view on every tick.
         let is_driver_blocked = !view.borrow_and_update().has_changed();
         let task = apply.current_write();
-        let is_apply_blocked = std::mem::replace(&mut previous, task) == task && task.is_some();
+        let is_apply_blocked = task.is_some() && task == previous_task;
+        previous_task = task;
         // On a full disk, both wait for space.
-        ready(match (is_driver_blocked || is_apply_blocked) && !shared.disk.is_low() {
-            true => Err("the disk is stalled: the storage engine makes no progress".to_owned()),
-            false => Ok(()),
+        ready(if (is_driver_blocked || is_apply_blocked) && !shared.disk.is_low() {
+            Err("the disk is stalled: the storage engine makes no progress".to_owned())
+        } else {
+            Ok(())
         })
     };
     shared.progress.clone().watch(Cause::Disk, ENGINE_TIMEOUT, probe).await;
@@ -75,7 +78,7 @@ async fn watch_majority(shared: &Shared) {
 /// Resolves when a replica has reached a later state of its primary, or is the primary itself.
 async fn gets_fresher(mut views: watch::Receiver<Arc<View>>) -> Result<(), String> {
     let as_of_ms = |view: &View| match view.role_state {
-        RoleState::Replica { freshness, .. } => freshness.map(|it| it.as_of_ms()),
+        RoleState::Replica { freshness, .. } => freshness.map(|freshness| freshness.as_of_ms()),
         RoleState::Primary { .. } => None,
     };
     let before = as_of_ms(&views.borrow());

@@ -103,16 +103,20 @@ impl ReplicaHandle {
     /// Returns the progress of each configured replica; empty unless this node is the primary.
     pub(crate) fn replicas(&self, view: &View, now_ms: u64) -> Vec<ReplicaStatus> {
         let RoleState::Primary { replicas, .. } = &view.role_state else { return Vec::new() };
-        let (names, head) = (self.names(), view.head.index());
+        let names = self.names();
+        let head = view.head.index();
         let status = |(member, progress): &(replication::MemberId, replication::Progress)| {
             let confirmed = progress.confirmed;
             let durable = confirmed.map(|confirmed| confirmed.durable);
             // A disconnected replica may have lost what it acknowledged, so its lag is never 0.
             let lag_from = durable.filter(|durable| progress.connected || *durable < head);
-            let lag = lag_from.and_then(|durable| match durable < head {
-                true => self.shared.lag_history.lag(durable, now_ms),
-                // The lag history may be newer than this view.
-                false => Some(Lag::default()),
+            let lag = lag_from.and_then(|durable| {
+                if durable < head {
+                    self.shared.lag_history.lag(durable, now_ms)
+                } else {
+                    // The lag history may be newer than this view.
+                    Some(Lag::default())
+                }
             });
             ReplicaStatus {
                 node: names.get(member.0 as usize).cloned().unwrap_or_default(),

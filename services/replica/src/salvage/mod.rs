@@ -47,8 +47,8 @@ impl OfflineData for ReplicaData {
         let log = OfflineLog::open(&dir.join("log"))?;
         let first = log.states().get(&GROUP).map_or(Index(1), |state| state.first);
         let manifest = Manifest::load(dir).ok().flatten();
-        let group = manifest.and_then(|mut it| it.attributes.remove(crate::data_dir::GROUP));
-        let group = group.unwrap_or_else(|| Replication::default().group);
+        let recorded_group = manifest.as_ref().and_then(crate::data_dir::recorded_group);
+        let group = recorded_group.map_or_else(|| Replication::default().group, str::to_owned);
         let state = match StateCopy::open(&dir.join("state"), scratch, &group) {
             Err(error) if error.is_corruption() => None,
             Err(EngineError::Fjall(fjall::Error::InvalidVersion(None))) => None,
@@ -69,12 +69,18 @@ impl OfflineData for ReplicaData {
     }
 
     fn damage(&self) -> Vec<String> {
-        let log = self.log.damage().iter().map(|fault| format!("log/{fault}"));
-        let state = self.lost_state.iter().map(|lost| format!("state: {lost}"));
-        let is_behind = self.state.is_some() && self.applied().index.next() < self.first;
-        let gap = is_behind.then(|| "state: it ends before the log starts".to_owned());
-        let current = self.state.iter().filter(|it| !it.is_current).map(|_| "state/CURRENT".into());
-        log.chain(state).chain(gap).chain(current).collect()
+        let mut damage = Vec::new();
+        damage.extend(self.log.damage().iter().map(|fault| format!("log/{fault}")));
+        damage.extend(self.lost_state.iter().map(|lost| format!("state: {lost}")));
+        if let Some(state) = &self.state {
+            if self.applied().index.next() < self.first {
+                damage.push("state: it ends before the log starts".to_owned());
+            }
+            if !state.is_current {
+                damage.push("state/CURRENT".to_owned());
+            }
+        }
+        damage
     }
 
     fn salvage(mut self, to: &Path) -> Result<SalvageReport, OfflineError> {
@@ -137,7 +143,8 @@ fn replay(
     let missing = |first: Index, end: Index| {
         (first < end).then(|| format!("the writes at indexes {first} to {}", end.0 - 1))
     };
-    let (mut complete, mut next) = (applied, applied.index.next());
+    let mut complete = applied;
+    let mut next = applied.index.next();
     for index in log.indexes(from) {
         let Some(record) = log.read_unverified(index)? else { continue };
         lost.extend(missing(next, index));

@@ -61,7 +61,8 @@ impl StateCopy {
         &self,
         visit: &mut dyn FnMut(Bytes, Record) -> Result<(), EngineError>,
     ) -> Result<Vec<String>, EngineError> {
-        let (mut last, mut lost) = (Bytes::from_static(&[0]), Vec::new());
+        let mut last = Bytes::from_static(&[0]);
+        let mut lost = Vec::new();
         let mut records = self.snapshot.records(Bound::Unbounded);
         while let Some(record) = records.next() {
             match record {
@@ -72,7 +73,10 @@ impl StateCopy {
                 Err(error) if error.is_corruption() => {
                     let resume = self.next_readable(&last);
                     let from = user_key(&last).unwrap_or_else(|| "the start".to_owned());
-                    let to = resume.as_ref().map_or(Some("the end".to_owned()), |it| user_key(it));
+                    let to = match &resume {
+                        Some(key) => user_key(key),
+                        None => Some("the end".to_owned()),
+                    };
                     lost.push(match to {
                         Some(to) => format!("keys between {from} and {to}"),
                         None => "idempotency keys or the slot table".to_owned(),
@@ -87,33 +91,58 @@ impl StateCopy {
         Ok(lost)
     }
 
-    /// Returns the first key after the damaged block that follows `last`. It finds the nearest prefix
-    /// at which a scan can start, and then narrows it down byte by byte.
+    /// Returns the first key that a scan reads from `prefix` followed by `byte`. Fails if that scan
+    /// starts in a damaged block.
+    fn first_key_from(&self, prefix: &[u8], byte: u8) -> Result<Option<Bytes>, EngineError> {
+        let start = Bound::Included([prefix, &[byte]].concat().into());
+        let record = self.snapshot.records(start).next().transpose()?;
+        Ok(record.map(|(key, _)| key))
+    }
+
+    /// Returns the first key after the damaged block that follows `last`.
+    ///
+    /// The keys of that block are unknown, so this probes with scans. It finds the nearest prefix at
+    /// which a scan can start, and then narrows it down.
     fn next_readable(&self, last: &[u8]) -> Option<Bytes> {
-        let first = |prefix: &[u8], byte: u8| {
-            let start = Bound::Included([prefix, &[byte]].concat().into());
-            self.snapshot.records(start).next().transpose().map(|record| Some(record?.0))
-        };
-        let mut later = (0..last.len())
-            .rev()
-            .flat_map(|len| (last[len]..u8::MAX).map(move |byte| (&last[..len], byte)));
-        let (mut unreadable, mut found) = later.find_map(|(prefix, byte)| {
-            Some(([prefix, &[byte]].concat(), first(prefix, byte + 1).ok()?))
-        })?;
-        let bytes: Vec<u8> = (0..=u8::MAX).collect();
+        // The longer the prefix that a probe shares with `last`, the closer it is.
+        for len in (0..last.len()).rev() {
+            let prefix = &last[..len];
+            for byte in last[len]..u8::MAX {
+                if let Ok(readable) = self.first_key_from(prefix, byte + 1) {
+                    return self.narrow_down(last, [prefix, &[byte]].concat(), readable);
+                }
+            }
+        }
+        None
+    }
+
+    /// Searches the keys that start with `unreadable` for a readable one before `readable`. Each round
+    /// appends the highest byte at which a scan still fails, which it finds by bisection.
+    fn narrow_down(
+        &self,
+        last: &[u8],
+        mut unreadable: Vec<u8>,
+        mut readable: Option<Bytes>,
+    ) -> Option<Bytes> {
+        let all_bytes: Vec<u8> = (0..=u8::MAX).collect();
         while unreadable.len() < MAX_SEARCH_BYTES {
-            let count = bytes.partition_point(|byte| match first(&unreadable, *byte) {
+            let is_before_end_of_damage = |byte: &u8| match self.first_key_from(&unreadable, *byte)
+            {
                 Ok(Some(key)) if key[..] <= *last => true,
-                Ok(key) => {
-                    found = found.take().into_iter().chain(key).min();
+                Ok(Some(key)) => {
+                    if readable.as_ref().is_none_or(|nearest| key < *nearest) {
+                        readable = Some(key);
+                    }
                     false
                 }
+                Ok(None) => false,
                 Err(_) => true,
-            });
-            let Some(byte) = bytes[..count].last() else { break };
-            unreadable.push(*byte);
+            };
+            let count = all_bytes.partition_point(is_before_end_of_damage);
+            let Some(highest) = all_bytes[..count].last() else { break };
+            unreadable.push(*highest);
         }
-        found
+        readable
     }
 }
 
@@ -128,7 +157,8 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::DirBuilder::new().mode(0o700).create(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        let source = entry.path();
+        let target = to.join(entry.file_name());
         if source.is_dir() {
             copy(&source, &target)?;
         } else if from.ends_with("tables") {

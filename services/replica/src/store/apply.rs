@@ -144,9 +144,16 @@ impl ApplyThread {
         let (results, result) = mpsc::channel(QUEUE_MAX);
         digests.reset(&*engine);
         let through = engine.applied().head.index();
-        let (persisted, is_corrupt) = (Index::ZERO, false);
-        let worker =
-            ApplyWorker { engine, digests, results, disk, replay, through, persisted, is_corrupt };
+        let worker = ApplyWorker {
+            engine,
+            digests,
+            results,
+            disk,
+            replay,
+            through,
+            persisted: Index::ZERO,
+            is_corrupt: false,
+        };
         let activity = ApplyActivity::default();
         let reported = activity.clone();
         let run = move || worker.run(&inbox, &reported);
@@ -320,9 +327,10 @@ impl ApplyWorker {
     /// Reads one chunk of the previously applied entries after `applied`.
     fn read_applied(&self, applied: Index) -> Result<Vec<Arc<DecodedEntry>>, String> {
         let entries = (self.replay)(applied, self.through).map_err(|error| chain(&*error))?;
-        match entries.is_empty() {
-            true => Err(format!("log entry {} has been compacted", applied.next())),
-            false => Ok(entries),
+        if entries.is_empty() {
+            Err(format!("log entry {} has been compacted", applied.next()))
+        } else {
+            Ok(entries)
         }
     }
 
@@ -357,9 +365,10 @@ impl ApplyWorker {
     }
 
     fn reclaim(&self) -> Result<ApplyResult, EngineError> {
-        match self.disk.is_low() {
-            true => self.engine.reclaim()?,
-            false => self.engine.resume_compaction()?,
+        if self.disk.is_low() {
+            self.engine.reclaim()?
+        } else {
+            self.engine.resume_compaction()?
         }
         Ok(ApplyResult::Reclaimed)
     }

@@ -65,8 +65,12 @@ impl DiskSpace {
     /// Watches the file system that holds `dir`.
     pub(crate) fn new(dir: PathBuf, min_free_bytes: u64) -> Self {
         let reserve = SpaceReserve::new(&dir, RESERVE_BYTES.min(min_free_bytes / 4 * 3));
-        let (reserved, required) = (reserve.held_bytes(), min_free_bytes);
-        let usage = Mutex::new(Usage { free: u64::MAX, reserved, required, ..Usage::default() });
+        let usage = Mutex::new(Usage {
+            free: u64::MAX,
+            reserved: reserve.held_bytes(),
+            required: min_free_bytes,
+            ..Usage::default()
+        });
         let shared = Shared { dir, min_free_bytes, reserve, is_low: AtomicBool::new(false), usage };
         let disk = Self { shared: Arc::new(shared) };
         disk.refresh();
@@ -82,7 +86,9 @@ impl DiskSpace {
         let is_near = self.lock().free < required.saturating_add(TIGHT_BYTES);
         let transient = if is_near { engine.transient_bytes() } else { 0 };
         let mut usage = self.lock();
-        (usage.required, usage.transient, usage.is_log_full) = (required, transient, is_log_full);
+        usage.required = required;
+        usage.transient = transient;
+        usage.is_log_full = is_log_full;
         drop(usage);
         self.refresh();
     }
@@ -103,9 +109,10 @@ impl DiskSpace {
             usage.free += std::mem::take(&mut usage.reserved);
         }
         if is_low.swap(low, Relaxed) != low {
-            match low {
-                true => tracing::warn!(free, "disk is full; accepting only deletes"),
-                false => tracing::info!(free, "disk has free space again; accepting all writes"),
+            if low {
+                tracing::warn!(free, "disk is full; accepting only deletes");
+            } else {
+                tracing::info!(free, "disk has free space again; accepting all writes");
             }
         }
     }
@@ -163,7 +170,8 @@ impl DiskSpace {
     /// Records that the engine applies entries again.
     pub(crate) fn resume(&self) {
         let mut usage = self.lock();
-        (usage.stalled, usage.was_low) = (None, false);
+        usage.stalled = None;
+        usage.was_low = false;
         drop(usage);
         self.refresh();
     }
@@ -178,12 +186,13 @@ impl DiskSpace {
             ));
         }
         let Usage { free, required, .. } = *usage;
-        match self.is_low() {
-            true => Err(format!(
+        if self.is_low() {
+            Err(format!(
                 "the disk is full: {free} bytes are free, and store.min_free_bytes plus the room \
                  for compaction is {required}; only deletes are accepted"
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

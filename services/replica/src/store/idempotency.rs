@@ -38,7 +38,9 @@ impl RecordedOutcome {
         }
         let failure = record.value.get(HEADER_BYTES..);
         let failure = failure.filter(|_| slots::is_request(record, !fingerprint));
-        failure.and_then(|it| postcard::from_bytes(it).ok()).map_or(Self::Mismatch, Self::Rejected)
+        failure
+            .and_then(|encoded| postcard::from_bytes(encoded).ok())
+            .map_or(Self::Mismatch, Self::Rejected)
     }
 }
 
@@ -115,7 +117,7 @@ mod tests {
         let record = record(slots::request(5, None));
         assert_eq!(RecordedOutcome::read(&record, 5), RecordedOutcome::Written(Bytes::new()));
         assert_eq!(
-            [!5, 6].map(|it| RecordedOutcome::read(&record, it)),
+            [!5, 6].map(|fingerprint| RecordedOutcome::read(&record, fingerprint)),
             [RecordedOutcome::Mismatch, RecordedOutcome::Mismatch]
         );
     }

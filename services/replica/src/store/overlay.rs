@@ -58,7 +58,8 @@ impl Layer {
 
     fn version(&self, offset: Offset) -> Version<'_> {
         let index = self.entries[offset.0 as usize].head.index();
-        (index, change(&self.entries, offset).1.as_ref())
+        let (_, record) = change(&self.entries, offset);
+        (index, record.as_ref())
     }
 
     /// Returns the offsets of the keys from `start` on.
@@ -108,7 +109,8 @@ impl Overlay {
             self.layers.iter().map(|layer| (&**layer, layer.from(start))).collect();
         std::iter::from_fn(move || {
             loop {
-                let firsts = rest.iter().filter_map(|(layer, it)| Some(layer.key(*it.first()?)));
+                let firsts =
+                    rest.iter().filter_map(|(layer, offsets)| Some(layer.key(*offsets.first()?)));
                 let key = firsts.min()?;
                 let mut newest = None;
                 for (layer, offsets) in &mut rest {
@@ -154,7 +156,8 @@ impl Tail {
         }
         let unlayered = self.entries.range(self.entries.len() - self.unlayered..);
         let entries = unlayered.map(|(entry, _)| Arc::clone(entry)).collect();
-        (self.unlayered, self.unlayered_changes) = (0, 0);
+        self.unlayered = 0;
+        self.unlayered_changes = 0;
         let layers = Arc::make_mut(&mut self.overlay.layers);
         layers.push(Arc::new(Layer::new(entries)));
         if layers.len() > LAYERS_MAX {
@@ -218,8 +221,8 @@ impl Tail {
             self.bytes -= bytes;
         }
         let layers = Arc::make_mut(&mut self.overlay.layers);
-        while let Some(layer) =
-            layers.pop_if(|it| it.entries.last().is_some_and(|entry| last < entry.head.index()))
+        while let Some(layer) = layers
+            .pop_if(|layer| layer.entries.last().is_some_and(|entry| last < entry.head.index()))
         {
             let kept = layer.entries.iter().filter(|entry| entry.head.index() <= last);
             let kept: Vec<_> = kept.cloned().collect();
@@ -344,7 +347,10 @@ mod tests {
     type Model = Vec<(u64, u8, bool)>;
 
     fn newest(model: &Model, key: u8, visible: u64) -> Option<(u64, bool)> {
-        let of_key = model.iter().rev().find(|(index, it, _)| *it == key && *index <= visible);
+        let of_key = model
+            .iter()
+            .rev()
+            .find(|(index, written_key, _)| *written_key == key && *index <= visible);
         of_key.map(|(index, _, put)| (*index, *put))
     }
 
@@ -355,7 +361,7 @@ mod tests {
     fn generated(index: u64, writes: &[(u8, bool)]) -> DecodedEntry {
         let mut decoded = entry(index, &[("", Some(""))]);
         let record = decoded.mutations.pop().and_then(|(_, record)| record);
-        let mutation = |(it, put): &(u8, bool)| (key(*it), record.clone().filter(|_| *put));
+        let mutation = |(number, put): &(u8, bool)| (key(*number), record.clone().filter(|_| *put));
         decoded.mutations = writes.iter().map(mutation).collect();
         decoded
     }
@@ -363,7 +369,10 @@ mod tests {
     proptest! {
         #[test]
         fn layers_match_list_of_all_changes(actions in prop::collection::vec(action(), 1..200)) {
-            let (mut tail, mut model, mut last, mut applied) = (Tail::default(), Model::new(), 0, 0);
+            let mut tail = Tail::default();
+            let mut model = Model::new();
+            let mut last = 0;
+            let mut applied = 0;
             for action in actions {
                 match action {
                     Action::Push(writes) => {
@@ -391,7 +400,7 @@ mod tests {
                         (applied < index.0).then(|| (index.0, record.is_some()))
                     };
                     let expected: Vec<_> =
-                        (0..8).map(|it| (key(it), newest(&model, it, visible))).collect();
+                        (0..8).map(|number| (key(number), newest(&model, number, visible))).collect();
                     for (key, expected) in &expected {
                         let found = overlay.get(key, Index(visible)).and_then(lacks);
                         prop_assert_eq!(found, *expected);
@@ -399,9 +408,9 @@ mod tests {
                     let start = Bound::Excluded(key(1));
                     let range = overlay.range(&start, Index(visible));
                     let found: Vec<_> =
-                        range.filter_map(|(key, it)| Some((key.clone(), lacks(it)?))).collect();
+                        range.filter_map(|(key, change)| Some((key.clone(), lacks(change)?))).collect();
                     let expected = expected.into_iter().skip(2);
-                    let expected: Vec<_> = expected.filter_map(|(key, it)| Some((key, it?))).collect();
+                    let expected: Vec<_> = expected.filter_map(|(key, newest)| Some((key, newest?))).collect();
                     prop_assert_eq!(found, expected);
                 }
             }

@@ -50,7 +50,11 @@ impl Follower {
     /// Tries the members in turn, starting with the one that streamed last.
     pub(crate) async fn run(self) {
         let sources = self.shared.config.replication.sources(&self.shared.node);
-        let (mut turn, mut failed_rounds, mut number) = (0, 0_u32, 0);
+        // The position in `sources` of the next attempt. It wraps around.
+        let mut turn = 0;
+        let mut failed_rounds = 0_u32;
+        // The driver tells the messages of an earlier connection by this number.
+        let mut number = 0;
         let mut announcements = self.shared.promotion.announcements();
         while !sources.is_empty() {
             let member = &sources[turn % sources.len()];
@@ -63,7 +67,8 @@ impl Follower {
             let _ = self.shared.inbox.send(Input::Disconnected { connection: number }).await;
             match end {
                 ConnectionEnd::Announced(index) => {
-                    (turn, failed_rounds) = (index, 0);
+                    turn = index;
+                    failed_rounds = 0;
                     continue;
                 }
                 ConnectionEnd::Halted => {
@@ -95,7 +100,8 @@ impl Follower {
             tokio::select! {
                 () = tokio::time::sleep(pause) => (),
                 index = self.announced(&sources, &mut announcements) => {
-                    (turn, failed_rounds) = (index, 0);
+                    turn = index;
+                    failed_rounds = 0;
                     continue;
                 }
             }
@@ -120,9 +126,12 @@ impl Follower {
                 RoleState::Replica { primary, connected: true, .. } => primary.clone(),
                 RoleState::Replica { .. } | RoleState::Primary { .. } => None,
             };
-            let number = sources.iter().position(|it| announcer.as_deref() == Some(&*it.name));
-            if let Some(number) = number.filter(|_| followed != announcer) {
-                return number;
+            let index =
+                sources.iter().position(|source| announcer.as_deref() == Some(&*source.name));
+            if followed != announcer
+                && let Some(index) = index
+            {
+                return index;
             }
         }
     }
@@ -164,11 +173,12 @@ impl Follower {
             return ConnectionEnd::Halted;
         }
         let Ok(Some(hello)) = hello.await else { return ConnectionEnd::Halted };
-        let hello = wire::encode(&match self.shared.config.replication.follows() {
-            true => FromReplica::Follow(hello),
-            false => FromReplica::Hello(hello),
-        });
-        if outbound.send(hello).await.is_err() {
+        let hello = if self.shared.config.replication.follows() {
+            FromReplica::Follow(hello)
+        } else {
+            FromReplica::Hello(hello)
+        };
+        if outbound.send(wire::encode(&hello)).await.is_err() {
             return ConnectionEnd::Failed(PeerError::Closed);
         }
         let mut stream = OpenStream {

@@ -47,7 +47,7 @@ impl StreamServer {
         let local = Local {
             group: self.shared.config.replication.group.clone(),
             epoch: view.epoch,
-            birth: applied.birth,
+            birth: applied.history,
             head: applied.head,
             base: self.shared.log.base(applied.head),
         };
@@ -89,16 +89,19 @@ impl StreamServer {
     }
 
     fn source(&self, view: &View) -> Option<PrimaryInfo> {
-        let (time, last) = (&self.shared.time, view.visible.index);
+        let time = &self.shared.time;
+        let last = view.visible.index;
         match &view.role_state {
             _ if view.fault.is_some() || view.quarantine.is_some() => None,
             RoleState::Primary { open: true, fenced_by: None, .. } => {
-                let (primary, now_ms) = (self.shared.node.clone(), time.now_ms());
+                let primary = self.shared.node.clone();
+                let now_ms = time.now_ms();
                 Some(PrimaryInfo { primary, now_ms, stamp: Stamp { last, now_ms } })
             }
             RoleState::Primary { .. } => None,
             RoleState::Replica { primary, freshness, .. } => {
-                let (primary, freshness) = (primary.as_deref()?.to_owned(), (*freshness)?);
+                let primary = primary.as_deref()?.to_owned();
+                let freshness = (*freshness)?;
                 let now_ms = freshness.primary_ms(time.local_ms());
                 let stamp = Stamp { last, now_ms: freshness.as_of_ms() };
                 Some(PrimaryInfo { primary, now_ms, stamp })
@@ -121,10 +124,8 @@ impl StreamServer {
                 (source, view.commit, view.first)
             };
             let PrimaryInfo { primary, now_ms, stamp } = source;
-            let entries = match next <= commit {
-                true => self.committed(next, commit).await?,
-                false => Vec::new(),
-            };
+            let entries =
+                if next <= commit { self.committed(next, commit).await? } else { Vec::new() };
             if let Some(last) = entries.last() {
                 next = last.position.index.next();
                 self.send(&FromPrimary::Entries { epoch, entries, commit, stamp }).await?;

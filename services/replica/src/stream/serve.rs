@@ -169,7 +169,8 @@ impl StreamServer {
 
     /// Executes the handshake's plan, then streams the log.
     async fn resync(&self, hello: &Hello, joined: &JoinContext, plan: Plan) -> Result<()> {
-        let (local, applied) = (&joined.local, joined.applied);
+        let local = &joined.local;
+        let applied = joined.applied;
         let at =
             self.welcome(hello, local, applied, &joined.engine, plan, Some(joined.member)).await?;
         self.stream_entries(at.index().next()).await
@@ -223,9 +224,10 @@ impl StreamServer {
     /// Streams entries from `next` on, and heartbeats when idle. Entries that a client waits for
     /// are sent immediately; others are batched for [`BATCH_DELAY`].
     async fn stream_entries(&self, mut next: Index) -> Result<()> {
-        let (mut view, mut signal_changes) =
-            (self.shared.view.clone(), self.shared.signals.clone());
-        let (mut sent_commit, mut sent_round) = (None, 0);
+        let mut view = self.shared.view.clone();
+        let mut signal_changes = self.shared.signals.clone();
+        let mut sent_commit = None;
+        let mut sent_round = 0;
         let mut batch_until = Instant::now();
         // An interval, not a timeout, because unrelated view changes would keep resetting a
         // timeout.
@@ -255,10 +257,7 @@ impl StreamServer {
                 continue;
             }
             let stamp = Stamp { last: head, now_ms: self.shared.time.now_ms() };
-            let entries = match next <= head {
-                true => self.entries(next).await?,
-                false => Vec::new(),
-            };
+            let entries = if next <= head { self.entries(next).await? } else { Vec::new() };
             if let Some(last) = entries.last() {
                 next = last.position.index.next();
                 sent_commit = Some(commit);

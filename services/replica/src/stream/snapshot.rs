@@ -100,8 +100,8 @@ impl<'a> SnapshotSender<'a> {
             }
         }
         reader.await?;
-        let Applied { head, birth, epochs } = snapshot.applied().clone();
-        let end = FromPrimary::SnapshotEnd { root: snapshot.root(), birth, epochs };
+        let Applied { head, history, epochs } = snapshot.applied().clone();
+        let end = FromPrimary::SnapshotEnd { root: snapshot.root(), birth: history, epochs };
         self.send_frame(wire::encode(&end)).await?;
         Ok(head)
     }

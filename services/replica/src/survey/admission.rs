@@ -42,14 +42,16 @@ impl Survey {
             && let (Some(theirs), Some(ours)) = (requester, self.view().history())
             && theirs != ours
         {
-            (*last, *filling) = (api::replica::Position { epoch: 0, index: 0 }, true);
+            *last = api::replica::Position { epoch: 0, index: 0 };
+            *filling = true;
         }
         reply
     }
 
     async fn rejection(&self, request: &MemberRequest) -> Option<String> {
         let members = &self.shared.members;
-        let (node, from) = (&members.node, &request.from);
+        let node = &members.node;
+        let from = &request.from;
         if request.group != members.group {
             return Some(format!("`{node}` belongs to replication group `{}`", members.group));
         }
@@ -92,9 +94,10 @@ impl Survey {
     ) -> Option<String> {
         let node = &self.shared.members.node;
         if !self.shared.members.contains(from) {
-            let remedy = match self.shared.force_new_cluster {
-                true => "restart it without --force-new-cluster and with the full member list",
-                false => "use the same replication.members on every node",
+            let remedy = if self.shared.force_new_cluster {
+                "restart it without --force-new-cluster and with the full member list"
+            } else {
+                "use the same replication.members on every node"
             };
             return Some(format!("`{from}` is not in the member list of `{node}`; {remedy}"));
         }
@@ -150,7 +153,8 @@ impl Survey {
 /// Returns the reason why a node with log `own` must reject `operation` from a node with log
 /// `theirs`.
 fn log_conflict(own: &LogSummary, theirs: &LogSummary, operation: MemberOp) -> Option<String> {
-    let (ours, other) = (own.committed_history()?, theirs.history?);
+    let ours = own.committed_history()?;
+    let other = theirs.history?;
     // An uncommitted suffix is dropped when its node rejoins. It matters only in an election.
     let is_candidate = matches!(operation, MemberOp::Promise { .. });
     if ours != other {
@@ -175,7 +179,8 @@ mod tests {
 
     #[test]
     fn candidate_with_newer_epoch_but_without_committed_entry_is_rejected() {
-        let (voter, promise) = (log(1, &[1, 1, 1], 3), MemberOp::Promise { epoch: 9 });
+        let voter = log(1, &[1, 1, 1], 3);
+        let promise = MemberOp::Promise { epoch: 9 };
         let ran_alone = log(1, &[1, 2], 2);
         assert!(log_conflict(&voter, &ran_alone, promise).unwrap().contains("diverge"));
         assert_eq!(log_conflict(&voter, &log(1, &[1, 1, 1, 2], 1), promise), None);
@@ -184,7 +189,8 @@ mod tests {
 
     #[test]
     fn uncommitted_foreign_history_may_query_but_not_campaign() {
-        let (voter, leftover) = (log(1, &[1, 1], 2), log(2, &[1, 2, 3], 0));
+        let voter = log(1, &[1, 1], 2);
+        let leftover = log(2, &[1, 2, 3], 0);
         assert_eq!(log_conflict(&voter, &leftover, MemberOp::Status), None);
         assert!(log_conflict(&voter, &leftover, MemberOp::Promise { epoch: 9 }).is_some());
         assert!(log_conflict(&voter, &log(2, &[1], 1), MemberOp::Status).is_some());

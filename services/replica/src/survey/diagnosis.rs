@@ -65,7 +65,8 @@ fn misdirected(peer: &Peer) -> Option<String> {
 }
 
 fn mismatch(own: &Report, address: &OwnAddress, report: &Report) -> Option<String> {
-    let (member, profile) = (&report.node, &report.profile);
+    let member = &report.node;
+    let profile = &report.profile;
     let histories = own.profile.log.committed_history().zip(profile.log.committed_history());
     if let Some((ours, theirs)) = histories.filter(|(ours, theirs)| ours != theirs) {
         return Some(format!(

@@ -180,12 +180,14 @@ impl Survey {
     }
 
     fn report(&self) -> Report {
-        let (view, members) = (self.view(), &self.shared.members);
-        let (profile, primary) = (members.profile(&view), self.primary(&view));
+        let view = self.view();
+        let members = &self.shared.members;
+        let profile = members.profile(&view);
+        let primary = self.primary(&view);
         let state = self.state();
         // An interrupted `--force-new-cluster` lists the history that the node still has.
         let history = profile.log.history.map(|history| history.to_string());
-        let replaces = state.replaces.iter().filter(|it| Some(*it) != history.as_ref());
+        let replaces = state.replaces.iter().filter(|replaced| Some(*replaced) != history.as_ref());
         Report {
             node: members.node.clone(),
             group: members.group.clone(),
@@ -215,7 +217,8 @@ fn has_quorum(view: &View) -> bool {
     let RoleState::Primary { fenced_by: None, replicas, .. } = &view.role_state else {
         return false;
     };
-    let connected = replicas.iter().filter(|(_, it)| it.connected && it.confirmed.is_some());
+    let connected =
+        replicas.iter().filter(|(_, progress)| progress.connected && progress.confirmed.is_some());
     view.epochs.at(view.commit) == Some(view.epoch)
         && connected.count() >= replicas.len().div_ceil(2)
 }

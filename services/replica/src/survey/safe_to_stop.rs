@@ -30,7 +30,8 @@ impl Survey {
 
     /// Adds the fields that the safe-to-stop check of another member needs.
     pub(super) fn add_condition(&self, report: &mut Report) {
-        let (view, health) = (self.view(), self.state().health.clone());
+        let view = self.view();
+        let health = self.state().health.clone();
         report.impairment = view.failure().or_else(|| safe_to_stop::impairment(&health?));
         report.durable = Some(view.visible.index);
     }
@@ -62,8 +63,8 @@ impl Survey {
         };
         let mut replies = join_all(members.all().map(request)).await;
         let reports = replies.iter().filter_map(|(_, reply)| reply.report()).chain([own]);
-        let primaries = reports.filter(|it| it.primary.as_ref() == Some(&it.node));
-        let primary = primaries.max_by_key(|it| it.epoch).cloned();
+        let primaries = reports.filter(|report| report.primary.as_ref() == Some(&report.node));
+        let primary = primaries.max_by_key(|report| report.epoch).cloned();
         let mut round = 1;
         loop {
             let fault_of = |(member, reply): &(MemberId, Reply)| {
@@ -80,8 +81,10 @@ impl Survey {
             }
             round += 1;
             tokio::time::sleep(ROUND_INTERVAL).await;
-            let responsive: Vec<_> =
-                replies.extract_if(.., |(_, it)| it.is_response()).map(|(id, _)| id).collect();
+            let responsive: Vec<_> = replies
+                .extract_if(.., |(_, reply)| reply.is_response())
+                .map(|(id, _)| id)
+                .collect();
             replies.extend(join_all(responsive.into_iter().map(request)).await);
         }
     }

@@ -92,6 +92,7 @@ pub(super) fn objection(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Object
         .or_else(|| possibly_outdated(claimant, peers))
 }
 
+/// Returns the size of a majority of the group, which consists of `peers` and this node.
 const fn majority(peers: &[Peer]) -> usize {
     peers.len().div_ceil(2) + 1
 }
@@ -100,40 +101,61 @@ fn reports(peers: &[Peer]) -> impl Iterator<Item = &Report> + Clone {
     peers.iter().filter_map(|peer| peer.last_response.as_ref()?.report())
 }
 
+/// Covers members that elect a primary, are configured as one, or follow another one.
 fn other_primary(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection> {
     let elects = |peer: &&Peer| match &peer.last_response {
         Some(Reply::Report(report)) => report.mode == Mode::Elected,
         Some(Reply::OlderRelease { elects }) => *elects,
         _ => false,
     };
-    if let Some(peer) = peers.iter().find(elects).filter(|_| !claimant.is_established()) {
+    if !claimant.is_established()
+        && let Some(peer) = peers.iter().find(elects)
+    {
         return Some(Objection::OtherFailover(peer.name.clone()));
     }
-    let rivals: Vec<_> = reports(peers).filter(|it| it.mode == Mode::StaticPrimary).collect();
+    let rivals: Vec<_> =
+        reports(peers).filter(|report| report.mode == Mode::StaticPrimary).collect();
     let is_outranked = rivals
         .iter()
         .any(|rival| rival.has_quorum || (rival.primary.is_some() && !claimant.is_active()));
     let has_majority_left = peers.len() + 1 - rivals.len() >= majority(peers);
+    // A primary that the group already follows keeps its role if a second one is added by mistake.
     let prevails = (claimant.is_incumbent && has_majority_left)
         || (claimant.is_established() && rivals.len() == 1);
     if !rivals.is_empty() && (is_outranked || !prevails) {
         return Some(Objection::SeveralPrimaries(list(rivals.iter().map(|rival| &rival.node))));
     }
-    let mut current = peers.iter().filter_map(|peer| peer.reply.report());
-    let (member, primary) = current.find_map(|it| Some((it.node.clone(), it.primary.clone()?)))?;
-    (!claimant.is_active()).then_some(Objection::OtherPrimary { member, primary })
+    if claimant.is_active() {
+        return None;
+    }
+    // Only a current report shows that the other primary is still running.
+    for report in peers.iter().filter_map(|peer| peer.reply.report()) {
+        if let Some(primary) = &report.primary {
+            return Some(Objection::OtherPrimary {
+                member: report.node.clone(),
+                primary: primary.clone(),
+            });
+        }
+    }
+    None
 }
 
+/// Covers members that have committed entries which this node lacks.
 fn missing_commits(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection> {
-    let own = &claimant.report.profile.log;
-    reports(peers).find_map(|report| {
-        let (member, theirs) = (report.node.clone(), &report.profile.log);
-        if Some(theirs.committed_history()?) == own.history {
-            let position = theirs.commit;
-            return own.lacks(position).then_some(Objection::Outdated { member, position });
+    let own_log = &claimant.report.profile.log;
+    for report in reports(peers) {
+        let member_log = &report.profile.log;
+        let Some(member_history) = member_log.committed_history() else { continue };
+        let member = report.node.clone();
+        if own_log.history == Some(member_history) {
+            if own_log.lacks(member_log.commit) {
+                return Some(Objection::Outdated { member, position: member_log.commit });
+            }
+        } else if own_log.committed_history().is_none() {
+            return Some(Objection::Empty(member));
         }
-        own.committed_history().is_none().then_some(Objection::Empty(member))
-    })
+    }
+    None
 }
 
 /// Covers members that will never follow this node, as after a restore of only this node.
@@ -147,11 +169,12 @@ fn no_majority(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection> {
     };
     let objections: Vec<_> = reports(peers).filter_map(objection).collect();
     let responses = peers.iter().filter(|peer| peer.last_response.is_some()).count();
-    let is_outvoted = match claimant.is_incumbent {
-        true => objections.len() >= majority(peers),
-        false => responses - objections.len() + 1 < majority(peers),
+    let is_outvoted = if claimant.is_incumbent {
+        objections.len() >= majority(peers)
+    } else {
+        responses - objections.len() + 1 < majority(peers)
     };
-    objections.into_iter().next().filter(|_| is_outvoted)
+    if is_outvoted { objections.into_iter().next() } else { None }
 }
 
 /// Covers acknowledged entries that no responding member knows to be committed.
@@ -167,16 +190,23 @@ fn possibly_outdated(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection
     let unresponsive: Vec<_> = unresponsive.map(|peer| &peer.name).collect();
     let related = reports(peers).filter(|report| report.profile.log.history == own.history);
     let furthest = related.clone().max_by_key(|report| report.profile.log.last);
+    // The members with a later epoch and the unresponsive ones could have been its majority.
     let later = related.filter(|report| report.profile.log.last.epoch > own.last.epoch).count();
     let is_suspect = !claimant.was_primary
         || claimant.report.is_filling
         || (later > 0 && later + unresponsive.len() >= majority(peers));
-    if let Some(report) = furthest.filter(|it| is_suspect && it.profile.log.last > own.last) {
-        let (member, position) = (report.node.clone(), report.profile.log.last);
+    if is_suspect
+        && let Some(report) = furthest
+        && report.profile.log.last > own.last
+    {
+        let member = report.node.clone();
+        let position = report.profile.log.last;
         return Some(Objection::Outdated { member, position });
     }
-    (claimant.report.is_filling && !unresponsive.is_empty())
-        .then(|| Objection::Unverified(list(unresponsive)))
+    if claimant.report.is_filling && !unresponsive.is_empty() {
+        return Some(Objection::Unverified(list(unresponsive)));
+    }
+    None
 }
 
 #[cfg(test)]
@@ -189,7 +219,8 @@ mod tests {
 
     fn report(node: &str, mode: Mode, log: LogSummary) -> Report {
         let mut report = Report { node: node.to_owned(), mode, ..Report::default() };
-        (report.epoch, report.profile.log) = (log.last.epoch, log);
+        report.epoch = log.last.epoch;
+        report.profile.log = log;
         report
     }
 

@@ -121,7 +121,7 @@ impl SurveyTask {
             if let Some(report) = reply.report() {
                 self.survey.state().instances.insert(member, report.profile.process.instance);
                 let history = self.survey.view().history();
-                if history.is_some_and(|it| report.replaces.contains(&it.to_string())) {
+                if history.is_some_and(|history| report.replaces.contains(&history.to_string())) {
                     return Err(report.node.clone());
                 }
                 if history.is_some() && history == report.profile.log.committed_history() {
@@ -143,8 +143,11 @@ impl SurveyTask {
             return None;
         }
         self.is_incumbent |= own.has_quorum;
-        let (was_primary, is_incumbent) = (self.was_primary, self.is_incumbent);
-        let claimant = Claimant { report: &own, was_primary, is_incumbent };
+        let claimant = Claimant {
+            report: &own,
+            was_primary: self.was_primary,
+            is_incumbent: self.is_incumbent,
+        };
         if let Some(objection) = objection(claimant, &self.peers) {
             if own.primary.is_some() {
                 let _ = self.inbox.send(Input::Role(RoleChange::StepDown)).await;
@@ -168,7 +171,7 @@ impl SurveyTask {
             let theirs = report.profile.log.committed_history();
             theirs.is_none() || theirs == own.profile.log.history
         };
-        let after = reports.filter(can_follow).map(|it| it.epoch).fold(own.epoch, Ord::max);
+        let after = reports.filter(can_follow).map(|report| report.epoch).fold(own.epoch, Ord::max);
         let (reply, appointed) = oneshot::channel();
         let _ = self.inbox.send(Input::Role(RoleChange::Appoint { after, reply })).await;
         if appointed.await == Ok(true) {
@@ -196,7 +199,7 @@ impl SurveyTask {
         if let Some(reason) = fault.filter(|reason| !self.logged.contains(reason)) {
             tracing::error!(reason, "node has no working primary; operator action required");
         }
-        for problem in findings.warnings.iter().filter(|it| !self.logged.contains(it)) {
+        for problem in findings.warnings.iter().filter(|warning| !self.logged.contains(warning)) {
             tracing::warn!(problem, "members of the group disagree");
         }
         let was_isolated = self.survey.state().findings.isolation.is_some();
@@ -261,7 +264,8 @@ pub(crate) fn publish_cluster_id(
     if let Some(id) = view.borrow().cluster_id() {
         return context.members.set_cluster_id(id);
     }
-    let (members, stop) = (context.members.clone(), context.stop.clone());
+    let members = context.members.clone();
+    let stop = context.stop.clone();
     context.tasks.spawn(stop.run_until_cancelled_owned(async move {
         let identified = view.wait_for(|view| view.cluster_id().is_some()).await;
         if let Some(id) = identified.ok().and_then(|view| view.cluster_id()) {

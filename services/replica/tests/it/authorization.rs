@@ -7,7 +7,8 @@ use crate::support::{config, http, send};
 
 #[tokio::test]
 async fn idempotency_key_is_scoped_to_token() {
-    let (dir, file) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
     let tokens = ["ann", "bob", "eve"].map(|name| token_entry(name, "roles = ['write']"));
     std::fs::write(file.path(), tokens.concat()).unwrap();
     let mut config = config(dir.path());
@@ -27,7 +28,8 @@ async fn idempotency_key_is_scoped_to_token() {
 
 #[tokio::test]
 async fn increment_ttl_and_multi_key_read_check_each_key() {
-    let (dir, file) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
     let tokens = [("both", "'read', 'write'"), ("reader", "'read'"), ("writer", "'write'")];
     let entry = |(name, roles)| token_entry(name, &format!("roles = [{roles}]\nprefixes = ['a/']"));
     std::fs::write(file.path(), tokens.map(entry).concat()).unwrap();

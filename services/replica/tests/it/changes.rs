@@ -14,7 +14,8 @@ use crate::support::{config, http, metric, send, start_standalone};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stream_resumes_on_other_node_after_failover() {
     let (mut cluster, old) = Cluster::elected(3).await;
-    let (next, other) = ((old + 1) % 3, (old + 2) % 3);
+    let next = (old + 1) % 3;
+    let other = (old + 2) % 3;
     let mut written = Vec::new();
     for i in 0..10 {
         written.push(cluster.put(old, &format!("k/{i}"), "x").await.header("x-session").to_owned());

@@ -130,7 +130,9 @@ impl Cluster {
     /// Sets the state of all dedicated links of `from`.
     pub(crate) fn set_dedicated_links(&self, from: usize, link: Link) {
         let own = self.dedicated_links.iter().filter(|((node, _), _)| *node == from);
-        own.for_each(|(_, relay)| relay.set(link));
+        for (_, relay) in own {
+            relay.set(link);
+        }
     }
 
     pub(crate) fn config(&self, node: usize) -> Config {

@@ -17,7 +17,7 @@ fn locate(dir: &Path) -> (File, u64) {
         let mut start = vec![0; 256 * 1024];
         let len = file.read_at(&mut start, 0).ok()?;
         let mut windows = start[..len].windows(TARGET_VALUE.len());
-        Some((file, windows.position(|it| it == TARGET_VALUE.as_bytes())? as u64))
+        Some((file, windows.position(|window| window == TARGET_VALUE.as_bytes())? as u64))
     });
     found.expect("a file has the value")
 }
@@ -46,8 +46,10 @@ async fn until_repaired(cluster: &Cluster, node: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_with_shortened_log_does_not_help_to_promote_lagging_member() {
     let (mut cluster, intact) = Cluster::elected(3).await;
-    let (damaged, lagging) = ((intact + 1) % 3, (intact + 2) % 3);
-    let (state, old_state) = (cluster.dir(damaged).join("state"), tempfile::tempdir().unwrap());
+    let damaged = (intact + 1) % 3;
+    let lagging = (intact + 2) % 3;
+    let state = cluster.dir(damaged).join("state");
+    let old_state = tempfile::tempdir().unwrap();
     cluster.kill(damaged).await;
     copy_dir(&state, old_state.path());
     cluster.run(damaged).await;
@@ -90,7 +92,8 @@ async fn change_feed_that_finds_corrupt_entry_gets_it_from_another_member() {
     corrupt(&cluster.dir(0).join("log"));
     let url = cluster.url(0, "/v1/changes?from=0:0&prefix=damaged");
     eventually("the feed delivers the entry", async || {
-        let (mut feed, mut text) = (http().get(&url).send().await.unwrap(), String::new());
+        let mut feed = http().get(&url).send().await.unwrap();
+        let mut text = String::new();
         while !text.contains(TARGET_VALUE) {
             text += &String::from_utf8_lossy(&feed.chunk().await.ok()??);
         }

@@ -54,7 +54,9 @@ async fn start_with_contradicting_configuration_is_rejected() {
 async fn directory_without_manifest_is_adopted_unless_contents_contradict() {
     let mut cluster = written_pair().await;
     let manifests = [0, 1].map(|node| cluster.dir(node).join("manifest.json"));
-    manifests.iter().for_each(|path| std::fs::remove_file(path).unwrap());
+    for path in &manifests {
+        std::fs::remove_file(path).unwrap();
+    }
     let error = start_error(config(&cluster.dir(1))).await;
     assert!(error.contains("last used by a replica"), "{error}");
     let mut other_group = cluster.config(0);
@@ -69,7 +71,8 @@ async fn directory_without_manifest_is_adopted_unless_contents_contradict() {
 #[tokio::test]
 async fn directory_with_missing_part_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, aside) = (dir.path().join("data"), dir.path().join("aside"));
+    let data = dir.path().join("data");
+    let aside = dir.path().join("aside");
     let node = start_standalone(&data).await;
     send(http().put(format!("{}/v1/kv/a", node.url)).body("1")).await;
     node.stop().await;
@@ -90,7 +93,8 @@ async fn directory_with_missing_part_is_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_copy_of_directory_does_not_help_elect_outdated_member() {
     let (mut cluster, old) = Cluster::elected(3).await;
-    let (copied, lagging) = ((old + 1) % 3, (old + 2) % 3);
+    let copied = (old + 1) % 3;
+    let lagging = (old + 2) % 3;
     let copy = cluster.dir(copied).with_extension("copy");
     assert_eq!(cluster.put(old, "a?ack=all", "1").await.status, StatusCode::OK);
     cluster.kill(lagging).await;
@@ -121,7 +125,8 @@ async fn old_copy_of_directory_does_not_help_elect_outdated_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_directory_with_higher_epoch_affects_only_its_node() {
     let (mut cluster, primary) = Cluster::elected(3).await;
-    let (foreign, healthy) = ((primary + 1) % 3, (primary + 2) % 3);
+    let foreign = (primary + 1) % 3;
+    let healthy = (primary + 2) % 3;
     assert_eq!(cluster.put(primary, "a?ack=all", "1").await.status, StatusCode::OK);
     let before = cluster.status(primary).await;
     cluster.kill(foreign).await;
@@ -138,7 +143,8 @@ async fn foreign_directory_with_higher_epoch_affects_only_its_node() {
     assert_eq!((&after["role"], &after["epoch"]), (&before["role"], &before["epoch"]));
     assert_ne!(cluster.status(foreign).await["cluster_id"], before["cluster_id"]);
     let replicas = after["replicas"].as_array().unwrap();
-    let listed = replicas.iter().find(|it| it["node"] == format!("replica-{}", foreign + 1));
+    let listed =
+        replicas.iter().find(|replica| replica["node"] == format!("replica-{}", foreign + 1));
     assert_ne!(listed.unwrap()["lag_entries"], 0, "{after}");
     cluster.promote(healthy).await;
     assert_eq!(cluster.get(healthy, "a?consistency=strong").await.text(), "1");
@@ -154,7 +160,7 @@ async fn second_process_with_member_name_is_rejected() {
     let status =
         async || send(http().get(format!("{}/v1/replication", duplicate.url))).await.json();
     eventually("rejected", async || {
-        status().await["fault"].as_str().is_some_and(|it| it.contains("duplicate node name"))
+        status().await["fault"].as_str().is_some_and(|fault| fault.contains("duplicate node name"))
     })
     .await;
     assert_eq!(cluster.put(0, "a", "1").await.status, StatusCode::OK);

@@ -64,7 +64,8 @@ fn parse_page(page: &Value) -> (api::replica::Position, Vec<u64>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_show_one_order_and_no_partial_batch() {
     let cluster = Cluster::start(3, |_| ()).await;
-    let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+    let stop = CancellationToken::new();
+    let tasks = TaskTracker::new();
     let write = async |url: &str, name: &str, count: u64| {
         let put = |key: String| json!({"op": "put", "key": key, "value": count.to_string()});
         let both = [put(format!("o/{name}/1")), put(format!("o/{name}/2"))];
@@ -76,7 +77,8 @@ async fn all_nodes_show_one_order_and_no_partial_batch() {
     write(&cluster.url(0, "/v1/batch"), "a", 0).await;
     let token = write(&cluster.url(0, "/v1/batch"), "b", 0).await;
     for (node, name) in [(0, "a"), (1, "b")] {
-        let (url, stop) = (cluster.url(node, "/v1/batch"), stop.clone());
+        let url = cluster.url(node, "/v1/batch");
+        let stop = stop.clone();
         tasks.spawn(async move {
             for count in 1.. {
                 write(&url, name, count).await;
@@ -103,7 +105,8 @@ async fn all_nodes_show_one_order_and_no_partial_batch() {
         assert!(values[0] == values[1] && values[2] == values[3], "{position}: {values:?}");
     }
     for pair in pages.windows(2) {
-        let (before, after) = (&pair[0].1, &pair[1].1);
+        let before = &pair[0].1;
+        let after = &pair[1].1;
         assert!(before.iter().zip(after).all(|(before, after)| before <= after), "{pair:?}");
     }
 }
@@ -133,7 +136,8 @@ async fn former_primary_with_empty_disk_catches_up_and_cannot_be_promoted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_that_is_catching_up_does_not_count_in_election() {
     let (mut cluster, old) = Cluster::elected(3).await;
-    let (wiped, lagging) = ((old + 1) % 3, (old + 2) % 3);
+    let wiped = (old + 1) % 3;
+    let lagging = (old + 2) % 3;
     let put = async |cluster: &Cluster, key: &str| {
         let url = cluster.url(old, &format!("/v1/kv/{key}"));
         let put = send(http().put(url).body(vec![7; 500_000])).await;
@@ -175,7 +179,9 @@ async fn member_that_is_catching_up_does_not_count_in_election() {
 /// A member helps to end an epoch, loses its disk, and then reaches only the primary of that epoch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_member_gives_no_quorum_to_primary_that_it_deposed() {
-    let (old, next, wiped) = (0, 1, 2);
+    let old = 0;
+    let next = 1;
+    let wiped = 2;
     let manual = |config: &mut Config| config.replication.failover = Failover::Manual;
     let mut cluster = Cluster::prepare(3, manual).await;
     for other in [next, wiped] {

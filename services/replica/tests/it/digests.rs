@@ -36,7 +36,8 @@ fn corrupt_value(dir: &Path, key: &str) -> Result<(), fjall::Error> {
 fn newest_journal(state: &Path) -> PathBuf {
     let files = std::fs::read_dir(state).expect("a state");
     let files = files.map(|file| file.expect("a file").path());
-    let journals = files.filter(|path| path.extension().is_some_and(|it| it == "jnl"));
+    let journals =
+        files.filter(|path| path.extension().is_some_and(|extension| extension == "jnl"));
     journals.max().expect("a journal")
 }
 
@@ -89,10 +90,13 @@ async fn diverge(cluster: &mut Cluster, node: usize) {
 
 /// Writes enough entries for the primary to log another digest.
 async fn write_past_digest(cluster: &Cluster, node: usize) {
-    let (url, next) = (cluster.url(node, "/v1/kv/much/"), Arc::new(AtomicUsize::new(0)));
+    let url = cluster.url(node, "/v1/kv/much/");
+    let next = Arc::new(AtomicUsize::new(0));
     let mut writers = JoinSet::new();
     for _ in 0..32 {
-        let (url, next, http) = (url.clone(), Arc::clone(&next), http());
+        let url = url.clone();
+        let next = Arc::clone(&next);
+        let http = http();
         writers.spawn(async move {
             while let number @ ..ENTRIES = next.fetch_add(1, Ordering::Relaxed) {
                 let put = send(http.put(format!("{url}{number}?ack=async")).body("x")).await;
@@ -325,9 +329,10 @@ async fn standalone_node_with_compacted_log_serves_readable_keys() {
         })
         .await;
         let read = send(http().get(url("damaged"))).await;
-        match is_acknowledged {
-            true => assert_eq!(read.text(), "new", "the write was acknowledged"),
-            false => assert_eq!(read.code(), "unavailable", "{read:?}"),
+        if is_acknowledged {
+            assert_eq!(read.text(), "new", "the write was acknowledged")
+        } else {
+            assert_eq!(read.code(), "unavailable", "{read:?}")
         }
         assert_eq!(send(http().get(url("a"))).await.status, StatusCode::OK);
         let ready = send(http().get(format!("{}/readyz?verbose", node.url))).await;
@@ -356,10 +361,11 @@ async fn unopenable_store_is_rebuilt_only_from_complete_log() {
         match started {
             Ok(node) => {
                 let read = send(http().get(format!("{}/v1/kv/z", node.url))).await;
-                match has_full_log {
-                    true => assert_eq!(read.text(), TARGET_VALUE),
+                if has_full_log {
+                    assert_eq!(read.text(), TARGET_VALUE)
+                } else {
                     // The record may be in a block that only a read touches.
-                    false => assert_eq!(read.code(), "unavailable", "{read:?}"),
+                    assert_eq!(read.code(), "unavailable", "{read:?}")
                 }
                 node.stop().await;
             }

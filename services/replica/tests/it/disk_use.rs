@@ -33,9 +33,10 @@ fn allocated_bytes(dir: &Path) -> u64 {
     for entry in std::fs::read_dir(dir).unwrap().flatten() {
         // The engine may remove a file at any time.
         let Ok(metadata) = entry.metadata() else { continue };
-        bytes += match metadata.is_dir() {
-            true => allocated_bytes(&entry.path()),
-            false => metadata.blocks() * 512,
+        bytes += if metadata.is_dir() {
+            allocated_bytes(&entry.path())
+        } else {
+            metadata.blocks() * 512
         };
     }
     bytes

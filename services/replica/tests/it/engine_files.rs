@@ -34,7 +34,11 @@ impl Damage {
             Self::Missing => return fs::remove_file(file).unwrap(),
             Self::Emptied => bytes.clear(),
             Self::Halved => bytes.truncate(middle),
-            Self::Garbled => bytes.iter_mut().for_each(|byte| *byte = !*byte),
+            Self::Garbled => {
+                for byte in &mut bytes {
+                    *byte = !*byte;
+                }
+            }
             // The lock file is empty.
             Self::FlippedBit if bytes.is_empty() => bytes.push(1),
             Self::FlippedBit => bytes[middle] ^= 1,

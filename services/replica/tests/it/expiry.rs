@@ -170,7 +170,9 @@ async fn ttl_is_unaffected_by_clock_skew_between_nodes() {
         .await;
     }
     // An expired key stays expired after clocks are set back and after any change of primary.
-    cluster.clocks.iter().for_each(|clock| clock.shift(-3 * hour));
+    for clock in &cluster.clocks {
+        clock.shift(-3 * hour);
+    }
     for next in [others[1], others[0]] {
         cluster.promote(next).await;
         for node in 0..3 {
@@ -208,7 +210,8 @@ async fn clock_set_back_revives_no_expired_key() {
 async fn ttl_survives_clock_correction_and_restart_with_wrong_clock() {
     const HOUR_MS: i64 = 3_600_000;
     for wrong_ms in [-2 * HOUR_MS, 2 * HOUR_MS] {
-        let (dir, clock) = (tempfile::tempdir().unwrap(), Clock::shifted());
+        let dir = tempfile::tempdir().unwrap();
+        let clock = Clock::shifted();
         let put = async |node: &Running<Config>, key: &str| {
             let url = format!("{}/v1/kv/{key}?ttl_seconds=3600", node.url);
             assert_eq!(send(http().put(url).body("v")).await.status, StatusCode::OK);

@@ -28,7 +28,8 @@ async fn switchover_fails_no_request_and_loses_no_write() {
     let stop = Arc::new(AtomicBool::new(false));
     let tasks = TaskTracker::new();
     let writer = |node: usize| {
-        let (keys, stop) = (cluster.url(node, "/v1/kv"), Arc::clone(&stop));
+        let keys = cluster.url(node, "/v1/kv");
+        let stop = Arc::clone(&stop);
         tasks.spawn(async move {
             let http = http();
             let mut count = 0;
@@ -43,7 +44,8 @@ async fn switchover_fails_no_request_and_loses_no_write() {
     let reader = |node: usize| {
         // The bound is generous enough for a slow machine.
         let path = "/v1/kv/old?consistency=bounded&max_lag_ms=60000";
-        let (url, stop) = (cluster.url(node, path), Arc::clone(&stop));
+        let url = cluster.url(node, path);
+        let stop = Arc::clone(&stop);
         tasks.spawn(async move {
             let http = http();
             while !stop.load(Ordering::Relaxed) {
@@ -79,7 +81,8 @@ async fn switchover_fails_no_request_and_loses_no_write() {
 async fn unreplicated_writes_of_former_primary_are_listed_as_discarded() {
     let mut cluster = start(3).await;
     let old = cluster.primary().await;
-    let (next, other) = ((old + 1) % 3, (old + 2) % 3);
+    let next = (old + 1) % 3;
+    let other = (old + 2) % 3;
     let kept = cluster.put(old, "kept", "1").await;
     assert_eq!(kept.status, StatusCode::OK, "{kept:?}");
     cluster.converged().await;
@@ -191,7 +194,8 @@ async fn rejected_promotion_names_member_with_newer_writes() {
 async fn minority_cannot_promote() {
     let mut cluster = start(3).await;
     let old = cluster.primary().await;
-    let (next, other) = ((old + 1) % 3, (old + 2) % 3);
+    let next = (old + 1) % 3;
+    let other = (old + 2) % 3;
     cluster.kill(old).await;
     cluster.kill(other).await;
     let rejected = try_promote(&cluster, next).await;

@@ -80,7 +80,8 @@ async fn follower_resumes_after_its_source_returns() {
 #[tokio::test]
 async fn follower_keeps_replicating_across_switchovers() {
     let (mut cluster, old) = Cluster::elected(3).await;
-    let (next, source) = ((old + 1) % 3, (old + 2) % 3);
+    let next = (old + 1) % 3;
+    let source = (old + 2) % 3;
     let follower = cluster.follow(source).await;
     cluster.put(follower, "a", "1").await;
     cluster.promote(next).await;

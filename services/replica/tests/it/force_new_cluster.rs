@@ -29,7 +29,8 @@ async fn force_with_available_majority_is_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forced_survivor_serves_fences_old_members_and_grows() {
     let (mut cluster, old) = Cluster::elected(3).await;
-    let (survivor, other) = ((old + 1) % 3, (old + 2) % 3);
+    let survivor = (old + 1) % 3;
+    let other = (old + 2) % 3;
     let kept = cluster.put(old, "kept?ack=all", "1").await;
     let old_id = cluster_id(&cluster, old).await;
     // A member writes the cluster ID to its manifest shortly after it has joined.

@@ -25,7 +25,8 @@ async fn retry_on_other_node_is_recognized_as_duplicate() {
         for (kind, request) in requests {
             let key = HeaderValue::from_bytes(format!("{name} {kind}").as_bytes()).unwrap();
             let at = |node| send(request(node).header("idempotency-key", key.clone()));
-            let (first, second) = (at(first).await, at(second).await);
+            let first = at(first).await;
+            let second = at(second).await;
             assert_eq!(first.status, StatusCode::OK, "{first:?}");
             assert_eq!(second.header("x-session"), first.header("x-session"), "{kind} {second:?}");
             assert_eq!(second.json()["replayed"], true);

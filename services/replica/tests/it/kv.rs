@@ -203,7 +203,8 @@ pub(crate) async fn check_pages(writer: &str, reader: &str) {
 /// Returns the values on all pages. Fails if there are more than `max_keys`.
 async fn listed(list: &str, field: &str, encoded: bool, max_keys: usize) -> Vec<String> {
     let parameter = if field == "next" { "start" } else { field };
-    let (mut values, mut next) = (Vec::new(), None::<String>);
+    let mut values = Vec::new();
+    let mut next = None::<String>;
     loop {
         let start = match &next {
             Some(next) if encoded => next.bytes().map(|byte| format!("%{byte:02X}")).collect(),

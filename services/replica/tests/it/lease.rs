@@ -94,7 +94,9 @@ async fn has_valid_lease(cluster: &Cluster, node: usize) -> bool {
 async fn candidate_reports_no_valid_lease_before_its_promotion() {
     let (mut cluster, etcd) = prepare(SHORT_TTL).await;
     // Slow promises keep the candidate in its election for many polls.
-    cluster.peer.iter().for_each(|peer| peer.set(Link::SlowResponses(Duration::from_millis(100))));
+    for peer in &cluster.peer {
+        peer.set(Link::SlowResponses(Duration::from_millis(100)));
+    }
     for node in 0..3 {
         cluster.run(node).await;
     }
@@ -108,7 +110,9 @@ async fn primary_without_lease_acknowledges_no_unreplicated_write() {
     assert_eq!(cluster.put(old, "kept", "1").await.status, StatusCode::OK);
     cluster.converged().await;
     // With all links cut, no member can depose the primary, and it keeps its lease.
-    (0..3).for_each(|node| cluster.link(node, Link::Cut));
+    for node in 0..3 {
+        cluster.link(node, Link::Cut);
+    }
     let async_put = |key: &str| http().put(cluster.url(old, &format!("/v1/kv/{key}?ack=async")));
     assert_eq!(send(async_put("acknowledged").body("2")).await.status, StatusCode::OK);
     let reads = etcd.range_requests();
@@ -126,7 +130,9 @@ async fn primary_without_lease_acknowledges_no_unreplicated_write() {
     assert_eq!(bounded.status, StatusCode::SERVICE_UNAVAILABLE, "{bounded:?}");
 
     // The old primary polls the other members for a newer epoch, even though they cannot reach it.
-    (0..3).filter(|node| *node != old).for_each(|node| cluster.link(node, Link::Open));
+    for node in (0..3).filter(|node| *node != old) {
+        cluster.link(node, Link::Open);
+    }
     eventually("the former primary is a replica", async || {
         cluster.status(old).await["role"] == "replica"
     })
@@ -137,8 +143,12 @@ async fn primary_without_lease_acknowledges_no_unreplicated_write() {
     eventually("the node has caught up", async || cluster.get(old, "after").await.text() == "4")
         .await;
     let discarded = send(http().get(cluster.url(old, "/v1/replication/discarded"))).await.json();
-    let keys: Vec<_> =
-        discarded["items"].as_array().unwrap().iter().map(|it| &it["changes"][0]["key"]).collect();
+    let keys: Vec<_> = discarded["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|item| &item["changes"][0]["key"])
+        .collect();
     assert_eq!(keys, [&json!("acknowledged"), &json!("late")]);
 }
 
@@ -226,7 +236,8 @@ async fn group_keeps_serving_without_coordinator() {
 async fn lagging_member_defers_to_current_one_even_if_only_it_reaches_coordinator() {
     let (mut cluster, etcd) = start(SHORT_TTL).await;
     let old = primary(&cluster, &etcd).await;
-    let (full, behind) = ((old + 1) % 3, (old + 2) % 3);
+    let full = (old + 1) % 3;
+    let behind = (old + 2) % 3;
     cluster.kill(behind).await;
     for i in 0..20 {
         assert_eq!(cluster.put(old, &format!("{i}"), "1").await.status, StatusCode::OK);
@@ -248,9 +259,11 @@ async fn switchover_transfers_lease_and_fails_no_write() {
     let stop = Arc::new(AtomicBool::new(false));
     let tasks = TaskTracker::new();
     let writer = |node: usize| {
-        let (keys, stop) = (cluster.url(node, "/v1/kv"), Arc::clone(&stop));
+        let keys = cluster.url(node, "/v1/kv");
+        let stop = Arc::clone(&stop);
         tasks.spawn(async move {
-            let (http, mut count) = (http(), 0);
+            let http = http();
+            let mut count = 0;
             while !stop.load(Ordering::Relaxed) {
                 let ack = ["async", "quorum"][count % 2];
                 let url = format!("{keys}/{node}/{count}?ack={ack}");
@@ -284,7 +297,8 @@ async fn successor_elected_without_coordinator_is_not_deposed_by_other_member() 
     let (mut cluster, etcd) = start(SHORT_TTL).await;
     let old = primary(&cluster, &etcd).await;
     assert_eq!(cluster.put(old, "before", "1").await.status, StatusCode::OK);
-    let (one, other) = ((old + 1) % 3, (old + 2) % 3);
+    let one = (old + 1) % 3;
+    let other = (old + 2) % 3;
     etcd.set_available(false);
     let _black_hole = cluster.black_hole(old).await;
     eventually("a primary accepts writes again", async || {
@@ -338,7 +352,7 @@ async fn no_member_campaigns_while_candidate_collects_promises() {
     eventually("the candidate is promoted", async || {
         let promoted = send(http().post(cluster.url(next, "/v1/replication/promote"))).await;
         let is_contested =
-            ["another election", "newer writes"].map(|it| promoted.text().contains(it));
+            ["another election", "newer writes"].map(|reason| promoted.text().contains(reason));
         assert_eq!(is_contested, [false; 2], "{}", promoted.text());
         promoted.status == StatusCode::OK
     })
@@ -381,7 +395,7 @@ async fn non_member_follower_takes_no_part_in_lease_failover() {
 
     cluster.kill(old).await;
     eventually("a new lease holder", async || {
-        lease_holder(&etcd).is_some_and(|it| it != name(old))
+        lease_holder(&etcd).is_some_and(|holder| holder != name(old))
     })
     .await;
     assert_ne!(lease_holder(&etcd), Some(name(follower)));

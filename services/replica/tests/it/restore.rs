@@ -16,7 +16,8 @@ pub(crate) fn restore(from: &Path, to: &Path) -> Output {
 #[tokio::test]
 async fn restored_node_has_same_keys_and_versions() {
     let dir = tempfile::tempdir().unwrap();
-    let (source, target) = (dir.path().join("source"), dir.path().join("target"));
+    let source = dir.path().join("source");
+    let target = dir.path().join("target");
     let file = dir.path().join("snapshot");
     let node = start_standalone(&source).await;
     let key = |url: &str, key: &str| format!("{url}/v1/kv/{key}");
@@ -86,7 +87,8 @@ async fn small_snapshot(dir: &Path) -> String {
 async fn snapshot_with_bom_crlf_and_blank_lines_is_restored() {
     let dir = tempfile::tempdir().unwrap();
     let snapshot = small_snapshot(dir.path()).await;
-    let (file, target) = (dir.path().join("snapshot"), dir.path().join("target/"));
+    let file = dir.path().join("snapshot");
+    let target = dir.path().join("target/");
     std::fs::write(&file, format!("\u{feff}\r\n{}", snapshot.replace('\n', "\r\n\r\n"))).unwrap();
     let restored = restore(&file, &target);
     assert!(restored.status.success(), "{restored:?}");
@@ -99,7 +101,8 @@ async fn snapshot_with_bom_crlf_and_blank_lines_is_restored() {
 async fn invalid_snapshot_error_names_line_and_field() {
     let dir = tempfile::tempdir().unwrap();
     let snapshot = small_snapshot(dir.path()).await;
-    let (file, target) = (dir.path().join("snapshot"), dir.path().join("target"));
+    let file = dir.path().join("snapshot");
+    let target = dir.path().join("target");
     for (text, expected) in [
         (snapshot.replace("\"main\"", "7"), "line 1: invalid field `group`"),
         (snapshot.replace("\"blue\"", "7"), "line 2: invalid field `value`"),

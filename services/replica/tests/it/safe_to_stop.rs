@@ -17,7 +17,8 @@ async fn until_safe(cluster: &Cluster, node: usize) {
 
 #[tokio::test]
 async fn member_is_safe_to_stop_only_beside_working_majority() {
-    let mut cluster = Cluster::start(3, |it| it.replication.failover = Failover::Manual).await;
+    let mut cluster =
+        Cluster::start(3, |config| config.replication.failover = Failover::Manual).await;
     until_safe(&cluster, 1).await;
     assert!(check(&cluster, 0, "").await.text().contains("quartet replica demote"));
     cluster.kill(2).await;

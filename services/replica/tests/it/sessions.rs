@@ -15,7 +15,8 @@ fn position(text: &Value) -> api::replica::Position {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_of_lost_write_returns_last_common_position() {
     let (cluster, old) = Cluster::elected(3).await;
-    let (next, other) = ((old + 1) % 3, (old + 2) % 3);
+    let next = (old + 1) % 3;
+    let other = (old + 2) % 3;
     let kept = cluster.put(old, "a", "kept").await;
     cluster.converged().await;
     cluster.link(old, Link::Cut);
@@ -91,7 +92,8 @@ async fn pagination_skips_and_repeats_no_key_under_concurrent_writes() {
     }
     cluster.converged().await;
     let stop = tokio_util::sync::CancellationToken::new();
-    let (url, stopped) = (cluster.url(0, "/v1/kv"), stop.clone());
+    let url = cluster.url(0, "/v1/kv");
+    let stopped = stop.clone();
     let writer = TaskTracker::new().spawn(async move {
         let http = http();
         for i in (0..60).cycle() {
@@ -107,7 +109,9 @@ async fn pagination_skips_and_repeats_no_key_under_concurrent_writes() {
         }
     });
     for _ in 0..3 {
-        let (mut listed, mut start, mut session) = (Vec::new(), String::new(), String::new());
+        let mut listed = Vec::new();
+        let mut start = String::new();
+        let mut session = String::new();
         loop {
             let path = format!("/v1/kv?prefix=p/&limit=7{start}");
             let mut page = http().get(cluster.url(1, &path));

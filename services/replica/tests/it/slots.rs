@@ -119,14 +119,15 @@ async fn any_node_serves_every_group_and_listings_are_complete() {
     }
     assert!(key_counts[0] > 0 && key_counts[1] > 0, "{key_counts:?}");
     for cluster in [&a, &b] {
-        let (mut keys, mut start) = (Vec::new(), String::new());
+        let mut keys = Vec::new();
+        let mut start = String::new();
         loop {
             let path = format!("/v1/kv?prefix=key/&limit=7{start}");
             let page = send(http().get(cluster.url(0, &path))).await;
             assert_eq!(page.status, StatusCode::OK, "{page:?}");
             let page = page.json();
             let items = page["items"].as_array().expect("items");
-            keys.extend(items.iter().map(|it| it["key"].as_str().expect("a key").to_owned()));
+            keys.extend(items.iter().map(|item| item["key"].as_str().expect("a key").to_owned()));
             let Some(next) = page["next"].as_str() else { break };
             start = format!("&start={next}");
         }
@@ -335,11 +336,16 @@ async fn slots_move_under_load_while_primaries_change() {
     let clusters = start(3, Failover::Manual).await;
     let urls = clusters.iter().flat_map(|cluster| (0..3).map(|node| cluster.url(node, "")));
     let urls: Arc<Vec<_>> = Arc::new(urls.collect());
-    let (stop, rounds) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let rounds = Arc::new(AtomicUsize::new(0));
     let tasks = TaskTracker::new();
     let counter = |key: usize| {
-        let (stop, rounds, urls) = (Arc::clone(&stop), Arc::clone(&rounds), Arc::clone(&urls));
-        let (key, http, session) = (format!("counter/{key}"), http(), String::new());
+        let stop = Arc::clone(&stop);
+        let rounds = Arc::clone(&rounds);
+        let urls = Arc::clone(&urls);
+        let key = format!("counter/{key}");
+        let http = http();
+        let session = String::new();
         let mut counter =
             Counter { http, key, urls, turn: 0, etag: None, session, read_session: None, value: 0 };
         tasks.spawn(async move {
@@ -367,7 +373,7 @@ async fn slots_move_under_load_while_primaries_change() {
         settled(clusters.each_ref(), counts).await;
         let before = rounds.load(Ordering::Relaxed);
         eventually("the counters make progress", async || {
-            before + KEYS < rounds.load(Ordering::Relaxed)
+            rounds.load(Ordering::Relaxed) > before + KEYS
         })
         .await;
     }
@@ -403,9 +409,11 @@ async fn migration_continues_after_both_primaries_die() {
     const KEYS: usize = 240;
     let [mut a, mut b] = start(3, Failover::Manual).await;
     let value = |key: usize| format!("{key}/").repeat(4_000);
-    let (tasks, keys) = (TaskTracker::new(), a.url(0, "/v1/kv"));
+    let tasks = TaskTracker::new();
+    let keys = a.url(0, "/v1/kv");
     let writer = |part: usize| {
-        let (http, keys) = (http(), keys.clone());
+        let http = http();
+        let keys = keys.clone();
         tasks.spawn(async move {
             for key in (0..KEYS).filter(|key| key % 8 == part) {
                 let put = send(http.put(format!("{keys}/{key}")).body(value(key))).await;
@@ -456,7 +464,10 @@ async fn former_primary_reports_no_stale_problem() {
     eventually("the job reports failures", async || {
         let metrics = send(http().get(a.url(former, "/metrics"))).await;
         let series = r#"background_job_failures_total{name="slot_migration"} "#;
-        metrics.text().lines().any(|line| line.strip_prefix(series).is_some_and(|it| it != "0"))
+        metrics
+            .text()
+            .lines()
+            .any(|line| line.strip_prefix(series).is_some_and(|count| count != "0"))
     })
     .await;
     a.promote((former + 1) % 3).await;

@@ -21,7 +21,8 @@ async fn open_feed(cluster: &Cluster, node: usize) -> reqwest::Response {
 
 /// Makes the disk probe fail until the returned file is removed.
 fn break_disk(cluster: &Cluster, node: usize) -> std::path::PathBuf {
-    let (probe, link) = (cluster.dir(node).join("disk-probe"), cluster.dir(node).join("link"));
+    let probe = cluster.dir(node).join("disk-probe");
+    let link = cluster.dir(node).join("link");
     std::os::unix::fs::symlink("missing/file", &link).unwrap();
     std::fs::rename(link, &probe).unwrap();
     probe
@@ -75,14 +76,18 @@ async fn members_without_quorum_release_lease_end_feeds_and_recover() {
     for node in 0..3 {
         feeds.push(open_feed(&cluster, node).await);
     }
-    (0..3).for_each(|node| cluster.link(node, Link::Cut));
+    for node in 0..3 {
+        cluster.link(node, Link::Cut);
+    }
     for (node, feed) in feeds.into_iter().enumerate() {
         until_fails(&cluster, node, "quorum").await;
         assert!(feed.text().await.unwrap().contains("reconnect"));
     }
     eventually("the lease is released", async || lease_holder(&etcd).is_none()).await;
 
-    (0..3).for_each(|node| cluster.link(node, Link::Open));
+    for node in 0..3 {
+        cluster.link(node, Link::Open);
+    }
     for node in 0..3 {
         cluster.ready(node).await;
         write(&cluster, node).await;

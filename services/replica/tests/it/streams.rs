@@ -149,8 +149,9 @@ async fn openapi_document_and_metrics_are_complete() {
     for (path, method, operation) in operations {
         let parameter = |name: &str, location: &str| {
             let parameters = operation["parameters"].as_array();
-            parameters
-                .is_some_and(|all| all.iter().any(|it| it["name"] == name && it["in"] == location))
+            parameters.is_some_and(|all| {
+                all.iter().any(|parameter| parameter["name"] == name && parameter["in"] == location)
+            })
         };
         for name in path.split('{').skip(1) {
             let name = name.split('}').next().unwrap();

@@ -81,7 +81,8 @@ pub(crate) struct BufferedResponse {
 
 impl BufferedResponse {
     async fn read(response: Response) -> Self {
-        let (status, headers) = (response.status(), response.headers().clone());
+        let status = response.status();
+        let headers = response.headers().clone();
         let body = response.bytes().await.expect("the body is complete").to_vec();
         Self { status, headers, body }
     }

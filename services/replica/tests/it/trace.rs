@@ -38,7 +38,8 @@ async fn write_shows_each_follower_and_fails_only_missing_ones() {
     let _recorder = record();
     let mut cluster = Cluster::start(3, |_| ()).await;
     let members = cluster.members();
-    let (second, third) = (&*members[1].name, &*members[2].name);
+    let second = &*members[1].name;
+    let third = &*members[2].name;
     let put = |url: String| http().put(url).body("sentinel");
     let all = |cluster: &Cluster, node| put(cluster.url(node, "/v1/kv/sentinel?ack=all"));
     eventually("all followers stream", async || traced(all(&cluster, 0)).await.0 == 200).await;

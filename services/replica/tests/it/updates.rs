@@ -25,7 +25,8 @@ async fn increment_accepts_only_canonical_integers_within_range() {
     let dir = tempfile::tempdir().unwrap();
     let node = start_standalone(dir.path()).await;
     let key = format!("{}/v1/kv/n", node.url);
-    let (min, max) = (i64::MIN.to_string(), i64::MAX.to_string());
+    let min = i64::MIN.to_string();
+    let max = i64::MAX.to_string();
     let mut cases = vec![
         ("0", -1, Ok(-1)),
         ("41", 0, Ok(41)),
@@ -89,7 +90,8 @@ async fn retry_returns_first_result_also_after_restart() {
 
 #[tokio::test]
 async fn ttl_survives_increments_and_changes_without_value() {
-    let (dir, clock) = (tempfile::tempdir().unwrap(), Clock::manual(1_000_000));
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Clock::manual(1_000_000);
     let node = expiry::node(dir.path(), &clock).await;
     let url = |route: &str, key: &str| format!("{}/v1/{route}/{key}", node.url);
     let ttl = |seconds: u64| json!({ "ttl_seconds": seconds });
@@ -175,7 +177,8 @@ async fn concurrent_increments_count_exactly_once_through_failover() {
     let config = client::http::Config { authorization, ..Default::default() };
     let urls = cluster.public.iter().map(|relay| relay.url.parse().unwrap());
     let store = Replica::new(client::http::Client::new(config, urls).unwrap()).session();
-    let (acknowledged, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let acknowledged = AtomicUsize::new(0);
+    let is_done = AtomicBool::new(false);
     let count = async || {
         let mut values = Vec::new();
         while !is_done.load(SeqCst) {
@@ -212,7 +215,7 @@ async fn concurrent_increments_count_exactly_once_through_failover() {
     let options = ReadOptions::default();
     let read = async || store.get_many(&["hits/none", "hits/a/../b"], &options).await;
     let read = eventually("a survivor serves the session", read).await;
-    let read: Vec<_> = read.into_iter().map(|it| it.map(|it| it.value)).collect();
+    let read: Vec<_> = read.into_iter().map(|found| found.map(|item| item.value)).collect();
     assert_eq!(read, [None, Some(values.len().to_string().into())]);
     cluster.converged().await;
 }

@@ -32,7 +32,10 @@ pub(crate) trait Engine: Sized + Sync {
 }
 
 /// fjall with the settings of the replica's `store/engine/fjall`.
-pub(crate) struct Fjall(Database, Keyspace);
+pub(crate) struct Fjall {
+    database: Database,
+    keyspace: Keyspace,
+}
 
 impl Engine for Fjall {
     fn open(dir: &Path) -> Self {
@@ -44,31 +47,31 @@ impl Engine for Fjall {
             .unwrap();
         let options = || KeyspaceCreateOptions::default().max_memtable_size(memtables::BYTES);
         let keyspace = database.keyspace("state", options).unwrap();
-        Self(database, keyspace)
+        Self { database, keyspace }
     }
 
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.1.get(key).unwrap().map(|value| value.to_vec())
+        self.keyspace.get(key).unwrap().map(|value| value.to_vec())
     }
 
     fn write(&self, batch: &Batch) {
-        memtables::make_room(&self.0, &self.1, &AtomicBool::new(false)).unwrap();
-        let mut writes = self.0.batch();
+        memtables::make_room(&self.database, &self.keyspace, &AtomicBool::new(false)).unwrap();
+        let mut writes = self.database.batch();
         for (key, value) in batch {
             match value {
-                Some(value) => writes.insert(&self.1, &**key, &**value),
-                None => writes.remove(&self.1, &**key),
+                Some(value) => writes.insert(&self.keyspace, &**key, &**value),
+                None => writes.remove(&self.keyspace, &**key),
             }
         }
         writes.commit().unwrap();
     }
 
     fn persist(&self) {
-        self.0.persist(PersistMode::SyncAll).unwrap();
+        self.database.persist(PersistMode::SyncAll).unwrap();
     }
 
     fn scan(&self, from: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) {
-        for guard in self.0.snapshot().range(&self.1, from.to_vec()..) {
+        for guard in self.database.snapshot().range(&self.keyspace, from.to_vec()..) {
             let (key, value) = guard.into_inner().unwrap();
             if each(&key, &value).is_break() {
                 return;

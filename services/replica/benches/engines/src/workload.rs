@@ -115,7 +115,8 @@ impl<E: Engine> Writer<'_, E> {
     /// Writes batches of `size` random keys for [`PHASE`] or until `stop`. Returns the entries per
     /// second and the batch latencies.
     fn overwrite(&mut self, size: u64, stop: impl Fn() -> bool) -> (f64, Latencies) {
-        let (start, mut times) = (Instant::now(), Vec::new());
+        let start = Instant::now();
+        let mut times = Vec::new();
         while start.elapsed() < PHASE && !stop() {
             let before = Instant::now();
             let mut random = next(&mut self.random);
@@ -130,7 +131,9 @@ impl<E: Engine> Writer<'_, E> {
 
 /// Measures sequential reads of random keys.
 fn reads(engine: &impl Engine, keys: u64, time: Duration) -> String {
-    let (start, mut times, mut random) = (Instant::now(), Vec::new(), 7);
+    let start = Instant::now();
+    let mut times = Vec::new();
+    let mut random = 7;
     while start.elapsed() < time {
         let before = Instant::now();
         engine.get(&key(next(&mut random) % keys)).expect("every key exists");
@@ -143,7 +146,8 @@ fn reads(engine: &impl Engine, keys: u64, time: Duration) -> String {
 /// Measures a reader and a writer that run concurrently.
 fn reads_and_writes<E: Engine>(writer: &mut Writer<'_, E>) {
     let done = AtomicBool::new(false);
-    let (keys, engine) = (writer.keys, writer.engine);
+    let keys = writer.keys;
+    let engine = writer.engine;
     let (read, (rate, times)) = std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let read = reads(engine, keys, PHASE);
@@ -159,7 +163,9 @@ fn reads_and_writes<E: Engine>(writer: &mut Writer<'_, E>) {
 
 /// `GET /v1/kv?prefix=`: a page of 100 records.
 fn pages(engine: &impl Engine, keys: u64) {
-    let (start, mut times, mut random) = (Instant::now(), Vec::new(), 5);
+    let start = Instant::now();
+    let mut times = Vec::new();
+    let mut random = 5;
     while start.elapsed() < PHASE / 2 {
         let before = Instant::now();
         let mut left = 100;
@@ -174,7 +180,8 @@ fn pages(engine: &impl Engine, keys: u64) {
 
 /// Measures a full scan, as for a snapshot transfer.
 fn full_scan(engine: &impl Engine) {
-    let (start, mut bytes) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut bytes = 0;
     engine.scan(b"k", &mut |key, value| {
         bytes += key.len() + value.len();
         ControlFlow::Continue(())
@@ -185,7 +192,8 @@ fn full_scan(engine: &impl Engine) {
 
 /// Repeatedly removes the oldest expired keys, as the primary does every second.
 fn expire<E: Engine>(writer: &mut Writer<'_, E>) {
-    let (start, mut times) = (Instant::now(), Vec::new());
+    let start = Instant::now();
+    let mut times = Vec::new();
     while start.elapsed() < PHASE {
         let before = Instant::now();
         let mut batch = Batch::new();
@@ -256,8 +264,9 @@ fn field(file: &str, name: &str) -> u64 {
 pub(crate) fn size(path: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt as _;
     let found = path.metadata().unwrap();
-    match found.is_dir() {
-        true => std::fs::read_dir(path).unwrap().map(|entry| size(&entry.unwrap().path())).sum(),
-        false => found.blocks() * 512,
+    if found.is_dir() {
+        std::fs::read_dir(path).unwrap().map(|entry| size(&entry.unwrap().path())).sum()
+    } else {
+        found.blocks() * 512
     }
 }

@@ -205,7 +205,8 @@ mod tests {
     async fn members(etcd: &FakeEtcd, clock: &Clock) -> [LeaseKey; 3] {
         let mut members = ["a", "b", "c"].map(|node| {
             let etcd = Etcd::new([etcd.url.parse().unwrap()]).unwrap();
-            let (url, timing) = (format!("http://{node}"), LeaseTiming { ttl: TTL });
+            let url = format!("http://{node}");
+            let timing = LeaseTiming { ttl: TTL };
             LeaseKey::new(etcd, NAME.into(), node, url, timing, clock.clone())
         });
         assert_eq!(take(&mut members[0], true).await.validity.from, clock.now());
@@ -232,7 +233,8 @@ mod tests {
 
     #[tokio::test]
     async fn key_is_not_released_while_preempted_lease_may_be_valid() {
-        let (etcd, clock) = (FakeEtcd::start().await, Clock::manual(0));
+        let etcd = FakeEtcd::start().await;
+        let clock = Clock::manual(0);
         let [_, mut b, mut c] = members(&etcd, &clock).await;
         let held = take(&mut b, false).await;
         assert_eq!(held.validity.from, clock.now() + TTL);
@@ -248,7 +250,8 @@ mod tests {
     /// A key is free if its holder has exited, or if the holder itself takes it again.
     #[tokio::test]
     async fn next_holders_of_free_key_wait_for_preempted_lease() {
-        let (etcd, clock) = (FakeEtcd::start().await, Clock::manual(0));
+        let etcd = FakeEtcd::start().await;
+        let clock = Clock::manual(0);
         let [mut a, mut b, mut c] = members(&etcd, &clock).await;
         take(&mut b, false).await;
         assert_eq!(take(&mut b, true).await.validity.from, clock.now() + TTL);

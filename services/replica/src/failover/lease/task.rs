@@ -186,14 +186,17 @@ impl LeaseTask {
 
     fn has_disconnected_replica(&self) -> bool {
         match &self.view.borrow().role_state {
-            RoleState::Primary { replicas, .. } => replicas.iter().any(|(_, it)| !it.connected),
+            RoleState::Primary { replicas, .. } => {
+                replicas.iter().any(|(_, progress)| !progress.connected)
+            }
             RoleState::Replica { .. } => false,
         }
     }
 
     /// A stall may date from before the election, so a new primary first gets time to connect.
     fn has_lost_majority(&mut self) -> bool {
-        let (view, now) = (self.view.borrow(), self.clock.now());
+        let view = self.view.borrow();
+        let now = self.clock.now();
         self.primary_since.take_if(|(epoch, _)| *epoch != view.epoch);
         let (_, since) = *self.primary_since.get_or_insert((view.epoch, now));
         !view.is_connected()

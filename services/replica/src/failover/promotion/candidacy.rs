@@ -42,7 +42,8 @@ mod tests {
 
     #[test]
     fn stalled_or_ended_campaign_loses_precedence() {
-        let (campaign, now) = (CampaignState::default(), Clock::default().now());
+        let campaign = CampaignState::default();
+        let now = Clock::default().now();
         let run = campaign.begin(now);
         assert!(campaign.has_precedence(now + PRECEDENCE_TIMEOUT / 2));
         assert!(!campaign.has_precedence(now + PRECEDENCE_TIMEOUT));

@@ -47,12 +47,14 @@ impl Promotion {
         }
         let epoch = self.view.borrow().epoch;
         let statuses = self.poll_members().await;
-        let healthy = statuses.iter().filter(|it| !it.is_impaired && !it.is_filling);
+        let healthy = statuses.iter().filter(|status| !status.is_impaired && !status.is_filling);
         let is_majority = healthy.clone().count() > self.members.others().div_ceil(2);
         // A blocked driver remains the primary of its epoch after it has been replaced.
-        let is_replaced = statuses.iter().any(|it| it.epoch > epoch);
-        let successor = healthy.max_by_key(|it| it.last).filter(|_| is_majority && !is_replaced);
-        let Some(successor) = successor else { return Ok(()) };
+        let is_replaced = statuses.iter().any(|status| status.epoch > epoch);
+        if !is_majority || is_replaced {
+            return Ok(());
+        }
+        let Some(successor) = healthy.max_by_key(|status| status.last) else { return Ok(()) };
         let to = self.members.name(successor.member);
         tracing::warn!(to, "the primary's disk is stalled or full; switching over");
         self.switch_over(Some(to), self.clock.now() + SWITCHOVER_TIMEOUT).await.map(drop)
@@ -68,10 +70,12 @@ impl Promotion {
         };
         let overtaken = async {
             sleep(limit / 2).await;
-            let member = self.members.all().position(|it| self.members.name(it) == to)?;
+            let member = self.members.all().position(|member| self.members.name(member) == to)?;
             let mut views = self.view.clone();
             let has_all = views.wait_for(|view| {
-                view.confirmed().get(member).is_some_and(|it| it.durable >= view.head.index())
+                view.confirmed()
+                    .get(member)
+                    .is_some_and(|confirmed| confirmed.durable >= view.head.index())
             });
             has_all.await.ok().map(drop)
         };

@@ -126,14 +126,13 @@ impl Promotion {
     ) -> Self {
         let announcements = watch::Sender::new(None);
         let pending = epoch_recovery::pending(&members, view.borrow().is_filling);
-        let (campaign_lock, campaign) = Default::default();
         Self {
             members,
             inbox,
             view,
             clock,
-            campaign_lock,
-            campaign,
+            campaign_lock: Arc::default(),
+            campaign: CampaignState::default(),
             announcements,
             promotions,
             pending,
@@ -277,7 +276,8 @@ impl Promotion {
             if let MemberReply::Status { epoch, last, leads, follows, runs, filling, impaired } =
                 reply
             {
-                let (epoch, last) = (Epoch(epoch), from_wire(last));
+                let epoch = Epoch(epoch);
+                let last = from_wire(last);
                 statuses.push(MemberStatus {
                     member,
                     epoch,
@@ -357,7 +357,8 @@ impl Promotion {
     ) -> Result<Result<QuorumGrant, Epoch>> {
         let epoch = candidacy.epoch();
         let mut replies = self.members.broadcast(MemberOp::Promise { epoch: epoch.0 });
-        let (mut newest, mut responded) = (epoch, 0);
+        let mut newest = epoch;
+        let mut responded = 0;
         loop {
             match candidacy.verdict() {
                 Verdict::Won(grant) => return Ok(Ok(grant)),
@@ -454,7 +455,8 @@ impl Promotion {
                 let view = self.view.borrow();
                 let leads = matches!(view.role_state, RoleState::Primary { .. });
                 let follows = matches!(view.role_state, RoleState::Replica { connected: true, .. });
-                let (last, filling) = (to_wire(view.visible), view.is_filling);
+                let last = to_wire(view.visible);
+                let filling = view.is_filling;
                 let impaired = self.disk.is_impaired() || view.failure().is_some();
                 let epoch = view.epoch.0;
                 MemberReply::Status { epoch, last, leads, follows, runs, filling, impaired }

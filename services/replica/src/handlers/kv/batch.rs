@@ -75,7 +75,10 @@ pub(crate) async fn batch(
             "ttl_seconds is not a query parameter of a batch; set it in each put operation",
         ));
     }
-    if [header::IF_MATCH, header::IF_NONE_MATCH].iter().any(|it| parts.headers.contains_key(it)) {
+    if [header::IF_MATCH, header::IF_NONE_MATCH]
+        .iter()
+        .any(|condition| parts.headers.contains_key(condition))
+    {
         let detail = "a batch does not support If-Match or If-None-Match; put the conditions in `if`, such as \
          \"if\": [{\"key\": \"a\", \"version\": \"7:18342\"}]";
         return Err(input::invalid(detail));
@@ -162,7 +165,7 @@ fn changes(operations: &[Operation], now_ms: u64) -> Result<Vec<Change>> {
         return Err(input::invalid(&detail));
     }
     let changes: Vec<_> =
-        operations.iter().map(|it| change(it, now_ms)).collect::<Result<_, _>>()?;
+        operations.iter().map(|operation| change(operation, now_ms)).collect::<Result<_, _>>()?;
     if changes.iter().map(Change::size).sum::<usize>() > MAX_BATCH_BYTES {
         let detail = format!(
             "the keys and values of the batch exceed {MAX_BATCH_BYTES} bytes; split the batch"

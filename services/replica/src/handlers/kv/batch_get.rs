@@ -67,7 +67,8 @@ pub(crate) async fn batch_get(
 
 /// Decodes and authorizes the keys, and removes duplicates.
 fn authorized_keys(caller: &Caller, request: &BatchGetRequest) -> Result<Vec<Bytes>> {
-    let (mut keys, mut seen) = (Vec::new(), HashSet::new());
+    let mut keys = Vec::new();
+    let mut seen = HashSet::new();
     if request.keys.is_empty() || request.keys.iter().any(String::is_empty) {
         return Err(input::invalid("`keys` must list at least one key, and no empty key"));
     }
@@ -99,9 +100,12 @@ async fn read(call: Call<'_>, keys: &[Bytes], freshness: Freshness) -> Result<Re
         let entry = by_group.entry(group.map(|group| group.name.as_str()));
         entry.or_insert_with(|| GroupKeys { group, keys: Vec::new() }).keys.push(key.clone());
     }
-    let reads: Vec<_> = by_group.into_values().map(|it| read_group(call, it, freshness)).collect();
+    let reads: Vec<_> =
+        by_group.into_values().map(|group_keys| read_group(call, group_keys, freshness)).collect();
     let mut reads = stream::iter(reads).buffered(CONCURRENT_GROUPS);
-    let (mut items, mut headers, mut total_bytes) = (Vec::new(), Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut headers = Vec::new();
+    let mut total_bytes = 0;
     while let Some(response) = reads.try_next().await? {
         let (head, body) = response.into_parts();
         let body = axum::body::to_bytes(body, usize::MAX).await;
@@ -156,7 +160,8 @@ async fn read_local(call: Call<'_>, keys: &[Bytes], freshness: Freshness) -> Res
     if found.value.more {
         return Err(too_large());
     }
-    let (tag, skew) = (replica.tag(), replica.shared.time.skew());
+    let tag = replica.tag();
+    let skew = replica.shared.time.skew();
     let records = std::mem::take(&mut found.value.records).into_iter();
     let items = records.map(|(key, record)| item(&key, &in_wall_time(record, skew), tag));
     let mut response = in_request_order(keys, items.collect());
@@ -166,7 +171,8 @@ async fn read_local(call: Call<'_>, keys: &[Bytes], freshness: Freshness) -> Res
 
 fn in_request_order(keys: &[Bytes], items: Vec<Item>) -> Response {
     let mut found: HashMap<_, _> = items.into_iter().map(|item| (item.key.clone(), item)).collect();
-    let (mut items, mut missing) = (Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut missing = Vec::new();
     for key in keys.iter().map(|key| input::encode(key)) {
         match found.remove(&key) {
             Some(item) => items.push(item),
@@ -188,13 +194,16 @@ fn merge_headers(groups: &Groups, parts: Vec<HeaderMap>) -> Result<HeaderMap> {
         Some(lag_ms) => merged.insert(LAG_MS, lag_ms.into()),
         None => merged.remove(LAG_MS),
     };
-    merged.extend(uncommitted.map(|value| (COMMITTED, value)));
+    if let Some(value) = uncommitted {
+        merged.insert(COMMITTED, value);
+    }
     Ok(merged)
 }
 
 /// Returns the size of an item's value as it is stored.
 fn value_bytes(item: &Item) -> usize {
-    let decoded = item.value_base64.as_ref().map(|it| it.trim_end_matches('=').len() * 3 / 4);
+    let decoded =
+        item.value_base64.as_ref().map(|base64| base64.trim_end_matches('=').len() * 3 / 4);
     item.value.as_ref().map(String::len).or(decoded).unwrap_or_default()
 }
 

@@ -99,7 +99,8 @@ pub(crate) async fn delete(
              remove it, or list the keys and delete them with POST /v1/batch"
         )));
     }
-    let (call, prefix) = (Call::new(replica, parts), Space::User.key(prefix));
+    let call = Call::new(replica, parts);
+    let prefix = Space::User.key(prefix);
     let mut deletion = Deletion { call, prefix, ack, deleted: 0, session: Vec::new() };
     loop {
         let result = deletion.attempt().await;
@@ -110,6 +111,14 @@ pub(crate) async fn delete(
     }
 }
 
+/// The result of the deletion in one group.
+struct GroupOutcome {
+    /// The slots in which the group has deleted all keys; `None` in an unsharded store.
+    covered: Option<SlotSet>,
+    session: String,
+}
+
+/// One request to delete a prefix, across all of its attempts.
 struct Deletion<'a> {
     call: Call<'a>,
     /// Includes the key space.
@@ -132,7 +141,7 @@ impl Deletion<'_> {
         if is_replica(replica) {
             return forward_to_primary(self.call, Bytes::new()).await;
         }
-        let (covered, session) = self.on_primary().await?;
+        let GroupOutcome { covered, session } = self.on_primary().await?;
         let mut response = self.response(session);
         if let Some(covered) = covered {
             set(response.headers_mut(), SLOTS, covered.to_string());
@@ -143,9 +152,9 @@ impl Deletion<'_> {
     async fn in_all_groups(&mut self, groups: &Groups) -> Result<Response> {
         let mut covered = SlotSet::default();
         for group in groups.all() {
-            let (slots, session) = self.in_group(groups, group).await?;
-            covered = covered.union(&slots.unwrap_or_default());
-            self.session.extend(merged_list::tokens(&session)?);
+            let outcome = self.in_group(groups, group).await?;
+            covered = covered.union(&outcome.covered.unwrap_or_default());
+            self.session.extend(merged_list::tokens(&outcome.session)?);
         }
         if covered != SlotSet::ALL {
             return Err(merged_list::unowned_slots());
@@ -153,12 +162,8 @@ impl Deletion<'_> {
         Ok(self.response(sharding::join(groups.tags(), self.session.clone())))
     }
 
-    /// Returns the slots in which the group has deleted all keys, and the session token.
-    async fn in_group(
-        &mut self,
-        groups: &Groups,
-        group: &Group,
-    ) -> Result<(Option<SlotSet>, String)> {
+    /// Deletes the keys of `group`, on this node or on that group's primary.
+    async fn in_group(&mut self, groups: &Groups, group: &Group) -> Result<GroupOutcome> {
         if is_local(self.call.replica, groups, group, true) {
             return self.on_primary().await;
         }
@@ -166,11 +171,12 @@ impl Deletion<'_> {
         let result: PrefixDeleted = reply.json().map_err(|error| Problem::internal(&error))?;
         self.deleted += result.deleted;
         let covered = reply.header(headers::SLOTS).and_then(|slots| slots.parse().ok());
-        Ok((covered, reply.header(headers::SESSION).unwrap_or_default().to_owned()))
+        let session = reply.header(headers::SESSION).unwrap_or_default().to_owned();
+        Ok(GroupOutcome { covered, session })
     }
 
-    /// Deletes the keys of this node's group. The result is that of [`Self::in_group`].
-    async fn on_primary(&mut self) -> Result<(Option<SlotSet>, String)> {
+    /// Deletes the keys of this node's group, page by page.
+    async fn on_primary(&mut self) -> Result<GroupOutcome> {
         let replica = self.call.replica;
         // The weaker levels must work without a quorum, which a strong read needs.
         let freshness = match self.ack {
@@ -178,12 +184,13 @@ impl Deletion<'_> {
             AckLevel::Quorum | AckLevel::All => Freshness::Strong { session: None },
         };
         let table = replica.view().slots.clone();
-        let (mut start, mut moving) = (Bound::Included(self.prefix.clone()), SlotSet::default());
+        let mut start = Bound::Included(self.prefix.clone());
+        let mut moving = SlotSet::default();
         let last_write = loop {
             let range = Range::keys(self.prefix.clone(), start, MAX_PAGE);
             let found = replica.list(range, freshness, self.call.deadline).await?;
             let keys: Vec<_> = found.value.records.into_iter().map(|(key, _)| key).collect();
-            let next = keys.last().filter(|_| found.value.more).cloned();
+            let next = if found.value.more { keys.last().cloned() } else { None };
             let written = self.delete_keys(keys, &mut moving).await?;
             match next {
                 Some(key) => start = Bound::Excluded(key),
@@ -195,7 +202,8 @@ impl Deletion<'_> {
             None => self.confirm_absence().await?,
         };
         let covered = table.map(|table| sharding::covered(replica, &table).without(&moving));
-        Ok((covered, sharding::session(replica, &self.call.parts.headers, position)))
+        let session = sharding::session(replica, &self.call.parts.headers, position);
+        Ok(GroupOutcome { covered, session })
     }
 
     /// Waits until the state in which no key was left has reached the ack level on a current primary.
@@ -218,23 +226,26 @@ impl Deletion<'_> {
         keys: Vec<Bytes>,
         moving: &mut SlotSet,
     ) -> Result<Option<Position>> {
-        let (replica, ack, deadline) = (self.call.replica, self.ack, self.call.deadline);
+        let replica = self.call.replica;
+        let ack = self.ack;
+        let deadline = self.call.deadline;
         let mut by_slot = BTreeMap::<Option<Slot>, Vec<Change>>::new();
         for key in keys {
-            by_slot
-                .entry(sharding::slot(replica, &key[1..]))
-                .or_default()
-                .push(Change::Delete { key });
+            // The first byte is the key space.
+            let slot = sharding::slot(replica, &key[1..]);
+            by_slot.entry(slot).or_default().push(Change::Delete { key });
         }
         let mut writes = Vec::new();
         for (slot, changes) in by_slot {
             let count = changes.len() as u64;
-            let (ack, action) = (level(ack), Action::Apply(changes));
+            let ack = level(ack);
+            let action = Action::Apply(changes);
             let write = Write { compares: Vec::new(), action, request: None, ack, slot };
             writes.push(async move { (slot, count, replica.write(write, deadline).await) });
         }
         let mut results = stream::iter(writes).buffer_unordered(CONCURRENCY);
-        let (mut last, mut failure) = (None, None::<Problem>);
+        let mut last = None;
+        let mut failure = None::<Problem>;
         while let Some((slot, count, result)) = results.next().await {
             match (result, slot) {
                 (Ok(written), _) => {
@@ -247,8 +258,12 @@ impl Deletion<'_> {
                     let problem = Problem::from(error);
                     replica.shared.metrics.writes.count(ack, Some(problem.code().as_str()));
                     // An unknown outcome must not be replaced by a certain rejection.
-                    failure =
-                        failure.filter(|it| it.code() == Code::Indeterminate).or(Some(problem));
+                    let is_unknown = failure
+                        .as_ref()
+                        .is_some_and(|earlier| earlier.code() == Code::Indeterminate);
+                    if !is_unknown {
+                        failure = Some(problem);
+                    }
                 }
             }
         }

@@ -59,6 +59,9 @@ async fn after_switchover(Call { replica, deadline, .. }: Call<'_>) -> Option<Pr
     }
     let mut views = replica.shared.view.clone();
     let demoted = views.wait_for(|view| view.role == Role::Replica);
-    timeout_at(deadline.into(), demoted).await.ok()?.ok()?;
-    Some(crate::replica::read::ReadError::NoPrimary.into())
+    match timeout_at(deadline.into(), demoted).await {
+        Ok(Ok(_)) => Some(crate::replica::read::ReadError::NoPrimary.into()),
+        // The node has stopped, or is still the primary at the deadline.
+        Ok(Err(_)) | Err(_) => None,
+    }
 }

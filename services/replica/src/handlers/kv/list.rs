@@ -73,9 +73,10 @@ pub(crate) async fn list(
         return with_retries(call, attempt).await;
     }
     let attempt = || async {
-        match freshness.is_strong() && is_replica(&replica) {
-            true => Box::pin(forward_to_primary(call, Bytes::new())).await,
-            false => list_local(call, range.clone(), freshness).await,
+        if freshness.is_strong() && is_replica(&replica) {
+            Box::pin(forward_to_primary(call, Bytes::new())).await
+        } else {
+            list_local(call, range.clone(), freshness).await
         }
     };
     with_retries(call, attempt).await
@@ -115,8 +116,9 @@ fn range(query: &ListQuery, raw: &str) -> Result<Range> {
         }
         _ => std::ops::Bound::Included(prefix.clone()),
     };
-    Ok(match query.keys_only {
-        true => Range::keys(prefix, start, limit),
-        false => Range { prefix, start, limit, max_bytes: MAX_BATCH_BYTES, keys_only: false },
+    Ok(if query.keys_only {
+        Range::keys(prefix, start, limit)
+    } else {
+        Range { prefix, start, limit, max_bytes: MAX_BATCH_BYTES, keys_only: false }
     })
 }

@@ -70,14 +70,14 @@ pub(super) async fn list(
 
     let session_tokens =
         pages.iter_mut().flat_map(|part| std::mem::take(&mut part.session_tokens)).collect();
+    // The lag of the merged page is the largest one, and unknown if any group's is.
     let lags = pages.iter().map(|part| part.lag_ms).collect::<Option<Vec<_>>>();
     let lag_ms = lags.and_then(|lags| lags.into_iter().max());
     let committed = pages.iter().all(|part| part.committed);
     let own = pages.iter_mut().find_map(|part| part.found.take());
     let own = own.unwrap_or_else(|| {
         let view = replica.view();
-        let (position, role) = (view.visible, view.role);
-        ReadResult { value: (), position, lag_ms, role, committed: true }
+        ReadResult { value: (), position: view.visible, lag_ms, role: view.role, committed: true }
     });
     let own = ReadResult { lag_ms, committed, ..own };
     let mut page = merge(pages, range.limit).ok_or_else(unowned_slots)?;
@@ -118,16 +118,20 @@ async fn part(
         let (page, found, covered) = match read_page(call, range.clone(), freshness).await {
             Ok(listed) => listed,
             Err(problem) => {
-                return remote_part(
-                    &Box::pin(read_elsewhere(call, freshness, problem, Bytes::new())).await?,
-                );
+                let reply =
+                    Box::pin(read_elsewhere(call, freshness, problem, Bytes::new())).await?;
+                return remote_part(&reply);
             }
         };
         let session = sharding::session(replica, &parts.headers, found.position);
-        let session_tokens = tokens(&session)?;
-        let (lag_ms, committed) = (found.lag_ms, found.committed);
-        let (covered, found) = (covered.unwrap_or_default(), Some(found));
-        return Ok(GroupPage { page, covered, session_tokens, lag_ms, committed, found });
+        return Ok(GroupPage {
+            page,
+            covered: covered.unwrap_or_default(),
+            session_tokens: tokens(&session)?,
+            lag_ms: found.lag_ms,
+            committed: found.committed,
+            found: Some(found),
+        });
     }
     remote_part(&send_to_group(call, group, Bytes::new()).await?)
 }
@@ -184,8 +188,9 @@ fn merge(parts: Vec<GroupPage>, limit: usize) -> Option<Page> {
             }
         }
     }
-    let cut = items.keys().take(limit).next_back().filter(|_| items.len() > limit);
-    let next = cut.or(end.as_ref()).map(|key| input::cursor(key));
+    let last_returned =
+        if items.len() > limit { items.keys().take(limit).next_back() } else { None };
+    let next = last_returned.or(end.as_ref()).map(|key| input::cursor(key));
     let items = items.into_values().take(limit).collect();
     Some(Page { items, next, ..Page::default() })
 }
@@ -229,7 +234,7 @@ mod tests {
                 part(&["b", "c", "d"], false, theirs),
             ]
         };
-        let keys = |page: &Page| page.items.iter().map(|it| it.key.clone()).collect::<String>();
+        let keys = |page: &Page| page.items.iter().map(|item| item.key.clone()).collect::<String>();
         let page = merge(pages(), 10).unwrap();
         assert_eq!((keys(&page), page.next.as_deref()), ("abc".into(), Some("c")));
         let page = merge(pages(), 2).unwrap();

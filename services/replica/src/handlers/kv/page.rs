@@ -32,7 +32,8 @@ pub(super) async fn read_page(
     freshness: Freshness,
 ) -> Result<Listed> {
     let Call { replica, deadline, .. } = call;
-    let (before, keys_only) = (replica.view().slots.clone(), range.keys_only);
+    let before = replica.view().slots.clone();
+    let keys_only = range.keys_only;
     let span = spans::read(replica, "LIST", range.prefix.get(1..).unwrap_or_default());
     let listed =
         span.instrument(replica.list(range, freshness, deadline)).await.map_err(Problem::from);
@@ -41,7 +42,8 @@ pub(super) async fn read_page(
         count_read(replica, freshness, listed)?;
     let last = value.records.last().filter(|_| value.more);
     let next = last.map(|(key, _)| input::cursor(key.get(1..).unwrap_or_default()));
-    let (tag, skew) = (replica.tag(), replica.shared.time.skew());
+    let tag = replica.tag();
+    let skew = replica.shared.time.skew();
     // Convert one record at a time, so that the values are never in memory twice.
     let records = value.records.into_iter();
     let items = records.map(|(key, record)| item(&key, &in_wall_time(record, skew), tag));

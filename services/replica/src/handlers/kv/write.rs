@@ -186,7 +186,8 @@ async fn write_local(request: WriteCall<'_>, write: &Write) -> Result<Response> 
     if let (Some(span), Ok(written)) = (span.recorded(), &written) {
         span.set("quartet.quorum.acks", written.acked_by);
     }
-    let response = written.map_err(Problem::from).and_then(|it| write_response(request, &it));
+    let response =
+        written.map_err(Problem::from).and_then(|written| write_response(request, &written));
     let metrics = &replica.shared.metrics.writes;
     metrics.count(ack, response.as_ref().err().map(|problem| problem.code().as_str()));
     let seconds = (replica.shared.clock.now() - started).as_secs_f64();

@@ -160,7 +160,9 @@ impl Generations {
         let names = marked.filter_map(|entry| entry.file_name().into_string().ok());
         let mut names = names.filter(|name| *name != self.current());
         let found = names.next();
-        names.for_each(|name| self.remove(&name));
+        for name in names {
+            self.remove(&name);
+        }
         found
     }
 
@@ -187,7 +189,8 @@ impl Generations {
     }
 
     fn write_current(&self, name: &str) -> Result<()> {
-        let (path, temporary) = (self.dir.join(CURRENT), self.dir.join("CURRENT.new"));
+        let path = self.dir.join(CURRENT);
+        let temporary = self.dir.join("CURRENT.new");
         let write = || -> io::Result<()> {
             let mut file = fs::File::create(&temporary)?;
             file.write_all(name.as_bytes())?;
@@ -201,10 +204,12 @@ impl Generations {
     /// Sets or clears the quarantine marker, on a best-effort basis.
     pub(crate) fn set_quarantined(&self, is_quarantined: bool) {
         let path = self.dir.join(QUARANTINE_MARKER);
-        let done = match is_quarantined {
-            true => fs::write(&path, self.current()).map_err(io_error("write", &path)),
-            false if path.exists() => fs::remove_file(&path).map_err(io_error("remove", &path)),
-            false => Ok(()),
+        let done = if is_quarantined {
+            fs::write(&path, self.current()).map_err(io_error("write", &path))
+        } else if path.exists() {
+            fs::remove_file(&path).map_err(io_error("remove", &path))
+        } else {
+            Ok(())
         };
         if let Err(error) = done {
             tracing::warn!(

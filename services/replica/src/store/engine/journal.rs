@@ -114,8 +114,9 @@ fn all(dir: &Path) -> io::Result<Vec<PathBuf>> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let number = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".jnl"));
-        let number = number.and_then(|number| number.parse::<u64>().ok());
-        journals.extend(number.map(|number| (number, path)));
+        if let Some(number) = number.and_then(|number| number.parse::<u64>().ok()) {
+            journals.push((number, path));
+        }
     }
     journals.sort();
     Ok(journals.into_iter().map(|(_, path)| path).collect())
@@ -181,7 +182,8 @@ mod tests {
         let store = Store::open(dir, "g").unwrap();
         let mut head = Head::genesis("g");
         for i in 0..BATCHES {
-            let (key, value) = (Space::User.key(&[i as u8]), Bytes::from(vec![b'v'; 700]));
+            let key = Space::User.key(&[i as u8]);
+            let value = Bytes::from(vec![b'v'; 700]);
             let change = Change::Put { key, value, content_type: None, expires_at_ms: Some(i) };
             let command = Command::Write { changes: vec![change] };
             let entry = head.extend(Epoch(1), command.encode());

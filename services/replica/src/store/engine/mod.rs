@@ -36,8 +36,8 @@ pub(crate) type Result<T, E = EngineError> = std::result::Result<T, E>;
 pub(crate) struct Applied {
     /// The last applied entry.
     pub(crate) head: Head,
-    /// The hash of the history's first entry.
-    pub(crate) birth: Option<Hash>,
+    /// The identity of the history, which is the hash of its first entry.
+    pub(crate) history: Option<Hash>,
     /// The first index of each epoch up to `head`.
     pub(crate) epochs: Epochs,
 }
@@ -45,12 +45,12 @@ pub(crate) struct Applied {
 impl Applied {
     /// The state before the first entry.
     pub(crate) fn empty(group: &str) -> Self {
-        Self { head: Head::genesis(group), birth: None, epochs: Epochs::default() }
+        Self { head: Head::genesis(group), history: None, epochs: Epochs::default() }
     }
 
     pub(crate) fn advance(&mut self, head: Head) {
         if head.index() == Index(1) {
-            self.birth = Some(head.hash);
+            self.history = Some(head.hash);
         }
         self.epochs.push(head.position);
         self.head = head;

@@ -152,7 +152,8 @@ fn records_start_anywhere_in_either_space() {
 fn crashed(from: &Path, to: &Path, kept: usize) {
     fs::create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let (path, to) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let to = to.join(entry.file_name());
         if path.is_dir() {
             crashed(&path, &to, kept);
         } else if path.extension().is_some_and(|kind| kind == "jnl") {
@@ -171,7 +172,8 @@ fn crashed(from: &Path, to: &Path, kept: usize) {
 fn journal_end(dir: &Path) -> usize {
     let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut journals = files.filter(|path| path.extension().is_some_and(|kind| kind == "jnl"));
-    let (journal, others) = (journals.next().expect("a journal"), journals.count());
+    let journal = journals.next().expect("a journal");
+    let others = journals.count();
     assert_eq!(others, 0, "a small store has one journal");
     let bytes = fs::read(journal).unwrap();
     bytes.iter().rposition(|byte| *byte != 0).expect("the journal is not empty") + 1

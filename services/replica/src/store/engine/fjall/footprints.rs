@@ -106,7 +106,8 @@ mod tests {
     use crate::store::engine::EngineError;
 
     fn record(value: &[u8]) -> Record {
-        let (version, value) = (Position::default(), Bytes::copy_from_slice(value));
+        let version = Position::default();
+        let value = Bytes::copy_from_slice(value);
         Record { version, expires_at_ms: None, content_type: None, value }
     }
 
@@ -124,11 +125,13 @@ mod tests {
 
     #[test]
     fn large_batch_reads_each_uncached_key_once_and_gets_same_digest_as_sequential_reads() {
-        let (first, second) = (puts(100), puts(3_000));
+        let first = puts(100);
+        let second = puts(3_000);
         let mut cache = FootprintCache::default();
         cache.update(&cache.batch(&first, &mut Digest::default(), |key| Ok(stored(key))).unwrap());
 
-        let (reads, mut digest) = (AtomicUsize::new(0), Digest::default());
+        let reads = AtomicUsize::new(0);
+        let mut digest = Digest::default();
         let read = |key: &[u8]| {
             reads.fetch_add(1, Ordering::Relaxed);
             Ok(stored(key))

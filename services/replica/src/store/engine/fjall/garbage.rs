@@ -54,7 +54,8 @@ impl Garbage {
     }
 
     pub(super) fn record(&self, batch: &Batch<'_>) {
-        let (mut deleted, mut written) = (0, 0);
+        let mut deleted = 0;
+        let mut written = 0;
         for change in batch.changes.values() {
             let new = change.new.map_or(0, |(_, new)| new.bytes);
             deleted += change.old.map_or(0, |old| old.bytes.saturating_sub(new));

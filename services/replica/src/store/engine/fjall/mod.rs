@@ -253,7 +253,9 @@ impl Engine for Store {
         let opened = self.writer()?;
         let mut footprints = self.footprints.lock().unwrap_or_else(PoisonError::into_inner);
         let batch = footprints.batch(entries, &mut next.digest, |key| opened.get(key))?;
-        entries.iter().for_each(|entry| next.applied.advance(entry.head));
+        for entry in entries {
+            next.applied.advance(entry.head);
+        }
         next.live.record(&batch);
         self.garbage.complete_live_size(&mut next.live);
         self.write(&batch, &next)?;
@@ -318,7 +320,8 @@ impl Engine for Store {
             return Ok(false);
         }
         // fjall locks the directory, so close the old database first.
-        (state.opened, state.is_readable) = (None, false);
+        state.opened = None;
+        state.is_readable = false;
         drop(state);
         let (opened, metadata) =
             OpenDatabase::new(&self.dir, &self.group, self.cache_bytes, Compaction::Manual)?;
@@ -489,7 +492,8 @@ mod tests {
 
     /// One batch with one value.
     fn put(store: &Store, bytes: usize) -> Result<()> {
-        let (key, value) = (Space::User.key(b"k"), Bytes::from(vec![0; bytes]));
+        let key = Space::User.key(b"k");
+        let value = Bytes::from(vec![0; bytes]);
         let change = Change::Put { key, value, content_type: None, expires_at_ms: None };
         let entry = store.applied().head.extend(Epoch(1), Bytes::new());
         let mutations = Command::Write { changes: vec![change] }.mutations(entry.position);
@@ -499,7 +503,9 @@ mod tests {
     }
 
     fn fill_memtables(store: &Store, count: u64) {
-        (0..count * memtables::BYTES).step_by(MIB).for_each(|_| put(store, MIB).unwrap());
+        for _ in (0..count * memtables::BYTES).step_by(MIB) {
+            put(store, MIB).unwrap();
+        }
     }
 
     #[test]
@@ -510,7 +516,9 @@ mod tests {
         let busy = keyspace.tree.get_flush_lock();
         fill_memtables(&store, 3);
         // More batches than the worker's queue holds.
-        (0..1500).for_each(|_| put(&store, 1).unwrap());
+        for _ in 0..1500 {
+            put(&store, 1).unwrap();
+        }
         let bytes = keyspace.tree.active_memtable().size();
         drop(busy);
         assert!(bytes < memtables::BYTES, "the memtable has {bytes} bytes");
@@ -523,7 +531,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         // This mode has no worker thread.
         let (mut opened, _) = OpenDatabase::new(dir.path(), "g", 0, Compaction::Manual).unwrap();
-        (opened.compaction, opened.is_worker_blocked) = (Compaction::Background, true.into());
+        opened.compaction = Compaction::Background;
+        opened.is_worker_blocked = true.into();
         for key in 0..5_u8 {
             let mut batch = opened.batch().unwrap();
             batch.insert(&opened.keyspace, [key], vec![0; memtables::BYTES as usize]);

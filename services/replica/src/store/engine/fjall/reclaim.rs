@@ -131,7 +131,8 @@ impl OpenDatabase {
         let sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
         // fjall's own total omits each table's index and filter.
         let tables = self.keyspace.tree.current_version();
-        let current = tables.iter_tables().filter_map(|it| Some(it.path.metadata().ok()?.len()));
+        let current =
+            tables.iter_tables().filter_map(|table| Some(table.path.metadata().ok()?.len()));
         sizes.sum::<u64>().saturating_sub(current.sum())
     }
 
