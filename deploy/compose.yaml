@@ -64,7 +64,9 @@ x-replica: &replica
 x-replica-environment: &replica-environment
   <<: *registered
   QUARTET_CONFIG: /etc/quartet/replica.toml
+  # Sentinel gives containers `replica-N:6379`. The published ports lead to the listener `host`, which advertises them.
   QUARTET_REDIS__LISTEN: 0.0.0.0:6379
+  QUARTET_REDIS__LISTENERS__HOST__LISTEN: 0.0.0.0:6380
   QUARTET_LISTEN: 0.0.0.0:6300
   QUARTET_PEER_LISTEN: 0.0.0.0:6301
 
@@ -107,20 +109,20 @@ services:
 
   replica-1:
     <<: *replica
-    environment: { <<: *replica-environment, QUARTET_NODE: replica-1, QUARTET_ADVERTISE: "replica-1:6300", QUARTET_REDIS__ADVERTISE: "127.0.0.1:6379" }
-    ports: ["127.0.0.1:6300:6300", "127.0.0.1:6379:6379"]
+    environment: { <<: *replica-environment, QUARTET_NODE: replica-1, QUARTET_ADVERTISE: "replica-1:6300", QUARTET_REDIS__LISTENERS__HOST__ADVERTISE: "127.0.0.1:6379" }
+    ports: ["127.0.0.1:6300:6300", "127.0.0.1:6379:6380"]
     volumes: ["replica-1:/data", "./docker/replica.toml:/etc/quartet/replica.toml:ro"]
 
   replica-2:
     <<: *replica
-    environment: { <<: *replica-environment, QUARTET_NODE: replica-2, QUARTET_ADVERTISE: "replica-2:6300", QUARTET_REDIS__ADVERTISE: "127.0.0.1:16479" }
-    ports: ["127.0.0.1:16300:6300", "127.0.0.1:16479:6379"]
+    environment: { <<: *replica-environment, QUARTET_NODE: replica-2, QUARTET_ADVERTISE: "replica-2:6300", QUARTET_REDIS__LISTENERS__HOST__ADVERTISE: "127.0.0.1:16479" }
+    ports: ["127.0.0.1:16300:6300", "127.0.0.1:16479:6380"]
     volumes: ["replica-2:/data", "./docker/replica.toml:/etc/quartet/replica.toml:ro"]
 
   replica-3:
     <<: *replica
-    environment: { <<: *replica-environment, QUARTET_NODE: replica-3, QUARTET_ADVERTISE: "replica-3:6300", QUARTET_REDIS__ADVERTISE: "127.0.0.1:26479" }
-    ports: ["127.0.0.1:26300:6300", "127.0.0.1:26479:6379"]
+    environment: { <<: *replica-environment, QUARTET_NODE: replica-3, QUARTET_ADVERTISE: "replica-3:6300", QUARTET_REDIS__LISTENERS__HOST__ADVERTISE: "127.0.0.1:26479" }
+    ports: ["127.0.0.1:26300:6300", "127.0.0.1:26479:6380"]
     volumes: ["replica-3:/data", "./docker/replica.toml:/etc/quartet/replica.toml:ro"]
 
   gateway:

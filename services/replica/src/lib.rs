@@ -121,8 +121,8 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     context.check_options(&["/v1/"]);
     let tasks = context.tasks.clone();
     let trust = Arc::clone(&context.peer_trust);
-    let redis_address = redis::advertised_address(&context)?;
-    let process = peer::Process::new(&context.config, redis_address.as_ref());
+    let redis_addresses = redis::advertised_addresses(&context)?;
+    let process = peer::Process::new(&context.config, &redis_addresses);
     let connector = PeerConnector { tasks, trust, process };
     // Set before `prepare` narrows the member list, so that old members can still connect and learn
     // that they are fenced.
@@ -160,8 +160,8 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     jobs.spawn("compaction", |job| {
         replica::compaction::run(replica.clone(), context.tasks.clone(), job)
     });
-    if let Some(address) = redis_address {
-        redis::serve(&context, &replica, address);
+    if !redis_addresses.is_empty() {
+        redis::serve(&context, &replica, redis_addresses);
     }
     let peer = handlers::peer(&replica, checker.clone(), &context.tasks, &context.draining);
     let (public, fast_path) = handlers::public(replica, checker, context.draining.clone());

@@ -15,8 +15,8 @@ use chassis::{ServiceSettings, StartError};
 use replication::slots::GroupTag;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::redis::RedisSettings;
-pub(crate) use self::redis_address::RedisAddress;
+use self::redis::RedisSettings;
+pub(crate) use self::redis_address::{RedisAddress, RedisAddresses};
 
 /// Idle timeout of a replication stream. Heartbeats and reports are far more frequent.
 pub(crate) const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,7 +38,7 @@ pub(crate) struct Settings {
     pub store: Store,
     /// The background check of the stored files.
     pub scrub: ScrubSettings,
-    /// The listener for Redis clients.
+    /// The listeners for Redis clients.
     pub redis: RedisSettings,
 }
 
@@ -368,7 +368,7 @@ impl ServiceSettings for Settings {
     }
 
     fn listeners(&self) -> Vec<Listener> {
-        vec![Listener::raw(RedisSettings::LISTENER, self.redis.listen.clone())]
+        self.redis.all_listeners().iter().map(|listener| listener.declaration()).collect()
     }
 
     fn warnings(&self) -> Vec<String> {

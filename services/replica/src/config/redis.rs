@@ -3,19 +3,24 @@
 use std::time::Duration;
 
 use api::replica::AckLevel;
-use chassis::config::resolve_address;
+use chassis::config::{NamedListeners, ProtocolListener, resolve_address};
 use serde::{Deserialize, Serialize};
 
 use super::Settings;
 
-/// The listener for Redis clients.
+/// The name of the table.
+const SECTION: &str = "redis";
+
+/// The listeners for Redis clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct RedisSettings {
-    /// The addresses of the listener. Without one, it is off.
+    /// The addresses of the default listener. Without one, it is off.
     pub listen: Vec<String>,
-    /// The `host:port` that Sentinel clients get for this node.
+    /// The `host:port` that Sentinel clients of the default listener get for this node.
     pub advertise: String,
+    /// Further listeners, for clients in networks that need other addresses.
+    pub listeners: NamedListeners,
     /// The level that a write reaches before its reply.
     pub ack: AckLevel,
     pub scripts: bool,
@@ -24,14 +29,22 @@ pub(crate) struct RedisSettings {
 
 impl Default for RedisSettings {
     fn default() -> Self {
-        let (listen, advertise) = Default::default();
-        Self { listen, advertise, ack: AckLevel::Quorum, scripts: true, script_timeout_ms: 250 }
+        Self {
+            listen: Vec::new(),
+            advertise: String::new(),
+            listeners: NamedListeners::default(),
+            ack: AckLevel::Quorum,
+            scripts: true,
+            script_timeout_ms: 250,
+        }
     }
 }
 
 impl RedisSettings {
-    /// The name of the listener, which is the key of its setting.
-    pub(crate) const LISTENER: &str = "redis.listen";
+    /// Returns the default listener, even if it is off, followed by the named listeners.
+    pub(crate) fn all_listeners(&self) -> Vec<ProtocolListener> {
+        self.listeners.with_default(SECTION, &self.listen, &self.advertise)
+    }
 
     pub(crate) fn script_timeout(&self) -> Option<Duration> {
         self.scripts.then(|| Duration::from_millis(self.script_timeout_ms))
@@ -44,18 +57,31 @@ impl Settings {
         if !(1..=1000).contains(&self.redis.script_timeout_ms) {
             return Err("redis.script_timeout_ms must be 1 to 1000".to_owned());
         }
-        match self.redis.listen.first().map(|address| resolve_address(address)) {
-            Some(_) if !self.replication.groups.is_empty() => {
-                Err("redis.listen cannot serve a sharded store; remove it or replication.groups"
-                    .to_owned())
-            }
-            Some(Ok(address)) => self.advertised_redis(&[address]).map(drop),
-            None if !self.redis.advertise.trim().is_empty() => {
-                Err("redis.advertise needs an address in redis.listen".to_owned())
-            }
-            // The check of all listeners reports an invalid address.
-            _ => Ok(()),
+        self.redis.listeners.validate(SECTION)?;
+        for listener in self.redis.all_listeners() {
+            self.validate_redis_listener(&listener)?;
         }
+        Ok(())
+    }
+
+    fn validate_redis_listener(&self, listener: &ProtocolListener) -> Result<(), String> {
+        let ProtocolListener { table, key, .. } = listener;
+        let Some(first_address) = listener.listen.first() else {
+            if !listener.advertise.trim().is_empty() {
+                return Err(format!("{table}.advertise needs an address in {key}"));
+            }
+            return Ok(());
+        };
+        if !self.replication.groups.is_empty() {
+            return Err(format!(
+                "{key} cannot serve a sharded store; remove it or replication.groups"
+            ));
+        }
+        // The check of all listeners reports an invalid address.
+        if let Ok(address) = resolve_address(first_address) {
+            self.advertised_redis(listener, &[address])?;
+        }
+        Ok(())
     }
 }
 

@@ -1,16 +1,43 @@
-//! The address that Sentinel replies, `ROLE` and `INFO` report for a node's Redis listener.
+//! The addresses that Sentinel replies, `ROLE` and `INFO` report for a node's Redis listeners.
 //!
-//! `redis.advertise` is reported as it is, because only the operator knows about port mappings.
+//! A listener's `advertise` is reported as it is, because only the operator knows about port mappings.
 //! Without it, the address is inferred, and a loopback host is used only if there is no other.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use chassis::config::advertised_address;
+use chassis::config::{ProtocolListener, advertised_address};
+use serde::{Deserialize, Serialize};
 
 use super::{Member, Settings};
 
-/// The advertised address of a Redis listener.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The advertised addresses of all Redis listeners of one node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RedisAddresses {
+    pub(crate) default: Option<RedisAddress>,
+    pub(crate) named: BTreeMap<String, RedisAddress>,
+}
+
+impl RedisAddresses {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.default.is_none() && self.named.is_empty()
+    }
+
+    /// Returns the address for the clients of the listener `name`, which is `None` for the default one.
+    ///
+    /// A node without that listener, such as one with release 0.2.0, has the address of its default
+    /// listener. Clients that can reach it then keep finding the primary during an upgrade.
+    pub(crate) fn for_listener(&self, name: Option<&str>) -> Option<&RedisAddress> {
+        name.and_then(|name| self.named.get(name)).or(self.default.as_ref())
+    }
+
+    fn all(&self) -> impl Iterator<Item = &RedisAddress> {
+        self.default.iter().chain(self.named.values())
+    }
+}
+
+/// The advertised address of a Redis listener. Members exchange it as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RedisAddress {
     pub(crate) host: String,
     pub(crate) port: u16,
@@ -44,13 +71,43 @@ impl RedisAddress {
 }
 
 impl Settings {
-    /// Returns the address that clients get for listeners at `bound`, if there is a listener.
-    pub(crate) fn advertised_redis(
+    /// Returns the addresses that clients get for this node, and logs a warning for each that some clients
+    /// may be unable to reach. `bound_addresses` returns those of the listener with a key.
+    pub(crate) fn redis_addresses(
         &self,
+        bound_addresses: impl Fn(&'static str) -> Vec<SocketAddr>,
+    ) -> Result<RedisAddresses, String> {
+        let listeners = self.redis.all_listeners();
+        let mut addresses = RedisAddresses::default();
+        let mut is_reached_from_outside = self.own_member_hosts().any(|host| !is_loopback(&host));
+        for listener in &listeners {
+            let bound = bound_addresses(listener.key);
+            let Some(address) = self.advertised_redis(listener, &bound)? else { continue };
+            is_reached_from_outside |= bound.iter().any(|address| !address.ip().is_loopback());
+            if address.is_host_unknown {
+                warn_of_unknown_host(listener);
+            }
+            match &listener.name {
+                Some(name) => {
+                    addresses.named.insert(name.clone(), address);
+                }
+                None => addresses.default = Some(address),
+            }
+        }
+        if is_reached_from_outside {
+            warn_if_only_loopback(&addresses);
+        }
+        Ok(addresses)
+    }
+
+    /// Returns the address that clients get for `listener`, unless it is off. `bound` has its sockets.
+    pub(super) fn advertised_redis(
+        &self,
+        listener: &ProtocolListener,
         bound: &[SocketAddr],
     ) -> Result<Option<RedisAddress>, String> {
         let external = bound.iter().find(|address| !address.ip().is_loopback());
-        let Some(&listener) = external.or(bound.first()) else { return Ok(None) };
+        let Some(&socket) = external.or(bound.first()) else { return Ok(None) };
         let hosts = self.own_hosts();
         let external_host = hosts.iter().find(|host| !is_loopback(host));
         let host = external_host.or(hosts.first()).cloned();
@@ -58,31 +115,10 @@ impl Settings {
         // Only the host of the node's address counts.
         let node_address = format!("{host}:1");
         let (host, port) =
-            advertised_address("redis", &self.redis.advertise, listener, &node_address)?;
-        let is_inferred = self.redis.advertise.trim().is_empty();
-        let is_host_unknown = is_inferred && listener.ip().is_unspecified() && is_loopback(&host);
+            advertised_address(&listener.table, &listener.advertise, socket, &node_address)?;
+        let is_inferred = listener.advertise.trim().is_empty();
+        let is_host_unknown = is_inferred && socket.ip().is_unspecified() && is_loopback(&host);
         Ok(Some(RedisAddress { host, port, is_host_unknown }))
-    }
-
-    /// Logs a warning if some clients of the listeners at `bound` may be unable to reach `address`.
-    pub(crate) fn warn_of_redis_address(&self, bound: &[SocketAddr], address: &RedisAddress) {
-        let is_reached_from_outside = bound.iter().any(|address| !address.ip().is_loopback())
-            || self.own_member_hosts().any(|host| !is_loopback(&host));
-        if address.is_host_unknown {
-            tracing::warn!(
-                "redis.listen is a wildcard address and redis.advertise is not set, so each \
-                 Sentinel client gets the address that it connected to; behind NAT or a port \
-                 mapping, set redis.advertise to HOST:PORT"
-            );
-        } else if is_loopback(&address.host) && is_reached_from_outside {
-            tracing::warn!(
-                host = address.host,
-                port = address.port,
-                "the advertised Redis address is a loopback address, which Sentinel clients on \
-                 other machines cannot use; for them, set redis.listen and redis.advertise to an \
-                 external address"
-            );
-        }
     }
 
     /// Returns the hosts under which this node is known, in order of preference.
@@ -94,6 +130,32 @@ impl Settings {
     fn own_member_hosts(&self) -> impl Iterator<Item = String> {
         let members = self.replication.members.iter();
         members.filter(|member| member.name == self.base.node).flat_map(member_hosts)
+    }
+}
+
+fn warn_of_unknown_host(listener: &ProtocolListener) {
+    let table = &listener.table;
+    tracing::warn!(
+        "{table}.listen is a wildcard address and {table}.advertise is not set, so each Sentinel \
+         client gets the address that it connected to; behind NAT or a port mapping, set \
+         {table}.advertise to HOST:PORT"
+    );
+}
+
+/// A loopback address is intended if another listener serves the other machines.
+fn warn_if_only_loopback(addresses: &RedisAddresses) {
+    let is_local_only =
+        |address: &RedisAddress| !address.is_host_unknown && is_loopback(&address.host);
+    if addresses.all().all(is_local_only)
+        && let Some(address) = addresses.all().next()
+    {
+        tracing::warn!(
+            host = address.host,
+            port = address.port,
+            "the advertised Redis address is a loopback address, which Sentinel clients on other \
+             machines cannot use; for them, set redis.listen and redis.advertise to an external \
+             address, or add a listener under redis.listeners"
+        );
     }
 }
 
@@ -124,7 +186,7 @@ mod tests {
 
     fn advertised(settings: &Settings, listeners: &[&str]) -> RedisAddress {
         let bound: Vec<SocketAddr> = listeners.iter().map(|text| text.parse().unwrap()).collect();
-        settings.advertised_redis(&bound).unwrap().unwrap()
+        settings.redis_addresses(|_| bound.clone()).unwrap().default.unwrap()
     }
 
     /// Returns the address that a client of `local_ip` gets.

@@ -1,9 +1,11 @@
 //! Identity of a running process, which distinguishes a member from a second process with its name.
 
+use std::collections::BTreeMap;
+
 use http::HeaderMap;
 use serde::{Deserialize, Serialize};
 
-use crate::config::{RedisAddress, Settings};
+use crate::config::{RedisAddress, RedisAddresses, Settings};
 
 /// Header of a stream request with the sender's [`Process`] as JSON. Older releases omit it.
 pub(super) const HEADER: &str = "x-quartet-process";
@@ -15,30 +17,37 @@ pub(crate) struct Process {
     pub(crate) instance: u64,
     /// The node's `peer_url` in its own configuration; empty if it is not a member.
     pub(crate) peer_url: String,
-    /// The advertised host and port of its Redis listener.
+    /// The advertised host and port of its default Redis listener.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     redis: Option<(String, u16)>,
     /// See [`RedisAddress::is_host_unknown`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     redis_host_unknown: bool,
+    /// The advertised addresses of its named Redis listeners. Releases before 0.3.0 ignore them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    redis_listeners: BTreeMap<String, RedisAddress>,
 }
 
 impl Process {
-    pub(crate) fn new(config: &Settings, redis: Option<&RedisAddress>) -> Self {
+    pub(crate) fn new(config: &Settings, redis: &RedisAddresses) -> Self {
         let own = config.replication.members.iter().find(|member| member.name == config.base.node);
         let peer_url = own.map(|member| member.peer_url.clone()).unwrap_or_default();
+        let default_listener = redis.default.as_ref();
         Self {
             instance: rand::random(),
             peer_url,
-            redis: redis.map(|address| (address.host.clone(), address.port)),
-            redis_host_unknown: redis.is_some_and(|address| address.is_host_unknown),
+            redis: default_listener.map(|address| (address.host.clone(), address.port)),
+            redis_host_unknown: default_listener.is_some_and(|address| address.is_host_unknown),
+            redis_listeners: redis.named.clone(),
         }
     }
 
-    /// Returns the advertised address of its Redis listener, if it has one.
-    pub(crate) fn redis_address(&self) -> Option<RedisAddress> {
-        let (host, port) = self.redis.clone()?;
-        Some(RedisAddress { host, port, is_host_unknown: self.redis_host_unknown })
+    /// Returns the advertised addresses of its Redis listeners.
+    pub(crate) fn redis_addresses(&self) -> RedisAddresses {
+        let is_host_unknown = self.redis_host_unknown;
+        let default =
+            self.redis.clone().map(|(host, port)| RedisAddress { host, port, is_host_unknown });
+        RedisAddresses { default, named: self.redis_listeners.clone() }
     }
 
     pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Self> {

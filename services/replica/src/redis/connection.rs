@@ -3,7 +3,7 @@
 //! [`chassis::wire`] moves the bytes, and applies the timeouts, the memory budget and the drain.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -19,14 +19,14 @@ use tokio_stream::wrappers::WatchStream;
 use super::Server;
 use super::read_promise::ReadPromise;
 use super::throttle::Throttle;
+use super::topology::LocalEndpoint;
 use crate::config;
 
 /// The identity of a connection's client.
 struct Client {
     server: Arc<Server>,
     address: SocketAddr,
-    /// The address of this machine that the client has connected to.
-    local_ip: IpAddr,
+    endpoint: LocalEndpoint,
     promise: ReadPromise,
     caller: Caller,
     throttle: Throttle,
@@ -38,7 +38,7 @@ fn access(caller: &Caller) -> Access {
 
 impl Client {
     /// Counts the connection as open until the client is dropped.
-    fn new(server: Arc<Server>, accepted: &wire::Client) -> Self {
+    fn new(server: Arc<Server>, listener: Option<Arc<str>>, accepted: &wire::Client) -> Self {
         server.connections.fetch_add(1, Relaxed);
         server.metrics.connections.inc();
         let caller = Caller::default();
@@ -47,7 +47,7 @@ impl Client {
         Self {
             server,
             address: accepted.address,
-            local_ip: accepted.local_address.ip().to_canonical(),
+            endpoint: LocalEndpoint { listener, ip: accepted.local_address.ip().to_canonical() },
             promise: ReadPromise::default(),
             caller,
             throttle,
@@ -70,7 +70,7 @@ impl Node for Client {
     }
 
     fn topology(&self) -> Topology {
-        let topology = self.server.topology(self.local_ip);
+        let topology = self.server.topology(&self.endpoint);
         if topology.primary.as_ref() == Some(&topology.node) {
             self.promise.observe(config::Role::Primary);
         }
@@ -110,8 +110,13 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(server: &Arc<Server>, accepted: &wire::Client) -> Self {
-        let client = Client::new(Arc::clone(server), accepted);
+    /// `listener` is the name of the listener that has accepted the client, or `None` for the default one.
+    pub(super) fn new(
+        server: &Arc<Server>,
+        listener: Option<Arc<str>>,
+        accepted: &wire::Client,
+    ) -> Self {
+        let client = Client::new(Arc::clone(server), listener, accepted);
         // The subscription comes first, so that no change after the reads below is missed.
         let primary_changes = WatchStream::from_changes(server.primary.subscribe());
         let view = server.replica.view();
@@ -123,7 +128,7 @@ impl Connection {
             unfinished: None,
             was_primary: server.is_primary(&view),
             is_demoted: false,
-            primary: server.topology(client.local_ip).primary_member().cloned(),
+            primary: server.topology(&client.endpoint).primary_member().cloned(),
             primary_changes,
             counters: BTreeMap::new(),
             client,
@@ -162,7 +167,7 @@ impl Connection {
     /// node has changed, because it notices that only by connecting again.
     fn follow_primary(&mut self) -> Reply {
         let server = &self.client.server;
-        let topology = server.topology(self.client.local_ip);
+        let topology = server.topology(&self.client.endpoint);
         let mut announcement = Vec::new();
         if let Some(new) = topology.primary_member()
             && let Some(old) = self.primary.replace(new.clone())

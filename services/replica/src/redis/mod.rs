@@ -20,12 +20,13 @@ use std::time::Duration;
 
 use chassis::auth::TokenVerifier;
 use chassis::budget::Budget;
+use chassis::config::ProtocolListener;
 use chassis::rate_limit::RateLimits;
 use chassis::wire::{self, MemoryPolicy};
 use chassis::{Context, StartError};
 use tokio::sync::watch;
 
-use crate::config::{RedisAddress, RedisSettings, Settings};
+use crate::config::{RedisAddresses, Settings};
 use crate::replica::ReplicaHandle;
 use connection::Connection;
 use lanes::Lanes;
@@ -45,7 +46,8 @@ const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 struct Server {
     replica: ReplicaHandle,
     shared: redis::Shared,
-    address: RedisAddress,
+    /// The advertised addresses of this node's listeners.
+    addresses: RedisAddresses,
     /// `None` without authentication.
     tokens: Option<TokenVerifier>,
     rate_limits: RateLimits,
@@ -57,20 +59,20 @@ struct Server {
     connections: AtomicU64,
 }
 
-/// Returns the address that clients get for this node, if it has a listener.
-pub(crate) fn advertised_address(
+/// Returns the addresses that clients get for this node's listeners.
+pub(crate) fn advertised_addresses(
     context: &Context<Settings>,
-) -> Result<Option<RedisAddress>, StartError> {
-    let bound = context.listeners().addresses(RedisSettings::LISTENER);
-    let address = context.config.advertised_redis(&bound).map_err(StartError::new)?;
-    if let Some(address) = &address {
-        context.config.warn_of_redis_address(&bound, address);
-    }
-    Ok(address)
+) -> Result<RedisAddresses, StartError> {
+    let bound_addresses = |key| context.listeners().addresses(key);
+    context.config.redis_addresses(bound_addresses).map_err(StartError::new)
 }
 
-/// Serves the listener, which clients reach at `address`.
-pub(crate) fn serve(context: &Context<Settings>, replica: &ReplicaHandle, address: RedisAddress) {
+/// Serves all listeners, which clients reach at `addresses`.
+pub(crate) fn serve(
+    context: &Context<Settings>,
+    replica: &ReplicaHandle,
+    addresses: RedisAddresses,
+) {
     let config = &context.config;
     let clock = context.clock.clone();
     let server = Arc::new(Server {
@@ -80,7 +82,7 @@ pub(crate) fn serve(context: &Context<Settings>, replica: &ReplicaHandle, addres
             rand::random(),
             config.redis.script_timeout(),
         ),
-        address,
+        addresses,
         tokens: context.token_verifier(),
         rate_limits: context.rate_limits().clone(),
         budget: context.budget().clone(),
@@ -92,17 +94,21 @@ pub(crate) fn serve(context: &Context<Settings>, replica: &ReplicaHandle, addres
     let following = Arc::clone(&server).follow_primary();
     context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(following));
     let lanes = Arc::new(Lanes::start(&context.tasks));
-    serve_listener(context, RedisSettings::LISTENER, server, lanes);
+    for listener in config.redis.all_listeners() {
+        if !listener.listen.is_empty() {
+            serve_listener(context, &listener, Arc::clone(&server), Arc::clone(&lanes));
+        }
+    }
 }
 
-/// Serves the listener whose setting is `name`.
 fn serve_listener(
     context: &Context<Settings>,
-    name: &'static str,
+    listener: &ProtocolListener,
     server: Arc<Server>,
     lanes: Arc<Lanes>,
 ) {
-    wire::Listener::new(name, move |client| Connection::new(&server, client))
+    let name: Option<Arc<str>> = listener.name.as_deref().map(Arc::from);
+    wire::Listener::new(listener.key, move |client| Connection::new(&server, name.clone(), client))
         .read_ahead_bytes(READ_AHEAD_BYTES)
         .memory_policy(MemoryPolicy::Close)
         .drain_timeout(DRAIN_TIMEOUT)

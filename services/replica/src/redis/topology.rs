@@ -1,5 +1,6 @@
 //! The replication group as Redis clients see it.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,6 +17,22 @@ use crate::view::{RoleState, View};
 /// The delay with which connections learn of a new primary. Views change far more often.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// This node's end of a connection, which decides the addresses that the client gets.
+pub(super) struct LocalEndpoint {
+    /// The name of the listener, or `None` for the default listener.
+    pub(super) listener: Option<Arc<str>>,
+    /// The address of this machine that the client has connected to.
+    pub(super) ip: IpAddr,
+}
+
+/// Another member that advertises the same address as one of this node's listeners.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct AddressConflict {
+    /// The key of the listener's setting.
+    listener: &'static str,
+    member: String,
+}
+
 impl Server {
     /// A primary that has lost its majority has probably been replaced, and must not keep its clients.
     pub(super) fn is_primary(&self, view: &View) -> bool {
@@ -24,9 +41,9 @@ impl Server {
             && !(shared.promotion.elects() && shared.progress.is_stalled_by(Cause::Quorum))
     }
 
-    /// Returns the group for a client that has reached this machine at `local_ip`. Every reply that
-    /// has an address takes it from here.
-    pub(super) fn topology(&self, local_ip: IpAddr) -> Topology {
+    /// Returns the group for a client that has connected to `endpoint`. Every reply that has an
+    /// address takes it from here.
+    pub(super) fn topology(&self, endpoint: &LocalEndpoint) -> Topology {
         let shared = &self.replica.shared;
         let view = self.replica.view();
         let mut topology = Topology::default();
@@ -38,12 +55,12 @@ impl Server {
                 primary.as_deref().filter(|_| *connected).map(str::to_owned)
             }
         };
-        for listener in self.listeners() {
+        for listener in self.listeners(endpoint.listener.as_deref()) {
             let mut member = Member::default();
             // The replication stream is newer evidence than the survey.
             member.is_down =
                 !listener.responds && topology.primary.as_ref() != Some(&listener.member);
-            member.host = listener.address.host_for(local_ip);
+            member.host = listener.address.host_for(endpoint.ip);
             member.port = listener.address.port;
             member.name = listener.member;
             topology.members.push(member);
@@ -62,41 +79,60 @@ impl Server {
         topology
     }
 
-    /// Returns the known listeners of the group, ending with that of this node.
-    fn listeners(&self) -> Vec<RedisListener> {
+    /// Returns each member's counterpart of the listener `name`, ending with that of this node.
+    fn listeners(&self, name: Option<&str>) -> Vec<RedisListener> {
         let shared = &self.replica.shared;
-        let mut listeners = shared.survey.redis_listeners();
+        let mut listeners = shared.survey.redis_listeners(name);
         for listener in &mut listeners {
             let mut members = shared.config.replication.members.iter();
             if let Some(member) = members.find(|member| member.name == listener.member) {
                 listener.address = listener.address.clone().with_host_of(member);
             }
         }
-        listeners.push(RedisListener {
-            member: shared.node.clone(),
-            address: self.address.clone(),
-            responds: true,
-        });
+        if let Some(address) = self.addresses.for_listener(name) {
+            listeners.push(RedisListener {
+                member: shared.node.clone(),
+                address: address.clone(),
+                responds: true,
+            });
+        }
         listeners
     }
 
     /// Notifies the connections of each new primary. No guarantee depends on this poll.
     pub(super) async fn follow_primary(self: Arc<Self>) {
-        let mut reported_duplicate = None;
+        let mut listeners = self.replica.shared.config.redis.all_listeners();
+        listeners.retain(|listener| !listener.listen.is_empty());
+        let mut reported_conflicts = BTreeSet::new();
         loop {
-            let topology = self.topology(Ipv4Addr::LOCALHOST.into());
-            let primary = topology.primary_member().cloned();
-            self.primary
-                .send_if_modified(|known| std::mem::replace(known, primary.clone()) != primary);
-            let duplicate = member_with_own_address(&topology);
-            if duplicate.is_some() && duplicate != reported_duplicate {
+            let mut primary = None;
+            let mut conflicts = BTreeSet::new();
+            for listener in &listeners {
+                let endpoint = LocalEndpoint {
+                    listener: listener.name.as_deref().map(Arc::from),
+                    ip: Ipv4Addr::LOCALHOST.into(),
+                };
+                let topology = self.topology(&endpoint);
+                // The value only wakes the connections, each of which reads its own topology.
+                if primary.is_none() {
+                    primary = topology.primary_member().cloned();
+                }
+                if let Some(member) = member_with_own_address(&topology) {
+                    conflicts.insert(AddressConflict { listener: listener.key, member });
+                }
+            }
+            if *self.primary.borrow() != primary {
+                self.primary.send_replace(primary);
+            }
+            for conflict in conflicts.difference(&reported_conflicts) {
                 tracing::warn!(
-                    member = duplicate,
+                    member = conflict.member,
+                    listener = conflict.listener,
                     "another member advertises the same Redis address as this node, so Sentinel \
                      clients cannot find the primary; give each node its own redis.advertise"
                 );
             }
-            reported_duplicate = duplicate;
+            reported_conflicts = conflicts;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

@@ -21,7 +21,7 @@ use chassis::copy_progress::CopyTracker;
 use replication::MemberId;
 use tokio::sync::watch;
 
-use crate::config::{RedisAddress, Settings};
+use crate::config::{RedisAddress, RedisAddresses, Settings};
 use crate::peer::report::{Mode, Profile, Reply, Report};
 use crate::peer::rpc::Members;
 use crate::view::{RoleState, View};
@@ -49,8 +49,8 @@ struct State {
     instances: BTreeMap<MemberId, u64>,
     /// The process that was last rejected under each member's name.
     duplicates: BTreeMap<MemberId, u64>,
-    /// The last known Redis listener of each member.
-    redis: BTreeMap<MemberId, RedisListener>,
+    /// The last known Redis listeners of each member.
+    redis: BTreeMap<MemberId, RedisMember>,
     /// The copies in the latest report of each member.
     copies: BTreeMap<MemberId, Vec<CopyStatus>>,
     replaces: BTreeSet<String>,
@@ -92,7 +92,15 @@ impl Peer {
     }
 }
 
-/// The Redis listener of a member.
+/// The Redis listeners of a member.
+#[derive(Default)]
+struct RedisMember {
+    addresses: RedisAddresses,
+    /// The member responded to the latest survey.
+    responds: bool,
+}
+
+/// One Redis listener of a member.
 #[derive(Clone, Debug)]
 pub(crate) struct RedisListener {
     pub(crate) member: String,
@@ -137,22 +145,28 @@ impl Survey {
         warnings
     }
 
-    /// Returns the Redis listeners of the other members.
-    pub(crate) fn redis_listeners(&self) -> Vec<RedisListener> {
-        self.state().redis.values().cloned().collect()
+    /// Returns the listeners at which the clients of this node's listener `name` reach the other members.
+    pub(crate) fn redis_listeners(&self, name: Option<&str>) -> Vec<RedisListener> {
+        let mut listeners = Vec::new();
+        for (id, member) in &self.state().redis {
+            if let Some(address) = member.addresses.for_listener(name) {
+                listeners.push(RedisListener {
+                    member: self.shared.members.name(*id).to_owned(),
+                    address: address.clone(),
+                    responds: member.responds,
+                });
+            }
+        }
+        listeners
     }
 
-    fn record_redis_listener(&self, member: MemberId, reply: &Reply) {
-        let listeners = &mut self.state().redis;
-        let known = listeners.remove(&member).map(|listener| listener.address);
-        let address = match reply.report() {
-            Some(report) => report.profile.process.redis_address(),
-            None => known,
-        };
-        if let Some(address) = address {
-            let name = self.shared.members.name(member).to_owned();
-            let responds = reply.is_response();
-            listeners.insert(member, RedisListener { member: name, address, responds });
+    /// A member that does not respond keeps its addresses, so that Sentinel can report it as down.
+    fn record_redis_listeners(&self, member: MemberId, reply: &Reply) {
+        let mut state = self.state();
+        let known = state.redis.entry(member).or_default();
+        known.responds = reply.is_response();
+        if let Some(report) = reply.report() {
+            known.addresses = report.profile.process.redis_addresses();
         }
     }
 

@@ -128,7 +128,7 @@ impl SurveyTask {
                     self.dir.add_replaced(report.replaces.iter().cloned());
                 }
             }
-            self.survey.record_redis_listener(member, &reply);
+            self.survey.record_redis_listeners(member, &reply);
             self.survey.record_copies(member, &reply);
             self.peers[member.0 as usize].record(reply);
         }
