@@ -98,4 +98,18 @@ mod tests {
         settings.replication.groups = vec![Group::default()];
         assert!(settings.validate_redis().unwrap_err().contains("sharded"));
     }
+
+    #[test]
+    fn named_listener_is_validated_under_its_own_key() {
+        let mut settings = Settings::default();
+        let mut validate = |listener: serde_json::Value| {
+            let listeners = serde_json::json!({ "host": listener });
+            settings.redis.listeners = serde_json::from_value(listeners).unwrap();
+            settings.validate_redis()
+        };
+        assert_eq!(validate(serde_json::json!({ "listen": ["127.0.0.1:6380"] })), Ok(()));
+        let without_port = serde_json::json!({ "listen": ["127.0.0.1:6380"], "advertise": "a" });
+        let error = validate(without_port).unwrap_err();
+        assert!(error.starts_with("redis.listeners.host.advertise must be HOST:PORT"), "{error}");
+    }
 }

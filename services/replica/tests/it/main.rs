@@ -1,4 +1,4 @@
-//! Integration tests of the replica service over real HTTP. Each test starts its own nodes.
+//! Integration tests of the replica service over real sockets. Each test starts its own nodes.
 
 #![expect(clippy::unwrap_used, reason = "a test helper fails by panicking")]
 
@@ -26,8 +26,12 @@ mod prefix;
 mod rate_limits;
 mod redis_addresses;
 mod redis_client;
+mod redis_commands;
+mod redis_group;
+mod redis_protocol;
 mod redis_reads;
 mod redis_time;
+mod redis_transactions;
 mod replication;
 mod restore;
 mod resync;
