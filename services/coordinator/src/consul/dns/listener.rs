@@ -5,74 +5,70 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chassis::config::LimitSettings;
-use chassis::connection_limit::ConnectionLimit;
-use chassis::{Context, ServiceSettings, StartError};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use chassis::wire::{self, CloseReason, Frame, Input, Protocol, Reply};
+use chassis::{Caller, Context, ServiceSettings, StartError};
+use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::{DnsServer, Transport};
 use crate::consul::ConsulSettings;
 
+/// The name of the TCP listener, which is the key of its setting.
+const LISTENER: &str = "consul.dns_listen";
 /// A query is much shorter, even with EDNS options.
 const MAX_QUERY_BYTES: usize = 4096;
+/// A TCP client gets no further response while this many bytes wait for it.
+const MAX_UNSENT_BYTES: usize = 8 << 10;
 /// Attempts to find a port that is free for both protocols, if the setting leaves the port open.
 const BIND_ATTEMPTS: usize = 20;
 
 /// The bound sockets. They are bound first, so that a port in use fails startup early.
-pub(crate) struct DnsSockets(Vec<(UdpSocket, TcpListener)>);
-
-struct Shared {
-    server: DnsServer,
-    /// Permits for UDP queries.
-    queries: Arc<Semaphore>,
-    connections: ConnectionLimit,
-    /// The time that a TCP client has to send a query, and to read a response.
-    io_timeout: Duration,
-    tasks: TaskTracker,
-    draining: CancellationToken,
-    stop: CancellationToken,
+pub(crate) struct DnsSockets {
+    udp: Vec<UdpSocket>,
+    tcp: Vec<TcpListener>,
 }
 
 impl DnsSockets {
     pub(crate) async fn bind(settings: &ConsulSettings) -> Result<Self, StartError> {
-        let mut sockets = Vec::new();
+        let mut sockets = Self { udp: Vec::new(), tcp: Vec::new() };
         for address in settings.dns_addresses().map_err(StartError::new)? {
-            let message = format!("cannot listen on {address}; choose another `consul.dns_listen`");
-            sockets.push(bind(address).await.map_err(|it| StartError::with_source(message, it))?);
+            let (udp, tcp) = bind(address).await.map_err(|error| {
+                let message = format!("cannot listen on {address}; choose another `{LISTENER}`");
+                StartError::with_source(message, error)
+            })?;
+            sockets.udp.push(udp);
+            sockets.tcp.push(tcp);
         }
-        Ok(Self(sockets))
+        Ok(sockets)
     }
 
     /// Serves until the drain starts. Queries in flight still get their responses.
     pub(crate) fn serve(self, server: DnsServer, context: &Context<impl ServiceSettings>) {
-        let limits: &LimitSettings = &context.config.base().limits;
-        let shared = Arc::new(Shared {
-            server,
-            queries: Arc::new(Semaphore::new(limits.max_in_flight.min(Semaphore::MAX_PERMITS))),
-            connections: ConnectionLimit::for_clients(limits),
-            io_timeout: Duration::from_secs(limits.header_timeout_seconds),
+        if self.tcp.is_empty() {
+            return;
+        }
+        let server = Arc::new(server);
+        let max_queries = context.config.base().limits.max_in_flight.min(Semaphore::MAX_PERMITS);
+        let udp_server = Arc::new(UdpServer {
+            server: Arc::clone(&server),
+            queries: Arc::new(Semaphore::new(max_queries)),
             tasks: context.tasks.clone(),
-            draining: context.draining.clone(),
             stop: context.stop.clone(),
         });
-        for (udp, tcp) in self.0 {
-            if let Ok(address) = udp.local_addr() {
+        for socket in self.udp {
+            if let Ok(address) = socket.local_addr() {
                 tracing::info!(%address, "serving DNS over UDP and TCP");
             }
-            let serve = futures_util::future::join(
-                Arc::clone(&shared).serve_udp(udp),
-                Arc::clone(&shared).serve_tcp(tcp),
-            );
-            context.tasks.spawn(context.draining.clone().run_until_cancelled_owned(serve));
+            let serving = Arc::clone(&udp_server).serve(socket);
+            context.tasks.spawn(context.draining.clone().run_until_cancelled_owned(serving));
         }
+        serve_tcp(server, self.tcp, context);
     }
 }
 
+/// Binds the same port for both protocols.
 async fn bind(address: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
     let mut attempts = if address.port() == 0 { BIND_ATTEMPTS } else { 1 };
     loop {
@@ -84,71 +80,102 @@ async fn bind(address: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
     }
 }
 
-impl Shared {
-    async fn serve_udp(self: Arc<Self>, socket: UdpSocket) {
-        let (socket, mut buffer) = (Arc::new(socket), vec![0; MAX_QUERY_BYTES]);
+fn count_dropped(server: &DnsServer) {
+    server.responses.with(&["dropped"]).inc();
+}
+
+/// The state that the UDP sockets share.
+struct UdpServer {
+    server: Arc<DnsServer>,
+    /// Permits for queries in flight.
+    queries: Arc<Semaphore>,
+    tasks: TaskTracker,
+    stop: CancellationToken,
+}
+
+impl UdpServer {
+    async fn serve(self: Arc<Self>, socket: UdpSocket) {
+        let socket = Arc::new(socket);
+        let mut buffer = vec![0; MAX_QUERY_BYTES];
         loop {
             // An error concerns one datagram, such as an earlier response that was not delivered.
             let Ok((len, client)) = socket.recv_from(&mut buffer).await else { continue };
             let Ok(permit) = Arc::clone(&self.queries).try_acquire_owned() else {
-                self.server.responses.with(&["dropped"]).inc();
+                count_dropped(&self.server);
                 continue;
             };
-            let (shared, socket, query) =
-                (Arc::clone(&self), Arc::clone(&socket), buffer[..len].to_vec());
-            self.spawn(async move {
-                if let Some(response) = shared.server.respond(&query, Transport::Udp).await {
+            let server = Arc::clone(&self.server);
+            let socket = Arc::clone(&socket);
+            let query = buffer[..len].to_vec();
+            self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(async move {
+                if let Some(response) = server.respond(&query, Transport::Udp).await {
                     // The client retries if the response is lost.
                     let _lost = socket.send_to(&response, client).await;
                 }
                 drop(permit);
-            });
+            }));
         }
-    }
-
-    async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
-        loop {
-            let (stream, _, Some(permit)) = self.connections.accept(&listener).await else {
-                self.server.responses.with(&["dropped"]).inc();
-                continue;
-            };
-            let shared = Arc::clone(&self);
-            self.spawn(async move {
-                let _closed = shared.serve_connection(stream).await;
-                drop(permit);
-            });
-        }
-    }
-
-    /// Each message is preceded by its length (RFC 1035, section 4.2.2).
-    async fn serve_connection(&self, mut stream: TcpStream) -> io::Result<()> {
-        stream.set_nodelay(true)?;
-        loop {
-            let read = timeout(self.io_timeout, read_query(&mut stream));
-            let Some(query) = self.draining.run_until_cancelled(read).await else { return Ok(()) };
-            let Some(response) = self.server.respond(&query??, Transport::Tcp).await else {
-                return Ok(());
-            };
-            let len = u16::try_from(response.len()).map_err(io::Error::other)?;
-            timeout(
-                self.io_timeout,
-                stream.write_all(&[&len.to_be_bytes(), &response[..]].concat()),
-            )
-            .await??;
-        }
-    }
-
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(task));
     }
 }
 
-async fn read_query(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let len = usize::from(stream.read_u16().await?);
-    if len > MAX_QUERY_BYTES {
-        return Err(io::ErrorKind::InvalidData.into());
+fn serve_tcp(
+    server: Arc<DnsServer>,
+    sockets: Vec<TcpListener>,
+    context: &Context<impl ServiceSettings>,
+) {
+    let timeout = Duration::from_secs(context.config.base().limits.header_timeout_seconds);
+    let rejecting_server = Arc::clone(&server);
+    let open = move |_: &mut wire::Client| TcpConnection {
+        server: Arc::clone(&server),
+        caller: Caller::default(),
+        idle_timeout: timeout,
+    };
+    wire::Listener::new(LISTENER, open)
+        .transfer_timeout(timeout)
+        .max_output_bytes(MAX_UNSENT_BYTES)
+        .on_rejection(move || {
+            count_dropped(&rejecting_server);
+            // A response needs the ID of a query.
+            Vec::new()
+        })
+        .serve_on(context, sockets);
+}
+
+/// One TCP connection. Each message is preceded by its length (RFC 1035, section 4.2.2).
+struct TcpConnection {
+    server: Arc<DnsServer>,
+    /// DNS has no login, so this is always the anonymous caller.
+    caller: Caller,
+    idle_timeout: Duration,
+}
+
+impl Protocol for TcpConnection {
+    type Request = Frame;
+
+    fn caller(&self) -> Option<&Caller> {
+        Some(&self.caller)
     }
-    let mut query = vec![0; len];
-    stream.read_exact(&mut query).await?;
-    Ok(query)
+
+    fn decode(&mut self, input: &mut Input) -> Result<Option<Frame>, CloseReason> {
+        let Some(prefix) = input.peek() else { return Ok(None) };
+        let len = usize::from(u16::from_be_bytes(prefix));
+        if len > MAX_QUERY_BYTES {
+            return Err(CloseReason::FrameTooLarge);
+        }
+        Ok(input.take_frame(prefix.len(), len))
+    }
+
+    async fn handle(&mut self, query: Frame) -> Reply {
+        let Some(response) = self.server.respond(&query.bytes, Transport::Tcp).await else {
+            return Reply::close(CloseReason::Malformed);
+        };
+        match u16::try_from(response.len()) {
+            Ok(len) => Reply::bytes([&len.to_be_bytes(), &response[..]].concat()),
+            Err(_) => Reply::close(CloseReason::Finished),
+        }
+    }
+
+    fn idle_timeout(&self) -> Option<Duration> {
+        Some(self.idle_timeout)
+    }
 }
