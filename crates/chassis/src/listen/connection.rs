@@ -189,7 +189,7 @@ impl Server {
         tick: Duration,
     ) -> ControlFlow<()> {
         if state.unsent.tick(tick, self.limits.body_timeout()) {
-            self.log.report(CloseReason::SlowReader, state.client);
+            state.report_close(&self.log, CloseReason::SlowReader);
             return ControlFlow::Break(());
         }
         let status = timeouts.tick(state);
@@ -197,13 +197,12 @@ impl Server {
         connection.tick(idle);
         match status {
             TimeoutStatus::NotExpired => (),
-            TimeoutStatus::HeaderTimeout if state.has_header_timed_out() => (),
             TimeoutStatus::HeaderTimeout => {
                 let reason = match state.stage() {
                     Stage::Opened => CloseReason::IdleTimeout,
                     _ => CloseReason::RequestTimeout,
                 };
-                self.log.report(reason, state.client);
+                state.report_close(&self.log, reason);
                 // The socket sends the 408 when it is next read.
                 state.set_header_timed_out();
             }
@@ -213,7 +212,7 @@ impl Server {
                 let has_unsent = state.exchanges() > 0 || state.stage() == Stage::Flushing;
                 let reason =
                     if has_unsent { CloseReason::SlowReader } else { CloseReason::IdleTimeout };
-                self.log.report(reason, state.client);
+                state.report_close(&self.log, reason);
                 connection.close();
             }
         }
@@ -224,10 +223,7 @@ impl Server {
     fn report_error(&self, error: &BoxError, state: &ConnectionState) {
         let peer = state.client.map(tracing::field::display);
         tracing::debug!(peer, error, "connection closed with an error");
-        // A header timeout and a parse error were reported when they were detected.
-        if !state.has_header_timed_out() {
-            self.log.report(close_reason(error.as_ref()), state.client);
-        }
+        state.report_close(&self.log, close_reason(error.as_ref()));
     }
 
     fn connection<'a>(

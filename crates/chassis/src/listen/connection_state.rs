@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicUsize, Ordering::
 use std::time::Duration;
 
 use crate::budget::response::UnsentResponses;
+use crate::connection_log::{CloseReason, ConnectionLog};
 
 /// The position of an HTTP/1 connection in its request-response cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +50,7 @@ pub(super) struct ConnectionState {
     lingers: AtomicBool,
     has_request_line: AtomicBool,
     ends_by_close: AtomicBool,
+    is_close_reported: AtomicBool,
     allowed_idle_seconds: AtomicU32,
     /// The requests and response bodies that wait for the service.
     requests: AtomicUsize,
@@ -198,6 +200,14 @@ impl ConnectionState {
 
     pub(super) fn ends_by_close(&self) -> bool {
         self.ends_by_close.load(Relaxed)
+    }
+
+    /// Reports the reason for which the connection ends. Only the first one that is not ordinary counts,
+    /// because the socket, the timer and hyper may all notice the same end.
+    pub(super) fn report_close(&self, log: &ConnectionLog, reason: CloseReason) {
+        if !reason.is_ordinary() && !self.is_close_reported.swap(true, Relaxed) {
+            log.report(reason, self.client);
+        }
     }
 
     /// Requests a lingering close, because the client may still be sending.

@@ -16,7 +16,7 @@ use http::{HeaderValue, StatusCode};
 use super::Settings;
 use crate::access_log::Outcome;
 use crate::clock::Clock;
-use crate::connection_log::{CloseReason, ConnectionLog};
+use crate::connection_log::ConnectionLog;
 use crate::layers::RejectionReporter;
 
 /// Returns the problem code for a response that hyper generated for an unparsable request, or
@@ -39,7 +39,7 @@ pub(crate) struct Rejections {
     header_timeout: Duration,
     is_secure: bool,
     reporter: RejectionReporter,
-    log: Arc<ConnectionLog>,
+    pub(super) log: Arc<ConnectionLog>,
 }
 
 impl Rejections {
@@ -57,11 +57,6 @@ impl Rejections {
 
     /// The response for a [`rejection_code`].
     pub(super) fn unparsable(&self, code: Code, peer: Option<SocketAddr>) -> Bytes {
-        let reason = match code {
-            Code::HeadTooLarge | Code::UriTooLong => CloseReason::FrameTooLarge,
-            _ => CloseReason::Malformed,
-        };
-        self.log.report(reason, peer);
         let max = self.max_head_bytes;
         let detail = match code {
             Code::HeadTooLarge => format!(

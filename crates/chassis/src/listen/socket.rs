@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use api::problem::Code;
 use bytes::{Buf as _, Bytes};
 use rustix::net::sockopt::set_socket_linger;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
@@ -27,6 +28,7 @@ use super::connection_state::{ConnectionState, Stage};
 use super::http2;
 use super::rejection::{Rejections, rejection_code};
 use super::tls::Transport;
+use crate::connection_log::CloseReason;
 use crate::write_batching::BatchYield;
 
 /// The size of the read that ends the wait of a parked connection, and of hyper's first read.
@@ -127,13 +129,21 @@ impl HttpSocket {
             self.send_header_timeout(cx);
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        ready!(read)?;
+        if let Err(error) = ready!(read) {
+            // hyper takes an error between two requests for an ordinary close.
+            self.report_close(CloseReason::of_io_error(&error));
+            return Poll::Ready(Err(error));
+        }
         let bytes = &buffer.filled()[before..];
         if !bytes.is_empty() {
             self.state.read(bytes);
             self.detect_protocol(bytes);
         }
         Poll::Ready(Ok(()))
+    }
+
+    fn report_close(&self, reason: CloseReason) {
+        self.state.report_close(&self.rejections.log, reason);
     }
 
     /// Matches the first bytes of the connection against the HTTP/2 preface.
@@ -174,6 +184,10 @@ impl HttpSocket {
             return false;
         }
         let Some(code) = rejection_code(head, self.state.has_request_line()) else { return false };
+        self.report_close(match code {
+            Code::HeadTooLarge | Code::UriTooLong => CloseReason::FrameTooLarge,
+            _ => CloseReason::Malformed,
+        });
         self.rejection = self.rejections.unparsable(code, self.state.client);
         self.state.set_opaque();
         self.state.linger();
