@@ -11,9 +11,11 @@ import os
 import selectors
 import signal
 import socket
+import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from pathlib import Path
 
 from qa.servers import TIMEOUT_SECONDS, Response
 
@@ -34,12 +36,27 @@ class Request:
         return f"{head}\r\n".encode() + self.body
 
 
+def has_running_thread(pid: int) -> bool:
+    """Reads /proc, because only the parent of a process can wait for it to stop."""
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        # A thread can exit after it has been listed.
+        with suppress(FileNotFoundError, ProcessLookupError):
+            state = (thread / "stat").read_text().rpartition(") ")[2][0]
+            if state not in "TZX":
+                return True
+    return False
+
+
 @contextmanager
 def suspended(pid: int) -> Iterator[None]:
-    """Stops all threads of a child process for the duration of the block."""
+    """Stops all threads of a process for the duration of the block."""
     os.kill(pid, signal.SIGSTOP)
     try:
-        os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while has_running_thread(pid):
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"process {pid} did not stop")
+            time.sleep(0.001)
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
