@@ -89,7 +89,8 @@ pub(crate) fn count(count: usize, noun: &str) -> String {
 
 fn report(summary: &BackupSummary, data_dir: &Path) {
     let BackupSummary { taken_ms, topics, queues, stale, missing, .. } = summary;
-    let (topics, queues) = (count(*topics, "topic"), count(*queues, "queue"));
+    let topics = count(*topics, "topic");
+    let queues = count(*queues, "queue");
     let taken = rfc3339(*taken_ms);
     telemetry::note!("restored {topics} and {queues} from a backup taken at {taken}");
     if *stale {
@@ -163,18 +164,20 @@ impl Restore {
     async fn import_group(&mut self, id: GroupId, last_index: Index) -> Result<(), RestoreError> {
         let voters = [self.importer.node()].into_iter().collect();
         let members = Membership { voters, ..Membership::default() };
-        let mut read = Ok(());
+        // `encode` can return only errors of the written file, so it leaves those of the backup here.
+        let mut read_result = Ok(());
         let encode = |file: &mut dyn Write| loop {
             match self.reader.next_state() {
                 Ok(Some(part)) => file.write_all(&part.into_bytes())?,
-                ended => {
-                    read = ended.map(drop);
+                Ok(None) => return Ok(()),
+                Err(error) => {
+                    read_result = Err(error);
                     return Ok(());
                 }
             }
         };
         self.importer.begin(id, last_index, &members, encode).await?;
-        read?;
+        read_result?;
         while let Some(entries) = self.reader.next_entries()? {
             self.importer.add_entries(id, entries).await?;
         }

@@ -49,7 +49,8 @@ impl OfflineData for BrokerData {
 
 impl BrokerData {
     async fn write(mut self, to: &Path) -> Result<SalvageReport, OfflineError> {
-        let (entries, no_entries) = (self.node.log.groups()?, OfflineGroup::default());
+        let entries = self.node.log.groups()?;
+        let no_entries = OfflineGroup::default();
         let open = |id| {
             let entries = entries.get(&id).unwrap_or(&no_entries);
             Ok(StoredGroup { snapshot: self.node.snapshot(id)?, entries, error: Cell::new(None) })
@@ -59,17 +60,20 @@ impl BrokerData {
         if self.node.log.may_lack_newest_writes() {
             stored.extend(entries.keys());
         }
-        report.lost.extend(self.describe_lost_log()?);
+        if let Some(lost_log) = self.describe_lost_log()? {
+            report.lost.push(lost_log);
+        }
         let catalog = recover_catalog(&open, Vec::from_iter(stored), &mut report.lost)?;
-        let (topics, queues) =
-            (broker_core::directory::user_topic_count(&catalog), catalog.queues().len());
+        let topics = broker_core::directory::user_topic_count(&catalog);
+        let queues = catalog.queues().len();
         report.kept = format!("{} and {}", count(topics, "topic"), count(queues, "queue"));
 
         let now = Clock::system().unix_ms().max(catalog.now());
         let cluster_ms = self.cluster_ms.unwrap_or(now);
         let mut importer = Importer::open(to, Term(now))?;
         for (old, new) in import_catalog(&mut importer, catalog.clone(), now).await? {
-            let (kind, log) = (&catalog.groups()[&old].kind, open(old)?);
+            let kind = &catalog.groups()[&old].kind;
+            let log = open(old)?;
             let salvaged = salvage::group(kind, &log, now)?;
             if log.last() == Index::ZERO && log.snapshot.is_none() {
                 report.lost.push(format!("{kind}: all messages; this broker has no replica of it"));
@@ -123,8 +127,9 @@ fn recover_catalog<'a>(
         let log = open(*id)?;
         salvage::adopt(&mut catalog, *id, &log);
         log.finish()?;
-        let adopted = catalog.groups().get(id);
-        lost.extend(adopted.map(|placement| format!("the original name of {}", placement.kind)));
+        if let Some(adopted) = catalog.groups().get(id) {
+            lost.push(format!("the original name of {}", adopted.kind));
+        }
     }
     stored.retain(|id| !catalog.groups().contains_key(id));
     for id in &stored {
@@ -179,7 +184,10 @@ struct StoredGroup<'a> {
 
 impl StoredGroup<'_> {
     fn finish(self) -> io::Result<()> {
-        self.error.into_inner().map_or(Ok(()), Err)
+        match self.error.into_inner() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 }
 
@@ -197,9 +205,15 @@ impl DamagedLog for StoredGroup<'_> {
     }
 
     fn is_lost(&self, index: Index) -> bool {
-        // The new cluster needs no entry other than a command.
-        let kind = || Some(self.entries.read_unverified(index).ok()??.kind);
-        !self.entries.is_intact(index) && kind().is_none_or(|kind| kind == EntryKind::Command)
+        if self.entries.is_intact(index) {
+            return false;
+        }
+        match self.entries.read_unverified(index) {
+            // The new cluster needs no entry other than a command.
+            Ok(Some(entry)) => entry.kind == EntryKind::Command,
+            // An entry of an unknown kind may have been one.
+            Ok(None) | Err(_) => true,
+        }
     }
 
     fn read(&self, index: Index) -> Bytes {

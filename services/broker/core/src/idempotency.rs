@@ -13,6 +13,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use messaging::catalog::Catalog;
 use messaging::ids::RequestId;
 use messaging::request_results::RequestResults;
@@ -132,15 +133,17 @@ impl Idempotency {
         if let Some(stored) = stored {
             return Ok(request.decode(&stored)?);
         }
-        let response = Box::pin(execute(is_supported.then(|| request.command_id()))).await?;
+        let command_id = if is_supported { Some(request.command_id()) } else { None };
+        let response = Box::pin(execute(command_id)).await?;
         let encoded = request.encode(&response);
-        let reason = match is_supported {
-            true => match self.store(request.response_id(), &encoded).await {
+        let reason = if is_supported {
+            match self.store(request.response_id(), &encoded).await {
                 // A concurrent retry may have stored its response first.
                 Ok(first) => return Ok(request.decode(&first).unwrap_or(response)),
                 Err(error) => error.to_string(),
-            },
-            false => "a broker runs an older release".to_owned(),
+            }
+        } else {
+            "a broker runs an older release".to_owned()
         };
         tracing::warn!(reason, "only this broker remembers the response for an Idempotency-Key");
         self.unreplicated().insert(request.response_id(), &encoded, self.node.now_ms());
@@ -170,38 +173,47 @@ impl Idempotency {
             || self.lookup(request.response_id()).await?.is_supported;
         if !is_supported {
             tracing::warn!("cannot honour an Idempotency-Key while a broker runs an older release");
+            return Ok(None);
         }
-        Ok(is_supported.then(|| request.command_id()))
+        Ok(Some(request.command_id()))
     }
 
-    async fn lookup(&self, id: RequestId) -> Result<Lookup, MessageError> {
-        let now = self.node.now_ms();
-        let query = move |machine: &CatalogMachine| Lookup {
-            stored: machine.state.request_values().get(id, now).cloned(),
-            is_supported: machine.state.min_version() >= u32::from(RequestId::VERSION),
-        };
-        let mut lookup = self.node.catalog.query(query).await.map_err(in_catalog)?;
-        if lookup.stored.is_none() {
-            lookup.stored = self.unreplicated().get(id, now).cloned();
-        }
-        Ok(lookup)
+    fn lookup(&self, id: RequestId) -> BoxFuture<'_, Result<Lookup, MessageError>> {
+        Box::pin(async move {
+            let now = self.node.now_ms();
+            let query = move |machine: &CatalogMachine| Lookup {
+                stored: machine.state.request_values().get(id, now).cloned(),
+                is_supported: machine.state.min_version() >= u32::from(RequestId::VERSION),
+            };
+            let mut lookup = self.node.catalog.query(query).await.map_err(in_catalog)?;
+            if lookup.stored.is_none() {
+                lookup.stored = self.unreplicated().get(id, now).cloned();
+            }
+            Ok(lookup)
+        })
     }
 
     /// Stores a value in the catalog unless it has one for this ID, and returns the stored value.
-    async fn store(&self, id: RequestId, value: &[u8]) -> Result<Bytes, MessageError> {
-        let now = self.node.now_ms();
-        let payload = Catalog::request_value_payload(now, id, value);
-        // A purge must work on a full disk.
-        let applied = self.node.catalog.propose_freeing(payload).await;
-        let applied = applied
-            .map_err(|error| retryable_if_upgraded(error, RequestId::VERSION.into()))
-            .map_err(in_catalog)?;
-        applied.reply.map_err(|_| LogError::UnexpectedReply)?;
-        let read = move |machine: &mut CatalogMachine| {
-            machine.state.request_values().get(id, now).cloned()
-        };
-        let stored = self.node.catalog.local(read).await.map_err(in_catalog)?;
-        Ok(stored.unwrap_or_else(|| Bytes::copy_from_slice(value)))
+    fn store<'a>(
+        &'a self,
+        id: RequestId,
+        value: &'a [u8],
+    ) -> BoxFuture<'a, Result<Bytes, MessageError>> {
+        Box::pin(async move {
+            let now = self.node.now_ms();
+            let payload = Catalog::request_value_payload(now, id, value);
+            // A purge must work on a full disk.
+            let applied = self.node.catalog.propose_freeing(payload).await;
+            let applied = applied
+                .map_err(|error| retryable_if_upgraded(error, RequestId::VERSION.into()))
+                .map_err(in_catalog)?;
+            applied.reply.map_err(|_| LogError::UnexpectedReply)?;
+            let read = move |machine: &mut CatalogMachine| {
+                machine.state.request_values().get(id, now).cloned()
+            };
+            let stored = self.node.catalog.local(read).await.map_err(in_catalog)?;
+            Ok(stored.unwrap_or_else(|| Bytes::copy_from_slice(value)))
+        })
     }
 
     fn unreplicated(&self) -> MutexGuard<'_, RequestResults> {

@@ -13,8 +13,8 @@
 //! queue in the [`directory`], passes its handle to an operation, and maps the [`error`] types to its
 //! own codes. Routing, Raft groups, state machines and storage are private to this crate.
 //!
-//! The future of an `async fn` is compiled again in each crate that awaits it. An operation therefore
-//! returns a boxed future, unless it is on the path of every message.
+//! The future of an `async fn` is compiled again in each crate that awaits it. An operation that
+//! several crates use therefore returns a boxed future, unless it is on the path of every message.
 //!
 //! # Modules
 //!

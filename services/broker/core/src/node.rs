@@ -11,6 +11,7 @@ use chassis::clock_file::Skew;
 use chassis::jobs::Jobs;
 use chassis::progress::Progress;
 use consensus::NodeId;
+use futures_util::future::BoxFuture;
 use messaging::catalog::{Catalog, CatalogCommand, Changed};
 use messaging::frame::{self, Records};
 use raft_node::{Group, Groups, QueryError};
@@ -110,15 +111,17 @@ impl Node {
     }
 
     /// Returns the catalog after a read barrier, so that it has every acknowledged change.
-    pub async fn current_catalog(&self) -> Result<Catalog, AdminError> {
-        Ok(self.catalog.query(|machine| machine.state.clone()).await?)
+    pub fn current_catalog(&self) -> BoxFuture<'_, Result<Catalog, AdminError>> {
+        Box::pin(async move { Ok(self.catalog.query(|machine| machine.state.clone()).await?) })
     }
 
     /// Returns the directory once it has every acknowledged change of the catalog.
-    pub async fn current_directory(&self) -> Result<Arc<Directory>, LogError> {
-        self.wait_for_revision(self.catalog.query(|machine| machine.state.revision()).await?)
-            .await?;
-        Ok(self.directory())
+    pub fn current_directory(&self) -> BoxFuture<'_, Result<Arc<Directory>, LogError>> {
+        Box::pin(async move {
+            let revision = self.catalog.query(|machine| machine.state.revision()).await?;
+            self.wait_for_revision(revision).await?;
+            Ok(self.directory())
+        })
     }
 
     /// Fails unless every broker has announced this command version. The catalog then admits no older

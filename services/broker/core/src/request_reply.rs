@@ -201,7 +201,9 @@ impl RequestReply {
             trace::received(&mut span, self.correlation, from, envelopes);
         }
         // A correlation ID may be the client's idempotency key.
-        if let Some(span) = span.recorded().filter(|_| telemetry::trace::records_keys()) {
+        if let Some(span) = span.recorded()
+            && telemetry::trace::records_keys()
+        {
             span.set("messaging.message.conversation_id", correlation_id);
         }
         trace::finish(span, &replies);
@@ -226,9 +228,8 @@ impl RequestReply {
             (outcome, address) => return Ok(Some((outcome, address))),
         };
         let to = address.reply_to.as_ref().and_then(|name| name.parse::<Name>().ok());
-        let (Some(to), Some(correlation_id)) = (to, address.correlation_id.clone()) else {
-            return Ok(None);
-        };
+        let Some(to) = to else { return Ok(None) };
+        let Some(correlation_id) = address.correlation_id.clone() else { return Ok(None) };
         // The requester chose both values, possibly to reach a queue that it may not access.
         if to.as_str() != REPLY_QUEUE {
             crate::queues::access::may_use(caller, Role::Write, &to)?;
@@ -283,9 +284,12 @@ impl Op for AwaitReply {
     async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Option<StoredMessage>, MessageError> {
         let until = ctx.node().clock.now() + Duration::from_millis(self.wait_ms);
         let found = find(&ctx, &self.correlation_id, until).await?;
-        if let Some(found) = found.as_ref().filter(|_| !self.retain) {
+        if let Some(found) = &found
+            && !self.retain
+        {
             // Only this caller can fetch the reply, so it is deleted now.
-            let (why, items) = (SettleReason::Acked, vec![(found.id.0, found.deliveries)]);
+            let why = SettleReason::Acked;
+            let items = vec![(found.id.0, found.deliveries)];
             match ctx.propose(&QueueCommand::Settle { why, items }, OnFullDisk::Allow).await {
                 Ok(QueueReply::Settled(_)) => (),
                 outcome => {
@@ -357,7 +361,8 @@ impl Op for ReplyAddressQuery {
     type Reply = (SettleOutcome, ReplyAddress);
 
     async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Self::Reply, MessageError> {
-        let (id, now) = (self.id, ctx.node().now_ms());
+        let id = self.id;
+        let now = ctx.node().now_ms();
         let query = move |machine: &mut QueueMachine| {
             machine.state.advance(now);
             let message = MessageId(id.message);

@@ -118,7 +118,8 @@ async fn start_features(
     node.jobs.spawn("repair", |_| node.groups.clone().repair());
     chassis::scrub::spawn(context, &node.jobs, context.config.scrub, Arc::new(node.groups.clone()));
     context.tasks.spawn(peer_probe::run(router.clone()));
-    let (catalog_failed, removed) = (member.catalog.ended(), member.maintain(context));
+    let catalog_failed = member.catalog.ended();
+    let removed = member.maintain(context);
     let fenced = member.local.startup.fenced(&member.local.groups);
     context.tasks.spawn(member.shut_down(node.clone()));
     cluster::watch_stalls(context, node);

@@ -47,8 +47,25 @@ struct Inner {
     skew_ms: AtomicI64,
     /// The wall clock minus that of most brokers.
     ahead_ms: AtomicI64,
-    /// Uptime and [`Time::elapsed_ms`] at the last check for a suspension.
-    awake: Mutex<Option<(Uptime, i64)>>,
+    /// The clocks at the last check for a suspension.
+    last_reading: Mutex<Option<UptimeReading>>,
+}
+
+/// Simultaneous readings of the clock that counts suspensions and of the one that does not.
+#[derive(Debug)]
+struct UptimeReading {
+    uptime: Uptime,
+    /// See [`Time::elapsed_ms`].
+    elapsed_ms: i64,
+}
+
+impl UptimeReading {
+    /// Returns the time for which the machine was suspended between `earlier` and this reading.
+    fn suspended_since(&self, earlier: &Self) -> Option<i64> {
+        let total_ms = self.uptime.since(&earlier.uptime)?.cast_signed();
+        let awake_ms = self.elapsed_ms - earlier.elapsed_ms;
+        Some(total_ms - awake_ms)
+    }
 }
 
 impl Time {
@@ -63,7 +80,9 @@ impl Time {
             start_ms: start_ms.into(),
             skew_ms: Skew::default().updated(start_ms - wall_ms).ms().into(),
             ahead_ms: AtomicI64::new(0),
-            awake: Mutex::new(clock.uptime().map(|uptime| (uptime, 0))),
+            last_reading: Mutex::new(
+                clock.uptime().map(|uptime| UptimeReading { uptime, elapsed_ms: 0 }),
+            ),
             clock,
         }))
     }
@@ -119,15 +138,15 @@ impl Time {
             );
         }
         let ahead_ms = own_wall.saturating_sub(wall);
-        match (self.0.ahead_ms.swap(ahead_ms, Relaxed) == 0, ahead_ms == 0) {
-            (true, false) => tracing::warn!(
+        let did_agree = self.0.ahead_ms.swap(ahead_ms, Relaxed) == 0;
+        let agrees = ahead_ms == 0;
+        if did_agree && !agrees {
+            tracing::warn!(
                 ahead_ms,
                 "local clock differs from the majority of brokers; using their time"
-            ),
-            (false, true) => {
-                tracing::info!("local clock agrees with the majority of brokers again");
-            }
-            _ => (),
+            );
+        } else if agrees && !did_agree {
+            tracing::info!("local clock agrees with the majority of brokers again");
         }
     }
 
@@ -139,13 +158,14 @@ impl Time {
     /// Time since the last call for which the machine was suspended. The monotonic clock omits it,
     /// so it would be mistaken for a step of the wall clock.
     fn take_suspended_ms(&self) -> i64 {
-        let now = self.0.clock.uptime().map(|uptime| (uptime, self.elapsed_ms()));
-        let mut awake = self.0.awake.lock().unwrap_or_else(PoisonError::into_inner);
-        let suspended = now
-            .as_ref()
-            .zip(awake.as_ref())
-            .and_then(|(now, then)| Some(now.0.since(&then.0)?.cast_signed() - (now.1 - then.1)));
-        *awake = now;
+        let uptime = self.0.clock.uptime();
+        let reading = uptime.map(|uptime| UptimeReading { uptime, elapsed_ms: self.elapsed_ms() });
+        let mut last_reading = self.0.last_reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let suspended = match (&reading, &*last_reading) {
+            (Some(current), Some(earlier)) => current.suspended_since(earlier),
+            _ => None,
+        };
+        *last_reading = reading;
         suspended.filter(|ms| *ms > 0 && !is_near(*ms, 0)).unwrap_or(0)
     }
 
@@ -180,7 +200,8 @@ fn cluster_time(own: Clocks, others: &[Clocks]) -> i64 {
     let voters = all().filter(|clocks| are_all_new || !clocks.is_new);
     let mut times: Vec<i64> = voters.filter_map(|clocks| clocks.cluster).collect();
     times.sort_unstable();
-    let (low, high) = (times[(times.len() - 1) / 2], times[times.len() / 2]);
+    let low = times[(times.len() - 1) / 2];
+    let high = times[times.len() / 2];
     if low.abs_diff(own.wall) <= high.abs_diff(own.wall) { low } else { high }
 }
 

@@ -71,7 +71,9 @@ pub(crate) fn publish<'a>(
 /// span continues the trace of the first record that has one, and links to the others.
 pub(crate) fn produce(topic: &Name, count: usize, traced: &[Envelope]) -> OperationSpan {
     let context = |envelope: &Envelope| creation_context(&envelope.attributes);
-    let Some(parent) = traced.iter().find(|it| context(it).is_some_and(|it| it.sampled)) else {
+    let is_sampled =
+        |envelope: &&Envelope| context(envelope).is_some_and(|creation| creation.sampled);
+    let Some(parent) = traced.iter().find(is_sampled) else {
         return OperationSpan::child(|| Span::internal("publish"));
     };
     let span = child_of_message(Span::internal("publish"), parent);
@@ -118,9 +120,10 @@ pub(crate) fn process(
     let span = Span::consumer("process");
     let span = match correlation {
         Correlation::Parent => child_of_message(span, envelope),
-        Correlation::Link => {
-            creation_context(&envelope.attributes).into_iter().fold(span, Span::link)
-        }
+        Correlation::Link => match creation_context(&envelope.attributes) {
+            Some(context) => span.link(context),
+            None => span,
+        },
     };
     let span = from.describe(span, "process", "process");
     match envelope.key.as_ref().filter(|_| trace::records_keys()) {
@@ -155,7 +158,9 @@ pub(crate) fn dead_letter<'a>(
             .describe(span, "dead-letter", "send")
             .attr("quartet.dead_letter.source", source)
             .attr(MESSAGE_COUNT, envelopes.len());
-        span = envelopes.filter_map(|it| creation_context(&it.attributes)).fold(span, Span::link);
+        span = envelopes
+            .filter_map(|envelope| creation_context(&envelope.attributes))
+            .fold(span, Span::link);
     }
     span
 }

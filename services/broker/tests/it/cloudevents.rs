@@ -73,7 +73,8 @@ async fn key_and_missing_data_are_equal_in_every_mode() {
     // Without `ce-specversion` this is not an event, so the `ce-` headers are plain attributes.
     assert_eq!(broker.post_raw(PATH, &event[4..], "1").await.status(), 201);
     problem(broker.post_raw(PATH, &event[4..], "").await, 400).await;
-    let keys: Vec<_> = self::stored(&broker).await.drain(2..).map(|it| it["key"].clone()).collect();
+    let keys: Vec<_> =
+        self::stored(&broker).await.drain(2..).map(|message| message["key"].clone()).collect();
     assert_eq!(keys, [json!("own"), Value::Null]);
     broker.stop().await;
 }

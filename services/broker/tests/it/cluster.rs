@@ -23,7 +23,8 @@ async fn consume_all(
     action: &str,
     count: usize,
 ) -> Vec<String> {
-    let (mut all, start) = (BTreeSet::new(), Instant::now());
+    let mut all = BTreeSet::new();
+    let start = Instant::now();
     for turn in 0.. {
         let node = nodes[turn % nodes.len()];
         let mut received = cluster
@@ -238,9 +239,11 @@ async fn replica_moves_fail_no_request() {
     for queue in 0..4 {
         cluster.put(0, &format!("/v1/queues/q{queue}"), json!({})).await;
     }
-    let (all, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let all = AtomicUsize::new(0);
+    let is_done = AtomicBool::new(false);
     let sending = (0..16).map(async |sender: usize| {
-        let (node, path) = (sender / 4, format!("/v1/queues/q{}/messages", sender % 4));
+        let node = sender / 4;
+        let path = format!("/v1/queues/q{}/messages", sender % 4);
         let mut sent = 0;
         while !is_done.load(Ordering::Relaxed) {
             let key = format!("{sender}.{sent}");
@@ -303,7 +306,8 @@ async fn readiness_requires_known_leader() {
 async fn deleted_queue_disappears_from_other_brokers() {
     let cluster = Cluster::start().await;
     for number in 0..20 {
-        let (queue, sends) = (format!("/v1/queues/q{number}"), [1, 2]);
+        let queue = format!("/v1/queues/q{number}");
+        let sends = [1, 2];
         cluster.put(0, &queue, json!({})).await;
         for node in sends {
             cluster.until(node, &queue, |queue| queue["placement"]["leader"].is_string()).await;
@@ -329,7 +333,8 @@ async fn replica_move_is_throttled_and_blocks_no_request() {
     const MESSAGES: u64 = 12;
     let mut cluster = Cluster::start_with(|config| config.cluster.move_mib_per_second = 1).await;
     cluster.put(0, "/v1/topics/t", json!({})).await;
-    let (path, body) = ("/v1/topics/t/messages", "x".repeat(1_000_000));
+    let path = "/v1/topics/t/messages";
+    let body = "x".repeat(1_000_000);
     for _ in 0..MESSAGES {
         assert_eq!(cluster.send(0, path, &body).await.status(), 201);
     }
@@ -438,7 +443,8 @@ async fn leadership_transfer_moves_leader() {
     cluster.put(0, "/v1/topics/t", json!({ "partitions": 2 })).await;
     assert_eq!(cluster.send(0, "/v1/queues/q/messages", "m").await.status(), 201);
     let leader = cluster.leader_of(0, "q").await;
-    let (next, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let next = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     let to = cluster.nodes[next].name.clone();
     // Send the request to a broker that is neither the leader nor the target.
     let done = cluster.post(third, TRANSFER, json!({ "queue": "q", "to": to })).await;
@@ -499,7 +505,8 @@ async fn invalid_leadership_transfer_is_rejected() {
         assert_eq!(problem["code"], code, "{request}: {problem}");
     }
     let leader = cluster.leader_of(0, "q").await;
-    let (stopped, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let stopped = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     cluster.nodes[stopped].kill().await;
     let request = json!({ "queue": "q", "to": cluster.nodes[stopped].name });
     let response =

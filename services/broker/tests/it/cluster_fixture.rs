@@ -93,7 +93,8 @@ impl Node {
 
     /// Makes the disk probe fail, or work again. A dangling link fails also for root.
     pub(crate) fn set_disk_broken(&self, is_broken: bool) {
-        let (probe, link) = (self.dir.path().join("disk-probe"), self.dir.path().join("link"));
+        let probe = self.dir.path().join("disk-probe");
+        let link = self.dir.path().join("link");
         if is_broken {
             std::os::unix::fs::symlink("missing/file", &link).unwrap();
             std::fs::rename(link, probe).unwrap();

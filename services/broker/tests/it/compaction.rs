@@ -160,7 +160,9 @@ async fn new_replica_has_newest_message_of_every_key() {
         let lines =
             (0..9_000).map(|number| format!(r#"{{"key":"hot","data":"{number}{padding}"}}"#));
         for body in [one, lines.collect::<Vec<_>>().join("\n")] {
-            let request = cluster.request(0, Method::POST, MESSAGES).header(NDJSON.0, NDJSON.1);
+            let request = cluster
+                .request(0, Method::POST, MESSAGES)
+                .header("content-type", "application/x-ndjson");
             assert_eq!(request.body(body).send().await.unwrap().status(), 201);
         }
     }

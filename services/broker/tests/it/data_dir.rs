@@ -84,8 +84,8 @@ async fn older_copy_of_only_replica_is_rejected_until_loss_is_accepted() {
     cluster.nodes[host].dir = older;
 
     // A failed start keeps its directory locked until the test ends.
-    let (mut config, rejected) =
-        (cluster.nodes[host].config(), copy(cluster.nodes[host].dir.path()));
+    let mut config = cluster.nodes[host].config();
+    let rejected = copy(cluster.nodes[host].dir.path());
     config.base.data_dir = rejected.path().to_owned();
     let result = chassis::testing::try_start(config, Clock::system(), broker::start).await;
     let error = result.err().unwrap().to_string();

@@ -104,7 +104,9 @@ async fn long_stream_is_read_in_chunks() {
     for _ in 0..8 {
         assert_eq!(status(&broker, Method::POST, "/streams/long", &TEXT, &part).await, 204);
     }
-    let (mut offset, mut bytes, mut parts) = ("-1".to_owned(), 0, 0);
+    let mut offset = "-1".to_owned();
+    let mut bytes = 0;
+    let mut parts = 0;
     loop {
         let path = format!("/streams/long?offset={offset}");
         let read = send(&broker, Method::GET, &path, &[], "").await;
@@ -255,10 +257,14 @@ async fn events_until(response: &mut Response, expected: &str) -> String {
 async fn any_broker_serves_any_stream_request() {
     let cluster = Cluster::start().await;
     let put = |node: usize, path: &str| {
-        cluster.request(node, Method::PUT, path).header(TEXT[0].0, TEXT[0].1).send_when_available()
+        cluster
+            .request(node, Method::PUT, path)
+            .header("content-type", "text/plain")
+            .send_when_available()
     };
     let post = |node: usize, path: &str, body: &str| {
-        let request = cluster.request(node, Method::POST, path).header(TEXT[0].0, TEXT[0].1);
+        let request =
+            cluster.request(node, Method::POST, path).header("content-type", "text/plain");
         request.body(body.to_owned()).send_when_available()
     };
     for number in 0..12 {
@@ -305,7 +311,7 @@ async fn broker_failure_loses_no_acknowledged_append() {
     let mut cluster = Cluster::start().await;
     let streams: Vec<_> = (0..8).map(|number| format!("/streams/s{number}")).collect();
     for path in &streams {
-        let put = cluster.request(0, Method::PUT, path).header(TEXT[0].0, TEXT[0].1);
+        let put = cluster.request(0, Method::PUT, path).header("content-type", "text/plain");
         assert_eq!(put.send_when_available().await.status(), 201);
     }
     for turn in 0..10 {
@@ -317,7 +323,7 @@ async fn broker_failure_loses_no_acknowledged_append() {
             // The producer headers make it safe to retry after an unknown outcome.
             let append = cluster
                 .request(node, Method::POST, path)
-                .header(TEXT[0].0, TEXT[0].1)
+                .header("content-type", "text/plain")
                 .header("producer-id", "p")
                 .header("producer-epoch", "0")
                 .header("producer-seq", turn);

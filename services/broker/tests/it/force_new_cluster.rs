@@ -47,7 +47,8 @@ async fn write_topic_and_stream(cluster: &Cluster, node: usize, body: &'static s
     // The producer headers make the retries idempotent.
     let headers = [("producer-id", body), ("producer-epoch", "0"), ("producer-seq", "0")];
     let request = cluster.request(node, Method::POST, STREAM).header("content-type", "text/plain");
-    let request = headers.iter().fold(request, |it, (name, value)| it.header(*name, *value));
+    let request =
+        headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     send_idempotent(request.body(body)).await;
 }
 
@@ -110,7 +111,8 @@ async fn forced_broker_keeps_its_groups_names_lost_ones_and_fences_old_members()
 async fn group_without_majority_recovers_and_regrows_while_catalog_has_quorum() {
     let mut cluster = Cluster::start_five().await;
     let hosts = queue_with_message(&cluster, "q", 3).await;
-    let (survivor, lost) = (hosts[0], &hosts[1..]);
+    let survivor = hosts[0];
+    let lost = &hosts[1..];
     let names: Vec<_> = lost.iter().map(|node| cluster.nodes[*node].name.clone()).collect();
     let recover = json!({ "lost": names });
     let request =

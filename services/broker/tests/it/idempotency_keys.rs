@@ -15,11 +15,12 @@ const QUEUE_PURGE: &str = "/v1/queues/q/purge";
 const TOPIC: &str = "/v1/topics/t";
 const TOPIC_MESSAGES: &str = "/v1/topics/t/messages";
 const SUBSCRIPTION: &str = "/v1/topics/t/subscriptions/s";
-const KEY: (&str, &str) = ("idempotency-key", "key");
-const NDJSON: (&str, &str) = ("content-type", "application/x-ndjson");
+const KEY_HEADER: &str = "idempotency-key";
+const KEY: &str = "key";
+const NDJSON: &str = "application/x-ndjson";
 
 async fn post_with_key(broker: &Broker, path: &str, body: &Value) -> Response {
-    let request = broker.request(Method::POST, path).header(KEY.0, KEY.1);
+    let request = broker.request(Method::POST, path).header(KEY_HEADER, KEY);
     request.json(body).send().await.unwrap()
 }
 
@@ -29,7 +30,12 @@ async fn succeed_with_key(broker: &Broker, path: &str, body: &Value) -> Value {
 
 async fn publish(broker: &Broker, count: u32) {
     let lines = (0..count).map(|number| format!("{{\"key\":\"{number}\",\"data\":1}}\n"));
-    read(broker.post_raw(TOPIC_MESSAGES, &[NDJSON], &lines.collect::<String>()).await).await;
+    read(
+        broker
+            .post_raw(TOPIC_MESSAGES, &[("content-type", NDJSON)], &lines.collect::<String>())
+            .await,
+    )
+    .await;
 }
 
 async fn queue_len(broker: &Broker, queue: &str) -> Value {
@@ -45,7 +51,10 @@ async fn queue_purge_is_deduplicated_across_restart_until_window_ends() {
     broker.send("q", &["new", "newer"]).await;
 
     let broker = broker.restart().await;
-    assert_eq!(read(broker.post_raw(QUEUE_PURGE, &[KEY], "").await).await["removed"], 1);
+    assert_eq!(
+        read(broker.post_raw(QUEUE_PURGE, &[(KEY_HEADER, KEY)], "").await).await["removed"],
+        1
+    );
     assert_eq!(queue_len(&broker, QUEUE).await, 2);
     broker.advance(Duration::from_secs(301));
     assert_eq!(succeed_with_key(&broker, QUEUE_PURGE, &json!({})).await["removed"], 2);
@@ -73,15 +82,17 @@ async fn retried_seek_and_topic_purge_spare_later_messages() {
         broker.put(TOPIC, json!({ "partitions": 3, "compact_by_key": compacted })).await;
         broker.put(SUBSCRIPTION, json!({})).await;
         publish(&broker, 9).await;
-        let seek = (format!("{SUBSCRIPTION}/seek"), json!({ "to": "latest" }));
-        let purge = (format!("{TOPIC}/purge"), json!({ "before": "latest" }));
-        let sought = succeed_with_key(&broker, &seek.0, &seek.1).await;
-        let purged = succeed_with_key(&broker, &purge.0, &purge.1).await;
+        let seek_path = format!("{SUBSCRIPTION}/seek");
+        let seek = json!({ "to": "latest" });
+        let purge_path = format!("{TOPIC}/purge");
+        let purge = json!({ "before": "latest" });
+        let sought = succeed_with_key(&broker, &seek_path, &seek).await;
+        let purged = succeed_with_key(&broker, &purge_path, &purge).await;
         assert_eq!(purged["removed"], 9);
 
         publish(&broker, 6).await;
-        assert_eq!(succeed_with_key(&broker, &seek.0, &seek.1).await, sought);
-        assert_eq!(succeed_with_key(&broker, &purge.0, &purge.1).await, purged);
+        assert_eq!(succeed_with_key(&broker, &seek_path, &seek).await, sought);
+        assert_eq!(succeed_with_key(&broker, &purge_path, &purge).await, purged);
         assert_eq!(broker.get(SUBSCRIPTION).await["stats"]["lag"], 6);
         assert_eq!(broker.get(TOPIC).await["messages"], 6);
         broker.stop().await;
@@ -94,7 +105,7 @@ async fn concurrent_retries_of_redrive_move_one_batch() {
     broker.put(QUEUE, json!({})).await;
     broker.put("/v1/queues/target", json!({})).await;
     let lines = "{\"data\":1}\n".repeat(1_000);
-    read(broker.post_raw("/v1/queues/q/messages", &[NDJSON], &lines).await).await;
+    read(broker.post_raw("/v1/queues/q/messages", &[("content-type", NDJSON)], &lines).await).await;
     let request = json!({ "to": "target", "max": 250 });
     let attempts = (0..4).map(|_| succeed_with_key(&broker, "/v1/queues/q/redrive", &request));
     for response in join_all(attempts).await {
@@ -164,14 +175,14 @@ async fn retried_offset_reset_skips_no_later_message() {
 async fn retried_stream_append_is_stored_once() {
     let broker = Broker::start().await;
     let text = ("content-type", "text/plain");
-    let create = broker.request(Method::PUT, "/streams/s").header(text.0, text.1);
+    let create = broker.request(Method::PUT, "/streams/s").header("content-type", "text/plain");
     assert_eq!(create.send().await.unwrap().status(), 201);
     for (key, body) in [("1", "a"), ("2", "b"), ("1", "a"), ("3", "a")] {
-        let response = broker.post_raw("/streams/s", &[text, (KEY.0, key)], body).await;
+        let response = broker.post_raw("/streams/s", &[text, (KEY_HEADER, key)], body).await;
         assert_eq!(response.status(), 204);
     }
     let broker = broker.restart().await;
-    assert_eq!(broker.post_raw("/streams/s", &[text, (KEY.0, "2")], "b").await.status(), 204);
+    assert_eq!(broker.post_raw("/streams/s", &[text, (KEY_HEADER, "2")], "b").await.status(), 204);
     let content = broker.request(Method::GET, "/streams/s").send().await.unwrap();
     assert_eq!(content.text().await.unwrap(), "aba");
     broker.stop().await;
@@ -187,7 +198,12 @@ async fn retried_sqs_send_and_purge_have_one_effect() {
         if action == "SendMessage" {
             body["MessageBody"] = json!("sent");
         }
-        read(broker.post_raw("/", &[("x-amz-target", &target), KEY], &body.to_string()).await).await
+        read(
+            broker
+                .post_raw("/", &[("x-amz-target", &target), (KEY_HEADER, KEY)], &body.to_string())
+                .await,
+        )
+        .await
     };
     call("PurgeQueue").await;
     assert_eq!(call("SendMessage").await, call("SendMessage").await);
@@ -203,7 +219,7 @@ async fn retry_through_other_brokers_after_loss_of_leader_returns_first_result()
     let leader = cluster.leader_of(0, "q").await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     let post = async |cluster: &Cluster, node, path, body: Value| {
-        let request = cluster.request(node, Method::POST, path).header(KEY.0, KEY.1);
+        let request = cluster.request(node, Method::POST, path).header(KEY_HEADER, KEY);
         read(send_idempotent(request.json(&body)).await).await
     };
     cluster.send_retrying(leader, "/v1/queues/q/messages", "old").await;
@@ -237,7 +253,7 @@ async fn retry_of_interrupted_seek_moves_only_remaining_partitions() {
     let last_host = host_of(2);
     assert_ne!(first_host, last_host);
     let seek = cluster.request(first_host, Method::POST, &format!("{SUBSCRIPTION}/seek"));
-    let seek = seek.header(KEY.0, KEY.1).json(&json!({ "to": "latest" }));
+    let seek = seek.header(KEY_HEADER, KEY).json(&json!({ "to": "latest" }));
 
     cluster.nodes[last_host].kill().await;
     let interrupted = seek.try_clone().unwrap().send().await.unwrap();
@@ -245,7 +261,7 @@ async fn retry_of_interrupted_seek_moves_only_remaining_partitions() {
     cluster.nodes[last_host].start().await;
     let lines = (0..30).map(|number| format!("{{\"key\":\"{number}\",\"data\":1}}\n"));
     let publish = cluster.request(first_host, Method::POST, TOPIC_MESSAGES);
-    let publish = publish.header(KEY.0, KEY.1).header(NDJSON.0, NDJSON.1);
+    let publish = publish.header(KEY_HEADER, KEY).header("content-type", NDJSON);
     let appended = read(send_idempotent(publish.body(lines.collect::<String>())).await).await;
     assert_eq!(appended.as_array().unwrap().len(), 3);
 

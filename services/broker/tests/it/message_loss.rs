@@ -14,8 +14,8 @@ const SUBSCRIPTION: &str = "/v1/topics/t/subscriptions/s";
 async fn dropped(broker: &Broker, kind: &str, reason: &str) -> u64 {
     let scrape = broker.request(Method::GET, "/metrics").send().await.unwrap();
     let scrape = scrape.text().await.unwrap();
-    let (name, label) =
-        (format!("messaging_quartet_{kind}_dropped_messages{{"), format!("\"{reason}\""));
+    let name = format!("messaging_quartet_{kind}_dropped_messages{{");
+    let label = format!("\"{reason}\"");
     let line = scrape.lines().find(|line| line.starts_with(&name) && line.contains(&label));
     line.unwrap().rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64
 }

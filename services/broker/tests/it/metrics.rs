@@ -33,7 +33,8 @@ impl Scrape {
 
     /// The value of `messaging_quartet_{metric}` in the series that has `object` as a label value.
     fn value(&self, metric: &str, object: &str) -> Option<f64> {
-        let (name, label) = (format!("messaging_quartet_{metric}{{"), format!("\"{object}\""));
+        let name = format!("messaging_quartet_{metric}{{");
+        let label = format!("\"{object}\"");
         let line = self.0.lines().find(|line| line.starts_with(&name) && line.contains(&label))?;
         line.rsplit(' ').next()?.parse().ok()
     }
@@ -68,7 +69,8 @@ async fn queue_gauges_count_each_state_and_survive_restart() {
     assert_eq!(scrape.count("queue_dead_letters", "jobs"), None);
 
     let broker = broker.restart().await;
-    let scrape = Scrape::until(&broker, |it| it.count("queue_messages", "jobs") == Some(6)).await;
+    let scrape =
+        Scrape::until(&broker, |scrape| scrape.count("queue_messages", "jobs") == Some(6)).await;
     assert!(scrape.value("queue_oldest_message_age_seconds", "jobs") > Some(0.0), "{scrape:?}");
     broker.stop().await;
 }
@@ -151,8 +153,9 @@ async fn cluster_reports_backlog_once_and_removes_series_on_every_broker() {
 async fn until_reported_once(cluster: &Cluster) {
     eventually("each message is reported once", async || {
         let scrapes = scrapes(cluster).await;
-        let depths = scrapes.iter().filter_map(|it| it.count("queue_messages", "jobs"));
-        let lags = scrapes.iter().filter_map(|it| it.count("subscription_lag_messages", "mail"));
+        let depths = scrapes.iter().filter_map(|scrape| scrape.count("queue_messages", "jobs"));
+        let lags =
+            scrapes.iter().filter_map(|scrape| scrape.count("subscription_lag_messages", "mail"));
         depths.eq([6]) && lags.sum::<u64>() == 6
     })
     .await;

@@ -91,8 +91,9 @@ async fn catalog_survives_loss_of_zone_that_bootstrapped_it() {
     cluster.join().await;
     cluster.join().await;
     let is_spread = |view: &Value| {
-        let voters = view["brokers"].as_array().unwrap().iter().filter(|it| it["votes"] == true);
-        let mut zones: Vec<_> = voters.filter_map(|it| it["zone"].as_str()).collect();
+        let voters =
+            view["brokers"].as_array().unwrap().iter().filter(|broker| broker["votes"] == true);
+        let mut zones: Vec<_> = voters.filter_map(|broker| broker["zone"].as_str()).collect();
         zones.sort_unstable();
         zones == ["b4", "b5", "first"]
     };

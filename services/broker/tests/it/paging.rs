@@ -7,7 +7,8 @@ use crate::server::{Broker, data, problem, read};
 
 /// Follows the cursors of `path` with `limit=1`, and returns the items.
 async fn page_through(broker: &Broker, path: &str, field: &str) -> Vec<Value> {
-    let (mut items, mut cursor) = (Vec::new(), Some(String::new()));
+    let mut items = Vec::new();
+    let mut cursor = Some(String::new());
     while let Some(text) = cursor {
         let page = broker.get(&format!("{path}?limit=1&cursor={text}")).await;
         assert_eq!(page[field].as_array().unwrap().len(), 1, "{path}: {page}");

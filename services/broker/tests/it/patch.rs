@@ -155,7 +155,8 @@ async fn concurrent_patches_through_different_brokers_all_take_effect() {
     for path in [TOPIC, SUBSCRIPTION, QUEUE] {
         cluster.put(0, path, json!({})).await;
     }
-    let filters = (0..12).map(|n| (SUBSCRIPTION, json!({ "filter": { format!("a{n}"): "x" } })));
+    let filters =
+        (0..12).map(|number| (SUBSCRIPTION, json!({ "filter": { format!("a{number}"): "x" } })));
     let patches = filters.chain([
         (TOPIC, json!({ "retention": { "seconds": 60 } })),
         (TOPIC, json!({ "retention": { "bytes": 9000 } })),
@@ -192,8 +193,8 @@ async fn patch_racing_with_delete_never_recreates_resource() {
         for path in [TOPIC, SUBSCRIPTION, QUEUE] {
             cluster.put(round % 3, path, json!({})).await;
         }
-        let (deliveries, retention) =
-            (json!({ "max_deliveries": 3 }), json!({ "retention": { "seconds": 60 } }));
+        let deliveries = json!({ "max_deliveries": 3 });
+        let retention = json!({ "retention": { "seconds": 60 } });
         for (path, patch) in
             [(QUEUE, &deliveries), (SUBSCRIPTION, &deliveries), (TOPIC, &retention)]
         {

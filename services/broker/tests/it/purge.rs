@@ -17,7 +17,8 @@ const SUBSCRIPTION: &str = "/v1/topics/t/subscriptions/s";
 /// Publishes one batch in which each message is also its key.
 async fn publish(broker: &Broker, bodies: &[&str]) {
     let lines = bodies.iter().map(|body| json!({ "key": body, "data": body }).to_string());
-    let (headers, batch) = ([("content-type", "application/x-ndjson")], lines.collect::<Vec<_>>());
+    let headers = [("content-type", "application/x-ndjson")];
+    let batch = lines.collect::<Vec<_>>();
     read(broker.post_raw(MESSAGES, &headers, &batch.join("\n")).await).await;
 }
 

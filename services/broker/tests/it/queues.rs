@@ -482,7 +482,9 @@ async fn redrive_task_waits_for_target_capacity() {
     broker.send("small", &["in the way"]).await;
     broker.post("/v1/queues/q/redrives", json!({ "to": "small" })).await;
     let path = "/v1/queues/q/redrives/1";
-    broker.until(path, |task| task["reason"].as_str().is_some_and(|it| it.contains("small"))).await;
+    broker
+        .until(path, |task| task["reason"].as_str().is_some_and(|reason| reason.contains("small")))
+        .await;
     let task = broker.get(path).await;
     assert_eq!(
         (&task["state"], &task["moved"], &task["left"]),

@@ -172,10 +172,12 @@ async fn unreachable_broker_blocks_only_groups_that_need_it_until_it_is_declared
 
     let lost = json!({ "lost": ["b3"] });
     let expected = json!({ "recovered": ["queue `a`", "queue `b`"], "recreated": [], "lost": [] });
-    assert_eq!(recover(&cluster, DRY_RUN, lost.clone()).await.1, expected);
+    let (_, dry_run_report) = recover(&cluster, DRY_RUN, lost.clone()).await;
+    assert_eq!(dry_run_report, expected);
     let view = cluster.get(0, "/v1/cluster").await;
     assert_eq!(view["brokers"].as_array().unwrap().len(), 3, "a dry run removes no broker");
-    assert_eq!(recover(&cluster, RECOVER, lost).await.1, expected);
+    let (_, report) = recover(&cluster, RECOVER, lost).await;
+    assert_eq!(report, expected);
     assert_eq!(data(&receive(&cluster, 0, "a").await)[0], "job of a");
     cluster.stop().await;
 }

@@ -45,8 +45,8 @@ async fn edited_topic_and_queues_keep_other_settings() {
 #[tokio::test]
 async fn edited_webhook_keeps_secret_and_pause() {
     const PATH: &str = "/v1/topics/t/subscriptions/s";
-    let (broker, endpoint) =
-        (Broker::start().await, Endpoint::start(&[], Action::Respond("410 Gone\r\n")).await);
+    let broker = Broker::start().await;
+    let endpoint = Endpoint::start(&[], Action::Respond("410 Gone\r\n")).await;
     broker.put("/v1/topics/t", json!({})).await;
     broker.put("/v1/queues/dead", json!({})).await;
     let push = json!({ "url": endpoint.url, "format": "cloudevents-binary", "max_in_flight": 2 });

@@ -66,7 +66,8 @@ async fn group_that_is_down_for_other_reasons_is_reported_and_does_not_block_rea
         let name = &groups["groups"][0]["replicas"][at];
         cluster.nodes.iter().position(|node| *name == node.name.as_str()).unwrap()
     };
-    let (returning, lost) = (host(0), host(1));
+    let returning = host(0);
+    let lost = host(1);
     until(&cluster, returning, SAFE_TO_STOP, "only two voters").await;
     until(&cluster, returning, IGNORING, r#""safe":true"#).await;
 

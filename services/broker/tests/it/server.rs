@@ -177,7 +177,8 @@ impl Broker {
 
 /// Asserts that the response is a success, and returns its JSON body (null if empty).
 pub(crate) async fn read(response: Response) -> Value {
-    let (status, url) = (response.status(), response.url().to_string());
+    let status = response.status();
+    let url = response.url().to_string();
     let text = response.text().await.unwrap();
     assert!(status.is_success(), "{url}: {status} {text}");
     if text.is_empty() { Value::Null } else { serde_json::from_str(&text).unwrap() }
@@ -185,7 +186,8 @@ pub(crate) async fn read(response: Response) -> Value {
 
 /// Asserts that the response is a problem document with this status, and returns the document.
 pub(crate) async fn problem(response: Response, status: u16) -> Value {
-    let (actual, url) = (response.status(), response.url().to_string());
+    let actual = response.status();
+    let url = response.url().to_string();
     let content_type = response.headers().get("content-type").cloned();
     let text = response.text().await.unwrap();
     assert_eq!(actual, status, "{url}: {text}");

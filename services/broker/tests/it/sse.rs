@@ -203,9 +203,10 @@ async fn assert_readers_survive_failover(fail: impl AsyncFn(&mut Cluster, usize)
     };
     let rest: Vec<u64> = (1..20).collect();
     let receiving = async {
-        let received =
+        let (from_stream, from_subjects, _) =
             tokio::join!(stream.offsets(19), subjects.offsets(19), poll(&cluster, non_replica, 20));
-        assert_eq!((&received.0, &received.1), (&rest, &rest));
+        assert_eq!(from_stream, rest);
+        assert_eq!(from_subjects, rest);
     };
     let both = async { tokio::join!(publishing, receiving) };
     tokio::time::timeout(TIMEOUT, both).await.expect("every message arrives in time");

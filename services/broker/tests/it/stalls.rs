@@ -56,7 +56,10 @@ async fn idle_leader_with_broken_disk_is_replaced_and_rejoins() {
     let mut cluster = start().await;
     let old = cluster.leader_of(0, "q").await;
     let other = (old + 1) % 3;
-    assert_clients_move(&mut cluster, old, async |it| it.nodes[old].set_disk_broken(true)).await;
+    assert_clients_move(&mut cluster, old, async |cluster| {
+        cluster.nodes[old].set_disk_broken(true)
+    })
+    .await;
     until_status(&cluster, old, "/readyz/disk", 503).await;
     let has_moved = |group: &Value| {
         group["leader"].as_str().is_some_and(|leader| leader != cluster.nodes[old].name)
@@ -74,9 +77,9 @@ async fn idle_leader_with_broken_disk_is_replaced_and_rejoins() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_without_quorum_ends_streams_and_long_polls() {
     let mut cluster = start().await;
-    assert_clients_move(&mut cluster, 0, async |it| {
-        it.nodes[1].kill().await;
-        it.nodes[2].kill().await;
+    assert_clients_move(&mut cluster, 0, async |cluster| {
+        cluster.nodes[1].kill().await;
+        cluster.nodes[2].kill().await;
     })
     .await;
     until_status(&cluster, 0, "/readyz/quorum", 503).await;

@@ -16,7 +16,8 @@ async fn start(mut settings: Value, bodies: &[&str]) -> Broker {
     let broker = Broker::start().await;
     broker.put(DEAD, json!({})).await;
     broker.put("/v1/topics/t", json!({})).await;
-    (settings["dead_letter"], settings["max_deliveries"]) = (json!("dead"), json!(1));
+    settings["dead_letter"] = json!("dead");
+    settings["max_deliveries"] = json!(1);
     broker.put(SUBSCRIPTION, settings).await;
     for body in bodies {
         read(broker.post_raw("/v1/topics/t/messages", &[("x-attr-kind", "k")], body).await).await;

@@ -12,7 +12,8 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 async fn returned_urls_use_scheme_of_listener() {
     let dir = tempfile::tempdir().unwrap();
     let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let (certificate, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+    let certificate = dir.path().join("cert.pem");
+    let key = dir.path().join("key.pem");
     std::fs::write(&certificate, generated.cert.pem()).unwrap();
     std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
     let mut config = Config::default();

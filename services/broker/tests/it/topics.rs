@@ -60,12 +60,19 @@ async fn batch_is_partitioned_by_key_in_order() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({ "partitions": 4 })).await;
     let lines: Vec<String> = (0..40)
-        .map(|n| json!({ "data": n, "key": format!("k{}", n % 5), "attributes": {} }).to_string())
+        .map(|number| {
+            json!({ "data": number, "key": format!("k{}", number % 5), "attributes": {} })
+                .to_string()
+        })
         .collect();
     let published = broker.post_raw("/v1/topics/t/messages", &[NDJSON], &lines.join("\n")).await;
     let published = read(published).await;
-    let count: u64 =
-        published.as_array().unwrap().iter().map(|it| it["count"].as_u64().unwrap()).sum();
+    let count: u64 = published
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|appended| appended["count"].as_u64().unwrap())
+        .sum();
     assert_eq!(count, 40);
 
     let (messages, next) = page(&broker, "?limit=1000").await;
@@ -73,8 +80,9 @@ async fn batch_is_partitioned_by_key_in_order() {
     for key in 0..5 {
         let of_key: Vec<_> =
             messages.iter().filter(|message| message["key"] == format!("k{key}")).collect();
-        let numbers: Vec<_> = of_key.iter().map(|it| it["data"].as_u64().unwrap()).collect();
-        assert_eq!(numbers, (0..8).map(|n| n * 5 + key).collect::<Vec<_>>());
+        let numbers: Vec<_> =
+            of_key.iter().map(|message| message["data"].as_u64().unwrap()).collect();
+        assert_eq!(numbers, (0..8).map(|number| number * 5 + key).collect::<Vec<_>>());
         assert!(of_key.windows(2).all(|pair| pair[0]["partition"] == pair[1]["partition"]));
     }
     assert_eq!(page(&broker, &format!("?from={next}")).await.0.len(), 0);
@@ -85,11 +93,11 @@ async fn batch_is_partitioned_by_key_in_order() {
 async fn read_starts_at_any_offset_or_time() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
-    let bodies: Vec<String> = (0..150).map(|n| n.to_string()).collect();
+    let bodies: Vec<String> = (0..150).map(|number| number.to_string()).collect();
     publish(&broker, &bodies.iter().map(String::as_str).collect::<Vec<_>>()).await;
     for from in [0, 1, 63, 64, 65, 149] {
         let (messages, next) = page(&broker, &format!("?from={from}&limit=3")).await;
-        let expected: Vec<_> = (from..150).take(3).map(|n| n.to_string()).collect();
+        let expected: Vec<_> = (from..150).take(3).map(|number| number.to_string()).collect();
         assert_eq!(data(&messages), expected);
         assert_eq!(next, format!("0:{}", from + expected.len()));
     }
@@ -267,7 +275,8 @@ async fn publish_as(
     seq: u64,
     body: &str,
 ) -> (u16, Option<String>, Value) {
-    let (epoch, seq) = (epoch.to_string(), seq.to_string());
+    let epoch = epoch.to_string();
+    let seq = seq.to_string();
     let headers = [("x-producer-id", id), ("x-producer-epoch", &*epoch), ("x-producer-seq", &*seq)];
     let response = broker.post_raw("/v1/topics/t/messages", &headers, body).await;
     let newest = response.headers().get("x-producer-seq");
@@ -297,7 +306,8 @@ async fn idempotent_producer_is_deduplicated_across_restart() {
     let (status, _, old) = publish_as(&broker, "p", 3, 7, "c").await;
     assert_eq!((status, &old["code"], &old["epoch"]), (409, &json!("producer-fenced"), &json!(4)));
     let (messages, _) = page(&broker, &format!("?partition={partition}&from=earliest")).await;
-    let bodies: Vec<&str> = messages.iter().map(|it| it["data"].as_str().unwrap()).collect();
+    let bodies: Vec<&str> =
+        messages.iter().map(|message| message["data"].as_str().unwrap()).collect();
     assert_eq!(bodies, ["a", "b", "b", "b", "b", "b", "b", "c"]);
     broker.stop().await;
 }

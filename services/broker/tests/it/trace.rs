@@ -89,7 +89,8 @@ async fn parent_correlation_adds_delivery_to_publish_trace() {
     let broker = Broker::start_with(config).await;
     let (publish, pull) = publish_and_pull(&broker, &[]).await;
     let spans = recorder.trace(publish);
-    let (producer, joined) = (span_named(&spans, "publish t"), span_named(&spans, "receive t"));
+    let producer = span_named(&spans, "publish t");
+    let joined = span_named(&spans, "receive t");
     assert_eq!(joined.parent, Some(producer.context.span_id));
     let pulled = recorder.trace(pull);
     assert_eq!(joined.links, [span_named(&pulled, "receive t").context]);
@@ -238,7 +239,8 @@ async fn healthy_cluster_has_no_failed_span() {
     ];
     // The shorter wait ends while the first poll of the partitions is in flight.
     for (node, wait) in (0..3).flat_map(|node| [(node, 0.001), (node, 0.1)]) {
-        let (body, page) = (json!({ "wait_seconds": wait }), "/v1/topics/t/messages?wait_seconds");
+        let body = json!({ "wait_seconds": wait });
+        let page = "/v1/topics/t/messages?wait_seconds";
         traces.push(call(node, Method::POST, PULL, body.clone()).await);
         traces.push(call(node, Method::POST, "/v1/queues/q/receive", body).await);
         traces.push(call(node, Method::GET, &format!("{page}={wait}"), json!(null)).await);

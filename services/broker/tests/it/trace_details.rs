@@ -24,7 +24,7 @@ async fn send_has_two_spans_without_user_data_and_reports_failure() {
         let span = span_named(&spans, "publish q");
         assert_eq!(span.attributes.get("quartet.problem.code").map(String::as_str), code);
         let message = span.attributes.get("otel.status_description");
-        assert_eq!(message.is_some_and(|it| it.contains("queue `q` is full")), code.is_some());
+        assert_eq!(message.is_some_and(|text| text.contains("queue `q` is full")), code.is_some());
     }
     broker.stop().await;
 }

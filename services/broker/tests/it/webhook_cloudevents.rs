@@ -62,7 +62,9 @@ async fn binary_mode_keeps_data_of_any_content_type() {
     assert_eq!(endpoint.calls(2).await[1].text(), "hi");
 
     // Binary mode cannot express an event whose data is an event.
-    let nested = event(&json!({ "datacontenttype": STRUCTURED[0].1, "data": { "id": "inner" } }));
+    let nested = event(
+        &json!({ "datacontenttype": "application/cloudevents+json", "data": { "id": "inner" } }),
+    );
     publish(&broker, &STRUCTURED, &nested.to_string()).await;
     let received: Value = serde_json::from_slice(&endpoint.calls(3).await[2].body).unwrap();
     assert_eq!([&received["id"], &received["data"]["id"]], ["1", "inner"]);

@@ -48,7 +48,8 @@ impl Received {
     /// Verifies the Standard Webhooks HMAC-SHA256 signature against `secret`, as a receiver would.
     pub(crate) fn is_signed(&self, secret: &str) -> bool {
         let key = BASE64.decode(secret.strip_prefix("whsec_").unwrap()).unwrap();
-        let (id, at) = (self.header("webhook-id"), self.header("webhook-timestamp"));
+        let id = self.header("webhook-id");
+        let at = self.header("webhook-timestamp");
         let mut block = [0_u8; 64];
         block[..key.len()].copy_from_slice(&key);
         let inner = Sha256::new()
@@ -93,7 +94,7 @@ impl Certificate {
 pub(crate) struct Endpoint {
     pub(crate) url: String,
     calls: watch::Receiver<Vec<Received>>,
-    script: Arc<Mutex<(VecDeque<Action>, Action)>>,
+    script: Arc<Mutex<Script>>,
     /// Stops the endpoint when dropped.
     _shutdown: tokio_util::sync::DropGuard,
 }
@@ -121,17 +122,20 @@ impl Endpoint {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let scheme = if acceptor.is_some() { "https" } else { "http" };
         let url = format!("{scheme}://{}/hook", listener.local_addr().unwrap());
-        let script = Arc::new(Mutex::new((script.iter().cloned().collect(), fallback)));
+        let actions = script.iter().cloned().collect();
+        let script = Arc::new(Mutex::new(Script { actions, fallback }));
         let (sender, calls) = watch::channel(Vec::new());
         let end = tokio_util::sync::CancellationToken::new();
-        let (stopped, shared_script) = (end.clone(), script.clone());
+        let stopped = end.clone();
+        let shared_script = script.clone();
         let sender = Arc::new(sender);
         let tasks = tokio_util::task::TaskTracker::new();
         let connections = tasks.clone();
         tasks.spawn(end.clone().run_until_cancelled_owned(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, shared_script, sender) =
-                    (acceptor.clone(), shared_script.clone(), sender.clone());
+                let acceptor = acceptor.clone();
+                let shared_script = shared_script.clone();
+                let sender = sender.clone();
                 let serve = async move {
                     let Some(acceptor) = acceptor else {
                         return serve(stream, shared_script, sender).await;
@@ -148,7 +152,7 @@ impl Endpoint {
 
     /// Discards the script and applies `fallback` to all further requests.
     pub(crate) fn switch_to(&self, fallback: Action) {
-        *self.script.lock().unwrap() = (VecDeque::new(), fallback);
+        *self.script.lock().unwrap() = Script { actions: VecDeque::new(), fallback };
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -167,16 +171,24 @@ impl Endpoint {
     }
 }
 
+/// The responses of the endpoint.
+struct Script {
+    /// One action for each of the next requests.
+    actions: VecDeque<Action>,
+    /// The action for all further requests.
+    fallback: Action,
+}
+
 async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    script: Arc<Mutex<(VecDeque<Action>, Action)>>,
+    script: Arc<Mutex<Script>>,
     calls: Arc<watch::Sender<Vec<Received>>>,
 ) {
     while let Some(received) = read(&mut stream).await {
         let action = {
             let mut script = script.lock().unwrap();
-            let fallback = script.1.clone();
-            script.0.pop_front().unwrap_or(fallback)
+            let fallback = script.fallback.clone();
+            script.actions.pop_front().unwrap_or(fallback)
         };
         let action = match action {
             Action::OnPoison(action) if received.body.starts_with(b"poison") => action.clone(),

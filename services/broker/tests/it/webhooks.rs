@@ -91,7 +91,7 @@ async fn test_call_is_event_in_cloudevents_formats() {
     }
     let [binary, structured] = &endpoint.calls(2).await[..] else { panic!("two calls") };
     let attributes =
-        ["ce-specversion", "ce-type", "ce-source", "ce-id"].map(|it| binary.header(it));
+        ["ce-specversion", "ce-type", "ce-source", "ce-id"].map(|name| binary.header(name));
     assert_eq!(attributes, ["1.0", "quartet.test", "/v1/topics/t", binary.header("webhook-id")]);
     let event: Value = serde_json::from_slice(&structured.body).unwrap();
     assert_eq!((&event["specversion"], &event["type"]), (&json!("1.0"), &json!("quartet.test")));
@@ -165,7 +165,8 @@ async fn rejecting_endpoint_gets_backoff_and_failure_is_reported() {
     assert!(start.elapsed().as_millis() >= 1_500, "{:?}", start.elapsed());
     let view =
         broker.until(SUBSCRIPTION, |view| view["push_failing"]["next_try"].is_string()).await;
-    let (stats, failing) = (&view["stats"], &view["push_failing"]);
+    let stats = &view["stats"];
+    let failing = &view["push_failing"];
     assert_eq!((&stats["lag"], &stats["dead_lettered"]), (&json!(20), &json!(0)), "{view}");
     assert_eq!(failing["reason"], "the endpoint returned 400");
     assert!(failing["since"].as_str().unwrap() < failing["next_try"].as_str().unwrap(), "{view}");

@@ -363,7 +363,8 @@ fn cluster_view(broker: &Broker, catalog: &Catalog, members: &MemberList) -> Clu
 }
 
 fn broker_view(catalog: &Catalog, member: &MemberEntry, lag_entries: Option<u64>) -> BrokerView {
-    let (node, info) = (member.node, &member.info);
+    let node = member.node;
+    let info = &member.info;
     let entry = catalog.brokers().get(&node);
     let announced = entry.map(|entry| &entry.announced);
     let load = catalog.load().of(node);

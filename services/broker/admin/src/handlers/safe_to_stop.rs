@@ -25,7 +25,11 @@ async fn safe_to_stop(
 ) -> Result<Json<SafeToStopResponse>, Problem> {
     let stopping = || Problem::new(Code::Unavailable, "this broker is shutting down");
     let check = || {
-        broker.cluster.reasons_not_to_stop(params).map(move |it| it.ok_or_else(stopping)).boxed()
+        broker
+            .cluster
+            .reasons_not_to_stop(params)
+            .map(move |reasons| reasons.ok_or_else(stopping))
+            .boxed()
     };
     respond(&broker.node.name, params, deadline, &broker.node.draining, &check).await
 }

@@ -102,8 +102,8 @@ impl Gauges {
         set_counts(&self.dead_letters, &targets.collect::<Vec<_>>(), |backlog| backlog.messages);
 
         let subscriptions = sample.subscriptions.iter();
-        let subscriptions =
-            subscriptions.map(|((topic, name), it)| ([topic.as_str(), name.as_str()], it));
+        let subscriptions = subscriptions
+            .map(|((topic, name), backlog)| ([topic.as_str(), name.as_str()], backlog));
         let subscriptions: Vec<_> = subscriptions.collect();
         self.subscriptions.set(&subscriptions);
 
@@ -193,7 +193,8 @@ impl BacklogGauges {
         set_counts(&self.in_flight, backlogs, |backlog| backlog.depth.in_flight);
         set_counts(&self.delayed, backlogs, |backlog| backlog.depth.delayed);
         set_counts(&self.pending_dead_letters, backlogs, |backlog| backlog.depth.doomed);
-        let ages = backlogs.iter().map(|(labels, it)| (*labels, it.age_ms as f64 / 1_000.0));
+        let ages =
+            backlogs.iter().map(|(labels, backlog)| (*labels, backlog.age_ms as f64 / 1_000.0));
         self.age.set_all(ages, Overflow::Max);
     }
 }

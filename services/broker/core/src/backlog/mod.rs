@@ -20,7 +20,8 @@ pub(crate) fn register(registry: &Registry, node: &Arc<Node>) {
     let state = Arc::new(Mutex::new((Sampler::default(), Gauges::new(registry))));
     let node = Arc::downgrade(node);
     registry.before_scrape(move || {
-        let (state, node) = (Arc::clone(&state), node.upgrade());
+        let state = Arc::clone(&state);
+        let node = node.upgrade();
         async move {
             let Some(node) = node else { return };
             let (sampler, gauges) = &mut *state.lock().await;

@@ -92,8 +92,10 @@ struct PartitionSample {
 
 impl Sampler {
     pub(super) async fn sample(&mut self, node: &Node) -> Sample {
-        let (directory, deadline) = (node.directory(), Instant::now() + TIMEOUT);
-        let (mut queues, mut partitions) = (Vec::new(), Vec::new());
+        let directory = node.directory();
+        let deadline = Instant::now() + TIMEOUT;
+        let mut queues = Vec::new();
+        let mut partitions = Vec::new();
         for handle in directory.groups.values() {
             match handle {
                 AnyGroup::Queue(queue) if queue.route.is_here() => {
@@ -139,7 +141,9 @@ impl Sampler {
         partition: Arc<PartitionHandle>,
         deadline: Instant,
     ) -> Option<(Name, PartitionSample)> {
-        let group = timeout_at(deadline, led_group(node, &partition.route)).await.ok()??;
+        let Ok(Some(group)) = timeout_at(deadline, led_group(node, &partition.route)).await else {
+            return None;
+        };
         let now = node.now_ms();
         let read = group.local(move |machine| {
             let bytes = machine.state.bytes();
@@ -147,7 +151,8 @@ impl Sampler {
             let sample = PartitionSample { bytes, pinned_bytes, ..PartitionSample::default() };
             (positions(machine, now), sample)
         });
-        let (positions, mut sample) = timeout_at(deadline, read).await.ok()?.ok()?;
+        // The scrape omits a group that is busy or has stopped.
+        let Ok(Ok((positions, mut sample))) = timeout_at(deadline, read).await else { return None };
         for Position { id, mut backlog, floor, published_by, redriven_ms } in positions {
             if backlog.messages > 0 {
                 let key = (group.id(), floor);
@@ -156,7 +161,9 @@ impl Sampler {
                     Some(cached) => Some(cached),
                     None => timeout_at(deadline, publish_time(&group, floor)).await.ok().flatten(),
                 };
-                sample.publish_times.extend(exact.map(|exact| (key, exact)));
+                if let Some(exact) = exact {
+                    sample.publish_times.insert(key, exact);
+                }
                 backlog.age_ms = age_ms(now, exact.or(published_by)).max(age_ms(now, redriven_ms));
             }
             sample.backlogs.insert(id, backlog);
@@ -171,12 +178,15 @@ async fn read_queue(
     queue: Arc<QueueHandle>,
     deadline: Instant,
 ) -> Option<(Name, Backlog)> {
-    let group = timeout_at(deadline, led_group(node, &queue.route)).await.ok()??;
+    let Ok(Some(group)) = timeout_at(deadline, led_group(node, &queue.route)).await else {
+        return None;
+    };
     let now = node.now_ms();
     let read = group.local(move |machine: &mut QueueMachine| {
         let queue = &mut machine.state;
         queue.advance(now);
-        let (messages, depth) = (queue.len(), queue.dispatcher().depth());
+        let messages = queue.len();
+        let depth = queue.dispatcher().depth();
         let counters = queue.counters();
         let dropped = [counters.expired, counters.discarded, counters.dropped, counters.purged];
         Backlog {
@@ -188,7 +198,9 @@ async fn read_queue(
             pinned_bytes: MessageStore::Queue(queue).pinned_bytes(),
         }
     });
-    Some((queue.name.clone(), timeout_at(deadline, read).await.ok()?.ok()?))
+    // The scrape omits a group that is busy or has stopped.
+    let Ok(Ok(backlog)) = timeout_at(deadline, read).await else { return None };
+    Some((queue.name.clone(), backlog))
 }
 
 /// Returns the group if this broker leads it. Waits while this broker is about to lead, as after a
@@ -211,8 +223,10 @@ fn positions(machine: &mut PartitionMachine, now: Millis) -> Vec<Position> {
     let position = |id| {
         partition.subscription_mut(id)?.advance(now);
         let subscription = partition.subscription(id)?;
-        let (depth, floor) = (subscription.dispatcher().depth(), Offset(subscription.floor()));
-        let (drops, discarded) = (subscription.drops(), subscription.counters().discarded);
+        let depth = subscription.dispatcher().depth();
+        let floor = Offset(subscription.floor());
+        let drops = subscription.drops();
+        let discarded = subscription.counters().discarded;
         let dropped = [drops.retention, discarded, drops.compaction, drops.seek];
         let backlog =
             Backlog { messages: partition.lag(id)?, depth, dropped, ..Backlog::default() };
@@ -224,9 +238,8 @@ fn positions(machine: &mut PartitionMachine, now: Millis) -> Vec<Position> {
 }
 
 async fn publish_time(group: &Group<PartitionMachine>, offset: Offset) -> Option<Millis> {
-    let (_, locations) =
-        group.local(move |machine| Locations::page(machine, offset.0, 1)).await.ok()?;
-    log::published_at(group, &locations, offset.0).await.ok()?
+    let page = group.local(move |machine| Locations::page(machine, offset.0, 1)).await.ok()?;
+    log::published_at(group, &page.locations, offset.0).await.ok()?
 }
 
 fn age_ms(now: Millis, since: Option<Millis>) -> u64 {

@@ -73,7 +73,8 @@ impl Backups {
 fn summary(plan: &Plan) -> BackupSummary {
     let groups = plan.catalog.groups().iter();
     let missing = groups.filter(|(id, _)| plan.origins[id] == Origin::Missing);
-    let (now_ms, skew) = (plan.lease.backups().node.now_ms(), plan.lease.backups().node.skew());
+    let now_ms = plan.lease.backups().node.now_ms();
+    let skew = plan.lease.backups().node.skew();
     BackupSummary {
         taken_ms: skew.to_wall(now_ms),
         clock_skew_ms: skew.ms(),
@@ -121,7 +122,8 @@ impl Writer<'_> {
         let failed = |cause| BackupError::Group { group: kind.to_string(), cause };
         for number in 0.. {
             let reply = self.plan.lease.call(&[node], id, Step::Read(number), READ_TIMEOUT).await;
-            match reply.map_err(failed)?.1 {
+            let (_node, reply) = reply.map_err(failed)?;
+            match reply {
                 SourceReply::Chunk(chunk) if chunk.is_empty() => break,
                 SourceReply::Chunk(chunk) => self.append(chunk).await?,
                 _ => return Err(failed(SourceError::Lost)),

@@ -160,7 +160,8 @@ impl<R: BufRead> Reader<R> {
         if let Some(record) = self.pending.take() {
             return Ok(record);
         }
-        let (mut len, mut crc) = ([0; 4], [0; 4]);
+        let mut len = [0; 4];
+        let mut crc = [0; 4];
         self.read(&mut len)?;
         self.read(&mut crc)?;
         let len = u32::from_le_bytes(len) as usize;

@@ -31,7 +31,8 @@ struct Caller {
 
 impl Lease {
     pub(super) fn new(backups: &Backups) -> Self {
-        let (backup, called) = (rand::random(), Mutex::default());
+        let backup = rand::random();
+        let called = Mutex::default();
         let caller = Arc::new(Caller { backups: backups.clone(), backup, called });
         let dropped = CancellationToken::new();
         let keep_alive = Arc::clone(&caller).keep_alive(dropped.clone());
@@ -54,7 +55,8 @@ impl Lease {
     ) -> Result<(NodeId, SourceReply), SourceError> {
         let deadline = Instant::now() + timeout;
         loop {
-            let (mut first_error, mut is_transient) = (None, false);
+            let mut first_error = None;
+            let mut is_transient = false;
             for &node in nodes {
                 self.caller.called.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
                 match self.caller.call(node, group, step.clone()).await {
@@ -75,7 +77,8 @@ impl Lease {
 
 impl Caller {
     async fn call(&self, node: NodeId, group: GroupId, step: Step) -> SourceResult {
-        let (backups, request) = (&self.backups, SourceRequest { backup: self.backup, step });
+        let backups = &self.backups;
+        let request = SourceRequest { backup: self.backup, step };
         if node == backups.node.id() {
             return request.execute(&backups.sessions, group).await;
         }

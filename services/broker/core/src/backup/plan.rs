@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::{GroupId, NodeId};
+use consensus::{GroupId, Index, NodeId, Term};
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use messaging::catalog::{CATALOG, Catalog, CatalogCommand, Kind, Placement};
@@ -86,6 +86,16 @@ struct Planner {
 }
 
 type Origins = BTreeMap<GroupId, Origin>;
+
+/// The end of a replica's log. The order of the fields ranks the logs for a stale backup.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RankedLog {
+    term: Term,
+    index: Index,
+    /// Of equal logs, the local one needs no transfer.
+    is_local: bool,
+    node: NodeId,
+}
 
 impl Planner {
     /// Opens every group. The catalog is read again afterwards, because a group may have moved
@@ -179,13 +189,16 @@ impl Planner {
             self.lease.call(&[node], id, step, Duration::ZERO).await
         });
         let me = self.lease.backups().node.id();
-        let logs = join_all(replies).await.into_iter().filter_map(|reply| match reply {
-            Ok((node, SourceReply::LogOpened { term, index })) => {
-                Some((term, index, node == me, node))
+        let mut logs = Vec::new();
+        for reply in join_all(replies).await {
+            if let Ok((node, SourceReply::LogOpened { term, index })) = reply {
+                logs.push(RankedLog { term, index, is_local: node == me, node });
             }
-            _ => None,
-        });
-        logs.max().map_or(Origin::Missing, |(.., node)| Origin::Log(node))
+        }
+        match logs.into_iter().max() {
+            Some(best) => Origin::Log(best.node),
+            None => Origin::Missing,
+        }
     }
 
     /// The brokers with an intact replica: this one first, and unresponsive ones last.
@@ -205,7 +218,7 @@ impl Planner {
         let revision = catalog.revision();
         // The sender lives as long as the broker.
         let _ = directory
-            .wait_for(|now| now.revision >= revision && !now.groups.contains_key(&id))
+            .wait_for(|current| current.revision >= revision && !current.groups.contains_key(&id))
             .await;
     }
 }

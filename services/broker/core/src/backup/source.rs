@@ -144,7 +144,8 @@ impl SourceRequest {
         let source = sessions.get(self.backup, group.id()).ok_or(SourceError::Lost)?;
         let mut source = source.lock().await;
         if let Source::Open(capture) = &*source {
-            let (capture, open) = (Arc::clone(capture), Arc::clone(capture));
+            let capture = Arc::clone(capture);
+            let open = Arc::clone(&capture);
             let export = group.local(move |machine| machine.seal(&open)).await?;
             *source = Source::Sealed(capture, Content::Captured(export.ok_or(SourceError::Lost)?));
         }
@@ -181,7 +182,8 @@ impl SourceRequest {
 /// An unchanged group takes no snapshot, so it would keep the entries that the capture has pinned
 /// until its next write. A no-op makes it release them with its next periodic snapshot.
 fn compact_after_release<M: Capturable>(node: &Arc<Node>, group: Group<M>, capture: &Capture) {
-    let (owner, released) = (node.clone(), capture.released());
+    let owner = node.clone();
+    let released = capture.released();
     let compact = async move {
         if released.await {
             let no_op = owner.payload(&M::no_op());
@@ -220,8 +222,11 @@ impl ChunkReader {
             self.previous = self.chunks.recv().await.ok_or(SourceError::Lost)??;
             self.next += 1;
         }
-        let is_available = self.next.checked_sub(1) == Some(number);
-        is_available.then(|| self.previous.clone()).ok_or(SourceError::Lost)
+        // Only the last chunk is kept for a retry.
+        if self.next.checked_sub(1) != Some(number) {
+            return Err(SourceError::Lost);
+        }
+        Ok(self.previous.clone())
     }
 }
 

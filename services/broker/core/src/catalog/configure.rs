@@ -74,7 +74,8 @@ pub(crate) async fn configure_queue(ctx: &OpContext<QueueHandle>) -> Result<(), 
         upgrade::propose(ctx).await?;
     }
     if version < entry.version {
-        let (version, config) = (entry.version, entry.config.clone());
+        let version = entry.version;
+        let config = entry.config.clone();
         ctx.propose(&QueueCommand::Configure { version, config }, OnFullDisk::Allow).await?;
     }
     Ok(())
@@ -104,7 +105,8 @@ pub(crate) async fn configure_partition(
         upgrade::propose(ctx).await?;
     }
     if version < entry.version {
-        let (version, retention) = (entry.version, entry.retention);
+        let version = entry.version;
+        let retention = entry.retention;
         ctx.propose(&PartitionCommand::Configure { version, retention }, OnFullDisk::Allow).await?;
     }
     for (name, subscription) in &entry.subscriptions {

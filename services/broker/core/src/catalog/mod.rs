@@ -15,7 +15,7 @@ use std::time::Duration;
 use api::problem::Code;
 use bytes::Bytes;
 use consensus::GroupId;
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 use messaging::catalog::{
     Catalog, CatalogCommand, CatalogRejection, Changed, KafkaCommand, ReplicationFactor,
 };
@@ -146,38 +146,46 @@ impl CatalogAdmin {
         Err(AdminError::Stale.into())
     }
 
-    async fn commit(&self, write: CatalogWrite) -> Result<Changed, AdminError> {
-        let Ok(_permit) = self.permits.try_acquire() else {
-            return Err(AdminError::Overloaded);
-        };
-        check_name(&self.node.local_catalog().await?, &write.command)?;
-        let applied = Box::pin(self.write_catalog(&write)).await;
-        if let Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) = applied {
-            // The caller looks up the queue again, and must find the change that won.
-            Box::pin(self.node.current_directory()).await?;
-        }
-        let applied = applied?;
-        self.node.wait_for_revision(applied.revision).await?;
-        self.configure_groups(&write.command, applied.revision).await.map_err(incomplete)?;
-        Ok(applied.changed)
+    fn commit(&self, write: CatalogWrite) -> BoxFuture<'_, Result<Changed, AdminError>> {
+        Box::pin(async move {
+            let Ok(_permit) = self.permits.try_acquire() else {
+                return Err(AdminError::Overloaded);
+            };
+            check_name(&self.node.local_catalog().await?, &write.command)?;
+            let applied = Box::pin(self.write_catalog(&write)).await;
+            if let Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) = applied {
+                // The caller looks up the queue again, and must find the change that won.
+                self.node.current_directory().await?;
+            }
+            let applied = applied?;
+            self.node.wait_for_revision(applied.revision).await?;
+            self.configure_groups(&write.command, applied.revision).await.map_err(incomplete)?;
+            Ok(applied.changed)
+        })
     }
 
     /// Applies a [`KafkaCommand::CreateTopic`], and waits until the partitions have their settings.
-    pub async fn create_topic(&self, command: &KafkaCommand) -> Result<Changed, AdminError> {
-        let _permit = self.permits.try_acquire().map_err(|_| AdminError::Overloaded)?;
-        self.node.require_version(KafkaCommand::VERSION).await?;
-        let changed = self.node.catalog.propose(command.payload(self.node.now_ms())).await?.reply?;
-        let revision = self.node.local_catalog().await?.revision();
-        self.node.wait_for_revision(revision).await?;
-        if let KafkaCommand::CreateTopic { name, .. } = command {
-            self.configure_topic(name, revision).await.map_err(incomplete)?;
-        }
-        Ok(changed)
+    pub fn create_topic<'a>(
+        &'a self,
+        command: &'a KafkaCommand,
+    ) -> BoxFuture<'a, Result<Changed, AdminError>> {
+        Box::pin(async move {
+            let _permit = self.permits.try_acquire().map_err(|_| AdminError::Overloaded)?;
+            self.node.require_version(KafkaCommand::VERSION).await?;
+            let changed =
+                self.node.catalog.propose(command.payload(self.node.now_ms())).await?.reply?;
+            let revision = self.node.local_catalog().await?.revision();
+            self.node.wait_for_revision(revision).await?;
+            if let KafkaCommand::CreateTopic { name, .. } = command {
+                self.configure_topic(name, revision).await.map_err(incomplete)?;
+            }
+            Ok(changed)
+        })
     }
 
     /// Returns the effect that a log entry would have on the catalog.
-    pub async fn dry_run(&self, payload: &Bytes) -> Result<Changed, AdminError> {
-        Ok(self.node.current_catalog().await?.apply(payload)?)
+    pub fn dry_run<'a>(&'a self, payload: &'a Bytes) -> BoxFuture<'a, Result<Changed, AdminError>> {
+        Box::pin(async move { Ok(self.node.current_catalog().await?.apply(payload)?) })
     }
 
     async fn configure_topic(&self, name: &Name, revision: u64) -> Result<(), MessageError> {

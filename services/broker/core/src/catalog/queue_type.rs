@@ -60,7 +60,8 @@ mod tests {
     #[test]
     fn queue_whose_type_contradicts_its_name_can_be_repaired() {
         for (name, fifo) in [("q.fifo", true), ("q", false)] {
-            let (old, new) = (config(!fifo, 300_000), config(fifo, 300_000));
+            let old = config(!fifo, 300_000);
+            let new = config(fifo, 300_000);
             assert_eq!(check_queue_type(&name.parse().unwrap(), &old, &new), Ok(()), "{name}");
         }
     }

@@ -116,7 +116,8 @@ impl CatalogWrite {
             | CatalogCommand::DeleteSubscription { .. } => true,
             CatalogCommand::PutTopic { name, partitions, .. }
             | CatalogCommand::PutTopicAs { name, partitions, .. } => {
-                let current = node.directory().topic(name).map(|it| it.partition_count()).ok();
+                let current =
+                    node.directory().topic(name).map(|topic| topic.partition_count()).ok();
                 current.is_some_and(|current| partitions.is_none_or(|count| count == current))
             }
             _ => false,
@@ -125,7 +126,8 @@ impl CatalogWrite {
 
     /// Executes the write on the catalog leader.
     pub(crate) async fn execute(&self, admin: &CatalogAdmin) -> Result<WriteReply, MessageError> {
-        let (catalog, lock) = (&admin.node.catalog, &admin.sequencer_lock);
+        let catalog = &admin.node.catalog;
+        let lock = &admin.sequencer_lock;
         let Leadership { is_here, leader, term, .. } = *catalog.leadership().borrow();
         if !is_here {
             return Err(LogError::NoLeader { hint: leader }.into());
@@ -155,16 +157,14 @@ impl CatalogWrite {
         let catalog = &admin.node.catalog;
         let on_full_disk =
             if self.reclaims_space(&admin.node) { OnFullDisk::Allow } else { OnFullDisk::Reject };
-        let changed =
-            match propose_leading(catalog, term, admin.node.payload(&self.command), on_full_disk)
-                .await?
-            {
-                Ok(changed) => changed,
-                Err(rejection) => {
-                    let problem = Problem::from(AdminError::Catalog(rejection));
-                    return Ok(WriteReply::Rejected(Rejection::from(&problem)));
-                }
-            };
+        let payload = admin.node.payload(&self.command);
+        let changed = match propose_leading(catalog, term, payload, on_full_disk).await? {
+            Ok(changed) => changed,
+            Err(rejection) => {
+                let problem = Problem::from(AdminError::Catalog(rejection));
+                return Ok(WriteReply::Rejected(Rejection::from(&problem)));
+            }
+        };
         // The command is applied, so this error must not invite a retry.
         let revision = catalog.local(|machine| machine.state.revision()).await;
         let revision = revision.map_err(|_| LogError::Indeterminate)?;
@@ -207,10 +207,12 @@ impl CatalogAdmin {
     }
 
     async fn propose_directly(&self, write: &CatalogWrite) -> Result<AppliedWrite, AdminError> {
-        let (catalog, payload) = (&self.node.catalog, self.node.payload(&write.command));
-        let proposed = match write.reclaims_space(&self.node) {
-            true => catalog.propose_freeing(payload).await,
-            false => catalog.propose(payload).await,
+        let catalog = &self.node.catalog;
+        let payload = self.node.payload(&write.command);
+        let proposed = if write.reclaims_space(&self.node) {
+            catalog.propose_freeing(payload).await
+        } else {
+            catalog.propose(payload).await
         };
         if let Err(ProposeError::Outdated { member }) = proposed {
             return Err(AdminError::Outdated { broker: self.router.name_of(member) });
@@ -256,6 +258,6 @@ impl CatalogAdmin {
 /// Resolves shortly after `leader` has lost its leadership.
 async fn replaced(mut leadership: watch::Receiver<Leadership>, leader: NodeId) {
     // An error means that the catalog has stopped, which also ends the wait.
-    let _ = leadership.wait_for(|now| now.leader != Some(leader)).await;
+    let _ = leadership.wait_for(|current| current.leader != Some(leader)).await;
     tokio::time::sleep(REPLACED_LEADER_GRACE).await;
 }

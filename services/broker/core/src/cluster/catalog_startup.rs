@@ -115,7 +115,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn log_of_earlier_version_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         let links = stop.clone();
         let metrics = Registry::default();
         let host = Host { tasks: tasks.clone(), stop: stop.clone(), links, metrics };

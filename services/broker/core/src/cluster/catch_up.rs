@@ -39,7 +39,8 @@ enum ReplicaProgress {
 /// Registers the check.
 pub(crate) fn watch(router: Arc<Router>, health: &Health) {
     let check = health.check("caught_up", "waiting for the catalog");
-    let (tasks, stop) = (router.node.tasks.clone(), router.node.stop.clone());
+    let tasks = router.node.tasks.clone();
+    let stop = router.node.stop.clone();
     tasks.spawn(stop.run_until_cancelled_owned(run(router, check)));
 }
 
@@ -49,13 +50,15 @@ async fn run(router: Arc<Router>, check: Check) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     node.groups.members(node.catalog.id()).await_own_promotion().await;
-    let (directory, active_at) = (node.directory(), Instant::now());
+    let directory = node.directory();
+    let active_at = Instant::now();
     let local = directory.groups.values().filter(|handle| handle.is_on(node.id()));
     let mut pending: Vec<_> =
         local.cloned().map(|handle| PendingReplica { handle, active_at }).collect();
     let total = pending.len();
     while let Some(first) = pending.first() {
-        let (count, title) = (pending.len(), first.handle.title());
+        let count = pending.len();
+        let title = first.handle.title();
         let mut reason = format!("{count} of {total} replicas are catching up, including {title}");
         let copies = node.groups.local_copies();
         if !copies.is_empty() {
@@ -84,14 +87,17 @@ impl PendingReplica {
             ReplicaProgress::Behind => self.active_at = Instant::now(),
             ReplicaProgress::Leaderless => (),
         }
-        (self.active_at.elapsed() < router.election_timeout * LEADERLESS_ELECTIONS).then_some(self)
+        let is_down = self.active_at.elapsed() >= router.election_timeout * LEADERLESS_ELECTIONS;
+        if is_down { None } else { Some(self) }
     }
 
     fn has_leader(&self) -> bool {
-        let leadership =
-            with_handle!(&self.handle, |handle| handle.route.group().map(|it| it.leadership()));
-        leadership.is_some_and(|leadership| leadership.borrow().leader.is_some())
+        with_handle!(&self.handle, |handle| has_leader(&handle.route))
     }
+}
+
+fn has_leader<M: StateMachine>(route: &GroupRoute<M>) -> bool {
+    route.group().is_some_and(|group| group.leadership().borrow().leader.is_some())
 }
 
 async fn progress<M: StateMachine>(route: &GroupRoute<M>) -> ReplicaProgress {

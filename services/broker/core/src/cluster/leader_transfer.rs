@@ -140,7 +140,8 @@ impl<H: HostedGroup> Op for TransferLeadership<H> {
     type Reply = Result<NewLeader, TransferError>;
 
     async fn run(self, ctx: OpContext<H>) -> Result<Self::Reply, MessageError> {
-        let (me, term) = (ctx.node().id(), ctx.term()?);
+        let me = ctx.node().id();
+        let term = ctx.term()?;
         if self.from.is_some_and(|from| from != me) || self.to == Some(me) {
             return Ok(Ok(NewLeader { leader: me, term, is_new: false }));
         }
@@ -172,14 +173,14 @@ impl<H: HostedGroup> Op for TransferLeadership<H> {
             return Ok(Err(TransferError::Unresponsive));
         }
         let mut leadership = ctx.group.leadership();
-        let elected = leadership.wait_for(|now| now.term > term && now.leader.is_some());
-        let elected = tokio::time::timeout(TRANSFER_TIMEOUT, elected).await;
-        Ok(match elected.ok().and_then(Result::ok).map(|now| *now) {
-            Some(now) if now.leader == Some(to) => {
-                Ok(NewLeader { leader: to, term: now.term, is_new: true })
+        let elected =
+            leadership.wait_for(|current| current.term > term && current.leader.is_some());
+        match tokio::time::timeout(TRANSFER_TIMEOUT, elected).await {
+            Ok(Ok(current)) if current.leader == Some(to) => {
+                Ok(Ok(NewLeader { leader: to, term: current.term, is_new: true }))
             }
-            _ => Err(TransferError::NotElected),
-        })
+            _ => Ok(Err(TransferError::NotElected)),
+        }
     }
 }
 

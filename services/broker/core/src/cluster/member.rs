@@ -60,7 +60,8 @@ impl Member {
             tracing::info!(what = reason, "waiting");
             check.fail(format!("waiting for {reason}"));
         };
-        let (dir, cluster) = (&config.base.data_dir, &config.cluster.members);
+        let dir = &config.base.data_dir;
+        let cluster = &config.cluster.members;
         let startup = Startup::new(
             dir,
             CATALOG,
@@ -81,7 +82,8 @@ impl Member {
         };
         let clock_file = ClockFile::new(dir, context.clock.clone());
         let time = Time::new(context.clock.clone(), clock_file.resume());
-        let (raft_config, members) = (settings(context, time.clone()), context.members.clone());
+        let raft_config = settings(context, time.clone());
+        let members = context.members.clone();
         let on_cluster_id = move |id: &str| members.set_cluster_id(id);
         let local = LocalMember::open(startup, OWNER, raft_config, host, on_cluster_id, on_wait);
         let local = local.await.map_err(StartError::from_error)?;
@@ -114,7 +116,8 @@ impl Member {
     /// Reports readiness once this broker is registered in the catalog and has applied every change
     /// that was acknowledged before it started.
     pub(crate) fn catch_up(&self, node: &Arc<Node>) {
-        let (node, check) = (node.clone(), self.check.clone());
+        let node = node.clone();
+        let check = self.check.clone();
         let tasks = node.tasks.clone();
         check.fail(
             "this broker has not caught up with the catalog yet, or the catalog has no leader",
@@ -147,8 +150,8 @@ impl Member {
         node.draining.cancelled().await;
         let me = self.local.groups.node();
         let status = self.catalog.status().await;
-        let has_others =
-            status.is_ok_and(|status| status.membership.members().into_iter().any(|m| m != me));
+        let has_others = status
+            .is_ok_and(|status| status.membership.members().into_iter().any(|member| member != me));
         if has_others {
             let step_down = async {
                 loop {

@@ -30,16 +30,24 @@ const IDLE_BATCH: usize = 20;
 /// Executes replica reassignments for the groups that this broker leads.
 pub(crate) struct ReplicaMover {
     router: Arc<Router>,
-    /// The commit index at which each learner was first observed. The learner must catch up to it.
-    catch_up_targets: BTreeMap<GroupId, (NodeId, Term, Index)>,
+    catch_up_targets: BTreeMap<GroupId, CatchUpTarget>,
     last_idle_check: Instant,
     /// The idle group that was checked last.
     last: GroupId,
 }
 
+/// The commit index at which a leader first observed a learner. The learner must catch up to it.
+#[derive(Clone, Copy)]
+struct CatchUpTarget {
+    learner: NodeId,
+    term: Term,
+    index: Index,
+}
+
 impl ReplicaMover {
     pub(crate) fn new(router: &Arc<Router>) -> Self {
-        let (router, last_idle_check) = (router.clone(), Instant::now());
+        let router = router.clone();
+        let last_idle_check = Instant::now();
         Self { router, catch_up_targets: BTreeMap::new(), last_idle_check, last: GroupId(0) }
     }
 
@@ -85,7 +93,8 @@ impl ReplicaMover {
     /// Selects the idle groups to check: those led here that prefer another leader, and a rotating
     /// sample of all that are led here, because an earlier leader may have left a learner behind.
     fn next_idle_groups(&mut self, catalog: &Catalog) -> Vec<GroupId> {
-        let (me, directory) = (self.router.node.id(), self.router.node.directory());
+        let me = self.router.node.id();
+        let directory = self.router.node.directory();
         let is_led = |group: &GroupId| directory.groups.get(group).is_some_and(AnyGroup::is_led);
         let prefers_other = |group: &GroupId| {
             catalog.groups().get(group).is_some_and(|placement| placement.preferred != me)
@@ -110,8 +119,10 @@ impl ReplicaMover {
         handle: &Arc<H>,
         local_catalog: &Catalog,
     ) -> Result<(), AdminError> {
-        let (route, me) = (handle.route(), self.router.node.id());
-        let (Some(group), Some(led)) = (route.group(), route.led()) else { return Ok(()) };
+        let route = handle.route();
+        let me = self.router.node.id();
+        let Some(group) = route.group() else { return Ok(()) };
+        let Some(led) = route.led() else { return Ok(()) };
         let status = group.status().await.map_err(|_| LogError::Stopped)?;
         if status.role != RoleName::Leader || status.term != led.term {
             return Ok(());
@@ -181,6 +192,7 @@ impl ReplicaMover {
         self.router.call(node, handle.route().id, &query).await.unwrap_or(false)
     }
 
+    /// Returns the state of a group as the placement rules read it.
     fn view(
         &mut self,
         group: GroupId,
@@ -194,12 +206,12 @@ impl ReplicaMover {
         let target = match add.filter(|node| membership.learners.contains(node)) {
             None => status.commit,
             Some(node) => {
-                let target =
-                    self.catch_up_targets.entry(group).or_insert((node, led.term, status.commit));
-                if (target.0, target.1) != (node, led.term) {
-                    *target = (node, led.term, status.commit);
+                let current = CatchUpTarget { learner: node, term: led.term, index: status.commit };
+                let target = self.catch_up_targets.entry(group).or_insert(current);
+                if target.learner != node || target.term != led.term {
+                    *target = current;
                 }
-                target.2
+                target.index
             }
         };
         let age = u64::try_from(led.since.elapsed().as_millis()).unwrap_or(u64::MAX);

@@ -62,8 +62,10 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn unlisted_replicas_are_counted_until_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let (links, metrics) = (stop.clone(), Registry::default());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
+        let links = stop.clone();
+        let metrics = Registry::default();
         let host = Host { tasks: tasks.clone(), stop: stop.clone(), links, metrics };
         let groups = Groups::open(Config::new(dir.path().to_owned()), host).unwrap();
         for id in [CATALOG, GroupId(7), GroupId(8)] {

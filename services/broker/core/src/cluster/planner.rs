@@ -40,8 +40,14 @@ struct LeaderState {
     since_ms: Millis,
     /// The last time that each broker was reachable.
     last_contact: BTreeMap<NodeId, Instant>,
-    /// The revision and time of the last plan.
-    planned: Option<(u64, Instant)>,
+    last_plan: Option<LastPlan>,
+}
+
+/// The catalog revision for which the planner last ran, and the time of that run.
+#[derive(Clone, Copy)]
+struct LastPlan {
+    revision: u64,
+    time: Instant,
 }
 
 impl Planner {
@@ -84,8 +90,9 @@ impl Planner {
             if catalog.leading().await != Some(term) {
                 return Ok(());
             }
-            let (since_ms, last_contact) = (self.router.node.now_ms(), BTreeMap::new());
-            self.leading = Some(LeaderState { term, since_ms, last_contact, planned: None });
+            let since_ms = self.router.node.now_ms();
+            let last_contact = BTreeMap::new();
+            self.leading = Some(LeaderState { term, since_ms, last_contact, last_plan: None });
         }
         let status = catalog.status().await.map_err(|_| crate::error::LogError::Stopped)?;
         let state = self.router.node.local_catalog().await?;
@@ -115,7 +122,8 @@ impl Planner {
         state: &Catalog,
         status: &Status,
     ) -> Result<(), AdminError> {
-        let (me, now) = (self.router.node.id(), Instant::now());
+        let me = self.router.node.id();
+        let now = Instant::now();
         let Some(leading) = &mut self.leading else { return Ok(()) };
         let mut commands = Vec::new();
         for (node, broker) in state.brokers() {
@@ -126,6 +134,7 @@ impl Planner {
                 *last_contact = now;
             }
             let up = now.saturating_duration_since(*last_contact) < DOWN_TIMEOUT;
+            // A new leader starts the timeout for all brokers, which must not mark any of them up.
             if up != broker.up && (is_reachable || !up) {
                 commands.push(CatalogCommand::SetUp { node: *node, up });
             }
@@ -138,13 +147,14 @@ impl Planner {
 
     async fn plan(&mut self, state: &Catalog) -> Result<(), AdminError> {
         let Some(leading) = &mut self.leading else { return Ok(()) };
-        let (revision, now) = (state.revision(), Instant::now());
-        let is_planned =
-            |(planned, time): (u64, Instant)| planned == revision && now < time + REPLAN_INTERVAL;
-        if state.brokers().len() < 2 || leading.planned.is_some_and(is_planned) {
+        let revision = state.revision();
+        let now = Instant::now();
+        let is_current =
+            |plan: LastPlan| plan.revision == revision && now < plan.time + REPLAN_INTERVAL;
+        if state.brokers().len() < 2 || leading.last_plan.is_some_and(is_current) {
             return Ok(());
         }
-        leading.planned = Some((revision, now));
+        leading.last_plan = Some(LastPlan { revision, time: now });
         let limits = self.limits;
         let clock =
             PlannerClock { now_ms: self.router.node.now_ms(), leading_since_ms: leading.since_ms };
@@ -160,7 +170,8 @@ impl Planner {
 
     /// Promotes and demotes catalog members in one joint membership change.
     async fn update_voters(&self, state: &Catalog, status: &Status) {
-        let (members, me) = (&status.membership, self.router.node.id());
+        let members = &status.membership;
+        let me = self.router.node.id();
         let is_reachable = |node: &&NodeId| {
             **node == me || status.peers.iter().any(|peer| peer.node == **node && peer.reachable)
         };
@@ -182,10 +193,11 @@ impl Planner {
             if !members.voters.iter().all(|voter| state.brokers().contains_key(voter)) {
                 return;
             }
-            changes
-                .extend([Change::Remove { node }, Change::AddLearner { node, info: info(&node) }]);
+            changes.push(Change::Remove { node });
+            changes.push(Change::AddLearner { node, info: info(&node) });
         }
-        if changes.is_empty() || 2 * voters.iter().filter(is_reachable).count() <= voters.len() {
+        let has_reachable_majority = 2 * voters.iter().filter(is_reachable).count() > voters.len();
+        if changes.is_empty() || !has_reachable_majority {
             return;
         }
         let voters: Vec<_> = voters.into_iter().map(|node| self.router.name_of(node)).collect();
@@ -202,16 +214,22 @@ impl Planner {
         status: &Status,
         node: NodeId,
     ) -> Option<Candidate<'a>> {
-        let (broker, now) = (state.brokers().get(&node), self.router.node.now_ms());
+        let broker = state.brokers().get(&node);
+        let now = self.router.node.now_ms();
         let is_leaving = broker.is_some_and(|broker| {
             broker.draining || broker.down_for(now) >= Some(self.limits.replace_after_ms)
         });
-        let rank = match status.membership.is_voter(node) {
-            true if node == self.router.node.id() => Rank::Leader,
-            true if is_leaving => Rank::LeavingVoter,
-            true => Rank::Voter,
-            false if broker?.up && !is_leaving => Rank::Learner,
-            false => return None,
+        let rank = if !status.membership.is_voter(node) {
+            if !broker?.up || is_leaving {
+                return None;
+            }
+            Rank::Learner
+        } else if node == self.router.node.id() {
+            Rank::Leader
+        } else if is_leaving {
+            Rank::LeavingVoter
+        } else {
+            Rank::Voter
         };
         Some(Candidate { node, zone: broker.map_or("", |broker| &broker.announced.zone), rank })
     }

@@ -68,7 +68,6 @@ impl Reconciler {
         relocator: Arc<Relocator>,
         backup_sessions: Arc<Sessions>,
     ) -> Self {
-        let (failed, stray, deferred) = Default::default();
         Self {
             router: router.clone(),
             announced,
@@ -77,9 +76,9 @@ impl Reconciler {
             webhooks,
             relocator,
             backup_sessions,
-            failed,
-            stray,
-            deferred,
+            failed: BTreeSet::new(),
+            stray: BTreeSet::new(),
+            deferred: BTreeSet::new(),
         }
     }
 
@@ -179,7 +178,8 @@ impl Reconciler {
         for item in changes {
             match item {
                 ChangedItem::Topic(name) => {
-                    for partition in directory.topics.get(name).iter().flat_map(|t| &t.partitions) {
+                    let Some(topic) = directory.topics.get(name) else { continue };
+                    for partition in &topic.partitions {
                         partition.route.maintenance.notify_one();
                         partition.route.wake();
                     }
@@ -220,7 +220,8 @@ impl Reconciler {
             let partition = directory.partition_in(*id).or_else(|| {
                 let placement = catalog.groups().get(id)?.clone();
                 let route = Arc::new(GroupRoute::new(*id, me, placement));
-                let (topic, returned) = (name.clone(), Arc::default());
+                let topic = name.clone();
+                let returned = Arc::default();
                 let is_reused =
                     catalog.was_topic_deleted(name) || Catalog::follows_lost_history(*id);
                 Some(Arc::new(PartitionHandle {
@@ -239,7 +240,7 @@ impl Reconciler {
         if let Some(before) = &before {
             // The topic may have been deleted and re-created under the same name.
             let is_gone = |id: &GroupId| !entry.partitions.contains(id);
-            for partition in before.partitions.iter().filter(|one| is_gone(&one.route.id)) {
+            for partition in before.partitions.iter().filter(|partition| is_gone(&partition.id())) {
                 directory.groups.remove(&partition.route.id);
             }
         }
@@ -265,7 +266,8 @@ impl Reconciler {
                         |existing| existing.metrics.clone(),
                     );
                     let max = self.max_waiters;
-                    let (name, entry) = (subscription.clone(), entry.clone());
+                    let name = subscription.clone();
+                    let entry = entry.clone();
                     Arc::new(SubscriptionHandle::new(name, entry, max, metrics))
                 }
             };
@@ -311,7 +313,8 @@ impl Reconciler {
                 (route, Arc::default(), Arc::new(WaitQueue::new(self.max_waiters)))
             }
         };
-        let (name, group) = (name.clone(), entry.group);
+        let name = name.clone();
+        let group = entry.group;
         let admission = BatchAdmission::default();
         let queue =
             Arc::new(QueueHandle { name, entry, route, returned, wait_queue, metrics, admission });
@@ -325,7 +328,8 @@ impl Reconciler {
         if !directory.streams.is_empty() {
             return;
         }
-        let (me, max) = (self.router.node.id(), self.max_waiters);
+        let me = self.router.node.id();
+        let max = self.max_waiters;
         let handles = entry.groups.iter().map(|group| {
             let placement = catalog.groups().get(group).cloned();
             let placement = placement.expect("every stream group in the catalog has a placement");
@@ -376,7 +380,9 @@ impl Reconciler {
                 match removed {
                     Ok(()) => {
                         self.stray.remove(&id);
-                        removed_replicas.extend(leaving.map(|generation| (id, *generation)));
+                        if let Some(generation) = leaving {
+                            removed_replicas.push((id, *generation));
+                        }
                     }
                     Err(error) => {
                         if is_stray {
@@ -413,7 +419,8 @@ impl Reconciler {
         placement: Arc<Placement>,
         start_mode: ReplicaStart,
     ) -> impl Future<Output = Option<GroupId>> + use<> {
-        let (router, webhooks) = (self.router.clone(), self.webhooks.clone());
+        let router = self.router.clone();
+        let webhooks = self.webhooks.clone();
         let relocator = self.relocator.clone();
         async move {
             match handle {
@@ -505,22 +512,27 @@ fn retire_metrics(before: &Directory, after: &Directory, changes: &[ChangedItem]
 /// too short.
 fn changed_items(catalog: &Catalog, before: &Directory) -> Vec<ChangedItem> {
     // The first pass must examine everything, whatever the history contains.
-    let since = (before.revision != 0).then(|| catalog.since(before.revision)).flatten();
-    since.unwrap_or_else(|| {
-        let brokers = catalog.brokers().keys().copied().map(ChangedItem::Broker);
-        let topics = before.topics.keys().chain(catalog.topics().keys());
-        let topics = topics.cloned().map(ChangedItem::Topic);
-        let queues = before.queues.keys().chain(catalog.queues().keys());
-        let queues = queues.cloned().map(ChangedItem::Queue);
-        let groups = catalog.groups().keys().chain(catalog.leaving().keys());
-        let groups = groups.chain(before.groups.keys()).copied().map(ChangedItem::Group);
-        let streams = catalog.streams().map(|_| ChangedItem::Streams);
-        let named = topics.chain(queues).chain(streams);
-        let all: BTreeSet<_> = brokers.chain(named).chain(groups).collect();
-        all.into_iter().collect()
-    })
+    if before.revision != 0
+        && let Some(changes) = catalog.since(before.revision)
+    {
+        return changes;
+    }
+    let brokers = catalog.brokers().keys().copied().map(ChangedItem::Broker);
+    // The items of `before` are included, because they may have been deleted since.
+    let topics = before.topics.keys().chain(catalog.topics().keys());
+    let topics = topics.cloned().map(ChangedItem::Topic);
+    let queues = before.queues.keys().chain(catalog.queues().keys());
+    let queues = queues.cloned().map(ChangedItem::Queue);
+    let groups = catalog.groups().keys().chain(catalog.leaving().keys());
+    let groups = groups.chain(before.groups.keys()).copied().map(ChangedItem::Group);
+    let mut all: BTreeSet<_> = brokers.chain(topics).chain(queues).chain(groups).collect();
+    if catalog.streams().is_some() {
+        all.insert(ChangedItem::Streams);
+    }
+    all.into_iter().collect()
 }
 
+/// Starts a replica and its leader task. Returns the group's id if the start must be retried.
 async fn start_replica<T: LeaderTask>(
     router: &Arc<Router>,
     handle: Arc<T::On>,
@@ -561,10 +573,11 @@ async fn start_group<M: HostedMachine>(
     let groups = &router.node.groups;
     let initial = match start_mode {
         ReplicaStart::Found => {
-            let of = placement.founders.clone();
-            let first = of.iter().find(|node| **node == placement.preferred).or(of.first());
-            let first = *first.expect("a group has at least one initial member");
-            InitialMembership::Founders { of, first }
+            let members = placement.founders.clone();
+            let preferred = members.iter().find(|node| **node == placement.preferred);
+            let first =
+                *preferred.or(members.first()).expect("a group has at least one initial member");
+            InitialMembership::Founders { of: members, first }
         }
         ReplicaStart::Join => InitialMembership::Member,
     };

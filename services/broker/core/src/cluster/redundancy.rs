@@ -18,7 +18,8 @@ const CATALOG_TITLE: &str = "the catalog";
 
 /// Publishes the degraded groups, and tells peers when they must not count on this broker.
 pub(crate) fn watch(context: &Context<Settings>, router: Arc<Router>) {
-    let (groups, health) = (router.node.groups.clone(), context.health.clone());
+    let groups = router.node.groups.clone();
+    let health = context.health.clone();
     let mut monitor = ReplicaMonitor::new(groups.clone());
     let mut output = GroupHealth::new(&context.metrics, &health);
     let report = groups.report_impairment(move || safe_to_stop::impairment(&health));
@@ -31,8 +32,8 @@ pub(crate) fn watch(context: &Context<Settings>, router: Arc<Router>) {
     }));
 }
 
-/// Covers all groups of the cluster, because one whose brokers are all down has no replica to
-/// report it.
+/// Lists each degraded group with its condition and title. It covers all groups of the cluster,
+/// because a group whose brokers are all down has no replica to report it.
 fn degraded(
     router: &Router,
     catalog: &Catalog,
@@ -45,13 +46,18 @@ fn degraded(
         }
         _ => Vec::new(),
     };
-    let (me, brokers) = (router.node.id(), catalog.brokers());
-    let up = brokers.iter().filter(|(node, it)| it.up && !router.peers.is_unresponsive(**node));
+    let me = router.node.id();
+    let brokers = catalog.brokers();
+    let up =
+        brokers.iter().filter(|(node, broker)| broker.up && !router.peers.is_unresponsive(**node));
     let up: Vec<NodeId> = up.map(|(node, _)| *node).chain([me]).collect();
     for (id, handle) in &router.node.directory().groups {
         let placement = handle.placement();
         let replicas = &placement.replicas;
-        let usable = replicas.iter().filter(|it| !it.damaged && up.contains(&it.node)).count();
+        let usable = replicas
+            .iter()
+            .filter(|replica| !replica.damaged && up.contains(&replica.node))
+            .count();
         // A replica that is being added or removed need not know the leader.
         let state = local.get(id).copied().filter(|_| handle.is_on(me));
         let is_leaderless = match state {
@@ -59,16 +65,15 @@ fn degraded(
             Some(state) => state == ReplicaState::Leaderless,
         };
         let wanted = usize::from(placement.wanted).min(brokers.len());
-        let conditions = [
-            (Condition::Leaderless, is_leaderless),
-            (
-                Condition::UnderReplicated,
-                usable < wanted || state == Some(ReplicaState::UnderReplicated),
-            ),
-            (Condition::Corrupt, handle.is_corrupt() || replicas.iter().any(|it| it.damaged)),
-        ];
-        let present = conditions.into_iter().filter(|(_, is_present)| *is_present);
-        found.extend(present.map(|(condition, _)| (condition, handle.title())));
+        if is_leaderless {
+            found.push((Condition::Leaderless, handle.title()));
+        }
+        if usable < wanted || state == Some(ReplicaState::UnderReplicated) {
+            found.push((Condition::UnderReplicated, handle.title()));
+        }
+        if handle.is_corrupt() || replicas.iter().any(|replica| replica.damaged) {
+            found.push((Condition::Corrupt, handle.title()));
+        }
     }
     found
 }
@@ -86,9 +91,11 @@ impl ClusterAdmin {
                 let placement = catalog.groups().get(&blocker.group())?;
                 (placement.kind.to_string(), brokers.min(placement.wanted.into()))
             };
-            let is_ignored = params.ignore_non_redundant && wanted < MIN_REDUNDANT_MEMBERS;
+            if params.ignore_non_redundant && wanted < MIN_REDUNDANT_MEMBERS {
+                return None;
+            }
             let reason = blocker.reason(&|node| self.router.name_of(node));
-            (!is_ignored).then(|| format!("{title} needs this node: {reason}"))
+            Some(format!("{title} needs this node: {reason}"))
         };
         let mut reasons: Vec<_> = blockers.iter().filter_map(describe).collect();
         if self.node.complete_directory().is_err() {

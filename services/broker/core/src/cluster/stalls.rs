@@ -14,10 +14,13 @@ const DISK_ELECTIONS: u32 = 3;
 
 /// Starts the disk and quorum probes, and isolates the node while its disk is stalled.
 pub(crate) fn watch(context: &Context<Settings>, node: &Node) {
-    let (groups, group) = (node.groups.clone(), node.catalog.clone());
-    let (progress, stop) = (context.progress().clone(), || context.stop.clone());
+    let groups = node.groups.clone();
+    let group = node.catalog.clone();
+    let progress = context.progress().clone();
+    let stop = || context.stop.clone();
     let election_timeout = Duration::from_millis(context.config.cluster.members.election_ms);
-    let (dir, wal) = (context.config.base.data_dir.clone(), groups.wal().clone());
+    let dir = context.config.base.data_dir.clone();
+    let wal = groups.wal().clone();
     let disk = progress.clone().watch_disk_within(election_timeout * DISK_ELECTIONS, dir, wal);
     context.tasks.spawn(stop().run_until_cancelled_owned(disk));
     let quorum = progress.clone().watch_quorum(election_timeout, move || {

@@ -29,18 +29,23 @@ pub(super) struct Candidate<'a> {
 /// Their number decreases only if that lets the group survive the loss of any zone, as with three
 /// brokers in one zone and one in each of two others.
 pub(super) fn choose(mut candidates: Vec<Candidate<'_>>, up: usize) -> Vec<NodeId> {
-    let current = candidates.iter().filter(|it| it.rank != Rank::Learner).count();
+    let current = candidates.iter().filter(|candidate| candidate.rank != Rank::Learner).count();
     let up = up.min(candidates.len());
-    let count = up.saturating_sub(1 - up % 2).min(MAX_VOTERS).max(current);
+    // An even number of voters tolerates no more failures than the odd number below it.
+    let largest_odd = if up.is_multiple_of(2) { up.saturating_sub(1) } else { up };
+    let count = largest_odd.min(MAX_VOTERS).max(current);
+    // Each round moves the best candidate of the zone with the fewest voters to the next position.
     for next in 0..count {
         let (chosen, rest) = candidates.split_at_mut(next);
-        rest.sort_by_key(|it| (in_zone(chosen, it.zone), it.rank, it.node));
+        rest.sort_by_key(|candidate| {
+            (in_zone(chosen, candidate.zone), candidate.rank, candidate.node)
+        });
     }
-    let survives = |count: &usize| {
+    let survives_zone_loss = |count: &usize| {
         let voters = &candidates[..*count];
         voters.iter().all(|voter| 2 * in_zone(voters, voter.zone) < *count)
     };
-    let count = (1..=count).rev().find(survives).unwrap_or(count);
+    let count = (1..=count).rev().find(survives_zone_loss).unwrap_or(count);
     candidates[..count].iter().map(|voter| voter.node).collect()
 }
 

@@ -64,9 +64,9 @@ mod tests {
 
     #[test]
     fn invalid_setting_is_named_in_error() {
-        check(|c| c.members.heartbeat_ms = 0, "heartbeat_ms");
-        check(|c| c.replace_after_seconds = 1, "replace_after_seconds");
-        check(|c| c.settle_seconds = 3_601, "settle_seconds");
-        check(|c| c.move_mib_per_second = 0, "move_mib_per_second");
+        check(|cluster| cluster.members.heartbeat_ms = 0, "heartbeat_ms");
+        check(|cluster| cluster.replace_after_seconds = 1, "replace_after_seconds");
+        check(|cluster| cluster.settle_seconds = 3_601, "settle_seconds");
+        check(|cluster| cluster.move_mib_per_second = 0, "move_mib_per_second");
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use kafka::group::{Committed, GroupReply, GroupRequest, Partition};
 use messaging::ids::Offset;
@@ -59,20 +60,24 @@ struct Sample {
 
 impl ConsumerGroups {
     /// Returns the lag at each offset, or `None` for a partition that is down.
-    pub async fn lag(&self, offsets: &[(Partition, Committed)]) -> Vec<Option<Lag>> {
-        let directory = self.router.node.directory();
-        let queries =
-            offsets.iter().map(|((topic, number), committed)| {
+    pub fn lag<'a>(
+        &'a self,
+        offsets: &'a [(Partition, Committed)],
+    ) -> BoxFuture<'a, Vec<Option<Lag>>> {
+        Box::pin(async move {
+            let directory = self.router.node.directory();
+            let mut queries = Vec::with_capacity(offsets.len());
+            for ((topic, number), committed) in offsets {
                 let topic = directory.topics.get(topic.as_str());
                 let partition =
-                    topic.and_then(|it| it.partitions.get(usize::try_from(*number).ok()?));
-                let (partition, count) =
-                    (partition.cloned(), CountFrom(committed.offset.try_into().unwrap_or(0)));
-                async move {
+                    topic.and_then(|topic| topic.partition(number.cast_unsigned()).ok()).cloned();
+                let count = CountFrom(committed.offset.try_into().unwrap_or(0));
+                queries.push(async move {
                     self.router.run_unless_down(&partition?, count, Grace::Failover).await.ok()
-                }
-            });
-        stream::iter(Vec::from_iter(queries)).buffered(CONCURRENCY).collect().await
+                });
+            }
+            stream::iter(queries).buffered(CONCURRENCY).collect().await
+        })
     }
 
     /// Keeps the gauges of the groups that this broker coordinates current. It never returns.
@@ -91,20 +96,29 @@ impl ConsumerGroups {
         );
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
-            let (directory, mut sample) = (self.router.node.directory(), Sample::default());
-            let partitions =
-                directory.topics.get(GROUPS_TOPIC).into_iter().flat_map(|it| &it.partitions);
-            for partition in Vec::from_iter(partitions.filter(|it| it.route.led().is_some())) {
-                if let Err(error) = self.sample(partition, &mut sample).await {
-                    tracing::debug!(%error, "cannot sample the consumer groups");
-                }
-            }
+            let sample = self.sample_led_partitions().await;
             let counts = sample.members.iter().map(|(group, count)| ([&**group], *count as f64));
             members.set_all(counts, Overflow::Sum);
-            let counts =
-                sample.lag.iter().map(|((group, topic), it)| ([&**group, topic], *it as f64));
+            let counts = sample
+                .lag
+                .iter()
+                .map(|((group, topic), messages)| ([&**group, topic], *messages as f64));
             lag.set_all(counts, Overflow::Sum);
         }
+    }
+
+    async fn sample_led_partitions(&self) -> Sample {
+        let mut sample = Sample::default();
+        let directory = self.router.node.directory();
+        let Some(topic) = directory.topics.get(GROUPS_TOPIC) else { return sample };
+        for partition in &topic.partitions {
+            if partition.route.led().is_some()
+                && let Err(error) = self.sample(partition, &mut sample).await
+            {
+                tracing::debug!(%error, "cannot sample the consumer groups");
+            }
+        }
+        sample
     }
 
     async fn sample(
@@ -114,14 +128,15 @@ impl ConsumerGroups {
     ) -> Result<(), MessageError> {
         for (group, _) in self.list(partition).await? {
             let offsets = self.offsets(partition, &group).await?.unwrap_or_default();
-            for (((topic, _), _), lag) in offsets.iter().zip(self.lag(&offsets).await) {
+            let lags = self.lag(&offsets).await;
+            let topics = offsets.iter().map(|((topic, _number), _committed)| topic);
+            for (topic, lag) in topics.zip(lags) {
                 let sum = sample.lag.entry((group.clone(), topic.clone())).or_default();
                 *sum += lag.map_or(0, |lag| lag.messages);
             }
-            if let Ok(GroupReply::Described(it)) =
-                self.call(partition, &group, GroupRequest::Describe).await?
-            {
-                sample.members.push((group, it.members.len()));
+            let reply = self.call(partition, &group, GroupRequest::Describe).await?;
+            if let Ok(GroupReply::Described(description)) = reply {
+                sample.members.push((group, description.members.len()));
             }
         }
         Ok(())

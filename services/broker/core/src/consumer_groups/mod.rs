@@ -9,6 +9,7 @@ mod shard;
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use kafka::ErrorCode;
 use kafka::group::{Committed, GroupReply, GroupRequest, Outcome, Partition};
 use messaging::catalog::{Catalog, KafkaCommand, KeyHash};
@@ -45,12 +46,17 @@ impl ConsumerGroups {
     }
 
     /// Returns the partitions of the internal topic. There are none before the first group.
-    pub async fn partitions(&self) -> Result<Vec<Arc<PartitionHandle>>, MessageError> {
-        let mut directory = self.router.node.directory();
-        if !directory.topics.contains_key(GROUPS_TOPIC) {
-            directory = self.router.node.current_directory().await?;
-        }
-        Ok(directory.topics.get(GROUPS_TOPIC).map(|it| it.partitions.clone()).unwrap_or_default())
+    pub fn partitions(&self) -> BoxFuture<'_, Result<Vec<Arc<PartitionHandle>>, MessageError>> {
+        Box::pin(async move {
+            let mut directory = self.router.node.directory();
+            if !directory.topics.contains_key(GROUPS_TOPIC) {
+                directory = self.router.node.current_directory().await?;
+            }
+            match directory.topics.get(GROUPS_TOPIC) {
+                Some(topic) => Ok(topic.partitions.clone()),
+                None => Ok(Vec::new()),
+            }
+        })
     }
 
     /// Returns the partition that stores a group, if the internal topic exists.
@@ -61,32 +67,39 @@ impl ConsumerGroups {
     }
 
     /// Like [`Self::find`], but creates the internal topic.
-    pub async fn find_or_create(&self, group: &str) -> Result<Arc<PartitionHandle>, AdminError> {
-        if let Some(partition) = self.find(group).await? {
-            return Ok(partition);
-        }
-        let create = KafkaCommand::CreateTopic {
-            name: GROUPS_TOPIC.parse().expect("the name is valid"),
-            partitions: SHARDS,
-            retention: Retention::default(),
-            copies: self.catalog.replica_request(None),
-            compacted: true,
-            key_hash: KeyHash::Fnv,
-        };
-        self.catalog.create_topic(&create).await?;
-        self.find(group).await?.ok_or_else(|| LogError::UnexpectedReply.into())
+    pub fn find_or_create<'a>(
+        &'a self,
+        group: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<PartitionHandle>, AdminError>> {
+        Box::pin(async move {
+            if let Some(partition) = self.find(group).await? {
+                return Ok(partition);
+            }
+            let create = KafkaCommand::CreateTopic {
+                name: GROUPS_TOPIC.parse().expect("the name is valid"),
+                partitions: SHARDS,
+                retention: Retention::default(),
+                copies: self.catalog.replica_request(None),
+                compacted: true,
+                key_hash: KeyHash::Fnv,
+            };
+            self.catalog.create_topic(&create).await?;
+            self.find(group).await?.ok_or_else(|| LogError::UnexpectedReply.into())
+        })
     }
 
     /// Executes a request on the leader of the group's `partition`. An error other than an
     /// [`ErrorCode`] means that no coordinator has replied.
-    pub async fn call(
-        &self,
-        partition: &Arc<PartitionHandle>,
-        group: &str,
+    pub fn call<'a>(
+        &'a self,
+        partition: &'a Arc<PartitionHandle>,
+        group: &'a str,
         request: GroupRequest,
-    ) -> Result<Outcome, MessageError> {
-        let call = GroupCall { group: group.to_owned(), request };
-        self.router.run_with(partition, call, self.shards.clone(), &mut ServedBy::None).await
+    ) -> BoxFuture<'a, Result<Outcome, MessageError>> {
+        Box::pin(async move {
+            let call = GroupCall { group: group.to_owned(), request };
+            self.router.run_with(partition, call, self.shards.clone(), &mut ServedBy::None).await
+        })
     }
 
     /// Returns the name and the protocol type of each group of one partition.
@@ -122,7 +135,7 @@ impl ConsumerGroups {
 fn is_topic_deleted(catalog: &Catalog, topic: &str, committed: &Committed) -> bool {
     let created_ms = committed.topic_created_ms;
     catalog.now() > created_ms
-        && catalog.topics().get(topic).is_none_or(|it| it.created_ms != created_ms)
+        && catalog.topics().get(topic).is_none_or(|current| current.created_ms != created_ms)
 }
 
 /// A request to the coordinator of a group.

@@ -35,12 +35,24 @@ const MAX_PENDING: usize = 256;
 const LOAD_PAGE_RECORDS: usize = 4_096;
 
 type Reply = oneshot::Sender<Result<Outcome, LogError>>;
-type Call = (String, GroupRequest, Reply);
+
+/// A request that is queued for the task of its partition.
+struct Call {
+    group: String,
+    request: GroupRequest,
+    reply: Reply,
+}
+
+/// The handle of a task that was started in `term`.
+struct RunningShard {
+    term: Term,
+    sender: mpsc::Sender<Call>,
+}
 
 /// The running coordinators of this broker.
 pub(crate) struct Shards {
     settings: ConsumerGroupSettings,
-    running: Mutex<HashMap<GroupId, (Term, mpsc::Sender<Call>)>>,
+    running: Mutex<HashMap<GroupId, RunningShard>>,
 }
 
 impl Shards {
@@ -57,35 +69,37 @@ impl Shards {
     ) -> Result<Outcome, LogError> {
         let (reply, outcome) = oneshot::channel();
         let ended = || LogError::NoLeader { hint: None };
-        self.sender(ctx)?.send((group, request, reply)).await.map_err(|_| ended())?;
+        self.sender(ctx)?.send(Call { group, request, reply }).await.map_err(|_| ended())?;
         outcome.await.map_err(|_| ended())?
     }
 
+    /// Returns the queue of the task for the current term, which it starts if none is running.
     fn sender(&self, ctx: &OpContext<PartitionHandle>) -> Result<mpsc::Sender<Call>, LogError> {
-        let (term, mut running) =
-            (ctx.term()?, self.running.lock().unwrap_or_else(PoisonError::into_inner));
-        match running.get(&ctx.group.id()) {
-            Some((newer, _)) if *newer > term => Err(LogError::NoLeader { hint: None }),
-            Some((same, sender)) if *same == term && !sender.is_closed() => Ok(sender.clone()),
-            _ => {
-                let (sender, calls) = mpsc::channel(MAX_PENDING);
-                let delay_ms = self.settings.initial_rebalance_delay_ms.into();
-                let shard = Shard {
-                    ctx: ctx.clone(),
-                    term,
-                    retention: Duration::from_secs(self.settings.offsets_retention_seconds.into()),
-                    coordinator: Coordinator::new(rand::random(), delay_ms),
-                    waiting: HashMap::new(),
-                    last_ticket: 0,
-                    writes: FuturesOrdered::new(),
-                };
-                ctx.node()
-                    .tasks
-                    .spawn(ctx.node().stop.clone().run_until_cancelled_owned(shard.run(calls)));
-                running.insert(ctx.group.id(), (term, sender.clone()));
-                Ok(sender)
+        let term = ctx.term()?;
+        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(existing) = running.get(&ctx.group.id()) {
+            if existing.term > term {
+                return Err(LogError::NoLeader { hint: None });
+            }
+            if existing.term == term && !existing.sender.is_closed() {
+                return Ok(existing.sender.clone());
             }
         }
+        let (sender, calls) = mpsc::channel(MAX_PENDING);
+        let delay_ms = self.settings.initial_rebalance_delay_ms.into();
+        let shard = Shard {
+            ctx: ctx.clone(),
+            term,
+            retention: Duration::from_secs(self.settings.offsets_retention_seconds.into()),
+            coordinator: Coordinator::new(rand::random(), delay_ms),
+            waiting: HashMap::new(),
+            last_ticket: 0,
+            writes: FuturesOrdered::new(),
+        };
+        let node = ctx.node();
+        node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(shard.run(calls)));
+        running.insert(ctx.group.id(), RunningShard { term, sender: sender.clone() });
+        Ok(sender)
     }
 }
 
@@ -119,8 +133,9 @@ impl Shard {
     async fn load(&mut self) -> Result<(), LogError> {
         let mut from = 0;
         loop {
-            let page =
-                move |it: &mut PartitionMachine| Locations::page(it, from, LOAD_PAGE_RECORDS).1;
+            let page = move |machine: &mut PartitionMachine| {
+                Locations::page(machine, from, LOAD_PAGE_RECORDS).locations
+            };
             let locations = self.ctx.group.local(page).await?;
             let Locations::Single(located) = &locations else { return Ok(()) };
             let Some((last, _)) = located.last() else { return Ok(()) };
@@ -138,14 +153,18 @@ impl Shard {
 
     /// Returns the reason for which the coordinator must end.
     async fn serve(&mut self, calls: &mut mpsc::Receiver<Call>) -> LogError {
-        let (mut leadership, term) = (self.ctx.group.leadership(), self.term);
+        let mut leadership = self.ctx.group.leadership();
+        let term = self.term;
         let period = self.retention.min(MAX_EXPIRY_INTERVAL);
-        let (mut tick, mut expiry) = (interval(TICK), interval_at(Instant::now() + period, period));
+        let mut tick = interval(TICK);
+        let mut expiry = interval_at(Instant::now() + period, period);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         expiry.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let deposed =
-            async { drop(leadership.wait_for(|it| !it.is_here || it.term != term).await) };
-        let (mut deposed, node) = (std::pin::pin!(deposed), self.ctx.router.node.clone());
+        let deposed = async {
+            drop(leadership.wait_for(|current| !current.is_here || current.term != term).await)
+        };
+        let mut deposed = std::pin::pin!(deposed);
+        let node = self.ctx.router.node.clone();
         loop {
             tokio::select! {
                 () = &mut deposed => return LogError::NoLeader { hint: None },
@@ -153,7 +172,7 @@ impl Shard {
                     Ok(write) => self.coordinator.complete(write, node.now_ms()),
                     Err(error) => return error,
                 },
-                Some((group, request, reply)) = calls.recv(), if self.writes.len() < MAX_PENDING => {
+                Some(Call { group, request, reply }) = calls.recv(), if self.writes.len() < MAX_PENDING => {
                     self.last_ticket += 1;
                     self.waiting.insert(self.last_ticket, reply);
                     self.coordinator.handle(self.last_ticket, &group, request, node.now_ms());
@@ -165,8 +184,10 @@ impl Shard {
                 self.start(write);
             }
             for (ticket, outcome) in self.coordinator.take_replies() {
-                // The client may have disconnected.
-                let _ = self.waiting.remove(&ticket).map(|reply| reply.send(Ok(outcome)));
+                if let Some(reply) = self.waiting.remove(&ticket) {
+                    // The client may have disconnected.
+                    let _ = reply.send(Ok(outcome));
+                }
             }
         }
     }
@@ -174,17 +195,21 @@ impl Shard {
     async fn expire(&mut self) {
         let Ok(catalog) = self.ctx.node().local_catalog().await else { return };
         let before_ms = self.ctx.node().now_ms().saturating_sub(self.retention.as_secs() * 1_000);
-        self.coordinator.expire(before_ms, |topic, it| is_topic_deleted(&catalog, topic, it));
+        self.coordinator
+            .expire(before_ms, |topic, committed| is_topic_deleted(&catalog, topic, committed));
     }
 
     fn start(&mut self, write: Write) {
-        let proposal = (!write.records().is_empty()).then(|| {
-            let payload = payload(write.records(), self.ctx.node().now_ms());
-            // Consumers must be able to continue on a full disk.
-            propose_in_order(self.ctx.group.clone(), self.term, payload, OnFullDisk::Allow)
-        });
+        if write.records().is_empty() {
+            // It still completes in order, after the earlier writes.
+            self.writes.push_back(Box::pin(std::future::ready(Ok(write))));
+            return;
+        }
+        let payload = payload(write.records(), self.ctx.node().now_ms());
+        // Consumers must be able to continue on a full disk.
+        let proposal =
+            propose_in_order(self.ctx.group.clone(), self.term, payload, OnFullDisk::Allow);
         self.writes.push_back(Box::pin(async move {
-            let Some(proposal) = proposal else { return Ok(write) };
             match proposal.await? {
                 PartitionReply::Published(_) => Ok(write),
                 _ => Err(LogError::UnexpectedReply),

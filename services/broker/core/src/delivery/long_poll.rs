@@ -76,7 +76,8 @@ pub(crate) async fn wait_for_change(
     seen: GroupVersion,
     wait_ms: u64,
 ) {
-    let (wait, draining) = (Duration::from_millis(wait_ms), &ctx.node().draining);
+    let wait = Duration::from_millis(wait_ms);
+    let draining = &ctx.node().draining;
     let change = async {
         match audience {
             Some(audience) => ctx.handle.route.changed_for(audience, &ctx.group, seen).await,
@@ -133,7 +134,7 @@ pub(crate) async fn poll_remote<T, F: Future<Output = Result<Vec<T>, MessageErro
                 error.is_retryable() && !deleted.is_cancelled() && node.progress.stall().is_none()
             }
         };
-        if !should_retry || until <= clock.now() || node.draining.is_cancelled() {
+        if !should_retry || clock.now() >= until || node.draining.is_cancelled() {
             return outcome;
         }
         Box::pin(tokio::time::sleep(MIN_POLL_INTERVAL * 10)).await;
@@ -191,7 +192,8 @@ pub(crate) async fn run<T>(
     wait_limit: WaitLimit,
     polls: impl Future<Output = Result<Vec<T>, MessageError>>,
 ) -> Result<Vec<T>, MessageError> {
-    let (node, WaitLimit { wait, deadline }) = (&router.node, wait_limit);
+    let node = &router.node;
+    let WaitLimit { wait, deadline } = wait_limit;
     let wait = wait + router.election_timeout;
     let waiting = Box::pin(chassis::long_poll::wait(polls, wait, deadline, &node.draining));
     node.unless_stalled(waiting.map(|outcome| outcome.unwrap_or(Ok(Vec::new())))).await

@@ -132,10 +132,10 @@ pub(crate) fn scatter(
     parts: impl IntoIterator<Item = (Vec<(usize, AckId)>, Vec<SettleOutcome>)>,
 ) -> Vec<SettleOutcome> {
     let mut outcomes = vec![SettleOutcome::Unknown; len];
-    for ((index, _), outcome) in
-        parts.into_iter().flat_map(|(selected, settled)| selected.into_iter().zip(settled))
-    {
-        outcomes[index] = outcome;
+    for (selected, settled) in parts {
+        for ((index, _id), outcome) in selected.into_iter().zip(settled) {
+            outcomes[index] = outcome;
+        }
     }
     outcomes
 }

@@ -25,7 +25,9 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads messages of a queue. `None` if this broker has no replica of it.
 pub(crate) fn in_queue(node: &Arc<Node>, queue: &QueueHandle, ids: &[AckId]) -> Option<LinkLookup> {
-    let (node, group, ids) = (node.clone(), queue.route.group()?, message_ids(ids));
+    let node = node.clone();
+    let group = queue.route.group()?;
+    let ids = message_ids(ids);
     Some(Box::pin(async move {
         let find = move |machine: &mut QueueMachine| {
             let ids = ids.into_iter().map(MessageId);
@@ -40,7 +42,8 @@ pub(crate) fn in_queue(node: &Arc<Node>, queue: &QueueHandle, ids: &[AckId]) -> 
 
 /// Reads messages of a partition. `None` if this broker has no replica of it.
 pub(crate) fn in_partition(partition: &PartitionHandle, ids: &[AckId]) -> Option<LinkLookup> {
-    let (group, offsets) = (partition.route.group()?, message_ids(ids));
+    let group = partition.route.group()?;
+    let offsets = message_ids(ids);
     Some(Box::pin(async move {
         let mut records = Vec::new();
         let mut bytes = 0;
@@ -84,7 +87,9 @@ pub(crate) fn alongside<F: Future>(
             return Vec::new();
         }
         let found = Box::pin(tokio::time::timeout(TIMEOUT, join_all(lookups))).await;
-        let records = found.unwrap_or_default().into_iter().flatten().flatten();
+        // A lookup that has failed or timed out only costs its links.
+        let lookups = found.unwrap_or_default();
+        let records = lookups.into_iter().filter_map(Result::ok).flatten();
         let mut contexts: Vec<_> =
             records.filter_map(|record| creation_context(&record.envelope.attributes)).collect();
         // The messages of a batch share one context.
@@ -97,6 +102,8 @@ pub(crate) fn alongside<F: Future>(
 
 pub(crate) fn link(span: &mut OperationSpan, contexts: Vec<TraceContext>) {
     if let Some(span) = span.recorded() {
-        contexts.into_iter().take(MAX_LINKS).for_each(|context| span.link(context));
+        for context in contexts.into_iter().take(MAX_LINKS) {
+            span.link(context);
+        }
     }
 }

@@ -301,7 +301,8 @@ impl<M: StateMachine> GroupRoute<M> {
 
     /// Resolves when the version differs from `seen`. Stays pending if the group has stopped.
     pub(crate) async fn changed_since(&self, group: &Group<M>, seen: GroupVersion) {
-        let (mut applied, mut changes) = (group.applied(), self.changes.subscribe());
+        let mut applied = group.applied();
+        let mut changes = self.changes.subscribe();
         while self.version(group) == seen {
             tokio::select! {
                 Ok(()) = applied.changed() => (),

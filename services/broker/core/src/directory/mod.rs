@@ -79,8 +79,8 @@ pub struct BrokerView {
 impl BrokerView {
     pub(crate) fn all(catalog: &Catalog) -> BTreeMap<NodeId, Self> {
         let views = catalog.brokers().iter().filter_map(|(node, entry)| {
-            let (kafka, zone) =
-                (catalog.kafka_broker(*node)?.clone(), entry.announced.zone.clone());
+            let kafka = catalog.kafka_broker(*node)?.clone();
+            let zone = entry.announced.zone.clone();
             Some((*node, Self { kafka, zone, is_up: entry.up }))
         });
         views.collect()
@@ -153,8 +153,15 @@ pub(crate) struct InitialGap {
     pub(crate) is_confirmed: AtomicBool,
 }
 
-/// The scope of a lease: the subscription, its generation and the leader's epoch.
-pub(crate) type DeliveryScope = (SubscriptionId, u32, Epoch);
+/// The scope of a lease on a message of a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DeliveryScope {
+    pub(crate) subscription: SubscriptionId,
+    /// The generation of the subscription when the message was leased.
+    pub(crate) generation: u32,
+    /// The epoch of the leader that granted the lease.
+    pub(crate) epoch: Epoch,
+}
 
 /// A subscription, over all partitions of its topic.
 #[derive(Debug)]
@@ -209,7 +216,10 @@ impl Directory {
 
     pub fn topic(&self, name: &Name) -> Result<Arc<TopicHandle>, NotFound> {
         let unknown = || self.caught_up.or_not_caught_up(NotFound::Topic(name.clone()));
-        self.topics.get(name).filter(|_| name.as_str() != GROUPS_TOPIC).cloned().ok_or_else(unknown)
+        if name.as_str() == GROUPS_TOPIC {
+            return Err(unknown());
+        }
+        self.topics.get(name).cloned().ok_or_else(unknown)
     }
 
     /// Returns the topics that clients can see, by name.
@@ -231,7 +241,9 @@ impl Directory {
     pub fn dead_letter_queues(&self) -> impl Iterator<Item = &Name> {
         let of_queues = self.queues.values().map(|queue| &queue.entry.config.dead_letter);
         let subscriptions = self.topics.values().flat_map(|topic| topic.subscriptions.values());
-        of_queues.chain(subscriptions.map(|it| &it.entry.config.dead_letter)).flatten()
+        of_queues
+            .chain(subscriptions.map(|subscription| &subscription.entry.config.dead_letter))
+            .flatten()
     }
 
     /// Returns true if this node leads any group.
@@ -364,7 +376,7 @@ impl PartitionHandle {
     /// Returns the partition's topic, unless it was deleted.
     pub(crate) fn topic_in(&self, directory: &Directory) -> Option<Arc<TopicHandle>> {
         let topic = directory.topics.get(&self.topic)?;
-        let is_same = |one: &Arc<Self>| one.route.id == self.route.id;
+        let is_same = |partition: &Arc<Self>| partition.id() == self.id();
         topic.partitions.iter().any(is_same).then(|| topic.clone())
     }
 }
@@ -396,7 +408,8 @@ impl TopicHandle {
 
     pub fn subscription(&self, name: &Name) -> Result<Arc<SubscriptionHandle>, NotFound> {
         let unknown = || {
-            let (topic, name) = (self.name.clone(), name.clone());
+            let topic = self.name.clone();
+            let name = name.clone();
             self.caught_up.or_not_caught_up(NotFound::Subscription { topic, name })
         };
         self.subscriptions.get(name).cloned().ok_or_else(unknown)

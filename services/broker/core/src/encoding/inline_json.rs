@@ -20,7 +20,8 @@ pub(crate) fn embed(text: &str) -> Option<Box<RawValue>> {
 
 /// Returns true if the JSON is within the depth limit and has no unpaired surrogates.
 fn is_portable(mut text: &[u8]) -> bool {
-    let (mut depth, mut is_quoted) = (0, false);
+    let mut depth = 0;
+    let mut is_quoted = false;
     while let [byte, rest @ ..] = text {
         text = rest;
         match byte {
@@ -79,7 +80,10 @@ mod tests {
             &format!("[{}1]", "[],".repeat(1_000)),
             &format!("\"{}\"", "[".repeat(1_000)),
         ] {
-            assert_eq!(embed(json).map(|it| it.get().to_owned()).as_deref(), Some(json));
+            assert_eq!(
+                embed(json).map(|embedded| embedded.get().to_owned()).as_deref(),
+                Some(json)
+            );
         }
         for odd in [
             r#""\ud800""#,

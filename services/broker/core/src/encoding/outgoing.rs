@@ -25,11 +25,11 @@ pub struct Parts {
 
 impl Parts {
     pub fn new(record: Record, skew: Skew) -> Self {
-        let (data, data_base64) =
+        let Payload { data, data_base64 } =
             if !record.body.is_empty() && cloudevents::is_binary_event(&record.envelope) {
-                (None, Some(BASE64.encode(&record.body)))
+                Payload::binary(&record.body)
             } else {
-                data(&record.envelope.content_type, &record.body)
+                Payload::new(&record.envelope.content_type, &record.body)
             };
         let Envelope { key, content_type, attributes, dead_letter } = record.envelope;
         let attributes =
@@ -46,12 +46,24 @@ fn dead_letter_view(note: DeadLetterNote, skew: Skew) -> DeadLetter {
     DeadLetter { source, source_id, reason, failure, deliveries, moved_at, history }
 }
 
-/// Returns the `data` and `data_base64` fields: JSON verbatim, other text as a string, and anything
-/// else in base64. JSON that some parsers reject is treated as text.
-fn data(content_type: &str, body: &[u8]) -> (Option<Box<RawValue>>, Option<String>) {
-    let Ok(text) = std::str::from_utf8(body) else { return (None, Some(BASE64.encode(body))) };
-    let data = is_json(content_type).then(|| embed(text)).flatten();
-    (data.or_else(|| to_raw_value(text).ok()), None)
+/// The two fields for the body of a message, of which one is set.
+struct Payload {
+    data: Option<Box<RawValue>>,
+    data_base64: Option<String>,
+}
+
+impl Payload {
+    /// Embeds JSON verbatim, other text as a string, and anything else in base64. JSON that some
+    /// parsers reject is treated as text.
+    fn new(content_type: &str, body: &[u8]) -> Self {
+        let Ok(text) = std::str::from_utf8(body) else { return Self::binary(body) };
+        let json = if is_json(content_type) { embed(text) } else { None };
+        Self { data: json.or_else(|| to_raw_value(text).ok()), data_base64: None }
+    }
+
+    fn binary(body: &[u8]) -> Self {
+        Self { data: None, data_base64: Some(BASE64.encode(body)) }
+    }
 }
 
 #[cfg(test)]
@@ -60,7 +72,7 @@ mod tests {
 
     #[track_caller]
     fn check(content_type: &str, body: &[u8], json: Option<&str>, base64: Option<&str>) {
-        let (data, data_base64) = data(content_type, body);
+        let Payload { data, data_base64 } = Payload::new(content_type, body);
         assert_eq!(data.as_ref().map(|data| data.get()), json);
         assert_eq!(data_base64.as_deref(), base64);
     }

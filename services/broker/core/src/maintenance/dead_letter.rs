@@ -40,6 +40,7 @@ pub(super) async fn drain_queue(
     };
     let (pending, target, drop_expired) = ctx.group.local(collect).await?;
     let next = after_batch(pending.len());
+    // A queue that SQS has created discards expired messages, even if it has a dead-letter queue.
     let (dead_letters, dropped): (Vec<_>, Vec<_>) = pending
         .into_iter()
         .partition(|(pending, _)| !drop_expired || pending.reason == Reason::MaxDeliveries);
@@ -56,8 +57,10 @@ pub(super) async fn drain_subscription(
 ) -> Result<NextRun, MessageError> {
     let collect = move |machine: &mut PartitionMachine| {
         let leader = machine.state.subscription_mut(id)?;
-        let (pending, subscription) = (leader.doomed(MAX_DEAD_LETTERS), leader.get());
-        let (name, generation) = (subscription.name().clone(), subscription.generation());
+        let pending = leader.doomed(MAX_DEAD_LETTERS);
+        let subscription = leader.get();
+        let name = subscription.name().clone();
+        let generation = subscription.generation();
         let target = subscription.config().dead_letter.clone();
         Some(SubscriptionDeadLetters { id, name, generation, pending, target })
     };
@@ -79,7 +82,7 @@ async fn remove_from_queue(
     target: Option<&Name>,
 ) -> Result<(), MessageError> {
     let OpContext { router, handle: queue, group, .. } = ctx;
-    let mut full = None;
+    let mut partial_move = None;
     if let Some(target) = target {
         let stored: Vec<_> =
             pending.iter().map(|(pending, stored)| (MessageId(pending.id), stored)).collect();
@@ -93,10 +96,10 @@ async fn remove_from_queue(
             priority: stored.priority,
             group: stored.group,
         });
-        full = store(router, target, moves.collect()).await?;
+        partial_move = store(router, target, moves.collect()).await?;
     }
     let pending: Vec<_> = pending.iter().map(|(pending, _)| pending).collect();
-    let pending = &pending[..moved(&pending, full.as_ref())];
+    let pending = &pending[..stored_count(&pending, partial_move.as_ref())];
     if target.is_some() {
         queue.metrics.dead_lettered(pending.len() as u64);
     }
@@ -115,7 +118,10 @@ async fn remove_from_queue(
             queue.route.wake();
         }
     }
-    full.map_or(Ok(()), |full| Err(full.error))
+    match partial_move {
+        Some(partial_move) => Err(partial_move.error),
+        None => Ok(()),
+    }
 }
 
 /// The messages that a subscription dead-letters or discards in one partition.
@@ -136,9 +142,10 @@ impl SubscriptionDeadLetters {
     ) -> Result<(), MessageError> {
         let OpContext { router, handle: partition, group, .. } = ctx;
         let Self { id, ref name, generation, ref target, .. } = *self;
-        let mut full = None;
+        let mut partial_move = None;
         if let Some(target) = target {
-            let (topic, number) = (&partition.topic, partition.number);
+            let topic = &partition.topic;
+            let number = partition.number;
             let (records, redriven) = self.records(group).await?;
             let moves = records.into_iter().map(|(pending, record)| DeadLetterMove {
                 record,
@@ -149,26 +156,31 @@ impl SubscriptionDeadLetters {
                 group: None,
                 pending,
             });
-            full = store(router, target, moves.collect()).await?;
+            partial_move = store(router, target, moves.collect()).await?;
         }
         let why = match target {
             Some(_) => subscription::SettleReason::DeadLettered,
             None => subscription::SettleReason::Discarded,
         };
         let pending: Vec<_> = self.pending.iter().collect();
-        let pending = &pending[..moved(&pending, full.as_ref())];
+        let pending = &pending[..stored_count(&pending, partial_move.as_ref())];
         if !pending.is_empty() {
             let items = pending.iter().map(|pending| (pending.id, pending.attempts)).collect();
             let settle = Settle { generation, why, items };
             ctx.propose(&PartitionCommand::Settle { id, settle }, OnFullDisk::Allow).await?;
             job.progress();
             partition.route.wake();
-            let topic = partition.topic_in(&router.node.directory()).filter(|_| target.is_some());
-            if let Some(subscription) = topic.and_then(|topic| topic.subscription(name).ok()) {
+            if target.is_some()
+                && let Some(topic) = partition.topic_in(&router.node.directory())
+                && let Ok(subscription) = topic.subscription(name)
+            {
                 subscription.metrics.dead_lettered(pending.len() as u64);
             }
         }
-        full.map_or(Ok(()), |full| Err(full.error))
+        match partial_move {
+            Some(partial_move) => Err(partial_move.error),
+            None => Ok(()),
+        }
     }
 
     async fn records(
@@ -178,7 +190,8 @@ impl SubscriptionDeadLetters {
         let mut pending = self.pending.clone();
         pending.sort_unstable_by_key(|pending| pending.id);
         let offsets: Vec<_> = pending.iter().map(|pending| pending.id).collect();
-        let (id, ids) = (self.id, offsets.clone());
+        let id = self.id;
+        let ids = offsets.clone();
         let locate = move |machine: &mut PartitionMachine| {
             (RedrivenMessages::among(machine, id, &ids), Locations::holding(machine, ids))
         };
@@ -224,8 +237,11 @@ struct PartialMove {
 }
 
 /// Returns the number of leading messages that the dead-letter queue has stored.
-fn moved(pending: &[&PendingDeadLetter], full: Option<&PartialMove>) -> usize {
-    full.map_or(pending.len(), |full| pending.partition_point(|pending| pending.id < full.from))
+fn stored_count(pending: &[&PendingDeadLetter], partial_move: Option<&PartialMove>) -> usize {
+    match partial_move {
+        Some(partial_move) => pending.partition_point(|message| message.id < partial_move.from),
+        None => pending.len(),
+    }
 }
 
 /// Stores messages in a dead-letter queue, deduplicated by their source.
@@ -238,7 +254,7 @@ async fn store(
     let target = router.node.directory().queue(target)?;
     // A full queue is retried indefinitely, so only the first failed attempt starts a trace.
     let is_retry = target.route.dead_letter_error.borrow().is_some();
-    let envelopes = moves.iter().map(|one| &one.record.envelope);
+    let envelopes = moves.iter().map(|dead_letter| &dead_letter.record.envelope);
     let describe = || trace::dead_letter(&first.source, &target.name, envelopes);
     let span =
         if is_retry { OperationSpan::child(describe) } else { OperationSpan::start(describe()) };
@@ -260,15 +276,18 @@ async fn append(
     target: &Arc<QueueHandle>,
     moves: Vec<DeadLetterMove>,
 ) -> Result<Option<PartialMove>, MessageError> {
-    let ids: Vec<u64> = moves.iter().map(|one| one.pending.id).collect();
+    let ids: Vec<u64> = moves.iter().map(|dead_letter| dead_letter.pending.id).collect();
     let now = router.node.now_ms();
     let max_priority = target.entry.config.max_priority;
     let moved = moves.into_iter().map(|moved| {
         let Record { mut envelope, body } = moved.record;
         let priority = envelope.priority(moved.priority);
-        let earlier = envelope.dead_letter.take();
-        let mut history = earlier.as_ref().map_or_else(Vec::new, |note| note.history.clone());
-        history.extend(earlier.map(|note| history_line(&note)));
+        let mut history = Vec::new();
+        // The message was a dead letter before.
+        if let Some(earlier) = envelope.dead_letter.take() {
+            history.clone_from(&earlier.history);
+            history.push(history_line(&earlier));
+        }
         history.drain(..history.len().saturating_sub(MAX_HISTORY));
         envelope.dead_letter = Some(Box::new(DeadLetterNote {
             source: moved.source,

@@ -78,13 +78,15 @@ impl LeaderTask for PartitionMaintenance {
     ) -> Result<NextRun, MessageError> {
         let OpContext { router, handle: partition, group, .. } = ctx;
         let term = ctx.term()?;
-        let (now, returned) = (router.node.now_ms(), partition.returned.take());
+        let now = router.node.now_ms();
+        let returned = partition.returned.take();
         let route = partition.route.clone();
         let collect = move |machine: &mut PartitionMachine| {
-            let current = returned.iter().filter(|((.., epoch), _)| *epoch == Epoch(term.0));
-            for ((id, generation, _), leased) in current {
-                if let Some(mut leader) = machine.state.subscription_mut(*id)
-                    && leader.get().generation() == *generation
+            for (scope, leased) in &returned {
+                // A lease of an earlier term or generation has already ended.
+                if scope.epoch == Epoch(term.0)
+                    && let Some(mut leader) = machine.state.subscription_mut(scope.subscription)
+                    && leader.get().generation() == scope.generation
                 {
                     leader.untake(leased);
                 }
@@ -99,7 +101,8 @@ impl LeaderTask for PartitionMaintenance {
             work
         };
         let work = group.local(collect).await?;
-        let (mut more, mut failure) = (work.trim, None);
+        let mut more = work.trim;
+        let mut failure = None;
         // Progress that was taken from the state machine must be logged or put back.
         for (id, delivered) in work.progress {
             match log_progress(ctx, id, delivered).await {
@@ -118,8 +121,10 @@ impl LeaderTask for PartitionMaintenance {
             ctx.propose(&PartitionCommand::Trim, OnFullDisk::Allow).await?;
         }
         let upgrade_due = if work.needs_upgrade { upgrade::propose(ctx).await? } else { None };
+        if more {
+            return Ok(NextRun::Now);
+        }
         match failure {
-            _ if more => Ok(NextRun::Now),
             Some(error) => Err(error),
             None => Ok(NextRun::Due(work.next_due.into_iter().chain(upgrade_due).min())),
         }
@@ -158,11 +163,15 @@ async fn log_progress(
 
 fn collect_due_work(machine: &mut PartitionMachine, now: Millis) -> DueWork {
     let subscriptions: Vec<_> = machine.state.subscriptions().map(|(id, _)| id).collect();
-    let (mut progress, mut with_dead_letters, mut next_due) = (Vec::new(), Vec::new(), None);
+    let mut progress = Vec::new();
+    let mut with_dead_letters = Vec::new();
+    let mut next_due = None;
     for &id in &subscriptions {
         let Some(mut leader) = machine.state.subscription_mut(id) else { continue };
         leader.advance(now);
-        progress.extend(leader.take_progress(MAX_PROGRESS).map(|delivered| (id, delivered)));
+        if let Some(delivered) = leader.take_progress(MAX_PROGRESS) {
+            progress.push((id, delivered));
+        }
         if !leader.doomed(1).is_empty() {
             with_dead_letters.push((id, leader.get().name().clone()));
         }

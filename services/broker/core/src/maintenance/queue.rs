@@ -50,7 +50,8 @@ impl LeaderTask for QueueMaintenance {
     async fn maintain(&mut self, ctx: &OpContext<QueueHandle>) -> Result<NextRun, MessageError> {
         let OpContext { router, handle: queue, group, .. } = ctx;
         let term = ctx.term()?;
-        let (now, returned) = (router.node.now_ms(), queue.returned.take());
+        let now = router.node.now_ms();
+        let returned = queue.returned.take();
         let collect = move |machine: &mut QueueMachine| {
             let current = returned.iter().filter(|(epoch, _)| *epoch == Epoch(term.0));
             for (_, leased) in current {

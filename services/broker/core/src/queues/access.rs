@@ -10,9 +10,10 @@ use crate::directory::{Directory, INTERNAL_QUEUES};
 
 /// Fails unless the caller has `role` for the messages of `queue`.
 pub fn may_use(caller: &Caller, role: Role, queue: &Name) -> Result<(), Problem> {
-    match INTERNAL_QUEUES.contains(&queue.as_str()) {
-        true => caller.may_use_internal(role, queue.as_str()),
-        false => caller.may(role, queue.as_str()),
+    if INTERNAL_QUEUES.contains(&queue.as_str()) {
+        caller.may_use_internal(role, queue.as_str())
+    } else {
+        caller.may(role, queue.as_str())
     }
 }
 
@@ -24,9 +25,14 @@ pub fn may_return_dead_letters(
     queue: &Name,
 ) -> Result<(), Problem> {
     let is_target = |dead_letter: &Option<Name>| dead_letter.as_ref() == Some(queue);
-    let queues = directory.queues.iter().filter(|(_, it)| is_target(&it.entry.config.dead_letter));
+    let queues =
+        directory.queues.iter().filter(|(_, source)| is_target(&source.entry.config.dead_letter));
     let topics = directory.topics.iter().filter(|(_, topic)| {
-        topic.entry.subscriptions.values().any(|it| is_target(&it.config.dead_letter))
+        topic
+            .entry
+            .subscriptions
+            .values()
+            .any(|subscription| is_target(&subscription.config.dead_letter))
     });
     let mut sources = queues.map(|(name, _)| name).chain(topics.map(|(name, _)| name));
     if sources.all(|source| caller.may(Role::Write, source.as_str()).is_ok()) {

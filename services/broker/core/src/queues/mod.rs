@@ -11,6 +11,7 @@ pub(crate) mod stats;
 use std::sync::Arc;
 
 use chassis::config::Correlation;
+use futures_util::future::BoxFuture;
 use messaging::frame;
 use messaging::ids::{Name, RequestId};
 use messaging::queue::{QueueCommand, QueueReply};
@@ -41,16 +42,18 @@ impl Queues {
     }
 
     /// Removes every message of a queue.
-    pub async fn purge(
-        &self,
-        queue: &Name,
+    pub fn purge<'a>(
+        &'a self,
+        queue: &'a Name,
         request: Option<RequestId>,
-    ) -> Result<u64, MessageError> {
-        let queue = self.node.directory().queue(queue)?;
-        let purge = frame::with_request(self.node.payload(&QueueCommand::Purge), request);
-        match self.router.propose(&queue, purge, OnFullDisk::Allow, RequestScope).await? {
-            QueueReply::Purged(removed) => Ok(removed),
-            _ => Err(LogError::UnexpectedReply.into()),
-        }
+    ) -> BoxFuture<'a, Result<u64, MessageError>> {
+        Box::pin(async move {
+            let queue = self.node.directory().queue(queue)?;
+            let purge = frame::with_request(self.node.payload(&QueueCommand::Purge), request);
+            match self.router.propose(&queue, purge, OnFullDisk::Allow, RequestScope).await? {
+                QueueReply::Purged(removed) => Ok(removed),
+                _ => Err(LogError::UnexpectedReply.into()),
+            }
+        })
     }
 }

@@ -70,7 +70,8 @@ impl Op for Peek {
     type Reply = PeekReply;
 
     async fn run(self, ctx: OpContext<QueueHandle>) -> Result<PeekReply, MessageError> {
-        let (now, Self { max, after }) = (ctx.node().now_ms(), self);
+        let now = ctx.node().now_ms();
+        let Self { max, after } = self;
         let peek = move |machine: &mut QueueMachine| {
             machine.state.advance(now);
             match after {

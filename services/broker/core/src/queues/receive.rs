@@ -73,7 +73,8 @@ impl Op for Receive {
     type Reply = Vec<Job>;
 
     async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Vec<Job>, MessageError> {
-        let (router, wait_queue) = (ctx.router.clone(), ctx.handle.wait_queue.clone());
+        let router = ctx.router.clone();
+        let wait_queue = ctx.handle.wait_queue.clone();
         let wait_limit = WaitLimit { wait: Duration::from_millis(self.wait_ms), deadline: None };
         let source = QueueSource { ctx, request: self, seen: GroupVersion::default() };
         long_poll::poll_local(&router, &wait_queue, source, wait_limit).await
@@ -110,11 +111,17 @@ impl MessageSource for QueueSource {
         let (records, confirmed) = tokio::join!(records, self.ctx.confirm());
         confirmed?;
         let records = records?;
-        let (group, epoch) = (group.id().0, received.epoch);
+        let group = group.id().0;
+        let epoch = received.epoch;
         let jobs = received.receipts.into_iter().zip(records).map(|(receipt, record)| {
-            let (message, delivery) = (receipt.taken.id, receipt.taken.delivery);
-            let (subscription, generation) = (0, 0);
-            let ack_id = AckId { group, subscription, generation, message, delivery, epoch };
+            let ack_id = AckId {
+                group,
+                subscription: 0,
+                generation: 0,
+                message: receipt.taken.id,
+                delivery: receipt.taken.delivery,
+                epoch,
+            };
             Job { ack_id, receipt, record }
         });
         let jobs: Vec<_> = jobs.collect();
@@ -134,7 +141,8 @@ impl QueueSource {
     async fn lease(&self) -> Result<(Received, DeliveryGuard<Epoch, QueueMachine>), LogError> {
         let Receive { max, ack_timeout_ms, .. } = self.request;
         let now = self.ctx.node().now_ms();
-        let (returned, route) = (self.ctx.handle.returned.clone(), self.ctx.handle.route.clone());
+        let returned = self.ctx.handle.returned.clone();
+        let route = self.ctx.handle.route.clone();
         let receive = move |machine: &mut QueueMachine| {
             let received = machine.state.receive(now, max, ack_timeout_ms)?;
             let leased = received.receipts.iter().map(|receipt| receipt.taken).collect();

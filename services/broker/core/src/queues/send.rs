@@ -55,7 +55,9 @@ impl Queues {
         let start = self.node.clock.now();
         let queue = self.node.directory().queue(queue)?;
         let Batch { jobs, idempotency_key } = batch;
-        jobs.iter().try_for_each(|job| check_deliverable(&queue, job))?;
+        for job in &jobs {
+            check_deliverable(&queue, job)?;
+        }
         let mut span = trace::publish(&queue.name, jobs.iter().map(|job| &job.message));
         let creator = Creator::of(&span);
         let capacity = jobs.iter().map(|job| job.message.size_hint()).sum();
@@ -65,7 +67,8 @@ impl Queues {
             if idempotency_key.is_some() { Deduplication::Keyed } else { Deduplication::None };
         let command = QueueCommand::Send { idempotency_key, messages };
         let payload = frame::encode(self.node.now_ms(), &command, &records);
-        let (count, bytes) = (records.sizes.len() as u64, records.len() as u64);
+        let count = records.sizes.len() as u64;
+        let bytes = records.len() as u64;
         let store = async {
             let _storage_permit = match at_limit {
                 AtStorageLimit::Reject => {
@@ -92,7 +95,9 @@ impl Queues {
     /// Validates a send without storing it. The queue's capacity is not checked.
     pub fn dry_run_send(&self, queue: &Name, jobs: &[NewJob]) -> Result<WouldSend, MessageError> {
         let queue = self.node.directory().queue(queue)?;
-        jobs.iter().try_for_each(|job| check_deliverable(&queue, job))?;
+        for job in jobs {
+            check_deliverable(&queue, job)?;
+        }
         let max = queue.entry.config.max_priority;
         if let Some(&NewJob { priority, .. }) = jobs.iter().find(|job| job.priority > max) {
             return Err(MessageError::Priority(SendRejection::Priority { priority, max }));
@@ -206,7 +211,8 @@ pub(crate) async fn store_moved(
     target: &Arc<QueueHandle>,
     moved: &[MovedMessage],
 ) -> Result<MoveProgress, MessageError> {
-    let (mut count, mut max_len) = (0, usize::MAX);
+    let mut count = 0;
+    let mut max_len = usize::MAX;
     while count < moved.len() {
         let (len, payload) = encode_moved(router, moved[count..].iter().take(max_len));
         match propose(router, target, payload, Deduplication::None).await {
@@ -229,7 +235,8 @@ fn encode_moved<'a>(
 ) -> (usize, Bytes) {
     /// A command ends with the message that reaches this size.
     const MAX_BYTES: usize = 1 << 20;
-    let (mut records, mut messages) = (Records::default(), Vec::new());
+    let mut records = Records::default();
+    let mut messages = Vec::new();
     for MovedMessage { record, outgoing } in moved {
         records.push(&record.envelope, &record.body);
         let size = *records.sizes.last().expect("a record was just pushed");

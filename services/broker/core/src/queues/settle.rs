@@ -38,11 +38,16 @@ impl Queues {
         let mut settled = Ok(Vec::new());
         if !matching.is_empty() {
             let op = SettleJobs { ids: only_ids(&matching), action: action.clone() };
-            let lookup = span.recorded().and_then(|_| op.links(&self.node, &queue));
+            let mut lookups = Vec::new();
+            if span.recorded().is_some()
+                && let Some(lookup) = op.links(&self.node, &queue)
+            {
+                lookups.push(lookup);
+            }
             let settle = span.instrument(self.router.run(&queue, op));
-            let links;
-            (links, settled) = span_links::alongside(Vec::from_iter(lookup), settle).await;
+            let (links, result) = span_links::alongside(lookups, settle).await;
             span_links::link(&mut span, links);
+            settled = result;
         }
         let outcomes = settled.map(|settled| scatter(ids.len(), [(matching, settled)]));
         let outcomes = finish(span, outcomes)?;
@@ -69,7 +74,8 @@ impl Op for SettleJobs {
     async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Vec<SettleOutcome>, MessageError> {
         let Self { ids, action } = self;
         let OpContext { router, handle: queue, group, .. } = &ctx;
-        let (now, is_ack) = (router.node.now_ms(), action.is_ack());
+        let now = router.node.now_ms();
+        let is_ack = action.is_ack();
         let validate_all = move |machine: &mut QueueMachine| {
             let policy = machine.state.advance(now);
             let validate = |id: &AckId| {

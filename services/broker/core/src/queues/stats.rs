@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use messaging::dispatch::Depth;
 use messaging::ids::Millis;
 use messaging::queue;
@@ -29,8 +30,11 @@ pub struct QueueStats {
 }
 
 impl Queues {
-    pub async fn queue_stats(&self, queue: &Arc<QueueHandle>) -> Result<QueueStats, MessageError> {
-        self.router.run(queue, QueueStatsQuery).await
+    pub fn queue_stats<'a>(
+        &'a self,
+        queue: &'a Arc<QueueHandle>,
+    ) -> BoxFuture<'a, Result<QueueStats, MessageError>> {
+        Box::pin(self.router.run(queue, QueueStatsQuery))
     }
 }
 

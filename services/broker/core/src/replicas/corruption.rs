@@ -132,7 +132,9 @@ mod tests {
             assert_eq!(route.is_here(), !is_removed);
             assert!(end.is_cancelled());
         }
-        tokens.iter().for_each(CancellationToken::cancel);
+        for token in &tokens {
+            token.cancel();
+        }
         drop((group, groups));
         tasks.close();
         tasks.wait().await;

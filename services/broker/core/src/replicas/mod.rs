@@ -103,12 +103,12 @@ async fn serve<H: HostedGroup, T: LeaderTask<On = H>>(
 ) {
     let mut leadership = group.leadership();
     loop {
-        let now = *leadership.borrow_and_update();
-        if now.is_here {
+        let current = *leadership.borrow_and_update();
+        if current.is_here {
             let ctx = OpContext::new(router, handle, group.clone(), None, ());
             tokio::select! {
-                () = leadership_lost(leadership.clone(), now.term) => (),
-                () = lead(ctx, now.term, new_task()) => (),
+                () = leadership_lost(leadership.clone(), current.term) => (),
+                () = lead(ctx, current.term, new_task()) => (),
             }
             handle.route().set_leader_term(None);
             if group.local(HostedMachine::follow).await.is_err() {
@@ -124,7 +124,7 @@ async fn serve<H: HostedGroup, T: LeaderTask<On = H>>(
 /// Resolves when this node no longer leads in `term`.
 async fn leadership_lost(mut leadership: watch::Receiver<Leadership>, term: Term) {
     // An error means that the group has stopped, which also ends the leadership.
-    let _ = leadership.wait_for(|now| !now.is_here || now.term != term).await;
+    let _ = leadership.wait_for(|current| !current.is_here || current.term != term).await;
 }
 
 /// Runs the leader's duties until the future is dropped or the group stops.
@@ -138,7 +138,8 @@ async fn lead<T: LeaderTask>(mut ctx: OpContext<T::On>, term: Term, task: T) {
     });
     // A sole member has no other replica to defer to.
     while !is_alone && !is_complete(&ctx.group).await.unwrap_or(true) {
-        let (group, title) = (ctx.group.id().0, ctx.handle.route().title());
+        let group = ctx.group.id().0;
+        let title = ctx.handle.route().title();
         tracing::error!(group, title, "replica is missing messages and cannot lead");
         report_corrupt_once(ctx.node(), ctx.group.id(), ctx.handle.route().placement()).await;
         ctx.group.resign().await;

@@ -28,7 +28,9 @@ impl TransferJob {
         F: Future<Output = Result<NextRun, MessageError>> + Send + 'static,
     {
         let wakeup = Arc::new(Notify::new());
-        let (tasks, ctx, woken) = (&ctx.node().tasks, ctx.clone(), Arc::clone(&wakeup));
+        let tasks = &ctx.node().tasks;
+        let ctx = ctx.clone();
+        let woken = Arc::clone(&wakeup);
         let task = tasks.spawn(async move {
             loop {
                 let running = Box::pin(pass(ctx.clone(), job.clone()));

@@ -75,7 +75,8 @@ impl Peers {
             Some((wire::client(&base_url, &self.trust, wire::MAX_BYTES)?, base_url))
         });
         let Some((client, base_url)) = client else {
-            return tracing::warn!(name, url, "broker has an invalid peer URL");
+            tracing::warn!(name, url, "broker has an invalid peer URL");
+            return;
         };
         let probe = Arc::new(PeerProbe::new(&base_url, &self.trust));
         let peer = Peer { name: name.into(), url: url.to_owned(), client, probe };
@@ -131,8 +132,14 @@ impl Peers {
             let reason = "the address of its broker is not known yet".to_owned();
             return Err(LogError::Unreachable { reason }.into());
         };
-        let (version, cluster, from) = (wire::VERSION, self.cluster, node.id());
-        let header = Header { version, cluster, from, to, kind: O::KIND, group };
+        let header = Header {
+            version: wire::VERSION,
+            cluster: self.cluster,
+            from: node.id(),
+            to,
+            kind: O::KIND,
+            group,
+        };
         let call = peer.client.call(Method::POST, wire::PATH);
         let call = call
             .body(wire::MEDIA_TYPE, wire::encode(&header, op))
@@ -142,12 +149,13 @@ impl Peers {
         let call = if op.wait_ms() == 0 { call } else { call.long_poll() };
         let unresponsive =
             || LogError::Unreachable { reason: format!("{} does not respond", peer.name) };
-        let sent = match O::IDEMPOTENT {
-            false => call.send().await,
-            true => tokio::select! {
+        let sent = if O::IDEMPOTENT {
+            tokio::select! {
                 sent = call.send() => sent,
                 () = peer.probe.unresponsive() => return Err(unresponsive().into()),
-            },
+            }
+        } else {
+            call.send().await
         };
         match sent {
             Ok(reply) => {

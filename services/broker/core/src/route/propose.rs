@@ -68,6 +68,7 @@ pub(crate) fn propose_in_order<M: StateMachine>(
 ) -> BoxFuture<'static, Result<M::Reply, ProposeError>> {
     let mut proposal =
         async move { propose_leading(&group, term, payload, on_full_disk).await }.boxed();
+    // The first poll hands the command to the group.
     match (&mut proposal).now_or_never() {
         Some(outcome) => std::future::ready(outcome).boxed(),
         None => proposal,
@@ -85,14 +86,15 @@ pub(crate) struct Propose<H> {
 }
 
 impl<H> Propose<H> {
-    pub(crate) fn new(payload: Bytes, reclaims_space: bool) -> Self {
+    pub(crate) fn new(payload: Bytes, on_full_disk: OnFullDisk) -> Self {
+        let reclaims_space = on_full_disk == OnFullDisk::Allow;
         Self { payload, reclaims_space, on: std::marker::PhantomData }
     }
 }
 
 impl<H> Clone for Propose<H> {
     fn clone(&self) -> Self {
-        Self::new(self.payload.clone(), self.reclaims_space)
+        Self { payload: self.payload.clone(), ..*self }
     }
 }
 
@@ -166,7 +168,7 @@ impl Router {
                 }
             }
         }
-        Box::pin(self.run_with(on, Propose::new(payload, reclaims_space), (), recorder)).await
+        Box::pin(self.run_with(on, Propose::new(payload, on_full_disk), (), recorder)).await
     }
 
     /// Proposes new messages. If they are deduplicated, a proposal with an unknown outcome is retried
@@ -181,7 +183,8 @@ impl Router {
         let retry = (deduplication == Deduplication::Keyed).then(|| payload.clone());
         match (self.propose(on, payload, OnFullDisk::Reject, &mut recorder).await, retry) {
             (Err(unknown @ MessageError::Log(LogError::Indeterminate, _)), Some(payload)) => {
-                let retry = self.run_with(on, Propose::new(payload, false), (), recorder);
+                let retry =
+                    self.run_with(on, Propose::new(payload, OnFullDisk::Reject), (), recorder);
                 // Even if the retry was not applied, the first attempt may have been.
                 Box::pin(retry).await.map_err(|_| unknown)
             }

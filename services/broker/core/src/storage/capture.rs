@@ -120,6 +120,7 @@ impl Captures {
         }
         if ranges.len() > own {
             ranges.sort_by_key(|range| *range.start());
+            // Merges the ranges that overlap or are adjacent.
             ranges.dedup_by(|next, merged| {
                 let touches = next.start().0 <= merged.end().0.saturating_add(1);
                 if touches {
@@ -158,7 +159,10 @@ pub(crate) trait Capturable: HostedMachine {
 
     /// Fixes which messages exist. Returns `None` unless `capture` is open on this state machine.
     fn seal(&mut self, capture: &Arc<Capture>) -> Option<Export> {
-        self.captures().0.iter().find(|own| own.as_ptr() == Arc::as_ptr(capture))?;
+        let is_own = self.captures().0.iter().any(|own| own.as_ptr() == Arc::as_ptr(capture));
+        if !is_own {
+            return None;
+        }
         let mut stage = capture.stage();
         let Stage::Open(draft) = std::mem::take(&mut *stage) else { return None };
         let export = self.export(draft)?;

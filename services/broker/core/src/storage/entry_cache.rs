@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn oldest_entries_are_evicted_at_count_or_size_limit() {
-        let (cache, group) = (EntryCache::default(), GroupId(7));
+        let cache = EntryCache::default();
+        let group = GroupId(7);
         for index in 1..=MAX_ENTRIES as u64 + 1 {
             cache.insert(group, &entry(index, 10));
         }

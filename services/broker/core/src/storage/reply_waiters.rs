@@ -49,8 +49,9 @@ mod tests {
     #[test]
     fn all_waiters_are_woken_and_cancelled_ones_removed() {
         let mut waiters = ReplyWaiters::default();
-        let (mut first, mut second, mut other) =
-            (waiters.wait(1), waiters.wait(1), waiters.wait(2));
+        let mut first = waiters.wait(1);
+        let mut second = waiters.wait(1);
+        let mut other = waiters.wait(2);
         waiters.wake(1);
         assert_eq!((first.try_recv(), second.try_recv()), (Ok(()), Ok(())));
         assert!(other.try_recv().is_err());

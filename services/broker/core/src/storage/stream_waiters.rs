@@ -55,7 +55,8 @@ mod tests {
     fn waiters_are_notified_and_unused_channels_removed() {
         let path = |number: usize| format!("s{number}").parse::<StreamPath>().unwrap();
         let mut waiters = StreamWaiters::default();
-        let (one, other) = (waiters.subscribe(&path(1)), waiters.subscribe(&path(2)));
+        let one = waiters.subscribe(&path(1));
+        let other = waiters.subscribe(&path(2));
         waiters.notify(&[path(1), path(3)]);
         assert!(one.has_changed().unwrap() && !other.has_changed().unwrap());
         waiters.notify_all();

@@ -127,7 +127,8 @@ impl Streams {
         };
         let _storage_permit = self.admit(path, content).await?;
         Box::pin(self.prepare(&group, path)).await?;
-        let (path, lifetime) = (path.clone(), config.lifetime);
+        let path = path.clone();
+        let lifetime = config.lifetime;
         let payload = frame::encode_with(self.node.now_ms(), &command, content);
         let result = self.propose(&group, payload, OnFullDisk::Reject).await?;
         if lifetime != Lifetime::Unbounded {

@@ -130,7 +130,7 @@ impl Op for ReadStream {
     async fn run(self, ctx: OpContext<StreamsHandle>) -> Result<StreamView, MessageError> {
         for _ in 0..MAX_ATTEMPTS {
             let plan = self.plan(&ctx).await?;
-            let Some((appends, next)) = bodies(&ctx.group, &plan).await? else {
+            let Some(Page { appends, end }) = read_page(&ctx.group, &plan).await? else {
                 // The stream was deleted after the lookup. The next attempt reports that, or finds
                 // its successor.
                 continue;
@@ -140,7 +140,7 @@ impl Op for ReadStream {
                 id: stream.id,
                 config: stream.config.clone(),
                 start,
-                next: stream.skip_gap(next),
+                next: stream.skip_gap(end),
                 tail: stream.tail,
                 closed: stream.is_closed(),
                 appends,
@@ -156,7 +156,9 @@ impl Op for ReadStream {
 
 impl ReadStream {
     async fn plan(&self, ctx: &OpContext<StreamsHandle>) -> Result<Plan, MessageError> {
-        let (path, start, now) = (self.path.clone(), self.start, ctx.node().now_ms());
+        let path = self.path.clone();
+        let start = self.start;
+        let now = ctx.node().now_ms();
         let query = move |machine: &StreamsMachine| {
             let stream = machine.state.get(&path, now).ok_or(StreamRejection::NoStream)?.clone();
             let start = match start {
@@ -174,54 +176,73 @@ impl ReadStream {
     }
 }
 
-/// Reads the appends of a plan and returns their end. Returns `None` if the log no longer has them.
-async fn bodies(
+/// The appends that a read has collected.
+struct Page {
+    appends: Vec<Bytes>,
+    /// The position after the last of them.
+    end: Position,
+}
+
+/// Reads the appends of a plan. Returns `None` if the log no longer has them.
+///
+/// A piece of the plan is a run of log entries, of which only the first position is known. The read
+/// therefore counts positions from there, and skips the appends before its start.
+async fn read_page(
     group: &Group<StreamsMachine>,
     plan: &Plan,
-) -> Result<Option<(Vec<Bytes>, Position)>, MessageError> {
+) -> Result<Option<Page>, MessageError> {
     let start = plan.start;
-    let (mut appends, mut end) = (Vec::new(), start);
+    let mut page = Page { appends: Vec::new(), end: start };
+    let is_full = |page: &Page| page.end.bytes - start.bytes >= MAX_PAGE_BYTES;
     let mut charge = Charge::current();
     let unread = plan.stream.tail.bytes.saturating_sub(start.bytes);
     charge.wait_for(unread.min(MAX_PAGE_BYTES)).await.map_err(|_| LogError::Overloaded)?;
     for piece in &plan.pieces {
         let mut position = piece.start;
-        let (mut index, last) = (piece.first.0, *piece.indexes().end());
+        let mut index = piece.first.0;
+        let last = *piece.indexes().end();
         while index <= last {
-            let from = index;
-            for entry in group.read(Index(from), READ_BYTES).await?.entries {
-                if index > last || end.bytes - start.bytes >= MAX_PAGE_BYTES {
+            let first_unread = index;
+            for entry in group.read(Index(first_unread), READ_BYTES).await?.entries {
+                if index > last || is_full(&page) {
                     break;
                 }
                 if entry.index.0 != index {
                     return Ok(None);
                 }
-                let decoded = frame::decode::<StreamCommand>(&entry.payload);
-                let Decoded { records, .. } =
-                    decoded.map_err(|_| LogError::Unreadable { source: None })?;
-                let body = entry.payload.slice(records..);
+                let body = append_body(&entry.payload)?;
                 let after = Position {
                     appends: position.appends + 1,
                     bytes: position.bytes + body.len() as u64,
                 };
+                // The two numbers of the client's offset must describe the same position.
                 if position.appends == start.appends && position.bytes != start.bytes {
                     return Err(MessageError::NoSuchPosition);
                 }
-                if start.appends <= position.appends {
-                    appends.push(body);
-                    end = after;
+                if position.appends >= start.appends {
+                    page.appends.push(body);
+                    page.end = after;
                 }
-                (position, index) = (after, index + 1);
+                position = after;
+                index += 1;
             }
-            if end.bytes - start.bytes >= MAX_PAGE_BYTES {
-                return Ok(Some((appends, end)));
+            if is_full(&page) {
+                return Ok(Some(page));
             }
-            if index == from {
+            if index == first_unread {
                 return Ok(None);
             }
         }
     }
-    Ok(Some((appends, end)))
+    Ok(Some(page))
+}
+
+/// Returns the data that a log entry has appended to its stream.
+fn append_body(payload: &Bytes) -> Result<Bytes, LogError> {
+    match frame::decode::<StreamCommand>(payload) {
+        Ok(Decoded { records, .. }) => Ok(payload.slice(records..)),
+        Err(_) => Err(LogError::Unreadable { source: None }),
+    }
 }
 
 /// Long-polls any replica until a stream grows, closes or is deleted.
@@ -248,10 +269,11 @@ impl Op for WaitForChange {
             let is_same = stream.is_some_and(|stream| {
                 stream.id == id && stream.tail <= tail && !stream.is_closed()
             });
-            is_same.then(|| machine.waiters.subscribe(&path))
+            if is_same { Some(machine.waiters.subscribe(&path)) } else { None }
         };
         let Some(mut changes) = ctx.group.local(subscribe).await? else { return Ok(()) };
-        let (wait, draining) = (Duration::from_millis(wait_ms), &ctx.node().draining);
+        let wait = Duration::from_millis(wait_ms);
+        let draining = &ctx.node().draining;
         // A closed channel means that the replica was removed, and the caller retries on another.
         chassis::long_poll::wait(changes.changed(), wait, None, draining).await;
         Ok(())

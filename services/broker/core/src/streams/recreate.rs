@@ -26,7 +26,8 @@ impl Op for PrepareStream {
     type Reply = ();
 
     async fn run(self, ctx: OpContext<StreamsHandle>) -> Result<(), MessageError> {
-        let (id, now) = (ctx.group.id(), ctx.node().now_ms());
+        let id = ctx.group.id();
+        let now = ctx.node().now_ms();
         if ctx.group.query(move |machine| machine.state.needs_gap(id, &self.path, now)).await? {
             skip_ids(&ctx).await?;
         }

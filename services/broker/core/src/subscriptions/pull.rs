@@ -104,27 +104,31 @@ impl MessageSource for SubscriptionSource {
     async fn poll(&mut self) -> Result<PollResult<PulledMessage>, MessageError> {
         let start = self.router.node.clock.now();
         let mut result = PollResult::default();
-        let (mut bytes, mut skipped) = (0, 0);
+        let mut bytes = 0;
+        let mut skipped = 0;
         for number in self.subscription.order(self.topic.partition_count()) {
             let remaining = self.options.max - result.messages.len();
             if remaining == 0 || bytes > MAX_RESPONSE_BYTES / 2 {
                 break;
             }
             let partition = self.topic.partition(number)?;
-            let (subscription, ack_timeout_ms) =
-                (self.subscription.entry.id, self.options.ack_timeout_ms);
+            let subscription = self.subscription.entry.id;
+            let ack_timeout_ms = self.options.ack_timeout_ms;
             let per_group = PerGroup::Many;
             let pull = PullPartition { subscription, max: remaining, ack_timeout_ms, per_group };
             let may_skip = skipped + 1 < self.topic.partitions.len();
-            let reply = match may_skip {
-                true => self.router.run_unless_down(partition, pull, Grace::Transfer).await,
-                false => self.router.run(partition, pull).await,
+            let reply = if may_skip {
+                self.router.run_unless_down(partition, pull, Grace::Transfer).await
+            } else {
+                self.router.run(partition, pull).await
             };
             match reply {
                 Ok(None) => return Err(self.not_found().into()),
                 Ok(Some(reply)) => {
                     self.seen[number as usize] = reply.seen;
-                    bytes += reply.messages.iter().map(|it| record_bytes(&it.record)).sum::<u64>();
+                    for message in &reply.messages {
+                        bytes += record_bytes(&message.record);
+                    }
                     result.messages.extend(reply.messages);
                     let due =
                         reply.due_in_ms.map(|due| self.router.node.now_ms().saturating_add(due));
@@ -166,7 +170,8 @@ impl MessageSource for SubscriptionSource {
 
 impl SubscriptionSource {
     fn not_found(&self) -> NotFound {
-        let (topic, name) = (self.topic.name.clone(), self.subscription.name.clone());
+        let topic = self.topic.name.clone();
+        let name = self.subscription.name.clone();
         NotFound::Subscription { topic, name }
     }
 
@@ -277,9 +282,11 @@ impl PartitionSource<'_> {
 
     /// Leases messages. If the consumer disconnects, dropping the guard releases them.
     async fn lease(&self) -> Result<Option<LeasedBatch>, LogError> {
-        let (now, id) = (self.ctx.node().now_ms(), self.options.subscription);
+        let now = self.ctx.node().now_ms();
+        let id = self.options.subscription;
         let PullPartition { max, ack_timeout_ms, per_group, .. } = self.options;
-        let (returned, route) = (self.ctx.handle.returned.clone(), self.ctx.handle.route.clone());
+        let returned = self.ctx.handle.returned.clone();
+        let route = self.ctx.handle.route.clone();
         let pull = move |machine: &mut PartitionMachine| {
             let Some(mut leader) = machine.state.subscription_mut(id) else { return Ok(None) };
             let pulled = leader.pull(now, max, per_group, ack_timeout_ms)?;
@@ -293,7 +300,8 @@ impl PartitionSource<'_> {
                 None => Locations::holding(machine, offsets),
             };
             let taken = pulled.taken.clone();
-            let guard = DeliveryGuard::new((id, generation, pulled.epoch), taken, returned, route);
+            let scope = DeliveryScope { subscription: id, generation, epoch: pulled.epoch };
+            let guard = DeliveryGuard::new(scope, taken, returned, route);
             let batch = LeasedBatch { pulled, locations, redriven, guard, generation };
             Ok::<_, NotLeading>(Some(batch))
         };
@@ -319,7 +327,7 @@ impl PartitionSource<'_> {
             let scan = |message: &PartitionMessage| ScannedMessage {
                 offset: message.offset,
                 wanted: config.filter.matches(&message.record.envelope),
-                group: config.ordered_by_key.then(|| group_of(message)).flatten(),
+                group: if config.ordered_by_key { group_of(message) } else { None },
             };
             let scanned: Vec<_> = messages.iter().map(scan).collect();
             leader.feed(range, &scanned);

@@ -10,7 +10,7 @@ use crate::catalog::configure::position;
 use crate::directory::PartitionHandle;
 use crate::error::{LogError, MessageError, NotFound};
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, wire};
-use crate::topics::read::{Locate, ReadPosition};
+use crate::topics::read::{Locate, ReadPosition, offset_in};
 
 impl Subscriptions {
     /// Moves a subscription and returns its new position in each partition.
@@ -26,10 +26,8 @@ impl Subscriptions {
         if let ReadPosition::Offsets(offsets) = to {
             // A cursor beyond the end is from another history, and would skip the whole backlog.
             for &(partition, offset) in offsets {
-                let next = self
-                    .router
-                    .run(topic.partition(partition)?, Locate { from: Start::Latest })
-                    .await?;
+                let handle = topic.partition(partition)?;
+                let next = self.router.run(handle, Locate { from: Start::Latest }).await?;
                 if offset > next {
                     return Err(MessageError::OffsetOutOfRange { offset, next, partition });
                 }
@@ -68,8 +66,9 @@ impl Op for Seek {
         let Self { id, to, request } = self;
         let OpContext { handle: partition, group, .. } = &ctx;
         let Some(to) = to else {
-            let floor =
-                group.query(move |machine| machine.state.subscription(id).map(|it| it.floor()));
+            let floor = group.query(move |machine| {
+                machine.state.subscription(id).map(|subscription| subscription.floor())
+            });
             return Ok(Some(floor.await?.unwrap_or_default()));
         };
         let seek = PartitionCommand::Seek { id, to: position(&ctx, to).await? };
@@ -87,9 +86,6 @@ impl Op for Seek {
 fn start_in(to: &ReadPosition, partition: u32) -> Option<Start> {
     match to {
         ReadPosition::Start(start) => Some(*start),
-        ReadPosition::Offsets(offsets) => {
-            let offset = offsets.iter().find(|(number, _)| *number == partition)?.1;
-            Some(Start::Offset(offset))
-        }
+        ReadPosition::Offsets(offsets) => offset_in(offsets, partition).map(Start::Offset),
     }
 }

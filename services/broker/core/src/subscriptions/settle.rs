@@ -36,10 +36,12 @@ impl Subscriptions {
         let start = self.node.clock.now();
         let topic = self.node.directory().topic(topic)?;
         let subscription = topic.subscription(subscription)?;
-        let (id, action) = (subscription.entry.id, &action);
+        let id = subscription.entry.id;
+        let action = &action;
         let destination = Destination::subscription(&topic.name, &subscription.name);
         let mut span = trace::settle(action.name(), destination, ids.len());
-        let (is_recorded, mut lookups) = (span.recorded().is_some(), Vec::new());
+        let is_recorded = span.recorded().is_some();
+        let mut lookups = Vec::new();
         let count = ids.len();
         let settles = topic.partitions.iter().filter_map(|partition| {
             let is_local =
@@ -50,8 +52,8 @@ impl Subscriptions {
             }
             let ids = only_ids(&matching);
             let op = SettleMessages { subscription: id, ids, action: action.clone() };
-            if is_recorded {
-                lookups.extend(op.links(&self.node, partition));
+            if is_recorded && let Some(lookup) = op.links(&self.node, partition) {
+                lookups.push(lookup);
             }
             Some(async move {
                 if matching.len() < count {
@@ -90,14 +92,16 @@ impl Op for SettleMessages {
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Self::Reply, MessageError> {
         let Self { subscription: id, ids, action } = self;
         let OpContext { router, handle: partition, group, .. } = &ctx;
-        let (now, is_ack) = (router.node.now_ms(), action.is_ack());
+        let now = router.node.now_ms();
+        let is_ack = action.is_ack();
         let route = partition.route.clone();
         let validate_all = move |machine: &mut PartitionMachine| {
             let Some(mut leader) = machine.state.subscription_mut(id) else {
                 return Ok((Vec::new(), vec![Verdict::Unknown; ids.len()], 0));
             };
             leader.advance(now);
-            let (policy, generation) = (leader.get().config().policy, leader.get().generation());
+            let policy = leader.get().config().policy;
+            let generation = leader.get().generation();
             let validate = |id: &AckId| {
                 let verdict = leader.verdict(id.generation, id.message, id.delivery, id.epoch)?;
                 if verdict == Verdict::Held {

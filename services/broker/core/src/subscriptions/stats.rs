@@ -74,6 +74,17 @@ pub(crate) struct SubscriptionStatsQuery {
     id: SubscriptionId,
 }
 
+/// The statistics that the state machine has. It knows only an upper bound of a publish time, so the
+/// exact one is read from the log afterwards.
+struct LocalStats {
+    stats: SubscriptionStats,
+    /// The offset of the oldest unsettled message, and its location in the log.
+    oldest: u64,
+    locations: Locations,
+    /// The redrive time of the oldest unsettled redriven message.
+    redriven_ms: Option<Millis>,
+}
+
 impl Op for SubscriptionStatsQuery {
     const KIND: OpKind = OpKind::SubscriptionLook;
     const RUNS_ON: RunsOn = RunsOn::Leader;
@@ -82,7 +93,8 @@ impl Op for SubscriptionStatsQuery {
     type Reply = Option<SubscriptionStats>;
 
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Self::Reply, MessageError> {
-        let (now, id) = (ctx.node().now_ms(), self.id);
+        let now = ctx.node().now_ms();
+        let id = self.id;
         let query = move |machine: &mut PartitionMachine| {
             machine.state.subscription_mut(id)?.advance(now);
             let subscription = machine.state.subscription(id)?;
@@ -95,11 +107,14 @@ impl Op for SubscriptionStatsQuery {
                 drops: subscription.drops(),
             };
             let redriven_ms = subscription.oldest_redriven_ms();
-            Some((stats, oldest, Locations::page(machine, oldest, 1).1, redriven_ms))
+            let locations = Locations::page(machine, oldest, 1).locations;
+            Some(LocalStats { stats, oldest, locations, redriven_ms })
         };
         let result = ctx.group.local(query).await?;
         ctx.confirm().await?;
-        let Some((mut stats, oldest, locations, redriven_ms)) = result else { return Ok(None) };
+        let Some(LocalStats { mut stats, oldest, locations, redriven_ms }) = result else {
+            return Ok(None);
+        };
         if let Ok(exact_ms) = log::published_at(&ctx.group, &locations, oldest).await {
             stats.oldest_ms = exact_ms;
         }

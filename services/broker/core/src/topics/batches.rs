@@ -108,7 +108,7 @@ impl Lookup {
                 start: machine.state.earliest().0,
                 end: machine.state.next().0,
                 is_compacted: machine.state.keyed().is_some(),
-                locations: Locations::page_of(machine, from, max, max_bytes as u64).1,
+                locations: Locations::page_of(machine, from, max, max_bytes as u64).locations,
             };
             let lookup = ctx.group.local(look_up).await?;
             let (first, mut count) = (from.max(lookup.start), 0);

@@ -15,7 +15,7 @@ use messaging::frame::{self, Envelope, Records};
 use messaging::partition::{Fenced, Key, PartitionReply, RecordSequence};
 
 use super::Topics;
-use super::publish::{Appended, command, published};
+use super::publish::{Appended, PartitionReceipt, command, published};
 use crate::catalog::configure::confirm_gap;
 use crate::directory::{PartitionHandle, RouteTarget, TopicHandle};
 use crate::error::MessageError;
@@ -109,7 +109,7 @@ impl Topics {
             let result = proposal.await.and_then(|reply| stored_batch(partition.number, reply));
             drop(storage_permit);
             trace::finish(span, &result);
-            let (appended, repeated) = result?;
+            let PartitionReceipt { appended, repeated } = result?;
             if repeated.is_none() {
                 topic.metrics.sent(appended.count, clock.now() - started);
             }
@@ -145,10 +145,7 @@ impl Topics {
 
 /// Like [`published`], but rejects a duplicate without a stored result, which may never have been
 /// appended. Kafka clients would take DUPLICATE_SEQUENCE_NUMBER for a success.
-fn stored_batch(
-    partition: u32,
-    reply: PartitionReply,
-) -> Result<(Appended, Option<u64>), MessageError> {
+fn stored_batch(partition: u32, reply: PartitionReply) -> Result<PartitionReceipt, MessageError> {
     if let PartitionReply::Repeated { result: None, highest } = reply {
         let fenced = Fenced::Gap { expected: highest + 1 };
         return Err(MessageError::Fenced { partition, fenced });

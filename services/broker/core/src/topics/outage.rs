@@ -98,8 +98,11 @@ impl Router {
         self.mark_down(partition);
         // Partitions that fail together share one grace period.
         if let Some(topic) = partition.topic_in(&self.node.directory()) {
-            let failed = topic.partitions.iter().filter(|other| self.lacks_leader(other));
-            failed.for_each(|other| self.mark_down(other));
+            for other in &topic.partitions {
+                if self.lacks_leader(other) {
+                    self.mark_down(other);
+                }
+            }
         }
         true
     }
@@ -110,7 +113,8 @@ impl Router {
             Some(_) => return,
             since => *since = Some(Instant::now()),
         }
-        let (router, partition) = (self.clone(), partition.clone());
+        let router = self.clone();
+        let partition = partition.clone();
         let probe = async move {
             let read = Locate { from: Start::Latest };
             while !partition.route.deleted.is_cancelled()

@@ -54,6 +54,20 @@ pub struct Appended {
     pub count: u64,
 }
 
+/// The result of an append to one partition.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PartitionReceipt {
+    pub(super) appended: Appended,
+    /// See [`Receipt::repeated`].
+    pub(super) repeated: Option<u64>,
+}
+
+/// The result of an append to all partitions of a batch. [`Receipt`] describes the fields.
+struct AppendedBatch {
+    appended: Vec<Appended>,
+    repeated: Option<u64>,
+}
+
 /// The handling of an append that its partition does not accept.
 #[derive(Clone, Copy, Debug)]
 enum Retry {
@@ -76,7 +90,7 @@ impl Topics {
         let creator = Creator::of(&span);
         let mut served_by = ServedBy::None;
         let result = span.instrument(self.append(topic, batch, &creator, &mut served_by)).await;
-        if let Ok((appended, _)) = &result {
+        if let Ok(AppendedBatch { appended, .. }) = &result {
             let count = appended.iter().map(|appended| appended.count).sum();
             topic.metrics.sent(count, self.node.clock.now() - start);
             if let (Some(span), [one]) = (span.recorded(), &appended[..]) {
@@ -85,33 +99,40 @@ impl Topics {
             }
         }
         trace::finish(span, &result);
-        (result.map(|(appended, repeated)| Receipt { appended, repeated, creator }), served_by)
+        let receipt = result.map(|AppendedBatch { appended, repeated }| Receipt {
+            appended,
+            repeated,
+            creator,
+        });
+        (receipt, served_by)
     }
 
-    /// Splits the batch by partition and appends the parts concurrently. Returns
-    /// [`Receipt::appended`] and [`Receipt::repeated`].
+    /// Splits the batch by partition and appends the parts concurrently.
     async fn append(
         &self,
         topic: &TopicHandle,
         batch: Batch,
         creator: &Creator,
         served_by: &mut ServedBy,
-    ) -> Result<(Vec<Appended>, Option<u64>), MessageError> {
+    ) -> Result<AppendedBatch, MessageError> {
         let Batch { messages, idempotency_key, producer } = batch;
         check_keys(topic, &messages)?;
         // A producer's messages without a key go to one partition, which keeps them in order.
-        let id = producer.as_ref().map(|producer| producer.id.as_str());
+        let producer_id = producer.as_ref().map(|producer| producer.id.as_str());
         // A retry must reach the partition that remembers its producer or idempotency key.
-        let dedup_key = id.or(idempotency_key.as_deref());
-        let keyless = dedup_key.map_or_else(
-            || self.next_partition(topic),
-            |text| partition_for_key(text, topic.partition_count()),
-        );
+        let dedup_key = producer_id.or(idempotency_key.as_deref());
+        let keyless = match dedup_key {
+            Some(dedup_key) => partition_for_key(dedup_key, topic.partition_count()),
+            None => self.next_partition(topic),
+        };
+        // Such a batch can move to another partition if the chosen one is down.
         let is_unpinned = topic.partitions.len() > 1
             && dedup_key.is_none()
             && messages.iter().all(|message| message.key.is_none());
         let parts = split(topic, messages, keyless, creator);
-        parts.iter().try_for_each(|part| check_retention(topic, part.records.len()))?;
+        for part in &parts {
+            check_retention(topic, part.records.len())?;
+        }
         if producer.is_some() && parts.len() != 1 {
             return Err(MessageError::SeveralPartitions);
         }
@@ -129,20 +150,19 @@ impl Topics {
             (partition, frame::encode(now, &command, &records))
         });
         if is_single_partition && let Some((partition, payload)) = payloads.next() {
-            let (appended, repeated) = match is_unpinned {
-                true => self.append_to_any(topic, partition, payload, served_by).await?,
-                false => {
-                    self.append_to(topic, partition, payload, Retry::Here(deduplication), served_by)
-                        .await?
-                }
+            let PartitionReceipt { appended, repeated } = if is_unpinned {
+                self.append_to_any(topic, partition, payload, served_by).await?
+            } else {
+                self.append_to(topic, partition, payload, Retry::Here(deduplication), served_by)
+                    .await?
             };
             // The partition no longer remembers the result of an old duplicate.
-            let has_result = appended.count > 0;
-            return Ok((if has_result { vec![appended] } else { Vec::new() }, repeated));
+            let appended = if appended.count > 0 { vec![appended] } else { Vec::new() };
+            return Ok(AppendedBatch { appended, repeated });
         }
         // Boxed, to keep the future of a publish to one partition small.
         let appends = self.append_to_each(topic, payloads.collect(), deduplication, served_by);
-        Ok((Box::pin(appends).await?, None))
+        Ok(AppendedBatch { appended: Box::pin(appends).await?, repeated: None })
     }
 
     /// Returns the next partition in round-robin order that is not down, or any if all are.
@@ -150,7 +170,8 @@ impl Topics {
         let first = topic.next_partition();
         let chosen = self.first_up(topic, first);
         // Skipped partitions use up their turns, so that the others get equal shares.
-        for _ in 0..(chosen + topic.partition_count() - first) % topic.partition_count() {
+        let skipped = (chosen + topic.partition_count() - first) % topic.partition_count();
+        for _ in 0..skipped {
             topic.next_partition();
         }
         chosen
@@ -164,8 +185,10 @@ impl Topics {
             return first;
         }
         let partition = |number: &u32| &topic.partitions[*number as usize];
-        let up = || (first..count).chain(0..first).filter(|it| !self.router.is_down(partition(it)));
-        let healthy = up().find(|it| !self.router.is_impaired(partition(it)));
+        let up = || {
+            (first..count).chain(0..first).filter(|number| !self.router.is_down(partition(number)))
+        };
+        let healthy = up().find(|number| !self.router.is_impaired(partition(number)));
         healthy.or_else(|| up().next()).unwrap_or(first)
     }
 
@@ -176,7 +199,7 @@ impl Topics {
         mut partition: u32,
         payload: bytes::Bytes,
         served_by: &mut ServedBy,
-    ) -> Result<(Appended, Option<u64>), MessageError> {
+    ) -> Result<PartitionReceipt, MessageError> {
         let until = self.node.clock.now() + ROUTE_TIMEOUT;
         loop {
             let error = match self
@@ -197,7 +220,8 @@ impl Topics {
                 return Err(NotFound::Topic(topic.name.clone()).into());
             }
             partition = self.next_partition(topic);
-            let (next, now) = (topic.partition(partition)?, self.node.clock.now());
+            let next = topic.partition(partition)?;
+            let now = self.node.clock.now();
             // One attempt can take the whole timeout, so a healthy partition gets a second period.
             let limit = if self.router.is_down(next) { until } else { until + ROUTE_TIMEOUT };
             if now >= limit || self.node.stop.is_cancelled() {
@@ -231,22 +255,23 @@ impl Topics {
             let result = append.await;
             (result, served_by)
         });
-        let results = join_all(appends).await.into_iter().map(|(result, part_served_by)| {
+        let outcomes = join_all(appends).await;
+        let mut results = Vec::with_capacity(outcomes.len());
+        for (result, part_served_by) in outcomes {
             served_by.merge(&part_served_by);
-            result
-        });
-        let results: Vec<_> = results.collect();
+            results.push(result);
+        }
         if results.iter().any(|result| matches!(result, Err(MessageError::IdempotencyMismatch))) {
             return Err(MessageError::IdempotencyMismatch);
         }
         let any_stored = results.iter().any(Result::is_ok);
         let appended: Result<Vec<_>, _> =
-            results.into_iter().map(|result| result.map(|(appended, _)| appended)).collect();
+            results.into_iter().map(|result| result.map(|receipt| receipt.appended)).collect();
         // A partially stored batch has an indeterminate outcome.
         appended.map_err(|error| if any_stored { LogError::Indeterminate.into() } else { error })
     }
 
-    /// Appends to one partition. For a duplicate, also returns the producer's highest sequence number.
+    /// Appends to one partition.
     async fn append_to(
         &self,
         topic: &TopicHandle,
@@ -254,7 +279,7 @@ impl Topics {
         payload: bytes::Bytes,
         retry: Retry,
         served_by: &mut ServedBy,
-    ) -> Result<(Appended, Option<u64>), MessageError> {
+    ) -> Result<PartitionReceipt, MessageError> {
         let handle = topic.partition(partition)?;
         if let Some(gap) = &handle.initial_gap
             && !gap.is_confirmed.load(Ordering::Relaxed)
@@ -266,8 +291,8 @@ impl Topics {
                 self.router.propose_messages(handle, payload, deduplication, served_by).await
             }
             Retry::Elsewhere if matches!(handle.route.resolve(), Ok(RouteTarget::Remote)) => {
-                Box::pin(self.router.try_replicas(handle, &Propose::new(payload, false), served_by))
-                    .await
+                let propose = Propose::new(payload, OnFullDisk::Reject);
+                Box::pin(self.router.try_replicas(handle, &propose, served_by)).await
             }
             Retry::Elsewhere => {
                 self.router.propose(handle, payload, OnFullDisk::Reject, served_by).await
@@ -295,18 +320,19 @@ pub(crate) fn command(
     }
 }
 
-/// Interprets the reply to a publish. For a duplicate, also returns the producer's highest sequence
-/// number.
-pub(crate) fn published(
+/// Interprets the reply to a publish.
+pub(super) fn published(
     partition: u32,
     reply: PartitionReply,
-) -> Result<(Appended, Option<u64>), MessageError> {
+) -> Result<PartitionReceipt, MessageError> {
     let appended = |Published { first, count }| Appended { partition, first: first.0, count };
     match reply {
-        PartitionReply::Published(published) => Ok((appended(published), None)),
+        PartitionReply::Published(published) => {
+            Ok(PartitionReceipt { appended: appended(published), repeated: None })
+        }
         PartitionReply::Repeated { result, highest } => {
             let result = result.unwrap_or(Published { first: Offset(0), count: 0 });
-            Ok((appended(result), Some(highest)))
+            Ok(PartitionReceipt { appended: appended(result), repeated: Some(highest) })
         }
         PartitionReply::OtherMessages => Err(MessageError::IdempotencyMismatch),
         PartitionReply::Fenced(fenced) => Err(MessageError::Fenced { partition, fenced }),
@@ -317,7 +343,7 @@ pub(crate) fn published(
 
 /// Rejects messages without a key if the topic is compacted.
 pub(super) fn check_keys(topic: &TopicHandle, messages: &[NewMessage]) -> Result<(), MessageError> {
-    let lacks_key = topic.entry.compacted && messages.iter().any(|it| it.key.is_none());
+    let lacks_key = topic.entry.compacted && messages.iter().any(|message| message.key.is_none());
     if lacks_key { Err(MessageError::NoKey(topic.name.clone())) } else { Ok(()) }
 }
 
@@ -340,7 +366,10 @@ pub(super) fn check_retention_of(
 ) -> Result<(), MessageError> {
     let creator = Creator { traceparent: TraceContext::random().text(), tracestate: None };
     let parts = split(topic, messages.to_vec(), keyless, &creator);
-    parts.iter().try_for_each(|part| check_retention(topic, part.records.len()))
+    for part in &parts {
+        check_retention(topic, part.records.len())?;
+    }
+    Ok(())
 }
 
 /// Returns the partition of a message that has a key.
@@ -394,24 +423,21 @@ fn split(
     for message in messages {
         let partition = partition_of(topic, &message).unwrap_or(keyless);
         let (envelope, body) = message.envelope(creator);
-        let at =
-            parts.binary_search_by_key(&partition, |part| part.partition).unwrap_or_else(|at| {
-                parts.insert(
-                    at,
-                    Part { partition, records: Records::with_capacity(capacity), keys: Vec::new() },
-                );
-                at
-            });
-        let Part { records, keys, .. } = &mut parts[at];
-        if topic.entry.compacted {
-            keys.extend(
-                envelope
-                    .key
-                    .as_deref()
-                    .map(|key| compaction_key(&key_bytes(key, &envelope.attributes))),
-            );
+        let index = match parts.binary_search_by_key(&partition, |part| part.partition) {
+            Ok(index) => index,
+            Err(index) => {
+                let records = Records::with_capacity(capacity);
+                parts.insert(index, Part { partition, records, keys: Vec::new() });
+                index
+            }
+        };
+        let part = &mut parts[index];
+        if topic.entry.compacted
+            && let Some(key) = &envelope.key
+        {
+            part.keys.push(compaction_key(&key_bytes(key, &envelope.attributes)));
         }
-        records.push(&envelope, &body);
+        part.records.push(&envelope, &body);
     }
     parts
 }

@@ -23,7 +23,7 @@ use crate::encoding::timestamp::rfc3339;
 use crate::error::{LogError, MessageError, NotFound};
 use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
 use crate::storage::log::{
-    self, Locations, MAX_RESPONSE_BYTES, PartitionMessage, Selection, record_bytes,
+    self, Locations, MAX_RESPONSE_BYTES, Page, PartitionMessage, Selection, record_bytes,
 };
 use crate::storage::partition_waiters::Audience;
 use crate::storage::state_machine::PartitionMachine;
@@ -103,10 +103,10 @@ impl Topics {
                 Start::Earliest
             }
             ReadPosition::Start(start) => *start,
-            ReadPosition::Offsets(offsets) => offsets
-                .iter()
-                .find(|(other, _)| *other == number)
-                .map_or(Start::Earliest, |(_, offset)| Start::Offset(*offset)),
+            ReadPosition::Offsets(offsets) => match offset_in(offsets, number) {
+                Some(offset) => Start::Offset(offset),
+                None => Start::Earliest,
+            },
         };
         let positions = partitions
             .into_iter()
@@ -134,32 +134,40 @@ impl Topics {
         mode: ReadMode,
     ) -> Result<Position, MessageError> {
         let handle = topic.partition(partition)?;
-        let at = |offset, deferred| {
-            Ok(Position { partition, offset, seen: GroupVersion::default(), deferred })
-        };
+        let resolved =
+            |offset| Position { partition, offset, seen: GroupVersion::default(), deferred: None };
         let from = match start {
-            Start::Earliest | Start::Offset(0) => return at(0, None),
+            Start::Earliest | Start::Offset(0) => return Ok(resolved(0)),
+            // The end of the partition shows whether an offset is valid.
             Start::Offset(_) | Start::Latest => Start::Latest,
             Start::Time(_) => start,
         };
         let now = Start::Time(self.node.skew().to_wall(self.node.now_ms()));
-        match (self.router.run_unless_down(handle, Locate { from }, Grace::Failover).await, start) {
+        let located = self.router.run_unless_down(handle, Locate { from }, Grace::Failover).await;
+        match (located, start) {
             (Ok(next), Start::Offset(offset)) if offset > next => {
                 Err(MessageError::OffsetOutOfRange { offset, next, partition })
             }
-            (Ok(_), Start::Offset(offset)) | (Ok(offset), _) => at(offset, None),
-            (Err(error), _) if mode == ReadMode::Live && error.is_retryable() => match start {
-                Start::Offset(offset) => at(offset, Some(start)),
-                Start::Latest => at(0, Some(now)),
-                _ => at(0, Some(start)),
-            },
+            (Ok(_), Start::Offset(offset)) | (Ok(offset), _) => Ok(resolved(offset)),
+            (Err(error), _) if mode == ReadMode::Live && error.is_retryable() => Ok(match start {
+                Start::Offset(offset) => Position { deferred: Some(start), ..resolved(offset) },
+                // The later end of the partition would skip the messages that arrive until then.
+                Start::Latest => Position { deferred: Some(now), ..resolved(0) },
+                _ => Position { deferred: Some(start), ..resolved(0) },
+            }),
             // The cursor keeps the offset, so the next request checks it.
             (Err(error), Start::Offset(offset)) if mode != ReadMode::Live && error.is_outage() => {
-                at(offset, None)
+                Ok(resolved(offset))
             }
             (Err(error), _) => Err(error),
         }
     }
+}
+
+/// Returns the offset that [`ReadPosition::Offsets`] lists for a partition.
+pub(crate) fn offset_in(offsets: &[(u32, u64)], partition: u32) -> Option<u64> {
+    let (_, offset) = offsets.iter().find(|(number, _)| *number == partition)?;
+    Some(*offset)
 }
 
 impl ReadPosition {
@@ -269,7 +277,7 @@ impl Op for ReadPage {
         let seen = ctx.handle.route.version(group);
         for _ in 0..MAX_ATTEMPTS {
             let locate = move |machine: &PartitionMachine| Locations::page(machine, from, max);
-            let (from, locations) = group.query(locate).await?;
+            let Page { from, locations } = group.query(locate).await?;
             let mut count = 0;
             let batch = log::read_batch(group, &locations, |offset| {
                 if offset < from {
@@ -323,7 +331,9 @@ impl MessageSource for Reader {
         let mut result = PollResult::default();
         let count = self.positions.len();
         let mut read_to = Vec::new();
-        let (mut bytes, mut skipped, mut outage) = (0, 0, None);
+        let mut bytes = 0;
+        let mut skipped = 0;
+        let mut outage = None;
         self.has_more = false;
         for step in 0..count {
             // After a full page, an empty read only finds out whether more messages follow.
@@ -335,18 +345,20 @@ impl MessageSource for Reader {
             let number = (self.first_position + step) % count;
             let position = &mut self.positions[number];
             let page = ReadPage { from: position.offset, max: remaining };
-            let (handle, may_skip) =
-                (self.topic.partition(position.partition)?, skipped + 1 < count);
+            let handle = self.topic.partition(position.partition)?;
+            let may_skip = skipped + 1 < count;
             let grace = if remaining == 0 { Grace::Transfer } else { Grace::Failover };
-            let reply = match may_skip {
-                true => self.router.run_unless_down(handle, page, grace).await,
-                false => self.router.run(handle, page).await,
+            let reply = if may_skip {
+                self.router.run_unless_down(handle, page, grace).await
+            } else {
+                self.router.run(handle, page).await
             };
             self.has_more |= !reply.as_ref().is_ok_and(|reply| reply.is_end);
             let reply = match reply {
                 Err(_) if remaining == 0 => break,
                 Err(error) if may_skip && error.is_outage() => {
-                    (skipped, outage) = (skipped + 1, Some(error));
+                    skipped += 1;
+                    outage = Some(error);
                     continue;
                 }
                 // The messages that were read may be the ones that exhaust the memory budget.
@@ -356,11 +368,14 @@ impl MessageSource for Reader {
             let messages = reply.messages;
             bytes += messages.iter().map(|message| record_bytes(&message.record)).sum::<u64>();
             position.seen = reply.seen;
-            read_to.extend(messages.last().map(|last| (number, last.offset + 1)));
+            if let Some(last) = messages.last() {
+                read_to.push((number, last.offset + 1));
+            }
             let partition = position.partition;
             let messages = messages.into_iter();
             result.messages.extend(messages.map(|message| ReadMessage { partition, message }));
         }
+        // The positions advance only now, so that a failed or cancelled read skips no message.
         for (number, offset) in read_to {
             self.positions[number].offset = offset;
         }
@@ -370,7 +385,8 @@ impl MessageSource for Reader {
     }
 
     async fn changed(&mut self) {
-        let (router, topic) = (&self.router, &self.topic);
+        let router = &self.router;
+        let topic = &self.topic;
         let changes = self.positions.iter().map(|position| {
             Box::pin(async move {
                 let request = WaitForAppend { seen: position.seen, wait_ms: POLL_TIMEOUT_MS };
@@ -409,7 +425,10 @@ impl Reader {
     /// end of the topic, so it is an error while a partition is down.
     pub async fn read(&mut self, wait_limit: WaitLimit) -> Result<Vec<ReadMessage>, MessageError> {
         let messages = self.read_available(wait_limit).await?;
-        self.outage.take().filter(|_| messages.is_empty()).map_or(Ok(messages), Err)
+        match self.outage.take() {
+            Some(outage) if messages.is_empty() => Err(outage),
+            _ => Ok(messages),
+        }
     }
 
     async fn read_available(

@@ -16,7 +16,7 @@ use super::Topics;
 use crate::directory::{ChangedTopics, Directory, TopicWatch};
 use crate::error::{MessageError, NotFound};
 use crate::topics::fanout::{PartitionEvents, TopicSubscriber};
-use crate::topics::read::{ReadMode, ReadPosition};
+use crate::topics::read::{ReadMode, ReadPosition, Reader};
 
 /// Maximum number of topics per subscriber.
 pub(crate) const MAX_TOPICS: usize = 1_000;
@@ -55,9 +55,9 @@ impl Topics {
         from: Start,
     ) -> Result<WildcardSubscriber, MessageError> {
         let watch = self.node.directory().topic_watchers.watch(pattern);
-        let now = self.node.directory();
+        let directory = self.node.directory();
         // A topic that appears later is treated as new, so the directory must be complete.
-        now.check_caught_up()?;
+        directory.check_caught_up()?;
         let mut subscriber = WildcardSubscriber {
             source: self.clone(),
             watch,
@@ -72,8 +72,22 @@ impl Topics {
             Some(None) => ReadPosition::Start(Start::Earliest),
             None => ReadPosition::Start(from),
         };
-        subscriber.follow(&now, &ChangedTopics::Any, start_of).await?;
+        subscriber.follow(&directory, &ChangedTopics::Any, start_of).await?;
         Ok(subscriber)
+    }
+
+    /// Opens a live reader. A topic that was re-created since `from` is read from its start.
+    async fn live_reader(&self, name: &Name, from: &ReadPosition) -> Result<Reader, MessageError> {
+        match self.reader(name, None, from, ReadMode::Live).await {
+            Err(
+                MessageError::OffsetOutOfRange { .. }
+                | MessageError::NotFound(NotFound::Partition { .. }),
+            ) => {
+                let earliest = ReadPosition::Start(Start::Earliest);
+                self.reader(name, None, &earliest, ReadMode::Live).await
+            }
+            opened => opened,
+        }
     }
 }
 
@@ -84,10 +98,10 @@ impl WildcardSubscriber {
             tokio::select! {
                 Some(events) = self.topics.next() => return events,
                 changed = self.watch.changed() => {
-                    let now = self.source.node.directory();
-                    self.groups.retain(|_, group| now.groups.contains_key(group));
+                    let directory = self.source.node.directory();
+                    self.groups.retain(|_, group| directory.groups.contains_key(group));
                     self.positions.retain(|name, _| self.groups.contains_key(name));
-                    self.follow(&now, &changed, |_| ReadPosition::Start(Start::Earliest)).await?;
+                    self.follow(&directory, &changed, |_| ReadPosition::Start(Start::Earliest)).await?;
                 }
             }
         }
@@ -138,26 +152,11 @@ impl WildcardSubscriber {
         }
         let source = self.source.clone();
         let open = |name: Name| {
-            let (source, from) = (source.clone(), start_of(&name));
+            let source = source.clone();
+            let from = start_of(&name);
             async move {
-                let reader = match source.reader(&name, None, &from, ReadMode::Live).await {
-                    // The topic was re-created, so it is read from its start.
-                    Err(
-                        MessageError::OffsetOutOfRange { .. }
-                        | MessageError::NotFound(NotFound::Partition { .. }),
-                    ) => {
-                        source
-                            .reader(
-                                &name,
-                                None,
-                                &ReadPosition::Start(Start::Earliest),
-                                ReadMode::Live,
-                            )
-                            .await
-                    }
-                    reader => reader,
-                };
-                reader.map(|it| (name, it))
+                let reader = source.live_reader(&name, &from).await?;
+                Ok((name, reader))
             }
         };
         let opened = stream::iter(names).map(open).buffer_unordered(CONCURRENCY);

@@ -202,7 +202,8 @@ impl Attribution {
             first_ms: previous.map_or(failure.now, |suspect| suspect.first_ms),
             failures: previous.map_or(1, |suspect| suspect.failures.saturating_add(1)),
             counted: previous.map_or(0, |suspect| suspect.counted),
-            successes_at_first: previous.map_or(self.successes, |it| it.successes_at_first),
+            successes_at_first: previous
+                .map_or(self.successes, |previous| previous.successes_at_first),
             successes_at_latest: self.successes,
             recoveries: self.recoveries,
             sequence: self.failures,
@@ -245,7 +246,8 @@ mod tests {
     }
 
     const fn failure(offset: u64, seconds: u64, others: Others) -> Failure {
-        let (message, now) = (key(offset), seconds * 1_000);
+        let message = key(offset);
+        let now = seconds * 1_000;
         Failure { message, now, others, is_overload: false, is_only_delivery: false }
     }
 

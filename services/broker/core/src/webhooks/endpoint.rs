@@ -54,7 +54,9 @@ impl Webhook {
         if let Some(remaining) = self.requested_delay(now) {
             return Err(remaining);
         }
-        let admit = |breaker: &BreakerHandle| breaker.try_admit().map_err(|it| it.retry_after);
+        let admit = |breaker: &BreakerHandle| {
+            breaker.try_admit().map_err(|rejection| rejection.retry_after)
+        };
         let own = admit(&self.own)?;
         Ok(Permit { of_host: admit(&self.host)?, own })
     }
@@ -84,7 +86,7 @@ impl Webhook {
 
     /// Returns true while one of the breakers waits for the result of its probe.
     pub(super) fn is_probing(&self) -> bool {
-        [&*self.host, &self.own].iter().any(|it| it.state() == breaker::State::HalfOpen)
+        [&*self.host, &self.own].iter().any(|breaker| breaker.state() == breaker::State::HalfOpen)
     }
 
     pub(super) fn attribution(&self) -> MutexGuard<'_, Attribution> {
@@ -231,7 +233,8 @@ mod tests {
     async fn failing_webhook_does_not_pause_others_on_its_host() {
         let endpoints = Endpoints::default();
         let webhook = |id, url: &str| endpoints.webhook(SubscriptionId(id), &url.parse().unwrap());
-        let (bad, good) = (webhook(1, "http://a/typo"), webhook(2, "http://a/x"));
+        let bad = webhook(1, "http://a/typo");
+        let good = webhook(2, "http://a/x");
         let now = tokio::time::Instant::now().into_std();
         for _ in 0..5 {
             bad.enter(now).unwrap().record(breaker::Outcome::Success, breaker::Outcome::Failure);

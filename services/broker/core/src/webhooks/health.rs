@@ -137,7 +137,10 @@ mod tests {
     #[test]
     fn long_failure_is_logged_at_start_and_recovery() {
         let health = Health::default();
-        let fail = |second: u64| health.failed(second * 1_000, "500").1;
+        let fail = |second: u64| {
+            let (_since_ms, change) = health.failed(second * 1_000, "500");
+            change
+        };
         let changes: Vec<_> = (0..99).filter_map(fail).collect();
         assert!((99..1_000).all(|second| fail(second).is_none()) && health.is_long());
         assert_eq!(changes, [HealthChange::Failing(0)]);

@@ -178,11 +178,13 @@ fn spawn(
     let url: Url = push.url.parse().ok()?;
     let endpoints = &webhooks.endpoints;
     let id = subscription.entry.id;
-    let (webhook, slots) = (endpoints.webhook(id, &url), endpoints.slots(id));
+    let webhook = endpoints.webhook(id, &url);
+    let slots = endpoints.slots(id);
     let subscription = subscription.clone();
     let pusher =
         Pusher { webhooks: webhooks.clone(), ctx: ctx.clone(), subscription, push, webhook, slots };
-    let (cancel, stop) = (CancellationToken::new(), ctx.node().stop.clone());
+    let cancel = CancellationToken::new();
+    let stop = ctx.node().stop.clone();
     let guard = cancel.clone().drop_guard();
     ctx.node().tasks.spawn(async move {
         tokio::select! {

@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn connection_errors_are_distinguished_from_lost_responses() {
-        let (host, reason) = ("h".to_owned(), "UnknownIssuer".to_owned());
+        let host = "h".to_owned();
+        let reason = "UnknownIssuer".to_owned();
         let error = CallError::NotReached { host: host.clone(), reason: reason.clone() };
         assert_eq!(classify(&Err(error)).class, Class::Unreachable);
         let untrusted = classify(&Err(CallError::Untrusted { host, reason }));

@@ -124,13 +124,19 @@ impl Op<Arc<Endpoints>> for PauseQuery {
         self,
         ctx: OpContext<PartitionHandle, Arc<Endpoints>>,
     ) -> Result<Vec<Pause>, MessageError> {
-        let (id, now) = (self.id, ctx.node().now_ms());
+        let id = self.id;
+        let now = ctx.node().now_ms();
         let read = move |machine: &mut PartitionMachine| Backlog::read(machine, id, now);
         let Some(backlog) = ctx.group.local(read).await? else { return Ok(Vec::new()) };
         let mut pauses = webhook_pauses(&ctx, id, backlog.has_ready);
-        let dead_letter = backlog.blocked_dead_letter_queue.as_ref();
-        pauses.extend(dead_letter.and_then(|queue| dead_letter_pause(ctx.node(), queue)));
-        pauses.extend(backlog.pause);
+        if let Some(queue) = &backlog.blocked_dead_letter_queue
+            && let Some(pause) = dead_letter_pause(ctx.node(), queue)
+        {
+            pauses.push(pause);
+        }
+        if let Some(pause) = backlog.pause {
+            pauses.push(pause);
+        }
         Ok(pauses)
     }
 }
@@ -148,7 +154,8 @@ impl Backlog {
     fn read(machine: &mut PartitionMachine, id: SubscriptionId, now: Millis) -> Option<Self> {
         let mut leader = machine.state.subscription_mut(id)?;
         leader.advance(now);
-        let (subscription, next_turn) = (leader.get(), leader.next_turn());
+        let subscription = leader.get();
+        let next_turn = leader.next_turn();
         let depth = subscription.dispatcher().depth();
         let has_ready = next_turn == Some(0);
         let pause = if has_ready {
@@ -194,12 +201,12 @@ fn webhook_pauses(
     has_ready: bool,
 ) -> Vec<Pause> {
     let endpoints = &ctx.state;
-    let topic = ctx.handle.topic_in(&ctx.node().directory());
-    let push = topic.as_ref().and_then(|topic| {
-        topic.subscriptions.values().find(|it| it.entry.id == id)?.entry.push.as_ref()
-    });
-    let push = push.filter(|push| push.paused.is_none());
-    let (Some(push), Some(webhook)) = (push, endpoints.find(id)) else { return Vec::new() };
+    let Some(topic) = ctx.handle.topic_in(&ctx.node().directory()) else { return Vec::new() };
+    let subscription = topic.subscriptions.values().find(|candidate| candidate.entry.id == id);
+    let push = subscription.and_then(|subscription| subscription.entry.push.as_ref());
+    // The catalog already has the reason of a paused webhook.
+    let Some(push) = push.filter(|push| push.paused.is_none()) else { return Vec::new() };
+    let Some(webhook) = endpoints.find(id) else { return Vec::new() };
     let until = |remaining| Some(ctx.node().now_ms().saturating_add(millis(remaining)));
     let latest = webhook.health.failing().map(|failing| failing.reason);
     let latest = latest.map_or_else(String::new, |reason| format!("; last error: {reason}"));

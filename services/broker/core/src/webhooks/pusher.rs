@@ -64,7 +64,7 @@ enum Wait {
 pub(super) fn share(node: &Node, partition: &PartitionHandle, push: &Push) -> usize {
     let max = push.max_in_flight as usize;
     let Some(topic) = partition.topic_in(&node.directory()) else { return 1 };
-    let led = topic.partitions.iter().filter(|one| one.route.led().is_some()).count();
+    let led = topic.partitions.iter().filter(|other| other.route.led().is_some()).count();
     (max * led / topic.partitions.len()).max(1)
 }
 
@@ -99,7 +99,8 @@ impl Pusher {
         }
         let admitted = self.admit()?;
         let ack_timeout_ms = Some(self.push.timeout_ms + GRACE_MS);
-        let (subscription, max) = (self.subscription.entry.id, admitted.len());
+        let subscription = self.subscription.entry.id;
+        let max = admitted.len();
         // The messages are sent concurrently, so only one per ordering key may be leased.
         let request = PullPartition { subscription, max, ack_timeout_ms, per_group: PerGroup::One };
         match request.run(self.ctx.clone()).await {
@@ -161,7 +162,8 @@ impl Pusher {
             return self.apply(&message, SettleAction::Nack(release)).await;
         }
         let node = self.ctx.node();
-        let (topic, start) = (&self.ctx.handle.topic, node.clock.now());
+        let topic = &self.ctx.handle.topic;
+        let start = node.clock.now();
         let correlation = self.webhooks.correlation;
         let subscription = &self.subscription.name;
         let envelope = &message.record.envelope;
@@ -205,7 +207,8 @@ impl Pusher {
     /// Records the outcome, and turns it into a stop after `pause_after_seconds` without a success.
     fn record_health(&self, outcome: Outcome) -> Outcome {
         let node = self.ctx.node();
-        let (now, max) = (node.now_ms(), self.webhooks.pause_after_ms);
+        let now = node.now_ms();
+        let max = self.webhooks.pause_after_ms;
         if outcome.class == Class::Delivered {
             self.log(self.webhook.health.succeeded(), "");
             return outcome;
@@ -223,7 +226,8 @@ impl Pusher {
     }
 
     fn log(&self, change: Option<HealthChange>, reason: &str) {
-        let (topic, subscription) = (&self.ctx.handle.topic, &self.subscription.name);
+        let topic = &self.ctx.handle.topic;
+        let subscription = &self.subscription.name;
         match change {
             None => (),
             Some(HealthChange::Failing(since)) => {
@@ -251,11 +255,13 @@ impl Pusher {
 
     async fn apply(&self, message: &PulledMessage, action: SettleAction) {
         for _ in 0..MAX_SETTLE_ATTEMPTS {
-            let (subscription, ids) = (self.subscription.entry.id, vec![message.ack_id]);
+            let subscription = self.subscription.entry.id;
+            let ids = vec![message.ack_id];
             let op = SettleMessages { subscription, ids, action: action.clone() };
             match op.run(self.ctx.clone()).await {
                 Ok(_) if action == SettleAction::Ack => {
-                    return self.subscription.metrics.settled(1, Duration::ZERO);
+                    self.subscription.metrics.settled(1, Duration::ZERO);
+                    return;
                 }
                 Ok(_) => return,
                 Err(error) => {
@@ -270,7 +276,8 @@ impl Pusher {
 
     /// Pauses the webhook on all brokers. This pusher waits for the catalog before it pulls again.
     async fn pause(&self, reason: String) {
-        let (topic, name) = (self.ctx.handle.topic.clone(), self.subscription.name.clone());
+        let topic = self.ctx.handle.topic.clone();
+        let name = self.subscription.name.clone();
         tracing::warn!(%topic, subscription = %name, reason, "pausing a webhook");
         let node = self.ctx.node();
         self.webhook.health.forget();

@@ -52,7 +52,8 @@ pub(super) fn build(
     push: &Push,
     time: &Time,
 ) -> WebhookRequest {
-    let (id, message) = (outgoing.id, outgoing.message);
+    let id = outgoing.id;
+    let message = outgoing.message;
     let mut headers = HeaderMap::new();
     put(&mut headers, "x-topic", outgoing.topic);
     put(&mut headers, "x-subscription", outgoing.subscription);
@@ -60,14 +61,16 @@ pub(super) fn build(
     put(&mut headers, "x-offset", &message.taken.id.to_string());
     put(&mut headers, "x-delivery", &message.taken.delivery.to_string());
     let at_ms = time.skew().to_wall(message.at_ms);
-    let body =
-        format(&mut headers, &message.record, push, |it| Event::of(it, outgoing.topic, id, at_ms));
+    let body = format(&mut headers, &message.record, push, |record| {
+        Event::of(record, outgoing.topic, id, at_ms)
+    });
     signed_request(headers, body, url, push, id, time)
 }
 
 /// Builds the request of a webhook test, in the format of the subscription's messages.
 pub(super) fn test(topic: &str, url: &Url, push: &Push, time: &Time) -> WebhookRequest {
-    let (mut headers, id) = (HeaderMap::new(), format!("msg_test_{:032x}", rand::random::<u128>()));
+    let mut headers = HeaderMap::new();
+    let id = format!("msg_test_{:032x}", rand::random::<u128>());
     let mut envelope =
         Envelope { content_type: "application/json".to_owned(), ..Envelope::default() };
     if push.format != PushFormat::Raw {
@@ -91,7 +94,9 @@ fn format<'a>(
         // In binary mode, a receiver would mistake data of a CloudEvents type for the event itself.
         PushFormat::CloudeventsBinary if !cloudevents::is_format(&envelope.content_type) => {
             put(headers, header::CONTENT_TYPE.as_str(), &envelope.content_type);
-            to_event(envelope).headers().for_each(|(name, value)| put(headers, &name, &value));
+            for (name, value) in to_event(envelope).headers() {
+                put(headers, &name, &value);
+            }
         }
         PushFormat::CloudeventsBinary | PushFormat::CloudeventsStructured => {
             put(headers, header::CONTENT_TYPE.as_str(), cloudevents::STRUCTURED);

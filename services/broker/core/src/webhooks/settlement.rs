@@ -134,7 +134,9 @@ impl Pusher {
             Class::Overloaded if retry_after.is_some() => Cancelled,
             _ => Failure,
         };
-        if let Some(delay) = retry_after.filter(|_| fault != Fault::Message) {
+        if let Some(delay) = *retry_after
+            && fault != Fault::Message
+        {
             self.webhook.delay_until(self.ctx.node().clock.now() + delay);
         }
         permit.record(Success, breaker);

@@ -118,9 +118,12 @@ fn read(
     let content_type = content_type.unwrap_or_else(|| payload.default_type().to_owned());
     let member = payload.member(&content_type);
     let body = payload.into_body(&content_type)?;
-    let differs =
-        |member: &&str| body.is_empty() || *member != cloudevents::default_member(&content_type);
-    hints.extend(member.filter(differs).map(str::to_owned));
+    // A hint records the data member only if a delivery could not derive it from the message.
+    if let Some(member) = member
+        && (body.is_empty() || member != cloudevents::default_member(&content_type))
+    {
+        hints.push(member.to_owned());
+    }
     let key = key(defaults.key.clone(), &context);
     let is_overridden = |name: &str| {
         name == JSON_HINTS
@@ -199,13 +202,13 @@ impl Payload {
         match self {
             Self::Absent => Ok(Bytes::new()),
             Self::Data(data) => {
-                let text = (!cloudevents::declares_json(content_type))
-                    .then(|| serde_json::from_str::<Option<String>>(data.get()));
+                if !cloudevents::declares_json(content_type)
+                    && let Ok(text) = serde_json::from_str::<Option<String>>(data.get())
+                {
+                    return Ok(Bytes::from(text.unwrap_or_default()));
+                }
                 // A value that is not a string is stored as JSON text, whatever the content type.
-                Ok(Bytes::from(match text {
-                    Some(Ok(text)) => text.unwrap_or_default(),
-                    _ => String::from(Box::<str>::from(data)),
-                }))
+                Ok(Bytes::from(String::from(Box::<str>::from(data))))
             }
             Self::Base64(text) => {
                 let text = serde_json::from_str::<String>(text.get()).ok();
@@ -228,8 +231,10 @@ fn check(context: &BTreeMap<String, String>) -> Result<(), Problem> {
             )));
         }
     }
-    context.iter().try_for_each(|(name, value)| {
-        cloudevents::validate(name, value)
-            .map_err(|error| invalid(format!("invalid CloudEvents attribute `{name}`: {error}")))
-    })
+    for (name, value) in context {
+        if let Err(error) = cloudevents::validate(name, value) {
+            return Err(invalid(format!("invalid CloudEvents attribute `{name}`: {error}")));
+        }
+    }
+    Ok(())
 }

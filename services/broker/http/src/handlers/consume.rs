@@ -233,16 +233,18 @@ impl Source {
         broker: &Broker,
         options: ReceiveOptions,
     ) -> Result<Vec<Delivery>, MessageError> {
-        Ok(match self {
+        match self {
             Self::Subscription(topic, name) => {
-                let received = broker.subscriptions.pull(topic, name, options).await?;
-                received.into_iter().map(|it| outgoing::delivered(it, broker.node.skew())).collect()
+                let messages = broker.subscriptions.pull(topic, name, options).await?;
+                let skew = broker.node.skew();
+                Ok(messages.into_iter().map(|message| outgoing::delivered(message, skew)).collect())
             }
             Self::Queue(queue) => {
-                let received = broker.queues.receive(queue, options).await?;
-                received.into_iter().map(|it| outgoing::job(it, broker.node.skew())).collect()
+                let jobs = broker.queues.receive(queue, options).await?;
+                let skew = broker.node.skew();
+                Ok(jobs.into_iter().map(|job| outgoing::job(job, skew)).collect())
             }
-        })
+        }
     }
 
     /// Serves an ack, nack or extend request.
@@ -297,7 +299,8 @@ impl Drop for ReleaseGuard<'_> {
         if self.messages.is_empty() {
             return;
         }
-        let (broker, source) = (self.broker.clone(), self.source.clone());
+        let broker = self.broker.clone();
+        let source = self.source.clone();
         let ids: Vec<String> = self.messages.drain(..).map(|message| message.ack_id).collect();
         self.broker.node.tasks.spawn(async move {
             let release = SettleAction::Nack(Release::Free { delay_ms: 0 });

@@ -45,16 +45,20 @@ async fn list(
     State(broker): State<Arc<Broker>>,
     Query(query): Query<PageQuery>,
 ) -> Result<Json<Paged<ConsumerGroupList>>, Problem> {
-    let (mut names, mut list) = (Vec::new(), ConsumerGroupList::default());
+    let mut names = Vec::new();
+    let mut list = ConsumerGroupList::default();
     for partition in broker.consumer_groups.partitions().await? {
-        names.extend(
-            broker.consumer_groups.list(&partition).await?.into_iter().map(|(name, _)| name),
-        );
+        for (name, _protocol_type) in broker.consumer_groups.list(&partition).await? {
+            names.push(name);
+        }
     }
     names.sort_unstable();
     let cursor = query.page(&mut names, String::clone)?;
     for name in names {
-        list.groups.extend(view(&broker, &Caller::default(), &name).await?);
+        // The group may have been deleted since it was listed.
+        if let Some(group) = view(&broker, &Caller::default(), &name).await? {
+            list.groups.push(group);
+        }
     }
     Ok(Json(Paged::new(list, cursor)))
 }
@@ -131,10 +135,13 @@ async fn reset_offsets(
 ) -> Result<ConsumerGroup, Problem> {
     let topic = broker.node.directory().topic(&request.topic.parse::<Name>().map_err(invalid)?)?;
     let positions: Vec<_> = match position::from(&request.to)? {
-        ReadPosition::Start(start) => (0..topic.partition_count()).map(|it| (it, start)).collect(),
-        ReadPosition::Offsets(all) => {
-            all.into_iter().map(|(it, at)| (it, Start::Offset(at))).collect()
+        ReadPosition::Start(start) => {
+            (0..topic.partition_count()).map(|partition| (partition, start)).collect()
         }
+        ReadPosition::Offsets(offsets) => offsets
+            .into_iter()
+            .map(|(partition, offset)| (partition, Start::Offset(offset)))
+            .collect(),
     };
     let mut offsets = Vec::new();
     for (number, start) in positions {
@@ -197,15 +204,18 @@ async fn view(
     let mut offsets = groups.offsets(&partition, name).await?.map_err(problem)?;
     offsets.retain(|((topic, _), _)| caller.knows(topic));
     let mut view = ConsumerGroup::default();
-    (view.name, view.state, view.strategy) =
-        (name.into(), described.state.name().into(), described.protocol);
+    view.name = name.into();
+    view.state = described.state.name().into();
+    view.strategy = described.protocol;
     view.members =
         described.members.into_iter().map(|member| member_view(caller, member)).collect();
     for (lag, ((topic, number), committed)) in groups.lag(&offsets).await.into_iter().zip(offsets) {
         let mut offset = GroupOffset::default();
-        (offset.topic, offset.partition, offset.committed) =
-            (topic, number.cast_unsigned(), committed.offset);
-        (offset.next, offset.lag) = lag.map(|lag| (lag.end, lag.messages)).unzip();
+        offset.topic = topic;
+        offset.partition = number.cast_unsigned();
+        offset.committed = committed.offset;
+        offset.next = lag.map(|lag| lag.end);
+        offset.lag = lag.map(|lag| lag.messages);
         view.lag += offset.lag.unwrap_or(0);
         view.offsets.push(offset);
     }
@@ -217,7 +227,9 @@ fn member_view(caller: &Caller, member: MemberDescription) -> GroupMember {
     let partitions = member.partitions().into_iter().filter(|(topic, _)| caller.knows(topic));
     view.partitions = partitions.map(|(topic, number)| format!("{topic}:{number}")).collect();
     view.host = member.client_host.trim_start_matches('/').to_owned();
-    (view.id, view.instance_id, view.client_id) = (member.id, member.instance_id, member.client_id);
+    view.id = member.id;
+    view.instance_id = member.instance_id;
+    view.client_id = member.client_id;
     view
 }
 

@@ -94,12 +94,13 @@ pub(super) fn jobs(
     let mut is_dedup_id_used = false;
     lines(&body, limits, |line: SendLine| {
         let uses_dedup_id = line.dedup_id.is_none() && defaults.dedup_id.is_some();
-        if uses_dedup_id && std::mem::replace(&mut is_dedup_id_used, true) {
+        if uses_dedup_id && is_dedup_id_used {
             return Err(invalid(
                 "the x-dedup-id header would drop this message as a duplicate of an earlier line; \
                  set `dedup_id` in each line, or deduplicate the whole batch with Idempotency-Key",
             ));
         }
+        is_dedup_id_used |= uses_dedup_id;
         let (body, content_type) = payload(line.data, line.data_base64, line.content_type)?;
         let key = line.group.or_else(|| defaults.message.key.clone());
         let attributes = merged(&defaults.message.attributes, line.attributes);
@@ -163,7 +164,8 @@ pub(super) fn producer(request: &HeaderMap) -> Result<Option<Producer>, Problem>
         (None, None, None) => return Ok(None),
         (Some(id), Some(epoch), Some(seq)) if !id.is_empty() => (id, epoch, seq),
         _ => {
-            let (id, epoch) = (headers::PRODUCER_ID, headers::PRODUCER_EPOCH);
+            let id = headers::PRODUCER_ID;
+            let epoch = headers::PRODUCER_EPOCH;
             let seq = headers::PRODUCER_SEQ;
             return Err(invalid(format!("send all of {id}, {epoch} and {seq}, or none of them")));
         }
@@ -174,7 +176,8 @@ pub(super) fn producer(request: &HeaderMap) -> Result<Option<Producer>, Problem>
         )));
     }
     if find_header(request, headers::IDEMPOTENCY_KEY).is_some() {
-        let (key, id) = (headers::IDEMPOTENCY_KEY, headers::PRODUCER_ID);
+        let key = headers::IDEMPOTENCY_KEY;
+        let id = headers::PRODUCER_ID;
         return Err(invalid(format!(
             "{key} and {id} cannot be combined, because both deduplicate retries; send only one"
         )));
@@ -307,7 +310,8 @@ fn at_line(problem: &Problem, number: u64) -> Problem {
 }
 
 fn validate_message(message: NewMessage, limits: &Limits) -> Result<NewMessage, Problem> {
-    let (len, max) = (message.body.len() as u64, limits.max_message_bytes);
+    let len = message.body.len() as u64;
+    let max = limits.max_message_bytes;
     if len > max {
         let detail = format!(
             "the message is {len} bytes, but the limit is {max} (broker.max_message_bytes); split \

@@ -128,17 +128,20 @@ pub(super) async fn publish(
         producer: incoming::producer(&request)?,
     };
     let (result, served_by) = broker.topics.publish(&topic, batch).await;
-    let mut response = result.map_or_else(|it| Problem::from(it).into_response(), publish_response);
+    let mut response = match result {
+        Ok(receipt) => publish_response(receipt),
+        Err(error) => Problem::from(error).into_response(),
+    };
     node_header::set(&mut response, &served_by);
     Ok(response)
 }
 
 fn publish_response(Receipt { appended, repeated, creator }: Receipt) -> Response {
-    let appended = appended.into_iter().map(|it| Appended {
-        partition: it.partition,
-        count: it.count,
-        first: it.first,
-        last: it.first + it.count - 1,
+    let appended = appended.into_iter().map(|range| Appended {
+        partition: range.partition,
+        count: range.count,
+        first: range.first,
+        last: range.first + range.count - 1,
     });
     let appended: Vec<_> = appended.collect();
     let Some(highest_seq) = repeated else {
@@ -223,7 +226,8 @@ async fn read(
         broker.topics.reader(&topic, query.partition, &from, ReadMode::Pages(max)).await?;
     let messages = reader.read(WaitLimit { wait, deadline }).await?;
     let next = reader.cursor();
-    let messages: Vec<_> = messages.into_iter().map(|it| it.into_api(broker.node.skew())).collect();
+    let messages: Vec<_> =
+        messages.into_iter().map(|message| message.into_api(broker.node.skew())).collect();
     match accept {
         Accept::Lines => lines(&messages, &next),
         _ => {
@@ -245,6 +249,7 @@ async fn live(
     let cursor = SseCursor { offsets: reader.positions().collect() };
     let first = stream::iter([sse::resume_point(cursor.text())]);
     let live = broker.topics.subscribe(&reader)?;
+    // The state is `None` once the stream has reached its `limit`.
     let chunks = stream::unfold(Some((live, cursor, query.limit)), |state| async {
         let (mut live, mut cursor, remaining) = state?;
         let log_end = |error: &_| tracing::debug!(%error, "SSE stream of a topic ended");

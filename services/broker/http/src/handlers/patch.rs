@@ -99,12 +99,8 @@ async fn patch_subscription(
         let stored = settings::subscription_spec(entry);
         let mut spec = patch.apply(&stored)?;
         // A client may repeat the settings with which it created the subscription.
-        if spec
-            .start
-            .as_deref()
-            .map(position::start)
-            .transpose()?
-            .is_some_and(|it| it != entry.start)
+        if let Some(start) = &spec.start
+            && position::start(start)? != entry.start
         {
             return Err(settings::invalid(format!(
                 "`start` applies only to a new subscription; move this one with POST \
@@ -175,15 +171,17 @@ fn patched_queue(
 
 /// The two forms of `retry` exclude each other. If the merge produced both, removes the stored one.
 fn drop_replaced_retry(stored: Option<&Retry>, merged: Option<&mut Retry>) {
-    let (Some(stored), Some(merged)) = (stored, merged) else { return };
+    let Some(stored) = stored else { return };
+    let Some(merged) = merged else { return };
     let is_exponential = merged.initial_ms > 0 || merged.max_ms > 0;
     if !is_exponential || merged.delays_ms.is_empty() {
         return;
     }
     if merged.delays_ms == stored.delays_ms {
         merged.delays_ms.clear();
-    } else if (merged.initial_ms, merged.max_ms) == (stored.initial_ms, stored.max_ms) {
-        (merged.initial_ms, merged.max_ms) = (0, 0);
+    } else if merged.initial_ms == stored.initial_ms && merged.max_ms == stored.max_ms {
+        merged.initial_ms = 0;
+        merged.max_ms = 0;
     }
 }
 

@@ -58,14 +58,18 @@ async fn peek(
 ) -> Result<Json<Paged<Peeked>>, Problem> {
     let wait = settings::wait(query.wait_seconds)?;
     let max = settings::count("limit", query.limit, DEFAULT_RECEIVE, MAX_RECEIVE)?;
-    let after = query.cursor.as_deref().filter(|it| !it.is_empty()).map(decode).transpose()?;
+    let after = match query.cursor.as_deref() {
+        None | Some("") => None,
+        Some(cursor) => Some(decode(cursor)?),
+    };
     let PeekReply { messages, has_more } = match query.correlation_id {
         Some(_) if after.is_some() => {
             let detail = "cursor does not apply to a peek by correlation_id; omit one of them";
             return Err(settings::invalid(detail));
         }
         Some(id) => {
-            let (wait_limit, retention) = (WaitLimit { wait, deadline }, ReplyRetention::Keep);
+            let wait_limit = WaitLimit { wait, deadline };
+            let retention = ReplyRetention::Keep;
             let reply =
                 broker.request_reply.await_reply(&queue, &id, wait_limit, retention).await?;
             PeekReply { messages: Vec::from_iter(reply), has_more: false }
@@ -82,8 +86,9 @@ async fn peek(
             ));
         }
     };
-    let cursor = messages.last().filter(|_| has_more).map(encode);
-    let messages = messages.into_iter().map(|it| outgoing::peeked(it, broker.node.skew()));
+    let cursor = if has_more { messages.last().map(encode) } else { None };
+    let messages =
+        messages.into_iter().map(|message| outgoing::peeked(message, broker.node.skew()));
     Ok(Json(Paged::new(Peeked { messages: messages.collect() }, cursor)))
 }
 

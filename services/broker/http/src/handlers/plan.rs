@@ -72,7 +72,8 @@ fn put(
         &target;
     caller.may(Role::Admin, scope.as_str())?;
     let json = resource.settings.get().as_bytes();
-    let (before, old_secret) = (target.settings(catalog), target.secret(catalog));
+    let before = target.settings(catalog);
+    let old_secret = target.secret(catalog);
     // Stored settings need no write, even if a `PUT` would reject them, as it does an SQS
     // visibility timeout of 0.
     if let Some(before) = before.as_ref().filter(|before| is_restated(before, json)) {
@@ -161,7 +162,7 @@ impl Target {
                 let spec: QueueSpec = decode_json(json)?;
                 let copies = broker.catalog.replica_request(settings::replicas(spec.replicas)?);
                 let current = catalog.queues().get(name);
-                let config = settings::replace_queue(spec, current.map(|it| &it.config))?;
+                let config = settings::replace_queue(spec, current.map(|queue| &queue.config))?;
                 may_send_to(caller, config.dead_letter.as_ref())?;
                 if let Some(current) = current {
                     check_queue_type(name, &current.config, &config).map_err(AdminError::from)?;

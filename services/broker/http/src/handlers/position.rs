@@ -40,9 +40,11 @@ pub(super) fn from(text: &str) -> Result<ReadPosition, Problem> {
         return start(text).map(ReadPosition::Start);
     };
     let mut partitions = std::collections::BTreeSet::new();
-    if !offsets.iter().all(|(partition, _)| partitions.insert(*partition)) {
-        let detail = "the position lists a partition twice; give one offset per partition";
-        return Err(Problem::new(Code::InvalidRequest, detail));
+    for (partition, _offset) in &offsets {
+        if !partitions.insert(*partition) {
+            let detail = "the position lists a partition twice; give one offset per partition";
+            return Err(Problem::new(Code::InvalidRequest, detail));
+        }
     }
     Ok(ReadPosition::Offsets(offsets))
 }

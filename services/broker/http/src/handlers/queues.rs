@@ -67,7 +67,7 @@ async fn put(
     let spec: QueueSpec = body.settings(&[("name", queue.as_str())], READ_ONLY)?;
     let replicas = settings::replicas(spec.replicas)?;
     let stored = broker.node.directory().queue(&queue).ok();
-    let config = settings::replace_queue(spec, stored.as_ref().map(|it| &it.entry.config))?;
+    let config = settings::replace_queue(spec, stored.as_ref().map(|stored| &stored.entry.config))?;
     may_send_to(&caller, config.dead_letter.as_ref())?;
     let changed = broker.catalog.put_queue(queue.clone(), config, replicas).await?;
     Ok((put_status(changed), Json(view(&broker, &queue).await?)))

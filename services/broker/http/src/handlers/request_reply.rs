@@ -91,7 +91,7 @@ async fn request(
     let wait_limit = WaitLimit { wait, deadline };
     let found =
         broker.request_reply.request(&queue, job, idempotency_key, wait_limit, retention).await;
-    let reply = found?.map(|it| outgoing::peeked(it, broker.node.skew()));
+    let reply = found?.map(|message| outgoing::peeked(message, broker.node.skew()));
     let requested = Requested { correlation_id: id.clone(), reply };
     if requested.reply.is_some() {
         return Ok(Json(requested).into_response());
@@ -130,9 +130,11 @@ async fn find(
     let wait_limit = WaitLimit { wait: settings::wait(query.wait_seconds)?, deadline };
     let id = correlation(&queue, &caller, &query.correlation_id);
     let found = broker.request_reply.fetch_reply(&queue, &id, wait_limit).await?;
-    Ok(Json(Peeked {
-        messages: found.into_iter().map(|it| outgoing::peeked(it, broker.node.skew())).collect(),
-    }))
+    let mut messages = Vec::new();
+    if let Some(reply) = found {
+        messages.push(outgoing::peeked(reply, broker.node.skew()));
+    }
+    Ok(Json(Peeked { messages }))
 }
 
 /// Reply to a request

@@ -206,10 +206,14 @@ pub(super) fn replace_queue(
     mut spec: QueueSpec,
     stored: Option<&QueueConfig>,
 ) -> Result<QueueConfig, Problem> {
-    let is_stored = stored.is_some_and(|stored| stored.policy.ack_timeout_ms == 0);
-    let zero = spec.ack_deadline_seconds.take_if(|seconds| is_stored && *seconds == 0.0);
+    let has_zero_deadline = stored.is_some_and(|stored| stored.policy.ack_timeout_ms == 0);
+    let keeps_zero_deadline = has_zero_deadline && spec.ack_deadline_seconds == Some(0.0);
+    if keeps_zero_deadline {
+        // The validation would reject it.
+        spec.ack_deadline_seconds = None;
+    }
     let mut config = queue(spec)?;
-    if zero.is_some() {
+    if keeps_zero_deadline {
         config.policy.ack_timeout_ms = 0;
     }
     Ok(config)
@@ -247,7 +251,10 @@ fn policy(
     if max_deliveries.is_some_and(|max| !(1..=MAX_DELIVERIES).contains(&max)) {
         return Err(invalid(format!("max_deliveries must be 1 to {MAX_DELIVERIES}")));
     }
-    let backoff = retry.map_or(Ok(defaults.backoff), backoff)?;
+    let backoff = match retry {
+        Some(retry) => backoff(retry)?,
+        None => defaults.backoff,
+    };
     Ok(Policy {
         ack_timeout_ms: ack_timeout_ms.unwrap_or(defaults.ack_timeout_ms),
         max_deliveries: max_deliveries.or(has_dead_letter.then_some(DEFAULT_DELIVERIES)),

@@ -81,6 +81,7 @@ async fn listen(
     let resumed = sse::last_event_id(&request).map(parse_id).transpose()?;
     let subscriber = broker.topics.subscribe_wildcard(pattern, resumed.as_ref(), from).await?;
     let first = has_ids(&subscriber).then(|| sse::resume_point(id(subscriber.positions())));
+    // The state is `None` once the stream has reached its `limit`.
     let chunks = stream::unfold(Some((subscriber, query.limit)), |state| async {
         let (mut subscriber, remaining) = state?;
         let log_end = |error: &_| tracing::debug!(%error, "SSE stream of a topic pattern ended");
@@ -101,7 +102,10 @@ fn encode(subscriber: &mut WildcardSubscriber, update: &TopicEvents) -> Vec<Chun
     let has_ids = has_ids(subscriber);
     if let Some(start) = update.events.resolved_start() {
         subscriber.advance(topic, *partition, start);
-        return Vec::from_iter(has_ids.then(|| sse::resume_point(id(subscriber.positions()))));
+        if !has_ids {
+            return Vec::new();
+        }
+        return vec![sse::resume_point(id(subscriber.positions()))];
     }
     let event = |index| {
         let event = Event::from(named.encoded(index));

@@ -205,12 +205,12 @@ pub(super) async fn describe(
             .entry
             .push
             .as_ref()
-            .and_then(|it| webhooks::pause_view(broker, it)),
+            .and_then(|push| webhooks::pause_view(broker, push)),
         push_failing: broker
             .webhooks
             .push_failing(topic, &subscription)
             .await
-            .map(|it| webhooks::failure_view(broker, it)),
+            .map(|streak| webhooks::failure_view(broker, streak)),
         paused: broker.webhooks.delivery_pauses(topic, &subscription).await,
         stats: SubscriptionStats {
             lag: stats.lag,

@@ -241,7 +241,7 @@ pub(super) fn reveal_secret(
     generated: &Secret,
 ) {
     let is_new = subscription.entry.push.as_ref().is_some_and(|push| push.secret == *generated);
-    if let Some(push) = view.config.push.as_mut().filter(|_| is_new) {
+    if is_new && let Some(push) = &mut view.config.push {
         push.secret = Some(sign::encode(&generated.0));
     }
 }

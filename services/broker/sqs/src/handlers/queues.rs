@@ -172,7 +172,7 @@ fn page<'a>(
     };
     let names = names.filter(|name| call.is_visible(name));
     let mut names =
-        names.filter(|name| after.as_ref().is_none_or(|after| after < *name)).peekable();
+        names.filter(|name| after.as_ref().is_none_or(|after| *name > after)).peekable();
     let page: Vec<&Name> = names.by_ref().take(max as usize).collect();
     let urls: Vec<String> = page.iter().map(|name| call.naming.url(name)).collect();
     let mut response = json!({ member: urls });
@@ -248,9 +248,10 @@ pub(super) async fn get_attributes(call: &Call, request: ByUrl) -> Result<Value,
 /// Returns the message counts in the order of [`COUNTS`].
 async fn counts(call: &Call, queue: &Arc<QueueHandle>) -> Result<[u64; 3], Fault> {
     let stats = call.broker.queues.queue_stats(queue).await?;
-    Ok(stats.depths.iter().fold([0; 3], |[ready, in_flight, delayed], depth| {
-        [ready + depth.ready, in_flight + depth.in_flight, delayed + depth.delayed]
-    }))
+    let ready = stats.depths.iter().map(|depth| depth.ready).sum();
+    let in_flight = stats.depths.iter().map(|depth| depth.in_flight).sum();
+    let delayed = stats.depths.iter().map(|depth| depth.delayed).sum();
+    Ok([ready, in_flight, delayed])
 }
 
 /// `SetQueueAttributes`.

@@ -90,7 +90,10 @@ pub(super) async fn receive(call: &Call, request: Request) -> Result<Value, Faul
 /// messages.
 async fn check_in_flight(call: &Call, queue: &Arc<QueueHandle>) -> Result<(), Fault> {
     let config = &queue.entry.config;
-    let Some(max) = config.max_in_flight.filter(|_| !config.fifo) else { return Ok(()) };
+    if config.fifo {
+        return Ok(());
+    }
+    let Some(max) = config.max_in_flight else { return Ok(()) };
     let stats = call.broker.queues.queue_stats(queue).await?;
     let in_flight: u64 = stats.depths.iter().map(|depth| depth.in_flight).sum();
     let ready: u64 = stats.depths.iter().map(|depth| depth.ready).sum();
@@ -106,7 +109,10 @@ async fn check_in_flight(call: &Call, queue: &Arc<QueueHandle>) -> Result<(), Fa
 /// Validates `ReceiveRequestAttemptId` and returns its cache key. As on AWS, a standard queue
 /// ignores it.
 fn attempt(queue: &QueueHandle, id: Option<String>) -> Result<Option<(u64, String)>, Fault> {
-    let Some(id) = id.filter(|_| queue.entry.config.fifo) else { return Ok(None) };
+    if !queue.entry.config.fifo {
+        return Ok(None);
+    }
+    let Some(id) = id else { return Ok(None) };
     check_token("ReceiveRequestAttemptId", &id)?;
     Ok(Some((queue.entry.group.0, id)))
 }
@@ -132,7 +138,8 @@ impl MessageEncoder<'_> {
     fn encode(&self, job: Job) -> Value {
         let Job { ack_id, receipt, record } = job;
         let handle = ReceiptHandle { ack: ack_id, received_ms: self.now };
-        let (group, id) = (self.queue.entry.group.0, MessageId(receipt.taken.id));
+        let group = self.queue.entry.group.0;
+        let id = MessageId(receipt.taken.id);
         let stored = &receipt.stored;
         // A dead letter keeps its original message id.
         let sqs_id = match &stored.source {

@@ -35,7 +35,8 @@ pub(super) async fn one(call: &Call, to: ToQueue, entry: Entry) -> Result<Value,
     let Prepared { job, body_md5, attributes_md5, system_md5, .. } =
         prepare(entry, &settings(&queue))?;
     let stored = send(call, &queue, vec![job]).await?;
-    let digests = [body_md5.into(), attributes_md5, system_md5];
+    let digests =
+        Digests { body: body_md5, attributes: attributes_md5, system_attributes: system_md5 };
     let stored = stored.first().ok_or_else(|| {
         Fault::new(Code::InternalFailure, "The queue returned no result for the message.")
     })?;
@@ -47,7 +48,9 @@ pub(super) async fn batch(call: &Call, request: ToQueueBatch) -> Result<Value, F
     let entries = request.entries.unwrap_or_default();
     check_batch(entries.iter().map(|entry| entry.id.as_deref().unwrap_or_default()))?;
     let settings = settings(&queue);
-    let (mut jobs, mut accepted, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
+    let mut jobs = Vec::new();
+    let mut accepted = Vec::new();
+    let mut rejected = Vec::new();
     let mut bytes = 0;
     for mut entry in entries {
         let id = entry.id.take().unwrap_or_default();
@@ -59,7 +62,12 @@ pub(super) async fn batch(call: &Call, request: ToQueueBatch) -> Result<Value, F
             Ok(Prepared { job, body_md5, attributes_md5, system_md5, size }) => {
                 bytes += size;
                 jobs.push(job);
-                accepted.push((id, [Some(body_md5), attributes_md5, system_md5]));
+                let digests = Digests {
+                    body: body_md5,
+                    attributes: attributes_md5,
+                    system_attributes: system_md5,
+                };
+                accepted.push((id, digests));
             }
             Err(fault) => rejected.push(failed(&id, &fault)),
         }
@@ -101,17 +109,26 @@ async fn send(
         }
     }
     let batch = Batch { jobs, idempotency_key: call.retry_key.0.map(ScopedKey::text) };
-    Ok(call.broker.queues.send(&queue.name, batch).await?.0)
+    let (replies, _creator) = call.broker.queues.send(&queue.name, batch).await?;
+    Ok(replies)
 }
 
-/// Encodes the result for one message. `digests` cover the body, attributes and system attributes.
-fn sent(queue: &QueueHandle, stored: SendReply, digests: [Option<String>; 3]) -> Value {
+/// The MD5 digests with which a client verifies that its message has arrived intact.
+struct Digests {
+    body: String,
+    attributes: Option<String>,
+    system_attributes: Option<String>,
+}
+
+/// Encodes the result for one message.
+fn sent(queue: &QueueHandle, stored: SendReply, digests: Digests) -> Value {
     let mut response = json!({ "MessageId": message_id(queue.entry.group.0, stored.id) });
-    let names = ["MD5OfMessageBody", "MD5OfMessageAttributes", "MD5OfMessageSystemAttributes"];
-    for (name, digest) in names.into_iter().zip(digests) {
-        if let Some(digest) = digest {
-            response[name] = digest.into();
-        }
+    response["MD5OfMessageBody"] = digests.body.into();
+    if let Some(digest) = digests.attributes {
+        response["MD5OfMessageAttributes"] = digest.into();
+    }
+    if let Some(digest) = digests.system_attributes {
+        response["MD5OfMessageSystemAttributes"] = digest.into();
     }
     if queue.entry.config.fifo {
         response["SequenceNumber"] = sequence_number(stored.id).into();

@@ -123,7 +123,8 @@ async fn change_one(call: &Call, queue: &QueueHandle, entry: &Entry) -> Result<(
         0 => SettleAction::Nack(Release::Failed { delay_ms: Some(0), reason: None }),
         timeout_ms => SettleAction::Extend { ack_timeout_ms: Some(timeout_ms) },
     };
-    let (queues, ids) = (&call.broker.queues, [Some(handle.ack)]);
+    let queues = &call.broker.queues;
+    let ids = [Some(handle.ack)];
     let mut outcomes = queues.settle_jobs(&queue.name, &ids, action).await?;
     if outcomes == [SettleOutcome::Late] && !queue.entry.config.fifo {
         // The first outcome stands if the leader runs a release without this action.
@@ -149,7 +150,8 @@ fn batch_response(
     entries: &[Entry],
     outcomes: impl IntoIterator<Item = Result<(), Fault>>,
 ) -> Value {
-    let (mut successful, mut rejected) = (Vec::new(), Vec::new());
+    let mut successful = Vec::new();
+    let mut rejected = Vec::new();
     for (entry, outcome) in entries.iter().zip(outcomes) {
         match outcome {
             Ok(()) => successful.push(json!({ "Id": entry.id() })),

@@ -31,53 +31,69 @@ pub(crate) struct CachedReceive {
 /// The cache of receive responses.
 #[derive(Debug, Default)]
 pub(crate) struct Attempts {
-    responses: BTreeMap<AttemptKey, (u64, CachedReceive)>,
-    /// Keys and expiry times, in insertion order.
-    order: BTreeMap<u64, (Millis, AttemptKey)>,
-    next: u64,
+    responses: BTreeMap<AttemptKey, Entry>,
+    /// The expiry of each response, by its sequence number.
+    expiries: BTreeMap<u64, Expiry>,
+    next_sequence: u64,
     bytes: usize,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// Counts the insertions, so an older response has a lower number.
+    sequence: u64,
+    cached: CachedReceive,
+}
+
+#[derive(Debug)]
+struct Expiry {
+    at_ms: Millis,
+    key: AttemptKey,
 }
 
 impl Attempts {
     /// Returns the response to this attempt if it is at most 5 minutes old.
     pub(crate) fn get(&mut self, now: Millis, key: &AttemptKey) -> Option<CachedReceive> {
         self.expire(now);
-        self.responses.get(key).map(|(_, cached)| cached.clone())
+        self.responses.get(key).map(|entry| entry.cached.clone())
     }
 
     pub(crate) fn put(&mut self, now: Millis, key: AttemptKey, cached: CachedReceive) {
         self.expire(now);
         self.remove(&key);
         self.bytes += cached.bytes;
-        self.responses.insert(key.clone(), (self.next, cached));
-        self.order.insert(self.next, (now.saturating_add(WINDOW_MS), key));
-        self.next += 1;
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
+        self.responses.insert(key.clone(), Entry { sequence, cached });
+        self.expiries.insert(sequence, Expiry { at_ms: now.saturating_add(WINDOW_MS), key });
         while self.responses.len() > MAX_ATTEMPTS || self.bytes > MAX_BYTES {
-            let Some((_, (_, key))) = self.order.pop_first() else { return };
-            self.remove(&key);
+            let Some((_, oldest)) = self.expiries.pop_first() else { return };
+            self.remove(&oldest.key);
         }
     }
 
     /// Invalidates the responses that contain any of these deliveries.
     pub(crate) fn forget(&mut self, acks: &[AckId]) {
         let is_affected = |cached: &CachedReceive| acks.iter().any(|ack| cached.acks.contains(ack));
-        let stale = self.responses.iter().filter(|(_, (_, cached))| is_affected(cached));
+        let stale = self.responses.iter().filter(|(_, entry)| is_affected(&entry.cached));
         let stale: Vec<_> = stale.map(|(key, _)| key.clone()).collect();
-        stale.iter().for_each(|key| self.remove(key));
+        for key in &stale {
+            self.remove(key);
+        }
     }
 
     fn expire(&mut self, now: Millis) {
-        while let Some(entry) = self.order.first_entry()
-            && entry.get().0 <= now
+        while let Some(oldest) = self.expiries.first_entry()
+            && oldest.get().at_ms <= now
         {
-            let (_, key) = entry.remove();
-            self.remove(&key);
+            let expired = oldest.remove();
+            self.remove(&expired.key);
         }
     }
 
     fn remove(&mut self, key: &AttemptKey) {
-        if let Some((sequence, cached)) = self.responses.remove(key) {
-            self.order.remove(&sequence);
+        if let Some(Entry { sequence, cached }) = self.responses.remove(key) {
+            self.expiries.remove(&sequence);
             self.bytes -= cached.bytes;
         }
     }
@@ -90,8 +106,7 @@ mod tests {
     use super::*;
 
     fn ack(message: u64) -> AckId {
-        let (group, subscription, generation, delivery) = (1, 0, 0, 1);
-        AckId { group, subscription, generation, message, delivery, epoch: Epoch(1) }
+        AckId { group: 1, subscription: 0, generation: 0, message, delivery: 1, epoch: Epoch(1) }
     }
 
     fn response(message: u64, bytes: usize) -> CachedReceive {
@@ -106,7 +121,7 @@ mod tests {
         assert!(attempts.get(WINDOW_MS - 1, &key).is_some());
         assert!(attempts.get(WINDOW_MS - 1, &(2, "a".to_owned())).is_none());
         assert!(attempts.get(WINDOW_MS, &key).is_none());
-        assert_eq!((attempts.bytes, attempts.order.len()), (0, 0));
+        assert_eq!((attempts.bytes, attempts.expiries.len()), (0, 0));
     }
 
     #[test]

@@ -152,7 +152,10 @@ mod tests {
     fn every_code_is_valid_in_header() {
         for code in Code::ALL {
             let text = code.query_code();
-            assert!(text.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'.'), "{text}");
+            assert!(
+                text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.'),
+                "{text}"
+            );
             assert!(
                 text.ends_with(code.shape()) || !code.is_sender_fault() || text != code.shape()
             );

@@ -58,10 +58,14 @@ impl ReceiptHandle {
         }
         let u64_at = |at: usize| fields[at..at + 8].try_into().map(u64::from_be_bytes).ok();
         let u32_at = |at: usize| fields[at..at + 4].try_into().map(u32::from_be_bytes).ok();
-        let (subscription, generation) = (0, 0);
-        let (group, message, delivery) = (u64_at(1)?, u64_at(9)?, u32_at(17)?);
-        let epoch = Epoch(u64_at(21)?);
-        let ack = AckId { group, subscription, generation, message, delivery, epoch };
+        let ack = AckId {
+            group: u64_at(1)?,
+            subscription: 0,
+            generation: 0,
+            message: u64_at(9)?,
+            delivery: u32_at(17)?,
+            epoch: Epoch(u64_at(21)?),
+        };
         Some(Self { ack, received_ms: u64_at(29)? })
     }
 

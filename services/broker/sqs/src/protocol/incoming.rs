@@ -72,12 +72,16 @@ pub(crate) fn prepare(entry: Entry, queue: &Settings) -> Result<Prepared, Fault>
         .map(|(name, attribute)| (format!("{PREFIX}{name}"), attribute.stored()))
         .collect();
     let trace = system.get("AWSTraceHeader").and_then(text_of);
-    stored.extend(trace.map(|trace| (System::TRACE.to_owned(), trace.to_owned())));
+    if let Some(trace) = trace {
+        stored.push((System::TRACE.to_owned(), trace.to_owned()));
+    }
     let parent = attributes.get(api::headers::TRACEPARENT).and_then(text_of).map(str::to_owned);
     let parent = parent.or_else(|| trace.and_then(traceparent));
-    stored.extend(parent.map(|parent| (api::headers::TRACEPARENT.to_owned(), parent)));
+    if let Some(parent) = parent {
+        stored.push((api::headers::TRACEPARENT.to_owned(), parent));
+    }
     let ids = Ids { group: entry.message_group_id, dedup: entry.message_deduplication_id };
-    let (group, dedup_id) = ids.check(&body, queue, &mut stored)?;
+    let Ids { group, dedup: dedup_id } = ids.check(&body, queue, &mut stored)?;
     let delay_ms = delay_ms(entry.delay_seconds, queue)?;
     let priority = extension(&attributes, PRIORITY, u64::from(queue.config.max_priority))?;
     let ttl = extension(&attributes, TTL, MAX_TTL_S)?;
@@ -178,7 +182,7 @@ impl Ids {
         body: &str,
         queue: &Settings,
         stored: &mut Vec<(String, String)>,
-    ) -> Result<(Option<String>, Option<String>), Fault> {
+    ) -> Result<Self, Fault> {
         if let Some(group) = &self.group {
             check_token("MessageGroupId", group)?;
         }
@@ -191,8 +195,10 @@ impl Ids {
                     "The request includes a parameter that is not valid for this queue type.";
                 return Err(Fault::value("MessageDeduplicationId", dedup, reason));
             }
-            stored.extend(self.group.map(|group| (System::GROUP.to_owned(), group)));
-            return Ok((None, None));
+            if let Some(group) = self.group {
+                stored.push((System::GROUP.to_owned(), group));
+            }
+            return Ok(Self { group: None, dedup: None });
         }
         let group = self.group.ok_or_else(|| Fault::missing("MessageGroupId"))?;
         let dedup = match self.dedup {
@@ -209,7 +215,7 @@ impl Ids {
         };
         stored.push((System::DEDUP_ID.to_owned(), dedup.clone()));
         let scoped = if queue.deduplicates_by_group() { format!("{group} {dedup}") } else { dedup };
-        Ok((Some(group), Some(scoped)))
+        Ok(Self { group: Some(group), dedup: Some(scoped) })
     }
 }
 

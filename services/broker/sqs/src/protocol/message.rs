@@ -88,11 +88,11 @@ impl MessageAttribute {
                     "Can't cast the value of message attribute '{name}' to a number."
                 )));
             }
-            if let Some(c) = forbidden_char(text) {
+            if let Some(character) = forbidden_char(text) {
                 return Err(invalid(format!(
                     "Invalid character #x{:X} in the message attribute '{name}'; use the type \
                      Binary.",
-                    u32::from(c)
+                    u32::from(character)
                 )));
             }
         }
@@ -171,7 +171,8 @@ pub(super) fn read_all(
 
 fn is_name(name: &str) -> bool {
     // AWS documents only ASCII letters, but accepts others.
-    let is_allowed = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.');
+    let is_allowed =
+        |character: char| character.is_alphanumeric() || matches!(character, '_' | '-' | '.');
     let lower = name.to_ascii_lowercase();
     (1..=MAX_NAME).contains(&name.len())
         && name.chars().all(is_allowed)
@@ -184,7 +185,10 @@ fn is_name(name: &str) -> bool {
 
 /// The type without its label.
 fn base_type(data_type: &str) -> Option<&str> {
-    let (base, label) = data_type.split_once('.').map_or((data_type, None), |(b, l)| (b, Some(l)));
+    let (base, label) = match data_type.split_once('.') {
+        Some((base, label)) => (base, Some(label)),
+        None => (data_type, None),
+    };
     // A label has the character set of a body, except the colon that ends the type when stored.
     let is_label =
         |label: &str| !label.is_empty() && !label.contains(':') && forbidden_char(label).is_none();
@@ -193,7 +197,8 @@ fn base_type(data_type: &str) -> Option<&str> {
 }
 
 fn is_number(text: &str) -> bool {
-    let is_allowed = |c: u8| c.is_ascii_digit() || matches!(c, b'+' | b'-' | b'.' | b'e' | b'E');
+    let is_allowed =
+        |byte: u8| byte.is_ascii_digit() || matches!(byte, b'+' | b'-' | b'.' | b'e' | b'E');
     text.bytes().all(is_allowed) && text.parse::<f64>().is_ok_and(f64::is_finite)
 }
 
@@ -242,12 +247,10 @@ impl AttributeFilter {
             let is_trace = sqs_name.is_none()
                 && matches!(name, api::headers::TRACEPARENT | api::headers::TRACESTATE);
             let is_selected = is_name(name) && !value.is_empty() && self.has(name, is_trace);
-            if let Some(attribute) = attribute.filter(|_| is_selected) {
-                match sqs_name {
-                    // An SQS attribute takes precedence over a native one of the same name.
-                    Some(_) => drop(found.insert(name.to_owned(), attribute)),
-                    None => drop(found.entry(name.to_owned()).or_insert(attribute)),
-                }
+            let Some(attribute) = attribute else { continue };
+            // An SQS attribute takes precedence over a native one of the same name.
+            if is_selected && (sqs_name.is_some() || !found.contains_key(name)) {
+                found.insert(name.to_owned(), attribute);
             }
         }
         found
@@ -301,7 +304,7 @@ mod tests {
             let one = BTreeMap::from([(bad.to_owned(), wire(attribute.clone()))]);
             assert!(read_all(one).is_err(), "{bad}");
         }
-        let many = (0..11).map(|n| (format!("a{n}"), wire(attribute.clone())));
+        let many = (0..11).map(|number| (format!("a{number}"), wire(attribute.clone())));
         assert!(read_all(many.collect()).is_err());
     }
 

@@ -9,8 +9,10 @@ use super::error::{Code, Fault};
 
 /// Maximum number of tags per queue.
 pub(crate) const MAX_TAGS: usize = 50;
-/// Maximum length of a tag's key and value, in characters.
-const MAX_TAG: (usize, usize) = (128, 256);
+/// Maximum length of a tag's key, in characters.
+const MAX_TAG_KEY: usize = 128;
+/// Maximum length of a tag's value, in characters.
+const MAX_TAG_VALUE: usize = 256;
 
 /// The SQS metadata of a queue, which the catalog stores as JSON in the queue's notes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,8 +42,8 @@ impl QueueMetadata {
     pub(crate) fn tag(&mut self, tags: BTreeMap<String, String>) -> Result<(), Fault> {
         let invalid = |message: &str| Err(Fault::new(Code::InvalidParameterValue, message));
         for (key, value) in &tags {
-            if !(1..=MAX_TAG.0).contains(&key.chars().count()) || value.chars().count() > MAX_TAG.1
-            {
+            let is_valid_key = (1..=MAX_TAG_KEY).contains(&key.chars().count());
+            if !is_valid_key || value.chars().count() > MAX_TAG_VALUE {
                 return invalid(
                     "A tag key must be 1 to 128 characters long, and a tag value at most 256.",
                 );
@@ -72,7 +74,9 @@ mod tests {
 
     #[test]
     fn tag_limits_are_enforced() {
-        let tags = |count: usize| (0..count).map(|n| (format!("k{n}"), "v".to_owned())).collect();
+        let tags = |count: usize| {
+            (0..count).map(|number| (format!("k{number}"), "v".to_owned())).collect()
+        };
         let mut metadata = QueueMetadata::default();
         assert_eq!(metadata.tag(tags(50)), Ok(()));
         assert_eq!(metadata.tag(tags(50)), Ok(()), "existing tags are replaced");

@@ -31,8 +31,13 @@ impl QueueNaming {
     /// Parses an ARN of this account. The region is ignored, because a broker has none.
     pub(crate) fn queue_of_arn(&self, arn: &str) -> Option<Name> {
         let mut parts = arn.strip_prefix("arn:aws:sqs:")?.split(':');
-        let (_region, account, name) = (parts.next()?, parts.next()?, parts.next()?);
-        name.parse().ok().filter(|_| parts.next().is_none() && account == self.account)
+        let _region = parts.next()?;
+        let account = parts.next()?;
+        let name = parts.next()?;
+        if parts.next().is_some() || account != self.account {
+            return None;
+        }
+        name.parse().ok()
     }
 
     /// Parses a queue URL or a bare name. The host is ignored.
@@ -68,7 +73,7 @@ pub(crate) fn no_such_queue() -> Fault {
 /// Validates the name of a new queue.
 pub(crate) fn new_name(name: &str, is_fifo: bool) -> Result<Name, Fault> {
     let stem = name.strip_suffix(FIFO_SUFFIX);
-    let is_allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     let rest = stem.unwrap_or(name);
     if rest.is_empty() || name.len() > MAX_NAME || !rest.bytes().all(is_allowed) {
         let reason = "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 \
@@ -86,7 +91,8 @@ pub(crate) fn new_name(name: &str, is_fifo: bool) -> Result<Name, Fault> {
 
 /// Formats a message id as a UUID, from the queue's group and the message's id in it.
 pub(crate) fn message_id(group: u64, message: MessageId) -> String {
-    let (high, low) = (group, message.0);
+    let high = group;
+    let low = message.0;
     format!(
         "{:08x}-{:04x}-{:04x}-{:04x}-{:012x}",
         high >> 32,

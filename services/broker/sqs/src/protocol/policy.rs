@@ -37,7 +37,7 @@ pub(crate) fn grant(
         let reason = "Must be the name of an SQS action, or *.";
         return Err(Fault::value("ActionName", action, reason));
     }
-    let is_account = |id: &&String| id.len() == 12 && id.bytes().all(|c| c.is_ascii_digit());
+    let is_account = |id: &&String| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_digit());
     if let Some(account) = accounts.iter().find(|id| !is_account(id)) {
         return Err(Fault::value("PrincipalId", account, "Unable to verify."));
     }
@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn granted_permission_can_be_revoked() {
-        let (accounts, actions) = (texts(&["123456789012"]), texts(&["SendMessage", "*"]));
+        let accounts = texts(&["123456789012"]);
+        let actions = texts(&["SendMessage", "*"]);
         let policy = grant("", ARN, "a", &accounts, &actions).unwrap();
         let both = grant(&policy, ARN, "b", &accounts, &actions).unwrap();
         let read: Value = serde_json::from_str(&both).unwrap();
@@ -117,7 +118,8 @@ mod tests {
 
     #[test]
     fn invalid_permission_is_rejected() {
-        let (accounts, actions) = (texts(&["123456789012"]), texts(&["SendMessage"]));
+        let accounts = texts(&["123456789012"]);
+        let actions = texts(&["SendMessage"]);
         let policy = grant("", ARN, "a", &accounts, &actions).unwrap();
         let code = |policy: &str, label: &str, accounts: &[String], actions: &[String]| {
             grant(policy, ARN, label, accounts, actions).unwrap_err().code

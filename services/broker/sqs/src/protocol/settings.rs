@@ -60,6 +60,8 @@ pub(crate) const TIMES: [&str; 2] = ["CreatedTimestamp", "LastModifiedTimestamp"
 const DEFAULT_RECEIVES: u32 = 10;
 /// Maximum number of `sourceQueueArns`.
 const MAX_SOURCES: usize = 10;
+/// Default retention period in seconds: 4 days.
+const DEFAULT_RETENTION_SECONDS: u64 = 345_600;
 /// Maximum retention period in seconds. A queue without a TTL also reports this value.
 const MAX_RETENTION_SECONDS: u64 = 1_209_600;
 
@@ -91,9 +93,12 @@ impl Settings {
         name: &str,
         attributes: &BTreeMap<String, String>,
     ) -> Result<(Name, Self), Fault> {
-        let fifo = attributes.get("FifoQueue").map_or(Ok(false), |it| boolean("FifoQueue", it))?;
+        let fifo = match attributes.get("FifoQueue") {
+            Some(text) => boolean("FifoQueue", text)?,
+            None => false,
+        };
         let name = new_name(name, fifo)?;
-        let ttl_ms = Some(345_600_000);
+        let ttl_ms = Some(DEFAULT_RETENTION_SECONDS * 1_000);
         let config = QueueConfig { fifo, ttl_ms, drop_expired: true, ..QueueConfig::default() };
         Ok((name, Self { config, metadata: QueueMetadata::default() }))
     }
@@ -275,7 +280,9 @@ impl Settings {
                 let optional = OPTIONAL_ATTRIBUTES.into_iter().filter(is_set);
                 shown.extend(names.chain(optional).filter_map(entry));
             } else if is_queue_attribute(name) {
-                shown.extend(entry(name));
+                if let Some(value) = get(self, name) {
+                    shown.insert(name.clone(), value);
+                }
             } else {
                 return Err(unknown_attribute(name));
             }
@@ -283,30 +290,31 @@ impl Settings {
         Ok(shown)
     }
 
+    /// Returns the value of an attribute, or `None` if the queue does not have it.
     fn get(&self, name: &str, queue: &Name, naming: &QueueNaming) -> Option<String> {
         let config = &self.config;
-        let or = |default: &str| Some(self.stored(name).unwrap_or(default).to_owned());
-        let in_fifo = |default: &str| config.fifo.then(|| or(default)).flatten();
+        let stored_or = |default: &str| Some(self.stored(name).unwrap_or(default).to_owned());
         match name {
             "VisibilityTimeout" => Some((config.policy.ack_timeout_ms / 1_000).to_string()),
             "MessageRetentionPeriod" => {
                 Some(config.ttl_ms.map_or(MAX_RETENTION_SECONDS, |ms| ms / 1_000).to_string())
             }
             "DelaySeconds" => Some((config.delay_ms / 1_000).to_string()),
-            WAIT => or("0"),
-            MAX_SIZE => or("1048576"),
-            SSE => or("false"),
-            DATA_KEY_REUSE if self.stored("KmsMasterKeyId").is_some() => or("300"),
+            WAIT => stored_or("0"),
+            MAX_SIZE => stored_or("1048576"),
+            SSE => stored_or("false"),
+            DATA_KEY_REUSE if self.stored("KmsMasterKeyId").is_some() => stored_or("300"),
             DATA_KEY_REUSE | "KmsMasterKeyId" | REDRIVE_ALLOW | POLICY => {
                 self.stored(name).map(str::to_owned)
             }
             "QueueArn" => Some(naming.arn(queue)),
-            "FifoQueue" => config.fifo.then(|| "true".to_owned()),
-            CONTENT_BASED => in_fifo("false"),
-            DEDUP_SCOPE => in_fifo("queue"),
-            THROUGHPUT_LIMIT => in_fifo("perQueue"),
+            "FifoQueue" if config.fifo => Some("true".to_owned()),
+            CONTENT_BASED if config.fifo => stored_or("false"),
+            DEDUP_SCOPE if config.fifo => stored_or("queue"),
+            THROUGHPUT_LIMIT if config.fifo => stored_or("perQueue"),
             "RedrivePolicy" => {
-                let (target, max) = (config.dead_letter.as_ref()?, config.policy.max_deliveries?);
+                let target = config.dead_letter.as_ref()?;
+                let max = config.policy.max_deliveries?;
                 let policy =
                     json!({ "deadLetterTargetArn": naming.arn(target), "maxReceiveCount": max });
                 Some(policy.to_string())
@@ -331,6 +339,7 @@ impl Settings {
         self.stored(name).and_then(|value| value.parse().ok()).unwrap_or(default)
     }
 
+    /// Stores an attribute in the metadata, which omits default values.
     fn store(&mut self, name: &str, value: &str, default: &str) {
         if value == default {
             self.metadata.attributes.remove(name);
@@ -351,12 +360,13 @@ impl Settings {
         Ok(())
     }
 
+    /// Stores one of two values, of which the first is the default.
     fn store_choice(&mut self, name: &str, value: &str, choices: [&str; 2]) -> Result<(), Fault> {
-        let chosen = choices.iter().find(|choice| choice.eq_ignore_ascii_case(value));
-        let chosen = chosen.ok_or_else(|| {
-            Fault::attribute(name, &format!("Must be {} or {}.", choices[0], choices[1]))
-        })?;
-        self.store(name, chosen, choices[0]);
+        let [default, alternative] = choices;
+        let Some(chosen) = choices.iter().find(|choice| choice.eq_ignore_ascii_case(value)) else {
+            return Err(Fault::attribute(name, &format!("Must be {default} or {alternative}.")));
+        };
+        self.store(name, chosen, default);
         Ok(())
     }
 }
@@ -391,7 +401,8 @@ fn is_object(text: &str) -> bool {
 }
 
 fn number(name: &str, value: &str, bounds: RangeInclusive<u64>) -> Result<u64, Fault> {
-    let (min, max) = (bounds.start(), bounds.end());
+    let min = bounds.start();
+    let max = bounds.end();
     let number = value.parse().ok().filter(|number| bounds.contains(number));
     number
         .ok_or_else(|| Fault::attribute(name, &format!("Must be an integer from {min} to {max}.")))
@@ -549,7 +560,7 @@ mod tests {
 
     #[test]
     fn redrive_allow_policy_restricts_sources() {
-        let mut allow = queue(&[]).unwrap().1;
+        let (_, mut allow) = queue(&[]).unwrap();
         assert!(allow.allows("a"));
         for (policy, a, b) in [
             ("{\"redrivePermission\":\"allowAll\"}", true, true),

@@ -7,10 +7,10 @@ const MAX_TOKEN: usize = 128;
 
 /// The first character that XML 1.0, and therefore SQS, forbids.
 pub(super) fn forbidden_char(text: &str) -> Option<char> {
-    text.chars().find(|c| match c {
+    text.chars().find(|character| match character {
         '\t' | '\n' | '\r' => false,
         '\u{fffe}' | '\u{ffff}' => true,
-        c => *c < ' ',
+        other => *other < ' ',
     })
 }
 
@@ -18,16 +18,19 @@ pub(super) fn forbidden_char(text: &str) -> Option<char> {
 pub(super) fn check_body(body: &str) -> Result<(), Fault> {
     match forbidden_char(body) {
         None => Ok(()),
-        Some(c) => Err(Fault::new(
+        Some(character) => Err(Fault::new(
             Code::InvalidMessageContents,
-            format!("Invalid character #x{:X} in the message body; encode it.", u32::from(c)),
+            format!(
+                "Invalid character #x{:X} in the message body; encode it.",
+                u32::from(character)
+            ),
         )),
     }
 }
 
 /// Checks that an id has 1 to 128 letters, digits or punctuation marks.
 pub(crate) fn check_token(parameter: &str, token: &str) -> Result<(), Fault> {
-    if (1..=MAX_TOKEN).contains(&token.len()) && token.bytes().all(|c| c.is_ascii_graphic()) {
+    if (1..=MAX_TOKEN).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Ok(());
     }
     let reason = format!(

@@ -35,7 +35,8 @@ impl TraceHeader {
         if has(System::TRACE) {
             return;
         }
-        if let Some(parent) = self.traceparent.as_ref().filter(|_| !has(api::headers::TRACEPARENT))
+        if let Some(parent) = &self.traceparent
+            && !has(api::headers::TRACEPARENT)
         {
             message.set(api::headers::TRACEPARENT, parent.clone());
         }
@@ -48,12 +49,15 @@ pub(super) fn traceparent(header: &str) -> Option<String> {
     let part = |name: &str| {
         header.split(';').find_map(|part| part.trim().strip_prefix(name)?.strip_prefix('='))
     };
-    let is_hex = |text: &str, len| text.len() == len && text.bytes().all(|c| c.is_ascii_hexdigit());
+    let is_hex =
+        |text: &str, len| text.len() == len && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let trace = part("Root")?.strip_prefix("1-")?.replace('-', "");
     let parent = part("Parent")?;
     let sampled = u8::from(part("Sampled") == Some("1"));
-    let is_valid = is_hex(&trace, 32) && is_hex(parent, 16);
-    is_valid.then(|| format!("00-{trace}-{parent}-0{sampled}").to_ascii_lowercase())
+    if !is_hex(&trace, 32) || !is_hex(parent, 16) {
+        return None;
+    }
+    Some(format!("00-{trace}-{parent}-0{sampled}").to_ascii_lowercase())
 }
 
 #[cfg(test)]

@@ -59,7 +59,8 @@ pub(super) async fn append(
 ) -> Result<Response, Failure> {
     let path = request::path(&path)?;
     broker_core::trace::stream_request("append", path.as_str());
-    let (close, producer) = (request::closes(&headers), request::producer(&headers)?);
+    let close = request::closes(&headers);
+    let producer = request::producer(&headers)?;
     let seq = request::value(&headers, &SEQ)?.map(str::to_owned);
     let (content_type, content) = content(&headers, body, close)?;
     let epoch_and_seq = producer.as_ref().map(|producer| (producer.epoch, producer.seq));
@@ -67,16 +68,18 @@ pub(super) async fn append(
     let keyed = key.map(|key| key.with_content(&[&to_json(&command), &content]));
     let id = broker.idempotency.command_id(keyed).await?;
     let result = broker.streams.change_stream(&path, &command, &content, id).await?;
-    let (mut status, tail, closed, highest_seq) = match result {
-        StreamDone::Appended { tail, closed } => (StatusCode::OK, tail, closed, None),
-        StreamDone::Repeated { tail, closed, seq } => {
-            (StatusCode::NO_CONTENT, tail, closed, Some(seq))
-        }
+    let (tail, closed, highest_seq) = match result {
+        StreamDone::Appended { tail, closed } => (tail, closed, None),
+        StreamDone::Repeated { tail, closed, seq } => (tail, closed, Some(seq)),
         _ => return Err(LogError::UnexpectedReply.into()),
     };
-    if epoch_and_seq.is_none() || content.is_empty() {
-        status = StatusCode::NO_CONTENT;
-    }
+    // The status tells an idempotent producer whether its data was new or a duplicate.
+    let is_duplicate = highest_seq.is_some();
+    let status = if epoch_and_seq.is_some() && !content.is_empty() && !is_duplicate {
+        StatusCode::OK
+    } else {
+        StatusCode::NO_CONTENT
+    };
     let mut response_headers = offset_headers(tail, closed);
     if let Some((epoch, seq)) = epoch_and_seq {
         response_headers.insert(PRODUCER_EPOCH, HeaderValue::from(epoch));

@@ -61,9 +61,10 @@ pub(super) async fn create(
         relative => relative,
     };
     let config = StreamConfig { content_type: content_type.clone(), lifetime };
-    let content = match config.is_json() && !body.is_empty() {
-        true => json::messages(&body).map_err(request::invalid)?.into(),
-        false => body,
+    let content = if config.is_json() && !body.is_empty() {
+        json::messages(&body).map_err(request::invalid)?.into()
+    } else {
+        body
     };
     let closed = request::closes(headers);
     let command = StreamCommand::Create { path, config, closed };

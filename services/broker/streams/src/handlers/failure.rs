@@ -32,7 +32,8 @@ pub(super) struct Failure {
 
 impl Failure {
     pub(super) fn new(status: StatusCode, code: &str, message: impl std::fmt::Display) -> Self {
-        let (code, message) = (code.to_owned(), message.to_string());
+        let code = code.to_owned();
+        let message = message.to_string();
         Self { status, code, message, headers: Vec::new() }
     }
 

@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn appends_are_read_as_one_array() {
         let appends: Vec<bytes::Bytes> = ["[1,2]", "{\"a\":[]}", "[[3]]"]
-            .map(|it| messages(it.as_bytes()).unwrap().into())
+            .map(|body| messages(body.as_bytes()).unwrap().into())
             .into();
         assert_eq!(array(&appends), b"[1,2,{\"a\":[]},[3]]");
         assert_eq!(array(&[]), b"[]");

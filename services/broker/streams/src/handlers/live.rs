@@ -69,7 +69,9 @@ pub(super) async fn events(
 impl SseSession {
     /// Returns the next events and whether they are the last. `None` closes the connection.
     async fn next(&mut self) -> Option<(Bytes, bool)> {
-        if !std::mem::take(&mut self.is_new) {
+        if self.is_new {
+            self.is_new = false;
+        } else {
             let outcome = match self.reader.read_next().await {
                 Ok(()) => self.reader.wait(self.until).await,
                 Err(error) => Err(error),
@@ -94,9 +96,10 @@ fn encode_events(view: &StreamView, cursor: u64) -> Bytes {
     let mut text = String::new();
     if !view.appends.is_empty() {
         let body = body(view);
-        match view.config.is_text() {
-            true => event(&mut text, "data", &String::from_utf8_lossy(&body)),
-            false => event(&mut text, "data", &BASE64.encode(body)),
+        if view.config.is_text() {
+            event(&mut text, "data", &String::from_utf8_lossy(&body));
+        } else {
+            event(&mut text, "data", &BASE64.encode(body));
         }
     }
     let mut control = Map::new();

@@ -81,7 +81,8 @@ async fn long_poll(
     let now = broker.node.clock.now();
     let until = Instant::now() + wait_limit.remaining(now);
     let outcome = reader.wait(until).await?;
-    let (view, cursor) = (reader.view(), cursor::next(broker.node.now_ms(), options.cursor));
+    let view = reader.view();
+    let cursor = cursor::next(broker.node.now_ms(), options.cursor);
     let mut response = match outcome {
         WaitOutcome::Changed if !view.appends.is_empty() => {
             page(reader.group(), view, options, headers)
@@ -128,10 +129,7 @@ fn page(
 
 /// Returns the body for a range of a stream.
 pub(super) fn body(view: &StreamView) -> Vec<u8> {
-    match view.config.is_json() {
-        true => json::array(&view.appends),
-        false => view.appends.concat(),
-    }
+    if view.config.is_json() { json::array(&view.appends) } else { view.appends.concat() }
 }
 
 /// Returns the ETag of a range. A stream that is re-created at the same path has another id.
@@ -143,6 +141,10 @@ fn tag(group: &StreamsHandle, view: &StreamView) -> String {
 
 /// Returns true if an `If-None-Match` list matches `tag`.
 fn matches_etag(list: &HeaderValue, tag: &str) -> bool {
-    let tags = list.to_str().unwrap_or_default().split(',').map(str::trim);
-    tags.map(|one| one.strip_prefix("W/").unwrap_or(one)).any(|one| one == tag || one == "*")
+    let mut candidates = list.to_str().unwrap_or_default().split(',').map(str::trim);
+    candidates.any(|candidate| {
+        // `If-None-Match` uses the weak comparison.
+        let candidate = candidate.strip_prefix("W/").unwrap_or(candidate);
+        candidate == tag || candidate == "*"
+    })
 }

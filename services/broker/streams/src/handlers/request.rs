@@ -108,13 +108,15 @@ pub(super) fn producer(headers: &HeaderMap) -> Result<Option<Producer>, Failure>
             invalid(format!("{name} must be an integer from 0 to {MAX_PRODUCER_NUMBER}"))
         })
     };
-    let (epoch, seq) = (number(PRODUCER_EPOCH, epoch)?, number(PRODUCER_SEQ, seq)?);
+    let epoch = number(PRODUCER_EPOCH, epoch)?;
+    let seq = number(PRODUCER_SEQ, seq)?;
     Ok(Some(Producer { id: id.to_owned(), epoch, seq }))
 }
 
 /// Parses a number that has only digits.
 fn parse_digits(text: &str) -> Option<u64> {
-    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
+    // `parse` alone would also accept a sign.
+    if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None }
 }
 
 /// The `live` mode of a read.
@@ -219,9 +221,12 @@ mod tests {
     fn read_query_selects_start_and_mode() {
         let read = |pairs: &[(&str, &str)]| {
             let pairs = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
-            read_options(&pairs.collect::<Vec<_>>()).ok().map(|it| (it.start, it.mode, it.cursor))
+            read_options(&pairs.collect::<Vec<_>>())
+                .ok()
+                .map(|options| (options.start, options.mode, options.cursor))
         };
-        let (start, mode) = (Start::Beginning, Mode::CatchUp);
+        let start = Start::Beginning;
+        let mode = Mode::CatchUp;
         assert_eq!(read(&[]), Some((start, mode, None)));
         assert_eq!(read(&[("offset", "-1"), ("x", "y"), ("x", "z")]), Some((start, mode, None)));
         let live = [("offset", "now"), ("live", "sse"), ("cursor", "7")];

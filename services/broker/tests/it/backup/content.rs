@@ -142,7 +142,8 @@ async fn ids_of_lost_history_are_invalid_after_each_restore() {
         assert_ne!(new.task, lost.task);
         assert_ne!(new.webhook_id, lost.webhook_id);
         assert_ne!(new.etag, lost.etag);
-        let (jobs, events) = ("/v1/queues/q/ack", "/v1/topics/t/subscriptions/pull/ack");
+        let jobs = "/v1/queues/q/ack";
+        let events = "/v1/topics/t/subscriptions/pull/ack";
         assert_eq!(restored.settle(jobs, &lost.job, json!({})).await, ["unknown"]);
         assert_eq!(restored.settle(events, &lost.event, json!({})).await, ["unknown"]);
         assert_eq!(restored.settle(jobs, &new.job, json!({})).await, ["ok"]);

@@ -76,8 +76,8 @@ async fn reader_with_offset_from_lost_history_gets_every_new_message() {
         assert_eq!(read_stream(&restored, "offset=-1").await.text().await.unwrap(), "a");
 
         let mut events = subscribe(&restored, &format!("?from={}", lost.topic)).await;
-        let (poll, stream_poll) =
-            (format!("{page}&wait_seconds=30"), format!("{from}&live=long-poll"));
+        let poll = format!("{page}&wait_seconds=30");
+        let stream_poll = format!("{from}&live=long-poll");
         let (polled, stream, new) = tokio::join!(
             restored.get(&poll),
             read_stream(&restored, &stream_poll),

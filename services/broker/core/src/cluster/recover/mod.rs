@@ -113,7 +113,10 @@ impl ClusterAdmin {
             let remains = member.node != self.node.id() && !lost.contains(&member.node);
             remains && !member.info.is_awaited && member.info.commands < SkipIds::VERSION.into()
         });
-        outdated.map_or(Ok(()), |member| Err(AdminError::Outdated { broker: member.info.name }))
+        match outdated {
+            Some(member) => Err(AdminError::Outdated { broker: member.info.name }),
+            None => Ok(()),
+        }
     }
 
     async fn remove_lost_brokers(&self, lost: &[NodeId]) -> Result<(), AdminError> {
@@ -145,7 +148,7 @@ impl ClusterAdmin {
             .iter()
             .find(|(node, entry)| entry.announced.name == name || node.to_string() == name);
         let unknown = || AdminError::from(MemberError::NoSuchName { name: name.to_owned() });
-        let node = *found.ok_or_else(unknown)?.0;
+        let (&node, _entry) = found.ok_or_else(unknown)?;
         if node == self.node.id() || self.node.groups.is_connected(node) {
             return Err(RecoverError::BrokerUp(name.to_owned()));
         }

@@ -45,7 +45,8 @@ fn declares_utf8_text(content_type: &str) -> bool {
 
 /// Returns true if `text` is the canonical string of a CloudEvents integer or boolean.
 pub fn is_integer_or_boolean(text: &str) -> bool {
-    matches!(text, "true" | "false") || text.parse::<i32>().is_ok_and(|it| it.to_string() == text)
+    matches!(text, "true" | "false")
+        || text.parse::<i32>().is_ok_and(|number| number.to_string() == text)
 }
 
 /// Returns true if the message's hints list `member`.

@@ -87,22 +87,23 @@ impl<'a> Event<'a> {
     /// The JSON document of the structured mode.
     pub(crate) fn document(&self, body: &[u8]) -> Bytes {
         let text = |text: &str| to_raw_value(text).expect("encoding a string as JSON cannot fail");
-        let (envelope, content_type) = (self.envelope, &self.envelope.content_type);
+        let envelope = self.envelope;
+        let content_type = &self.envelope.content_type;
         let mut document: BTreeMap<&str, Box<RawValue>> = BTreeMap::new();
         for (name, value) in &self.attributes {
             let is_typed = json::has_hint(envelope, name)
                 && !CORE.contains(&name.as_str())
                 && is_integer_or_boolean(value);
-            document.insert(
-                name,
-                is_typed.then(|| embed(value)).flatten().unwrap_or_else(|| text(value)),
-            );
+            let typed = if is_typed { embed(value) } else { None };
+            document.insert(name, typed.unwrap_or_else(|| text(value)));
         }
         document.insert("datacontenttype", text(content_type));
         let data = std::str::from_utf8(body).ok().filter(|_| !json::is_binary(envelope));
         // Malformed JSON is sent as bytes, because a string would be read as a JSON string.
         let data = if declares_json(content_type) { data.and_then(embed) } else { data.map(text) };
-        if !body.is_empty() || [DATA, DATA_BASE64].iter().any(|it| json::has_hint(envelope, it)) {
+        if !body.is_empty()
+            || [DATA, DATA_BASE64].iter().any(|member| json::has_hint(envelope, member))
+        {
             match data {
                 Some(data) => document.insert(DATA, data),
                 None => document.insert(DATA_BASE64, text(&BASE64.encode(body))),
@@ -133,16 +134,25 @@ pub(crate) fn encode(value: &str) -> String {
 /// Decodes a header value: removes quoting, then percent-decodes once. Returns `None` for invalid
 /// UTF-8.
 pub fn decode(value: &str) -> Option<String> {
-    let inner = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-    let unquoted = inner.map(|inner| {
-        let mut text = String::with_capacity(inner.len());
-        let mut chars = inner.chars();
-        while let Some(char) = chars.next() {
-            text.extend(if char == '\\' { chars.next() } else { Some(char) });
+    let quoted = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    let unescaped = quoted.map(unescape);
+    let encoded = unescaped.as_deref().unwrap_or(value);
+    String::from_utf8(percent_decode_str(encoded).collect()).ok()
+}
+
+/// Removes the backslashes that escape characters in the content of a quoted string.
+fn unescape(quoted: &str) -> String {
+    let mut text = String::with_capacity(quoted.len());
+    let mut is_escaped = false;
+    for character in quoted.chars() {
+        if character == '\\' && !is_escaped {
+            is_escaped = true;
+        } else {
+            text.push(character);
+            is_escaped = false;
         }
-        text
-    });
-    String::from_utf8(percent_decode_str(unquoted.as_deref().unwrap_or(value)).collect()).ok()
+    }
+    text
 }
 
 #[cfg(test)]

@@ -32,12 +32,17 @@ pub enum InvalidAttribute {
 
 /// Validates the name and the value of one attribute.
 pub fn validate(name: &str, value: &str) -> Result<(), InvalidAttribute> {
-    if name.is_empty() || !name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit()) {
+    if name.is_empty()
+        || !name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
+    {
         return Err(InvalidAttribute::Name);
     }
     Err(match name {
         "data" => InvalidAttribute::Reserved,
-        _ if value.chars().any(|c| c.is_control() || is_noncharacter(c)) => {
+        _ if value
+            .chars()
+            .any(|character| character.is_control() || is_noncharacter(character)) =>
+        {
             InvalidAttribute::Character
         }
         _ if value.is_empty() && CORE.contains(&name) => InvalidAttribute::Empty,

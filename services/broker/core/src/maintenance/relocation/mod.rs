@@ -152,8 +152,9 @@ impl Relocator {
                 let relocations = pass.next_step(H::store(machine), space);
                 (pass, relocations)
             };
-            let relocations;
-            (pass, relocations) = ctx.group.local(plan).await?;
+            // The closure runs where the state machine lives, so it takes the pass and returns it.
+            let (advanced_pass, relocations) = ctx.group.local(plan).await?;
+            pass = advanced_pass;
             if !relocations.is_empty() {
                 self.run_step(ctx, relocations, space).await?;
             }

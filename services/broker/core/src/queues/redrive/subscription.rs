@@ -53,7 +53,10 @@ impl Origin {
     /// Returns `None` if the subscription was deleted, even if another one has its name.
     fn partition(&self, directory: &Directory, id: SubscriptionId) -> Option<Arc<PartitionHandle>> {
         let topic = directory.topic(&self.topic).ok()?;
-        topic.subscription(&self.subscription).ok().filter(|found| found.entry.id == id)?;
+        let subscription = topic.subscription(&self.subscription).ok()?;
+        if subscription.entry.id != id {
+            return None;
+        }
         topic.partition(self.partition).ok().cloned()
     }
 
@@ -80,7 +83,8 @@ pub(super) async fn store(
     subscription: SubscriptionId,
     letters: &[(MessageId, Record)],
 ) -> Result<Transfer, MessageError> {
-    let (router, mut count) = (&from.router, 0);
+    let router = &from.router;
+    let mut count = 0;
     let Some((_, first)) = letters.first() else { return Ok(Transfer { count, obstacle: None }) };
     let origin = Origin::of(first)?;
     let directory = router.node.directory();
@@ -91,25 +95,25 @@ pub(super) async fn store(
     // The proposal may pass through an older broker, which does not check its own version.
     let oldest = router.node.catalog.local(|machine| machine.state.min_version()).await?;
     let outdated = || Obstacle::Unavailable(OUTDATED.to_owned());
-    let mut obstacle = (oldest < u32::from(ExtensionCommand::VERSION)).then(outdated);
+    if oldest < u32::from(ExtensionCommand::VERSION) {
+        return Ok(Transfer { count, obstacle: Some(outdated()) });
+    }
+    let mut obstacle = None;
     while obstacle.is_none() && count < letters.len() {
         let (batch, records) = next_batch(&letters[count..])?;
-        let (len, queue_group) = (batch.len(), from.group.id().0);
+        let len = batch.len();
+        let queue_group = from.group.id().0;
         let command =
             ExtensionCommand::Redrive(Redrive { subscription, queue_group, letters: batch });
-        match router
-            .propose(
-                &partition,
-                command.payload(router.node.now_ms(), &records),
-                OnFullDisk::Reject,
-                RequestScope,
-            )
-            .await
-        {
+        let payload = command.payload(router.node.now_ms(), &records);
+        match router.propose(&partition, payload, OnFullDisk::Reject, RequestScope).await {
+            // The state machine reports the accepted dead letters in the reply of a publish.
             Ok(PartitionReply::Published(accepted)) => {
                 let accepted = accepted.count as usize;
                 count += accepted;
-                obstacle = (accepted < len).then(|| origin.full());
+                if accepted < len {
+                    obstacle = Some(origin.full());
+                }
             }
             Ok(PartitionReply::NoSubscription) => obstacle = Some(origin.deleted()),
             Ok(_) => return Err(LogError::UnexpectedReply.into()),
@@ -122,7 +126,8 @@ pub(super) async fn store(
 
 /// Encodes the leading `letters` that fit into one log entry.
 fn next_batch(letters: &[(MessageId, Record)]) -> Result<(Vec<DeadLetter>, Records), LogError> {
-    let (mut batch, mut records) = (Vec::new(), Records::default());
+    let mut batch = Vec::new();
+    let mut records = Records::default();
     for (id, record) in letters {
         records.push(&record.envelope, &record.body);
         batch.push(DeadLetter {

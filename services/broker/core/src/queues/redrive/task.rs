@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use messaging::ids::{MessageId, Name, RequestId};
 use messaging::queue::{
     MoveBatch, MoveOrder, MoveStep, MoveTask, NextMove, QueueCommand, QueueReply, Source,
@@ -61,8 +62,13 @@ impl Queues {
     }
 
     /// Returns the recent tasks of a queue, oldest first.
-    pub async fn redrive_tasks(&self, from: &Name) -> Result<Vec<MoveTask>, MessageError> {
-        self.router.run(&self.node.directory().queue(from)?, RedriveTaskRequest::List).await
+    pub fn redrive_tasks<'a>(
+        &'a self,
+        from: &'a Name,
+    ) -> BoxFuture<'a, Result<Vec<MoveTask>, MessageError>> {
+        Box::pin(async move {
+            self.router.run(&self.node.directory().queue(from)?, RedriveTaskRequest::List).await
+        })
     }
 
     /// Returns the source queue of a redrive of `queue`, and the order to execute there.
@@ -88,20 +94,23 @@ impl Queues {
         };
         Ok(match &queue.entry.config.dead_letter {
             Some(dead_letter_queue) => {
-                let (to, only) = (to.or_else(|| Some(queue.name.clone())), Some(queue.route.id.0));
+                let to = to.or_else(|| Some(queue.name.clone()));
+                let only = Some(queue.route.id.0);
                 (dead_letter_queue.clone(), MoveOrder { to, only, ..MoveOrder::default() })
             }
             None => (queue.name.clone(), MoveOrder { to, ..MoveOrder::default() }),
         })
     }
 
-    async fn request_task(
-        &self,
-        queue: &Arc<QueueHandle>,
+    fn request_task<'a>(
+        &'a self,
+        queue: &'a Arc<QueueHandle>,
         request: RedriveTaskRequest,
-    ) -> Result<MoveTask, MessageError> {
-        let tasks = self.router.run(queue, request).await?;
-        tasks.into_iter().next().ok_or_else(|| LogError::UnexpectedReply.into())
+    ) -> BoxFuture<'a, Result<MoveTask, MessageError>> {
+        Box::pin(async move {
+            let tasks = self.router.run(queue, request).await?;
+            tasks.into_iter().next().ok_or_else(|| LogError::UnexpectedReply.into())
+        })
     }
 }
 
@@ -176,12 +185,17 @@ async fn step(ctx: &OpContext<QueueHandle>, batch: MoveBatch) -> Result<Outcome,
     // permanently.
     directory.check_caught_up()?;
     let MoveBatch { task, to, messages, held: in_flight, through } = batch;
-    let reason = (!in_flight.is_empty()).then(|| "the message was in flight".to_owned());
-    let (moved, left, failed) = (Vec::new(), 0, false);
-    let mut step = MoveStep { task, moved, left, reason, through, failed };
+    let mut step =
+        MoveStep { task, moved: Vec::new(), left: 0, reason: None, through, failed: false };
+    if !in_flight.is_empty() {
+        step.reason = Some("the message was in flight".to_owned());
+    }
     let mut outcome = Outcome::Moved;
     match to.map(|to| directory.queue(&to)).transpose() {
-        Err(error) => step = MoveStep { failed: true, reason: Some(error.to_string()), ..step },
+        Err(error) => {
+            step.failed = true;
+            step.reason = Some(error.to_string());
+        }
         Ok(to) => {
             let Routed { targets, unroutable: mut skipped } =
                 Routed::new(messages, to.as_ref(), &directory);

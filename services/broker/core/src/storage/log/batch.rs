@@ -2,6 +2,7 @@
 
 use chassis::budget::Charge;
 use messaging::frame::Record;
+use messaging::partition::RetainedRecord;
 use raft_node::Group;
 
 use super::{Locations, PartitionMessage, RedrivenMessages, Selection, read_published, read_spans};
@@ -22,7 +23,10 @@ pub(crate) struct Batch {
 impl Batch {
     /// The offset after the last message, if the read stopped there because of its size.
     pub(crate) fn truncated_at(&self) -> Option<u64> {
-        self.messages.last().filter(|_| self.is_truncated).map(|last| last.offset + 1)
+        if !self.is_truncated {
+            return None;
+        }
+        self.messages.last().map(|last| last.offset + 1)
     }
 
     /// Appends the first of the `redriven` messages, unless the batch is already truncated.
@@ -84,29 +88,13 @@ pub(crate) async fn read_batch(
     let mut charge = Charge::current();
     let spans = match locations {
         Locations::Spans(spans) => spans,
-        Locations::Single(single) => {
-            let mut selected: Vec<_> = single
-                .iter()
-                .copied()
-                .filter(|(offset, _)| select(*offset) == Selection::Take)
-                .collect();
-            let count = count_fitting(selected.iter().map(|(_, record)| record.size.total()));
-            let is_truncated = count < selected.len();
-            let unread = selected.split_off(count.min(selected.len()));
-            let bytes = selected.iter().map(|(_, record)| record.size.total()).sum();
-            charge.wait_for(bytes).await.map_err(|_| LogError::Overloaded)?;
-            let messages =
-                read_published(group, &Locations::Single(selected), |_| Selection::Take).await?;
-            if messages.is_empty() && is_truncated {
-                // Compaction removed them all, and an empty batch would mean that none follow.
-                let messages =
-                    read_published(group, &Locations::Single(unread), |_| Selection::Take).await?;
-                return Ok(Batch { messages, is_truncated: false });
-            }
-            return Ok(Batch { messages, is_truncated });
+        Locations::Single(records) => {
+            return read_single(group, records, select, &mut charge).await;
         }
     };
-    let (mut messages, mut retained, mut is_complete) = (Vec::new(), 0, false);
+    let mut messages = Vec::new();
+    let mut retained = 0;
+    let mut is_complete = false;
     for span in spans {
         let bytes = retained + span.bytes;
         if messages.is_empty() {
@@ -130,6 +118,30 @@ pub(crate) async fn read_batch(
         }
     }
     Ok(Batch { messages, is_truncated: false })
+}
+
+/// Like [`read_batch`], for messages that are located one by one. Their sizes are known in advance.
+async fn read_single(
+    group: &Group<PartitionMachine>,
+    records: &[(u64, RetainedRecord)],
+    mut select: impl FnMut(u64) -> Selection,
+    charge: &mut Charge,
+) -> Result<Batch, LogError> {
+    let mut selected: Vec<_> =
+        records.iter().copied().filter(|(offset, _)| select(*offset) == Selection::Take).collect();
+    let count = count_fitting(selected.iter().map(|(_, record)| record.size.total()));
+    let is_truncated = count < selected.len();
+    let unread = selected.split_off(count.min(selected.len()));
+    let bytes = selected.iter().map(|(_, record)| record.size.total()).sum();
+    charge.wait_for(bytes).await.map_err(|_| LogError::Overloaded)?;
+    let messages = read_published(group, &Locations::Single(selected), |_| Selection::Take).await?;
+    if messages.is_empty() && is_truncated {
+        // Compaction removed them all, and an empty batch would mean that none follow.
+        let messages =
+            read_published(group, &Locations::Single(unread), |_| Selection::Take).await?;
+        return Ok(Batch { messages, is_truncated: false });
+    }
+    Ok(Batch { messages, is_truncated })
 }
 
 /// The size of a message's body and attributes.

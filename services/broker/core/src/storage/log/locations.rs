@@ -28,10 +28,16 @@ pub(crate) enum Locations {
     Single(Vec<(u64, RetainedRecord)>),
 }
 
+/// The locations of the messages for one response.
+pub(crate) struct Page {
+    /// The offset at which to start reading, because a span may start with purged messages.
+    pub(crate) from: u64,
+    pub(crate) locations: Locations,
+}
+
 impl Locations {
-    /// Locates up to `max` messages from the offset `from`, limited to the size of one response. Also
-    /// returns the offset at which to start reading, because a span may start with purged messages.
-    pub(crate) fn page(machine: &PartitionMachine, from: u64, max: usize) -> (u64, Self) {
+    /// Locates up to `max` messages from the offset `from`, limited to the size of one response.
+    pub(crate) fn page(machine: &PartitionMachine, from: u64, max: usize) -> Page {
         Self::page_of(machine, from, max, MAX_RESPONSE_BYTES)
     }
 
@@ -41,9 +47,10 @@ impl Locations {
         from: u64,
         max: usize,
         max_bytes: u64,
-    ) -> (u64, Self) {
+    ) -> Page {
         let from = from.max(machine.state.earliest().0);
         let mut bytes = 0;
+        // The first message always fits, so that every read makes progress.
         let mut fits = |more: u64| {
             let is_first = bytes == 0;
             bytes += more.max(1);
@@ -53,7 +60,7 @@ impl Locations {
             let page = keyed.from(Offset(from)).take(max);
             let page = page.take_while(|(_, location)| fits(location.size.total()));
             let page = page.map(|(offset, location)| (offset.0, *location));
-            return (from, Self::Single(page.collect()));
+            return Page { from, locations: Self::Single(page.collect()) };
         }
         let spans = machine.state.spans().from(Offset(from), PAGE_SPANS);
         // Counts messages instead of offsets, because retention and restores leave gaps.
@@ -63,7 +70,7 @@ impl Locations {
             count += span.end() - span.first.0.max(from);
             is_needed && fits(span.bytes)
         });
-        (from, Self::Spans(page.collect()))
+        Page { from, locations: Self::Spans(page.collect()) }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -90,7 +97,8 @@ impl Locations {
         let Some(keyed) = machine.state.keyed() else {
             return Self::Spans(machine.state.spans().holding(offsets));
         };
-        let found = offsets.into_iter().filter_map(|at| Some((at, *keyed.get(Offset(at))?)));
+        let found =
+            offsets.into_iter().filter_map(|offset| Some((offset, *keyed.get(Offset(offset))?)));
         Self::Single(found.collect())
     }
 }
@@ -129,10 +137,15 @@ pub(crate) async fn published_at(
         return Ok(Some(span.first_ms));
     }
     let mut is_found = false;
-    let found = read_published(group, locations, |at| match at < offset {
-        true => Selection::Skip,
-        false if std::mem::replace(&mut is_found, true) => Selection::Stop,
-        false => Selection::Take,
+    let found = read_published(group, locations, |candidate| {
+        if candidate < offset {
+            return Selection::Skip;
+        }
+        if is_found {
+            return Selection::Stop;
+        }
+        is_found = true;
+        Selection::Take
     });
     Ok(found.await?.first().map(|message| message.at_ms))
 }
@@ -152,7 +165,9 @@ pub(crate) async fn read_scattered(
                 Ok(position) => Some(decode(*offset, location, &entries[position].payload)?),
                 Err(_) => Box::pin(read_relocated(group, *offset, location.index)).await?,
             };
-            found.extend(message);
+            if let Some(message) = message {
+                found.push(message);
+            }
         }
     }
     Ok(found)
@@ -228,17 +243,21 @@ mod tests {
 
     /// Publishes a batch, one second after the one before it.
     async fn publish(node: &Incarnation, number: u32, keys: &[u32]) {
-        let (mut records, mut keyed) = (Records::default(), Vec::new());
+        let mut records = Records::default();
+        let mut keyed = Vec::new();
         for key in keys {
             let envelope = Envelope { key: Some(key.to_string()), ..Envelope::default() };
             records.push(&envelope, &body(number));
             let size = *records.sizes.last().unwrap();
             keyed.push(KeyedRecord { key: Key(u128::from(*key).to_le_bytes()), size });
         }
-        let (idempotency_key, producer, records_of) = (None, None, records);
-        let command = PartitionCommand::PublishKeyed { idempotency_key, producer, records: keyed };
+        let command = PartitionCommand::PublishKeyed {
+            idempotency_key: None,
+            producer: None,
+            records: keyed,
+        };
         let now = u64::from(number) * 1_000;
-        node.group.propose(frame::encode(now, &command, &records_of)).await.unwrap();
+        node.group.propose(frame::encode(now, &command, &records)).await.unwrap();
     }
 
     fn body(number: u32) -> Vec<u8> {
@@ -247,7 +266,7 @@ mod tests {
 
     /// Returns the latest body of each key, as a reader from offset 0 sees it.
     async fn read(node: &Incarnation) -> BTreeMap<String, Bytes> {
-        let query = |machine: &PartitionMachine| Locations::page(machine, 0, usize::MAX).1;
+        let query = |machine: &PartitionMachine| Locations::page(machine, 0, usize::MAX).locations;
         let locations = node.group.query(query).await.unwrap();
         let messages = read_published(&node.group, &locations, |_| Selection::Take).await.unwrap();
         let of =

@@ -22,7 +22,7 @@ use crate::storage::state_machine::PartitionMachine;
 pub(crate) use batch::{
     MAX_RESPONSE_BYTES, count_fitting, read_batch, record_bytes, reserve_fitting,
 };
-pub(crate) use locations::{Locations, published_at, read_published, read_scattered};
+pub(crate) use locations::{Locations, Page, published_at, read_published, read_scattered};
 pub(crate) use queued::read_queued;
 pub(crate) use redriven::RedrivenMessages;
 
@@ -121,7 +121,7 @@ async fn scan_span(
 async fn relocated(group: &Group<PartitionMachine>, span: Span) -> Result<Option<Span>, LogError> {
     let look_up = move |machine: &mut PartitionMachine| machine.state.spans().at(span.first);
     let current = group.local(look_up).await?;
-    Ok(current.filter(|now| now.first.0 < span.end() && now.first_index != span.first_index))
+    Ok(current.filter(|moved| moved.first.0 < span.end() && moved.first_index != span.first_index))
 }
 
 /// Reads about `bytes` of a span's messages from a cursor, and returns the cursor after them. If
@@ -247,10 +247,12 @@ pub(crate) async fn offset_at(
             None => (None, machine.state.next()),
         },
     };
+    // If the time falls into a span, only the log has the times of its messages, and `offset` is the
+    // lower bound of the result. Otherwise `offset` is the result.
     let (span, offset) = group.query(query).await?;
     let Some(span) = span else { return Ok(offset) };
     let messages = read_spans(group, &[span], |_| Selection::Take).await?;
-    let first = messages.iter().find(|it| it.offset >= offset.0 && it.at_ms >= time);
+    let first = messages.iter().find(|message| message.offset >= offset.0 && message.at_ms >= time);
     Ok(first.map_or(Offset(span.end()), |message| Offset(message.offset)))
 }
 
@@ -276,7 +278,8 @@ mod tests {
 
     impl Incarnation {
         pub(crate) async fn start(config: Config) -> Self {
-            let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+            let tasks = TaskTracker::new();
+            let stop = CancellationToken::new();
             let host = Host {
                 tasks: tasks.clone(),
                 stop: stop.clone(),

@@ -112,7 +112,7 @@ async fn read_entries(
             continue;
         }
         let adjacent =
-            indexes[found.len()..].windows(2).take_while(|w| w[0].0 + 1 == w[1].0).count();
+            indexes[found.len()..].windows(2).take_while(|pair| pair[0].next() == pair[1]).count();
         let budget =
             if adjacent == 0 { 1 } else { (bytes + adjacent * ENTRY_BYTES).min(READ_BYTES) };
         let entries = group.read(*next, budget).await?.entries;

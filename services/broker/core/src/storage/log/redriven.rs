@@ -21,15 +21,19 @@ impl RedrivenMessages {
 
     /// The offset at which the message with this id was published.
     pub(crate) fn offset_of(&self, id: u64) -> u64 {
-        let found = self.0.binary_search_by_key(&id, |(id, _)| *id);
-        found.map_or(id, |at| self.0[at].1.offset.0)
+        let Ok(index) = self.0.binary_search_by_key(&id, |(id, _)| *id) else { return id };
+        let (_, message) = &self.0[index];
+        message.offset.0
     }
 
     /// Their locations in the log, if there are any, with their ids as offsets. These ids are above
     /// all offsets, so a sorted list of messages stays sorted when they are appended.
     pub(crate) fn locations(&self) -> Option<Locations> {
+        if self.0.is_empty() {
+            return None;
+        }
         let locations = self.0.iter().map(|(id, message)| (*id, location(message)));
-        (!self.0.is_empty()).then(|| Locations::Single(locations.collect()))
+        Some(Locations::Single(locations.collect()))
     }
 }
 

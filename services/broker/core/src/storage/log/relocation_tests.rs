@@ -76,7 +76,8 @@ async fn outdated_locations_in_partition_yield_surviving_messages() {
         let node = start(&dir).await;
         let group = &node.group;
         let old = group.propose(frame::encode(7, &publish, &records)).await.unwrap().index;
-        let (_, outdated) = group.query(|machine| Locations::page(machine, 0, 9)).await.unwrap();
+        let outdated =
+            group.query(|machine| Locations::page(machine, 0, 9)).await.unwrap().locations;
         let mut purge = Purge::before(Offset(2));
         purge.span_bytes = 2 * records.sizes[0].total();
         group

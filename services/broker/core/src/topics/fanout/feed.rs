@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::directory::PartitionHandle;
 use crate::error::MessageError;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
-use crate::storage::log::{self, Locations, LogCursor, PartitionMessage};
+use crate::storage::log::{self, Locations, LogCursor, Page, PartitionMessage};
 use crate::storage::partition_waiters::Audience;
 use crate::storage::state_machine::PartitionMachine;
 
@@ -40,7 +40,8 @@ impl Op for Feed {
 
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<FeedReply, MessageError> {
         let Self { from, wait_ms } = self;
-        let (wait, draining) = (Duration::from_millis(wait_ms), &ctx.node().draining);
+        let wait = Duration::from_millis(wait_ms);
+        let draining = &ctx.node().draining;
         let reply = chassis::long_poll::wait(next(&ctx, from), wait, None, draining).await;
         if reply.is_none() && draining.is_cancelled() {
             // Keeps the caller from busy polling.
@@ -58,13 +59,14 @@ async fn next(
     ctx: &OpContext<PartitionHandle>,
     from: LogCursor,
 ) -> Result<FeedReply, MessageError> {
-    let (group, route) = (&ctx.group, &ctx.handle.route);
+    let group = &ctx.group;
+    let route = &ctx.handle.route;
     loop {
         let seen = route.version(group);
         let locate = move |machine: &mut PartitionMachine| {
             Locations::page(machine, from.offset, READ_MESSAGES)
         };
-        let (offset, locations) = group.local(locate).await?;
+        let Page { from: offset, locations } = group.local(locate).await?;
         let from =
             if offset > from.offset { LogCursor { offset, ..LogCursor::default() } } else { from };
         match locations {

@@ -68,15 +68,20 @@ impl Fanout {
         (tail, changes)
     }
 
-    /// Unregisters a tail, unless it is healthy and has gained a subscriber. Returns true if it was
-    /// removed.
-    fn remove(&self, id: GroupId, tail: &Tail, has_failed: bool) -> bool {
+    /// Unregisters a tail, unless it has gained a subscriber. Returns true if it was removed.
+    fn remove_if_unused(&self, id: GroupId, tail: &Tail) -> bool {
+        // The check runs under the lock, under which new subscribers find the tail.
         let mut tails = self.tails.lock().unwrap_or_else(PoisonError::into_inner);
-        if !has_failed && tail.has_subscribers() {
+        if tail.has_subscribers() {
             return false;
         }
         tails.remove(&id);
         true
+    }
+
+    /// Unregisters a tail that cannot continue.
+    fn remove(&self, id: GroupId) {
+        self.tails.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
     }
 
     fn update_bytes(&self, before: usize, after: usize) {

@@ -37,7 +37,8 @@ pub struct PartitionEvents {
 impl PartitionEvents {
     /// Returns the partition's start offset if this update has no events and only reports that.
     pub fn resolved_start(&self) -> Option<u64> {
-        self.batch.range_from(0).is_empty().then(|| self.batch.end())
+        let has_events = !self.batch.range_from(0).is_empty();
+        if has_events { None } else { Some(self.batch.end()) }
     }
 
     /// Limits the range to `limit` messages, if there is a limit.
@@ -132,7 +133,8 @@ struct PartitionSubscriber {
 impl PartitionSubscriber {
     fn new(fanout: &Arc<Fanout>, partition: &Arc<PartitionHandle>, offset: u64) -> Self {
         let (tail, changes) = fanout.tail(partition);
-        let (fanout, partition) = (fanout.clone(), partition.clone());
+        let fanout = fanout.clone();
+        let partition = partition.clone();
         Self {
             fanout,
             partition,
@@ -205,7 +207,8 @@ impl PartitionSubscriber {
         let locate =
             |from| self.fanout.router.run_until_available(&self.partition, Locate { from });
         let Start::Offset(offset) = start else { return locate(start).await };
-        let (next, partition) = (locate(Start::Latest).await?, self.partition.number);
+        let next = locate(Start::Latest).await?;
+        let partition = self.partition.number;
         if offset > next {
             return Err(MessageError::OffsetOutOfRange { offset, next, partition });
         }
@@ -235,7 +238,8 @@ impl PartitionSubscriber {
             return Ok(None);
         };
         let end = last.offset + 1;
-        let (number, skew) = (self.partition.number, self.fanout.router.node.skew());
+        let number = self.partition.number;
+        let skew = self.fanout.router.node.skew();
         let write = |message| ReadMessage { partition: number, message }.into_json(skew);
         Ok(Some(EventBatch::new(messages, end, write)))
     }

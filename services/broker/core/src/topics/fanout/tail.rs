@@ -91,7 +91,7 @@ pub(super) async fn run(fanout: Arc<Fanout>, partition: Arc<PartitionHandle>, ta
     let has_failed = loop {
         tokio::select! {
             () = tail.changes.closed() => {
-                if fanout.remove(id, &tail, false) {
+                if fanout.remove_if_unused(id, &tail) {
                     break false;
                 }
             }
@@ -104,7 +104,9 @@ pub(super) async fn run(fanout: Arc<Fanout>, partition: Arc<PartitionHandle>, ta
             }
         }
     };
-    fanout.remove(id, &tail, has_failed);
+    if has_failed {
+        fanout.remove(id);
+    }
     fanout.update_bytes(tail.bytes(), 0);
     tail.set_state(State::Stopped);
 }
