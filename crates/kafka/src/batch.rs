@@ -2,22 +2,97 @@
 
 use bytes::Bytes;
 
-use crate::wire::{DecodeError, Decoded, Reader, Writer, varint_len};
+use crate::codec::{self, Value as _, structs};
+use crate::wire::{DecodeError, Reader, Writer, varint_bytes_len, varint_len};
 use crate::{Error, ErrorCode, compression};
 
 /// Maximum number of headers of a record.
 pub const MAX_HEADERS: usize = 1_000;
 
+/// The format version.
 const MAGIC: i8 = 2;
-/// The positions of fields in the header of a batch.
-const LENGTH_AT: usize = 8;
+pub(crate) const HEADER_BYTES: usize = 61;
+/// The position from which `batch_length` counts.
+pub(crate) const LENGTH_END: usize = 12;
+/// The position of `magic`, which is the same in the earlier formats.
 const MAGIC_AT: usize = 16;
 const CRC_AT: usize = 17;
-const ATTRIBUTES_AT: usize = 21;
-const HEADER_BYTES: usize = 61;
-/// The bits of the attributes.
-const CODEC: i16 = 0x07;
-const TRANSACTIONAL_OR_CONTROL: i16 = 0x30;
+/// The position of `attributes`, from which on the checksum covers the batch.
+pub(crate) const ATTRIBUTES_AT: usize = 21;
+
+/// The bits of a batch's attributes.
+const CODEC_BITS: i16 = 0x07;
+const TRANSACTIONAL_BIT: i16 = 0x10;
+const CONTROL_BIT: i16 = 0x20;
+/// A record has a byte of attributes, none of which is defined.
+const RECORD_ATTRIBUTES: [u8; 1] = [0];
+const NO_TIMESTAMP: i64 = -1;
+
+structs! {
+    /// The fields before the records of a batch. The default has no producer and no leader epoch.
+    pub(crate) struct BatchHeader {
+        base_offset: i64,
+        /// The number of bytes after this field.
+        batch_length: i32,
+        partition_leader_epoch: i32 { versions: 0.., default: -1 },
+        magic: i8 { versions: 0.., default: MAGIC },
+        /// The CRC-32C of all later bytes.
+        crc: u32,
+        attributes: i16,
+        last_offset_delta: i32,
+        base_timestamp: i64,
+        max_timestamp: i64,
+        producer_id: i64 { versions: 0.., default: -1 },
+        producer_epoch: i16 { versions: 0.., default: -1 },
+        base_sequence: i32 { versions: 0.., default: -1 },
+        records_count: i32,
+    }
+}
+
+impl BatchHeader {
+    /// Decodes the header of `batch`, and verifies its length and its checksum.
+    fn verified(batch: &Bytes) -> Result<Self, Error> {
+        let header: Self = codec::read(&mut Reader::new(batch))?;
+        if usize::try_from(header.batch_length) != Ok(batch.len() - LENGTH_END) {
+            return Err(ErrorCode::InvalidRecord.with("a partition needs exactly one whole batch"));
+        }
+        if header.crc != crc32c::crc32c(&batch[ATTRIBUTES_AT..]) {
+            return Err(ErrorCode::CorruptMessage.with("the checksum of the batch is wrong"));
+        }
+        Ok(header)
+    }
+
+    /// Returns `None` unless the producer is idempotent.
+    fn sequence(&self) -> Result<Option<Sequence>, DecodeError> {
+        let Ok(producer_id) = u64::try_from(self.producer_id) else { return Ok(None) };
+        let epoch = u16::try_from(self.producer_epoch).map_err(|_| DecodeError::Invalid)?;
+        let first = u32::try_from(self.base_sequence).map_err(|_| DecodeError::Invalid)?;
+        Ok(Some(Sequence { producer_id, epoch, first }))
+    }
+
+    /// A producer's batch has at least one record, and no gaps between its offsets.
+    fn produced_count(&self) -> Result<usize, DecodeError> {
+        if self.records_count <= 0 || self.last_offset_delta != self.records_count - 1 {
+            return Err(DecodeError::Invalid);
+        }
+        Ok(self.records_count as usize)
+    }
+
+    /// Writes the header, with the length and the checksum, to the start of `batch`. The records
+    /// must already follow it.
+    pub(crate) fn seal(mut self, batch: &mut [u8]) {
+        self.batch_length = (batch.len() - LENGTH_END) as i32;
+        let mut encoded = Writer::with_capacity(HEADER_BYTES);
+        self.write(&mut encoded);
+        batch[..HEADER_BYTES].copy_from_slice(&encoded.bytes);
+        set_checksum(batch);
+    }
+}
+
+pub(crate) fn set_checksum(batch: &mut [u8]) {
+    let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
+    batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
+}
 
 /// The name and the value of a record header.
 pub type Header<'a> = (&'a str, Option<&'a [u8]>);
@@ -60,39 +135,17 @@ impl Batch {
             return Err(ErrorCode::UnsupportedForMessageFormat
                 .with("only record batches of Kafka 0.11 and later are supported"));
         }
-        let (attributes, mut batch) = Self::decode_header(bytes)?;
-        if attributes & TRANSACTIONAL_OR_CONTROL != 0 {
+        let header = BatchHeader::verified(bytes)?;
+        let sequence = header.sequence()?;
+        let count = header.produced_count()?;
+        if header.attributes & (TRANSACTIONAL_BIT | CONTROL_BIT) != 0 {
             return Err(ErrorCode::InvalidRecord.with("transactions are not supported"));
         }
-        if attributes & CODEC != 0 {
-            let plain = compression::decompress(attributes & CODEC, &batch.records, max_bytes)?;
-            batch.records = plain.into();
-        }
-        Ok(batch)
-    }
-
-    fn decode_header(bytes: &Bytes) -> Result<(i16, Self), Error> {
-        let mut reader = Reader::new(bytes);
-        let (_base_offset, len) = (reader.i64()?, reader.i32()?);
-        if usize::try_from(len) != Ok(reader.rest.len()) {
-            return Err(ErrorCode::InvalidRecord.with("a partition needs exactly one whole batch"));
-        }
-        let (_leader_epoch, _magic, crc) = (reader.i32()?, reader.i8()?, reader.i32()?);
-        if crc.cast_unsigned() != crc32c::crc32c(reader.rest) {
-            return Err(ErrorCode::CorruptMessage.with("the checksum of the batch is wrong"));
-        }
-        let (attributes, last_delta) = (reader.i16()?, reader.i32()?);
-        let (base_timestamp, _max_timestamp) = (reader.i64()?, reader.i64()?);
-        let (id, epoch, first, count) =
-            (reader.i64()?, reader.i16()?, reader.i32()?, reader.i32()?);
-        let sequence = match (u64::try_from(id), u16::try_from(epoch), u32::try_from(first)) {
-            (Ok(producer_id), Ok(epoch), Ok(first)) => Some(Sequence { producer_id, epoch, first }),
-            (Ok(_), ..) => return Err(DecodeError::Invalid.into()),
-            (Err(_), ..) => None,
+        let records = match header.attributes & CODEC_BITS {
+            compression::UNCOMPRESSED => bytes.slice(HEADER_BYTES..),
+            codec => compression::decompress(codec, &bytes[HEADER_BYTES..], max_bytes)?.into(),
         };
-        let count = usize::try_from(count).ok().filter(|_| count > 0 && last_delta == count - 1);
-        let (count, records) = (count.ok_or(DecodeError::Invalid)?, bytes.slice(HEADER_BYTES..));
-        Ok((attributes, Self { sequence, count, base_timestamp, records }))
+        Ok(Self { sequence, count, base_timestamp: header.base_timestamp, records })
     }
 
     /// Returns `None` unless the producer is idempotent.
@@ -133,28 +186,35 @@ impl From<DecodeError> for Error {
 }
 
 fn read_record<'a>(reader: &mut Reader<'a>, base_timestamp: i64) -> Result<Record<'a>, Error> {
-    let field = |reader: &mut Reader<'a>| -> Decoded<_> {
-        let len = reader.varint()?;
-        reader.nullable(len)
-    };
-    let (len, before) = (reader.varint()?, reader.rest.len());
-    let (_attributes, timestamp_delta, _offset) =
-        (reader.i8()?, reader.varint()?, reader.varint()?);
-    let (key, value) = (field(reader)?, field(reader)?);
+    let claimed_len = reader.varint()?;
+    let remaining_before = reader.rest.len();
+    let _attributes = reader.take(RECORD_ATTRIBUTES.len())?;
+    let timestamp = base_timestamp.wrapping_add(reader.varint()?);
+    // The broker assigns the offsets, in the order of the records.
+    let _offset_delta = reader.varint()?;
+    let key = reader.varint_bytes()?;
+    let value = reader.varint_bytes()?;
+    let headers = read_headers(reader)?;
+    if usize::try_from(claimed_len) != Ok(remaining_before - reader.rest.len()) {
+        return Err(DecodeError::Invalid.into());
+    }
+    Ok(Record { timestamp, key, value, headers })
+}
+
+fn read_headers<'a>(reader: &mut Reader<'a>) -> Result<Vec<Header<'a>>, Error> {
     let count = usize::try_from(reader.varint()?).map_err(|_| DecodeError::Invalid)?;
     if count > MAX_HEADERS {
         let message = format_args!("a record has more than {MAX_HEADERS} headers");
         return Err(ErrorCode::InvalidRecord.with(message));
     }
-    let header = |_| {
-        let name = field(reader)?.and_then(|name| str::from_utf8(name).ok());
-        Ok((name.ok_or(DecodeError::Invalid)?, field(reader)?))
-    };
-    let headers = (0..count).map(header).collect::<Decoded<_>>()?;
-    if usize::try_from(len) != Ok(before - reader.rest.len()) {
-        return Err(DecodeError::Invalid.into());
+    let mut headers = Vec::new();
+    for _ in 0..count {
+        let name = reader.varint_bytes()?.ok_or(DecodeError::Invalid)?;
+        let name = str::from_utf8(name).map_err(|_| DecodeError::Invalid)?;
+        let value = reader.varint_bytes()?;
+        headers.push((name, value));
     }
-    Ok(Record { timestamp: base_timestamp.wrapping_add(timestamp_delta), key, value, headers })
+    Ok(headers)
 }
 
 /// Encodes records with ascending offsets as uncompressed batches.
@@ -164,57 +224,64 @@ pub struct BatchWriter {
     open: Option<OpenBatch>,
 }
 
+/// The batch to which records are being appended. Its header is written when it is closed.
 #[derive(Debug)]
 struct OpenBatch {
-    /// The position of its header.
-    at: usize,
-    base_offset: i64,
-    last_delta: i32,
-    base_timestamp: i64,
-    max_timestamp: i64,
-    count: i32,
+    /// The position of the header in the writer.
+    position: usize,
+    header: BatchHeader,
+}
+
+/// The distance of a record from the first one of its batch.
+#[derive(Clone, Copy, Default)]
+struct Deltas {
+    offset: i32,
+    timestamp: i64,
+}
+
+impl OpenBatch {
+    /// Returns `None` if a distance is too large for the format. A restore skips that many offsets.
+    fn deltas(&self, offset: i64, timestamp: i64) -> Option<Deltas> {
+        Some(Deltas {
+            offset: i32::try_from(offset - self.header.base_offset).ok()?,
+            timestamp: timestamp.checked_sub(self.header.base_timestamp)?,
+        })
+    }
 }
 
 impl BatchWriter {
     /// Preallocates `bytes` for the batches.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
-        Self { writer: Writer::new(Vec::with_capacity(bytes), 0), open: None }
+        Self { writer: Writer::with_capacity(bytes), open: None }
     }
 
     /// Appends a record, unless the batches would then have more than `max_bytes`.
     pub fn try_push(&mut self, offset: i64, record: &Record<'_>, max_bytes: usize) -> bool {
-        // The offsets of one batch differ by less than 2^31, and a restore skips more than that.
-        let deltas = self.open.as_ref().and_then(|open| {
-            let timestamp_delta = record.timestamp.checked_sub(open.base_timestamp)?;
-            Some((i32::try_from(offset - open.base_offset).ok()?, timestamp_delta))
-        });
-        let (offset_delta, timestamp_delta) = deltas.unwrap_or_default();
-        let len = record_len(record, offset_delta, timestamp_delta);
-        let header = if deltas.is_some() { 0 } else { HEADER_BYTES };
-        if self.writer.bytes.len() + header + varint_len(signed(len)) + len > max_bytes {
+        let deltas = self.open.as_ref().and_then(|open| open.deltas(offset, record.timestamp));
+        let needs_new_batch = deltas.is_none();
+        let deltas = deltas.unwrap_or_default();
+        let len = record_len(record, deltas);
+        let header_len = if needs_new_batch { HEADER_BYTES } else { 0 };
+        if self.writer.bytes.len() + header_len + varint_len(signed(len)) + len > max_bytes {
             return false;
         }
-        if deltas.is_none() {
+        if needs_new_batch {
             self.start(offset, record.timestamp);
         }
-        if let Some(open) = &mut self.open {
-            (open.last_delta, open.count) = (offset_delta, open.count + 1);
-            open.max_timestamp = open.max_timestamp.max(record.timestamp);
+        if let Some(OpenBatch { header, .. }) = &mut self.open {
+            header.last_offset_delta = deltas.offset;
+            header.records_count += 1;
+            header.max_timestamp = header.max_timestamp.max(record.timestamp);
         }
-        let writer = self.writer.varint(signed(len)).i8(0);
-        writer.varint(timestamp_delta).varint(offset_delta.into());
-        writer.varint_bytes(record.key).varint_bytes(record.value);
-        writer.varint(signed(record.headers.len()));
-        for (name, value) in &record.headers {
-            writer.varint_bytes(Some(name.as_bytes())).varint_bytes(*value);
-        }
+        self.writer.varint(signed(len));
+        write_record(&mut self.writer, record, deltas);
         true
     }
 
     /// Appends a batch without records, which moves a consumer past the offset `last`.
     pub fn skip_through(&mut self, last: i64) {
-        self.start(last, -1);
+        self.start(last, NO_TIMESTAMP);
         self.close();
     }
 
@@ -227,29 +294,20 @@ impl BatchWriter {
 
     fn start(&mut self, base_offset: i64, timestamp: i64) {
         self.close();
-        let (at, base_timestamp, max_timestamp) = (self.writer.bytes.len(), timestamp, timestamp);
-        self.open = Some(OpenBatch {
-            at,
+        let header = BatchHeader {
             base_offset,
-            last_delta: 0,
-            base_timestamp,
-            max_timestamp,
-            count: 0,
-        });
+            base_timestamp: timestamp,
+            max_timestamp: timestamp,
+            ..BatchHeader::default()
+        };
+        self.open = Some(OpenBatch { position: self.writer.bytes.len(), header });
         self.writer.raw(&[0; HEADER_BYTES]);
     }
 
     fn close(&mut self) {
-        let Some(open) = self.open.take() else { return };
-        let mut header = Writer::default();
-        header.i64(open.base_offset).i32(0).i32(-1).i8(MAGIC).i32(0);
-        header.i16(0).i32(open.last_delta).i64(open.base_timestamp).i64(open.max_timestamp);
-        header.i64(-1).i16(-1).i32(-1).i32(open.count);
-        let batch = &mut self.writer.bytes[open.at..];
-        batch[..HEADER_BYTES].copy_from_slice(&header.bytes);
-        let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
-        batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
-        self.writer.set_len(open.at + LENGTH_AT);
+        if let Some(open) = self.open.take() {
+            open.header.seal(&mut self.writer.bytes[open.position..]);
+        }
     }
 }
 
@@ -257,14 +315,32 @@ fn signed(len: usize) -> i64 {
     i64::try_from(len).unwrap_or(i64::MAX)
 }
 
-/// Returns the size of a record after its length field.
-fn record_len(record: &Record<'_>, offset_delta: i32, timestamp_delta: i64) -> usize {
-    let field =
-        |bytes: Option<&[u8]>| bytes.map_or(1, |it| varint_len(signed(it.len())) + it.len());
-    let headers = record.headers.iter().map(|(name, it)| field(Some(name.as_bytes())) + field(*it));
-    let numbers = [timestamp_delta, offset_delta.into(), signed(record.headers.len())];
-    let fields = field(record.key) + field(record.value) + headers.sum::<usize>();
-    1 + numbers.map(varint_len).iter().sum::<usize>() + fields
+/// Writes the fields of a record that follow its length.
+fn write_record(writer: &mut Writer, record: &Record<'_>, deltas: Deltas) {
+    writer.raw(&RECORD_ATTRIBUTES);
+    writer.varint(deltas.timestamp);
+    writer.varint(deltas.offset.into());
+    writer.varint_bytes(record.key);
+    writer.varint_bytes(record.value);
+    writer.varint(signed(record.headers.len()));
+    for (name, value) in &record.headers {
+        writer.varint_bytes(Some(name.as_bytes()));
+        writer.varint_bytes(*value);
+    }
+}
+
+/// Returns the number of bytes that [`write_record`] writes.
+fn record_len(record: &Record<'_>, deltas: Deltas) -> usize {
+    let mut len = RECORD_ATTRIBUTES.len()
+        + varint_len(deltas.timestamp)
+        + varint_len(deltas.offset.into())
+        + varint_bytes_len(record.key)
+        + varint_bytes_len(record.value)
+        + varint_len(signed(record.headers.len()));
+    for (name, value) in &record.headers {
+        len += varint_bytes_len(Some(name.as_bytes())) + varint_bytes_len(*value);
+    }
+    len
 }
 
 #[cfg(test)]
@@ -314,9 +390,10 @@ mod tests {
         #[test]
         fn damaged_batch_causes_no_panic(changes in vec((ATTRIBUTES_AT..95, any::<u8>()), 1..4)) {
             let mut bytes = encode(&[sample(), sample()]).to_vec();
-            changes.into_iter().for_each(|(at, byte)| bytes[at] = byte);
-            let crc = crc32c::crc32c(&bytes[ATTRIBUTES_AT..]);
-            bytes[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
+            for (position, byte) in changes {
+                bytes[position] = byte;
+            }
+            set_checksum(&mut bytes);
             let error = validate(&bytes.into()).err().map(|error| error.code);
             prop_assert_ne!(error, Some(ErrorCode::CorruptMessage));
         }
@@ -335,8 +412,10 @@ mod tests {
 
     #[test]
     fn large_gap_starts_new_batch_within_limit() {
-        let (one, mut writer) = (encode(&[sample()]).len(), BatchWriter::default());
-        assert!(!writer.try_push(0, &sample(), one - 1) && writer.try_push(0, &sample(), one));
+        let one = encode(&[sample()]).len();
+        let mut writer = BatchWriter::default();
+        assert!(!writer.try_push(0, &sample(), one - 1));
+        assert!(writer.try_push(0, &sample(), one));
         assert!(writer.try_push(1 << 32, &sample(), 2 * one));
         assert_eq!(writer.finish()[one..][..8], (1_i64 << 32).to_be_bytes());
     }

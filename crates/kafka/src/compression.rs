@@ -6,6 +6,13 @@ use ruzstd::decoding::StreamingDecoder;
 
 use crate::{Error, ErrorCode};
 
+/// The numbers of the codecs in the attributes of a batch.
+pub(crate) const UNCOMPRESSED: i16 = 0;
+pub(crate) const GZIP: i16 = 1;
+pub(crate) const SNAPPY: i16 = 2;
+pub(crate) const LZ4: i16 = 3;
+pub(crate) const ZSTD: i16 = 4;
+
 /// The start of the framing in which the Java and Python clients send Snappy.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
 /// The magic and two version numbers.
@@ -16,8 +23,8 @@ const MAX_ZSTD_WINDOW_BYTES: u64 = 32 << 20;
 pub(crate) fn decompress(codec: i16, mut input: &[u8], max_bytes: usize) -> Result<Vec<u8>, Error> {
     let mut output = Output { bytes: Vec::new(), max_bytes };
     match codec {
-        1 => output.read(flate2::bufread::MultiGzDecoder::new(input))?,
-        2 if input.starts_with(XERIAL_MAGIC) => {
+        GZIP => output.read(flate2::bufread::MultiGzDecoder::new(input))?,
+        SNAPPY if input.starts_with(XERIAL_MAGIC) => {
             let mut blocks = input.get(XERIAL_HEADER_BYTES..).ok_or_else(truncated)?;
             while !blocks.is_empty() {
                 let (len, rest) = blocks.split_first_chunk().ok_or_else(truncated)?;
@@ -26,9 +33,9 @@ pub(crate) fn decompress(codec: i16, mut input: &[u8], max_bytes: usize) -> Resu
                 output.snappy(blocks.split_off(..len).ok_or_else(truncated)?)?;
             }
         }
-        2 => output.snappy(input)?,
-        3 => output.read(lz4_flex::frame::FrameDecoder::new(input))?,
-        4 => {
+        SNAPPY => output.snappy(input)?,
+        LZ4 => output.read(lz4_flex::frame::FrameDecoder::new(input))?,
+        ZSTD => {
             while !input.is_empty() {
                 let frame =
                     StreamingDecoder::new_with_max_window_size(&mut input, MAX_ZSTD_WINDOW_BYTES);
@@ -97,9 +104,15 @@ mod tests {
             xerial.extend(u32::try_from(block.len()).unwrap().to_be_bytes().iter().chain(&block));
         }
         let level = ruzstd::encoding::CompressionLevel::Fastest;
-        let zstd = plain.chunks(3000).flat_map(|it| ruzstd::encoding::compress_to_vec(it, level));
-        let (gzip, lz4) = (gzip.finish().unwrap(), lz4.finish().unwrap());
-        vec![(1, gzip), (2, snappy(plain)), (2, xerial), (3, lz4), (4, zstd.collect())]
+        let zstd_frames =
+            plain.chunks(3000).flat_map(|chunk| ruzstd::encoding::compress_to_vec(chunk, level));
+        vec![
+            (GZIP, gzip.finish().unwrap()),
+            (SNAPPY, snappy(plain)),
+            (SNAPPY, xerial),
+            (LZ4, lz4.finish().unwrap()),
+            (ZSTD, zstd_frames.collect()),
+        ]
     }
 
     #[test]

@@ -77,6 +77,12 @@ pub struct Error {
 
 impl Error {
     const MAX_MESSAGE_CHARS: usize = 500;
+
+    /// Returns the `error_message` with which a response reports `result`.
+    #[must_use]
+    pub fn message_of<T>(result: &Result<T, Self>) -> Option<String> {
+        result.as_ref().err()?.message.clone()
+    }
 }
 
 impl From<ErrorCode> for Error {

@@ -1,11 +1,17 @@
-//! Fuzz tests of the decoders for requests, record batches, compressed records and assignments.
+//! Fuzz tests of the decoders for requests, responses, record batches, compressed records and assignments.
 
 use bytes::Bytes;
 use sim::given_anything;
 
-use crate::batch::{Batch, BatchWriter, Record};
+use crate::batch::{
+    ATTRIBUTES_AT, Batch, BatchHeader, BatchWriter, HEADER_BYTES, LENGTH_END, Record, set_checksum,
+};
+use crate::codec::Value as _;
+use crate::compression::{GZIP, LZ4, SNAPPY, ZSTD};
 use crate::group::MemberDescription;
 use crate::messages::{self, APIS};
+use crate::protocol::tests::without_length;
+use crate::protocol::{ApiKey, Request, RequestHeader, Response};
 use crate::wire::Writer;
 use crate::{DecodeError, ErrorCode, compression};
 
@@ -27,6 +33,22 @@ const FIELDS: &[&str] = &[
     "\0\0\0\0\0\0\0\x09",
     "\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
     "\x7f\x7f\x7f\x7f",
+    "\u{10ffff}",
+];
+
+/// The same for flexible versions, and tagged fields.
+const COMPACT_FIELDS: &[&str] = &[
+    "\0",
+    "\x01",
+    "\x02",
+    "\x02t",
+    "\0\0",
+    "\0\0\0\0",
+    "\0\0\0\0\0\0\0\x09",
+    "0123456789abcdef",
+    "\x01\0\x02\x02t",
+    "\x01\x01\x08\0\0\0\0\0\0\0\x09",
+    "\x02\x07\0\x09\x01x",
     "\u{10ffff}",
 ];
 
@@ -59,31 +81,45 @@ const BLOCKS: &[&str] = &[
 /// The number of each codec, with the start of a stream. The fragments are text, so they cannot
 /// contain these bytes.
 const STREAM_STARTS: &[(i16, &[u8])] = &[
-    (1, b"\x1f\x8b"),
-    (1, b"\x1f\x8b\x08\0\0\0\0\0\0\xff"),
-    (2, b""),
-    (2, b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01"),
-    (3, b"\x04\x22\x4d\x18"),
-    (3, b"\x04\x22\x4d\x18\x60\x40\x82"),
-    (4, b"\x28\xb5\x2f\xfd"),
-    (4, b"\x28\xb5\x2f\xfd\0\0"),
+    (GZIP, b"\x1f\x8b"),
+    (GZIP, b"\x1f\x8b\x08\0\0\0\0\0\0\xff"),
+    (SNAPPY, b""),
+    (SNAPPY, b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01"),
+    (LZ4, b"\x04\x22\x4d\x18"),
+    (LZ4, b"\x04\x22\x4d\x18\x60\x40\x82"),
+    (ZSTD, b"\x28\xb5\x2f\xfd"),
+    (ZSTD, b"\x28\xb5\x2f\xfd\0\0"),
 ];
 
 given_anything! {
     decoded_request_does_not_depend_on_later_bytes: request, FIELDS;
+    decoded_message_survives_encoding: message, FIELDS;
+    decoded_flexible_message_survives_encoding: message, COMPACT_FIELDS;
     accepted_records_survive_encoding: records, RECORDS;
     batch_header_is_checked_before_its_records: batch_header, FIELDS;
     decompression_respects_limit: compressed, BLOCKS;
     assignment_is_no_larger_than_its_bytes: assignment, FIELDS;
 }
 
-/// Decodes `body` as every supported version of every request.
+/// Returns a request without its length. The body of a flexible one starts with the header's tags.
+pub(crate) fn request_frame(key: i16, version: i16, body: &[u8]) -> Bytes {
+    let header = RequestHeader::default()
+        .request_api_key(key)
+        .request_api_version(version)
+        .correlation_id(7)
+        .client_id(Some("client".to_owned()));
+    let mut frame = Writer::default();
+    header.write(&mut frame);
+    frame.raw(body);
+    frame.bytes.into()
+}
+
+/// Decodes `body` as every version of every request in [`APIS`].
 fn request(body: &[u8]) {
+    let longer_body = [body, b"\0\0\0\0\0\0\0\0later"].concat();
     for &(api, key, min_version, max_version) in APIS {
         for version in min_version..=max_version {
-            let mut frame = Writer::default();
-            frame.i16(key).i16(version).i32(7).string("client").raw(body);
-            let decoded = match messages::decode(&Bytes::copy_from_slice(&frame.bytes)) {
+            let decoded = match messages::decode(&request_frame(key, version, body)) {
                 Ok(decoded) => decoded,
                 Err(error) => {
                     assert!(!matches!(error, DecodeError::Unsupported { .. }), "{api} {version}");
@@ -92,9 +128,35 @@ fn request(body: &[u8]) {
             };
             // `ApiVersions` accepts a truncated body, so that the client learns the versions.
             if api != "ApiVersions" {
-                frame.raw(b"\x01later");
-                let longer = messages::decode(&frame.bytes.into()).unwrap();
+                let longer = messages::decode(&request_frame(key, version, &longer_body)).unwrap();
                 assert_eq!(format!("{longer:?}"), format!("{decoded:?}"));
+            }
+        }
+    }
+}
+
+/// Decodes `body` as every declared version of every request and response.
+///
+/// The decoder accepts several encodings of a value, such as null for an empty string. The encoder
+/// chooses one, and decoding that must change nothing further.
+fn message(body: &[u8]) {
+    let correlation_id = [0; size_of::<i32>()];
+    let response_frame = Bytes::from([&correlation_id, body].concat());
+    for &api in ApiKey::ALL {
+        for version in api.versions() {
+            let reencode_request = |frame: &Bytes| {
+                let (header, request) = Request::decode(frame).ok()?;
+                Some(without_length(&request.encode(&header)))
+            };
+            if let Some(canonical) = reencode_request(&request_frame(api.number(), version, body)) {
+                assert_eq!(reencode_request(&canonical), Some(canonical), "{api:?} {version}");
+            }
+            let reencode_response = |frame: &Bytes| {
+                let (header, response) = Response::decode(frame, api, version).ok()?;
+                Some(without_length(&response.encode(&header, version)))
+            };
+            if let Some(canonical) = reencode_response(&response_frame) {
+                assert_eq!(reencode_response(&canonical), Some(canonical), "{api:?} {version}");
             }
         }
     }
@@ -102,28 +164,25 @@ fn request(body: &[u8]) {
 
 /// Returns a batch with a valid length and checksum. `checked` starts with the attributes.
 fn batch_with_checksum(checked: &[u8]) -> Bytes {
+    let batch_length = (ATTRIBUTES_AT - LENGTH_END + checked.len()) as i32;
     let mut batch = Writer::default();
-    let base_offset = 0;
-    let leader_epoch = -1;
-    let magic = 2;
-    batch.i64(base_offset).i32(0).i32(leader_epoch).i8(magic);
-    batch.i32(crc32c::crc32c(checked).cast_signed()).raw(checked);
-    batch.set_len(size_of::<i64>());
+    BatchHeader::default().batch_length(batch_length).write(&mut batch);
+    batch.bytes.truncate(ATTRIBUTES_AT);
+    batch.raw(checked);
+    set_checksum(&mut batch.bytes);
     batch.bytes.into()
 }
 
 /// Returns an uncompressed batch that claims to have `count` records.
 fn batch_of(count: i32, records: &[u8]) -> Bytes {
-    let mut checked = Writer::default();
-    let attributes = 0;
-    let timestamp = 1_000;
-    checked.i16(attributes).i32(count - 1).i64(timestamp).i64(timestamp);
-    let producer_id = -1;
-    let producer_epoch = -1;
-    let base_sequence = -1;
-    checked.i64(producer_id).i16(producer_epoch).i32(base_sequence);
-    checked.i32(count).raw(records);
-    batch_with_checksum(&checked.bytes)
+    let mut batch = [&[0; HEADER_BYTES], records].concat();
+    BatchHeader::default()
+        .last_offset_delta(count - 1)
+        .base_timestamp(1_000)
+        .max_timestamp(1_000)
+        .records_count(count)
+        .seal(&mut batch);
+    batch.into()
 }
 
 /// Passes each record of a batch to `visit`, and returns true if the batch is valid.

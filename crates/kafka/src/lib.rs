@@ -1,8 +1,9 @@
 //! The server side of the Kafka protocol, <https://kafka.apache.org/protocol>, without I/O.
 //!
-//! - [`messages`]: decodes requests and encodes responses, for the versions in [`messages::APIS`].
+//! - [`protocol`]: requests and responses as named structs, which it decodes and encodes.
 //! - [`batch`]: record batches of format version 2.
 //! - [`group`]: the coordinator of consumer groups, for the classic group protocol.
+//! - [`messages`]: a simpler view of [`protocol`], fixed at the versions in [`messages::APIS`].
 //!
 //! The crate does not use `kafka-protocol`. Its release 0.18 has 91,000 lines without a feature per
 //! API, drops repeated record headers, and allocates any array length that a client claims.
@@ -11,6 +12,7 @@
 //! limit that the caller passes.
 
 pub mod batch;
+mod codec;
 mod compression;
 mod error;
 #[cfg(test)]
@@ -22,6 +24,7 @@ pub mod mutants;
 #[cfg(not(feature = "mutants"))]
 mod mutants;
 mod partitioner;
+pub mod protocol;
 mod wire;
 
 pub use error::{Error, ErrorCode};

@@ -1,14 +1,18 @@
-//! The primitive types of the protocol.
+//! The primitive types of the protocol: integers, varints and runs of bytes.
 
 use bytes::{BufMut as _, Bytes};
 
-use crate::Error;
-
-/// Maximum number of array elements in one request.
+/// Maximum number of array elements and tagged fields in one message.
 const MAX_ELEMENTS: usize = 100_000;
+/// The length that stands for null.
+pub(crate) const NULL_LENGTH: i64 = -1;
+/// The size of the length that precedes a frame.
+const FRAME_LENGTH_BYTES: usize = size_of::<u32>();
 
-/// One value for each of some partitions, by topic name and partition number.
-pub type Topics<T> = Vec<(String, Vec<(i32, T)>)>;
+/// The bits of a varint's byte that hold a part of the number.
+const VARINT_PAYLOAD: u8 = 0x7f;
+/// The bit that is set in every byte of a varint but the last.
+const VARINT_CONTINUES: u8 = 0x80;
 
 /// A request cannot be decoded. The server must close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,63 +30,48 @@ pub enum DecodeError {
 
 pub(crate) type Decoded<T> = Result<T, DecodeError>;
 
-/// Reads the fields of a message in order.
+/// The version of a message, which selects its fields and their encoding.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Format {
+    pub(crate) version: i16,
+    /// A flexible version has compact lengths, and tagged fields after each struct (KIP-482).
+    pub(crate) is_flexible: bool,
+}
+
+/// A cursor over received bytes.
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
     source: &'a Bytes,
     pub(crate) rest: &'a [u8],
-    pub(crate) version: i16,
+    pub(crate) format: Format,
+    /// The number of elements that the message has claimed so far.
     elements: usize,
 }
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(source: &'a Bytes) -> Self {
-        Self { source, rest: source, version: 0, elements: 0 }
-    }
-
-    /// Reads a field that exists from `version` on, and otherwise returns `None`.
-    pub(crate) fn since<T>(
-        &mut self,
-        version: i16,
-        read: impl FnOnce(&mut Self) -> Decoded<T>,
-    ) -> Decoded<Option<T>> {
-        if self.version >= version { read(self).map(Some) } else { Ok(None) }
+        Self { source, rest: source, format: Format::default(), elements: 0 }
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Decoded<&'a [u8]> {
         self.rest.split_off(..len).ok_or(DecodeError::Truncated)
     }
 
-    fn fixed<const N: usize>(&mut self) -> Decoded<[u8; N]> {
+    /// Takes bytes without copying them. They keep the whole source in memory.
+    pub(crate) fn take_shared(&mut self, len: usize) -> Decoded<Bytes> {
+        Ok(self.source.slice_ref(self.take(len)?))
+    }
+
+    pub(crate) fn take_array<const N: usize>(&mut self) -> Decoded<[u8; N]> {
         self.take(N)?.try_into().map_err(|_| DecodeError::Truncated)
-    }
-
-    pub(crate) fn i8(&mut self) -> Decoded<i8> {
-        self.fixed().map(i8::from_be_bytes)
-    }
-
-    pub(crate) fn bool(&mut self) -> Decoded<bool> {
-        Ok(self.i8()? != 0)
-    }
-
-    pub(crate) fn i16(&mut self) -> Decoded<i16> {
-        self.fixed().map(i16::from_be_bytes)
-    }
-
-    pub(crate) fn i32(&mut self) -> Decoded<i32> {
-        self.fixed().map(i32::from_be_bytes)
-    }
-
-    pub(crate) fn i64(&mut self) -> Decoded<i64> {
-        self.fixed().map(i64::from_be_bytes)
     }
 
     pub(crate) fn unsigned_varint(&mut self) -> Decoded<u64> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
-            let [byte] = self.fixed()?;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
+            let [byte] = self.take_array()?;
+            value |= u64::from(byte & VARINT_PAYLOAD) << shift;
+            if byte & VARINT_CONTINUES == 0 {
                 return Ok(value);
             }
         }
@@ -95,191 +84,128 @@ impl<'a> Reader<'a> {
         Ok((value >> 1).cast_signed() ^ -(value & 1).cast_signed())
     }
 
-    /// Takes `len` bytes. The length -1 stands for null.
-    pub(crate) fn nullable(&mut self, len: i64) -> Decoded<Option<&'a [u8]>> {
-        match usize::try_from(len) {
-            Ok(len) => self.take(len).map(Some),
-            Err(_) if len == -1 => Ok(None),
-            Err(_) => Err(DecodeError::Invalid),
+    /// Reads a key or a value of a record, which may be null.
+    pub(crate) fn varint_bytes(&mut self) -> Decoded<Option<&'a [u8]>> {
+        match nullable_length(self.varint()?)? {
+            Some(len) => self.take(len).map(Some),
+            None => Ok(None),
         }
     }
 
-    pub(crate) fn nullable_string(&mut self) -> Decoded<Option<String>> {
-        let len = self.i16()?;
-        let text = self.nullable(len.into())?.map(str::from_utf8).transpose();
-        Ok(text.map_err(|_| DecodeError::Invalid)?.map(str::to_owned))
-    }
-
-    /// Some clients send null for an empty string.
-    pub(crate) fn string(&mut self) -> Decoded<String> {
-        self.nullable_string().map(Option::unwrap_or_default)
-    }
-
-    /// Returns a slice of the request, which keeps all of it in memory. Null counts as empty.
-    pub(crate) fn shared_bytes(&mut self) -> Decoded<Bytes> {
-        let len = self.i32()?;
-        Ok(self.source.slice_ref(self.nullable(len.into())?.unwrap_or_default()))
-    }
-
-    pub(crate) fn bytes(&mut self) -> Decoded<Bytes> {
-        Ok(Bytes::copy_from_slice(&self.shared_bytes()?))
-    }
-
-    pub(crate) fn nullable_array<T>(
-        &mut self,
-        mut read: impl FnMut(&mut Self) -> Decoded<T>,
-    ) -> Decoded<Option<Vec<T>>> {
-        let len = match self.i32()? {
-            -1 => return Ok(None),
-            len => usize::try_from(len).map_err(|_| DecodeError::Invalid)?,
-        };
-        self.elements += len;
+    /// Counts elements against the limit of the message. A decoded element can be a hundred times as
+    /// large as its encoding, so the size of the frame alone would be a loose limit on memory.
+    pub(crate) fn claim_elements(&mut self, count: usize) -> Decoded<()> {
+        self.elements = self.elements.saturating_add(count);
         if self.elements > MAX_ELEMENTS {
             return Err(DecodeError::TooManyElements);
         }
-        (0..len).map(|_| read(self)).collect::<Decoded<_>>().map(Some)
-    }
-
-    pub(crate) fn array<T>(
-        &mut self,
-        read: impl FnMut(&mut Self) -> Decoded<T>,
-    ) -> Decoded<Vec<T>> {
-        self.nullable_array(read).map(Option::unwrap_or_default)
+        Ok(())
     }
 }
 
-/// Writes the fields of a message in order. A length is cast, because the limits of requests and
-/// responses keep it in range.
+/// Validates a length, and returns `None` for null.
+pub(crate) fn nullable_length(len: i64) -> Decoded<Option<usize>> {
+    if len == NULL_LENGTH {
+        return Ok(None);
+    }
+    usize::try_from(len).map(Some).map_err(|_| DecodeError::Invalid)
+}
+
+/// A buffer of bytes to send.
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
     pub(crate) bytes: Vec<u8>,
-    pub(crate) version: i16,
-    pub(crate) throttle_time_ms: i32,
-    /// Fields that are not copied, with their positions in `bytes`.
-    shared: Vec<(usize, Bytes)>,
+    pub(crate) format: Format,
+    shared: Vec<SharedPart>,
+}
+
+/// Bytes that belong into a frame, but are not copied into its buffer.
+#[derive(Debug)]
+struct SharedPart {
+    /// The position in the buffer at which they are inserted.
+    position: usize,
+    bytes: Bytes,
 }
 
 impl Writer {
-    pub(crate) const fn new(bytes: Vec<u8>, version: i16) -> Self {
-        Self { bytes, version, throttle_time_ms: 0, shared: Vec::new() }
+    pub(crate) fn with_capacity(capacity: usize) -> Self {
+        Self { bytes: Vec::with_capacity(capacity), ..Self::default() }
     }
 
-    /// Writes bytes without a length, and without copying them.
-    pub(crate) fn shared(&mut self, bytes: &Bytes) -> &mut Self {
-        self.shared.push((self.bytes.len(), bytes.clone()));
-        self
+    /// Starts a frame, whose length [`Self::into_frame`] sets.
+    pub(crate) fn for_frame() -> Self {
+        // Most responses other than metadata fit without growing the buffer.
+        let mut writer = Self::with_capacity(128);
+        writer.raw(&[0; FRAME_LENGTH_BYTES]);
+        writer
     }
 
-    /// Sets the length in the first four bytes, and returns the parts of the message in order.
+    /// Returns the parts of the frame in order.
     pub(crate) fn into_frame(mut self) -> Vec<Bytes> {
-        let len = self.bytes.len() + self.shared.iter().map(|(_, it)| it.len()).sum::<usize>();
-        self.bytes[..4].copy_from_slice(&((len - 4) as u32).to_be_bytes());
-        let (own, mut parts, mut from) = (Bytes::from(self.bytes), Vec::new(), 0);
-        for (at, shared) in self.shared {
-            parts.extend([own.slice(from..at), shared]);
-            from = at;
+        let shared_len: usize = self.shared.iter().map(|part| part.bytes.len()).sum();
+        let frame_len = self.bytes.len() - FRAME_LENGTH_BYTES + shared_len;
+        self.bytes[..FRAME_LENGTH_BYTES].copy_from_slice(&(frame_len as u32).to_be_bytes());
+
+        let buffer = Bytes::from(self.bytes);
+        let mut parts = Vec::with_capacity(2 * self.shared.len() + 1);
+        let mut start = 0;
+        for shared in self.shared {
+            parts.push(buffer.slice(start..shared.position));
+            parts.push(shared.bytes);
+            start = shared.position;
         }
-        parts.push(own.slice(from..));
+        parts.push(buffer.slice(start..));
         parts
     }
 
-    /// Writes fields that exist from `version` on.
-    pub(crate) fn since(
-        &mut self,
-        version: i16,
-        write: impl FnOnce(&mut Self) -> &mut Self,
-    ) -> &mut Self {
-        if self.version >= version { write(self) } else { self }
-    }
-
-    /// Writes the throttle time, which exists from `version` on.
-    pub(crate) fn throttle(&mut self, version: i16) -> &mut Self {
-        self.since(version, |out| out.i32(out.throttle_time_ms))
-    }
-
-    pub(crate) fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+    pub(crate) fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
-        self
     }
 
-    pub(crate) fn i8(&mut self, value: i8) -> &mut Self {
-        self.raw(&value.to_be_bytes())
+    /// Adds bytes to a frame without copying them.
+    pub(crate) fn shared(&mut self, bytes: &Bytes) {
+        self.shared.push(SharedPart { position: self.bytes.len(), bytes: bytes.clone() });
     }
 
-    pub(crate) fn i16(&mut self, value: i16) -> &mut Self {
-        self.raw(&value.to_be_bytes())
-    }
-
-    pub(crate) fn i32(&mut self, value: i32) -> &mut Self {
-        self.raw(&value.to_be_bytes())
-    }
-
-    pub(crate) fn i64(&mut self, value: i64) -> &mut Self {
-        self.raw(&value.to_be_bytes())
-    }
-
-    pub(crate) fn varint(&mut self, value: i64) -> &mut Self {
-        let mut rest = zigzag(value);
-        while rest >= 0x80 {
-            self.bytes.put_u8(rest as u8 | 0x80);
-            rest >>= 7;
+    pub(crate) fn unsigned_varint(&mut self, mut value: u64) {
+        while value > u64::from(VARINT_PAYLOAD) {
+            self.bytes.put_u8(value as u8 | VARINT_CONTINUES);
+            value >>= 7;
         }
-        self.raw(&[rest as u8])
+        self.bytes.put_u8(value as u8);
     }
 
-    /// Writes a field of a record.
-    pub(crate) fn varint_bytes(&mut self, bytes: Option<&[u8]>) -> &mut Self {
-        self.varint(bytes.map_or(-1, |it| it.len() as i64)).raw(bytes.unwrap_or_default())
+    /// Writes a number in zigzag encoding.
+    pub(crate) fn varint(&mut self, value: i64) {
+        self.unsigned_varint(zigzag(value));
     }
 
-    pub(crate) fn string(&mut self, text: &str) -> &mut Self {
-        self.i16(text.len() as i16).raw(text.as_bytes())
-    }
-
-    pub(crate) fn nullable_string(&mut self, text: Option<&str>) -> &mut Self {
-        match text {
-            Some(text) => self.string(text),
-            None => self.i16(-1),
+    /// Writes a key or a value of a record, which may be null.
+    pub(crate) fn varint_bytes(&mut self, bytes: Option<&[u8]>) {
+        match bytes {
+            Some(bytes) => {
+                self.varint(bytes.len() as i64);
+                self.raw(bytes);
+            }
+            None => self.varint(NULL_LENGTH),
         }
-    }
-
-    pub(crate) fn len(&mut self, len: usize) -> &mut Self {
-        self.i32(len as i32)
-    }
-
-    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
-        self.len(bytes.len()).raw(bytes)
-    }
-
-    pub(crate) fn array<T>(
-        &mut self,
-        items: &[T],
-        mut write: impl for<'a> FnMut(&'a mut Self, &T) -> &'a mut Self,
-    ) -> &mut Self {
-        items.iter().fold(self.len(items.len()), |writer, item| write(writer, item))
-    }
-
-    /// Writes the error code of a result, which is 0 for success.
-    pub(crate) fn code<T>(&mut self, result: &Result<T, Error>) -> &mut Self {
-        self.i16(result.as_ref().map_or_else(|error| error.code as i16, |_| 0))
-    }
-
-    pub(crate) fn message<T>(&mut self, result: &Result<T, Error>) -> &mut Self {
-        self.nullable_string(result.as_ref().err().and_then(|error| error.message.as_deref()))
-    }
-
-    /// Overwrites the 4 bytes at `at` with the number of bytes that follow them.
-    pub(crate) fn set_len(&mut self, at: usize) {
-        let len = (self.bytes.len() - at - 4) as i32;
-        self.bytes[at..at + 4].copy_from_slice(&len.to_be_bytes());
     }
 }
 
+/// Interleaves positive and negative numbers, so that a small negative one has a short varint.
 const fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)).cast_unsigned()
 }
 
-/// Returns the length of [`Writer::varint`].
+/// Returns the size of [`Writer::varint`].
 pub(crate) const fn varint_len(value: i64) -> usize {
     (zigzag(value) | 1).ilog2() as usize / 7 + 1
+}
+
+/// Returns the size of [`Writer::varint_bytes`].
+pub(crate) const fn varint_bytes_len(bytes: Option<&[u8]>) -> usize {
+    match bytes {
+        Some(bytes) => varint_len(bytes.len() as i64) + bytes.len(),
+        None => varint_len(NULL_LENGTH),
+    }
 }

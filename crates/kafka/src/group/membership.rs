@@ -38,6 +38,25 @@ pub(super) struct Step {
     pub(super) must_store: bool,
 }
 
+/// The coordinator's contribution to a join.
+pub(super) struct JoinOptions {
+    /// The ID for a client that has none.
+    pub(super) new_member_id: String,
+    /// The time for which the first member of an empty group waits for others.
+    pub(super) initial_delay_ms: u64,
+}
+
+/// The relation of a joining client to the members of the current generation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Arrival {
+    /// A new member, or one whose protocols or subscriptions have changed.
+    Changed,
+    /// A member that repeats its previous join.
+    Unchanged,
+    /// A restarted static member, which takes over from its predecessor under a new ID.
+    Replacement,
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
     #[default]
@@ -124,7 +143,8 @@ impl Membership {
     }
 
     pub(super) fn size(&self) -> usize {
-        let members = self.members.values().map(|it| it.join.size() + it.assignment.len());
+        let members =
+            self.members.values().map(|member| member.join.size() + member.assignment.len());
         members.sum::<usize>() + self.offered_ids.len() * MEMBER_BYTES
     }
 
@@ -133,59 +153,103 @@ impl Membership {
         if mutants::is(Mutant::SessionsNotRestarted) {
             return;
         }
-        self.members.values_mut().for_each(|member| member.last_contact_ms = now_ms);
+        for member in self.members.values_mut() {
+            member.last_contact_ms = now_ms;
+        }
     }
 
-    /// `new_id` is for a new member. The first one waits `initial_delay_ms` for others.
+    /// Handles a join. The reply waits for the next generation, unless the current one can continue.
     pub(super) fn join(
         &mut self,
         ticket: Ticket,
         mut join: Join,
-        (new_id, initial_delay_ms): (String, u64),
+        options: JoinOptions,
         step: &mut Step,
     ) -> Result<(), ErrorCode> {
         let previous_id = self.admit(&join)?;
-        if join.member_id.is_empty() && join.instance_id.is_none() && join.can_repeat_with_id {
-            self.offered_ids.insert(new_id.clone(), step.now_ms + join.session_timeout_ms());
-            step.replies.push((ticket, Ok(GroupReply::MemberIdRequired(new_id))));
+        let has_id = !join.member_id.is_empty();
+        if !has_id && join.instance_id.is_none() && join.can_repeat_with_id {
+            // The client first learns its ID, and joins with that (KIP-394). Otherwise each retry of
+            // a join whose reply was lost would leave another member behind.
+            let expiry_ms = step.now_ms + join.session_timeout_ms();
+            self.offered_ids.insert(options.new_member_id.clone(), expiry_ms);
+            step.replies.push((ticket, Ok(GroupReply::MemberIdRequired(options.new_member_id))));
             return Ok(());
         }
-        let id = Some(std::mem::take(&mut join.member_id)).filter(|id| !id.is_empty());
-        let (id, is_first) = (id.unwrap_or(new_id), !self.has_members());
-        self.offered_ids.remove(&id);
-        let mut member =
-            previous_id.as_ref().and_then(|id| self.members.remove(id)).unwrap_or_default();
-        let is_replacement = previous_id.as_ref().is_some_and(|previous| *previous != id);
-        let error = if is_replacement {
-            ErrorCode::FencedInstanceId
-        } else {
-            ErrorCode::RebalanceInProgress
-        };
-        member.interrupt(error, step);
-        let is_unchanged = member.join.protocols == join.protocols;
-        self.protocol_type.clone_from(&join.protocol_type);
-        self.members.insert(id.clone(), Member { join, last_contact_ms: step.now_ms, ..member });
 
-        let keeps_generation = match self.phase {
-            Phase::Stable if is_replacement => self.select_protocol() == self.protocol,
-            // The leader joins again when it has a reason for a new assignment.
-            Phase::Stable => is_unchanged && id != self.leader,
-            Phase::Syncing { .. } => is_unchanged && !is_replacement,
-            Phase::Joining { .. } => false,
-        };
-        // A static member that replaces the leader learns the old ID, so that it assigns nothing.
-        let reply = keeps_generation.then(|| Ok(GroupReply::Joined(self.joined(&id))));
+        // The ID is the member's key, so the stored join does not repeat it.
+        let member_id =
+            if has_id { std::mem::take(&mut join.member_id) } else { options.new_member_id };
+        // Consumers often start together, and the delay saves a rebalance for each of them.
+        let delay_ms = if self.has_members() { 0 } else { options.initial_delay_ms };
+        let arrival = self.put_member(&member_id, previous_id.as_deref(), join, step);
+
+        if self.can_keep_generation(&member_id, arrival) {
+            // This reply precedes the change of the leader below. A static member that replaces the
+            // leader thus sees the old ID as the leader's, and computes no assignment.
+            let reply = GroupReply::Joined(self.joined(&member_id));
+            step.durable_replies.push((ticket, Ok(reply)));
+            // After a failover, the predecessor must stay fenced.
+            if arrival == Arrival::Replacement && !mutants::is(Mutant::ReplacementNotStored) {
+                step.must_store = true;
+            }
+        } else {
+            // The rebalance interrupts all waiting requests, so this one starts to wait after it.
+            self.start_rebalance(delay_ms, step);
+            if let Some(member) = self.members.get_mut(&member_id) {
+                member.waiting = Some(ticket);
+            }
+        }
         if previous_id.as_ref() == Some(&self.leader) {
-            self.leader.clone_from(&id);
+            self.leader = member_id;
         }
-        if let Some(reply) = reply {
-            step.must_store |= is_replacement && !mutants::is(Mutant::ReplacementNotStored);
-            step.durable_replies.push((ticket, reply));
-            return Ok(());
-        }
-        self.start_rebalance(if is_first { initial_delay_ms } else { 0 }, step);
-        self.members.entry(id).and_modify(|member| member.waiting = Some(ticket));
         Ok(())
+    }
+
+    /// Stores a member under `member_id`. It keeps the assignment that it had under `previous_id`.
+    fn put_member(
+        &mut self,
+        member_id: &str,
+        previous_id: Option<&str>,
+        join: Join,
+        step: &mut Step,
+    ) -> Arrival {
+        let mut previous = previous_id.and_then(|id| self.members.remove(id)).unwrap_or_default();
+        let arrival = if previous_id.is_some_and(|id| id != member_id) {
+            Arrival::Replacement
+        } else if previous.join.protocols == join.protocols {
+            Arrival::Unchanged
+        } else {
+            Arrival::Changed
+        };
+        // A member has at most one waiting request, and every request needs a reply.
+        let error = match arrival {
+            Arrival::Replacement => ErrorCode::FencedInstanceId,
+            Arrival::Changed | Arrival::Unchanged => ErrorCode::RebalanceInProgress,
+        };
+        previous.interrupt(error, step);
+
+        self.offered_ids.remove(member_id);
+        self.protocol_type.clone_from(&join.protocol_type);
+        let member = Member { join, last_contact_ms: step.now_ms, ..previous };
+        self.members.insert(member_id.to_owned(), member);
+        arrival
+    }
+
+    /// Returns true if a member's join needs no rebalance.
+    fn can_keep_generation(&self, member_id: &str, arrival: Arrival) -> bool {
+        match (self.phase, arrival) {
+            // Static membership exists so that a restart moves no partitions (KIP-345).
+            (Phase::Stable, Arrival::Replacement) => self.select_protocol() == self.protocol,
+            // The leader joins again when it has a reason for a new assignment, such as new partitions.
+            (Phase::Stable, Arrival::Unchanged) => member_id != self.leader,
+            // The member has missed the reply to its join.
+            (Phase::Syncing { .. }, Arrival::Unchanged) => true,
+            // While syncing, the leader computes an assignment that has the predecessor's ID.
+            (Phase::Syncing { .. }, Arrival::Replacement)
+            | (Phase::Joining { .. }, _)
+            | (_, Arrival::Changed) => false,
+        }
     }
 
     /// Validates a join. Returns the ID under which the client is a member already.
@@ -199,14 +263,17 @@ impl Membership {
         let previous_id = match join.member_id.as_str() {
             "" => self.static_member(join.instance_id.as_ref()).cloned(),
             id if self.offered_ids.contains_key(id) && join.instance_id.is_none() => None,
-            id => self.check_id(id, join.instance_id.as_ref()).map(|()| Some(id.to_owned()))?,
+            id => {
+                self.check_id(id, join.instance_id.as_ref())?;
+                Some(id.to_owned())
+            }
         };
         let others = || {
             let others = self.members.iter().filter(|(id, _)| Some(*id) != previous_id.as_ref());
             others.map(|(_, member)| &member.join)
         };
         let is_shared =
-            |(name, _): &(String, Bytes)| others().all(|it| it.metadata(name).is_some());
+            |(name, _): &(String, Bytes)| others().all(|other| other.metadata(name).is_some());
         let shares_protocol =
             join.protocols.iter().any(is_shared) || mutants::is(Mutant::AnyProtocolAdmitted);
         if join.protocol_type.is_empty()
@@ -224,12 +291,16 @@ impl Membership {
         Ok(previous_id)
     }
 
+    /// Returns the member ID that currently has this `group.instance.id`.
     fn static_member(&self, instance_id: Option<&String>) -> Option<&String> {
-        let instance_id = Some(instance_id?);
+        let instance_id = instance_id?;
         let mut members = self.members.iter();
-        members.find(|(_, it)| it.join.instance_id.as_ref() == instance_id).map(|(id, _)| id)
+        let (id, _) =
+            members.find(|(_, member)| member.join.instance_id.as_ref() == Some(instance_id))?;
+        Some(id)
     }
 
+    /// Checks that `id` is a member, and that no successor has taken over its instance ID.
     fn check_id(&self, id: &str, instance_id: Option<&String>) -> Result<(), ErrorCode> {
         let fences = !mutants::is(Mutant::ReplacedInstanceNotFenced);
         match self.static_member(instance_id) {
@@ -278,6 +349,7 @@ impl Membership {
         }
     }
 
+    /// Handles a sync. All members wait for the leader's, which has their assignments.
     pub(super) fn sync(
         &mut self,
         ticket: Ticket,
@@ -286,7 +358,8 @@ impl Membership {
         step: &mut Step,
     ) -> Result<(), ErrorCode> {
         self.heartbeat(sender, step.now_ms)?;
-        if assignments.iter().map(|(_, it)| it.len()).sum::<usize>() > MAX_METADATA_BYTES {
+        let size: usize = assignments.iter().map(|(_, assignment)| assignment.len()).sum();
+        if size > MAX_METADATA_BYTES {
             return Err(ErrorCode::GroupMaxSizeReached);
         }
         let member = self.contact(sender, step.now_ms)?;
@@ -336,7 +409,9 @@ impl Membership {
         if !removed.is_empty() && !skips_rebalance {
             self.start_rebalance(0, step);
         }
-        removed.into_iter().for_each(|(_, mut it)| it.interrupt(ErrorCode::UnknownMemberId, step));
+        for (_, mut member) in removed {
+            member.interrupt(ErrorCode::UnknownMemberId, step);
+        }
     }
 
     fn rebalance_deadline_ms(&self, now_ms: u64) -> u64 {
@@ -358,8 +433,29 @@ impl Membership {
 
     /// Removes the members that have missed a deadline, and completes a join that is ready.
     pub(super) fn advance(&mut self, step: &mut Step) {
-        let (now_ms, phase) = (step.now_ms, self.phase);
-        self.offered_ids.retain(|_, expiry_ms| now_ms < *expiry_ms);
+        self.offered_ids.retain(|_, expiry_ms| *expiry_ms > step.now_ms);
+        self.remove_failed_members(step);
+
+        let Phase::Joining { not_before_ms, deadline_ms } = self.phase else { return };
+        if !self.has_members() {
+            self.become_empty(step);
+            return;
+        }
+        let joined = self.members.values().filter(|member| member.waiting.is_some()).count();
+        let have_all_joined =
+            joined == self.members.len() || mutants::is(Mutant::GenerationStartsEarly);
+        let is_ready = have_all_joined && step.now_ms >= not_before_ms;
+        // Only static members can still be missing at the deadline.
+        let is_overdue = joined > 0 && step.now_ms >= deadline_ms;
+        if is_ready || is_overdue {
+            self.start_generation(step);
+        }
+    }
+
+    /// A member with a waiting request cannot send heartbeats, so it never counts as failed.
+    fn remove_failed_members(&mut self, step: &mut Step) {
+        let now_ms = step.now_ms;
+        let phase = self.phase;
         let is_late = |member: &Member| match phase {
             _ if mutants::is(Mutant::LateMemberKept) => false,
             // A static member keeps its partitions until its session expires.
@@ -375,32 +471,24 @@ impl Membership {
         };
         let has_failed = |member: &Member| has_expired(member) || is_late(member);
         self.remove(|_, member| member.waiting.is_none() && has_failed(member), step);
-
-        let Phase::Joining { not_before_ms, deadline_ms } = self.phase else { return };
-        let joined = self.members.values().filter(|member| member.waiting.is_some()).count();
-        let have_all_joined =
-            joined == self.members.len() || mutants::is(Mutant::GenerationStartsEarly);
-        if !self.has_members() {
-            let (generation, protocol_type) =
-                (self.generation.saturating_add(1), self.protocol_type.clone());
-            let offered_ids = std::mem::take(&mut self.offered_ids);
-            *self = Self {
-                generation,
-                protocol_type,
-                empty_since_ms: now_ms,
-                offered_ids,
-                ..Self::default()
-            };
-            step.must_store = !mutants::is(Mutant::EmptyGroupNotStored);
-        } else if have_all_joined && not_before_ms <= now_ms || joined > 0 && deadline_ms <= now_ms
-        {
-            self.start_generation(step);
-        }
     }
 
+    /// Starts a generation without members.
+    fn become_empty(&mut self, step: &mut Step) {
+        *self = Self {
+            generation: self.generation.saturating_add(1),
+            protocol_type: std::mem::take(&mut self.protocol_type),
+            empty_since_ms: step.now_ms,
+            offered_ids: std::mem::take(&mut self.offered_ids),
+            ..Self::default()
+        };
+        step.must_store = !mutants::is(Mutant::EmptyGroupNotStored);
+    }
+
+    /// Replies to the waiting joins. The leader stays the same if it is among them.
     fn start_generation(&mut self, step: &mut Step) {
-        (self.generation, self.protocol) =
-            (self.generation.saturating_add(1), self.select_protocol());
+        self.generation = self.generation.saturating_add(1);
+        self.protocol = self.select_protocol();
         self.phase = Phase::Syncing {
             deadline_ms: self.rebalance_deadline_ms(step.now_ms).max(step.now_ms + 1),
         };
@@ -428,11 +516,13 @@ impl Membership {
         let shared = names.filter(|name| joins().all(|join| join.metadata(name).is_some()));
         let mut votes: BTreeMap<_, usize> = shared.map(|name| (name, 0)).collect();
         for join in joins() {
-            if let Some((name, _)) = join.protocols.iter().find(|it| votes.contains_key(&it.0)) {
+            let mut preferences = join.protocols.iter().map(|(name, _)| name);
+            if let Some(name) = preferences.find(|name| votes.contains_key(name)) {
                 *votes.entry(name).or_default() += 1;
             }
         }
-        votes.into_iter().max_by_key(|(_, votes)| *votes).map(|it| it.0.clone()).unwrap_or_default()
+        let winner = votes.into_iter().max_by_key(|(_, count)| *count);
+        winner.map(|(name, _)| name.clone()).unwrap_or_default()
     }
 
     fn joined(&self, id: &str) -> Joined {
@@ -461,7 +551,11 @@ impl Membership {
                 metadata: join.metadata(&self.protocol).cloned().unwrap_or_default(),
                 assignment: if state == State::Stable { assignment.clone() } else { Bytes::new() },
             });
-        let (protocol_type, protocol) = (self.protocol_type.clone(), self.protocol.clone());
-        Description { state, protocol_type, protocol, members: members.collect() }
+        Description {
+            state,
+            protocol_type: self.protocol_type.clone(),
+            protocol: self.protocol.clone(),
+            members: members.collect(),
+        }
     }
 }

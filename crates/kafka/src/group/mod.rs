@@ -7,6 +7,7 @@
 //! **Invariant:** no reply shows an offset or an assignment before it is durable.
 //! **Invariant:** every request gets exactly one reply.
 
+pub mod conversions;
 mod membership;
 mod stored;
 #[cfg(test)]
@@ -17,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ErrorCode;
 use crate::mutants::{self, Mutant};
-use membership::{Membership, Step};
+use membership::{JoinOptions, Membership, Step};
 pub use stored::{StoredRecord, UnknownFormat};
 pub use types::{
     Committed, Description, GroupReply, GroupRequest, Join, Joined, MemberDescription, MemberRef,
@@ -67,21 +68,26 @@ impl Group {
         ENTRY_BYTES + name.len() + self.offset_bytes + self.membership.size()
     }
 
+    /// `None` deletes the offset.
     fn set_offset(&mut self, partition: Partition, committed: Option<Committed>) {
-        let size = |it: &Committed| offset_size(&partition, it);
-        self.offset_bytes += committed.as_ref().map_or(0, size);
-        self.offset_bytes -= self.offsets.remove(&partition).as_ref().map_or(0, size);
-        self.offsets.extend(committed.map(|committed| (partition, committed)));
+        if let Some(previous) = self.offsets.remove(&partition) {
+            self.offset_bytes -= offset_size(&partition, &previous);
+        }
+        if let Some(committed) = committed {
+            self.offset_bytes += offset_size(&partition, &committed);
+            self.offsets.insert(partition, committed);
+        }
     }
 
+    /// Returns the records that delete the offsets and then the group.
     fn deletion(&self, name: &str) -> Vec<StoredRecord> {
         let keys = self.offsets.keys().map(Some).chain([None]);
         keys.map(|partition| (stored::key(name, partition), Vec::new())).collect()
     }
 }
 
-fn offset_size(partition: &Partition, committed: &Committed) -> usize {
-    ENTRY_BYTES + partition.0.len() + committed.metadata.len()
+fn offset_size((topic, _): &Partition, committed: &Committed) -> usize {
+    ENTRY_BYTES + topic.len() + committed.metadata.len()
 }
 
 /// The state of the groups that one broker coordinates.
@@ -123,17 +129,20 @@ impl Coordinator {
     /// Starts a request for the group `name`. The ticket must be new.
     pub fn handle(&mut self, ticket: Ticket, name: &str, request: GroupRequest, now_ms: u64) {
         let outcome = match request {
-            GroupRequest::List => {
-                let groups = self.groups.iter().filter(|(_, group)| group.exists());
-                let entry = |(name, it): (&String, &Group)| {
-                    (name.clone(), it.membership.protocol_type.clone())
-                };
-                Ok(Some(GroupReply::Listed(groups.map(entry).collect())))
-            }
+            GroupRequest::List => Ok(Some(self.list())),
             _ if !(1..=MAX_NAME_BYTES).contains(&name.len()) => Err(ErrorCode::InvalidGroupId),
             request => self.handle_for_group(ticket, name, request, now_ms),
         };
-        self.replies.extend(outcome.transpose().map(|outcome| (ticket, outcome)));
+        if let Some(outcome) = outcome.transpose() {
+            self.replies.push((ticket, outcome));
+        }
+    }
+
+    fn list(&self) -> GroupReply {
+        let existing = self.groups.iter().filter(|(_, group)| group.exists());
+        let entries =
+            existing.map(|(name, group)| (name.clone(), group.membership.protocol_type.clone()));
+        GroupReply::Listed(entries.collect())
     }
 
     /// Returns `None` if the reply is left to a step or a write.
@@ -145,47 +154,51 @@ impl Coordinator {
         now_ms: u64,
     ) -> Result<Option<GroupReply>, ErrorCode> {
         let group = self.groups.get(name).filter(|group| group.exists());
-        let deferred = |()| None;
         match request {
-            GroupRequest::Join(join) => self.join(ticket, name, *join, now_ms).map(deferred),
-            GroupRequest::Sync(sender, assignments) => self
-                .step(name, now_ms, |it, step| it.sync(ticket, &sender, assignments, step))
-                .map(deferred),
-            GroupRequest::Heartbeat(sender) => self
-                .step(name, now_ms, |it, _| it.heartbeat(&sender, now_ms))
-                .map(|()| Some(GroupReply::Done)),
-            GroupRequest::Leave(members) => self.step(name, now_ms, |it, step| {
-                let errors: Vec<_> =
-                    members.iter().map(|member| it.leave(member, step).err()).collect();
-                let reply = GroupReply::Left(members.into_iter().zip(errors).collect());
-                step.durable_replies.push((ticket, Ok(reply)));
-                Ok(None)
-            }),
+            GroupRequest::Join(join) => self.join(ticket, name, *join, now_ms)?,
+            GroupRequest::Sync(sender, assignments) => {
+                self.step(name, now_ms, |membership, step| {
+                    membership.sync(ticket, &sender, assignments, step)
+                })?;
+            }
+            GroupRequest::Heartbeat(sender) => {
+                self.step(name, now_ms, |membership, _| membership.heartbeat(&sender, now_ms))?;
+                return Ok(Some(GroupReply::Done));
+            }
+            GroupRequest::Leave(members) => self.leave(ticket, name, members, now_ms),
             GroupRequest::Commit(sender, offsets) => {
-                self.commit(ticket, name, &sender, offsets, now_ms).map(deferred)
+                self.commit(ticket, name, &sender, offsets, now_ms)?;
             }
             GroupRequest::Offsets => {
                 let offsets = group.map(|group| group.offsets.clone()).unwrap_or_default();
-                Ok(Some(GroupReply::Offsets(offsets.into_iter().collect())))
+                return Ok(Some(GroupReply::Offsets(offsets.into_iter().collect())));
             }
             GroupRequest::Describe | GroupRequest::List => {
-                let description = group.map(|it| it.membership.describe()).unwrap_or_default();
+                let description =
+                    group.map(|group| group.membership.describe()).unwrap_or_default();
+                // The description shows assignments, so it waits until earlier writes are durable.
                 self.write(Vec::new(), vec![(ticket, Ok(GroupReply::Described(description)))]);
-                Ok(None)
             }
-            GroupRequest::Delete => match group.ok_or(ErrorCode::GroupIdNotFound)? {
-                group
-                    if group.membership.has_members()
-                        && !mutants::is(Mutant::DeletesActiveGroup) =>
-                {
-                    Err(ErrorCode::NonEmptyGroup)
+            GroupRequest::Delete => {
+                let group = group.ok_or(ErrorCode::GroupIdNotFound)?;
+                if group.membership.has_members() && !mutants::is(Mutant::DeletesActiveGroup) {
+                    return Err(ErrorCode::NonEmptyGroup);
                 }
-                group => {
-                    self.write(group.deletion(name), vec![(ticket, Ok(GroupReply::Done))]);
-                    Ok(None)
-                }
-            },
+                self.write(group.deletion(name), vec![(ticket, Ok(GroupReply::Done))]);
+            }
         }
+        Ok(None)
+    }
+
+    fn leave(&mut self, ticket: Ticket, name: &str, members: Vec<MemberRef>, now_ms: u64) {
+        self.step(name, now_ms, |membership, step| {
+            let mut results = Vec::new();
+            for member in members {
+                let error = membership.leave(&member, step).err();
+                results.push((member, error));
+            }
+            step.durable_replies.push((ticket, Ok(GroupReply::Left(results))));
+        });
     }
 
     fn join(
@@ -201,9 +214,11 @@ impl Coordinator {
         // Clients recognize the ID of a static member by this prefix.
         let prefix = join.instance_id.as_ref().unwrap_or(&join.client_id);
         let prefix = &prefix[..prefix.floor_char_boundary(MAX_NAME_BYTES)];
-        let new_id = format!("{prefix}-{:016x}-{ticket:x}", self.id_seed);
-        let new_member = (new_id, self.initial_delay_ms);
-        self.step(name, now_ms, |it, step| it.join(ticket, join, new_member, step))
+        let options = JoinOptions {
+            new_member_id: format!("{prefix}-{:016x}-{ticket:x}", self.id_seed),
+            initial_delay_ms: self.initial_delay_ms,
+        };
+        self.step(name, now_ms, |membership, step| membership.join(ticket, join, options, step))
     }
 
     fn commit(
@@ -214,13 +229,14 @@ impl Coordinator {
         offsets: Vec<(Partition, Committed)>,
         now_ms: u64,
     ) -> Result<(), ErrorCode> {
-        self.step(name, now_ms, |it, _| it.check_commit(sender, now_ms))?;
+        self.step(name, now_ms, |membership, _| membership.check_commit(sender, now_ms))?;
         let stored = |partition| self.groups.get(name)?.offsets.get(partition);
         let growth = offsets.iter().map(|(partition, new)| {
             let old = stored(partition).map_or(0, |old| offset_size(partition, old));
             offset_size(partition, new).saturating_sub(old)
         });
         let growth = growth.sum::<usize>();
+        // A full coordinator still accepts the commits of existing consumers, which add nothing.
         if growth > 0 && self.bytes + growth > MAX_STATE_BYTES {
             return Err(ErrorCode::InvalidCommitOffsetSize);
         }
@@ -260,8 +276,11 @@ impl Coordinator {
             if is_idle && last_use_ms < before_ms {
                 records.extend(group.deletion(name));
             } else {
-                let stale = group.offsets.iter().filter(|((topic, _), it)| is_deleted(topic, it));
-                records.extend(stale.map(|(it, _)| (stored::key(name, Some(it)), Vec::new())));
+                for (partition @ (topic, _), committed) in &group.offsets {
+                    if is_deleted(topic, committed) {
+                        records.push((stored::key(name, Some(partition)), Vec::new()));
+                    }
+                }
             }
         }
         self.write(records, Vec::new());
@@ -321,8 +340,11 @@ impl Coordinator {
         let (name, mut group) = existing.unwrap_or_else(|| (name.to_owned(), Group::default()));
         let mut step = Step { now_ms, ..Step::default() };
         let result = change(&mut group, &mut step);
-        let record = || (stored::key(&name, None), stored::encode(&group.membership));
-        self.write(Vec::from_iter(step.must_store.then(record)), step.durable_replies);
+        let mut records = Vec::new();
+        if step.must_store {
+            records.push((stored::key(&name, None), stored::encode(&group.membership)));
+        }
+        self.write(records, step.durable_replies);
         self.replies.append(&mut step.replies);
         if !group.membership.is_active() {
             self.active.remove(&name);

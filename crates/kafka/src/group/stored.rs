@@ -32,12 +32,15 @@ pub(super) fn key(group: &str, partition: Option<&Partition>) -> String {
 
 /// Returns the group, and the partition if the key is that of an offset.
 pub(super) fn parse_key(key: &str) -> Result<(&str, Option<Partition>), UnknownFormat> {
-    let offset = || {
-        let (topic, rest) = key.strip_prefix("o/")?.split_once('/')?;
-        let (number, group) = rest.split_once('/')?;
-        Some((group, Some((topic.to_owned(), number.parse().ok()?))))
-    };
-    key.strip_prefix("g/").map(|group| (group, None)).or_else(offset).ok_or(UnknownFormat)
+    if let Some(group) = key.strip_prefix("g/") {
+        return Ok((group, None));
+    }
+    // The group comes last, because only its name can contain a slash.
+    let rest = key.strip_prefix("o/").ok_or(UnknownFormat)?;
+    let (topic, rest) = rest.split_once('/').ok_or(UnknownFormat)?;
+    let (number, group) = rest.split_once('/').ok_or(UnknownFormat)?;
+    let number = number.parse().map_err(|_| UnknownFormat)?;
+    Ok((group, Some((topic.to_owned(), number))))
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {

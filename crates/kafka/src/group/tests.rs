@@ -115,7 +115,8 @@ fn new_member_starts_rebalance_that_fences_old_generation() {
     assert_eq!((group.call(commit(&old, 5)), group.reply(second)), (Ok(GroupReply::Done), None));
 
     let first = group.start(join(&old.id, None));
-    let (leader, follower) = (group.member(first), group.member(second));
+    let leader = group.member(first);
+    let follower = group.member(second);
     assert_eq!(group.call(commit(&old, 6)), Err(ErrorCode::IllegalGeneration));
     assert_eq!(group.call(commit(&leader, 6)), Err(ErrorCode::RebalanceInProgress));
     let waiting = group.start(GroupRequest::Sync(follower.clone(), Vec::new()));
@@ -247,7 +248,7 @@ proptest! {
     ) {
         let mut group = Fixture::default();
         for (kind, pick, pause_ms) in steps {
-            let joined = group.replies.iter().filter(|(_, it)| matches!(it, Ok(GroupReply::Joined(_))));
+            let joined = group.replies.iter().filter(|(_, reply)| matches!(reply, Ok(GroupReply::Joined(_))));
             let recent: Vec<_> = joined.rev().take(3).map(|(ticket, _)| *ticket).collect();
             let member = if recent.is_empty() { MemberRef::default() } else { group.member(*pick.get(&recent)) };
             group.start(match kind {
@@ -260,7 +261,9 @@ proptest! {
             });
             group.advance(pause_ms);
         }
-        (0..10).for_each(|_| group.advance(REBALANCE_MS));
+        for _ in 0..10 {
+            group.advance(REBALANCE_MS);
+        }
         prop_assert_eq!(group.replies.len() as u64, group.tickets);
         prop_assert!(!group.coordinator.has_timers());
     }

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ErrorCode;
+use crate::codec::{self, structs};
 use crate::wire::Reader;
-use crate::wire::Topics;
 
 /// A topic name and a partition number.
 pub type Partition = (String, i32);
@@ -55,9 +55,14 @@ pub struct MemberRef {
     pub(crate) instance_id: Option<String>,
 }
 
+impl MemberRef {
+    /// The generation of a client that is not a member, or that does not state it.
+    pub(crate) const NO_GENERATION: i32 = -1;
+}
+
 impl Default for MemberRef {
     fn default() -> Self {
-        Self { generation: -1, id: String::new(), instance_id: None }
+        Self { generation: Self::NO_GENERATION, id: String::new(), instance_id: None }
     }
 }
 
@@ -157,10 +162,31 @@ impl MemberDescription {
     /// Returns the partitions of a consumer, or none if its assignment has another format.
     #[must_use]
     pub fn partitions(&self) -> Vec<Partition> {
-        let mut reader = Reader::new(&self.assignment);
-        let topics: Topics<()> =
-            reader.i16().and_then(|_version| reader.topics(|_| Ok(()))).unwrap_or_default();
-        let valid = topics.iter().filter(|(topic, _)| topic.len() <= super::MAX_NAME_BYTES);
-        valid.flat_map(|(topic, all)| all.iter().map(|(at, ())| (topic.clone(), *at))).collect()
+        let assignment: ConsumerProtocolAssignment =
+            codec::read(&mut Reader::new(&self.assignment)).unwrap_or_default();
+        let mut partitions = Vec::new();
+        for assigned in assignment.assigned_partitions {
+            // The name is repeated for each partition, so a long one would multiply the memory.
+            if assigned.topic.len() > super::MAX_NAME_BYTES {
+                continue;
+            }
+            for number in assigned.partitions {
+                partitions.push((assigned.topic.clone(), number));
+            }
+        }
+        partitions
+    }
+}
+
+structs! {
+    /// The start of a consumer's assignment, which is the same in all of its versions.
+    struct ConsumerProtocolAssignment {
+        version: i16,
+        assigned_partitions: Vec<TopicPartition>,
+    }
+
+    struct TopicPartition {
+        topic: String,
+        partitions: Vec<i32>,
     }
 }

@@ -1,19 +1,25 @@
-//! Requests and responses. Of the supported versions, only `ApiVersions` 3 and
-//! `ConsumerGroupHeartbeat` have tagged fields.
+//! A simpler view of [`protocol`] for a server, without the fields that most servers
+//! ignore. It is fixed at the versions in [`APIS`]; later versions exist only in `protocol`.
 
 mod admin;
 mod cluster;
-mod groups;
 mod records;
+#[cfg(test)]
+mod released_tests;
+mod requests;
+mod responses;
+#[cfg(test)]
+mod tests;
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::Error;
 use crate::group::{Committed, Description, GroupRequest, Outcome};
-pub use crate::wire::Topics;
-use crate::wire::{DecodeError, Decoded, Reader, Writer};
+use crate::protocol::{self, ApiKey, RequestHeader, ServedApis};
+use crate::wire::Reader;
+use crate::{DecodeError, Error};
 pub use admin::{ConfigChange, ConfigEntry, NewTopic, Resource};
 pub use cluster::{Broker, Metadata, PartitionMetadata, plain_password};
 pub use records::{Fetch, Fetched};
@@ -23,35 +29,49 @@ pub use records::{Fetch, Fetched};
 /// `Produce` starts at 0 because librdkafka otherwise stops compressing. The batch formats of its
 /// versions 0 to 2 are rejected. `ConsumerGroupHeartbeat` always fails; if it is not listed,
 /// librdkafka waits without an error.
-pub const APIS: &[(&str, i16, i16, i16)] = &[
-    ("Produce", 0, 0, 8),
-    ("Fetch", 1, 4, 11),
-    ("ListOffsets", 2, 1, 5),
-    ("Metadata", 3, 0, 8),
-    ("OffsetCommit", 8, 2, 7),
-    ("OffsetFetch", 9, 1, 5),
-    ("FindCoordinator", 10, 0, 2),
-    ("JoinGroup", 11, 0, 5),
-    ("Heartbeat", 12, 0, 3),
-    ("LeaveGroup", 13, 0, 3),
-    ("SyncGroup", 14, 0, 3),
-    ("DescribeGroups", 15, 0, 4),
-    ("ListGroups", 16, 0, 2),
-    ("SaslHandshake", 17, 0, 1),
-    ("ApiVersions", API_VERSIONS, 0, 3),
-    ("CreateTopics", 19, 2, 4),
-    ("DeleteTopics", 20, 1, 3),
-    ("DeleteRecords", 21, 0, 1),
-    ("InitProducerId", 22, 0, 1),
-    ("DescribeConfigs", 32, 1, 3),
-    ("AlterConfigs", 33, 0, 1),
-    ("SaslAuthenticate", 36, 0, 1),
-    ("CreatePartitions", 37, 0, 1),
-    ("DeleteGroups", 42, 0, 1),
-    ("IncrementalAlterConfigs", 44, 0, 0),
-    ("ConsumerGroupHeartbeat", 68, 0, 1),
+pub const APIS: &[(&str, i16, i16, i16)] = &{
+    let mut apis = [("", 0, 0, 0); VERSIONS.len()];
+    let mut index = 0;
+    while index < apis.len() {
+        let (api, versions) = &VERSIONS[index];
+        apis[index] = (api.name(), api.number(), *versions.start(), *versions.end());
+        index += 1;
+    }
+    apis
+};
+
+const VERSIONS: &[(ApiKey, RangeInclusive<i16>)] = &[
+    (ApiKey::Produce, 0..=8),
+    (ApiKey::Fetch, 4..=11),
+    (ApiKey::ListOffsets, 1..=5),
+    (ApiKey::Metadata, 0..=8),
+    (ApiKey::OffsetCommit, 2..=7),
+    (ApiKey::OffsetFetch, 1..=5),
+    (ApiKey::FindCoordinator, 0..=2),
+    (ApiKey::JoinGroup, 0..=5),
+    (ApiKey::Heartbeat, 0..=3),
+    (ApiKey::LeaveGroup, 0..=3),
+    (ApiKey::SyncGroup, 0..=3),
+    (ApiKey::DescribeGroups, 0..=4),
+    (ApiKey::ListGroups, 0..=2),
+    (ApiKey::SaslHandshake, 0..=1),
+    (ApiKey::ApiVersions, 0..=3),
+    (ApiKey::CreateTopics, 2..=4),
+    (ApiKey::DeleteTopics, 1..=3),
+    (ApiKey::DeleteRecords, 0..=1),
+    (ApiKey::InitProducerId, 0..=1),
+    (ApiKey::DescribeConfigs, 1..=3),
+    (ApiKey::AlterConfigs, 0..=1),
+    (ApiKey::SaslAuthenticate, 0..=1),
+    (ApiKey::CreatePartitions, 0..=1),
+    (ApiKey::DeleteGroups, 0..=1),
+    (ApiKey::IncrementalAlterConfigs, 0..=0),
+    (ApiKey::ConsumerGroupHeartbeat, 0..=1),
 ];
-const API_VERSIONS: i16 = 18;
+const SERVED: ServedApis = ServedApis::new(VERSIONS);
+
+/// One value for each of some partitions, by topic name and partition number.
+pub type Topics<T> = Vec<(String, Vec<(i32, T)>)>;
 
 /// The result for each of some topics or groups, by name.
 pub type Results<T> = Vec<(String, Result<T, Error>)>;
@@ -64,7 +84,7 @@ pub struct Header {
     pub api: &'static str,
     pub version: i16,
     pub client_id: String,
-    key: i16,
+    key: ApiKey,
     correlation_id: i32,
 }
 
@@ -168,44 +188,31 @@ pub enum Response {
 
 /// Decodes a frame without its length prefix.
 pub fn decode(frame: &Bytes) -> Result<(Header, Request), DecodeError> {
-    let mut reader = Reader::new(frame);
-    let (key, version, correlation_id) = (reader.i16()?, reader.i16()?, reader.i32()?);
-    let supports = |api: &&(_, _, i16, i16)| {
-        api.1 == key && ((api.2..=api.3).contains(&version) || key == API_VERSIONS)
-    };
-    let &(api, ..) = APIS.iter().find(supports).ok_or(DecodeError::Unsupported { key, version })?;
-    let header = Header { api, version, client_id: reader.string()?, key, correlation_id };
-    reader.version = version;
-    let reader = &mut reader;
-    let request = match key {
-        0 => records::read_produce(reader)?,
-        1 => records::read_fetch(reader)?,
-        2 => records::read_list_offsets(reader)?,
-        3 => cluster::read_metadata(reader)?,
-        8 => groups::read_offset_commit(reader)?,
-        9 => groups::read_offset_fetch(reader)?,
-        10 => cluster::read_find_coordinator(reader)?,
-        11 => Request::Membership(reader.string()?, groups::read_join(reader, &header.client_id)?),
-        12 => Request::Membership(reader.string()?, groups::read_heartbeat(reader)?),
-        13 => Request::Membership(reader.string()?, groups::read_leave(reader)?),
-        14 => Request::Membership(reader.string()?, groups::read_sync(reader)?),
-        15 => Request::DescribeGroups(reader.array(Reader::string)?),
-        16 => Request::ListGroups,
-        17 => Request::SaslHandshake(reader.string()?),
-        API_VERSIONS => Request::ApiVersions(cluster::read_software(reader).unwrap_or_default()),
-        19 => admin::read_create_topics(reader)?,
-        20 => Request::DeleteTopics(reader.array(Reader::string)?),
-        21 => Request::DeleteRecords(reader.topics(Reader::i64)?),
-        22 => Request::InitProducerId { is_transactional: !reader.string()?.is_empty() },
-        32 => admin::read_describe_configs(reader)?,
-        33 | 44 => admin::read_alter_configs(reader, key == 33)?,
-        36 => Request::SaslAuthenticate(reader.bytes()?),
-        37 => admin::read_create_partitions(reader)?,
-        42 => Request::DeleteGroups(reader.array(Reader::string)?),
-        68 => Request::ConsumerGroupHeartbeat,
-        _ => return Err(DecodeError::Unsupported { key, version }),
+    let (wire_header, wire_request) =
+        SERVED.decode(frame).or_else(|error| without_body(frame, error))?;
+    let key = wire_request.api();
+    let request = requests::simplify(wire_request, &wire_header)?;
+    let header = Header {
+        api: key.name(),
+        version: wire_header.request_api_version,
+        client_id: wire_header.client_id.unwrap_or_default(),
+        key,
+        correlation_id: wire_header.correlation_id,
     };
     Ok((header, request))
+}
+
+/// Accepts a `ConsumerGroupHeartbeat` with any body, because no field affects its response.
+fn without_body(
+    frame: &Bytes,
+    error: DecodeError,
+) -> Result<(RequestHeader, protocol::Request), DecodeError> {
+    let api = ApiKey::ConsumerGroupHeartbeat;
+    let header = RequestHeader::read_untagged(&mut Reader::new(frame))?;
+    if header.request_api_key != api.number() || !SERVED.serves(api, header.request_api_version) {
+        return Err(error);
+    }
+    Ok((header, protocol::Request::default_of(api)))
 }
 
 impl Header {
@@ -219,129 +226,11 @@ impl Header {
     /// Like [`Self::encode`], with the time for which the client must send no further request (KIP-219).
     #[must_use]
     pub fn encode_throttled(&self, response: &Response, throttle_time: Duration) -> Vec<Bytes> {
-        let mut writer = Writer::new(Vec::new(), self.version);
-        let throttle_time_ms = throttle_time.as_micros().div_ceil(1000);
-        writer.throttle_time_ms = throttle_time_ms.try_into().unwrap_or(i32::MAX);
-        let out = writer.i32(0).i32(self.correlation_id);
-        match response {
-            Response::ApiVersions => cluster::write_api_versions(out),
-            Response::ConsumerGroupHeartbeat => groups::write_unsupported_protocol(out),
-            Response::SaslHandshake(result) => out.code(result).len(1).string("PLAIN"),
-            Response::SaslAuthenticate(result) => {
-                out.code(result).message(result).bytes(&[]).since(1, |it| it.i64(0))
-            }
-            Response::Metadata(metadata) => cluster::write_metadata(out, metadata),
-            Response::FindCoordinator(result) => cluster::write_coordinator(out, result),
-            Response::InitProducerId(result) => {
-                let (id, epoch) = result.as_ref().map_or((-1, -1), |id| (*id, 0));
-                out.throttle(0).code(result).i64(id).i16(epoch)
-            }
-            Response::Produce(results) => records::write_produce(out, results),
-            Response::Fetch(results) => records::write_fetch(out, results),
-            Response::ListOffsets(results) => records::write_list_offsets(out, results),
-            Response::DeleteRecords(results) => out.throttle(0).topics(results, |out, result| {
-                out.i64(*result.as_ref().unwrap_or(&-1)).code(result)
-            }),
-            Response::Membership(outcome) => groups::write_membership(out, self.key, outcome),
-            Response::OffsetCommit(results) => out.throttle(3).topics(results, Writer::code),
-            Response::OffsetFetch(result, offsets) => groups::write_offsets(out, result, offsets),
-            Response::DescribeGroups(results) => groups::write_descriptions(out, results),
-            Response::ListGroups(result) => {
-                let groups = result.as_deref().unwrap_or_default();
-                out.throttle(1)
-                    .code(result)
-                    .array(groups, |out, it| out.string(&it.0).string(&it.1))
-            }
-            Response::Deleted(results) => {
-                out.throttle(0).array(results, |out, (name, result)| out.string(name).code(result))
-            }
-            Response::Created(results) => out.throttle(0).array(results, |out, (name, result)| {
-                out.string(name).code(result).message(result)
-            }),
-            Response::DescribeConfigs(results) => admin::write_configs(out, results),
-            Response::AlterConfigs(results) => {
-                out.throttle(0).array(results, |out, (it, result)| out.resource(it, result))
-            }
-        };
-        writer.into_frame()
-    }
-}
-
-impl Reader<'_> {
-    fn nullable_topics<T>(
-        &mut self,
-        mut read: impl FnMut(&mut Self) -> Decoded<T>,
-    ) -> Decoded<Option<Topics<T>>> {
-        self.nullable_array(|it| Ok((it.string()?, it.array(|it| Ok((it.i32()?, read(it)?)))?)))
-    }
-
-    pub(crate) fn topics<T>(
-        &mut self,
-        read: impl FnMut(&mut Self) -> Decoded<T>,
-    ) -> Decoded<Topics<T>> {
-        self.nullable_topics(read).map(Option::unwrap_or_default)
-    }
-}
-
-impl Writer {
-    fn topics<T>(
-        &mut self,
-        topics: &Topics<T>,
-        write: impl for<'a> Fn(&'a mut Self, &T) -> &'a mut Self,
-    ) -> &mut Self {
-        self.array(topics, |out, (name, partitions)| {
-            out.string(name).array(partitions, |out, (number, it)| write(out.i32(*number), it))
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::collection::vec;
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn frame(key: i16, version: i16, body: &[u8]) -> Bytes {
-        let mut writer = Writer::default();
-        writer.i16(key).i16(version).i32(7).string("client").raw(body);
-        writer.bytes.into()
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(5_000))]
-
-        /// Most bytes are small, so that lengths are often valid and nested fields are reached.
-        #[test]
-        fn any_body_of_supported_version_causes_no_panic(
-            (_, key, min, max) in prop::sample::select(APIS),
-            step in 0..12_i16,
-            body in vec(prop_oneof![8 => Just(0), 3 => 1..3_u8, 1 => any::<u8>()], 0..120),
-        ) {
-            let decoded = decode(&frame(key, max.min(min + step), &body));
-            let is_unsupported = matches!(decoded, Err(DecodeError::Unsupported { .. }));
-            prop_assert!(!is_unsupported);
-        }
-    }
-
-    #[test]
-    fn claimed_array_length_is_not_allocated() {
-        for (len, expected) in [
-            (i32::MAX, DecodeError::TooManyElements),
-            (100_000, DecodeError::Truncated),
-            (-2, DecodeError::Invalid),
-        ] {
-            assert_eq!(decode(&frame(3, 1, &len.to_be_bytes())).unwrap_err(), expected);
-        }
-    }
-
-    #[test]
-    fn newer_api_versions_request_gets_error_in_layout_of_version_0() {
-        let (header, _) = decode(&frame(API_VERSIONS, 9, &[0xff])).unwrap();
-        let response = header.encode(&Response::ApiVersions).concat();
-        assert_eq!(response[4..14], [0, 0, 0, 7, 0, 35, 0, 0, 0, 26]);
-        assert_eq!(response.len(), 14 + 6 * APIS.len());
-        let unsupported = DecodeError::Unsupported { key: 1, version: 12 };
-        assert_eq!(decode(&frame(1, 12, &[])).unwrap_err(), unsupported);
+        let mut wire_response = responses::expand(response, self);
+        wire_response.set_throttle_time(throttle_time);
+        RequestHeader::default()
+            .request_api_version(self.version)
+            .correlation_id(self.correlation_id)
+            .encode_response(&wire_response)
     }
 }

@@ -1,0 +1,43 @@
+//! The declarations of the messages, with one module for each API.
+
+pub mod alter_configs;
+pub mod api_versions;
+pub mod consumer_group_heartbeat;
+pub mod create_partitions;
+pub mod create_topics;
+pub mod delete_groups;
+pub mod delete_records;
+pub mod delete_topics;
+pub mod describe_configs;
+pub mod describe_groups;
+pub mod fetch;
+pub mod find_coordinator;
+pub mod heartbeat;
+pub mod incremental_alter_configs;
+pub mod init_producer_id;
+pub mod join_group;
+pub mod leave_group;
+pub mod list_groups;
+pub mod list_offsets;
+pub mod metadata;
+pub mod offset_commit;
+pub mod offset_fetch;
+pub mod produce;
+pub mod sasl_authenticate;
+pub mod sasl_handshake;
+pub mod sync_group;
+
+/// The value of an offset that is unknown or absent.
+pub const NO_OFFSET: i64 = -1;
+/// The value of a broker ID that is unknown or absent.
+pub const NO_NODE: i32 = -1;
+/// The port of a broker that is unknown or absent.
+pub const NO_PORT: i32 = -1;
+/// The epoch of a producer that has no ID.
+pub const NO_EPOCH: i16 = -1;
+
+/// The kinds of objects that have settings.
+pub mod resource_type {
+    pub const TOPIC: i8 = 2;
+    pub const BROKER: i8 = 4;
+}
