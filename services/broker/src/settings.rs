@@ -29,7 +29,7 @@ pub(crate) struct Settings {
     pub broker: BrokerSection,
     /// Cluster membership and replica placement.
     pub cluster: Cluster,
-    /// The listener for Kafka clients.
+    /// The listeners for Kafka clients.
     pub kafka: KafkaSettings,
 }
 
@@ -131,7 +131,7 @@ impl ServiceSettings for Settings {
     }
 
     fn listeners(&self) -> Vec<Listener> {
-        vec![Listener::raw(KafkaSettings::LISTENER, self.kafka.listen.clone())]
+        self.kafka.declared_listeners()
     }
 
     fn browser_rules(&self) -> browser::Rules {
@@ -151,9 +151,7 @@ impl ServiceSettings for Settings {
 
     fn warnings(&self) -> Vec<String> {
         let mut warnings = self.core().warnings();
-        if let Some(warning) = self.kafka.warning(&self.base.advertise) {
-            warnings.push(warning);
-        }
+        warnings.extend(self.kafka.warnings(&self.base.advertise));
         warnings
     }
 

@@ -131,6 +131,7 @@ impl PeerOps {
             unix_ms: time.wall_ms(),
             cluster_ms: Some(time.now_ms()),
             is_new: time.is_new(),
+            kafka_listeners: self.router.peers.own_kafka_listeners().cloned().unwrap_or_default(),
             is_impaired: wal.disk_full
                 || wal.last_fsync > self.router.election_timeout
                 || self.router.node.progress.is_stalled_by(chassis::progress::Cause::Disk),

@@ -5,7 +5,12 @@ use chassis::problem::Problem;
 use kafka::messages::plain_password;
 use kafka::{Error, ErrorCode};
 
-use super::Client;
+use crate::client::Client;
+
+/// The only supported SASL mechanism.
+pub(crate) const MECHANISM: &str = "PLAIN";
+/// Maximum length of a name in the audit log. The client chooses it, and it may be invalid.
+const MAX_AUDITED_NAME_BYTES: usize = 255;
 
 /// The progress of a connection's authentication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +28,7 @@ impl Sasl {
         if *self != Self::NotStarted {
             return Err(ErrorCode::IllegalSaslState.into());
         }
-        if mechanism != "PLAIN" {
+        if mechanism != MECHANISM {
             return Err(ErrorCode::UnsupportedSaslMechanism.into());
         }
         *self = if version == 0 { Self::AwaitsFrame } else { Self::AwaitsRequest };
@@ -76,8 +81,8 @@ impl Client {
     /// Writes an administrative change to the audit log, as the middleware does for HTTP.
     pub(crate) fn audit<T>(&self, action: &str, name: &str, result: &Result<T, Error>) {
         if let Some(principal) = self.caller.name() {
-            let (name, error) =
-                (&name[..name.floor_char_boundary(255)], result.as_ref().err().map(|it| it.code));
+            let name = &name[..name.floor_char_boundary(MAX_AUDITED_NAME_BYTES)];
+            let error = result.as_ref().err().map(|error| error.code);
             tracing::info!(target: "audit", principal, action, name, ?error, "Kafka request");
         }
     }

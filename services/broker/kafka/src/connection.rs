@@ -1,143 +1,44 @@
-//! One connection: a loop that reads requests, and one that writes their responses in order.
+//! The session of one connection: framing, the SASL exchange and the rate limit.
 //!
-//! The reader proposes each batch without waiting for its commit, so a producer can pipeline. Every
-//! other request runs when the writer reaches it.
+//! A `Produce` request proposes its batches as soon as it has been read, without waiting for their
+//! commit, so that a producer can pipeline. Every other request runs when all earlier ones have their
+//! responses.
 
-use std::io;
-use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::Bytes;
+use chassis::Caller;
 use chassis::budget::{Charge, SMALL_BYTES};
-use chassis::chunk_reader::ChunkReader;
-use chassis::{Caller, RawConnection, RawStream};
-use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, ready};
-use kafka::messages::{self, Header, Request, Response};
+use chassis::rate_limit::Pause;
+use chassis::wire::{self, CloseReason, Frame, Input, Protocol, Reply};
+use kafka::protocol::apis::produce::{NO_ACKS, ProduceRequest};
+use kafka::protocol::apis::sasl_authenticate::SaslAuthenticateResponse;
+use kafka::protocol::apis::sasl_handshake::SaslHandshakeResponse;
+use kafka::protocol::{Request, RequestHeader, Response, ResponseCode};
 use kafka::{Error, ErrorCode};
-use telemetry::trace::WithContext as _;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use telemetry::metrics::Histogram;
+use tokio::time::Instant;
 
-use super::auth::Sasl;
-use super::produce::Producer;
-use super::read_ahead::ReadAhead;
-use super::throttle::Throttle;
-use super::{Client, Server};
+use crate::auth::{MECHANISM, Sasl};
+use crate::client::Client;
+use crate::read_ahead::ReadAhead;
+use crate::requests::Producer;
+use crate::server::Server;
+use crate::throttle::Throttle;
+use crate::versions::SERVED;
 
 /// Maximum size of a request.
 const MAX_FRAME_BYTES: usize = 32 << 20;
-/// Maximum number of requests of one connection that have no response yet.
-const MAX_IN_FLIGHT: usize = 32;
+/// The size of the length that precedes a frame.
+const LENGTH_BYTES: usize = size_of::<u32>();
 /// Kafka's default of `connections.max.idle.ms`, which clients expect.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The time for the remaining responses after the client has closed its side.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-const BUDGET_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// A frame's buffer starts with this size, and then doubles as its bytes arrive.
-const FIRST_READ_BYTES: usize = 128 << 10;
+/// The `client_software_name` of Kafka's Java client.
+const JAVA_CLIENT: &str = "apache-kafka-java";
 
-/// Responses are collected up to this size, so that those that are ready together share one write.
-const WRITE_BYTES: usize = 8 << 10;
-
-type Stream = Box<dyn RawStream>;
-/// Resolves to the bytes to send, or to `None` if the connection must close.
-type Pending = BoxFuture<'static, Option<Vec<Bytes>>>;
-
-pub(crate) async fn serve(server: Arc<Server>, accepted: RawConnection) {
-    struct Counted(telemetry::metrics::Gauge);
-    impl Drop for Counted {
-        fn drop(&mut self) {
-            self.0.dec();
-        }
-    }
-    server.connections.inc();
-    let _counted = Counted(server.connections.clone());
-    let (input, output) = tokio::io::split(accepted.stream);
-    let (sender, queue) = mpsc::channel(MAX_IN_FLIGHT);
-    let mut reader = Reader {
-        input: ChunkReader::new(input),
-        client: Client {
-            server: server.clone(),
-            address: accepted.peer,
-            caller: Caller::default(),
-            is_java: false,
-            read_ahead: ReadAhead::default(),
-        },
-        sasl: Sasl::NotStarted,
-        producer: Producer::default(),
-        common_name: accepted.common_name,
-        throttle: None,
-        opened: Instant::now(),
-    };
-    let reading = async {
-        reader.run(sender).await;
-        // A socket with unread data sends a reset, which would discard the last responses.
-        let _ = tokio::io::copy(&mut reader.input, &mut tokio::io::sink()).await;
-        sleep(CLOSE_TIMEOUT).await;
-    };
-    let writing = async {
-        write(&server, output, queue).await;
-        sleep(CLOSE_TIMEOUT).await;
-    };
-    tokio::select! {
-        () = reading.untraced() => {}
-        () = writing.untraced() => {}
-    }
-}
-
-async fn write(server: &Server, stream: WriteHalf<Stream>, mut queue: mpsc::Receiver<Pending>) {
-    let (limit, mut output) = (server.transfer_timeout, Output { stream, unsent: Vec::new() });
-    loop {
-        let mut next = Box::pin(async { queue.recv().await?.await });
-        let parts = match (&mut next).now_or_never() {
-            Some(parts) => parts,
-            None if matches!(timeout(limit, output.flush()).await, Ok(Ok(()))) => next.await,
-            None => return,
-        };
-        let Some(parts) = parts else { break };
-        let mut charge = server.budget.charge();
-        if charge.wait_for(parts.iter().map(|part| part.len() as u64).sum()).await.is_err()
-            || !matches!(timeout(limit, output.write(parts)).await, Ok(Ok(())))
-        {
-            return;
-        }
-    }
-    let _ =
-        timeout(limit, async { output.flush().await.and(output.stream.shutdown().await) }).await;
-}
-
-/// A buffered writer that has no buffer after a flush.
-struct Output {
-    stream: WriteHalf<Stream>,
-    unsent: Vec<u8>,
-}
-
-impl Output {
-    async fn write(&mut self, parts: Vec<Bytes>) -> io::Result<()> {
-        for part in parts {
-            match self.unsent.len() + part.len() <= WRITE_BYTES {
-                true => self.unsent.extend_from_slice(&part),
-                false => {
-                    self.stream
-                        .write_all_buf(&mut Bytes::from(take(&mut self.unsent)).chain(part))
-                        .await?
-                }
-            }
-        }
-        Ok(())
-    }
-
-    async fn flush(&mut self) -> io::Result<()> {
-        self.stream.write_all(&take(&mut self.unsent)).await?;
-        self.stream.flush().await
-    }
-}
-
-struct Reader {
-    input: ChunkReader<ReadHalf<Stream>>,
+/// The state of one connection.
+pub(crate) struct Connection {
     client: Client,
     sasl: Sasl,
     producer: Producer,
@@ -145,84 +46,127 @@ struct Reader {
     common_name: Option<Arc<str>>,
     /// `None` until the client has authenticated, and for an anonymous client.
     throttle: Option<Throttle>,
-    opened: Instant,
 }
 
-impl Reader {
-    /// Reads until the client or the broker ends the connection.
-    async fn run(&mut self, queue: mpsc::Sender<Pending>) {
-        let draining = self.client.broker().node.draining.clone();
-        while let Ok(slot) = queue.reserve().await {
-            let revoked = self.client.caller.revocation();
-            let frame = tokio::select! {
-                biased;
-                () = draining.cancelled() => None,
-                Some(()) = futures_util::future::OptionFuture::from(revoked) => None,
-                frame = self.read_frame() => frame,
-            };
-            let Some((frame, charge)) = frame else { return };
-            match self.start(frame, charge).await {
-                Ok(pending) => slot.send(pending),
-                Err((error, last_response)) => {
-                    self.client.count(&error);
-                    return slot.send(Box::pin(ready(last_response)));
-                }
-            }
-        }
+/// A request that has no response yet.
+struct Exchange {
+    header: RequestHeader,
+    /// The request's share of the memory budget.
+    charge: Charge,
+    /// `None` if the request has no rate limit.
+    throttle: Option<Throttle>,
+    started: Instant,
+    duration: Histogram,
+}
+
+impl Exchange {
+    fn respond(self, response: Response) -> Reply {
+        self.record_duration();
+        Reply::parts(match &self.throttle {
+            Some(throttle) => throttle.encode(&self.header, response),
+            None => self.header.encode_response(&response),
+        })
     }
 
-    fn is_admitted(&self) -> bool {
-        self.sasl == Sasl::Complete
-            || self.sasl == Sasl::NotStarted && self.client.server.tokens.is_none()
+    fn record_duration(&self) {
+        self.duration.observe(self.started.elapsed().as_secs_f64());
+    }
+}
+
+impl Protocol for Connection {
+    type Request = Frame;
+
+    fn caller(&self) -> Option<&Caller> {
+        self.is_admitted().then_some(&self.client.caller)
     }
 
-    async fn read_frame(&mut self) -> Option<(Bytes, Charge)> {
-        if let Some(throttle) = &self.throttle {
-            throttle.unmuted().await;
-        }
-        let limit = self.client.server.transfer_timeout;
-        let (idle, max) = match self.is_admitted() {
-            true => (IDLE_TIMEOUT, MAX_FRAME_BYTES),
-            false => (limit.checked_sub(self.opened.elapsed())?, SMALL_BYTES as usize),
-        };
-        let len = timeout(idle, self.input.read_u32()).await.ok()?.ok()? as usize;
+    fn decode(&mut self, input: &mut Input) -> Result<Option<Frame>, CloseReason> {
+        let Some(prefix) = input.peek::<LENGTH_BYTES>() else { return Ok(None) };
+        let len = u32::from_be_bytes(prefix) as usize;
+        // A client that has not authenticated must not be able to take much memory.
+        let max = if self.is_admitted() { MAX_FRAME_BYTES } else { SMALL_BYTES as usize };
         if len > max {
             let message = format_args!("the request has {len} bytes, but the limit is {max}");
-            self.client.count(&ErrorCode::InvalidRequest.with(message));
-            return None;
+            self.client.report(&ErrorCode::InvalidRequest.with(message));
+            return Err(CloseReason::FrameTooLarge);
         }
-        let (mut frame, mut charge) = (Vec::new(), self.client.server.budget.charge());
-        let read = async {
-            while frame.len() < len {
-                if frame.len() == frame.capacity() {
-                    let capacity = len.min(FIRST_READ_BYTES.max(2 * frame.len()));
-                    // The client waits until other requests have released their memory.
-                    while charge.resize(capacity as u64).is_err() {
-                        sleep(BUDGET_RETRY_DELAY).await;
-                    }
-                    frame.reserve_exact(capacity - frame.len());
-                }
-                let missing = len.min(frame.capacity()) - frame.len();
-                self.input
-                    .read_buf(&mut (&mut frame).limit(missing))
-                    .await
-                    .ok()
-                    .filter(|it| *it > 0)?;
-            }
-            Some(())
-        };
-        timeout(limit, read).await.ok()??;
-        Some((frame.into(), charge))
+        Ok(input.take_frame(LENGTH_BYTES, len))
     }
 
-    /// Applies the rate limit to a request. Returns the throttle for its response, or `None` if the
-    /// request has no limit.
-    async fn apply_rate_limit(
-        &mut self,
-        header: &Header,
-        request: &mut Request,
-        bytes: usize,
-    ) -> Option<Throttle> {
+    async fn handle(&mut self, frame: Frame) -> Reply {
+        let Frame { bytes, charge, .. } = frame;
+        if self.sasl == Sasl::AwaitsFrame {
+            return self.authenticate_bare_frame(&bytes);
+        }
+        let (header, mut request) = match SERVED.decode(&bytes) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                return self.reject(&ErrorCode::InvalidRequest.with(error), CloseReason::Malformed);
+            }
+        };
+        let throttle = self.apply_rate_limit(&mut request, bytes.len()).await;
+        drop(bytes);
+        // The token may have been revoked while the request was waiting for the rate limit.
+        if throttle.is_some() && self.client.caller.is_revoked() {
+            let error = ErrorCode::SaslAuthenticationFailed.with("the token was revoked");
+            return self.reject(&error, CloseReason::Revoked);
+        }
+        let duration = self.client.server.durations.with(&[request.api().name()]);
+        let exchange = Exchange { header, charge, throttle, started: Instant::now(), duration };
+        self.start(request, exchange).await
+    }
+
+    fn pause(&mut self) -> Option<Pause> {
+        self.throttle.as_ref()?.active_mute()
+    }
+
+    fn idle_timeout(&self) -> Option<Duration> {
+        Some(IDLE_TIMEOUT)
+    }
+}
+
+impl Connection {
+    /// `listener` is the name of the listener, or `None` for the default one.
+    pub(crate) fn new(
+        server: Arc<Server>,
+        listener: Option<Arc<str>>,
+        accepted: &wire::Client,
+    ) -> Self {
+        server.connections.inc();
+        Self {
+            client: Client {
+                server,
+                listener,
+                address: accepted.address,
+                caller: Caller::default(),
+                is_java: false,
+                read_ahead: ReadAhead::default(),
+            },
+            sasl: Sasl::NotStarted,
+            producer: Producer::default(),
+            common_name: accepted.common_name.clone(),
+            throttle: None,
+        }
+    }
+
+    /// A client that has started a SASL exchange must finish it, even if the broker has no tokens.
+    fn is_admitted(&self) -> bool {
+        match self.sasl {
+            Sasl::NotStarted => self.client.server.tokens.is_none(),
+            Sasl::AwaitsRequest | Sasl::AwaitsFrame => false,
+            Sasl::Complete => true,
+        }
+    }
+
+    /// Closes the connection without a response.
+    fn reject(&self, error: &Error, reason: CloseReason) -> Reply {
+        self.client.report(error);
+        Reply::close(reason)
+    }
+
+    /// Waits for the rate limit, and charges a request. Returns the throttle for its response, or
+    /// `None` if the request has no limit.
+    async fn apply_rate_limit(&mut self, request: &mut Request, bytes: usize) -> Option<Throttle> {
         let limits = &self.client.server.rate_limits;
         if !limits.is_enabled() || !self.is_admitted() {
             return None;
@@ -232,73 +176,101 @@ impl Reader {
             self.throttle = Some(Throttle::new(limiter));
         }
         let throttle = self.throttle.as_mut()?;
-        throttle.admit(header, request, bytes).await;
+        throttle.admit(request, bytes).await;
         Some(throttle.clone())
     }
 
-    /// Starts a request. An error ends the connection, after the response that it may have.
-    async fn start(
-        &mut self,
-        frame: Bytes,
-        mut charge: Charge,
-    ) -> Result<Pending, (Error, Option<Vec<Bytes>>)> {
-        if self.sasl == Sasl::AwaitsFrame {
-            self.client.authenticate(&mut self.sasl, &frame).map_err(|error| (error, None))?;
-            return Ok(Box::pin(ready(Some(vec![Bytes::from_static(&[0; 4])]))));
-        }
-        let invalid = |error| (ErrorCode::InvalidRequest.with(error), None);
-        let (header, mut request) = messages::decode(&frame).map_err(invalid)?;
-        let throttle = self.apply_rate_limit(&header, &mut request, frame.len()).await;
-        drop(frame);
-        // The token may have been revoked while the request was waiting for the rate limit.
-        if throttle.is_some() && self.client.caller.is_revoked() {
-            return Err((ErrorCode::SaslAuthenticationFailed.with("the token was revoked"), None));
-        }
-        let started = Instant::now();
-        let sasl_step = |result: Result<(), Error>, respond: fn(_) -> Response| match result {
-            Ok(()) => Ok(ready(Some(respond(Ok(())))).boxed()),
-            Err(error) => Err((error.clone(), Some(header.encode(&respond(Err(error)))))),
-        };
-        let mut is_silent = false;
-        let response = match request {
-            Request::ApiVersions(software) => {
-                self.client.is_java |= software == "apache-kafka-java";
-                ready(Some(Response::ApiVersions)).boxed()
+    /// Executes a request that changes the state of the connection, and defers any other.
+    async fn start(&mut self, request: Request, exchange: Exchange) -> Reply {
+        let version = exchange.header.request_api_version;
+        match request {
+            Request::ApiVersions(request) => {
+                if request.client_software_name == JAVA_CLIENT {
+                    self.client.is_java = true;
+                }
+                exchange.respond(SERVED.api_versions_response(version).into())
             }
-            Request::SaslHandshake(mechanism) => {
-                sasl_step(self.sasl.handshake(&mechanism, header.version), Response::SaslHandshake)?
+            Request::SaslHandshake(request) => {
+                let result = self.sasl.handshake(&request.mechanism, version);
+                let response = SaslHandshakeResponse::default()
+                    .error_code(ResponseCode::of(&result))
+                    .mechanisms(vec![MECHANISM.to_owned()]);
+                self.finish_sasl_step(exchange, response.into(), result)
             }
-            Request::SaslAuthenticate(message) => sasl_step(
-                self.client.authenticate(&mut self.sasl, &message),
-                Response::SaslAuthenticate,
-            )?,
+            Request::SaslAuthenticate(request) => {
+                let result = self.client.authenticate(&mut self.sasl, &request.auth_bytes);
+                let response = SaslAuthenticateResponse::default()
+                    .error_code(ResponseCode::of(&result))
+                    .error_message(Error::message_of(&result));
+                self.finish_sasl_step(exchange, response.into(), result)
+            }
             _ if !self.is_admitted() => {
-                return Err((
-                    ErrorCode::IllegalSaslState.with("the client has not authenticated"),
-                    None,
-                ));
+                let error = ErrorCode::IllegalSaslState.with("the client has not authenticated");
+                self.reject(&error, CloseReason::LoginFailed)
             }
-            Request::Produce { acks, batches } => {
-                is_silent = acks == 0;
-                self.producer.start(&self.client, acks, batches, &mut charge).await
+            Request::Produce(request) => self.produce(request, exchange).await,
+            request => self.defer(request, exchange),
+        }
+    }
+
+    /// A step that has failed gets its response, and then ends the connection.
+    fn finish_sasl_step(
+        &self,
+        exchange: Exchange,
+        response: Response,
+        result: Result<(), Error>,
+    ) -> Reply {
+        let Err(error) = result else { return exchange.respond(response) };
+        self.client.report(&error);
+        let frame = exchange.header.encode_response(&response);
+        Reply::parts(frame).then_close(CloseReason::LoginFailed)
+    }
+
+    /// After version 0 of the handshake, the messages have no header, and success is an empty frame.
+    fn authenticate_bare_frame(&mut self, message: &Bytes) -> Reply {
+        match self.client.authenticate(&mut self.sasl, message) {
+            Ok(()) => Reply::bytes(vec![0; LENGTH_BYTES]),
+            Err(error) => self.reject(&error, CloseReason::LoginFailed),
+        }
+    }
+
+    async fn produce(&mut self, request: ProduceRequest, mut exchange: Exchange) -> Reply {
+        let expects_response = request.acks != NO_ACKS;
+        let proposed = self.producer.propose(&self.client, request, &mut exchange.charge).await;
+        let client = self.client.clone();
+        Reply::deferred(async move {
+            let response = proposed.into_response(&client).await;
+            if expects_response {
+                return exchange.respond(response.into());
             }
-            request => {
-                let client = self.client.clone();
-                async move { client.server.budget.scoped(Box::pin(client.respond(request))).await }
-                    .boxed()
+            let mut partitions =
+                response.responses.iter().flat_map(|topic| &topic.partition_responses);
+            // Without a response, only a closed connection makes the client refresh its metadata.
+            if partitions.any(|partition| partition.error_code != ResponseCode::NONE) {
+                return Reply::close(CloseReason::Finished);
             }
-        };
-        let (duration, caller) =
-            (self.client.server.durations.with(&[header.api]), self.client.caller.clone());
-        Ok(Box::pin(async move {
-            let response = response.await.filter(|_| !caller.is_revoked())?;
-            drop(charge);
-            duration.observe(started.elapsed().as_secs_f64());
-            Some(match throttle {
-                _ if is_silent => Vec::new(),
-                Some(throttle) => throttle.encode(&header, &response),
-                None => header.encode(&response),
-            })
-        }))
+            exchange.record_duration();
+            // The charge must last until the batches are committed.
+            drop(exchange);
+            Reply::none()
+        })
+    }
+
+    fn defer(&self, request: Request, exchange: Exchange) -> Reply {
+        let client = self.client.clone();
+        Reply::deferred(async move {
+            // Boxed here, so that only the oldest request of a connection has this large future.
+            let responding = Box::pin(client.respond(request, &exchange.header));
+            match client.server.budget.scoped(responding).await {
+                Ok(response) => exchange.respond(response),
+                Err(reason) => Reply::close(reason),
+            }
+        })
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.client.server.connections.dec();
     }
 }

@@ -11,23 +11,30 @@ use broker_core::topics::batches::{Batches, ReadBatches};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::Server;
+use crate::server::Server;
 
 /// The time for which batches wait for their fetch.
 const KEEP: Duration = Duration::from_secs(1);
 /// Maximum number of partitions that one connection reads ahead.
 const MAX_PARTITIONS: usize = 8;
 
-/// A read that is running or complete, and the way to ask for its result.
-type Started = (ReadBatches, oneshot::Sender<oneshot::Sender<Batches>>);
+/// A read that is running or complete. Its task owns the batches, so that they are freed after
+/// [`KEEP`] even if the connection stays idle.
+struct StartedRead {
+    read: ReadBatches,
+    /// Gives the task the channel on which to send its batches. It closes when the task ends.
+    claim: oneshot::Sender<oneshot::Sender<Batches>>,
+}
 
-/// The reads of one connection. Clones share them.
+/// The reads of one connection, by partition. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct ReadAhead(Arc<Mutex<HashMap<GroupId, Started>>>);
+pub(crate) struct ReadAhead {
+    reads: Arc<Mutex<HashMap<GroupId, StartedRead>>>,
+}
 
 impl ReadAhead {
-    fn lock(&self) -> MutexGuard<'_, HashMap<GroupId, Started>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, HashMap<GroupId, StartedRead>> {
+        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts a read, unless memory is short.
@@ -37,20 +44,23 @@ impl ReadAhead {
         partition: &Arc<PartitionHandle>,
         read: ReadBatches,
     ) {
-        let (mut reads, mut charge) = (self.lock(), server.budget.charge());
-        reads.retain(|_, (_, ask)| !ask.is_closed());
+        let mut reads = self.lock();
+        reads.retain(|_, started| !started.claim.is_closed());
+        let mut charge = server.budget.charge();
         if reads.len() >= MAX_PARTITIONS || charge.resize(read.max_bytes as u64).is_err() {
             return;
         }
-        let (ask, asked) = oneshot::channel();
-        reads.insert(partition.id(), (read, ask));
-        let (broker, partition) = (server.broker.clone(), partition.clone());
+        let (claim, claimed) = oneshot::channel();
+        reads.insert(partition.id(), StartedRead { read, claim });
+        let broker = server.broker.clone();
+        let partition = partition.clone();
         let task = async move {
             let _charge = charge;
+            // After an error, the fetch reads for itself and reports it.
             if let Ok(batches) = broker.topics.read_batches(&partition, read).await
-                && let Ok(Ok(reply)) = timeout(KEEP, asked).await
+                && let Ok(Ok(fetch)) = timeout(KEEP, claimed).await
             {
-                let _ = reply.send(batches);
+                let _ = fetch.send(batches);
             }
         };
         let node = &server.broker.node;
@@ -59,10 +69,15 @@ impl ReadAhead {
 
     /// Returns the batches that were read ahead for `read`. Their bounds are out of date.
     pub(crate) async fn take(&self, partition: GroupId, read: ReadBatches) -> Option<Batches> {
-        let (started, ask) = self.lock().remove(&partition)?;
-        let (reply, batches) = oneshot::channel();
-        let is_usable = started.from == read.from && started.max_bytes <= read.max_bytes;
-        is_usable.then(|| ask.send(reply))?.ok()?;
-        batches.await.ok().filter(|it| it.messages > 0)
+        let started = self.lock().remove(&partition)?;
+        if started.read.from != read.from || started.read.max_bytes > read.max_bytes {
+            return None;
+        }
+        let (sender, receiver) = oneshot::channel();
+        // Both fail only if the task has ended without batches.
+        started.claim.send(sender).ok()?;
+        let batches = receiver.await.ok()?;
+        // A record that exceeds the limit leaves the result empty, and only a fetch may exceed it.
+        (batches.messages > 0).then_some(batches)
     }
 }

@@ -1,19 +1,20 @@
-//! The state of the Kafka listener.
+//! The state of the Kafka listeners.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use broker_core::Broker;
+use broker_core::config::Settings;
+use chassis::Context;
 use chassis::auth::TokenVerifier;
 use chassis::budget::Budget;
 use chassis::rate_limit::RateLimits;
 use messaging::ids::Millis;
-use telemetry::metrics::{Counter, Family, Gauge, Histogram};
+use telemetry::metrics::{Counter, Family, Gauge, Histogram, SECONDS};
 
-use super::KafkaSettings;
-use super::producer_ids::ProducerIds;
+use crate::config::KafkaSettings;
+use crate::producer_ids::ProducerIds;
 
-/// The state that all connections share.
+/// The state that the connections of all listeners share.
 pub(crate) struct Server {
     pub(crate) broker: Arc<Broker>,
     pub(crate) settings: KafkaSettings,
@@ -25,9 +26,40 @@ pub(crate) struct Server {
     pub(crate) tokens: Option<TokenVerifier>,
     pub(crate) rate_limits: RateLimits,
     pub(crate) budget: Budget,
-    /// The limit on authentication, and on the transfer of one request or response.
-    pub(crate) transfer_timeout: Duration,
     pub(crate) connections: Gauge,
     pub(crate) durations: Family<Histogram>,
     pub(crate) errors: Family<Counter>,
+}
+
+impl Server {
+    pub(crate) fn new(
+        context: &Context<Settings>,
+        settings: &KafkaSettings,
+        broker: &Arc<Broker>,
+    ) -> Self {
+        let metrics = &context.metrics;
+        Self {
+            broker: broker.clone(),
+            settings: settings.clone(),
+            cluster_id: format!("quartet-{:x}", context.config.cluster.members.id()),
+            started_ms: broker.node.now_ms(),
+            producer_ids: ProducerIds::new(),
+            tokens: context.token_verifier(),
+            rate_limits: context.rate_limits().clone(),
+            budget: context.budget().clone(),
+            connections: metrics
+                .gauge("kafka_server_connections", "Open connections of Kafka clients"),
+            durations: metrics.histograms(
+                "kafka_server_request_duration_seconds",
+                "Duration of Kafka requests, including the waits of fetches and rebalances",
+                &["api"],
+                SECONDS,
+            ),
+            errors: metrics.counters(
+                "kafka_server_errors",
+                "Rejected batches, failed fetches and logins, and invalid requests, by Kafka's error code",
+                &["error"],
+            ),
+        }
+    }
 }

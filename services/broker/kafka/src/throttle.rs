@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use chassis::rate_limit::{Pause, RateLimiter, Resource};
-use kafka::messages::{Header, Request, Response};
+use kafka::protocol::{ApiKey, Request, RequestHeader, Response};
 
 /// The rate limit of one connection. Clones share the mute.
 #[derive(Clone)]
@@ -20,9 +20,9 @@ pub(crate) struct Throttle {
 }
 
 /// Returns the resources whose debt throttles a request.
-fn limited_resources(header: &Header) -> &'static [Resource] {
-    match header.api {
-        "Produce" | "Fetch" => Resource::ALL,
+fn limited_resources(api: ApiKey) -> &'static [Resource] {
+    match api {
+        ApiKey::Produce | ApiKey::Fetch => Resource::ALL,
         _ => &[Resource::Requests],
     }
 }
@@ -45,19 +45,20 @@ impl Throttle {
         }
     }
 
-    fn active_mute(&self) -> Option<Pause> {
+    /// Returns the pause during which the connection must handle no request.
+    pub(crate) fn active_mute(&self) -> Option<Pause> {
         self.mute().clone().filter(|pause| !pause.remaining().is_zero())
     }
 
-    pub(crate) async fn unmuted(&self) {
+    async fn unmuted(&self) {
         while let Some(pause) = self.active_mute() {
             pause.wait().await;
         }
     }
 
     /// Waits until a request may start, and charges it.
-    pub(crate) async fn admit(&mut self, header: &Header, request: &mut Request, bytes: usize) {
-        let resources = limited_resources(header);
+    pub(crate) async fn admit(&mut self, request: &mut Request, bytes: usize) {
+        let resources = limited_resources(request.api());
         // A client must not escape a mute by opening another connection.
         if resources.len() > self.settled_resources {
             self.settled_resources = resources.len();
@@ -70,8 +71,9 @@ impl Throttle {
         match request {
             // The response determines the debt. A smaller one keeps the mute short.
             Request::Fetch(fetch) => {
-                let burst = self.limiter.burst(Resource::Bytes);
-                fetch.max_bytes = fetch.max_bytes.min(burst.unwrap_or(usize::MAX));
+                if let Some(burst) = self.limiter.burst(Resource::Bytes) {
+                    fetch.max_bytes = fetch.max_bytes.min(burst.try_into().unwrap_or(i32::MAX));
+                }
             }
             // The mute starts before the response, because a producer may pipeline or expect none.
             _ => self.mute_for_debt(resources),
@@ -79,15 +81,15 @@ impl Throttle {
     }
 
     /// Charges a response, and encodes it with the time for which the connection is muted.
-    pub(crate) fn encode(&self, header: &Header, response: &Response) -> Vec<Bytes> {
-        let parts = header.encode(response);
+    pub(crate) fn encode(&self, header: &RequestHeader, mut response: Response) -> Vec<Bytes> {
+        let parts = header.encode_response(&response);
         self.limiter.charge(Resource::Bytes, parts.iter().map(|part| part.len() as u64).sum());
-        if matches!(response, Response::Fetch(_)) {
+        if response.api() == ApiKey::Fetch {
             self.mute_for_debt(Resource::ALL);
         }
-        match self.active_mute() {
-            Some(pause) => header.encode_throttled(response, pause.remaining()),
-            None => parts,
-        }
+        let Some(pause) = self.active_mute() else { return parts };
+        // The pause depends on the size of the response, so it needs a second encoding.
+        response.set_throttle_time(pause.remaining());
+        header.encode_response(&response)
     }
 }

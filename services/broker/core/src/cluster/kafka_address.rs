@@ -1,41 +1,86 @@
-//! Stores this broker's Kafka address in the catalog, from which every broker lists it to clients.
+//! The Kafka addresses of the brokers, which each broker lists to its clients.
+//!
+//! The address of a broker's default listener is in the catalog. Those of its named listeners travel
+//! in its responses to the [liveness probe](crate::route::peer_probe), and are not stored. They thus
+//! need no log entry that release 0.2.0 would reject: such a broker has no named listener.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use consensus::NodeId;
 use futures_util::future::BoxFuture;
 use messaging::catalog::KafkaCommand;
 
 use super::ClusterAdmin;
-use crate::error::AdminError;
+use crate::directory::{BrokerView, KafkaAddress, NamedKafkaAddresses};
+use crate::error::{AdminError, MessageError};
 use crate::node::Node;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-impl ClusterAdmin {
-    /// Resolves once the catalog has `address`, which is `None` without a listener. That needs entry
-    /// version 9, so during a rolling upgrade it waits for the last broker.
-    pub fn advertise_kafka(&self, address: Option<(String, u16)>) -> BoxFuture<'static, ()> {
-        Box::pin(advertise(self.node.clone(), address))
+/// The advertised addresses of one broker's listeners.
+#[derive(Debug, Default)]
+pub struct KafkaAddresses {
+    default: Option<KafkaAddress>,
+    named: NamedKafkaAddresses,
+}
+
+impl KafkaAddresses {
+    /// `listener` is the name of the listener, or `None` for the default one.
+    pub fn insert(&mut self, listener: Option<String>, address: KafkaAddress) {
+        if let Some(name) = listener {
+            self.named.insert(name, address);
+        } else {
+            self.default = Some(address);
+        }
     }
 }
 
-async fn advertise(node: Arc<Node>, address: Option<(String, u16)>) {
+impl ClusterAdmin {
+    /// Publishes this broker's addresses. The result resolves once the catalog is up to date. That
+    /// needs entry version 9, so during a rolling upgrade from 0.1.0 it waits for the last broker.
+    pub fn advertise_kafka(&self, addresses: KafkaAddresses) -> BoxFuture<'static, ()> {
+        self.router.peers.set_own_kafka_listeners(addresses.named.clone());
+        Box::pin(register(self.node.clone(), addresses))
+    }
+
+    /// Returns the address of a broker's listener of this name, or of its default listener. Returns
+    /// `None` if it has no such listener, or has not reported it yet.
+    pub fn kafka_address(
+        &self,
+        node: NodeId,
+        view: &BrokerView,
+        listener: Option<&str>,
+    ) -> Option<KafkaAddress> {
+        let peers = &self.router.peers;
+        match listener {
+            None => view.kafka.address.clone().map(|(host, port)| KafkaAddress { host, port }),
+            Some(name) if node == self.node.id() => peers.own_kafka_listeners()?.get(name).cloned(),
+            Some(name) => peers.kafka_listener(node, name),
+        }
+    }
+}
+
+async fn register(node: Arc<Node>, addresses: KafkaAddresses) {
     let mut has_warned = false;
-    while let Err(error) = try_advertise(&node, address.clone()).await {
-        if matches!(error, AdminError::Outdated { .. }) && !std::mem::replace(&mut has_warned, true)
-        {
+    while let Err(error) = try_register(&node, &addresses).await {
+        if matches!(error, AdminError::Outdated { .. }) && !has_warned {
+            has_warned = true;
             tracing::warn!(%error, "the Kafka listener serves no clients yet");
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-async fn try_advertise(node: &Node, address: Option<(String, u16)>) -> Result<(), AdminError> {
-    let directory = node.complete_directory().map_err(crate::error::MessageError::from)?;
-    if directory.brokers.get(&node.id()).and_then(|it| it.kafka.address.as_ref())
-        == address.as_ref()
-    {
+async fn try_register(node: &Node, addresses: &KafkaAddresses) -> Result<(), AdminError> {
+    let address = addresses.default.clone().map(|address| (address.host, address.port));
+    let directory = node.complete_directory().map_err(MessageError::from)?;
+    let is_up_to_date = match directory.brokers.get(&node.id()) {
+        Some(view) => view.kafka.address == address,
+        // The first of these commands gives all brokers their Kafka IDs, which every listener needs.
+        None => address.is_none() && addresses.named.is_empty(),
+    };
+    if is_up_to_date {
         return Ok(());
     }
     node.require_version(KafkaCommand::VERSION).await?;

@@ -37,6 +37,7 @@ use crate::node::Node;
 use crate::route::Router;
 
 pub(crate) use force::recover_groups;
+pub use kafka_address::KafkaAddresses;
 pub(crate) use leader_transfer::TransferLeadership;
 pub use leader_transfer::TransferSummary;
 pub(crate) use lost::check_no_lost_groups;

@@ -142,6 +142,10 @@ impl Reconciler {
             directory.brokers = Arc::new(BrokerView::all(&catalog));
             router.node.groups.set_peer_urls(urls.collect()).await;
         }
+        // A broker with only named Kafka listeners has the IDs assigned without a change of a broker.
+        if directory.brokers.is_empty() && catalog.kafka_broker(router.node.id()).is_some() {
+            directory.brokers = Arc::new(BrokerView::all(&catalog));
+        }
         let groups = changes.iter().filter_map(|item| match item {
             ChangedItem::Group(group) => Some(*group),
             _ => None,

@@ -68,6 +68,16 @@ pub struct Directory {
     pub(crate) caught_up: CaughtUp,
 }
 
+/// The address at which clients reach a Kafka listener.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct KafkaAddress {
+    pub host: String,
+    pub port: u16,
+}
+
+/// The addresses of a broker's named Kafka listeners, by name.
+pub(crate) type NamedKafkaAddresses = BTreeMap<String, KafkaAddress>;
+
 /// A broker as Kafka clients see it.
 #[derive(Debug)]
 pub struct BrokerView {

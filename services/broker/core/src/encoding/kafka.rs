@@ -40,6 +40,13 @@ fn attribute(&(name, value): &Header<'_>) -> Option<(String, String)> {
     (is_valid && !RESERVED.contains(&name)).then(|| (name.to_owned(), value.to_owned()))
 }
 
+/// Returns the value of the attribute [`HEADERS`].
+fn headers_as_json(headers: &[Header<'_>]) -> String {
+    let encode = |value: Option<&[u8]>| value.map(|bytes| BASE64.encode(bytes));
+    let pairs: Vec<_> = headers.iter().map(|(name, value)| (name, encode(*value))).collect();
+    serde_json::json!(pairs).to_string()
+}
+
 /// Returns the metadata of a produced record.
 pub fn envelope(record: &batch::Record<'_>) -> Envelope {
     let mut attributes: Vec<(String, String)> = Vec::new();
@@ -52,20 +59,23 @@ pub fn envelope(record: &batch::Record<'_>) -> Envelope {
     }
     let content_type = attributes.iter().find(|(name, _)| name.eq_ignore_ascii_case(CONTENT_TYPE));
     let content_type = content_type.map_or(DEFAULT_CONTENT_TYPE, |(_, value)| value).to_owned();
+    // Some header has not become an attribute, so a Kafka consumer needs the complete list.
     if attributes.len() < record.headers.len() {
-        let pairs = record.headers.iter().map(|(name, it)| (name, it.map(|it| BASE64.encode(it))));
-        attributes.push((HEADERS.into(), serde_json::json!(Vec::from_iter(pairs)).to_string()));
+        attributes.push((HEADERS.into(), headers_as_json(&record.headers)));
     }
     attributes.push((TIMESTAMP.into(), record.timestamp.to_string()));
     if record.value.is_none() {
         attributes.push((NULL.into(), "true".into()));
     }
-    let key = record.key.map(|key| {
-        text(key).map(str::to_owned).unwrap_or_else(|| {
+    let mut key = None;
+    if let Some(bytes) = record.key {
+        if let Some(text) = text(bytes) {
+            key = Some(text.to_owned());
+        } else {
+            key = Some(BASE64.encode(bytes));
             attributes.push((KEY_ENCODING.into(), "base64".into()));
-            BASE64.encode(key)
-        })
-    });
+        }
+    }
     Envelope { key, content_type, attributes, dead_letter: None }
 }
 
@@ -73,8 +83,11 @@ pub fn envelope(record: &batch::Record<'_>) -> Envelope {
 pub(crate) fn key_bytes<'a>(key: &'a str, attributes: &[(String, String)]) -> Cow<'a, [u8]> {
     let is_base64 =
         attributes.iter().any(|(name, value)| name == KEY_ENCODING && value == "base64");
-    let decoded = is_base64.then(|| BASE64.decode(key).ok()).flatten();
-    decoded.map_or(Cow::Borrowed(key.as_bytes()), Cow::Owned)
+    // A client of another API can set the attribute on a key that is not base64.
+    if is_base64 && let Ok(decoded) = BASE64.decode(key) {
+        return Cow::Owned(decoded);
+    }
+    Cow::Borrowed(key.as_bytes())
 }
 
 /// Returns the producer's timestamp of a message.
@@ -82,10 +95,11 @@ pub(crate) fn timestamp(envelope: &Envelope) -> Option<i64> {
     envelope.attribute(TIMESTAMP)?.parse().ok()
 }
 
+/// Returns `None` if the attribute [`HEADERS`] is absent or malformed.
 fn stored_headers(envelope: &Envelope) -> Option<Vec<(String, Option<Vec<u8>>)>> {
     let pairs: Vec<(String, Option<String>)> =
         serde_json::from_str(envelope.attribute(HEADERS)?).ok()?;
-    let decode = |value: Option<String>| value.map(|it| BASE64.decode(it)).transpose().ok();
+    let decode = |value: Option<String>| value.map(|text| BASE64.decode(text)).transpose().ok();
     pairs.into_iter().map(|(name, value)| Some((name, decode(value)?))).collect()
 }
 
@@ -97,12 +111,15 @@ pub(crate) fn with_record<T>(
     visit: impl FnOnce(&batch::Record<'_>) -> T,
 ) -> T {
     let key = envelope.key.as_deref().map(|key| key_bytes(key, &envelope.attributes));
-    let (produced_at, stored) = (timestamp(envelope), stored_headers(envelope));
+    // A message without this timestamp was published through another API.
+    let produced_at = timestamp(envelope);
+    let stored = stored_headers(envelope);
     let is_tombstone = is_compacted && produced_at.is_none();
     let is_null = body.is_empty() && (is_tombstone || envelope.attribute(NULL) == Some("true"));
     let mut record = batch::Record::default();
     record.timestamp = produced_at.unwrap_or(published_ms.cast_signed());
-    (record.key, record.value) = (key.as_deref(), (!is_null).then_some(&body[..]));
+    record.key = key.as_deref();
+    record.value = if is_null { None } else { Some(&body[..]) };
     if let Some(stored) = &stored {
         record.headers.extend(stored.iter().map(|(name, value)| (&**name, value.as_deref())));
         return visit(&record);
@@ -135,8 +152,10 @@ mod tests {
                 many.clone(),
             ] {
                 let mut record = batch::Record::default();
-                (record.timestamp, record.key, record.value, record.headers) =
-                    (-1, field, field, headers);
+                record.timestamp = -1;
+                record.key = field;
+                record.value = field;
+                record.headers = headers;
                 let body = Bytes::copy_from_slice(field.unwrap_or_default());
                 let message = Record { envelope: envelope(&record), body };
                 with_record(&message, 5, true, |read| assert_eq!(*read, record));

@@ -1,7 +1,7 @@
 //! The client side of the peer RPC, and the table of known brokers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use client::http::Client;
@@ -16,6 +16,7 @@ use super::peer_probe::PeerProbe;
 use super::served_by::Recorder;
 use super::wire::{self, Header};
 use super::{Op, OpKind};
+use crate::directory::{KafkaAddress, NamedKafkaAddresses};
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
 
@@ -49,6 +50,8 @@ pub(crate) struct Peers {
     pub(super) cluster: u64,
     trust: Arc<TlsConfig>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// The addresses that this broker reports in its responses to probes.
+    own_kafka_listeners: OnceLock<NamedKafkaAddresses>,
 }
 
 #[derive(Clone, Debug)]
@@ -61,7 +64,7 @@ struct Peer {
 
 impl Peers {
     pub(crate) fn new(cluster: u64, trust: Arc<TlsConfig>) -> Self {
-        Self { cluster, trust, peers: Mutex::default() }
+        Self { cluster, trust, peers: Mutex::default(), own_kafka_listeners: OnceLock::new() }
     }
 
     /// Adds a broker, or updates its name and peer URL.
@@ -102,6 +105,21 @@ impl Peers {
     /// Returns true if the broker last reported a full or slow disk.
     pub(crate) fn is_impaired(&self, node: NodeId) -> bool {
         self.get(node).is_some_and(|peer| peer.probe.is_impaired())
+    }
+
+    /// Only the first call has an effect.
+    pub(crate) fn set_own_kafka_listeners(&self, addresses: NamedKafkaAddresses) {
+        self.own_kafka_listeners.get_or_init(|| addresses);
+    }
+
+    pub(crate) fn own_kafka_listeners(&self) -> Option<&NamedKafkaAddresses> {
+        self.own_kafka_listeners.get()
+    }
+
+    /// Returns the address that a broker last reported for its Kafka listener of this name.
+    pub(crate) fn kafka_listener(&self, node: NodeId, name: &str) -> Option<KafkaAddress> {
+        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        peers.get(&node)?.probe.kafka_listeners().get(name).cloned()
     }
 
     /// Returns the name and probe of every other broker.

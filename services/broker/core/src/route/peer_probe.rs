@@ -1,4 +1,4 @@
-//! Peer liveness probe, which also compares clocks.
+//! Peer liveness probe, which also compares clocks and learns the peer's named Kafka listeners.
 //!
 //! A long poll cannot tell an idle peer from one that hangs or is partitioned. This broker
 //! therefore requests the time from each peer that it waits for, periodically and on a separate
@@ -18,6 +18,7 @@ use telemetry::trace::WithContext as _;
 use tokio::sync::watch;
 
 use super::Router;
+use crate::directory::NamedKafkaAddresses;
 use crate::time::{Clocks, MAX_CLOCK_DIFFERENCE, Time};
 
 /// The path of the probe on the peer listener.
@@ -31,7 +32,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_ROUND_TRIP_MS: u64 = 500;
 
 /// The response to a probe.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct TimeResponse {
     /// The peer's wall clock.
     pub(crate) unix_ms: u64,
@@ -44,6 +45,9 @@ pub(crate) struct TimeResponse {
     /// Its disk is full, slow or stalled, so it would soon give up any leadership that it received.
     #[serde(default)]
     pub(crate) is_impaired: bool,
+    /// The advertised addresses of its named Kafka listeners. Older releases have none.
+    #[serde(default, skip_serializing_if = "NamedKafkaAddresses::is_empty")]
+    pub(crate) kafka_listeners: NamedKafkaAddresses,
 }
 
 /// The result of the last probe of one peer.
@@ -56,6 +60,8 @@ pub(super) struct PeerProbe {
     /// Its clocks, while it is reachable.
     clocks: Mutex<Option<Clocks>>,
     is_impaired: AtomicBool,
+    /// They outlast a failed probe, because an unresponsive broker may still be a leader.
+    kafka_listeners: Mutex<NamedKafkaAddresses>,
 }
 
 impl PeerProbe {
@@ -65,6 +71,7 @@ impl PeerProbe {
             has_failed: watch::Sender::new(false),
             clocks: Mutex::default(),
             is_impaired: AtomicBool::new(false),
+            kafka_listeners: Mutex::default(),
         }
     }
 
@@ -81,6 +88,10 @@ impl PeerProbe {
 
     pub(super) fn is_impaired(&self) -> bool {
         self.is_impaired.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn kafka_listeners(&self) -> MutexGuard<'_, NamedKafkaAddresses> {
+        self.kafka_listeners.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn is_unresponsive(&self) -> bool {
@@ -111,7 +122,11 @@ impl PeerProbe {
             // An error response, from an older or starting broker, still proves liveness.
             Err(error) => (error.status.is_some(), None),
         };
-        self.is_impaired.store(response.is_some_and(|it| it.is_impaired), Ordering::Relaxed);
+        let is_impaired = response.as_ref().is_some_and(|response| response.is_impaired);
+        self.is_impaired.store(is_impaired, Ordering::Relaxed);
+        if let Some(response) = &response {
+            self.kafka_listeners().clone_from(&response.kafka_listeners);
+        }
         let failed = !responded;
         self.has_failed.send_if_modified(|previous| std::mem::replace(previous, failed) != failed);
         let round_trip_ms = time.now_ms().saturating_sub(before);
@@ -121,7 +136,8 @@ impl PeerProbe {
                 if round_trip_ms <= MAX_ROUND_TRIP_MS =>
             {
                 let at_start = |ms: u64| time.start_of(ms.saturating_add(round_trip_ms / 2));
-                let (wall, cluster) = (at_start(unix_ms), cluster_ms.map(at_start));
+                let wall = at_start(unix_ms);
+                let cluster = cluster_ms.map(at_start);
                 *self.clocks() = Some(Clocks { wall, cluster, is_new });
             }
             _ if !responded => *self.clocks() = None,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use kafka::batch::BatchWriter;
+use kafka::batch::{BatchWriter, Record};
 use messaging::ids::Offset;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,8 @@ use crate::storage::state_machine::PartitionMachine;
 const MAX_MESSAGES: usize = 16_384;
 /// Maximum number of attempts at a read whose messages are all removed between lookup and read.
 const MAX_ATTEMPTS: usize = 5;
+/// The estimated size of a record besides its key, value and headers.
+const RECORD_OVERHEAD_BYTES: u64 = 64;
 
 /// Maximum size of the batches in one response.
 pub const MAX_FETCH_BYTES: usize = log::MAX_RESPONSE_BYTES as usize;
@@ -111,14 +113,15 @@ impl Lookup {
                 locations: Locations::page_of(machine, from, max, max_bytes as u64).locations,
             };
             let lookup = ctx.group.local(look_up).await?;
-            let (first, mut count) = (from.max(lookup.start), 0);
+            // The first located entry may start before `from`.
+            let first = from.max(lookup.start);
+            let mut taken = 0;
             let select = |offset| {
-                count += usize::from(offset >= first);
-                match count {
-                    0 => Selection::Skip,
-                    _ if count <= max => Selection::Take,
-                    _ => Selection::Stop,
+                if offset < first {
+                    return Selection::Skip;
                 }
+                taken += 1;
+                if taken <= max { Selection::Take } else { Selection::Stop }
             };
             let messages = log::read_batch(&ctx.group, &lookup.locations, select).await?.messages;
             if !messages.is_empty() || lookup.locations.is_empty() {
@@ -147,17 +150,21 @@ impl Op for ReadBatches {
             ctx.confirm().await?;
             return Ok(Batches { start, end, seen, ..Batches::default() });
         }
-        let size = messages.iter().map(|it| log::record_bytes(&it.record) + 64).sum::<u64>();
-        let mut writer = BatchWriter::with_capacity(max_bytes.min(size as usize));
-        let (mut next, mut count, skew) = (from, 0, ctx.node().skew());
+        let sizes = messages
+            .iter()
+            .map(|message| log::record_bytes(&message.record) + RECORD_OVERHEAD_BYTES);
+        let mut writer = BatchWriter::with_capacity(max_bytes.min(sizes.sum::<u64>() as usize));
+        let skew = ctx.node().skew();
+        let mut next = from;
+        let mut count = 0;
         for PartitionMessage { offset, at_ms, record } in &messages {
             let limit = if needs_one && count == 0 { usize::MAX } else { max_bytes };
-            let push =
-                |it: &kafka::batch::Record<'_>| writer.try_push(offset.cast_signed(), it, limit);
+            let push = |record: &Record<'_>| writer.try_push(offset.cast_signed(), record, limit);
             if !with_record(record, skew.to_wall(*at_ms), is_compacted, push) {
                 break;
             }
-            (next, count) = (offset + 1, count + 1);
+            next = offset + 1;
+            count += 1;
         }
         // A consumer that waits for the end offset would otherwise never reach it.
         if messages.is_empty() && from < end && max > 0 {

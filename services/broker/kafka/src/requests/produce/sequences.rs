@@ -17,44 +17,54 @@ use broker_core::time::MAX_CLOCK_DIFFERENCE;
 use kafka::batch::Sequence;
 use messaging::partition::RecordSequence;
 
-use super::Client;
-use super::producer_ids::issued_ms;
+use crate::client::Client;
+use crate::producer_ids::issued_ms;
 
 /// The oldest batch of a connection that may not be stored yet, for each partition.
 #[derive(Default)]
-pub(crate) struct OldestBatches(HashMap<GroupId, OldestBatch>);
+pub(super) struct OldestBatches {
+    by_partition: HashMap<GroupId, OldestBatch>,
+}
 
 struct OldestBatch {
     sequence: Sequence,
+    /// Shared with the [`TrackedBatch`], whose outcome arrives while later requests are handled.
     is_stored: Arc<AtomicBool>,
 }
 
 /// The earlier batches that a producer has sent to a partition on the same connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Predecessor {
+    /// There are none, or this batch is the retry of the oldest one.
     None,
     /// One of them may still be sent again.
     Pending,
+    /// The partition has stored one of them.
     Stored,
 }
 
 /// A batch of an idempotent producer that a connection has received.
-pub(crate) struct TrackedBatch {
+pub(super) struct TrackedBatch {
     sequence: Sequence,
     predecessor: Predecessor,
     is_stored: Arc<AtomicBool>,
 }
 
 impl OldestBatches {
-    /// Registers a batch. Call it also for a batch that is then rejected.
-    pub(crate) fn track(&mut self, partition: GroupId, sequence: Sequence) -> TrackedBatch {
-        let predecessor = match self.0.get(&partition) {
+    /// Registers a batch, and finds out whether an earlier one of its producer is outstanding.
+    ///
+    /// Call it also for a batch that is then rejected. The client will send that batch again, and
+    /// the ones that it has pipelined behind it must not start the sequence in its place.
+    pub(super) fn track(&mut self, partition: GroupId, sequence: Sequence) -> TrackedBatch {
+        let predecessor = match self.by_partition.get(&partition) {
             Some(oldest) => oldest.as_predecessor_of(sequence),
             None => Predecessor::None,
         };
         let is_stored = Arc::new(AtomicBool::new(false));
+        // A pending batch stays the oldest, so that it holds back all later ones until its retry.
         if predecessor != Predecessor::Pending {
-            self.0.insert(partition, OldestBatch { sequence, is_stored: is_stored.clone() });
+            self.by_partition
+                .insert(partition, OldestBatch { sequence, is_stored: is_stored.clone() });
         }
         TrackedBatch { sequence, predecessor, is_stored }
     }
@@ -77,19 +87,21 @@ impl OldestBatch {
 }
 
 impl TrackedBatch {
-    pub(crate) fn mark_stored(&self) {
+    pub(super) fn mark_stored(&self) {
         self.is_stored.store(true, Ordering::Relaxed);
     }
 
     /// Returns the sequence for the log entry.
-    pub(crate) async fn record_sequence(
+    pub(super) async fn record_sequence(
         &self,
         client: &Client,
         topic: &TopicHandle,
         partition: &Arc<PartitionHandle>,
     ) -> Result<RecordSequence, MessageError> {
         let Sequence { producer_id, epoch, first, .. } = self.sequence;
+        // A partition that knows the producer ignores this, and checks the sequence number.
         let may_start = match self.predecessor {
+            // If the partition does not know the producer, this batch has overtaken another.
             Predecessor::Pending => false,
             // The partition knew the producer. If it no longer does, it has lost the state.
             Predecessor::Stored => true,

@@ -1,0 +1,61 @@
+//! `DeleteRecords`: purges the start of partitions.
+
+use api::auth::Role;
+use broker_core::topics::batches::FindOffset;
+use kafka::protocol::ResponseCode;
+use kafka::protocol::apis::NO_OFFSET;
+use kafka::protocol::apis::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest,
+    DeleteRecordsResponse, DeleteRecordsTopicResult, HIGH_WATERMARK,
+};
+use kafka::{Error, ErrorCode};
+use messaging::config::Start;
+
+use crate::client::Client;
+use crate::{errors, routing};
+
+impl Client {
+    pub(super) async fn delete_records(
+        &self,
+        request: DeleteRecordsRequest,
+    ) -> DeleteRecordsResponse {
+        let mut response = DeleteRecordsResponse::default();
+        for topic in request.topics {
+            let mut results = Vec::new();
+            for partition in &topic.partitions {
+                let purged = self.purge_partition(&topic.name, partition).await;
+                self.audit("DeleteRecords", &topic.name, &purged);
+                let result = DeleteRecordsPartitionResult::default()
+                    .partition_index(partition.partition_index)
+                    .error_code(ResponseCode::of(&purged))
+                    .low_watermark(purged.unwrap_or(NO_OFFSET));
+                results.push(result);
+            }
+            let topic = DeleteRecordsTopicResult::default().name(topic.name).partitions(results);
+            response.topics.push(topic);
+        }
+        response
+    }
+
+    /// Returns the first remaining offset.
+    async fn purge_partition(
+        &self,
+        topic_name: &str,
+        requested: &DeleteRecordsPartition,
+    ) -> Result<i64, Error> {
+        self.may(Role::Admin, topic_name)?;
+        let topic = self.topic(topic_name).await?;
+        let partition = routing::partition(&topic, requested.partition_index)?;
+        let first_kept = match requested.offset {
+            HIGH_WATERMARK => Start::Latest,
+            offset @ 0.. => Start::Offset(offset.cast_unsigned()),
+            _ => return Err(ErrorCode::OffsetOutOfRange.into()),
+        };
+        let topics = &self.broker().topics;
+        let positions = [(requested.partition_index.cast_unsigned(), first_kept)];
+        let ends = topics.purge_ends(&topic, &positions).await.map_err(errors::of_admin)?;
+        topics.purge(&topic, &ends, None).await.map_err(errors::of_admin)?;
+        let start = topics.find_offset(partition, FindOffset::Start).await;
+        Ok(start.map_err(errors::of_read)?.offset)
+    }
+}

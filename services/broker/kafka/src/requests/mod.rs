@@ -1,0 +1,60 @@
+//! The handlers of the APIs. Each takes the request of the protocol, and returns its response.
+
+mod configs;
+mod delete_records;
+mod fetch;
+mod group_offsets;
+mod groups;
+mod init_producer_id;
+mod list_offsets;
+mod metadata;
+mod produce;
+mod topics;
+
+use chassis::wire::CloseReason;
+use kafka::group::conversions::consumer_protocol_rejection;
+use kafka::protocol::{Request, RequestHeader, Response};
+
+use crate::client::Client;
+pub(crate) use produce::Producer;
+
+impl Client {
+    /// Executes a request that needs no state of the connection. An error closes the connection.
+    pub(crate) async fn respond(
+        &self,
+        request: Request,
+        header: &RequestHeader,
+    ) -> Result<Response, CloseReason> {
+        let version = header.request_api_version;
+        Ok(match request {
+            Request::Metadata(request) => self.metadata(request, version).await?.into(),
+            Request::InitProducerId(request) => self.init_producer_id(&request).into(),
+            Request::Fetch(request) => self.fetch(request).await.into(),
+            Request::ListOffsets(request) => self.list_offsets(request).await.into(),
+
+            Request::FindCoordinator(request) => self.find_coordinator(request).await.into(),
+            Request::JoinGroup(request) => self.join_group(request, header).await.into(),
+            Request::SyncGroup(request) => self.sync_group(request).await.into(),
+            Request::Heartbeat(request) => self.heartbeat(request).await.into(),
+            Request::LeaveGroup(request) => self.leave_group(request, version).await.into(),
+            Request::ConsumerGroupHeartbeat(_) => consumer_protocol_rejection().into(),
+            Request::OffsetCommit(request) => self.offset_commit(request).await.into(),
+            Request::OffsetFetch(request) => self.offset_fetch(request).await.into(),
+            Request::DescribeGroups(request) => self.describe_groups(request).await.into(),
+            Request::ListGroups(_) => self.list_groups().await.into(),
+            Request::DeleteGroups(request) => self.delete_groups(request).await.into(),
+
+            Request::CreateTopics(request) => self.create_topics(request).await.into(),
+            Request::DeleteTopics(request) => self.delete_topics(request).await.into(),
+            Request::CreatePartitions(request) => self.create_partitions(request).await.into(),
+            Request::DeleteRecords(request) => self.delete_records(request).await.into(),
+            Request::DescribeConfigs(request) => self.describe_configs(request).await.into(),
+            Request::AlterConfigs(request) => self.alter_configs(request).await.into(),
+            Request::IncrementalAlterConfigs(request) => {
+                self.incremental_alter_configs(request).await?.into()
+            }
+            // The connection handles the remaining served APIs itself.
+            _ => return Err(CloseReason::Malformed),
+        })
+    }
+}

@@ -1,0 +1,79 @@
+//! Converts a producer's batch into the records of a log entry.
+
+use broker_core::directory::TopicHandle;
+use broker_core::encoding::kafka::envelope;
+use broker_core::encoding::message::creation_traceparent;
+use broker_core::topics::ordered::EncodedBatch;
+use broker_core::topics::publish::{check_retention, compaction_key};
+use kafka::batch::{Batch, Record};
+use kafka::{Error, ErrorCode};
+use messaging::frame::Records;
+use telemetry::trace::MAX_LINKS;
+
+use crate::errors;
+
+/// Maximum size of a batch after decompression, and of the records in its log entry.
+pub(super) const MAX_BATCH_BYTES: usize = 12 << 20;
+/// Maximum number of records in a batch.
+const MAX_BATCH_RECORDS: usize = 150_000;
+/// The size of a Kafka record without a key, a value and headers.
+const MIN_RECORD_BYTES: usize = 7;
+/// The usual size of the envelope that a record gets in the log.
+const ENVELOPE_BYTES: usize = 64;
+
+fn too_large(quantity: &str, max: u64) -> Error {
+    ErrorCode::MessageTooLarge.with(format_args!("{quantity} exceeds {max}"))
+}
+
+pub(super) fn convert(
+    batch: &Batch,
+    topic: &TopicHandle,
+    max_message_bytes: u64,
+) -> Result<EncodedBatch, Error> {
+    if batch.count() > MAX_BATCH_RECORDS {
+        return Err(too_large("the record count of the batch", MAX_BATCH_RECORDS as u64));
+    }
+    // The count is only the client's claim so far, so the size of the batch limits the allocation.
+    let plausible_count = batch.count().min(batch.record_bytes() / MIN_RECORD_BYTES);
+    let mut encoded = EncodedBatch {
+        records: Records::with_capacity(batch.record_bytes() + ENVELOPE_BYTES * plausible_count),
+        keys: Vec::new(),
+        traced: Vec::new(),
+    };
+    batch.for_each(|record| push_record(&mut encoded, &record, topic, max_message_bytes))?;
+    check_retention(topic, encoded.records.len()).map_err(errors::of_partition)?;
+    Ok(encoded)
+}
+
+fn push_record(
+    encoded: &mut EncodedBatch,
+    record: &Record<'_>,
+    topic: &TopicHandle,
+    max_message_bytes: u64,
+) -> Result<(), Error> {
+    let EncodedBatch { records, keys, traced } = encoded;
+    let envelope = envelope(record);
+    if topic.entry.compacted {
+        let Some(key) = record.key else {
+            return Err(ErrorCode::InvalidRecord.with("a record of a compacted topic needs a key"));
+        };
+        keys.push(compaction_key(key));
+    }
+    match record.value {
+        // In a compacted topic, an empty body is a tombstone. In Kafka, only a null value is one.
+        Some([]) if topic.entry.compacted => records.push_empty(&envelope),
+        value => records.push(&envelope, value.unwrap_or_default()),
+    }
+    let size = records.sizes.last().map_or(0, |size| size.body.max(size.envelope));
+    if u64::from(size) > max_message_bytes {
+        let quantity = "the size of a value, or of a key with its headers,";
+        return Err(too_large(quantity, max_message_bytes));
+    }
+    if records.len() > MAX_BATCH_BYTES {
+        return Err(too_large("the size of the stored batch", MAX_BATCH_BYTES as u64));
+    }
+    if traced.len() < MAX_LINKS && creation_traceparent(&envelope.attributes).is_some() {
+        traced.push(envelope);
+    }
+    Ok(())
+}

@@ -1,0 +1,51 @@
+//! The versions that the broker advertises and serves.
+
+use kafka::protocol::{ApiKey, ServedApis};
+
+/// The codec has later versions too. Before a range grows, the handler must honor the fields that the
+/// new versions add, and set those of their responses.
+pub(crate) const SERVED: ServedApis = ServedApis::new(&[
+    // The batch formats of versions 0 to 2 are rejected. If those versions are not listed, librdkafka
+    // stops compressing.
+    (ApiKey::Produce, 0..=8),
+    (ApiKey::Fetch, 4..=11),
+    (ApiKey::ListOffsets, 1..=5),
+    (ApiKey::Metadata, 0..=8),
+    (ApiKey::OffsetCommit, 2..=7),
+    (ApiKey::OffsetFetch, 1..=5),
+    (ApiKey::FindCoordinator, 0..=2),
+    (ApiKey::JoinGroup, 0..=5),
+    (ApiKey::Heartbeat, 0..=3),
+    (ApiKey::LeaveGroup, 0..=3),
+    (ApiKey::SyncGroup, 0..=3),
+    (ApiKey::DescribeGroups, 0..=4),
+    (ApiKey::ListGroups, 0..=2),
+    (ApiKey::SaslHandshake, 0..=1),
+    (ApiKey::ApiVersions, 0..=3),
+    (ApiKey::CreateTopics, 2..=4),
+    (ApiKey::DeleteTopics, 1..=3),
+    (ApiKey::DeleteRecords, 0..=1),
+    (ApiKey::InitProducerId, 0..=1),
+    (ApiKey::DescribeConfigs, 1..=3),
+    (ApiKey::AlterConfigs, 0..=1),
+    (ApiKey::SaslAuthenticate, 0..=1),
+    (ApiKey::CreatePartitions, 0..=1),
+    (ApiKey::DeleteGroups, 0..=1),
+    (ApiKey::IncrementalAlterConfigs, 0..=0),
+    // It always fails. If it is not listed, librdkafka waits without an error.
+    (ApiKey::ConsumerGroupHeartbeat, 0..=1),
+]);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn codec_has_every_served_version() {
+        for served in SERVED.api_versions_response(0).api_keys {
+            let declared = ApiKey::from_number(served.api_key).unwrap().versions();
+            assert!(declared.contains(&served.min_version), "{served:?}");
+            assert!(declared.contains(&served.max_version), "{served:?}");
+        }
+    }
+}

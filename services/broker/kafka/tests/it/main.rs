@@ -1,0 +1,14 @@
+//! Tests of the Kafka listeners of real brokers, over TCP.
+
+#![expect(clippy::unwrap_used, reason = "test helpers panic on failure, like tests")]
+
+mod admin;
+mod auth;
+mod bad_input;
+mod brokers;
+mod client;
+mod groups;
+mod idempotence;
+mod listeners;
+mod records;
+mod requests;

@@ -1,0 +1,127 @@
+//! The requests that several tests send. Each concerns one topic, and at most one partition.
+
+use bytes::Bytes;
+use kafka::batch::{Batch, BatchWriter, Record};
+use kafka::protocol::ResponseCode;
+use kafka::protocol::apis::create_topics::{
+    CreatableTopic, CreateTopicsRequest, DEFAULT_REPLICATION_FACTOR,
+};
+use kafka::protocol::apis::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use kafka::protocol::apis::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+use kafka::protocol::apis::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use kafka::protocol::apis::produce::{
+    PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
+};
+use testkit::eventually;
+
+use crate::client::Client;
+
+/// Returns a batch of a producer that is not idempotent.
+pub(crate) fn batch(values: &[&str]) -> Bytes {
+    let mut writer = BatchWriter::default();
+    for (offset, value) in (0..).zip(values) {
+        let mut record = Record::default();
+        record.timestamp = 1_000 + offset;
+        record.key = Some(b"key");
+        record.value = Some(value.as_bytes());
+        assert!(writer.try_push(offset, &record, usize::MAX));
+    }
+    writer.finish()
+}
+
+/// Returns the values of a fetch that has at most one batch.
+pub(crate) fn values(fetched: &PartitionData) -> Vec<String> {
+    assert_eq!(fetched.error_code, ResponseCode::NONE);
+    let bytes = fetched.records.clone().unwrap().into_bytes();
+    let mut values = Vec::new();
+    if !bytes.is_empty() {
+        let visited = Batch::decode(&bytes, usize::MAX).unwrap().for_each(|record| {
+            values.push(String::from_utf8(record.value.unwrap().to_vec()).unwrap());
+            Ok(())
+        });
+        visited.unwrap();
+    }
+    values
+}
+
+pub(crate) fn produce_request(topic: &str, partition: i32, batch: Bytes) -> ProduceRequest {
+    let data = PartitionProduceData::default().index(partition).records(Some(batch.into()));
+    let topic = TopicProduceData::default().name(topic.to_owned()).partition_data(vec![data]);
+    ProduceRequest::default().acks(-1).topic_data(vec![topic])
+}
+
+pub(crate) fn fetch_request(topic: &str, partition: i32, offset: i64) -> FetchRequest {
+    let partition = FetchPartition::default()
+        .partition(partition)
+        .fetch_offset(offset)
+        .partition_max_bytes(1 << 20);
+    let topic = FetchTopic::default().topic(topic.to_owned()).partitions(vec![partition]);
+    FetchRequest::default().min_bytes(1).topics(vec![topic])
+}
+
+pub(crate) fn metadata_request(topic: &str) -> MetadataRequest {
+    let topic = MetadataRequestTopic::default().name(Some(topic.to_owned()));
+    MetadataRequest::default().topics(Some(vec![topic])).allow_auto_topic_creation(false)
+}
+
+pub(crate) fn new_topic(name: &str, partitions: i32) -> CreatableTopic {
+    CreatableTopic::default()
+        .name(name.to_owned())
+        .num_partitions(partitions)
+        .replication_factor(DEFAULT_REPLICATION_FACTOR)
+}
+
+impl Client {
+    pub(crate) async fn try_create(&mut self, topic: CreatableTopic) -> ResponseCode {
+        self.call(CreateTopicsRequest::default().topics(vec![topic])).await.topics[0].error_code
+    }
+
+    /// Creates a topic, and waits until its partitions have leaders.
+    pub(crate) async fn create(&mut self, name: &str, partitions: i32) -> MetadataResponse {
+        assert_eq!(self.try_create(new_topic(name, partitions)).await, ResponseCode::NONE);
+        self.wait_for_leaders(name).await
+    }
+
+    pub(crate) async fn wait_for_leaders(&mut self, name: &str) -> MetadataResponse {
+        eventually("every partition has a leader", async || {
+            let metadata = self.call(metadata_request(name)).await;
+            let topic = &metadata.topics[0];
+            let is_led = topic.error_code == ResponseCode::NONE
+                && topic.partitions.iter().all(|partition| partition.leader_id >= 0);
+            if is_led { Ok(metadata) } else { Err(format!("{metadata:?}")) }
+        })
+        .await
+    }
+
+    pub(crate) async fn receive_produced(&mut self) -> PartitionProduceResponse {
+        self.receive::<ProduceRequest>().await.responses.remove(0).partition_responses.remove(0)
+    }
+
+    /// Produces to partition 0.
+    pub(crate) async fn produce(&mut self, topic: &str, batch: Bytes) -> PartitionProduceResponse {
+        self.send(produce_request(topic, 0, batch)).await;
+        self.receive_produced().await
+    }
+
+    pub(crate) async fn receive_fetched(&mut self) -> PartitionData {
+        self.receive::<FetchRequest>().await.responses.remove(0).partitions.remove(0)
+    }
+
+    /// Fetches from partition 0, without waiting.
+    pub(crate) async fn fetch(&mut self, topic: &str, offset: i64) -> PartitionData {
+        self.send(fetch_request(topic, 0, offset)).await;
+        self.receive_fetched().await
+    }
+
+    pub(crate) async fn find_coordinator(&mut self, group: &str) -> FindCoordinatorResponse {
+        eventually("the group has a coordinator", async || {
+            let found = self.call(FindCoordinatorRequest::default().key(group.to_owned())).await;
+            if found.error_code == ResponseCode::NONE {
+                Ok(found)
+            } else {
+                Err(format!("{found:?}"))
+            }
+        })
+        .await
+    }
+}
