@@ -35,6 +35,8 @@ mod failover;
 #[cfg(test)]
 mod gateway_spans;
 #[cfg(test)]
+mod listeners;
+#[cfg(test)]
 mod lost_writes;
 #[cfg(test)]
 mod members;
