@@ -178,6 +178,8 @@ pub struct LimitSettings {
     /// Time for which a client may acknowledge nothing (`TCP_USER_TIMEOUT`), or 0 to derive it from
     /// the other timeouts.
     pub tcp_user_timeout_seconds: u64,
+    /// Free the buffers of an HTTP/2 connection while it has no streams.
+    pub(crate) park_idle_http2: bool,
     /// Timeout for producing a response. A client may set a shorter deadline.
     pub request_timeout_seconds: u64,
     /// File with the rate limits of a node that has no tokens file; see [`crate::rate_limit`].
@@ -305,6 +307,7 @@ impl Default for LimitSettings {
             idle_timeout_seconds: 120,
             tcp_keepalive_seconds: 30,
             tcp_user_timeout_seconds: 0,
+            park_idle_http2: true,
             request_timeout_seconds: 120,
         }
     }

@@ -112,7 +112,8 @@ impl Server {
         } else {
             http2.keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
         }
-        let http = Builders { http1, http2, has_pings: !is_proxy };
+        let parks_http2 = limits.park_idle_http2;
+        let http = Builders { http1, http2, has_pings: !is_proxy, parks_http2 };
         Self { app, http, rejections: Arc::new(rejections), tls, limits, log }
     }
 

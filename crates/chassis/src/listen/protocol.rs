@@ -54,6 +54,8 @@ pub(super) struct Builders {
     pub(super) http2: http2::Builder<TokioExecutor>,
     /// HTTP/2 connections send keepalive pings.
     pub(super) has_pings: bool,
+    /// Idle HTTP/2 connections are parked.
+    pub(super) parks_http2: bool,
 }
 
 enum Protocol<'a, S: HttpService> {
@@ -169,13 +171,13 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
     }
 
     fn unpark(&mut self) {
-        let Builders { http1, http2, .. } = self.builders;
+        let builders = self.builders;
         let state = self.state;
         self.change(|socket, service| {
             if state.stage() == Stage::Opaque {
-                Protocol::Http2(Box::new(Http2Connection::new(socket, service, http2, state)))
+                Protocol::Http2(Box::new(Http2Connection::new(socket, service, builders, state)))
             } else {
-                let connection = http1.serve_connection(TokioIo::new(socket), service);
+                let connection = builders.http1.serve_connection(TokioIo::new(socket), service);
                 Protocol::Http1(Box::new(connection.with_upgrades()))
             }
         });
@@ -246,6 +248,7 @@ mod tests {
             http1: http1::Builder::new(),
             http2: http2::Builder::new(TokioExecutor::new()),
             has_pings: false,
+            parks_http2: true,
         };
         builders.http1.header_read_timeout(None);
         let connection = &mut HttpConnection::new(socket, echo_path, &builders, &state);

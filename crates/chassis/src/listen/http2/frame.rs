@@ -18,6 +18,9 @@ pub(super) const END_HEADERS: u8 = 0x04;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 
+/// The bytes of a frame's length, type, flags and stream.
+const HEADER_BYTES: usize = 9;
+
 /// The bytes of a stream dependency and weight in a HEADERS frame.
 const PRIORITY_BYTES: usize = 5;
 
@@ -96,17 +99,16 @@ impl FrameScanner {
         };
         loop {
             let skipped = self.skipped.min(rest.len());
-            (self.skipped, rest) = (self.skipped - skipped, &rest[skipped..]);
-            let Some((&[a, b, c, kind, flags, ref stream @ ..], after)) =
-                rest.split_first_chunk::<9>()
-            else {
-                break;
-            };
-            let len = u32::from_be_bytes([0, a, b, c]);
+            self.skipped -= skipped;
+            rest = &rest[skipped..];
+            let Some((header, after)) = rest.split_first_chunk::<HEADER_BYTES>() else { break };
+            let [len_high, len_middle, len_low, kind, flags, stream @ ..] = *header;
+            let len = u32::from_be_bytes([0, len_high, len_middle, len_low]);
             let payload = if kind == DATA { Some(&[][..]) } else { after.get(..len as usize) };
             let Some(payload) = payload else { break };
-            visit(&Frame { kind, flags, stream: u31(*stream), len, payload });
-            (self.skipped, rest) = (len as usize, after);
+            visit(&Frame { kind, flags, stream: u31(stream), len, payload });
+            self.skipped = len as usize;
+            rest = after;
         }
         self.partial = rest.to_vec();
     }

@@ -53,7 +53,10 @@ impl HeaderTable {
                 // An update of the table size.
                 0x20.. => drop(integer(&mut block, 5)?),
                 // A literal field without indexing.
-                _ => drop((name(&mut block, 4)?, string(&mut block)?)),
+                _ => {
+                    name(&mut block, 4)?;
+                    string(&mut block)?;
+                }
             }
         }
         Some(())

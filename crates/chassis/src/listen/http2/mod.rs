@@ -8,6 +8,12 @@
 //! [socket] records that state in a [session] from the frames that pass through it, and a [replay] brings
 //! the new connection to the same state. The client sees none of the replay. hyper still validates the
 //! frames, enforces flow control and serves every request.
+//!
+//! The replay depends on behavior that h2 and hyper do not document, so the workspace pins both. After an
+//! update of either, run the tests of this module and `scripts/test-suite http2`.
+//!
+//! With `limits.park_idle_http2 = false` there is no session: the socket passes all bytes through unread,
+//! and one hyper connection serves the client from start to end.
 
 mod frame;
 #[cfg(test)]
@@ -28,11 +34,12 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tower::BoxError;
 
 use super::connection_state::ConnectionState;
-use super::protocol::HttpService;
+use super::protocol::{Builders, HttpService};
 use super::socket::HttpSocket;
 pub(super) use frame::PREFACE;
 use replay::ReplayService;
-use socket::SharedSocket;
+use session::Session;
+use socket::{SharedSocket, Wakeup};
 
 /// The interval of keepalive pings, which is also their timeout.
 pub(super) const PING_INTERVAL: Duration = Duration::from_secs(20);
@@ -54,14 +61,15 @@ impl<'a, S: HttpService> Http2Connection<'a, S> {
     pub(super) fn new(
         socket: HttpSocket,
         service: S,
-        builder: &'a Builder<TokioExecutor>,
+        builders: &'a Builders,
         state: &'a Arc<ConnectionState>,
     ) -> Self {
+        let session = builders.parks_http2.then(Session::new);
         Self {
             hyper: None,
-            socket: SharedSocket::new(socket),
+            socket: SharedSocket::new(socket, session),
             service: Arc::new(service),
-            builder,
+            builder: &builders.http2,
             state,
             is_closing: false,
             has_ping_timed_out: false,
@@ -81,8 +89,11 @@ impl<'a, S: HttpService> Http2Connection<'a, S> {
                     return Poll::Ready(Err(io::Error::from(io::ErrorKind::TimedOut).into()));
                 }
                 // Closing also needs hyper, for the GOAWAY.
-                if !self.is_closing && !ready!(self.socket.lock().poll_parked(cx))? {
-                    return Poll::Ready(Ok(()));
+                if !self.is_closing {
+                    let wakeup = ready!(self.socket.lock().poll_parked(cx))?;
+                    if wakeup == Wakeup::Closed {
+                        return Poll::Ready(Ok(()));
+                    }
                 }
                 self.unpark();
                 continue;
@@ -99,7 +110,8 @@ impl<'a, S: HttpService> Http2Connection<'a, S> {
                 socket.advance_replay();
             } else if *may_park && socket.park() {
                 drop(socket);
-                (self.hyper, *may_park) = (None, false);
+                self.hyper = None;
+                *may_park = false;
             } else {
                 return Poll::Pending;
             }
@@ -129,7 +141,7 @@ impl<'a, S: HttpService> Http2Connection<'a, S> {
     }
 
     fn unpark(&mut self) {
-        let response = self.socket.lock().replay().and_then(|it| it.response(self.state));
+        let response = self.socket.lock().replay().and_then(|replay| replay.response(self.state));
         let service = ReplayService::new(Arc::clone(&self.service), response);
         let io = TokioIo::new(self.socket.clone());
         self.hyper = Some(Box::pin(self.builder.serve_connection(io, service)));

@@ -6,7 +6,8 @@
 //! 1. The preface, and one request on the client's last stream, which makes h2 treat all earlier streams
 //!    as closed. If the server's flow control window was above its initial size, a WINDOW_UPDATE raises
 //!    it. If it was below, the body of the response uses up the difference.
-//! 2. A header block that fills the HPACK table of the requests, and the client's settings.
+//! 2. A header block that fills the HPACK table of the requests, and the client's settings. The block is
+//!    not a valid request, so h2 resets its stream, which is one that no client may use.
 //!
 //! The HPACK table of the responses starts empty. The client's copy of it also has older fields, which
 //! the server never refers to and which the client evicts first.
@@ -36,6 +37,13 @@ const REQUEST: &[u8] = &[0x82, 0x86, 0x84];
 /// to its table, but must not accept the request (RFC 9113 §4.3 and §8.2.2).
 const FORBIDDEN_FIELD: u8 = 0xb9;
 
+/// The stream of the header block that fills the HPACK table.
+///
+/// For a second after h2 has reset a stream, it ignores all frames on it. On one of the client's streams,
+/// that would hide the errors that RFC 9113 §5.1 demands for a closed stream. Even identifiers belong to
+/// the server, which opens no streams, and this is the highest one.
+const TABLE_STREAM: u32 = 0x7fff_fffe;
+
 pub(super) struct Replay {
     /// The frames of the current step that hyper has not read.
     pub(super) input: Bytes,
@@ -50,28 +58,36 @@ impl Replay {
     pub(super) fn of(session: &Session) -> Self {
         let client = &session.client_state;
         let surplus = session.server.window - i64::from(INITIAL_WINDOW_BYTES);
-        let request = |block: &[u8]| match client.last_stream {
-            0 => Vec::new(),
-            stream => frame::encode(HEADERS, END_HEADERS | END_STREAM, stream, block),
+        // A client that has sent no request has neither closed streams nor fields in its table.
+        let has_sent_request = client.last_stream > 0;
+        let headers = |stream: u32, block: &[u8]| {
+            if has_sent_request {
+                frame::encode(HEADERS, END_HEADERS | END_STREAM, stream, block)
+            } else {
+                Vec::new()
+            }
         };
         let first_step = [
             PREFACE.to_vec(),
             settings([]),
             frame::encode(SETTINGS, ACK, 0, &[]),
             frame::window_update(surplus),
-            request(REQUEST),
+            headers(client.last_stream, REQUEST),
         ];
+        let mut table_block = client.header_table.header_block();
+        table_block.push(FORBIDDEN_FIELD);
         let second_step = [
-            request(&[client.header_table.header_block(), vec![FORBIDDEN_FIELD]].concat()),
+            headers(TABLE_STREAM, &table_block),
             // The next response must announce the smallest size too (RFC 7541 §4.2).
             settings([(HEADER_TABLE_SIZE, client.min_table_bytes)]),
             settings((1..).zip(client.settings)),
         ];
+        let used_window = usize::try_from(-surplus).unwrap_or(0);
         Self {
             input: first_step.concat().into(),
             next_step: Some(second_step.concat().into()),
             client_window: session.client.window,
-            response_len: (client.last_stream > 0).then(|| usize::try_from(-surplus).unwrap_or(0)),
+            response_len: has_sent_request.then_some(used_window),
         }
     }
 

@@ -79,13 +79,12 @@ impl Session {
 
     /// Returns true if no frame, stream or acknowledgment is outstanding in either direction.
     pub(super) fn is_idle(&self) -> bool {
-        let is_idle = |it: &Endpoint| it.streams.is_empty() && it.unacknowledged == 0;
         !self.has_ended
             && self.input.is_between_frames()
             && self.output.is_between_frames()
             && self.client_state.partial_block.is_none()
-            && is_idle(&self.client)
-            && is_idle(&self.server)
+            && self.client.is_idle()
+            && self.server.is_idle()
     }
 
     pub(super) fn record_input(&mut self, bytes: &[u8]) {
@@ -94,13 +93,20 @@ impl Session {
             if *has_ended {
                 return;
             }
-            if frame.kind == frame::HEADERS && frame.stream > client_state.last_stream {
-                *expects_input &= client_state.last_stream > 0;
+            let is_client_stream = frame.stream % 2 == 1;
+            let is_new_stream = is_client_stream && frame.stream > client_state.last_stream;
+            if frame.kind == frame::HEADERS && is_new_stream {
+                if client_state.last_stream == 0 {
+                    // This is the first request, which the session has expected.
+                    *expects_input = false;
+                }
                 client_state.last_stream = frame.stream;
                 client.streams.insert(frame.stream);
                 server.streams.insert(frame.stream);
             }
-            *has_ended = client.record(frame, server).and(client_state.record(frame)).is_none();
+            let continues = client.record(frame, server).is_some();
+            let is_well_formed = client_state.record(frame).is_some();
+            *has_ended = !continues || !is_well_formed;
         });
     }
 
@@ -114,6 +120,9 @@ impl Session {
 }
 
 impl Endpoint {
+    fn is_idle(&self) -> bool {
+        self.streams.is_empty() && self.unacknowledged == 0
+    }
     /// Records a frame that this endpoint has sent. Returns `None` if it ends the session.
     fn record(&mut self, frame: &Frame<'_>, peer: &mut Self) -> Option<()> {
         match frame.kind {

@@ -21,10 +21,11 @@ const PING_PAYLOAD: &[u8; 8] = b"isparked";
 pub(super) struct SharedSocket(Arc<Mutex<RecordingSocket>>);
 
 impl SharedSocket {
-    pub(super) fn new(socket: HttpSocket) -> Self {
+    /// Without a `session`, the socket records nothing and never parks.
+    pub(super) fn new(socket: HttpSocket, session: Option<Session>) -> Self {
         Self(Arc::new(Mutex::new(RecordingSocket {
             socket,
-            session: Session::new(),
+            session,
             replay: None,
             own_frames: Bytes::new(),
             is_flushed: true,
@@ -37,10 +38,20 @@ impl SharedSocket {
     }
 }
 
+/// The event that ends the wait of a parked connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wakeup {
+    /// The client has sent a frame for hyper.
+    Input,
+    /// The client has closed the connection.
+    Closed,
+}
+
 pub(super) struct RecordingSocket {
     socket: HttpSocket,
-    /// The state of hyper's current connection, including the effects of a replay.
-    session: Session,
+    /// The state of hyper's current connection, including the effects of a replay. `None` if parking is
+    /// turned off.
+    session: Option<Session>,
     /// Present from parking until the end of the replay. hyper is then cut off from the client.
     replay: Option<Replay>,
     /// Frames that the client must receive before hyper's next output.
@@ -53,7 +64,7 @@ impl RecordingSocket {
     /// Returns true if hyper has nothing to do. hyper's last poll must have returned `Pending`, so that it
     /// has processed all its input unless a write is blocked.
     pub(super) fn is_idle(&self) -> bool {
-        self.is_flushed && self.session.is_idle()
+        self.is_flushed && self.session.as_ref().is_some_and(Session::is_idle)
     }
 
     pub(super) const fn replay(&self) -> Option<&Replay> {
@@ -62,32 +73,42 @@ impl RecordingSocket {
 
     /// Records that the client has sent nothing for so long that no frames are in flight.
     pub(super) const fn expect_no_input(&mut self) {
-        self.session.expects_input = false;
+        if let Some(session) = &mut self.session {
+            session.expects_input = false;
+        }
     }
 
     /// Replaces an idle session with its replay and returns true. The caller then drops hyper's
     /// connection.
     pub(super) fn park(&mut self) -> bool {
-        let can_park = self.is_idle() && !self.session.expects_input;
-        if can_park {
-            self.replay = Some(Replay::of(&self.session));
-            self.session = Session::new();
+        let Some(session) = &mut self.session else { return false };
+        if !self.is_flushed || !session.is_idle() || session.expects_input {
+            return false;
         }
-        can_park
+        self.replay = Some(Replay::of(session));
+        *session = Session::new();
+        true
     }
 
-    /// Waits until the client of a parked connection sends a frame for hyper. Returns false if the client
-    /// has closed the connection instead.
-    pub(super) fn poll_parked(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
+    /// Waits until the client of a parked connection sends a frame for hyper, or closes the connection.
+    pub(super) fn poll_parked(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Wakeup>> {
+        // A blocked write must not delay the reading.
         let _ = self.poll_own_frames(cx)?;
         let _ = Pin::new(&mut self.socket).poll_flush(cx)?;
         while ready!(self.socket.poll_input(cx))? {
-            let ack = || frame::encode(frame::PING, frame::ACK, 0, PING_PAYLOAD);
-            if !(std::mem::take(&mut self.awaits_ping_ack) && self.socket.skip_input(&ack())) {
-                return Poll::Ready(Ok(true));
+            if !self.skip_ping_ack() {
+                return Poll::Ready(Ok(Wakeup::Input));
             }
         }
-        Pin::new(&mut self.socket).poll_shutdown(cx).map_ok(|()| false)
+        Pin::new(&mut self.socket).poll_shutdown(cx).map_ok(|()| Wakeup::Closed)
+    }
+
+    /// Consumes the response to the ping of a parked connection, if it is the next input. Any input shows
+    /// that the client is alive, so the ping is no longer awaited in either case.
+    fn skip_ping_ack(&mut self) -> bool {
+        let was_awaited = std::mem::take(&mut self.awaits_ping_ack);
+        was_awaited
+            && self.socket.skip_input(&frame::encode(frame::PING, frame::ACK, 0, PING_PAYLOAD))
     }
 
     /// Queues a ping on a parked connection. Returns false if the previous one had no response.
@@ -99,12 +120,13 @@ impl RecordingSocket {
     /// Starts the next step of the replay, or connects hyper to the client after the last one.
     pub(super) fn advance_replay(&mut self) {
         let Some(replay) = &mut self.replay else { return };
+        let Some(session) = &self.session else { return };
         if let Some(input) = replay.next_step.take() {
             replay.input = input;
             return;
         }
         // The new connection starts with a full window, and the client must have the same.
-        let update = frame::window_update(self.session.client.window - replay.client_window);
+        let update = frame::window_update(session.client.window - replay.client_window);
         self.queue(&update);
         self.replay = None;
         // The reset of the replay's own stream concerns no frames of the client.
@@ -130,7 +152,8 @@ impl AsyncRead for SharedSocket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (mut this, before) = (self.lock(), buffer.filled().len());
+        let mut this = self.lock();
+        let filled_before = buffer.filled().len();
         match &mut this.replay {
             None => ready!(Pin::new(&mut this.socket).poll_read(cx, buffer))?,
             // The connection polls hyper again when it has advanced the replay.
@@ -139,7 +162,9 @@ impl AsyncRead for SharedSocket {
                 buffer.put_slice(&input.split_to(input.len().min(buffer.remaining())));
             }
         }
-        this.session.record_input(&buffer.filled()[before..]);
+        if let Some(session) = &mut this.session {
+            session.record_input(&buffer.filled()[filled_before..]);
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -170,11 +195,13 @@ impl AsyncWrite for SharedSocket {
             ready!(this.poll_own_frames(cx))?;
             ready!(Pin::new(&mut this.socket).poll_write_vectored(cx, slices))?
         };
-        let mut remaining = written;
-        for slice in slices {
-            let len = slice.len().min(remaining);
-            this.session.record_output(&slice[..len]);
-            remaining -= len;
+        if let Some(session) = &mut this.session {
+            let mut remaining = written;
+            for slice in slices {
+                let len = slice.len().min(remaining);
+                session.record_output(&slice[..len]);
+                remaining -= len;
+            }
         }
         Poll::Ready(Ok(written))
     }

@@ -20,10 +20,10 @@ use super::frame::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, RST_STREAM, SETTINGS,
     WINDOW_UPDATE, encode,
 };
-use super::session::Session;
+
 use super::*;
 use crate::listen::Settings;
-use crate::listen::protocol::{Builders, HttpConnection};
+use crate::listen::protocol::HttpConnection;
 use crate::listen::rejection::Rejections;
 use crate::listen::response_body::{Framing, ResponseBody};
 
@@ -33,6 +33,12 @@ const END_REQUEST: u8 = END_HEADERS | END_STREAM;
 /// `GET http /`, as indexes into the static table.
 const GET: &[u8] = b"\x82\x86\x84";
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Parking {
+    On,
+    Off,
+}
+
 struct Server<S: HttpService> {
     connection: HttpConnection<'static, S>,
     state: &'static ConnectionState,
@@ -41,11 +47,12 @@ struct Server<S: HttpService> {
 
 /// Returns a connection whose responses have the request's headers, and a body of the length that the
 /// path names. The service responds to `/early` without reading the request's body.
-async fn connect() -> (Server<impl HttpService>, TcpStream) {
+async fn connect(parking: Parking) -> (Server<impl HttpService>, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let accepted = listener.accept().await.unwrap().0;
-    client.set_nodelay(true).and(accepted.set_nodelay(true)).unwrap();
+    client.set_nodelay(true).unwrap();
+    accepted.set_nodelay(true).unwrap();
     let state: &Arc<ConnectionState> = Box::leak(Box::default());
     let rejections = Arc::new(Rejections::new(&Settings::for_tests(), 1024));
     let socket = HttpSocket::new(Either::Left(accepted), Arc::clone(state), rejections);
@@ -64,8 +71,12 @@ async fn connect() -> (Server<impl HttpService>, TcpStream) {
     });
     let mut http2 = Builder::new(TokioExecutor::new());
     http2.max_header_list_size(64 * 1024).initial_connection_window_size(200_000);
-    let builders =
-        Builders { http1: hyper::server::conn::http1::Builder::new(), http2, has_pings: true };
+    let builders = Builders {
+        http1: hyper::server::conn::http1::Builder::new(),
+        http2,
+        has_pings: true,
+        parks_http2: parking == Parking::On,
+    };
     let connection = HttpConnection::new(socket, echo, Box::leak(Box::new(builders)), state);
     (Server { connection, state, unread_bodies }, client)
 }
@@ -110,11 +121,7 @@ impl<S: HttpService> Server<S> {
         self.serve(async {
             let mut kinds = Vec::new();
             loop {
-                let mut head = [0; 9];
-                client.read_exact(&mut head).await.unwrap();
-                let [a, b, c, kind, ..] = head;
-                let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
-                client.read_exact(&mut payload).await.unwrap();
+                let (kind, payload) = read_frame(client).await;
                 kinds.push(kind);
                 if kind == last {
                     return (kinds, payload);
@@ -123,6 +130,16 @@ impl<S: HttpService> Server<S> {
         })
         .await
     }
+}
+
+/// Returns the type and the payload of the next frame.
+async fn read_frame(client: &mut TcpStream) -> (u8, Vec<u8>) {
+    let mut header = [0; 9];
+    client.read_exact(&mut header).await.unwrap();
+    let [len_high, len_middle, len_low, kind, ..] = header;
+    let mut payload = vec![0; u32::from_be_bytes([0, len_high, len_middle, len_low]) as usize];
+    client.read_exact(&mut payload).await.unwrap();
+    (kind, payload)
 }
 
 /// Returns the header block of a request.
@@ -136,7 +153,11 @@ fn ping() -> Vec<u8> {
 
 /// Returns a connection after the exchange of settings, with a client that reads and writes frames.
 async fn connect_raw() -> (Server<impl HttpService>, TcpStream) {
-    let (mut server, mut client) = connect().await;
+    connect_raw_with(Parking::On).await
+}
+
+async fn connect_raw_with(parking: Parking) -> (Server<impl HttpService>, TcpStream) {
+    let (mut server, mut client) = connect(parking).await;
     let preface = [PREFACE.to_vec(), encode(SETTINGS, 0, 0, &[])];
     server.exchange(&mut client, &preface, WINDOW_UPDATE).await;
     server.exchange(&mut client, &[encode(SETTINGS, ACK, 0, &[]), ping()], PING).await;
@@ -198,7 +219,7 @@ proptest! {
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let (mut server, socket) = connect().await;
+            let (mut server, socket) = connect(Parking::On).await;
             let mut client = h2::client::Builder::new();
             client
                 .header_table_size(table_bytes)
@@ -223,7 +244,7 @@ proptest! {
         frames in vec((0..10_u8, any::<u8>(), 0..4_u32, vec(any::<u8>(), 0..14)), 0..6),
         chunk_len in 1..30_usize,
     ) {
-        let frames = frames.iter().flat_map(|(kind, flags, id, it)| encode(*kind, *flags, *id, it));
+        let frames = frames.iter().flat_map(|(kind, flags, stream, payload)| encode(*kind, *flags, *stream, payload));
         let input: Vec<_> = PREFACE.iter().copied().chain(frames).collect();
         let [whole, chunked] = [input.len(), chunk_len].map(|len| {
             let mut session = Session::new();
@@ -348,6 +369,57 @@ async fn frames_in_flight_after_reset_are_ignored() {
     let rest = [encode(DATA, 0, 1, b"data"), encode(HEADERS, END_REQUEST, 1, &[]), ping()];
     assert_eq!(server.exchange(&mut client, &rest, PING).await.0, [PING]);
     assert!(server.tick());
+}
+
+/// RFC 9113 §5.1. h2 without parking is the reference, and stream 5 is the client's last one.
+#[tokio::test]
+async fn frame_on_closed_or_server_stream_gets_same_error_with_and_without_parking() {
+    const PROTOCOL_ERROR: u8 = 1;
+    const STREAM_CLOSED: u8 = 5;
+    let cases = [
+        (encode(DATA, END_STREAM, 5, b"data"), RST_STREAM, STREAM_CLOSED),
+        (encode(DATA, 0, 3, b"data"), RST_STREAM, STREAM_CLOSED),
+        (encode(HEADERS, END_REQUEST, 5, GET), GOAWAY, PROTOCOL_ERROR),
+        (encode(HEADERS, END_HEADERS, 5, GET), GOAWAY, PROTOCOL_ERROR),
+        (encode(HEADERS, END_REQUEST, 3, GET), GOAWAY, PROTOCOL_ERROR),
+        (encode(HEADERS, END_REQUEST, 2, GET), GOAWAY, PROTOCOL_ERROR),
+        (encode(DATA, 0, 7, b"data"), GOAWAY, PROTOCOL_ERROR),
+    ];
+    for (frame, expected_kind, expected_code) in cases {
+        for parking in [Parking::Off, Parking::On] {
+            let (mut server, mut client) = connect_raw_with(parking).await;
+            for stream in [3, 5] {
+                let request = [encode(HEADERS, END_REQUEST, stream, GET)];
+                server.exchange(&mut client, &request, HEADERS).await;
+            }
+            if parking == Parking::On {
+                server.park().await;
+            }
+            client.write_all(&frame).await.unwrap();
+            // A connection error ends the server's future, so the client reads beside it.
+            let serve = server.closed().then(|_| std::future::pending());
+            let (kind, payload) = tokio::select! {
+                received = timeout(TIMEOUT, read_frame(&mut client)) => received.unwrap(),
+                never = serve => never,
+            };
+            assert_eq!(kind, expected_kind, "{parking:?}: {frame:?}");
+            // Both payloads end with the error code.
+            assert_eq!(payload.last(), Some(&expected_code), "{parking:?}: {frame:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn connection_is_never_parked_if_parking_is_off() {
+    let (mut server, mut client) = connect_raw_with(Parking::Off).await;
+    for stream in [1, 3] {
+        server.exchange(&mut client, &[encode(HEADERS, END_REQUEST, stream, GET)], HEADERS).await;
+        server.exchange(&mut client, &[ping()], PING).await;
+        assert!(!server.tick());
+    }
+    server.connection.close();
+    let (kinds, _) = server.exchange(&mut client, &[], PING).await;
+    assert_eq!(kinds, [GOAWAY, PING]);
 }
 
 #[tokio::test]
