@@ -131,7 +131,8 @@ impl<C> Context<C> {
     /// ignoring it would do something that the sender did not ask for. Other undeclared query
     /// parameters do not reach the handlers. [`Service::openapi`] must therefore declare the
     /// parameters, the headers and the body that each operation reads. The extension
-    /// `x-reads-body` marks an operation that reads a body without documenting one.
+    /// `x-reads-body` marks an operation that reads a body without documenting one, and `x-selectors`
+    /// lists those of its query parameters that no other operation may ignore.
     ///
     /// Call it in the start function; only the first call has an effect.
     pub fn check_options(&self, prefixes: &'static [&'static str]) {

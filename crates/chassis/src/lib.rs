@@ -10,7 +10,7 @@
 //! | Process | `process` (`main`, flags, signals), [`config`], `text_file` |
 //! | Lifecycle | `server` (startup, registration, drain), `context`, `drain_period`, `start_error`, [`health`], [`safe_to_stop`], [`progress`] |
 //! | Connections | `listen` (accept loop, TLS, HTTP), [`wire`] (other protocols), [`connection_limit`], `connection_log`, [`per_ip_limit`], `write_batching` |
-//! | Routing | [`routing`], [`fast_path`], [`proxy`] (users' applications), `system_routes` (probes, metrics, API reference) |
+//! | Routing | [`routing`], [`fast_path`], [`proxy`] (users' applications), `system_routes` (probes, metrics, API reference), [`operations`] (their summary for gateways) |
 //! | Middleware | `layers`, [`budget`] (body memory), [`rate_limit`], [`deadline`], [`limit_overrides`], [`api_conventions`] |
 //! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
 //! | Requests | [`extract`], `options`, `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
@@ -67,6 +67,7 @@ pub mod long_poll;
 mod mutex;
 pub mod offline;
 pub mod operation_span;
+pub mod operations;
 mod options;
 pub mod paging;
 pub mod per_ip_limit;

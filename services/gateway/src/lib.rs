@@ -25,6 +25,7 @@
 //! - `limits`: rate and concurrency limits of routes.
 //! - `upstream`: endpoints, load balancing, health checks and connection pools.
 //! - `spans`: names and attributes of trace spans.
+//! - `operations`: the routes and long polls of Quartet's services.
 //! - `metrics`: Prometheus metrics.
 //! - `message`: HTTP headers, bodies and request validation.
 //! - `state_file`: atomic writes to the data directory.
@@ -58,6 +59,7 @@ mod handlers;
 mod limits;
 mod message;
 mod metrics;
+mod operations;
 mod proxy;
 mod route_auth;
 mod routing;

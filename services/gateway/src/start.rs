@@ -37,6 +37,7 @@ use crate::limits::shared_limits::{self, SharedLimits};
 use crate::message::headers::Pseudonym;
 use crate::message::trusted_proxies::TrustedProxies;
 use crate::metrics::Metrics;
+use crate::operations::OperationCatalog;
 use crate::route_auth::KeyCaches;
 use crate::routing::registry::Registry;
 use crate::routing::routes_file::FileContents;
@@ -188,6 +189,10 @@ async fn maintain_upstreams(
     health_check::run_first_round(gateway.upstreams()).await;
     tasks.spawn(stop.clone().run_until_cancelled_owned(prober.run(gateway.clone())));
     tasks.spawn(discovery::run(gateway.clone(), sources, stop.clone()));
+    for service in SERVICES {
+        let reader = discovery::operations::run(gateway.clone(), service);
+        tasks.spawn(stop.clone().run_until_cancelled_owned(reader));
+    }
     let (gateway, stop) = (gateway.clone(), stop.clone());
     tasks.spawn(async move { health_check::run(gateway.upstreams(), stop).await });
 }
@@ -291,6 +296,7 @@ fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
         max_in_flight: config.max_in_flight_per_service,
         tasks: Tasks { tracker: context.tasks.clone(), stop: context.stop.clone() },
         services: &SERVICES,
+        operations: Arc::new(OperationCatalog::new(&SERVICES)),
         coordinator_ports: coordinator_ports(config),
     };
     let proxies = TrustedProxies::parse(&config.trusted_proxies);

@@ -1,9 +1,17 @@
 //! Decides whether an operation may ignore an option that it does not support.
 //!
-//! An option is rejected only if ignoring it would do something that the sender did not ask for. The
-//! lists contain the options of HTTP and of the four services, and the names that users of other
-//! systems try for them. An option that only affects speed or the form of the response, such as
-//! `timeout` or `keys_only`, is in no list.
+//! An option is rejected only if ignoring it would do something that the sender did not ask for. An
+//! option that only affects speed or the form of the response, such as `timeout` or `keys_only`, is
+//! ignored.
+//!
+//! A service's own options come from its OpenAPI document, so **a new option needs no entry here**:
+//!
+//! - A query parameter of one write matters to all writes.
+//! - A setting of one resource matters to every `PUT` and `PATCH` of a resource.
+//! - A name in the extension `x-selectors` of one operation matters to all operations.
+//!
+//! The lists below are a fixed vocabulary that every service rejects, whether it has the option or not:
+//! the options of HTTP, and the names that users know from other systems and from the other services.
 
 use api::headers;
 use http::Method;
@@ -28,8 +36,8 @@ const WRITE_OPTION_FAMILIES: &str = "\
     after before delay dry dryrun except exclude expiration expire expires expiry if keep keepttl \
     max min newer older only prev since ttl unless until";
 
-/// Members of those families that do not affect a write.
-const HARMLESS_ON_WRITES: &str = "max_lag_ms max_stale prev prev_kv";
+/// Names that a write may ignore, although they belong to such a family or to another write.
+const HARMLESS_ON_WRITES: &str = "consistency force max_lag_ms max_stale prev prev_kv wait_seconds";
 
 /// The acknowledgement levels that every write satisfies.
 const SATISFIED_ACK_LEVELS: [&str; 3] = ["async", "semi", "quorum"];
@@ -48,7 +56,8 @@ pub(super) fn parameter_matters(operation: &Operation, name: &str, value: &str) 
     if is_switched_off(&name, value) {
         return false;
     }
-    if operation.has_setting(&name) || is_listed(SELECTORS, &name) {
+    let is_selector = is_listed(SELECTORS, &name) || operation.service_selects_by(&name);
+    if is_selector || operation.has_setting(&name) {
         return true;
     }
     if operation.method.is_safe() {
@@ -68,7 +77,7 @@ pub(super) fn parameter_matters(operation: &Operation, name: &str, value: &str) 
         return false;
     }
     let is_in_family = words.first().is_some_and(|first| is_listed(WRITE_OPTION_FAMILIES, first));
-    is_in_family || is_listed(WRITE_OPTIONS, &name)
+    is_in_family || is_listed(WRITE_OPTIONS, &name) || operation.service_writes_with(&name)
 }
 
 /// Returns true if `value` requests what an operation without the option does anyway.
@@ -151,5 +160,34 @@ pub(super) fn header_matters(operation: &Operation, name: &str, value: &[u8]) ->
         Some(HeaderEffect::DeferWrite) => is_write && !matches!(value, b"0" | b"false"),
         Some(HeaderEffect::SequenceAppend) => operation.appends_body(),
         None => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::options::Operations;
+
+    #[test]
+    fn option_of_one_operation_matters_to_others_without_being_listed() {
+        let with_query = |name: &str| json!({ "responses": {}, "parameters": [{ "name": name, "in": "query", "required": false }] });
+        let mut list = with_query("shelf");
+        list["x-selectors"] = json!(["shelf"]);
+        let document = json!({ "openapi": "3.1.0", "info": { "title": "", "version": "" }, "paths": {
+            "/v1/boxes": { "get": list, "post": with_query("sealed") },
+            "/v1/boxes/{*name}": { "get": with_query("verbose"), "delete": { "responses": {} } },
+        } });
+        let operations = Operations::new(&serde_json::from_value(document).unwrap(), &["/v1/"]);
+        let matters = |method: Method, name: &str| {
+            let operation = operations.find("/v1/boxes/{*name}", &method).unwrap();
+            parameter_matters(operation, name, "1")
+        };
+        assert!(matters(Method::DELETE, "sealed"));
+        assert!(!matters(Method::GET, "sealed"));
+        assert!(matters(Method::DELETE, "shelf"));
+        assert!(matters(Method::GET, "shelf"));
+        assert!(!matters(Method::DELETE, "verbose"));
     }
 }

@@ -68,7 +68,8 @@ impl Operations {
             return Ok(None);
         }
         let pattern = route(request.extensions());
-        let Some(operation) = pattern.and_then(|it| self.find(it, request.method())) else {
+        let Some(operation) = pattern.and_then(|pattern| self.find(pattern, request.method()))
+        else {
             return Ok(None);
         };
         let mut unsupported = BTreeSet::new();
@@ -81,7 +82,10 @@ impl Operations {
                 }
             }
         }
-        let is_declared = |pair: &str| operation.has_parameter(split(pair).0);
+        let is_declared = |pair: &str| {
+            let (name, _value) = split(pair);
+            operation.has_parameter(name)
+        };
         let mut fields = BodyFields::default();
         if request.uri().query().is_some_and(|query| !query.split('&').all(is_declared)) {
             move_parameters(operation, request, &mut fields, &mut unsupported)?;

@@ -5,13 +5,11 @@ use std::sync::Arc;
 
 use api::headers;
 use http::{HeaderName, Method};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use utoipa::openapi::OpenApi;
 
 use super::spelling::is_misspelling;
-
-/// The nesting depth to which schemas are followed. It ends the recursion of a cyclic schema.
-const MAX_SCHEMA_DEPTH: usize = 6;
+use crate::operations::document::{Declaration, declarations, documented_path};
 
 /// The checked operations of a service, by route pattern.
 #[derive(Debug, Default)]
@@ -30,9 +28,34 @@ pub(super) struct Operation {
     /// The names of the fields of all forms of the body. For PUT and PATCH, this includes the fields of
     /// the service's other resources, which a client may take for settings of this one.
     settings: BTreeSet<String>,
+    /// The options of the service's operations that this one must not ignore.
+    service_options: Arc<ServiceOptions>,
     pub(super) reads_body: bool,
     /// The body is the client's data, not a JSON document of the API.
     has_raw_body: bool,
+}
+
+/// The options that matter to all operations of a service, because one of them declares them.
+#[derive(Debug, Default)]
+struct ServiceOptions {
+    /// The names in the extension `x-selectors` of any operation.
+    selectors: BTreeSet<String>,
+    /// The query parameters of any write.
+    write_parameters: BTreeSet<String>,
+}
+
+impl ServiceOptions {
+    fn of(declarations: &[Declaration<'_>]) -> Self {
+        let mut options = Self::default();
+        for declaration in declarations {
+            let selectors = declaration.spec["x-selectors"].as_array().into_iter().flatten();
+            options.selectors.extend(selectors.filter_map(Value::as_str).map(str::to_owned));
+            if !declaration.method.is_safe() {
+                options.write_parameters.extend(owned(declaration.parameters("query")));
+            }
+        }
+        options
+    }
 }
 
 /// A top-level field of a JSON body, and the scalar types that it accepts.
@@ -48,25 +71,27 @@ impl Operations {
     /// Reads the operations whose paths start with one of `prefixes`.
     pub(crate) fn new(openapi: &OpenApi, prefixes: &[&str]) -> Self {
         let document = serde_json::to_value(openapi).unwrap_or_default();
-        let is_checked = |path: &str| prefixes.iter().any(|prefix| path.starts_with(prefix));
-        let mut operations = Vec::new();
-        for (path, item) in entries(&document["paths"]).filter(|(path, _)| is_checked(path)) {
-            for (method, spec) in entries(item) {
-                let Ok(method) = method.to_uppercase().parse() else { continue };
-                operations.push((path, Operation::new(&document, method, path, spec)));
-            }
-        }
+        let mut checked = declarations(&document);
+        checked.retain(|declaration| {
+            prefixes.iter().any(|prefix| declaration.route.starts_with(prefix))
+        });
+        let service_options = Arc::new(ServiceOptions::of(&checked));
+        let operations: Vec<Operation> = checked
+            .iter()
+            .map(|declaration| Operation::new(declaration, &service_options))
+            .collect();
+
         let mut all_settings = BTreeSet::new();
-        for (_, operation) in operations.iter().filter(|(_, operation)| operation.configures()) {
+        for operation in operations.iter().filter(|operation| operation.configures()) {
             all_settings.extend(operation.settings.iter().cloned());
         }
         let mut routes = BTreeMap::<String, Vec<Arc<Operation>>>::new();
-        for (path, mut operation) in operations {
+        for (declaration, mut operation) in checked.iter().zip(operations) {
             if operation.configures() {
                 operation.settings.clone_from(&all_settings);
             }
             let operation = Arc::new(operation);
-            for pattern in patterns(path) {
+            for pattern in patterns(&documented_path(declaration.route)) {
                 routes.entry(pattern).or_default().push(Arc::clone(&operation));
             }
         }
@@ -98,36 +123,41 @@ fn patterns(path: &str) -> Vec<String> {
 }
 
 impl Operation {
-    fn new(document: &Value, method: Method, path: &str, spec: &Value) -> Self {
-        let declared = |location: &'static str| {
-            let all = spec["parameters"].as_array().into_iter().flatten();
-            all.filter(move |it| it["in"] == location).filter_map(|it| it["name"].as_str())
-        };
-        let content = &spec["requestBody"]["content"];
+    fn new(declaration: &Declaration<'_>, service_options: &Arc<ServiceOptions>) -> Self {
+        let Declaration { method, route, spec, .. } = declaration;
         let is_json = |media: &str| media == "application/json" || media.ends_with("patch+json");
+        let has_raw_body = declaration.media_types().any(|media| !is_json(media));
         let mut fields = Vec::new();
         let mut settings = BTreeSet::new();
-        let has_raw_body = entries(content).any(|(media, _)| !is_json(media));
-        let schemas = entries(content).map(|(_, media)| &media["schema"]);
-        for schema in schemas.flat_map(|schema| variants(document, schema, 0)) {
-            for (name, property) in entries(&schema["properties"]) {
-                settings.insert(name.clone());
-                if !has_raw_body && let Some(field) = Field::new(document, name, property) {
-                    fields.push(field);
-                }
+        for (name, schema) in declaration.body_fields() {
+            settings.insert(name.clone());
+            if !has_raw_body && let Some(field) = Field::new(name, &declaration.variants(schema)) {
+                fields.push(field);
             }
         }
+        let headers = declaration.parameters("header");
         Self {
-            title: format!("{method} {path}"),
-            method,
-            parameters: declared("query").map(str::to_owned).collect(),
-            path_parameters: declared("path").map(str::to_owned).collect(),
-            headers: declared("header").filter_map(|name| name.parse().ok()).collect(),
+            title: format!("{method} {}", documented_path(route)),
+            method: method.clone(),
+            parameters: owned(declaration.parameters("query")),
+            path_parameters: owned(declaration.parameters("path")),
+            headers: headers.into_iter().filter_map(|name| name.parse().ok()).collect(),
             fields,
             settings,
+            service_options: Arc::clone(service_options),
             reads_body: !spec["requestBody"].is_null() || spec["x-reads-body"] == true,
             has_raw_body,
         }
+    }
+
+    /// Returns true if an operation of the service selects its data by `name`.
+    pub(super) fn service_selects_by(&self, name: &str) -> bool {
+        self.service_options.selectors.contains(name)
+    }
+
+    /// Returns true if a write of the service has the query parameter `name`.
+    pub(super) fn service_writes_with(&self, name: &str) -> bool {
+        self.service_options.write_parameters.contains(name)
     }
 
     pub(super) fn has_parameter(&self, name: &str) -> bool {
@@ -196,39 +226,25 @@ impl Operation {
 }
 
 impl Field {
-    /// Returns `None` if the field accepts no scalar.
-    fn new(document: &Value, name: &str, schema: &Value) -> Option<Self> {
-        let variants = variants(document, schema, 0);
+    /// Returns `None` if none of the `variants` of the field's schema is a scalar.
+    fn new(name: &str, variants: &[&Value]) -> Option<Self> {
         let accepts = |kind: &str| {
             variants.iter().any(|variant| match &variant["type"] {
-                Value::Array(kinds) => kinds.iter().any(|it| it == kind),
-                single => single == kind,
+                Value::Array(kinds) => kinds.iter().any(|accepted| accepted == kind),
+                accepted => accepted == kind,
             })
         };
-        let (is_boolean, is_string) = (accepts("boolean"), accepts("string"));
-        let is_number = accepts("integer") || accepts("number");
-        (is_boolean || is_number || is_string).then(|| Self {
+        let field = Self {
             name: name.to_owned(),
-            is_boolean,
-            is_number,
-            is_string,
-        })
+            is_boolean: accepts("boolean"),
+            is_number: accepts("integer") || accepts("number"),
+            is_string: accepts("string"),
+        };
+        let is_scalar = field.is_boolean || field.is_number || field.is_string;
+        is_scalar.then_some(field)
     }
 }
 
-fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    object.as_object().into_iter().flat_map(Map::iter)
-}
-
-/// Returns a schema, and those that it refers to or is composed of.
-fn variants<'a>(document: &'a Value, schema: &'a Value, depth: usize) -> Vec<&'a Value> {
-    let mut all = vec![schema];
-    if depth < MAX_SCHEMA_DEPTH {
-        let target = schema["$ref"].as_str().and_then(|it| document.pointer(it.strip_prefix('#')?));
-        let parts = ["allOf", "anyOf", "oneOf"].map(|key| schema[key].as_array());
-        for part in target.into_iter().chain(parts.into_iter().flatten().flatten()) {
-            all.extend(variants(document, part, depth + 1));
-        }
-    }
-    all
+fn owned(names: Vec<&str>) -> Vec<String> {
+    names.into_iter().map(str::to_owned).collect()
 }

@@ -1,5 +1,6 @@
 //! The system routes that every service has: health, metrics, version and API reference.
 
+mod description;
 mod docs;
 mod health;
 mod index;
@@ -21,6 +22,7 @@ use utoipa::openapi::OpenApi;
 
 use crate::extract::JsonBytes;
 use crate::health::Health;
+use description::Description;
 
 #[derive(Clone, Debug)]
 pub(crate) struct SystemRoutes {
@@ -40,14 +42,12 @@ impl SystemRoutes {
     /// example, the coordinator serves `/version` in etcd's format.
     pub(crate) fn router(self, openapi: &OpenApi) -> Router {
         let taken: BTreeSet<&str> = openapi.paths.paths.keys().map(String::as_str).collect();
-        let document = openapi::complete(self.service, openapi);
-        let text = serde_json::to_vec(&document).expect("an OpenAPI document is JSON").into();
-        let document = JsonBytes(text);
+        let description = Description::new(self.service, openapi);
         let routes: [(&str, MethodRouter<Self>); 4] = [
             ("/version", get(version)),
             (
                 "/openapi.json",
-                get(move |headers: HeaderMap| async move { with_server(document, &headers) }),
+                get(move |headers: HeaderMap| async move { description.respond(&headers) }),
             ),
             ("/docs", get(docs::page)),
             ("/docs/{asset}", get(docs::asset)),
@@ -82,13 +82,6 @@ impl SystemRoutes {
         let is_taken = openapi.paths.paths.get("/").is_some_and(|item| item.get.is_some());
         (!is_taken).then(|| Router::new().route("/", get(index::index)).with_state(self))
     }
-}
-
-/// Adds a proxy's path prefix to the OpenAPI document as its `servers` entry, which defaults to `/`.
-fn with_server(document: JsonBytes, headers: &HeaderMap) -> JsonBytes {
-    let Some(prefix) = crate::forwarded::prefix(headers) else { return document };
-    let start = format!(r#"{{"servers":[{{"url":"{prefix}"}}],"#);
-    JsonBytes([start.as_bytes(), &document.0[1..]].concat().into())
 }
 
 async fn metrics(State(state): State<SystemRoutes>, headers: HeaderMap) -> Response {

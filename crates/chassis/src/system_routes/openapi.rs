@@ -21,11 +21,9 @@ pub(super) fn complete(service: &str, openapi: &OpenApi) -> Value {
     }
     document["info"]["version"] = crate::VERSION.into();
     let components = &mut document["components"];
-    components["schemas"]
-        .as_object_mut()
-        .into_iter()
-        .flat_map(Map::values_mut)
-        .for_each(omit_nulls);
+    if let Some(schemas) = components["schemas"].as_object_mut() {
+        schemas.values_mut().for_each(omit_nulls);
+    }
     components["schemas"]["ProblemDetails"] =
         serde_json::to_value(ProblemDetails::schema()).unwrap_or_default();
     let example = ProblemDetails::new(Code::InvalidRequest, "limit must be between 1 and 10000");
@@ -85,8 +83,10 @@ fn omit_nulls(schema: &mut Value) {
         }
         let mut types = property["type"].as_array().into_iter().flatten();
         let mut variants = property["oneOf"].as_array().into_iter().flatten();
-        let is_nullable = types.any(|it| it == "null") || variants.any(|it| it["type"] == "null");
-        if is_nullable && !required.iter().any(|it| it == name) {
+        let is_nullable =
+            types.any(|kind| kind == "null") || variants.any(|variant| variant["type"] == "null");
+        let is_required = required.iter().any(|required_name| required_name == name);
+        if is_nullable && !is_required {
             property["x-omitempty"] = true.into();
         }
     }
@@ -223,7 +223,8 @@ mod tests {
         } });
         let document = complete("trial", &serde_json::from_value(openapi).unwrap());
         let of = |path: &str| document["paths"][path]["get"].clone();
-        let (queues, streams) = (of("/v1/queues"), of("/streams"));
+        let queues = of("/v1/queues");
+        let streams = of("/streams");
         assert_eq!(queues["operationId"], "queues_show");
         assert_eq!(of("/v1/topics")["operationId"], "topics_show");
         assert_eq!(of("/openapi.json")["operationId"], "operations_openapi_json");

@@ -46,7 +46,7 @@ pub(super) fn routes() -> RouteTable<App> {
 ///
 /// Returns the raw value, with the mod revision in `ETag` and the revision of the store in
 /// `x-revision`.
-#[utoipa::path(get, path = "/v1/kv/{key}", tag = "kv",
+#[utoipa::path(get, path = api::coordinator::KEY, tag = "kv",
     params(
         KeyPath,
         ("meta" = Option<bool>, Query,
@@ -112,7 +112,7 @@ pub(super) async fn read(
 /// Create or replace a key
 ///
 /// Stores the request body unchanged as the value. Use `If-Match` for compare-and-swap.
-#[utoipa::path(put, path = "/v1/kv/{key}", tag = "kv",
+#[utoipa::path(put, path = api::coordinator::KEY, tag = "kv",
     request_body(content = inline(Binary), content_type = "application/octet-stream",
         description = "The value: any bytes, at most `max_request_bytes` (default 1.5 MiB).",
         example = "blue"),
@@ -175,7 +175,7 @@ pub(super) async fn write(
 /// Delete a key or a prefix
 ///
 /// Deleting a key that does not exist succeeds with `deleted: 0`.
-#[utoipa::path(delete, path = "/v1/kv/{key}", tag = "kv",
+#[utoipa::path(delete, path = api::coordinator::KEY, tag = "kv",
     params(
         KeyPath,
         ("prefix" = Option<bool>, Query,

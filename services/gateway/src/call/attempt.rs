@@ -483,6 +483,9 @@ fn finish_attempt(
     }
     exchange.record_grpc_status(response.headers());
     let (mut head, body) = response.into_parts();
+    if call.plan.is_service && status.is_success() {
+        pick.endpoint.value.record_node_header(&head.headers);
+    }
     let attribution = Attribution::of_response(call, start, status, &head.headers);
     attribution.record(call, pick, || describe(status, &head.headers));
     if attribution.is_client_caused(call) {

@@ -13,7 +13,7 @@ use telemetry::trace::{self, ActiveSpan, InContext, InSpan as _, PROBLEM_CODE, S
 use crate::call::Call;
 use crate::call::attempt::AttemptError;
 use crate::spans::grpc;
-use crate::spans::operations::Operation;
+use crate::spans::operations::{action_attributes, action_span_name};
 use crate::upstream::Endpoint;
 use crate::upstream::address::host_and_port;
 
@@ -85,20 +85,23 @@ impl Drop for AttemptSpan {
 }
 
 fn describe(call: &Call, endpoint: &Endpoint, kind: AttemptKind) -> Span {
-    let (head, upstream) = (&*call.head, call.upstream.name());
-    let (method, path) = (known_method(&head.method), head.uri.path());
-    let operation = Operation::find(upstream, path, head);
-    let of_method = head.extensions.get::<UrlTemplate>().map(|template| template.0.as_str());
-    let template = of_method.or(operation.map(|operation| operation.route));
+    let head = &*call.head;
+    let method = known_method(&head.method);
+    let path = head.uri.path();
+    let operations = call.upstream.operations.as_ref();
+    let operation = operations.and_then(|operations| operations.find(path, head));
+    let action = operation.as_ref().and_then(|operation| operation.action.as_ref());
+    let rpc_template = head.extensions.get::<UrlTemplate>().map(|template| template.0.as_str());
+    let template = rpc_template.or(operation.as_ref().map(|operation| &*operation.route));
     let verb = if method == "_OTHER" { "HTTP" } else { method };
-    let mut span = match (operation.and_then(Operation::sqs), template) {
-        (Some((name, attributes)), _) => {
-            attributes.into_iter().fold(Span::client(name), |span, (key, it)| span.attr(key, it))
+    let mut span = match (action, template) {
+        (Some(action), _) => {
+            with_attributes(Span::client(action_span_name(head, action)), action_attributes(action))
         }
         (None, Some(template)) => Span::client(verb).subject(template),
         (None, None) => Span::client(verb),
     };
-    let path = match of_method {
+    let path = match rpc_template {
         Some(template) if !trace::records_keys() => Cow::Borrowed(template),
         _ => trace::redact_path(path),
     };
@@ -109,7 +112,7 @@ fn describe(call: &Call, endpoint: &Endpoint, kind: AttemptKind) -> Span {
         .attr("server.address", host.trim_matches(['[', ']']))
         .attr("server.port", port)
         .attr("url.full", format!("{address}{path}"))
-        .attr("quartet.upstream", upstream);
+        .attr("quartet.upstream", call.upstream.name());
     if let Some(datacenter) = &endpoint.value.datacenter {
         span = span.attr("quartet.failover.datacenter", &**datacenter);
     }
@@ -117,7 +120,7 @@ fn describe(call: &Call, endpoint: &Endpoint, kind: AttemptKind) -> Span {
         span = span.attr("url.template", template);
     }
     if is_grpc(&head.headers) {
-        span = grpc::attributes(head).into_iter().fold(span, |span, (key, it)| span.attr(key, it));
+        span = with_attributes(span, grpc::attributes(head));
     }
     let reason = match kind {
         AttemptKind::First => return span,
@@ -125,6 +128,16 @@ fn describe(call: &Call, endpoint: &Endpoint, kind: AttemptKind) -> Span {
         AttemptKind::Retry { cause, .. } => format!("retry: {}", retry_cause(cause)),
     };
     span.attr("http.request.resend_count", kind.number()).attr("quartet.attempt.reason", reason)
+}
+
+fn with_attributes(
+    mut span: Span,
+    attributes: impl IntoIterator<Item = (&'static str, Value)>,
+) -> Span {
+    for (key, value) in attributes {
+        span = span.attr(key, value);
+    }
+    span
 }
 
 fn retry_cause(failure: Failure) -> Cow<'static, str> {

@@ -10,6 +10,7 @@ pub(crate) mod datacenters;
 pub(crate) mod disk_cache;
 pub(crate) mod dns;
 mod instances;
+pub(crate) mod operations;
 pub(crate) mod staleness;
 
 use std::borrow::Cow;

@@ -8,7 +8,7 @@ use chassis::problem::Problem;
 use chassis::proxy::{Body, respond};
 use http::header::{ACCEPT, LOCATION};
 use http::request::Parts;
-use http::uri::PathAndQuery;
+
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 
 use super::errors::{ProxyResult, call_problem, invalid_target, reject_loop, route_not_found};
@@ -73,9 +73,11 @@ fn route_request(
     if let Some(redirect) = index_redirect(service, &prefix, &head) {
         return Ok(Dispatch::Reply(Box::new(redirect)));
     }
-    spans::name_request(service, upstream_target.path(), &head);
+    let operations =
+        gateway.upstreams().operations(service).expect("a built-in route has a service");
+    spans::name_request(service, operations, upstream_target.path(), &head);
     let forwarding = Forwarding {
-        is_long_poll: is_long_poll(&head, &upstream_target),
+        is_long_poll: operations.is_long_poll(&head, &upstream_target),
         prefix: Some(prefix.clone()),
         ..Forwarding::to(service, upstream_target, SERVICE_POLICY)
     };
@@ -90,30 +92,16 @@ pub(super) fn is_read(method: &Method) -> bool {
 /// index page resolve below the prefix.
 fn index_redirect(service: &str, prefix: &HeaderValue, head: &Parts) -> Option<Response<BoxBody>> {
     let is_bare = head.uri.path().strip_prefix('/') == Some(service) && is_read(&head.method);
-    let accept = is_bare.then(|| head.headers.get(ACCEPT)?.to_str().ok())??;
+    if !is_bare {
+        return None;
+    }
+    let accept = head.headers.get(ACCEPT)?.to_str().ok()?;
+    if !accept.contains("text/html") {
+        return None;
+    }
     let prefix = prefix.to_str().ok()?;
-    accept.contains("text/html").then(|| {
-        let mut response = Response::new(full(""));
-        *response.status_mut() = StatusCode::FOUND;
-        response.headers_mut().insert(LOCATION, text(&format!("{prefix}/")));
-        response
-    })
-}
-
-/// Returns true if a request to one of Quartet's services may be a long poll. Requests that set
-/// their wait time in the body are recognized by path.
-fn is_long_poll(head: &Parts, target: &PathAndQuery) -> bool {
-    let has_wait =
-        |query: &str| query.contains("wait_seconds=") || query.contains("live=long-poll");
-    // The services ignore a trailing slash on these paths.
-    let path = target.path().trim_end_matches('/');
-    let suffixes = ["/pull", "/receive", "/campaign", "/v3/lock/lock"];
-    let is_wait_path =
-        path.starts_with("/v1/locks/") || suffixes.into_iter().any(|end| path.ends_with(end));
-    let is_sqs_receive = || {
-        chassis::find_header(&head.headers, "x-amz-target")
-            .is_some_and(|it| it == "AmazonSQS.ReceiveMessage")
-    };
-    head.method == Method::POST && (is_wait_path || is_sqs_receive())
-        || target.query().is_some_and(has_wait)
+    let mut response = Response::new(full(""));
+    *response.status_mut() = StatusCode::FOUND;
+    response.headers_mut().insert(LOCATION, text(&format!("{prefix}/")));
+    Some(response)
 }

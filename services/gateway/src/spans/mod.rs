@@ -1,7 +1,8 @@
 //! Span names, attributes and events, by the OpenTelemetry conventions for HTTP and RPC.
 //!
 //! **Invariant:** nothing here allocates or searches unless the span is recorded.
-//! **Invariant:** span names come from a closed set or from the configuration.
+//! **Invariant:** span names come from a closed set, from the configuration or from the operations that
+//! Quartet's services describe, and never from a request.
 //! **Invariant:** query strings, headers and bodies are never recorded, and keys in a path only with
 //! `telemetry.record_keys`.
 

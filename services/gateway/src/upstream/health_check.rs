@@ -208,7 +208,7 @@ async fn check(endpoint: &Arc<Endpoint>, settings: &HealthCheck) {
 }
 
 /// Builds a `GET` that is marked as background work, which no Quartet service traces.
-pub(super) fn background_request(
+pub(crate) fn background_request(
     path: &str,
     user_agent: &'static str,
 ) -> Result<Request<Bytes>, String> {

@@ -44,6 +44,7 @@ use self::pool::dial::Dialer;
 use self::pool::trust::Trust;
 use self::pool::{Pool, PoolConfig, Tasks};
 use crate::metrics::{Metrics, RequestSeries, Truncations};
+use crate::operations::{OperationCatalog, ServiceOperations};
 
 /// One endpoint of an upstream.
 pub(crate) type Endpoint = balance::Endpoint<EndpointKey, EndpointData>;
@@ -100,6 +101,8 @@ pub(crate) struct EndpointData {
     failures: AtomicU64,
     last_failure: Mutex<Option<String>>,
     health: HealthState,
+    /// A response of the endpoint has shown that it is a Quartet node.
+    has_named_node: AtomicBool,
     pub truncations: Truncations,
 }
 
@@ -118,6 +121,16 @@ impl EndpointData {
             failures: AtomicU64::new(0),
             last_failure: Mutex::new(None),
             health: HealthState::new(&upstream.name),
+            has_named_node: AtomicBool::new(false),
+        }
+    }
+
+    /// Records whether a successful response comes from a Quartet node.
+    pub(crate) fn record_node_header(&self, headers: &http::HeaderMap) {
+        if !self.has_named_node.load(Relaxed)
+            && chassis::find_header(headers, api::headers::NODE).is_some()
+        {
+            self.has_named_node.store(true, Relaxed);
         }
     }
 
@@ -209,6 +222,8 @@ pub(crate) struct Upstream {
     /// Limits the requests that await response headers.
     concurrency: PermitCounter,
     pub(crate) calls: Arc<RequestSeries>,
+    /// `None` unless the upstream is one of Quartet's services.
+    pub(crate) operations: Option<Arc<ServiceOperations>>,
     /// `None` for the local datacenter.
     datacenter: Option<Arc<str>>,
     /// The same service in the datacenters that it fails over to, in order of preference.
@@ -231,6 +246,8 @@ pub(crate) struct UpstreamSettings {
     pub tasks: Tasks,
     /// The names of the upstreams that are Quartet's services.
     pub services: &'static [&'static str],
+    /// The operations of those services.
+    pub operations: Arc<OperationCatalog>,
     /// The ports in `coordinator.endpoints`, by which a route to an etcd is recognized.
     pub coordinator_ports: Vec<u16>,
 }
@@ -270,6 +287,7 @@ impl Upstream {
     ) -> Self {
         let budget = BudgetHandle::new(settings.budget, SystemClock);
         Self {
+            operations: settings.operations.get(&name).cloned(),
             name,
             breaker,
             endpoints: EndpointSet::new(balance::Config {
@@ -327,6 +345,21 @@ impl Upstream {
     pub(crate) fn endpoint(&self, url: &str) -> Option<Arc<Endpoint>> {
         let endpoints = self.endpoints.snapshot();
         endpoints.iter().find(|endpoint| endpoint.key.address.to_string() == url).cloned()
+    }
+
+    /// Returns the endpoints that are Quartet nodes according to their registration or their responses.
+    pub(crate) fn quartet_nodes(&self) -> Vec<EndpointKey> {
+        let metadata_by_key = self.metadata_by_key.load();
+        let mut nodes = Vec::new();
+        for endpoint in self.endpoints.snapshot().iter() {
+            let metadata = metadata_by_key.get(&endpoint.key);
+            let has_identity =
+                metadata.is_some_and(|metadata| metadata.identity != ClusterIdentity::default());
+            if has_identity || endpoint.value.has_named_node.load(Relaxed) {
+                nodes.push(endpoint.key.clone());
+            }
+        }
+        nodes
     }
 
     /// Returns the endpoints that have a health check, with its settings.
@@ -491,6 +524,11 @@ impl Upstreams {
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Upstream>> {
         self.by_name.load().get(name).cloned()
+    }
+
+    /// Returns `None` if `name` is not one of Quartet's services.
+    pub(crate) fn operations(&self, name: &str) -> Option<&ServiceOperations> {
+        self.settings.operations.get(name).map(Arc::as_ref)
     }
 
     /// Returns the tracker for background tasks.

@@ -10,7 +10,7 @@ use utoipa::openapi::{OpenApi, RefOr, Required, Schema};
 /// Adds what the derive macros cannot express.
 pub(super) fn complete(document: &mut OpenApi) {
     // `Option<T>` would describe a body that may be `null`, not one that may be omitted.
-    for path in [api::replica::PROMOTE, api::replica::DEMOTE, "/v1/increment/{key}"] {
+    for path in [api::replica::PROMOTE, api::replica::DEMOTE, api::replica::INCREMENT] {
         let post = document.paths.paths.get_mut(path).and_then(|item| item.post.as_mut());
         if let Some(RefOr::T(body)) = post.and_then(|post| post.request_body.as_mut()) {
             body.required = Some(Required::False);

@@ -123,6 +123,7 @@ impl Endpoint {
     fn is_idle(&self) -> bool {
         self.streams.is_empty() && self.unacknowledged == 0
     }
+
     /// Records a frame that this endpoint has sent. Returns `None` if it ends the session.
     fn record(&mut self, frame: &Frame<'_>, peer: &mut Self) -> Option<()> {
         match frame.kind {

@@ -1,5 +1,6 @@
 //! The OpenAPI description of the etcd-compatible API.
 
+use serde_json::json;
 use utoipa::ToSchema;
 use utoipa::openapi::path::{HttpMethod, Operation};
 use utoipa::openapi::request_body::RequestBody;
@@ -15,6 +16,9 @@ const TAG: &str = "etcd";
 /// Prefix of this API's schema names, because the native API has types of the same names.
 const SCHEMA_PREFIX: &str = "Etcd";
 const SCHEMAS: &str = "#/components/schemas/";
+
+/// The calls that respond only when the client holds a lock or leads an election.
+const WAITING_CALLS: [&str; 2] = ["/election/campaign", "/lock/lock"];
 
 /// The schemas of a call, and the names of its request and response.
 pub(super) struct Messages {
@@ -99,6 +103,12 @@ pub(in crate::handlers) fn document() -> OpenApi {
         let mut operation =
             operation(&messages, OPERATION_DOCS.iter().find(|doc| doc.path == path));
         operation.operation_id = Some(path[1..].replace(['/', '-'], "_"));
+        if WAITING_CALLS.contains(&path) {
+            // A gateway must recognize the long poll under both prefixes.
+            let aliases = json!([format!("/v3beta{path}")]);
+            let extensions = [("x-long-poll", json!({})), ("x-aliases", aliases)];
+            operation.extensions = Some(extensions.into_iter().collect());
+        }
         paths.add_path_operation(format!("/v3{path}"), vec![HttpMethod::Post], operation);
         schemas.extend(messages.schemas);
     }

@@ -27,7 +27,7 @@ use crate::write::WriteError;
 ///
 /// Returns the value as the response body and its version as the `ETag`.
 #[utoipa::path(
-    get, path = "/v1/kv/{key}", tag = "kv",
+    get, path = api::replica::KEY, tag = "kv",
     params(
         KeyParameter, ReadQuery, ReadHeaders,
         ("if-match" = Option<String>, Header,

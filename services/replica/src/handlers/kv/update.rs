@@ -41,7 +41,7 @@ pub(crate) struct AckQuery {
 /// counts as 0. An existing key keeps its TTL and content type. Send an `Idempotency-Key`, so that a
 /// retry does not count twice. A token needs the roles `read` and `write`.
 #[utoipa::path(
-    post, path = "/v1/increment/{key}", tag = "kv",
+    post, path = api::replica::INCREMENT, tag = "kv",
     request_body(
         content = IncrementRequest,
         description = "The amount to add. The body may be omitted.",
@@ -79,7 +79,7 @@ pub(crate) async fn increment(
 /// Makes an existing key expire `ttl_seconds` from now. The key keeps its value and content type,
 /// and gets a new version.
 #[utoipa::path(
-    post, path = "/v1/ttl/{key}", tag = "kv",
+    post, path = api::replica::TTL, tag = "kv",
     request_body(
         content = TtlRequest, description = "The new TTL.", example = json!({"ttl_seconds": 60})
     ),
@@ -105,7 +105,7 @@ pub(crate) async fn set_ttl(
 /// Keeps an existing key from expiring. The key keeps its value and content type, and gets a new
 /// version.
 #[utoipa::path(
-    delete, path = "/v1/ttl/{key}", tag = "kv",
+    delete, path = api::replica::TTL, tag = "kv",
     params(KeyParameter, AckQuery, WriteHeaders),
     responses(
         WrittenResponse, WriteProblems, ConditionProblem,

@@ -31,7 +31,7 @@ use crate::write::{Action, IdempotentRequest, Write, WriteReceipt};
 /// Stores the request body as the value, together with its `Content-Type`. Any node accepts the
 /// request and forwards it to the primary.
 #[utoipa::path(
-    put, path = "/v1/kv/{key}", tag = "kv",
+    put, path = api::replica::KEY, tag = "kv",
     request_body(
         content = inline(Binary), content_type = "application/octet-stream",
         description = "The value: up to 4 MiB of any content type, stored byte for byte."
@@ -65,7 +65,7 @@ pub(crate) async fn put(
 /// Deleting a key that does not exist succeeds. With `prefix=true`, the request and its response
 /// are those of `DELETE /v1/kv?prefix={key}`.
 #[utoipa::path(
-    delete, path = "/v1/kv/{key}", tag = "kv",
+    delete, path = api::replica::KEY, tag = "kv",
     params(
         KeyParameter,
         ("ack" = Option<AckLevel>, Query,
