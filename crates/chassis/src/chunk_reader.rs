@@ -71,7 +71,8 @@ mod tests {
     #[tokio::test]
     async fn small_and_large_reads_return_every_byte_in_order() {
         let sent: Vec<u8> = (0..100_000_u32).flat_map(u32::to_be_bytes).collect();
-        let (mut reader, mut received) = (ChunkReader::new(&sent[..]), Vec::new());
+        let mut reader = ChunkReader::new(&sent[..]);
+        let mut received = Vec::new();
         for len in [4, 1, 3 * CHUNK_BYTES, 7, CHUNK_BYTES].into_iter().cycle() {
             let mut buffer = vec![0; len];
             match reader.read(&mut buffer).await.unwrap() {

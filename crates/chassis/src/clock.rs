@@ -133,7 +133,8 @@ mod tests {
     #[test]
     fn manual_clock_advances_only_explicitly_and_with_clones() {
         let clock = Clock::manual(1_000);
-        let (other, before) = (clock.clone(), clock.now());
+        let other = clock.clone();
+        let before = clock.now();
         other.advance(Duration::from_millis(250));
         assert_eq!(clock.unix_ms(), 1_250);
         assert_eq!(clock.now() - before, Duration::from_millis(250));

@@ -112,18 +112,23 @@ impl ClockFile {
     /// machine's uptime or, after a reboot, by the wall clock. `None` without a readable record.
     #[must_use]
     pub fn resume(&self) -> Option<u64> {
-        let reading = self.load().inspect_err(|error| {
-            if error.kind() != ErrorKind::NotFound {
+        match self.load() {
+            Ok(reading) => {
+                Some(reading.advance(self.clock.unix_ms(), self.clock.uptime().as_ref()))
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => {
                 let path = self.path.display();
                 tracing::warn!(%path, %error, "cannot read the clock file; using the wall clock");
+                None
             }
-        });
-        Some(reading.ok()?.advance(self.clock.unix_ms(), self.clock.uptime().as_ref()))
+        }
     }
 
     /// Records `service_ms()` once a second and when `stop` is cancelled.
     pub async fn record(self, service_ms: impl Fn() -> u64 + Send, stop: CancellationToken) {
-        let (mut synced_skew, mut is_failing) = (None::<i64>, false);
+        let mut synced_skew = None::<i64>;
+        let mut is_failing = false;
         loop {
             let is_last = stop.is_cancelled();
             let reading = self.read_clocks(service_ms());
@@ -219,8 +224,10 @@ mod tests {
 
     #[tokio::test]
     async fn restart_without_reboot_ignores_wall_clock_step() {
-        let (dir, clock) = (tempfile::tempdir().unwrap(), Clock::shifted());
-        let (file, stop) = (ClockFile::new(dir.path(), clock.clone()), CancellationToken::new());
+        let dir = tempfile::tempdir().unwrap();
+        let clock = Clock::shifted();
+        let file = ClockFile::new(dir.path(), clock.clone());
+        let stop = CancellationToken::new();
         stop.cancel();
         file.clone().record(|| HOUR, stop).await;
         for step_ms in [86_400_000, -86_400_000] {

@@ -357,7 +357,7 @@ impl Listeners {
     #[must_use]
     pub fn addresses(&self, name: &'static str) -> Vec<SocketAddr> {
         let purposes = [Purpose::Named(name), Purpose::Raw(name)];
-        let named = self.endpoints.iter().filter(|it| purposes.contains(&it.purpose));
+        let named = self.endpoints.iter().filter(|endpoint| purposes.contains(&endpoint.purpose));
         named.map(|endpoint| endpoint.address).collect()
     }
 

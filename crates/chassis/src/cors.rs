@@ -106,12 +106,12 @@ impl Policy {
     /// The headers of the response to any other request with these headers.
     #[must_use]
     pub fn response_headers(&self, request: &HeaderMap) -> Headers {
-        match request.get(ORIGIN).filter(|_| !self.is_wildcard) {
-            Some(origin) => {
+        match request.get(ORIGIN) {
+            Some(origin) if !self.is_wildcard => {
                 let request = HeaderMap::from_iter([(ORIGIN, origin.clone())]);
                 evaluate(&self.actual, Method::GET, request)
             }
-            None => self.default.clone(),
+            _ => self.default.clone(),
         }
     }
 }
@@ -130,10 +130,12 @@ pub(crate) fn normalize(origin: &str) -> String {
     origin.strip_suffix(port).unwrap_or(&origin).to_owned()
 }
 
+/// Runs `layer` on a request with an empty response, and returns the headers that it adds.
 fn evaluate(layer: &CorsLayer, method: Method, headers: HeaderMap) -> Headers {
     let is_preflight = method == Method::OPTIONS;
     let mut request = Request::new(());
-    (*request.method_mut(), *request.headers_mut()) = (method, headers);
+    *request.method_mut() = method;
+    *request.headers_mut() = headers;
     let empty = service_fn(|_: Request<()>| ready(Ok::<_, Infallible>(Response::new(()))));
     let response = layer.layer(empty).call(request).now_or_never();
     let Ok(response) = response.expect("the origin check is synchronous");
@@ -147,9 +149,13 @@ fn evaluate(layer: &CorsLayer, method: Method, headers: HeaderMap) -> Headers {
 
 /// tower-http separates list items with a bare comma. The compatible APIs add a space, as etcd does.
 fn spaced(name: &HeaderName, value: &HeaderValue) -> HeaderValue {
-    let list = value.to_str().ok().filter(|_| name != ACCESS_CONTROL_ALLOW_ORIGIN);
-    let list = list.map(|list| list.split(',').map(str::trim).collect::<Vec<_>>().join(", "));
-    list.and_then(|list| list.try_into().ok()).unwrap_or_else(|| value.clone())
+    // An origin is not a list, although it may contain a comma.
+    if name == ACCESS_CONTROL_ALLOW_ORIGIN {
+        return value.clone();
+    }
+    let Ok(list) = value.to_str() else { return value.clone() };
+    let items: Vec<&str> = list.split(',').map(str::trim).collect();
+    HeaderValue::try_from(items.join(", ")).unwrap_or_else(|_invalid| value.clone())
 }
 
 /// The CORS headers for one response.

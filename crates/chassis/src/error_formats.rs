@@ -48,17 +48,25 @@ impl ErrorFormats {
 
     /// Returns the format for a request, or `None` for problem details.
     pub(crate) fn for_request(&self, path: &str, headers: &HeaderMap) -> Option<Render> {
-        let by_header =
-            || self.0.header.get().filter(|(name, _)| find_header(headers, name).is_some());
-        let for_grpc = || self.0.grpc.get().copied().filter(|_| is_grpc(headers));
-        self.for_path(path).or_else(|| by_header().map(|(_, render)| *render)).or_else(for_grpc)
+        if let Some(render) = self.for_path(path) {
+            return Some(render);
+        }
+        if let Some((name, render)) = self.0.header.get()
+            && find_header(headers, name).is_some()
+        {
+            return Some(*render);
+        }
+        let render_grpc = self.0.grpc.get()?;
+        is_grpc(headers).then_some(*render_grpc)
     }
 
     pub(crate) fn for_path(&self, path: &str) -> Option<Render> {
-        let below = |prefix: &str| {
+        let is_below = |prefix: &str| {
             path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
-        self.0.paths.get()?.iter().find(|(prefix, _)| below(prefix)).map(|(_, render)| *render)
+        let formats = self.0.paths.get()?;
+        let (_, render) = formats.iter().find(|(prefix, _)| is_below(prefix))?;
+        Some(*render)
     }
 }
 

@@ -85,22 +85,25 @@ impl GroupHealth {
 
     /// Publishes a sample, which names each degraded group, and waits until the next one is due.
     pub async fn publish(&mut self, degraded: Vec<(Condition, String)>) {
-        let (now, before) = (Instant::now(), std::mem::take(&mut self.since));
+        let now = Instant::now();
+        let before = std::mem::take(&mut self.since);
         for key in degraded {
             let since = before.get(&key).copied().unwrap_or(now);
             self.since.insert(key, since);
         }
         for Output { condition, label, gauge, notice } in &self.outputs {
-            let lasting = self.since.iter().filter(|(_, since)| now - **since >= MIN_DURATION);
-            let matching = lasting.filter(|((found, _), _)| found == condition);
-            let names: Vec<&str> = matching.map(|((_, name), _)| name.as_str()).collect();
-            gauge.set_count(names.len() as u64);
-            *lock(notice) = match names.split_at(names.len().min(MAX_LISTED)) {
-                ([], _) => Ok(()),
-                (all, []) => Err(format!("{label}: {}", all.join(", "))),
-                (some, rest) => {
-                    Err(format!("{label}: {} and {} more", some.join(", "), rest.len()))
+            let mut names = Vec::new();
+            for ((group_condition, name), since) in &self.since {
+                if group_condition == condition && now - *since >= MIN_DURATION {
+                    names.push(name.as_str());
                 }
+            }
+            gauge.set_count(names.len() as u64);
+            let (listed, omitted) = names.split_at(names.len().min(MAX_LISTED));
+            *lock(notice) = match omitted.len() {
+                _ if names.is_empty() => Ok(()),
+                0 => Err(format!("{label}: {}", listed.join(", "))),
+                more => Err(format!("{label}: {} and {more} more", listed.join(", "))),
             };
         }
         let min = if self.since.is_empty() { IDLE_INTERVAL } else { DEGRADED_INTERVAL };
@@ -118,7 +121,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_lasting_condition_is_published_and_node_stays_ready() {
-        let (metrics, health) = (Registry::default(), Health::default());
+        let metrics = Registry::default();
+        let health = Health::default();
         let mut groups = GroupHealth::new(&metrics, &health);
         let notice = || health.findings().into_iter().find_map(|finding| finding.failure);
         let sample = |count| (0..count).map(|n| (Condition::Leaderless, format!("g{n}"))).collect();

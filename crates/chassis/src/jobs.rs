@@ -97,7 +97,8 @@ impl Jobs {
             &["name"],
         );
         let table = Arc::<JobTable>::default();
-        let (checked, measured) = (Arc::clone(&table), Arc::clone(&table));
+        let checked = Arc::clone(&table);
+        let measured = Arc::clone(&table);
         health.notice("jobs", move || check(&checked));
         metrics.before_encoding(move || {
             for (name, reasons) in stalls(&measured) {
@@ -155,7 +156,8 @@ impl Jobs {
     fn insert(&self, name: &'static str, title: String) -> Job {
         let state = JobState { title, pending_since: None, last_error: None, has_panicked: false };
         let state = Arc::new(Mutex::new(state));
-        let (runs, failures) = (self.runs.with(&[name]), self.failures.with(&[name]));
+        let runs = self.runs.with(&[name]);
+        let failures = self.failures.with(&[name]);
         let mut table = lock(&self.table.jobs);
         let jobs = table.entry(name).or_default();
         if jobs.len() == jobs.capacity() {
@@ -250,7 +252,8 @@ mod tests {
     const OK: Result<(), &str> = Ok(());
 
     fn jobs() -> (Jobs, Health, Registry) {
-        let (health, metrics) = (Health::default(), Registry::default());
+        let health = Health::default();
+        let metrics = Registry::default();
         let jobs = Jobs::with(&health, &metrics, TaskTracker::new(), CancellationToken::new());
         (jobs, health, metrics)
     }

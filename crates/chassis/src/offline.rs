@@ -122,8 +122,9 @@ fn verify<D: OfflineData>(dir: &Path) -> Result<ExitCode, OfflineError> {
 fn salvage<D: OfflineData>(dir: &Path, to: &Path) -> Result<ExitCode, OfflineError> {
     let mut damage = check_manifest::<D>(dir)?;
     let original = dir.canonicalize()?;
-    let existing = std::path::absolute(to)?.ancestors().find_map(|it| it.canonicalize().ok());
-    if existing.is_some_and(|it| it.starts_with(original)) {
+    let existing =
+        std::path::absolute(to)?.ancestors().find_map(|ancestor| ancestor.canonicalize().ok());
+    if existing.is_some_and(|ancestor| ancestor.starts_with(original)) {
         return Err(format!("--to must be outside of {}", dir.display()).into());
     }
     let target = RestoreTarget::prepare(to)?;
@@ -137,7 +138,9 @@ fn salvage<D: OfflineData>(dir: &Path, to: &Path) -> Result<ExitCode, OfflineErr
     RealFileSystem.replace_file(&target.path().join(REPORT_FILE), report.as_bytes())?;
     target.commit()?;
     let flags: Vec<_> = settings.iter().map(|setting| format!(" --set {setting}")).collect();
-    let (service, to, flags) = (D::SERVICE, to.display(), flags.concat());
+    let service = D::SERVICE;
+    let to = to.display();
+    let flags = flags.concat();
     print(&format!("{report}start it with: quartet-{service} --data-dir {to}{flags}\n"));
     Ok(ExitCode::SUCCESS)
 }

@@ -69,9 +69,11 @@ impl PageQuery {
             items.retain(|item| key(item).as_ref() > last.as_slice());
         }
         items.sort_by_cached_key(|item| key(item).as_ref().to_vec());
-        let has_more = items.len() > limit.get();
+        if items.len() <= limit.get() {
+            return Ok(None);
+        }
         items.truncate(limit.get());
-        Ok(items.last().filter(|_| has_more).map(|last| encode(key(last).as_ref())))
+        Ok(items.last().map(|last| encode(key(last).as_ref())))
     }
 }
 

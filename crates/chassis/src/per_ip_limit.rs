@@ -73,7 +73,8 @@ mod tests {
     fn limit_applies_per_address_and_released_entries_are_removed() {
         let limit = PerIpLimit::new(2);
         let admit = |address: &str| limit.admit(address.parse().unwrap());
-        let (first, second) = (admit("10.0.0.1").unwrap(), admit("::ffff:10.0.0.1").unwrap());
+        let first = admit("10.0.0.1").unwrap();
+        let second = admit("::ffff:10.0.0.1").unwrap();
         assert!(admit("10.0.0.1").is_none());
         let other = admit("10.0.0.2").unwrap();
         drop(first);

@@ -165,7 +165,9 @@ pub(crate) fn finish(response: &mut Response, error_format: Option<Render>) {
     else {
         return;
     };
-    if let (None, Some(context)) = (&details.trace_id, telemetry::trace::current()) {
+    if details.trace_id.is_none()
+        && let Some(context) = telemetry::trace::current()
+    {
         details.trace_id = Some(context.trace_id.to_string());
     }
     if let Some(render) = error_format {

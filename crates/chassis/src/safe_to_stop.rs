@@ -41,7 +41,9 @@ pub struct Params {
 #[must_use]
 pub fn impairment(health: &Health) -> Option<String> {
     let findings = health.findings().into_iter();
-    findings.filter(|it| IMPAIRING_CHECKS.contains(&it.name.as_str())).find_map(|it| it.failure)
+    findings
+        .filter(|finding| IMPAIRING_CHECKS.contains(&finding.name.as_str()))
+        .find_map(|finding| finding.failure)
 }
 
 /// Evaluates the node once. It yields the reasons why the node is not safe to stop.

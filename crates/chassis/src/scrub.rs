@@ -45,11 +45,15 @@ impl ScrubSettings {
         Ok(())
     }
 
-    /// Returns the pause that is due after `unpaid` bytes were read, and resets them if there is one.
-    fn pause(self, unpaid: &mut u64) -> Option<Duration> {
-        let per_second = u64::from(self.mib_per_second) << 20;
-        (*unpaid >= STEP_BYTES)
-            .then(|| Duration::from_micros(std::mem::take(unpaid) * 1_000_000 / per_second))
+    /// Returns the pause that keeps the reading of `unpaced_bytes` within the rate, and resets them if
+    /// there is one.
+    fn pause(self, unpaced_bytes: &mut u64) -> Option<Duration> {
+        if *unpaced_bytes < STEP_BYTES {
+            return None;
+        }
+        let bytes_per_second = u64::from(self.mib_per_second) << 20;
+        let bytes = std::mem::take(unpaced_bytes);
+        Some(Duration::from_micros(bytes * 1_000_000 / bytes_per_second))
     }
 }
 
@@ -68,7 +72,8 @@ pub fn spawn<C>(
         metrics.counter("storage_damage_found", "Damaged files that a scrub or a read has found.");
     let damaged =
         metrics.gauge("storage_damaged_files", "Damaged files that are not repaired yet.");
-    let (measured, checked) = (Arc::clone(&target), Arc::clone(&target));
+    let measured = Arc::clone(&target);
+    let checked = Arc::clone(&target);
     metrics.before_encoding(move || {
         found.catch_up(measured.damage_found());
         damaged.set_count(measured.damaged_files().len() as u64);
@@ -84,14 +89,18 @@ pub fn spawn<C>(
     if interval.is_zero() {
         return;
     }
-    let (tasks, stop) = (context.tasks.clone(), context.stop.clone());
+    let tasks = context.tasks.clone();
+    let stop = context.stop.clone();
     jobs.spawn("scrub", |job| async move {
-        let (progress, runtime, mut unpaid) = (job.clone(), Handle::current(), 0);
+        let progress = job.clone();
+        let runtime = Handle::current();
+        let mut unpaced_bytes = 0;
+        // The blocking thread calls this after each read. It returns false to end the pass.
         let pace = move |read: u64| {
             bytes.add(read);
             progress.progress();
-            unpaid += read;
-            if let Some(pause) = settings.pause(&mut unpaid) {
+            unpaced_bytes += read;
+            if let Some(pause) = settings.pause(&mut unpaced_bytes) {
                 runtime.block_on(stop.run_until_cancelled(sleep(pause)));
             }
             !stop.is_cancelled()
@@ -99,10 +108,13 @@ pub fn spawn<C>(
         let mut has_passed = false;
         loop {
             sleep(if has_passed { interval } else { interval.min(MAX_FIRST_DELAY) }).await;
-            let (target, mut pace) = (Arc::clone(&target), pace.clone());
+            let target = Arc::clone(&target);
+            let mut pace = pace.clone();
             let pass = tasks.spawn_blocking(move || target.scrub(&mut pace));
             has_passed = job.run(async { pass.await.map_err(io::Error::from)? }).await.is_ok();
-            passes.add(u64::from(has_passed));
+            if has_passed {
+                passes.inc();
+            }
         }
     });
 }

@@ -129,7 +129,8 @@ where
             endpoint.address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         }
     }
-    let (sockets, config) = (Sockets::bind(&info.endpoints).await?, Arc::new(adapter.config));
+    let sockets = Sockets::bind(&info.endpoints).await?;
+    let config = Arc::new(adapter.config);
     let typed = Arc::clone(&config);
     let start = move |context: Context<ServiceInfo>| start(context.with_config(typed));
     // Boxed, or the future of every test would contain that of the service's start function.
@@ -185,6 +186,7 @@ impl<C: ServiceConfig> Running<C> {
 #[must_use]
 pub fn token_entry(token: &str, settings: &str) -> String {
     use sha2::Digest as _;
-    let digits: Vec<_> = sha2::Sha256::digest(token).iter().map(|it| format!("{it:02x}")).collect();
+    let digits: Vec<_> =
+        sha2::Sha256::digest(token).iter().map(|byte| format!("{byte:02x}")).collect();
     format!("[[token]]\nname = \"{token}\"\nsha256 = \"{}\"\n{settings}\n", digits.concat())
 }

@@ -31,16 +31,20 @@ pub(crate) fn decode_pem(bytes: &[u8]) -> io::Result<Vec<u8>> {
 
 /// Drops the byte order mark and converts UTF-16, which Windows PowerShell writes, to UTF-8.
 fn to_utf8(bytes: &[u8]) -> io::Result<Vec<u8>> {
-    let (unit, rest): (fn([u8; 2]) -> u16, _) = match bytes {
-        [0xFF, 0xFE, rest @ ..] => (u16::from_le_bytes, rest),
-        [0xFE, 0xFF, rest @ ..] => (u16::from_be_bytes, rest),
-        bytes => return Ok(strip_bom(bytes).to_vec()),
-    };
-    let (pairs, odd_byte) = rest.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    let text = text.ok().filter(|_| odd_byte.is_empty());
-    text.map(String::into_bytes)
-        .ok_or_else(|| invalid_data("invalid UTF-16; save the file as UTF-8".to_owned()))
+    match bytes {
+        [0xFF, 0xFE, rest @ ..] => utf16_to_utf8(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => utf16_to_utf8(rest, u16::from_be_bytes),
+        bytes => Ok(strip_bom(bytes).to_vec()),
+    }
+}
+
+fn utf16_to_utf8(bytes: &[u8], decode_unit: fn([u8; 2]) -> u16) -> io::Result<Vec<u8>> {
+    let (pairs, odd_byte) = bytes.as_chunks();
+    let units = pairs.iter().copied().map(decode_unit);
+    match char::decode_utf16(units).collect::<Result<String, _>>() {
+        Ok(text) if odd_byte.is_empty() => Ok(text.into_bytes()),
+        _ => Err(invalid_data("invalid UTF-16; save the file as UTF-8".to_owned())),
+    }
 }
 
 fn invalid_data(message: String) -> io::Error {

@@ -111,7 +111,8 @@ mod tests {
 
     /// Runs a future as a connection's task does.
     async fn with_ticks<T>(future: impl Future<Output = T>) -> T {
-        let (mut future, mut next) = (pin!(future), Instant::now() + TICK);
+        let mut future = pin!(future);
+        let mut next = Instant::now() + TICK;
         loop {
             let polled = poll_fn(|cx| with_next_poll(next, cx, |cx| future.as_mut().poll(cx)));
             match tokio::time::timeout_at(next, polled).await {
@@ -132,7 +133,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn timeout_under_another_waker_has_its_own_timer() {
-        let (start, limit) = (Instant::now(), TICK * 5 / 2);
+        let start = Instant::now();
+        let limit = TICK * 5 / 2;
         let mut nested = FuturesUnordered::from_iter([timeout_at(start + limit, pending::<()>())]);
         assert_eq!(with_ticks(nested.next()).await, Some(None));
         assert_eq!(start.elapsed(), limit);

@@ -51,9 +51,10 @@ impl AuditRecord {
 
     fn write(&self, status: u16) {
         if self.is_pending.swap(false, Ordering::Relaxed) {
-            let (who, method, path) = (&self.principal, self.method.as_str(), &self.path);
+            let method = self.method.as_str();
+            let path = &self.path;
             let action = self.action.as_deref();
-            tracing::info!(target: "audit", who, method, path, action, status, "admin request");
+            tracing::info!(target: "audit", who = self.principal, method, path, action, status, "admin request");
         }
     }
 }

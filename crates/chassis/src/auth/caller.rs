@@ -103,7 +103,8 @@ impl Caller {
     /// 403, naming the missing permission.
     pub fn may_use_internal(&self, role: Role, name: impl AsRef<[u8]>) -> Result<(), Problem> {
         let name = name.as_ref();
-        let matches = |it: &String| is_internal_prefix(it) && name.starts_with(it.as_bytes());
+        let matches =
+            |prefix: &String| is_internal_prefix(prefix) && name.starts_with(prefix.as_bytes());
         let may_use = self.has(Role::Admin) || self.prefixes().iter().any(matches);
         if may_use && self.may(role, name).is_ok() {
             return Ok(());

@@ -95,9 +95,9 @@ impl Authenticator {
         }
         let is_service_auth = requirement == Requirement::ServiceAuth;
         let headers = request.headers();
-        let etcd_token = || etcd_token(headers).filter(|_| is_service_auth);
-        let token = etcd_token().or_else(|| token(headers));
-        let token = token.or_else(|| cookie_token(headers));
+        // Only an API that authenticates its clients itself accepts a token without a scheme.
+        let bare_token = if is_service_auth { etcd_token(headers) } else { None };
+        let token = bare_token.or_else(|| token(headers)).or_else(|| cookie_token(headers));
         let Some(grant) = token.and_then(|token| self.tokens.find(token, self.clock.unix_ms()))
         else {
             let address = peer_address(request.extensions()).map(|peer| peer.ip());
@@ -125,9 +125,12 @@ impl Authenticator {
                     Names::Unscoped(parameter) => caller.may_unscoped(role, parameter)?,
                     Names::Prefix(name) => caller.may(role, name)?,
                 }
-                let token_name = caller.name().unwrap_or_default();
-                (role == Role::Admin)
-                    .then(|| PostAuth::Audit(Box::new(AuditRecord::new(token_name, request))))
+                if role == Role::Admin {
+                    let token_name = caller.name().unwrap_or_default();
+                    Some(PostAuth::Audit(Box::new(AuditRecord::new(token_name, request))))
+                } else {
+                    None
+                }
             }
         };
         request.extensions_mut().insert(caller);
@@ -193,7 +196,10 @@ fn token(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, rest) = value.trim().split_once(' ')?;
     let token = match scheme {
-        "AWS4-HMAC-SHA256" => rest.split_once("Credential=")?.1.split(['/', ',']).next()?,
+        "AWS4-HMAC-SHA256" => {
+            let (_, credential) = rest.split_once("Credential=")?;
+            credential.split(['/', ',']).next()?
+        }
         _ if scheme.eq_ignore_ascii_case("bearer") => rest.trim(),
         _ => return None,
     };

@@ -115,7 +115,8 @@ pub(super) fn requirement<'a, B>(
         let is_service_auth = rules.iter().any(|rule| rule.pattern == "*");
         return if is_service_auth { Requirement::ServiceAuth } else { Requirement::AnyToken };
     };
-    let (uri, method) = (request.uri(), request.method());
+    let uri = request.uri();
+    let method = request.method();
     let mut all = SYSTEM_ROUTES.iter().chain(rules).chain(STARTING);
     let rule = all.find(|rule| rule.pattern == pattern || rule.pattern == "*");
     let Some(rule) = rule else { return Requirement::Role(Role::Admin, Names::All) };
@@ -131,7 +132,9 @@ pub(super) fn requirement<'a, B>(
                 name.get_or_insert_with(|| Cow::from(percent_decode_str(value)));
             });
             match name {
-                Some(name) if rule.internal.iter().any(|it| it.as_bytes() == &*name) => {
+                Some(name)
+                    if rule.internal.iter().any(|internal| internal.as_bytes() == &*name) =>
+                {
                     Requirement::Internal(role, name)
                 }
                 name => Requirement::Role(role, name.map_or(Names::All, Names::Prefix)),

@@ -70,46 +70,62 @@ type GrantsByHash = HashMap<[u8; 8], Vec<Arc<Grant>>>;
 #[derive(Debug)]
 pub(crate) struct Tokens {
     path: String,
-    current: Mutex<(String, Arc<GrantsByHash>)>,
+    current: Mutex<LoadedFile>,
+}
+
+#[derive(Debug)]
+struct LoadedFile {
+    /// The text of the file, by which a reload detects a change.
+    text: String,
+    grants: Arc<GrantsByHash>,
 }
 
 impl Tokens {
     pub(super) fn open(path: &str) -> Result<Self, TokensError> {
         let text = read(path)?;
-        let grants_by_hash = parse(path, &text, &GrantsByHash::new())?;
-        Ok(Self { path: path.to_owned(), current: Mutex::new((text, Arc::new(grants_by_hash))) })
+        let grants = Arc::new(parse(path, &text, &GrantsByHash::new())?);
+        Ok(Self { path: path.to_owned(), current: Mutex::new(LoadedFile { text, grants }) })
+    }
+
+    fn grants(&self) -> Arc<GrantsByHash> {
+        Arc::clone(&lock(&self.current).grants)
     }
 
     /// Reloads the file and returns true if it has changed. On error, the previous tokens stay.
     /// Revokes the grants that have expired, or that the file no longer includes.
     pub(crate) fn reload(&self, now_ms: u64) -> Result<bool, TokensError> {
-        let previous = Arc::clone(&lock(&self.current).1);
+        let previous = self.grants();
+        // Grants also expire while the file is unreadable, so an error is returned only at the end.
         let reloaded = self.replace(&previous);
-        let current = Arc::clone(&lock(&self.current).1);
-        for (key, grants) in previous.iter() {
-            let valid =
-                || current.get(key).into_iter().flatten().filter(|it| !it.has_expired(now_ms));
-            // A successor shares the signal of the grant that it replaces.
-            let is_replaced = |grant: &Grant| valid().any(|it| it.revoked == grant.revoked);
-            grants.iter().filter(|grant| !is_replaced(grant)).for_each(|it| it.revoked.cancel());
+        let current = self.grants();
+        for (key, previous_grants) in previous.iter() {
+            for grant in previous_grants {
+                // A successor shares the signal of the grant that it replaces.
+                let has_successor = current.get(key).into_iter().flatten().any(|successor| {
+                    !successor.has_expired(now_ms) && successor.revoked == grant.revoked
+                });
+                if !has_successor {
+                    grant.revoked.cancel();
+                }
+            }
         }
         reloaded
     }
 
     fn replace(&self, previous: &GrantsByHash) -> Result<bool, TokensError> {
         let text = read(&self.path)?;
-        if lock(&self.current).0 == text {
+        if lock(&self.current).text == text {
             return Ok(false);
         }
-        let grants_by_hash = Arc::new(parse(&self.path, &text, previous)?);
-        *lock(&self.current) = (text, grants_by_hash);
+        let grants = Arc::new(parse(&self.path, &text, previous)?);
+        *lock(&self.current) = LoadedFile { text, grants };
         Ok(true)
     }
 
     /// Returns the grant of a token that is known and has not expired.
     pub(super) fn find(&self, token: &str, now_ms: u64) -> Option<Arc<Grant>> {
         let digest: [u8; 32] = Sha256::digest(token).into();
-        let grants_by_hash = Arc::clone(&lock(&self.current).1);
+        let grants_by_hash = self.grants();
         let grants = grants_by_hash.get(&digest[..8])?.iter();
         let mut grants = grants.filter(|grant| constant_time_eq(&grant.digest, &digest));
         grants.find(|grant| !grant.has_expired(now_ms)).cloned()
@@ -159,13 +175,16 @@ fn grant(entry: TokenEntry) -> Result<Grant, &'static str> {
         return Err("a prefix must not be empty; omit `prefixes` to allow all names");
     }
     let digest = digest(&sha256).ok_or("`sha256` must be 64 hex digits")?;
-    let expires = expires.map(|text| OffsetDateTime::parse(&text, &Rfc3339)).transpose();
-    let expires =
-        expires.or(Err("`expires` must be an RFC 3339 time, such as 2027-01-01T00:00:00Z"))?;
-    // A time before 1970 has also expired.
-    let expires_ms =
-        expires.map(|at| u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or(0));
+    let expires_ms = expires.as_deref().map(parse_expiry_ms).transpose()?;
     Ok(Grant { name, roles, prefixes, digest, expires_ms, revoked: CancellationToken::new() })
+}
+
+fn parse_expiry_ms(text: &str) -> Result<u64, &'static str> {
+    let Ok(time) = OffsetDateTime::parse(text, &Rfc3339) else {
+        return Err("`expires` must be an RFC 3339 time, such as 2027-01-01T00:00:00Z");
+    };
+    // A time before 1970 has also expired.
+    Ok(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
 }
 
 fn digest(hex: &str) -> Option<[u8; 32]> {
@@ -175,8 +194,11 @@ fn digest(hex: &str) -> Option<[u8; 32]> {
     let mut digest = [0; 32];
     for (byte, at) in digest.iter_mut().zip((0..64).step_by(2)) {
         // `from_str_radix` would accept a sign, as in `+f`.
-        let digits = hex[at..at + 2].bytes().all(|digit| digit.is_ascii_hexdigit());
-        *byte = u8::from_str_radix(&hex[at..at + 2], 16).ok().filter(|_| digits)?;
+        let digits = &hex[at..at + 2];
+        if !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            return None;
+        }
+        *byte = u8::from_str_radix(digits, 16).ok()?;
     }
     Some(digest)
 }

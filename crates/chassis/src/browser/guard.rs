@@ -109,7 +109,8 @@ impl Access {
     }
 
     fn admit<B>(&self, request: &Request<B>) -> Result<Client, Problem> {
-        let (headers, path) = (request.headers(), request.uri().path());
+        let headers = request.headers();
+        let path = request.uri().path();
         let checked = Checked::of(headers);
         let initiator = Initiator::of(request);
         if let Initiator::CrossOrigin(origin) = initiator {
@@ -119,7 +120,8 @@ impl Access {
                     None => Client::Cors(self.cors.response_headers(headers)),
                 });
             }
-            let is_in_scope = self.scope(path).is_some_and(|it| is_listed(&it.origins, origin));
+            let is_in_scope =
+                self.scope(path).is_some_and(|scope| is_listed(&scope.origins, origin));
             if is_in_scope || checked == Some(Checked::Origin) {
                 return Ok(Client::Delegated);
             }

@@ -22,7 +22,9 @@ pub(crate) struct Signs {
 impl Signs {
     pub(super) fn of(headers: &HeaderMap) -> Self {
         let mut signs = Self::default();
-        headers.iter().for_each(|(name, value)| signs.add(name.as_str(), value));
+        for (name, value) in headers {
+            signs.add(name.as_str(), value);
+        }
         signs
     }
 
@@ -75,13 +77,18 @@ impl<'a> Initiator<'a> {
 
 /// The value of `Origin`, or else the origin of `Referer`.
 fn origin(headers: &HeaderMap) -> Option<&str> {
-    let url = headers.get(ORIGIN).or_else(|| headers.get(REFERER))?.to_str().unwrap_or("null");
-    Some(url.match_indices('/').nth(2).map_or(url, |(path_start, _)| &url[..path_start]))
+    let value = headers.get(ORIGIN).or_else(|| headers.get(REFERER))?;
+    let url = value.to_str().unwrap_or("null");
+    // The first two slashes follow the scheme, and the third one starts the path.
+    match url.match_indices('/').nth(2) {
+        Some((path_start, _)) => Some(&url[..path_start]),
+        None => Some(url),
+    }
 }
 
 fn has_authority(origin: &str, authority: &str) -> bool {
-    let requested = |(scheme, _): (&str, &str)| normalize(&format!("{scheme}://{authority}"));
-    origin.split_once("://").map(requested).is_some_and(|requested| requested == normalize(origin))
+    let Some((scheme, _)) = origin.split_once("://") else { return false };
+    normalize(&format!("{scheme}://{authority}")) == normalize(origin)
 }
 
 /// The requested `host[:port]`. HTTP/2 has it in the URI.

@@ -52,8 +52,13 @@ impl Unsent {
         if let Some(route) = route {
             lock(&budget.0.overdrawn_routes).push(route);
         }
-        let (frames, stalled_ms) = (AtomicUsize::new(0), AtomicU64::new(0));
-        Arc::new(Self { budget: budget.clone(), _charge: charge, route, frames, stalled_ms })
+        Arc::new(Self {
+            budget: budget.clone(),
+            _charge: charge,
+            route,
+            frames: AtomicUsize::new(0),
+            stalled_ms: AtomicU64::new(0),
+        })
     }
 
     fn track(self: &Arc<Self>, data: Bytes, charge: FrameCharge) -> Frame<Bytes> {
@@ -104,11 +109,16 @@ impl Drop for TrackedFrame {
 }
 
 impl Budget {
+    /// Charges a frame once for all streams that send the same memory, as the subscribers of one event do.
     fn acquire_shared(&self, data: &Bytes, tier: Tier) -> bool {
         match lock(&self.0.frames).entry((data.as_ptr().addr(), data.len())) {
             Entry::Occupied(mut holders) => *holders.get_mut() += 1,
-            Entry::Vacant(slot) if self.acquire(0, data.len() as u64, tier) => _ = slot.insert(1),
-            Entry::Vacant(_) => return false,
+            Entry::Vacant(slot) => {
+                if !self.acquire(0, data.len() as u64, tier) {
+                    return false;
+                }
+                slot.insert(1);
+            }
         }
         true
     }
@@ -208,7 +218,8 @@ struct StreamedBody {
 
 impl StreamedBody {
     fn charge(&self, data: Bytes) -> Result<Frame<Bytes>, Problem> {
-        let (budget, len) = (&self.unsent.budget, data.len() as u64);
+        let budget = &self.unsent.budget;
+        let len = data.len() as u64;
         if len <= self.free_bytes {
             return Ok(Frame::data(data));
         }
@@ -287,17 +298,18 @@ impl UnsentResponses {
     pub(crate) fn tick(&self, period: Duration, timeout: Duration) -> bool {
         let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
         let responses = lock(&self.0);
-        let mut waiting =
-            responses.iter().filter_map(Weak::upgrade).filter(|it| it.frames.load(Relaxed) > 0);
-        waiting.any(|unsent| {
+        for unsent in responses.iter().filter_map(Weak::upgrade) {
+            if unsent.frames.load(Relaxed) == 0 {
+                continue;
+            }
             let stalled = Duration::from_millis(unsent.stalled_ms.fetch_add(period_ms, Relaxed));
             let budget = &unsent.budget;
-            let must_close = stalled >= timeout && budget.used() > budget.0.limit / 2;
-            if must_close {
+            if stalled >= timeout && budget.used() > budget.0.limit / 2 {
                 budget.0.rejections.inc();
+                return true;
             }
-            must_close
-        })
+        }
+        false
     }
 }
 
@@ -355,8 +367,8 @@ mod tests {
         let second = Duration::from_secs(1);
         for (limit, expected) in [(MIB, true), (4 * MIB, false)] {
             let budget = Budget::new(limit, &Registry::default());
-            let (connection, mut response) =
-                (UnsentResponses::default(), respond(&budget, Effect::None).unwrap());
+            let connection = UnsentResponses::default();
+            let mut response = respond(&budget, Effect::None).unwrap();
             connection.add(&response);
             for _ in 0..2 {
                 let _written = response.body_mut().frame().await;

@@ -17,10 +17,11 @@ pub(super) fn check<C: ServiceSettings>(config: &C) -> Result<(), String> {
     if base.zone.len() > MAX_ZONE_LEN {
         return Err(format!("zone must not be longer than {MAX_ZONE_LEN} bytes"));
     }
-    let (has_tokens, own) = (config.auth().is_on(), config.listeners());
+    let has_tokens = config.auth().is_on();
+    let own = config.listeners();
     let mut endpoints = listeners::endpoints(base, has_tokens, &own)?;
     // A proxy never opens its peer listener, so another listener may have that address.
-    endpoints.retain(|it| !C::PROXY || it.purpose != Purpose::Peers);
+    endpoints.retain(|endpoint| !C::PROXY || endpoint.purpose != Purpose::Peers);
     listeners::check(&endpoints, base.insecure)?;
     if has_tokens && !base.limits.rates_file.is_empty() {
         return Err(
@@ -117,7 +118,8 @@ fn check_user(coordinator: &CoordinatorSettings) -> Result<(), String> {
     if !user.is_empty() && !token_file.is_empty() {
         return Err("coordinator.user and coordinator.token_file are both set; use only one".into());
     }
-    let (in_file, inline) = (!password_file.is_empty(), !password.reveal().is_empty());
+    let in_file = !password_file.is_empty();
+    let inline = !password.reveal().is_empty();
     match (user.is_empty(), in_file, inline) {
         (true, false, false) | (false, true, false) | (false, false, true) => Ok(()),
         (true, ..) => Err("a coordinator password is set without coordinator.user".into()),

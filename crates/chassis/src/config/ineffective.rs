@@ -29,8 +29,12 @@ impl BaseSettings {
         &self,
         keys: &[&'static str],
     ) -> Vec<IneffectiveSetting> {
-        let keys = keys.iter().filter(|_| self.coordinator.endpoints.is_empty());
-        keys.map(|key| IneffectiveSetting::new(key, "without coordinator.endpoints")).collect()
+        if !self.coordinator.endpoints.is_empty() {
+            return Vec::new();
+        }
+        keys.iter()
+            .map(|key| IneffectiveSetting::new(key, "without coordinator.endpoints"))
+            .collect()
     }
 }
 

@@ -32,12 +32,14 @@ pub(crate) struct ServiceInfo {
 impl ServiceInfo {
     /// Returns the first of `endpoints` that serves the service's own API and probes.
     pub(crate) fn api_endpoint(endpoints: &[Endpoint]) -> &Endpoint {
-        let admin = endpoints.iter().find(|it| it.purpose == Purpose::Named(Listener::ADMIN));
+        let admin =
+            endpoints.iter().find(|endpoint| endpoint.purpose == Purpose::Named(Listener::ADMIN));
         admin.unwrap_or(&endpoints[0])
     }
 
     pub(crate) fn of<C: Schema>(config: &C) -> Result<Self, StartError> {
-        let (auth, own) = (config.auth(), config.listeners());
+        let auth = config.auth();
+        let own = config.listeners();
         let endpoints = listeners::endpoints(config.base(), auth.is_on(), &own);
         Ok(Self {
             service: C::SERVICE,

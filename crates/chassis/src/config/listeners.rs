@@ -120,7 +120,8 @@ pub(super) fn endpoints(
         (EXTRA_PEER_LISTEN, Purpose::Peers, &base.extra_peer_listen),
         (Listener::METRICS, Purpose::Named(Listener::METRICS), &base.metrics_listen),
     ];
-    let own = listeners.iter().map(|it| (it.name, it.purpose(), &it.addresses));
+    let own =
+        listeners.iter().map(|listener| (listener.name, listener.purpose(), &listener.addresses));
     for (key, purpose, addresses) in shared.into_iter().chain(own) {
         for text in addresses {
             let (address, is_tls) =
@@ -157,7 +158,7 @@ fn parse(text: &str, purpose: Purpose, base: &BaseSettings) -> Result<(SocketAdd
 }
 
 pub(super) fn check(endpoints: &[Endpoint], is_insecure: bool) -> Result<(), String> {
-    if let Some(exposed) = endpoints.iter().find(|it| it.is_exposed && !is_insecure) {
+    if let Some(exposed) = endpoints.iter().find(|endpoint| endpoint.is_exposed && !is_insecure) {
         let Endpoint { key, address, purpose, .. } = exposed;
         let remedy = match purpose {
             Purpose::Peers => "peer_tls",
@@ -206,7 +207,11 @@ mod tests {
     fn only_unauthenticated_addresses_beyond_loopback_are_exposed() {
         let exposed = |base: &BaseSettings, has_tokens| -> Vec<_> {
             let endpoints = endpoints(base, has_tokens, &[]).unwrap();
-            endpoints.iter().filter(|it| it.is_exposed).map(|it| it.key).collect()
+            endpoints
+                .iter()
+                .filter(|endpoint| endpoint.is_exposed)
+                .map(|endpoint| endpoint.key)
+                .collect()
         };
         let mut base = BaseSettings::new("broker", 7070, 7071);
         assert!(exposed(&base, false).is_empty());

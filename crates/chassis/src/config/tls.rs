@@ -163,7 +163,8 @@ impl TlsPolicy {
     pub(crate) fn allows_suite(&self, suite: SupportedCipherSuite) -> bool {
         let Some(name) = tls12_name(suite) else { return self.max_version == VERSIONS[1] };
         self.min_version == VERSIONS[0]
-            && (self.cipher_suites.is_empty() || self.cipher_suites.iter().any(|it| it == name))
+            && (self.cipher_suites.is_empty()
+                || self.cipher_suites.iter().any(|allowed| allowed == name))
     }
 
     /// `table` is the name of the policy's table, for error messages.
@@ -178,7 +179,9 @@ impl TlsPolicy {
             return Err(format!("{table}.min_version must not be above {table}.max_version"));
         }
         let supported = Self::supported_cipher_suites();
-        if let Some(name) = self.cipher_suites.iter().find(|it| !supported.contains(&it.as_str())) {
+        if let Some(name) =
+            self.cipher_suites.iter().find(|suite| !supported.contains(&suite.as_str()))
+        {
             return Err(format!(
                 "{table}.cipher_suites: `{name}` is not a supported TLS 1.2 cipher suite; choose \
                  from {}",

@@ -39,22 +39,29 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Path<T>
 fn captured<T: DeserializeOwned>(pattern: &str, path: &str) -> Result<T, Problem> {
     let mut values = Vec::with_capacity(2);
     fast_path::match_path(pattern, path, |value| values.push(value));
-    let mut consumed = 0;
+    // serde's error does not name the parameter, but it concerns the last value that serde has taken.
+    let mut consumed: usize = 0;
     let value = match values[..] {
         [value] => T::deserialize(StrDeserializer::<value::Error>::new(value)),
         _ => {
-            T::deserialize(SeqDeserializer::new(values.iter().copied().inspect(|_| consumed += 1)))
+            let mut remaining = values.iter().copied();
+            let result = T::deserialize(SeqDeserializer::new(&mut remaining));
+            consumed = values.len() - remaining.len();
+            result
         }
     };
     value.map_err(|error| {
-        let name = names(pattern).nth(usize::saturating_sub(consumed, 1));
+        let name = names(pattern).nth(consumed.saturating_sub(1));
         invalid_parameter(name.unwrap_or(pattern), &error.to_string())
     })
 }
 
 /// The parameter names of a route pattern, in order.
 fn names(pattern: &str) -> impl Iterator<Item = &str> {
-    pattern.split('{').filter_map(|part| Some(part.split_once('}')?.0.trim_start_matches('*')))
+    pattern.split('{').filter_map(|part| {
+        let (name, _rest) = part.split_once('}')?;
+        Some(name.trim_start_matches('*'))
+    })
 }
 
 /// Converts axum's rejection, which does not always name the parameter.

@@ -212,27 +212,29 @@ impl Pattern {
 /// Matches a path against a pattern in axum's syntax, where `{name}` captures a segment and
 /// `{*rest}` the remainder. Passes each captured value to `capture`.
 pub(crate) fn match_path<'a>(
-    pattern: &'a str,
-    path: &'a str,
+    mut pattern: &'a str,
+    mut path: &'a str,
     mut capture: impl FnMut(&'a str),
 ) -> bool {
     // On text this short, a plain scan costs a fraction of `str::find`.
     let split = |text: &'a str, at: u8| {
         text.split_at(text.bytes().position(|byte| byte == at).unwrap_or(text.len()))
     };
-    let (mut pattern, mut path) = (pattern, path);
+
     while let (literal, parameter) = split(pattern, b'{')
         && !parameter.is_empty()
     {
         let Some(remainder) = path.strip_prefix(literal) else { return false };
-        let Some(after) = split(parameter, b'}').1.strip_prefix('}') else { return false };
+        let (_name, from_closing_brace) = split(parameter, b'}');
+        let Some(after) = from_closing_brace.strip_prefix('}') else { return false };
         let (value, unmatched) =
             if parameter.starts_with("{*") { (remainder, "") } else { split(remainder, b'/') };
         if value.is_empty() {
             return false;
         }
         capture(value);
-        (pattern, path) = (after, unmatched);
+        pattern = after;
+        path = unmatched;
     }
     pattern == path
 }

@@ -16,7 +16,7 @@ use super::handler::Handler;
 use super::header_scan::HeaderScan;
 use super::long_poll_limit::RequestPermit;
 use super::meter::Meter;
-use super::timeout::{self, Restart, Timeout};
+use super::timeout::{self, PossibleEffect, Restart, Timeout};
 use super::{BodyLimit, Middleware};
 use crate::deadline::Deadline;
 use crate::extract::MaxBody;
@@ -51,7 +51,7 @@ pub(super) struct Admission {
     /// `None` if the body is complete and within the limit, or is a gRPC stream.
     body_limit: Option<BodyLimit>,
     meter: Meter,
-    is_read: bool,
+    effect: PossibleEffect,
     permit: RequestPermit,
     body_check: Option<Box<BodyCheck>>,
     /// `None` if the client is anonymous or no client has a rate limit.
@@ -105,7 +105,11 @@ impl Admission {
                 limit_override,
                 headers.has_coding,
             )?,
-            is_read: request.method().is_safe(),
+            effect: if request.method().is_safe() {
+                PossibleEffect::None
+            } else {
+                PossibleEffect::Write
+            },
             permit: RequestPermit::InFlight { _permit: permit, address, caller },
         }))
     }
@@ -117,11 +121,13 @@ impl Admission {
         request: Request,
         handler: &mut dyn FnMut(Request) -> ResponseFuture,
     ) -> ResponseFuture {
-        let (mut fields, unread) = match self.body_check.take().map(|check| *check) {
-            Some(BodyCheck::Merge(fields)) => (Some(fields), None),
-            Some(BodyCheck::Unread(body)) => (None, Some(body)),
-            None => (None, None),
-        };
+        let mut fields = None;
+        let mut unread = None;
+        match self.body_check.take().map(|check| *check) {
+            Some(BodyCheck::Merge(body_fields)) => fields = Some(body_fields),
+            Some(BodyCheck::Unread(body)) => unread = Some(body),
+            None => (),
+        }
         let mut metered = |mut request| {
             self.meter.request(&mut request);
             match fields.take() {
@@ -153,16 +159,17 @@ impl Admission {
         handler: &mut Handler,
         cx: &mut Context<'_>,
     ) -> Poll<Response> {
-        let Self { timeout, body_limit, meter, permit, is_read, .. } = self;
+        let Self { timeout, body_limit, meter, permit, effect, .. } = self;
         let mut is_expired = false;
         loop {
             let polled =
                 meter.scope.enter(|| middleware.long_polls.poll_handler(handler, permit, cx));
-            let Some(timeout) = timeout.as_mut().filter(|_| polled.is_pending()) else {
+            if polled.is_ready() {
                 return polled;
-            };
+            }
+            let Some(timeout) = timeout.as_mut() else { return Poll::Pending };
             if is_expired {
-                return Poll::Ready(timeout::expired(*is_read).into_response());
+                return Poll::Ready(timeout::expired(*effect).into_response());
             }
             ready!(timeout.poll(|| body_limit.as_ref()?.last_data(), cx));
             // A handler that observes the same deadline has a more precise error, such as the upstream
@@ -224,25 +231,27 @@ fn time_limits(
     request: &mut Request,
     Profile { limit_override, headers, .. }: Profile,
 ) -> Result<(Option<Deadline>, Option<Timeout>), Problem> {
-    let limit = Some(middleware.limits.request_timeout())
-        .filter(|_| limit_override != Some(LimitOverride::Time));
-    let (mut deadline, mut allowed) = (None, None);
+    let has_server_timeout = limit_override != Some(LimitOverride::Time);
+    let limit = middleware.limits.request_timeout();
+    let mut deadline = None;
+    let mut allowed = None;
     if headers.has_deadline {
         let now = middleware.clock.now();
         deadline = Deadline::from_headers(request.headers(), now)?;
         if let Some(deadline) = deadline {
             request.extensions_mut().insert(deadline);
             // The handler has not started, so even a write has had no effect.
-            allowed = Some(deadline.remaining(now).ok_or_else(|| timeout::expired(true))?);
+            allowed = Some(
+                deadline.remaining(now).ok_or_else(|| timeout::expired(PossibleEffect::None))?,
+            );
         }
     }
-    let timeout = match (limit, allowed) {
-        (Some(limit), allowed) if allowed.is_none_or(|allowed| limit <= allowed) => {
-            Some(Timeout::new(Instant::now() + limit, Some(Restart { limit, deadline })))
-        }
-        (_, allowed) => {
-            allowed.and_then(|it| Some(Timeout::new(Instant::now().checked_add(it)?, None)))
-        }
+    let timeout = if has_server_timeout && allowed.is_none_or(|allowed| limit <= allowed) {
+        // The server's timeout is the shorter one. Unlike a deadline, it restarts while the body flows.
+        Some(Timeout::new(Instant::now() + limit, Some(Restart { limit, deadline })))
+    } else {
+        let end = allowed.and_then(|allowed| Instant::now().checked_add(allowed));
+        end.map(|end| Timeout::new(end, None))
     };
     Ok((deadline, timeout))
 }
@@ -267,6 +276,8 @@ fn body_limit(
             && request.version() == http::Version::HTTP_2
             && is_grpc(request.headers())
     };
-    (!fits && !is_proxied_grpc())
-        .then(|| BodyLimit::new(MaxBody(max), middleware.limits.body_timeout()))
+    if fits || is_proxied_grpc() {
+        return None;
+    }
+    Some(BodyLimit::new(MaxBody(max), middleware.limits.body_timeout()))
 }

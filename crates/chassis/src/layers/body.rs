@@ -108,7 +108,8 @@ impl BodyLimit {
         let first: &(dyn Error + 'static) = &*error;
         let causes = || std::iter::successors(Some(first), |&error| error.source());
         // The budget has rejected the body of an application's request.
-        if let Some(BodyError::Rejected(problem)) = causes().find_map(|it| it.downcast_ref()) {
+        if let Some(BodyError::Rejected(problem)) = causes().find_map(|cause| cause.downcast_ref())
+        {
             return BodyError::Rejected(problem.details().clone().into());
         }
         // hyper reports invalid chunks with these kinds. Any other error is a closed connection or stream.
@@ -147,7 +148,9 @@ impl<B: Body<Data = Bytes, Error = BoxError>> Body for IdleTimeoutBody<B> {
         let mut this = self.project();
         let after = this.limit.idle_timeout;
         let frame = match this.inner.poll_frame(cx) {
-            Poll::Ready(frame) => frame.map(|it| it.map_err(|error| this.limit.classify(error))),
+            Poll::Ready(frame) => {
+                frame.map(|result| result.map_err(|error| this.limit.classify(error)))
+            }
             Poll::Pending => {
                 if this.timer.is_none() {
                     this.timer.set(Some(sleep(after)));

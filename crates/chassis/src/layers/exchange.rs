@@ -56,9 +56,9 @@ impl Exchange {
         let handler = report.in_scope(|| {
             let profile = context.authorize(middleware, &mut request, responder);
             match profile.and_then(|profile| Admission::new(middleware, &mut request, profile)) {
-                Ok(Some(it)) => {
-                    Handler::start(|| admission.insert(it).start(middleware, request, handler))
-                }
+                Ok(Some(admitted)) => Handler::start(|| {
+                    admission.insert(admitted).start(middleware, request, handler)
+                }),
                 Ok(None) => Handler::start(|| handler(request)),
                 Err(problem) => Handler::failed(problem),
             }
@@ -134,31 +134,33 @@ impl ResponseContext {
         }
         // A compatible API's error format could drop the setting's name, or add CORS headers.
         self.client = middleware.browser.check(request, headers.browser)?;
-        let authorized = middleware.authenticator.as_ref().map(|it| it.authorize(request));
+        let authorized =
+            middleware.authenticator.as_ref().map(|authenticator| authenticator.authorize(request));
         if responder == Responder::Local {
-            let path = request.uri().path();
-            (self.error_format, profile.limit_override) = match conventions {
-                Some(conventions) => (
-                    Some(conventions.render_error),
-                    (conventions.has_own_timeout)(request).then_some(LimitOverride::Time),
-                ),
-                None => (
-                    middleware.error_formats.for_request(path, request.headers()),
-                    middleware.limit_overrides.for_path(path),
-                ),
-            };
+            if let Some(conventions) = conventions {
+                self.error_format = Some(conventions.render_error);
+                let has_own_timeout = (conventions.has_own_timeout)(request);
+                profile.limit_override = has_own_timeout.then_some(LimitOverride::Time);
+            } else {
+                let path = request.uri().path();
+                self.error_format = middleware.error_formats.for_request(path, request.headers());
+                profile.limit_override = middleware.limit_overrides.for_path(path);
+            }
             if headers.has_prefix {
                 self.prefix = prefix(middleware, request);
             }
         }
-        self.post_auth = authorized.transpose()?.flatten();
+        // A rejection is returned only now, so that it has the API's error format.
+        if let Some(authorized) = authorized {
+            self.post_auth = authorized?;
+        }
         Ok(profile)
     }
 
     /// Applies the error format and the common headers to a response, and writes the audit record.
     fn finish(&self, middleware: &Middleware, response: &mut Response) {
-        if let (Some(PostAuth::CountFailure(address)), Some(authenticator)) =
-            (&self.post_auth, &middleware.authenticator)
+        if let Some(PostAuth::CountFailure(address)) = &self.post_auth
+            && let Some(authenticator) = &middleware.authenticator
             && response.status() == StatusCode::UNAUTHORIZED
             && let Err(problem) = authenticator.count(*address)
         {

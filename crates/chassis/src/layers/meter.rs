@@ -126,9 +126,10 @@ impl BodyAdmission {
         // A gRPC stream is idle for most of its life, so it does not count as an upload.
         let is_stream = || responder != Responder::Local && is_grpc(request.headers());
         let is_limited = !is_small && !self.is_peer && !is_too_large && !is_stream();
-        let permit = is_limited.then(|| self.admit_upload(mode, declared)).transpose()?;
+        let permit = if is_limited { Some(self.admit_upload(mode, declared)?) } else { None };
         let charge = Mutex::new(Charge::new(self.budget.clone()));
-        let (budget, max) = (self.budget.clone(), self.max_body);
+        let budget = self.budget.clone();
+        let max = self.max_body;
         Ok(Some(Arc::new(Upload { mode, tier, budget, max, charge, _permit: permit })))
     }
 
@@ -240,11 +241,13 @@ impl AsRef<[u8]> for ChargedFrame {
 
 impl MeteredBody {
     fn charge(&mut self, mut data: Bytes) -> Result<Bytes, Problem> {
-        let (upload, len) = (&self.upload, data.len() as u64);
+        let upload = &self.upload;
+        let len = data.len() as u64;
         self.received += len;
         let tier = upload.tier.unwrap_or(Tier::of(self.received));
         let Mode::Proxied { is_charged } = upload.mode else {
-            return lock(&upload.charge).resize_in(billable(self.received), tier).map(|()| data);
+            lock(&upload.charge).resize_in(billable(self.received), tier)?;
+            return Ok(data);
         };
         if data.len() < MIN_SHARED_FRAME_BYTES && !self.body.is_end_stream() {
             data = Bytes::copy_from_slice(&data);

@@ -25,7 +25,8 @@ pub(super) fn add_fallback(router: Router) -> Router {
 async fn reject(routes: Router, request: Request) -> Problem {
     let (head, _body) = request.into_parts();
     let mut probe = Request::new(Body::empty());
-    (*probe.method_mut(), *probe.uri_mut()) = (head.method.clone(), head.uri);
+    *probe.method_mut() = head.method.clone();
+    *probe.uri_mut() = head.uri;
     let Ok(response) = routes.oneshot(probe).await;
     let allowed = response.headers().get(ALLOW).and_then(|allow| allow.to_str().ok());
     let allowed = allowed.unwrap_or_default().replace(',', ", ");

@@ -80,13 +80,15 @@ impl PendingReport {
         observer: &Observer,
         log: &AccessLogSlot,
     ) -> Self {
-        let log = log.get().filter(|_| !responder.is_probe(request.uri().path()));
-        let entry = log.map(|log| {
+        let mut entry = None;
+        if let Some(log) = log.get()
+            && !responder.is_probe(request.uri().path())
+        {
+            // The log reads `Parts`, which a request does not lend.
             let (mut head, body) = std::mem::take(request).into_parts();
-            let entry = log.start(&mut head);
+            entry = Some(log.start(&mut head));
             *request = Request::from_parts(head, body);
-            entry
-        });
+        }
         let observation = observer.start(request);
         let log = entry.map(|entry| {
             let outcome = Outcome::problem(Code::Cancelled, 0, observation.context().trace_id);
@@ -105,7 +107,8 @@ impl PendingReport {
         let span = self.observation.finish(Some(response));
         grpc::finish(response);
         if span.is_some() || self.log.is_some() {
-            let (log, drain) = (self.log.take(), Arc::clone(drain));
+            let log = self.log.take();
+            let drain = Arc::clone(drain);
             Report { span, log, responder: self.responder, drain }.follow(response, self.is_head);
         }
     }
@@ -163,7 +166,9 @@ impl Report {
         if let Some(span) = &mut self.span {
             // Each wrapper that axum adds repeats the text of its source.
             let mut cause: &(dyn Error + 'static) = error;
-            while let Some(source) = cause.source().filter(|_| cause.is::<axum::Error>()) {
+            while cause.is::<axum::Error>()
+                && let Some(source) = cause.source()
+            {
                 cause = source;
             }
             let cause = chain(cause);
@@ -178,9 +183,10 @@ impl Report {
             log.outcome.grpc_status = Some(status);
         }
         // A service's own gRPC handlers describe their spans themselves.
-        let Some(span) = self.span.as_mut().filter(|_| self.responder != Responder::Local) else {
+        if self.responder == Responder::Local {
             return;
-        };
+        }
+        let Some(span) = &mut self.span else { return };
         let name = grpc::status_name(status);
         span.set("rpc.grpc.status_code", u16::from(status));
         span.set("rpc.response.status_code", name);
@@ -236,7 +242,9 @@ impl http_body::Body for ReportBody {
                 if let Some(Report { log: Some(log), .. }) = report {
                     log.outcome.bytes += len;
                 }
-                if let (Some(report), Some(trailers)) = (&mut *report, frame.trailers_ref()) {
+                if let Some(report) = report.as_mut()
+                    && let Some(trailers) = frame.trailers_ref()
+                {
                     report.record_trailers(trailers);
                 }
                 if frame.is_trailers() || *remaining == Some(0) || body.is_end_stream() {

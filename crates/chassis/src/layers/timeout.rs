@@ -57,9 +57,18 @@ impl Timeout {
     }
 }
 
-/// The problem for an expired deadline. A read has had no effect, but a write may have been applied.
-pub(super) fn expired(is_read: bool) -> Problem {
-    if is_read {
+/// The effect that a request may have had when its deadline expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PossibleEffect {
+    /// The request is a read, or its handler has not started.
+    None,
+    /// The request may have been applied.
+    Write,
+}
+
+/// The problem for an expired deadline.
+pub(super) fn expired(effect: PossibleEffect) -> Problem {
+    if effect == PossibleEffect::None {
         let detail =
             "the deadline expired before the response was ready; retry with a longer timeout";
         return Problem::new(Code::DeadlineExceeded, detail);
@@ -77,7 +86,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn body_data_restarts_timeout_but_not_client_deadline() {
-        let (limit, start) = (Duration::from_secs(10), Instant::now());
+        let limit = Duration::from_secs(10);
+        let start = Instant::now();
         let deadline = Deadline((start + limit * 3).into_std());
         for (deadline, expected) in [(Some(deadline), limit * 3), (None, limit * 6)] {
             // The body flows for 50 s.

@@ -27,14 +27,17 @@ pub(super) fn announce(server: &Server, tracing: &str) {
 fn banner(server: &Server, tracing: &str) -> String {
     let context = &server.context;
     let base = &context.config.base;
-    let (service, has_tokens) = (context.config.service, context.config.auth.is_on());
+    let service = context.config.service;
+    let has_tokens = context.config.auth.is_on();
     let api = ServiceInfo::api_endpoint(&context.listeners().endpoints);
-    let (listen, scheme) = (api.address, api.scheme());
+    let listen = api.address;
+    let scheme = api.scheme();
     let mut text = format!("quartet-{service} {VERSION}, node {}\n", context.node);
     let mut line = |name: &str, value: &str| {
         let _ = writeln!(text, "  {name:<8} {value}");
     };
-    let is_used = |it: &&Endpoint| server.has_peer_listener || it.purpose != Purpose::Peers;
+    let is_used =
+        |endpoint: &&Endpoint| server.has_peer_listener || endpoint.purpose != Purpose::Peers;
     let endpoints = context.listeners().endpoints.iter().filter(is_used);
     for endpoint in endpoints.clone() {
         let name = match endpoint.purpose {

@@ -39,15 +39,22 @@ impl Probe {
     /// metrics listener, or else presents the node's own certificate.
     pub(super) fn new(info: &ServiceInfo, given: Option<CertificateFiles>) -> Self {
         let api = ServiceInfo::api_endpoint(&info.endpoints);
-        let (address, tls) = (reachable(api.address), &info.base.tls);
+        let address = reachable(api.address);
+        let tls = &info.base.tls;
         if given.is_some() || !(api.is_tls && tls.requires_client_certificate()) {
             return Self { address, is_tls: api.is_tls || given.is_some(), certificate: given };
         }
-        let mut plain = info.endpoints.iter().filter(|it| !it.is_tls && it.address.port() != 0);
-        if let Some(metrics) = plain.find(|it| it.purpose == Purpose::Named(Listener::METRICS)) {
+        let mut plain = info
+            .endpoints
+            .iter()
+            .filter(|endpoint| !endpoint.is_tls && endpoint.address.port() != 0);
+        if let Some(metrics) =
+            plain.find(|endpoint| endpoint.purpose == Purpose::Named(Listener::METRICS))
+        {
             return Self { address: reachable(metrics.address), is_tls: false, certificate: None };
         }
-        let (certificate, key) = ((&tls.certificate_file).into(), (&tls.key_file).into());
+        let certificate = (&tls.certificate_file).into();
+        let key = (&tls.key_file).into();
         Self { address, is_tls: true, certificate: Some(CertificateFiles { certificate, key }) }
     }
 

@@ -34,7 +34,8 @@ fn subcommand_section(parent: &Command, subcommand: &Command) -> io::Result<Stri
         let is_hidden = argument.is_hide_set() || is_shared(&argument);
         argument.hide(is_hidden)
     });
-    let (man, mut section) = (Man::new(subcommand), Vec::new());
+    let man = Man::new(subcommand);
+    let mut section = Vec::new();
     man.render_description_section(&mut section)?;
     man.render_options_section(&mut section)?;
     let section = String::from_utf8_lossy(&section);

@@ -23,7 +23,8 @@ pub(super) struct StartExtension {
 /// failing readiness checks in `systemctl status`. It uses a thread, because a replay can block
 /// the runtime.
 pub(super) fn extend_start_timeout(socket: &str, health: Health) -> StartExtension {
-    let (socket, (stop, stopped)) = (socket.to_owned(), mpsc::channel());
+    let socket = socket.to_owned();
+    let (stop, stopped) = mpsc::channel();
     let thread = thread::spawn(move || {
         while stopped.recv_timeout(EXTENSION_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             let state = format!(

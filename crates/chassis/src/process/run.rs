@@ -331,7 +331,8 @@ impl Process<'_> {
         let sockets = Sockets::bind(&info.endpoints).await?;
         let systemd = self.systemd;
         let start = |context: Context<ServiceInfo>| async move {
-            let _extension = systemd.map(|it| extend_start_timeout(it, context.health.clone()));
+            let _extension =
+                systemd.map(|socket| extend_start_timeout(socket, context.health.clone()));
             start(context).await
         };
         let starting = server::start(info, sockets, Clock::system(), self.metrics.clone(), start);

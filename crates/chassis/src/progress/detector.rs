@@ -19,6 +19,68 @@ const SLOW_PASSES: u32 = 10;
 const QUORUM_ELECTIONS: u32 = 4;
 const MIN_QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The recent results of one probe, which decide when a stall starts and ends.
+///
+/// A stall starts when no probe has passed for the timeout. It ends only after several passes in a row,
+/// because a node that rejoins and stalls again disconnects its clients each time.
+struct ProbeHistory {
+    timeout: Duration,
+    /// The value of `fast_passes` that ends a stall.
+    fast_passes_needed: u32,
+    /// The time that failed probes have taken since the last pass.
+    failing_for: Duration,
+    /// Consecutive passes since the last error or overdue probe.
+    passes: u32,
+    /// Consecutive passes that took less than half of the timeout.
+    fast_passes: u32,
+}
+
+impl ProbeHistory {
+    fn new(cause: Cause, timeout: Duration) -> Self {
+        Self {
+            timeout,
+            fast_passes_needed: if cause == Cause::Disk { FAST_DISK_PASSES } else { 1 },
+            failing_for: Duration::ZERO,
+            passes: 0,
+            fast_passes: 0,
+        }
+    }
+
+    /// Returns true if the running probe, together with the errors before it, has used up the timeout.
+    fn is_overdue(&self, waited: Duration) -> bool {
+        self.failing_for + waited >= self.timeout
+    }
+
+    fn record_overdue(&mut self) {
+        self.passes = 0;
+    }
+
+    fn record_pass(&mut self, waited: Duration) {
+        self.failing_for = Duration::ZERO;
+        self.passes = self.passes.saturating_add(1);
+        if waited < self.timeout / 2 {
+            self.fast_passes = self.fast_passes.saturating_add(1);
+        } else {
+            self.fast_passes = 0;
+        }
+    }
+
+    fn record_error(&mut self, waited: Duration) {
+        // A probe that fails quickly is followed by a pause, which also counts as failing.
+        self.failing_for += waited.max(PROBE_INTERVAL);
+        self.passes = 0;
+        self.fast_passes = 0;
+    }
+
+    fn has_failed_too_long(&self) -> bool {
+        self.failing_for > self.timeout
+    }
+
+    fn has_recovered(&self) -> bool {
+        self.fast_passes >= self.fast_passes_needed || self.passes >= SLOW_PASSES
+    }
+}
+
 impl Progress {
     /// Runs `probe` once a second, forever, and reports a stall when none has passed for `timeout`.
     /// A probe is never cancelled, so at most one is in flight.
@@ -30,31 +92,38 @@ impl Progress {
     ) {
         let source = self.0.next_source.fetch_add(1, Ordering::Relaxed);
         self.set(cause, source, Ok(()));
-        let fast_needed = if cause == Cause::Disk { FAST_DISK_PASSES } else { 1 };
-        let (mut failing, mut passes, mut fast_passes) = (Duration::ZERO, 0_u32, 0_u32);
+        let mut history = ProbeHistory::new(cause, timeout);
         let step = timeout / STEPS;
         loop {
-            let (mut attempt, mut waited) = (pin!(probe()), Duration::ZERO);
+            let mut attempt = pin!(probe());
+            // Counted in timer steps and not read from a clock, so that a pause of the process adds
+            // only one step.
+            let mut waited = Duration::ZERO;
             let outcome = loop {
                 if let Ok(outcome) = tokio::time::timeout(step, attempt.as_mut()).await {
                     break outcome;
                 }
                 waited += step;
-                if failing + waited >= timeout {
-                    passes = 0;
+                // A hung probe may never return, so the stall must start while it runs.
+                if history.is_overdue(waited) {
+                    history.record_overdue();
                     self.set(cause, source, Err(timeout_reason(cause, timeout)));
                 }
             };
-            if outcome.is_ok() {
-                failing = Duration::ZERO;
-                passes = passes.saturating_add(1);
-                fast_passes = if waited < timeout / 2 { fast_passes.saturating_add(1) } else { 0 };
-            } else {
-                failing += waited.max(PROBE_INTERVAL);
-                (passes, fast_passes) = (0, 0);
-            }
-            if failing > timeout || fast_passes >= fast_needed || passes >= SLOW_PASSES {
-                self.set(cause, source, outcome);
+            // Between the two thresholds the state stays as it is, so that it does not flap.
+            match outcome {
+                Ok(()) => {
+                    history.record_pass(waited);
+                    if history.has_recovered() {
+                        self.set(cause, source, Ok(()));
+                    }
+                }
+                Err(reason) => {
+                    history.record_error(waited);
+                    if history.has_failed_too_long() {
+                        self.set(cause, source, Err(reason));
+                    }
+                }
             }
             tokio::time::sleep(PROBE_INTERVAL.saturating_sub(waited)).await;
         }
@@ -94,7 +163,8 @@ mod tests {
     /// Runs one probe per character: a digit is its duration in seconds, and `e` is an error.
     /// Returns the state after each: `S` for stalled.
     async fn states(script: &str) -> String {
-        let (progress, mut states) = (Progress::default(), String::new());
+        let progress = Progress::default();
+        let mut states = String::new();
         let mut script = script.chars();
         let watch = progress.clone().watch(Cause::Disk, TIMEOUT, || {
             states.push(if progress.stall().is_some() { 'S' } else { '.' });

@@ -32,11 +32,15 @@ impl Progress {
     pub async fn watch_disk_within(self, timeout: Duration, data_dir: PathBuf, wal: Wal) {
         let mut queue = QueueObserver::default();
         let probe = move || {
-            let (path, moves) = (data_dir.join(FILE), queue.observe(&wal.stats()));
+            let path = data_dir.join(FILE);
+            let queue_check = queue.observe(&wal.stats());
             async move {
-                // The task fails only when the runtime shuts down.
                 let written = tokio::task::spawn_blocking(move || probe_file(&path)).await;
-                written.unwrap_or(Ok(())).and(moves)
+                // The task itself fails only when the runtime shuts down.
+                if let Ok(Err(reason)) = written {
+                    return Err(reason);
+                }
+                queue_check
             }
         };
         self.watch(Cause::Disk, timeout.max(MIN_TIMEOUT), probe).await;
@@ -50,7 +54,7 @@ fn probe_file(path: &Path) -> Result<(), String> {
         file.sync_data()
     };
     match write() {
-        Err(error) if Errno::from_io_error(&error).is_some_and(|it| FAULTS.contains(&it)) => {
+        Err(error) if Errno::from_io_error(&error).is_some_and(|errno| FAULTS.contains(&errno)) => {
             Err(format!("cannot write to the data directory: {error}"))
         }
         Ok(()) | Err(_) => Ok(()),

@@ -123,7 +123,8 @@ impl Progress {
     }
 
     fn set(&self, cause: Cause, source: usize, verdict: Result<(), String>) {
-        let (shared, name) = (&*self.0, cause.name());
+        let shared = &*self.0;
+        let name = cause.name();
         shared.state.send_if_modified(|state| {
             let was_stalled = state.reason(cause).is_some();
             match verdict {
@@ -221,7 +222,8 @@ mod tests {
 
     #[test]
     fn stall_fails_readiness_and_ends_streams_until_all_causes_are_gone() {
-        let (health, metrics) = (Health::default(), Registry::default());
+        let health = Health::default();
+        let metrics = Registry::default();
         let draining = CancellationToken::new();
         let progress = Progress::new(health.clone(), &metrics, draining.clone());
         health.probe("disk", || Ok(()));
@@ -230,7 +232,8 @@ mod tests {
         progress.report(Cause::Disk, Err("hung".into()));
         progress.report(Cause::Disk, Err("still hung".into()));
         assert!(stream.is_cancelled() && progress.check().is_err());
-        let failures: Vec<_> = health.findings().into_iter().map(|it| it.failure).collect();
+        let failures: Vec<_> =
+            health.findings().into_iter().map(|finding| finding.failure).collect();
         assert_eq!(failures, [Some("still hung".into()), Some("partitioned".into())]);
         let text = metrics.encode(Format::Prometheus);
         assert!(text.contains("node_stalled{cause=\"disk\"} 1"), "{text}");

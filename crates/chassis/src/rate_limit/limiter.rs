@@ -81,8 +81,11 @@ impl RateLimiter {
     /// `resources`. The pause is counted in the metrics.
     #[must_use]
     pub fn pause(&self, resources: &[Resource]) -> Option<Pause> {
+        if !self.is_enabled() {
+            return None;
+        }
         // The token is read first, so that a reload during this call also ends the pause.
-        let interrupt = self.is_enabled().then(|| lock(&self.limits.0.state).interrupt.clone())?;
+        let interrupt = lock(&self.limits.0.state).interrupt.clone();
         let excess = self.with_account(|account, now| {
             let excess =
                 |resource: &Resource| Excess::new(account, *resource, account.debt(*resource, now));
@@ -117,12 +120,15 @@ impl RateLimiter {
     /// Takes the permit for one request. A rejected request is not charged.
     pub(super) fn take_request(&self) -> Result<(), Problem> {
         let excess = self.with_account(|account, now| {
-            Excess::new(account, Resource::Bytes, account.debt(Resource::Bytes, now)).or_else(
-                || {
-                    let limited = account.limiter(Resource::Requests)?.try_take(1, now).err()?;
-                    Excess::new(account, Resource::Requests, limited.retry_after)
-                },
-            )
+            // Bytes are charged after they have been sent, so only their debt can reject a request.
+            let byte_debt = account.debt(Resource::Bytes, now);
+            if let Some(excess) = Excess::new(account, Resource::Bytes, byte_debt) {
+                return Some(excess);
+            }
+            match account.limiter(Resource::Requests)?.try_take(1, now) {
+                Ok(_) => None,
+                Err(limited) => Excess::new(account, Resource::Requests, limited.retry_after),
+            }
         });
         let Some(Excess { resource, per_second, wait }) = excess else { return Ok(()) };
         self.report(resource, "rejected");

@@ -73,7 +73,8 @@ impl AppBuilder {
         let has_admin = !context.listeners().addresses(Listener::ADMIN).is_empty();
         let traffic = || App { starting: self.bare_routes(unavailable()), ready: OnceLock::new() };
         let traffic = has_admin.then(|| Arc::new(traffic()));
-        let (public, mut named) = (self.app(), BTreeMap::new());
+        let public = self.app();
+        let mut named = BTreeMap::new();
         for Socket { endpoint, listener } in sockets {
             let tls = tls.filter(|_| endpoint.is_tls).cloned();
             let mut settings = self.listen_settings(context.listeners(), endpoint.purpose, tls);
@@ -96,13 +97,39 @@ impl AppBuilder {
                     .or_insert_with(|| self.for_listener(context.listeners(), name).named_app()),
                 _ => traffic.as_ref().unwrap_or(&public),
             };
-            let (app, shutdown) = (Arc::clone(app), shutdown.clone());
+            let app = Arc::clone(app);
+            let shutdown = shutdown.clone();
             listen::spawn(&context.tasks, listener, endpoint.purpose, app, settings, shutdown);
         }
         Apps { public, traffic, named }
     }
 
-    pub(super) fn listen_settings(
+    /// Starts accepting the connections of other nodes, and serves `router` to them.
+    pub(super) fn listen_for_peers(
+        &self,
+        context: &Context<ServiceInfo>,
+        sockets: Vec<Socket>,
+        router: Router,
+        tls: Option<&Arc<ServerTls>>,
+        shutdown: &Shutdown,
+    ) {
+        let app = self.app();
+        let _ = app.ready.set(self.ready(router, None, &OpenApi::default()));
+        for Socket { listener, .. } in sockets {
+            let settings = self.listen_settings(context.listeners(), Purpose::Peers, tls.cloned());
+            let app = Arc::clone(&app);
+            listen::spawn(
+                &context.tasks,
+                listener,
+                Purpose::Peers,
+                app,
+                settings,
+                shutdown.clone(),
+            );
+        }
+    }
+
+    fn listen_settings(
         &self,
         listeners: &Listeners,
         purpose: Purpose,

@@ -71,7 +71,8 @@ pub(super) fn server_tls(
     let tls = ServerTls::open(&context.config.base.tls);
     let tls = tls.map_err(StartError::from_error)?;
     if let Some(tls) = tls.clone() {
-        let (trust, config) = (Arc::clone(&context.trust), Arc::clone(&context.config));
+        let trust = Arc::clone(&context.trust);
+        let config = Arc::clone(&context.config);
         file_reload::spawn(context, "TLS certificate", move || {
             let has_changed = tls.reload().map_err(StartError::from_error)?;
             if has_changed {
@@ -92,7 +93,8 @@ pub(super) fn peer_tls(
     let tls = ServerTls::open_for_peers(&context.config.base.peer_tls, members);
     let tls = tls.map_err(StartError::from_error)?;
     if let Some(tls) = tls.clone() {
-        let (trust, config) = (Arc::clone(&context.peer_trust), Arc::clone(&context.config));
+        let trust = Arc::clone(&context.peer_trust);
+        let config = Arc::clone(&context.config);
         file_reload::spawn(context, "peer TLS certificate", move || {
             let has_changed = tls.reload().map_err(StartError::from_error)?;
             if has_changed {
@@ -108,7 +110,8 @@ pub(super) fn peer_tls(
 /// Reloads the client certificate for the coordinator, if one is configured.
 pub(super) fn reload_coordinator_certificate(context: &Context<ServiceInfo>) {
     let Some((certificate, key)) = context.config.base.coordinator.files() else { return };
-    let (certificate, key) = (certificate.to_owned(), key.to_owned());
+    let certificate = certificate.to_owned();
+    let key = key.to_owned();
     let Some(trust) = context.coordinator_trust() else { return };
     file_reload::spawn(context, "coordinator client certificate", move || {
         trust.reload_certificate(&certificate, &key).map_err(StartError::from_error)

@@ -18,7 +18,6 @@ use telemetry::metrics::Registry;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use utoipa::openapi::OpenApi;
 
 use crate::budget::Budget;
 use crate::clock::Clock;
@@ -29,7 +28,7 @@ use crate::error_formats::ErrorFormats;
 use crate::health::{Check, Health};
 use crate::layers::LOOKUP;
 use crate::limit_overrides::LimitOverrides;
-use crate::listen::{self, ProxyProtocol, Shutdown};
+use crate::listen::{ProxyProtocol, Shutdown};
 use crate::options::Operations;
 use crate::progress::Progress;
 use crate::rate_limit::RateLimits;
@@ -78,7 +77,8 @@ where
     let authenticator = credentials::authenticator(&context)?;
     credentials::load_rate_limits(&context)?;
     let builder = AppBuilder::new(&context, &shutdown, authenticator, layer.clone());
-    let (tls, peer_tls) = (credentials::server_tls(&context)?, credentials::peer_tls(&context)?);
+    let tls = credentials::server_tls(&context)?;
+    let peer_tls = credentials::peer_tls(&context)?;
     credentials::reload_coordinator_certificate(&context);
     let proxy_protocol =
         ProxyProtocol::new(&context.config.base, &context.metrics).map_err(StartError::new)?;
@@ -88,18 +88,12 @@ where
     let mut peer_socket = Some(sockets.peer);
     let serve_peers = |router, sockets: Result<Vec<Socket>, StartError>| {
         let builder = AppBuilder::new(&context, &shutdown, None, layer.clone()).for_peers();
-        let app = builder.app();
-        let _ = app.ready.set(builder.ready(router, None, &OpenApi::default()));
-        for Socket { listener, .. } in sockets? {
-            let settings =
-                builder.listen_settings(context.listeners(), Purpose::Peers, peer_tls.clone());
-            let (app, shutdown) = (Arc::clone(&app), shutdown.clone());
-            listen::spawn(&context.tasks, listener, Purpose::Peers, app, settings, shutdown);
-        }
+        builder.listen_for_peers(&context, sockets?, router, peer_tls.as_ref(), &shutdown);
         Ok::<(), StartError>(())
     };
     let starting = start(context.clone());
     tokio::pin!(starting);
+    // A service may open its peer listener before it has started, because its start can need its peers.
     let service = loop {
         let outcome = tokio::select! {
             outcome = &mut starting => outcome.map(Some),
@@ -108,8 +102,13 @@ where
                 serve_peers(router, socket).map(|()| None)
             }
         };
-        if let Some(service) = outcome.inspect_err(|_| shutdown.graceful.cancel())? {
-            break service;
+        match outcome {
+            Ok(Some(service)) => break service,
+            Ok(None) => (),
+            Err(error) => {
+                shutdown.graceful.cancel();
+                return Err(error);
+            }
         }
     };
     if let Some(prefixes) = context.checked_prefixes() {
@@ -144,11 +143,18 @@ fn context(
     metrics: Registry,
     peer_router: mpsc::Sender<Router>,
 ) -> Result<Context<ServiceInfo>, StartError> {
-    let (tls, endpoints) = (ClientTls::load(&config)?, sockets.endpoints());
-    let bound = |purpose| endpoints.iter().find(|it| it.purpose == purpose).map(|it| it.address);
+    let tls = ClientTls::load(&config)?;
+    let endpoints = sockets.endpoints();
+    let bound = |purpose| {
+        endpoints
+            .iter()
+            .find(|endpoint| endpoint.purpose == purpose)
+            .map(|endpoint| endpoint.address)
+    };
     let listen = bound(Purpose::Clients).unwrap_or(config.base.listen);
     let peer_listen = bound(Purpose::Peers).unwrap_or(config.base.peer_listen);
-    let (health, draining) = (Health::default(), CancellationToken::new());
+    let health = Health::default();
+    let draining = CancellationToken::new();
     let facilities = Facilities {
         progress: Progress::new(health.clone(), &metrics, draining.clone()),
         extensions: config.extensions.clone(),

@@ -54,7 +54,8 @@ pub(crate) fn register(context: &Context<ServiceInfo>) -> Result<Option<Registra
     }
     let value = InstanceValue { address, port, tags: Vec::new(), meta, check: None, status: None };
     let config = RegistrationConfig::new(context.config.service, &context.node, value);
-    let (tasks, stop) = (&context.tasks, context.draining.clone());
+    let tasks = &context.tasks;
+    let stop = context.draining.clone();
     let registration = match context.config.is_stateful {
         true => Registration::start_member(etcd, config, context.members.cluster_id(), tasks, stop),
         false => Registration::start(etcd, config, tasks, stop),
@@ -171,14 +172,15 @@ pub fn bearer(key: &str, file: &str) -> Result<Option<HeaderValue>, StartError> 
     let text = read_text(file)
         .map_err(|error| StartError::with_source(format!("{key}: cannot read `{file}`"), error))?;
     let token = text.trim();
-    let value = HeaderValue::try_from(format!("Bearer {token}")).ok();
-    let Some(mut value) = value.filter(|_| !token.is_empty()) else {
-        return Err(StartError::new(format!(
-            "{key}: `{file}` must contain one token and nothing else"
-        )));
-    };
-    value.set_sensitive(true);
-    Ok(Some(value))
+    match HeaderValue::try_from(format!("Bearer {token}")) {
+        Ok(mut value) if !token.is_empty() => {
+            value.set_sensitive(true);
+            Ok(Some(value))
+        }
+        _ => {
+            Err(StartError::new(format!("{key}: `{file}` must contain one token and nothing else")))
+        }
+    }
 }
 
 /// Returns the user and password for the coordinator, if a user is configured.

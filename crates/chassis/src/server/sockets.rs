@@ -24,7 +24,8 @@ pub(crate) struct Sockets {
 
 impl Sockets {
     pub(crate) async fn bind(endpoints: &[Endpoint]) -> Result<Self, StartError> {
-        let (peer, public) = endpoints.iter().partition(|it| it.purpose == Purpose::Peers);
+        let (peer, public) =
+            endpoints.iter().partition(|endpoint| endpoint.purpose == Purpose::Peers);
         Ok(Self { public: bind_all(public).await?, peer: bind_all(peer).await })
     }
 

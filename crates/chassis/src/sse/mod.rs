@@ -364,7 +364,8 @@ mod tests {
         while let Some(frame) = body.frame().await {
             lens.push(frame.unwrap().into_data().unwrap().len());
         }
-        let (field, short) = ("data: \n\n".len(), "data: 1\n\n".len());
+        let field = "data: \n\n".len();
+        let short = "data: 1\n\n".len();
         assert_eq!(lens, [": open\n\n".len(), 2 * short + 2 * (field + long.len()), short]);
     }
 

@@ -84,7 +84,8 @@ impl SharedBatch {
 
 impl FromIterator<Event> for SharedBatch {
     fn from_iter<I: IntoIterator<Item = Event>>(events: I) -> Self {
-        let (mut text, mut index) = (BytesMut::new(), Vec::new());
+        let mut text = BytesMut::new();
+        let mut index = Vec::new();
         for event in events {
             let start = text.len();
             event.write_id(&mut text);

@@ -40,7 +40,8 @@ pub(super) async fn readyz(
     Query(options): Query<Options>,
     headers: HeaderMap,
 ) -> Response {
-    readiness_response(&state.health.findings(), options.verbose.is_some(), &headers)
+    let listing = if options.verbose.is_some() { Listing::All } else { Listing::Failures };
+    readiness_response(&state.health.findings(), listing, &headers)
 }
 
 /// Evaluates one check by name, as in `/readyz/leader`.
@@ -51,7 +52,7 @@ pub(super) async fn readyz_check(
 ) -> Result<Response, Problem> {
     let findings = state.health.findings();
     match findings.into_iter().find(|finding| finding.name == check) {
-        Some(finding) => Ok(readiness_response(&[finding], true, &headers)),
+        Some(finding) => Ok(readiness_response(&[finding], Listing::All, &headers)),
         None => {
             let detail =
                 format!("unknown readiness check `{check}`; GET /readyz?verbose lists all checks");
@@ -60,14 +61,22 @@ pub(super) async fn readyz_check(
     }
 }
 
-fn readiness_response(findings: &[Finding], verbose: bool, headers: &HeaderMap) -> Response {
+/// The checks that a response in plain text lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Listing {
+    Failures,
+    /// Also the passing checks and the notices.
+    All,
+}
+
+fn readiness_response(findings: &[Finding], listing: Listing, headers: &HeaderMap) -> Response {
     let ready = !findings.iter().any(Finding::blocks_readiness);
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let body = if accept.is_some_and(|accept| accept.contains("application/json")) {
         as_json(findings, ready).into_response()
     } else {
-        as_text(findings, ready, verbose).into_response()
+        as_text(findings, ready, listing).into_response()
     };
     let mut response = (status, body).into_response();
     if !ready {
@@ -84,8 +93,8 @@ fn as_json(findings: &[Finding], ready: bool) -> JsonBytes {
     JsonBytes(response.to_string().into())
 }
 
-/// Lists failing checks, and with `verbose` also passing checks and notices.
-fn as_text(findings: &[Finding], ready: bool, verbose: bool) -> String {
+fn as_text(findings: &[Finding], ready: bool, listing: Listing) -> String {
+    let verbose = listing == Listing::All;
     let mut text = String::new();
     for Finding { name, failure, is_notice } in findings {
         let _ = match failure {

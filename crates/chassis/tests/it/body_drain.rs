@@ -14,7 +14,8 @@ async fn pooled_client_never_reuses_closing_connection() {
     let client = Client::builder().http1_only().build().unwrap();
     let mut tasks = JoinSet::new();
     for task in 0..4 {
-        let (client, url) = (client.clone(), server.url.clone());
+        let client = client.clone();
+        let url = server.url.clone();
         tasks.spawn(async move {
             for round in 0..40 {
                 let size = SIZES[(task + round) % SIZES.len()];

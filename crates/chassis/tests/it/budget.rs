@@ -130,7 +130,8 @@ async fn unread_responses_stay_charged_and_writes_are_rejected_only_before_they_
 #[tokio::test]
 async fn stalled_response_is_dropped_after_body_timeout() {
     let server = running(LARGE_BYTES, |limits| {
-        (limits.body_timeout_seconds, limits.header_timeout_seconds) = (1, 2);
+        limits.body_timeout_seconds = 1;
+        limits.header_timeout_seconds = 2;
     })
     .await;
     let response = http2().get(format!("{}/large", server.url)).send().await.unwrap();
@@ -143,7 +144,8 @@ async fn stalled_response_is_dropped_after_body_timeout() {
 async fn compressed_body_is_decoded_within_limit_on_router_and_fast_path() {
     let server = running(MIB, |limits| limits.max_body_bytes = 100_000).await;
     let gzip = |len: usize| {
-        let (content, mut encoded) = (vec![b'x'; len], Vec::new());
+        let content = vec![b'x'; len];
+        let mut encoded = Vec::new();
         let mut encoder = flate2::read::GzEncoder::new(&content[..], flate2::Compression::fast());
         encoder.read_to_end(&mut encoded).unwrap();
         encoded

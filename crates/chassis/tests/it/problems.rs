@@ -12,7 +12,8 @@ fn check(request: RequestBuilder, code: &'static str) -> impl Future<Output = re
     let location = std::panic::Location::caller();
     async move {
         let response = request.send().await.unwrap();
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let status = response.status().as_u16();
+        let headers = response.headers().clone();
         let text = response.text().await.unwrap();
         assert_eq!(headers["content-type"], headers::PROBLEM_JSON, "{location}: {text}");
         let details: ProblemDetails = serde_json::from_str(&text).unwrap();
@@ -35,7 +36,8 @@ fn check(request: RequestBuilder, code: &'static str) -> impl Future<Output = re
 #[tokio::test]
 async fn unknown_path_gets_404_and_unknown_method_gets_405_with_allow() {
     let server = running(|_| ()).await;
-    let (client, url) = (Client::new(), &server.url);
+    let client = Client::new();
+    let url = &server.url;
     check(client.get(format!("{url}/nowhere")), "not-found").await;
     let response = check(client.delete(format!("{url}/slow")), "method-not-allowed").await;
     let allow = response.headers()["allow"].to_str().unwrap();
@@ -47,7 +49,8 @@ async fn unknown_path_gets_404_and_unknown_method_gets_405_with_allow() {
 #[tokio::test]
 async fn malformed_input_gets_matching_problem_code() {
     let server = running(|_| ()).await;
-    let (client, url) = (Client::new(), &server.url);
+    let client = Client::new();
+    let url = &server.url;
     check(client.get(format!("{url}/items/seven")), "invalid-request").await;
     check(client.get(format!("{url}/items/%ff")), "invalid-request").await;
     check(client.get(format!("{url}/page")), "invalid-request").await;
@@ -65,7 +68,8 @@ async fn malformed_input_gets_matching_problem_code() {
 #[tokio::test]
 async fn oversized_body_is_rejected_with_or_without_content_length() {
     let server = running(|base| base.limits.max_body_bytes = 16).await;
-    let (client, url) = (Client::new(), format!("{}/echo", server.url));
+    let client = Client::new();
+    let url = format!("{}/echo", server.url);
     check(client.post(&url).body(vec![b'x'; 17]), "too-large").await;
     let chunks = ["0123456789"; 2].map(Ok::<_, std::io::Error>);
     let chunks = futures_util::stream::iter(chunks);
@@ -77,7 +81,8 @@ async fn oversized_body_is_rejected_with_or_without_content_length() {
 #[tokio::test]
 async fn panic_fails_one_request_and_hides_its_message() {
     let server = running(|_| ()).await;
-    let (client, url) = (Client::new(), &server.url);
+    let client = Client::new();
+    let url = &server.url;
     let response = check(client.get(format!("{url}/panic")), "internal").await;
     assert!(!response.text().await.unwrap().contains("hunter2"));
     assert_eq!(client.get(format!("{url}/items/1")).send().await.unwrap().status(), 200);
@@ -86,7 +91,8 @@ async fn panic_fails_one_request_and_hides_its_message() {
 #[tokio::test]
 async fn timeout_is_deadline_exceeded_for_reads_and_indeterminate_for_writes() {
     let server = running(|_| ()).await;
-    let (client, url) = (Client::new(), format!("{}/slow", server.url));
+    let client = Client::new();
+    let url = format!("{}/slow", server.url);
     let limited = |request: RequestBuilder| request.header(headers::DEADLINE_MS, "30");
     check(limited(client.get(&url)), "deadline-exceeded").await;
     check(limited(client.post(&url)), "indeterminate").await;
@@ -98,7 +104,8 @@ async fn timeout_is_deadline_exceeded_for_reads_and_indeterminate_for_writes() {
 #[tokio::test]
 async fn overloaded_server_sheds_requests_but_stays_live() {
     let server = running(|base| base.limits.max_in_flight = 1).await;
-    let (client, url) = (Client::new(), server.url.clone());
+    let client = Client::new();
+    let url = server.url.clone();
     let mut slow = tokio::task::JoinSet::new();
     slow.spawn(client.get(format!("{url}/slow")).send());
     // Poll until the slow request has arrived and holds the permit.

@@ -83,7 +83,8 @@ async fn stalled_handshake_times_out() {
 
 #[tokio::test]
 async fn unusable_certificate_fails_startup() {
-    let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
     let good = certificate(dir.path());
     let foreign = Tls { key_file: certificate(other.path()).key_file, ..good.clone() };
     let missing = Tls { certificate_file: "/nowhere/a.pem".to_owned(), ..good.clone() };
@@ -147,7 +148,8 @@ fn trust(tls: &PeerTls) -> TlsConfig {
 #[tokio::test]
 async fn peer_listener_accepts_only_member_certificates() {
     let dir = tempfile::tempdir().unwrap();
-    let (ours, theirs) = (Ca::new(), Ca::new());
+    let ours = Ca::new();
+    let theirs = Ca::new();
     let mut config = Config::default();
     config.base.peer_tls = ours.sign("127.0.0.1", &ours, &dir.path().join("server"));
     config.base.peer_tls.also = vec!["follower.example".to_owned()];

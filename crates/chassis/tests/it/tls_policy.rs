@@ -31,7 +31,8 @@ fn write(dir: &Path, name: &str, contents: impl AsRef<[u8]>) -> String {
 
 impl Ca {
     fn new() -> Self {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::default();
+        let key = KeyPair::generate().unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         Self { certificate: params.self_signed(&key).unwrap(), issuer: Issuer::new(params, key) }
     }
@@ -64,8 +65,8 @@ impl Ca {
 
     /// Starts a node with mTLS on both listeners.
     async fn serve(&self, dir: &Path, adjust: impl FnOnce(&mut Extensions)) -> Running<Config> {
-        let ((certificate, key), mut config) =
-            (self.issue("node", "127.0.0.1", 1), Config::default());
+        let (certificate, key) = self.issue("node", "127.0.0.1", 1);
+        let mut config = Config::default();
         let certificate_file = write(dir, "node.pem", certificate.pem());
         let key_file = write(dir, "node.key", key.serialize_pem());
         let ca_file = write(dir, "ca.pem", self.certificate.pem());
@@ -73,8 +74,9 @@ impl Ca {
         options.extensions.tls.client_ca_file.clone_from(&ca_file);
         adjust(&mut options.extensions);
         let peer_tls = &mut config.base.peer_tls;
-        (peer_tls.certificate_file, peer_tls.key_file, peer_tls.ca_file) =
-            (certificate_file.clone(), key_file.clone(), ca_file);
+        peer_tls.certificate_file = certificate_file.clone();
+        peer_tls.key_file = key_file.clone();
+        peer_tls.ca_file = ca_file;
         config.base.tls = Tls { certificate_file, key_file };
         let start = async |context| {
             let peer = Some(axum::Router::new());
@@ -117,7 +119,8 @@ impl Ca {
 
 #[tokio::test]
 async fn both_listeners_accept_only_allowed_and_unrevoked_certificates() {
-    let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::new());
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Ca::new();
     let server = ca.serve(dir.path(), |extensions| {
         let list = ca.revoke(0x80);
         extensions.tls.policy.crl_file = write(dir.path(), "crl.der", list.der());
@@ -148,16 +151,19 @@ async fn both_listeners_accept_only_allowed_and_unrevoked_certificates() {
 
 #[tokio::test]
 async fn listeners_negotiate_only_configured_versions_and_suites() {
-    let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::new());
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Ca::new();
     let server = ca.serve(dir.path(), |extensions| {
         let policy = &mut extensions.tls.policy;
         policy.max_version = "1.2".into();
         policy.cipher_suites = vec!["TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256".into()];
         extensions.peer_tls.min_version = "1.3".into();
     });
-    let (server, identity) = (server.await, ca.issue("app", "app.example", 2));
+    let server = server.await;
+    let identity = ca.issue("app", "app.example", 2);
     let probe = async |address, version| ca.probe(address, Some(&identity), version).await;
-    let (listen, peer_listen) = (server.context.listen, server.context.peer_listen);
+    let listen = server.context.listen;
+    let peer_listen = server.context.peer_listen;
     let expected = CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256;
     assert_eq!(probe(listen, &TLS12).await, Some(expected));
     assert_eq!(probe(listen, &TLS13).await, None);
@@ -167,9 +173,11 @@ async fn listeners_negotiate_only_configured_versions_and_suites() {
 
 #[tokio::test]
 async fn changed_revocation_list_applies_without_restart() {
-    let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::new());
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Ca::new();
     let revoke = |serial| write(dir.path(), "crl.der", ca.revoke(serial).der());
-    let server = ca.serve(dir.path(), |it| it.tls.policy.crl_file = revoke(9)).await;
+    let server =
+        ca.serve(dir.path(), |extensions| extensions.tls.policy.crl_file = revoke(9)).await;
     let identity = ca.issue("app", "app.example", 2);
     let is_accepted =
         async || ca.probe(server.context.listen, Some(&identity), &TLS13).await.is_some();

@@ -74,7 +74,9 @@ fn change_all(key: &str, value: &mut Value) {
         ("format", _) => json!("json"),
         ("correlation", _) => json!("parent"),
         (_, Value::Bool(flag)) => json!(!*flag),
-        (_, Value::Number(number)) => number.as_u64().map_or(json!(0.125), |it| json!(it + 1)),
+        (_, Value::Number(number)) => {
+            number.as_u64().map_or(json!(0.125), |integer| json!(integer + 1))
+        }
         (_, Value::Array(_)) => json!([key]),
         _ => json!(key),
     };
@@ -88,7 +90,8 @@ fn changed<T: Serialize + DeserializeOwned>(defaults: &T) -> T {
 
 #[test]
 fn every_released_shared_key_reaches_settings_and_reads_back() {
-    let (config, extensions) = (changed(&Config::default()), changed(&Extensions::default()));
+    let config = changed(&Config::default());
+    let extensions = changed(&Extensions::default());
     let mut expected = tree(&BaseSettings::new("trial", 7070, 7071));
     json_patch::merge(&mut expected, &tree(&config));
     json_patch::merge(&mut expected, &tree(&extensions));
