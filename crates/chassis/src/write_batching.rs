@@ -81,10 +81,16 @@ pub(crate) struct BatchYield {
 
 impl BatchYield {
     pub(crate) fn poll(&mut self, cx: &Context<'_>) -> Poll<()> {
-        self.has_yielded = !self.has_yielded && count_write();
-        if !self.has_yielded {
+        // A write yields only once, and is counted only then.
+        if self.has_yielded {
+            self.has_yielded = false;
             return Poll::Ready(());
         }
+        let is_busy = count_write();
+        if !is_busy {
+            return Poll::Ready(());
+        }
+        self.has_yielded = true;
         // `yield_now` would first poll more sockets.
         cx.waker().wake_by_ref();
         Poll::Pending

@@ -225,8 +225,8 @@ mod tests {
 
     /// Builds a record from periods, each given as its state and its length in seconds.
     fn record(periods: &[(bool, u64)]) -> Record {
-        let (mut record, mut now_ms) =
-            (Record { seen_ms: START_MS, ..Record::default() }, START_MS);
+        let mut record = Record { seen_ms: START_MS, ..Record::default() };
+        let mut now_ms = START_MS;
         for (is_up, seconds) in periods {
             record.sample(*is_up, now_ms);
             for _ in 0..*seconds {
@@ -254,7 +254,8 @@ mod tests {
         let mut records: BTreeMap<_, _> =
             names.map(|name| (name.to_owned(), record(&[(true, 10)]))).into();
         assert!(sample_absent(&mut records, |name| name == "present", START_MS + 11_000));
-        let states: Vec<_> = records.iter().map(|(name, it)| (&**name, it.is_down())).collect();
+        let states: Vec<_> =
+            records.iter().map(|(name, record)| (&**name, record.is_down())).collect();
         assert_eq!(states, [("present", false), ("shop", true)]);
     }
 

@@ -36,11 +36,11 @@ pub(crate) fn mark(route: &Route, upstream: &str, head: &mut Parts) {
     if !SERVICES.contains(&upstream) {
         return;
     }
-    let cors = route.cors.as_ref().filter(|_| head.headers.contains_key(ORIGIN));
-    let allows_origin = cors.is_some_and(|policy| {
-        let headers = policy.response_headers(&head.headers);
-        headers.iter().any(|(name, _)| name == ACCESS_CONTROL_ALLOW_ORIGIN)
-    });
+    let allows_origin = head.headers.contains_key(ORIGIN)
+        && route.cors.as_ref().is_some_and(|policy| {
+            let headers = policy.response_headers(&head.headers);
+            headers.iter().any(|(name, _)| name == ACCESS_CONTROL_ALLOW_ORIGIN)
+        });
     if allows_origin {
         Checked::Origin.mark(&mut head.headers);
     } else if route.spec().matches.host.is_some() || chassis::is_secure(&head.extensions) {

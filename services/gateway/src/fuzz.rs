@@ -55,7 +55,9 @@ given_anything! {
 fn path(path: &str) {
     let Ok(request) = Request::get(format!("/{path}")).header(HOST, "a").body(()) else { return };
     let (head, ()) = request.into_parts();
-    assert!(readings(head.uri.path()).all(|it| !it.ends_with('/') && !it.contains("//")));
+    assert!(
+        readings(head.uri.path()).all(|reading| !reading.ends_with('/') && !reading.contains("//"))
+    );
     if validate(&head).is_ok()
         && let Ok(path) = normalize_path(head.uri.path())
         && check_route_path(&path).is_ok()

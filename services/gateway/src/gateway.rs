@@ -100,7 +100,8 @@ impl OutboundRequest {
     pub(crate) fn own(service: &str, request: Request<Bytes>) -> Self {
         let (mut head, body) = request.into_parts();
         // An unsampled parent would stop an application from recording its own trace.
-        if SERVICES.contains(&service) || telemetry::trace::current().is_some_and(|it| it.sampled) {
+        let is_sampled = || telemetry::trace::current().is_some_and(|context| context.sampled);
+        if SERVICES.contains(&service) || is_sampled() {
             telemetry::trace::inject(&mut head.headers);
         }
         Self {
@@ -201,17 +202,20 @@ impl Gateway {
             false => outbound.policy.timeout.min(self.shared.max_timeout),
         };
         // The deadline of a gRPC client replaces the gateway's timeout, even if it is longer.
-        let replaced = client.filter(|_| outbound.is_untimed_grpc);
+        let grpc_deadline = if outbound.is_untimed_grpc { client } else { None };
+        let total = match grpc_deadline {
+            Some(deadline) => deadline.remaining(now).unwrap_or_default(),
+            None => route_timeout,
+        };
         // The timeout of `SERVICE_POLICY` allows for long polls. Other requests take far less.
         let is_service = is_service && outbound.policy == SERVICE_POLICY;
         let expected =
             if is_service { route_timeout.min(SERVICE_RESPONSE_TIME) } else { route_timeout };
         Timeouts {
             start: now,
-            total: replaced
-                .map_or(route_timeout, |client| client.remaining(now).unwrap_or_default()),
+            total,
             restarts: !outbound.has_route_timeout
-                && replaced.is_none()
+                && grpc_deadline.is_none()
                 && outbound.body.upload().is_incomplete,
             per_try: outbound.policy.per_try,
             client,
@@ -221,19 +225,22 @@ impl Gateway {
 
     fn plan(&self, outbound: &OutboundRequest, now: std::time::Instant) -> Plan {
         let is_service = SERVICES.contains(&&*outbound.upstream);
-        let (policy, timeouts) = (&outbound.policy, self.timeouts(outbound, is_service, now));
+        let policy = &outbound.policy;
+        let timeouts = self.timeouts(outbound, is_service, now);
         // A response may be idle for as long as its route or its gRPC client would wait for the headers.
         let is_chosen = outbound.has_route_timeout || outbound.is_untimed_grpc;
         let allowed = if is_chosen { timeouts.total } else { Duration::ZERO };
         // A protocol upgrade is never retried.
         let retries_max = if outbound.upgrade.is_some() { 0 } else { policy.retries };
-        let (mut downstream_retries, mut accepts_event_stream) = (false, false);
+        let mut downstream_retries = false;
+        let mut accepts_event_stream = false;
         for (name, value) in &outbound.head.headers {
             match name.as_str() {
                 ATTEMPT => downstream_retries = true,
                 LAST_EVENT_ID => accepts_event_stream = true,
                 "accept" => {
-                    accepts_event_stream |= value.to_str().is_ok_and(|it| it.contains(EVENT_STREAM))
+                    accepts_event_stream |=
+                        value.to_str().is_ok_and(|accept| accept.contains(EVENT_STREAM))
                 }
                 _ => (),
             }

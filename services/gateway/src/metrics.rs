@@ -157,8 +157,11 @@ impl Metrics {
     }
 
     pub(crate) fn truncations(&self, service: &str, series: &Arc<RequestSeries>) -> Truncations {
-        let (family, series) = (self.truncations.clone(), Arc::clone(series));
-        Truncations { family, service: service.to_owned(), series }
+        Truncations {
+            family: self.truncations.clone(),
+            service: service.to_owned(),
+            series: Arc::clone(series),
+        }
     }
 
     pub(crate) fn grpc_call_ended(&self, route: &str, series: &RequestSeries, status: u8) {

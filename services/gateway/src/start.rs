@@ -75,7 +75,8 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     context.check_options(&["/v1/"]);
     let config = &context.config;
     let etcd = config.base.coordinator.client(&context)?;
-    let (tasks, stop) = (&context.tasks, &context.stop);
+    let tasks = &context.tasks;
+    let stop = &context.stop;
     let prefixes = [SERVICE_KEYS, METHOD_KEYS, ROUTE_KEYS, CLUSTER_PREFIX];
     let mirrors = prefixes.map(|prefix| watch_prefix(etcd.as_ref(), prefix, &context));
     staleness::start(mirrors.iter().flatten().map(Mirror::watch).collect(), &context);
@@ -182,7 +183,8 @@ async fn maintain_upstreams(
     mut prober: Prober,
     context: &Context<Settings>,
 ) {
-    let (tasks, stop) = (&context.tasks, &context.stop);
+    let tasks = &context.tasks;
+    let stop = &context.stop;
     sources.apply(gateway);
     prober.probe_all(gateway).await;
     sources.apply(gateway);
@@ -193,7 +195,8 @@ async fn maintain_upstreams(
         let reader = discovery::operations::run(gateway.clone(), service);
         tasks.spawn(stop.clone().run_until_cancelled_owned(reader));
     }
-    let (gateway, stop) = (gateway.clone(), stop.clone());
+    let gateway = gateway.clone();
+    let stop = stop.clone();
     tasks.spawn(async move { health_check::run(gateway.upstreams(), stop).await });
 }
 
@@ -223,7 +226,8 @@ fn watch_prefix(
     prefix: &'static str,
     context: &Context<Settings>,
 ) -> Option<Mirror> {
-    let (directory, tasks) = (&context.config.base.data_dir, &context.tasks);
+    let directory = &context.config.base.data_dir;
+    let tasks = &context.tasks;
     Some(disk_cache::watch_prefix(etcd?.clone(), prefix, directory, tasks, &context.stop))
 }
 
@@ -236,8 +240,10 @@ fn start_registries(
 ) -> (Registry<MethodSpec>, Registry<RouteSpec>) {
     let help = "Routes or methods in the coordinator that this gateway rejected as invalid";
     let invalid = context.metrics.gauges("gateway_documents_refused", help, &["kind"]);
-    let (tasks, stop) = (&context.tasks, &context.stop);
-    let (methods, routes) = (invalid.with(&["methods"]), invalid.with(&["routes"]));
+    let tasks = &context.tasks;
+    let stop = &context.stop;
+    let methods = invalid.with(&["methods"]);
+    let routes = invalid.with(&["routes"]);
     let features = context.config.features();
     (
         Registry::start(etcd.cloned(), method_mirror, METHOD_KEYS, features, methods, tasks, stop),
@@ -248,7 +254,8 @@ fn start_registries(
 /// Starts service discovery. The node becomes ready once the coordinator has responded, or is
 /// unavailable and the disk cache has data.
 fn discover(mirror: &Mirror, context: &Context<Settings>) -> Discovery {
-    let (tasks, stop) = (&context.tasks, context.stop.clone());
+    let tasks = &context.tasks;
+    let stop = context.stop.clone();
     let discovery = Discovery::of(mirror, tasks, stop.clone());
     let check =
         context.health.check("coordinator", "waiting for the first response from the coordinator");
@@ -269,11 +276,13 @@ fn start_shared_limits(
     context: &Context<Settings>,
 ) -> SharedLimits {
     let published = etcd.map(|etcd| {
-        let (tasks, stop) = (&context.tasks, context.stop.clone());
+        let tasks = &context.tasks;
+        let stop = context.stop.clone();
         let published = Mirror::start(etcd.clone(), WANT_KEYS, tasks, stop.clone()).watch();
         let gateway = gateway.clone();
         let take_demand = move || gateway.shared.table.load().take_demand();
-        let (health, node) = (context.health.clone(), context.node.clone());
+        let health = context.health.clone();
+        let node = context.node.clone();
         let publisher =
             shared_limits::publish_demand(take_demand, etcd, health, node, published.clone());
         tasks.spawn(stop.run_until_cancelled_owned(publisher.untraced()));
@@ -285,7 +294,8 @@ fn start_shared_limits(
 /// Builds the shared state, without any endpoints yet.
 fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
     let config = &context.config;
-    let (features, metrics) = (config.features(), Metrics::new(&context.metrics));
+    let features = config.features();
+    let metrics = Metrics::new(&context.metrics);
     let settings = UpstreamSettings {
         ca_file: config.pool.ca_file.clone(),
         metrics: metrics.clone(),

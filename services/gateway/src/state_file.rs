@@ -4,7 +4,8 @@ use std::path::Path;
 
 /// Replaces a file atomically. A failure is only logged.
 pub(crate) async fn store(file: &Path, text: Vec<u8>) {
-    let (temporary, path) = (file.with_extension("new"), file.to_owned());
+    let temporary = file.with_extension("new");
+    let path = file.to_owned();
     let write = move || {
         if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)?;

@@ -115,7 +115,8 @@ impl<'a> Waiter<'a> {
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        self.0.0.waiters.fetch_sub(1, Ordering::Relaxed);
+        let Self(budget) = self;
+        budget.0.waiters.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -87,7 +87,11 @@ fn check_null_fields(
     for path in nulls {
         let mut probe = merged.clone();
         // The merge has created every parent object.
-        *path.iter().fold(&mut probe, |object, name| &mut object[name]) = Value::Null;
+        let mut field = &mut probe;
+        for name in path {
+            field = &mut field[name];
+        }
+        *field = Value::Null;
         let is_unknown = |problem: &Problem| problem.details().detail.contains("unknown field `");
         if let Some(problem) = rejection(&probe).filter(is_unknown) {
             return Err(problem);

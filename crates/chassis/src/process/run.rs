@@ -65,9 +65,9 @@ impl ProcessArgs {
     /// Returns those of the current process.
     #[must_use]
     pub fn current() -> Self {
-        let variables = std::env::vars_os();
-        let variables =
-            variables.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
+        let variables = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        });
         let arguments = std::env::args_os();
         Self {
             arguments: arguments.map(|text| text.to_string_lossy().into_owned()).collect(),
@@ -215,9 +215,11 @@ impl Launch {
 
     /// An `OTEL_*` variable. The setting `telemetry.otlp_protocol` is the default of its variable.
     fn otel_variable(&self, name: &str) -> Option<String> {
-        let is_protocol = name == "OTEL_EXPORTER_OTLP_PROTOCOL";
         let value = self.variable(name).filter(|value| !value.trim().is_empty());
-        value.or_else(|| is_protocol.then(|| self.info.base.telemetry.otlp_protocol.clone()))
+        if value.is_none() && name == "OTEL_EXPORTER_OTLP_PROTOCOL" {
+            return Some(self.info.base.telemetry.otlp_protocol.clone());
+        }
+        value
     }
 
     fn check_config(

@@ -208,9 +208,11 @@ fn conclude(
             return Either::Left(ready(Err(error)));
         }
     };
-    let (status, span) = (response.status(), span.responded());
+    let status = response.status();
+    let span = span.responded();
     timer.answered(status.as_u16());
-    let (endpoint, reusable) = (Arc::clone(&pick.endpoint), !has_two_lengths(&response));
+    let endpoint = Arc::clone(&pick.endpoint);
+    let reusable = !has_two_lengths(&response);
     let mut exchange = Exchange { connection, reusable, endpoint, in_flight, span };
     let responded = Responded { pick, number, start };
     if !exchange.span.is_recorded() || status.as_u16() < 400 {
@@ -256,7 +258,8 @@ async fn with_timer<T>(
 
 /// Returns the error for an attempt that started at `start` and has reached its deadline.
 fn timed_out(call: &Call, pick: &Pick, start: Instant, sent: bool) -> AttemptError {
-    let (timeouts, upload) = (&call.plan.timeouts, call.body.upload());
+    let timeouts = &call.plan.timeouts;
+    let upload = call.body.upload();
     AttemptError::Timeout {
         endpoint: pick.endpoint.key.address.authority.clone(),
         after: timeouts.attempt_deadline(start, &upload).remaining(start).unwrap_or_default(),
@@ -312,22 +315,25 @@ async fn send(
         if let Some(fault) = call.body.client_error() {
             return Err(AttemptError::Client(fault));
         }
-        let returned = failed.take_message().is_some();
+        // hyper returns the request if it has written none of it.
+        let was_returned = failed.take_message().is_some();
         let cause =
             std::error::Error::source(failed.error()).and_then(|cause| cause.downcast_ref());
         let refused = cause.and_then(unprocessed_reason);
-        let unsent = returned || refused.is_some();
+        let unsent = was_returned || refused.is_some();
         sent.store(!unsent, Relaxed);
         let hit_header_limit =
             failed.error().is_parse_too_large() && connection.raise_header_limit();
         // A reset of one stream does not mean that its connection is dead.
         let needs_new_connection =
-            hit_header_limit || connection.reused && !cause.is_some_and(h2::Error::is_reset);
+            hit_header_limit || (connection.reused && !cause.is_some_and(h2::Error::is_reset));
         if needs_new_connection && may_resend(call, unsent, freshness) {
-            (freshness, now) = (connection.replacement(), SystemClock.now());
+            freshness = connection.replacement();
+            now = SystemClock.now();
             continue;
         }
-        let (endpoint, source) = (endpoint.clone(), failed.into_error());
+        let endpoint = endpoint.clone();
+        let source = failed.into_error();
         return Err(match refused {
             Some(Reason::REFUSED_STREAM | Reason::NO_ERROR) => {
                 AttemptError::Refused { endpoint, source }
@@ -367,6 +373,8 @@ fn unprocessed_reason(error: &h2::Error) -> Option<Reason> {
     error.reason().filter(|reason| error.is_remote() && is_unprocessed(reason))
 }
 
+/// Returns true if a request may be sent on a newer connection within the same attempt. One that the
+/// endpoint may have received is resent only once, and only if it is safe to repeat.
 fn may_resend(call: &Call, unsent: bool, freshness: Freshness) -> bool {
     match unsent {
         true => call.body.state() != BodyState::Truncated,
@@ -412,7 +420,7 @@ fn request(
             *timeout = grpc::timeout(remaining_ms);
         }
     }
-    if let Some(upgrade) = call.upgrade.as_ref().filter(|_| !is_http2) {
+    if !is_http2 && let Some(upgrade) = &call.upgrade {
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(UPGRADE, upgrade.protocol.clone());
     }
@@ -429,7 +437,9 @@ fn request(
 fn set_framing(headers: &mut HeaderMap, request: &Request<OutboundBody>, is_http2: bool) {
     let takes_body = matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH);
     match request.body().size_hint().exact() {
-        Some(0) if takes_body => drop(headers.insert(CONTENT_LENGTH, HeaderValue::from(0))),
+        Some(0) if takes_body => {
+            headers.insert(CONTENT_LENGTH, HeaderValue::from(0));
+        }
         None if !is_http2 => {
             headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }

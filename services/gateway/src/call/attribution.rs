@@ -51,7 +51,8 @@ impl Attribution {
         } else {
             Report::Answered
         };
-        let listed = call.plan.failure_statuses.as_ref().map(|it| it.contains(&status.as_u16()));
+        let listed =
+            call.plan.failure_statuses.as_ref().map(|statuses| statuses.contains(&status.as_u16()));
         let report = match status.as_u16() {
             _ if listed == Some(true) => Report::Failed { retry_after: retry_after(headers) },
             500..=599 if listed == Some(false) => Report::Refused,
@@ -157,7 +158,8 @@ impl Attribution {
 /// Returns true if an attempt that started at `start` timed out because its endpoint hangs. `sent`
 /// is false if the attempt never got a connection.
 pub(crate) fn is_hang(call: &Call, pick: &Pick, start: Instant, sent: bool) -> bool {
-    let (upload, now) = (call.body.upload(), SystemClock.now());
+    let upload = call.body.upload();
+    let now = SystemClock.now();
     let awaits_others =
         if sent { upload.awaits_client } else { pick.endpoint.value.pool.is_exhausted() };
     let idle_since = upload.last_data.map_or(start, |last| last.max(start));

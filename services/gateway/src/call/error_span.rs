@@ -32,7 +32,8 @@ pub(crate) async fn record_error_response(
     let body = peeked.as_deref().and_then(|frame| frame.as_ref().ok()?.data_ref());
     let problem = body.and_then(|body| serde_json::from_slice::<ProblemDetails>(body).ok());
     let problem = problem.filter(|problem| !problem.code.is_empty());
-    let code = problem.as_ref().map_or(code_of(status).as_str(), |it| truncated(&it.code));
+    let code =
+        problem.as_ref().map_or(code_of(status).as_str(), |problem| truncated(&problem.code));
     let endpoint = &exchange.endpoint.key.address.authority;
     let mut message = format!("`{upstream}`: {endpoint} returned {status}");
     // The detail of a 4xx, or of a user's service, may quote a key or a value.
@@ -60,7 +61,11 @@ async fn peek(response: &mut Response<Incoming>, exchange: &mut Exchange) -> Opt
         return None;
     }
     let frame = poll_fn(|cx| exchange.connection.poll_frame(response.body_mut(), cx));
-    tokio::time::timeout(PEEK_TIMEOUT, frame).await.ok()?.map(Box::new)
+    match tokio::time::timeout(PEEK_TIMEOUT, frame).await {
+        Ok(frame) => frame.map(Box::new),
+        // The client still receives the body, and the span gets the closest code for the status.
+        Err(_elapsed) => None,
+    }
 }
 
 /// The closest problem code for a response without a problem document.

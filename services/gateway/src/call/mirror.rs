@@ -78,7 +78,8 @@ impl Mirrors {
             ..mirrored.plan
         };
         let mirrored = Box::new(Call::new(upstream, mirrored.head, mirrored.body, plan));
-        let (metrics, tasks) = (metrics.clone(), upstreams.tasks());
+        let metrics = metrics.clone();
+        let tasks = upstreams.tasks();
         let stop = tasks.stop.clone();
         let span = Span::internal("mirror").subject(mirrored.upstream.name()).start();
         tasks.tracker.spawn(async move {

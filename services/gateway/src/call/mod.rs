@@ -237,7 +237,8 @@ pub(crate) async fn call(call: &Call, metrics: &Metrics) -> Result<Response<BoxB
 
 /// Chooses the endpoint of the next attempt, and counts a failover.
 fn pick_endpoint(call: &Call, kind: AttemptKind, metrics: &Metrics) -> Result<Pick, PickError> {
-    let (tried, selection) = (&call.tried, call.plan.selection);
+    let tried = &call.tried;
+    let selection = call.plan.selection;
     let pick = match kind {
         AttemptKind::First => call.upstream.pick(tried, selection)?,
         AttemptKind::Hedge | AttemptKind::Retry { .. } => {

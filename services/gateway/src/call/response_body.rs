@@ -60,7 +60,8 @@ impl Exchange {
 
     /// Fails the span of a response that the gateway cannot relay to its end.
     pub(crate) fn fail_span(&mut self, error_type: &str, reason: &str) {
-        let (code, endpoint) = (Code::BadGateway, &self.endpoint.key.address.authority);
+        let code = Code::BadGateway;
+        let endpoint = &self.endpoint.key.address.authority;
         self.span.set(PROBLEM_CODE, code.as_str());
         self.span.fail_with(error_type, format_args!("{code}: {endpoint}: {reason}"));
     }

@@ -53,7 +53,9 @@ impl Timeouts {
         let Some(expected) = self.expected else { return false };
         let expected = self.per_try.map_or(expected, |per_try| per_try.min(expected));
         let client_expired = self.client.is_some_and(|client| client.remaining(now).is_none());
-        idle >= if client_expired { nearly(expected) } else { expected / 2 }
+        // A client chooses its own deadline, so a short one must not let it open an endpoint's breaker.
+        let min_idle = if client_expired { nearly(expected) } else { expected / 2 };
+        idle >= min_idle
     }
 
     /// Returns true if the client allows less time than a healthy endpoint may need.
@@ -77,7 +79,10 @@ impl Timeouts {
     }
 
     fn own_deadline(&self, upload: &Upload) -> Deadline {
-        let start = upload.last_step.filter(|_| self.restarts).unwrap_or(self.start);
+        let start = match upload.last_step {
+            Some(last_step) if self.restarts => last_step,
+            _ => self.start,
+        };
         Deadline::after(start, self.total)
     }
 }
@@ -96,7 +101,8 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn timeouts(client: Option<Duration>) -> Timeouts {
-        let (start, total) = (SystemClock.now(), SECOND * 15);
+        let start = SystemClock.now();
+        let total = SECOND * 15;
         let client = client.map(|allowed| Deadline::after(start, allowed));
         Timeouts { start, total, restarts: true, per_try: None, client, expected: Some(total) }
     }

@@ -40,7 +40,8 @@ impl Datacenters {
     /// Starts watching every datacenter that a service fails over to.
     pub(crate) fn start(context: &Context<Settings>) -> Result<Self, StartError> {
         let settings = context.config.failover.resolved().map_err(StartError::new)?;
-        let (mut registries, mut mirrors) = (Registries::new(), BTreeMap::new());
+        let mut registries = Registries::new();
+        let mut mirrors = BTreeMap::new();
         let mut changed_services = Vec::new();
         for (name, datacenter) in settings.used_datacenters() {
             let connection = connection(datacenter, &context.config.base.coordinator);

@@ -101,8 +101,12 @@ impl From<&Snapshot> for CachedSnapshot {
 impl From<CachedSnapshot> for Snapshot {
     fn from(cached: CachedSnapshot) -> Self {
         let entry = |(key, entry): (String, Entry)| {
-            let (key, value) = (key.into(), entry.value.into());
-            let kv = KeyValue { key, value, mod_revision: entry.revision, ..KeyValue::default() };
+            let kv = KeyValue {
+                key: key.into(),
+                value: entry.value.into(),
+                mod_revision: entry.revision,
+                ..KeyValue::default()
+            };
             (kv.key.clone(), kv)
         };
         let entries = cached.entries.into_iter().map(entry).collect();

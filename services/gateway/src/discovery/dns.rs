@@ -45,7 +45,8 @@ async fn follow(
     mut names: watch::Receiver<BTreeSet<Authority>>,
     publish: watch::Sender<Arc<Addresses>>,
 ) {
-    let (mut followed, mut failing) = (BTreeSet::new(), BTreeSet::new());
+    let mut followed = BTreeSet::new();
+    let mut failing = BTreeSet::new();
     let mut lookups = FuturesUnordered::new();
     loop {
         let (name, result) = tokio::select! {
@@ -82,7 +83,8 @@ async fn resolve(name: Authority, delay: Duration) -> (Authority, LookupResult) 
         tokio::time::sleep(delay).await;
     }
     let found = tokio::net::lookup_host(name.clone()).await;
-    let sorted = found.map(|found| found.map(|it| it.to_string()).collect::<BTreeSet<_>>());
+    let sorted =
+        found.map(|found| found.map(|address| address.to_string()).collect::<BTreeSet<_>>());
     (name, sorted.map(Vec::from_iter))
 }
 
@@ -104,7 +106,8 @@ mod tests {
 
     #[test]
     fn failing_name_is_logged_once() {
-        let (failure, success) = (|| Err(io::ErrorKind::NotFound.into()), || Ok(Vec::new()));
+        let failure = || Err(io::ErrorKind::NotFound.into());
+        let success = || Ok(Vec::new());
         let failing = &mut BTreeSet::new();
         let results = [failure(), failure(), success(), success(), failure()];
         let logged = results.map(|result| log_transition(failing, "a:1", &result));

@@ -68,11 +68,12 @@ pub(super) fn routable<'a>(
         (instance.value.port != 0).then_some(Routable { name, instance, weight })
     };
     let mut routable: Vec<_> = instances.iter().filter_map(candidate).collect();
-    if routable.iter().filter(|it| it.is_failing()).count() * 2 <= routable.len() {
-        routable.retain(|it| !it.is_failing());
+    let failing = routable.iter().filter(|instance| instance.is_failing()).count();
+    if failing * 2 <= routable.len() {
+        routable.retain(|instance| !instance.is_failing());
     }
-    if routable.iter().any(|it| it.weight > 0 && !it.is_failing()) {
-        routable.retain(|it| it.weight > 0);
+    if routable.iter().any(|instance| instance.weight > 0 && !instance.is_failing()) {
+        routable.retain(|instance| instance.weight > 0);
     }
     routable
 }
@@ -83,17 +84,15 @@ fn weight(json: &[u8]) -> Option<u32> {
     let Ok(Stored { reason, consul }) = serde_json::from_slice(json) else { return Some(1) };
     let routing = consul.routing.unwrap_or_else(|| {
         let is_maintenance =
-            |it: String| MAINTENANCE_REASONS.iter().any(|start| it.starts_with(start));
+            |reason: String| MAINTENANCE_REASONS.iter().any(|start| reason.starts_with(start));
         Routing {
             has_passed: true,
             has_warning: false,
             is_in_maintenance: reason.is_some_and(is_maintenance),
         }
     });
-    let Weights { passing, warning } = consul.weights;
-    (routing.has_passed && !routing.is_in_maintenance).then_some(if routing.has_warning {
-        warning
-    } else {
-        passing
-    })
+    if !routing.has_passed || routing.is_in_maintenance {
+        return None;
+    }
+    Some(if routing.has_warning { consul.weights.warning } else { consul.weights.passing })
 }

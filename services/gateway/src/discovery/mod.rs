@@ -32,7 +32,7 @@ use self::dns::DnsResolver;
 use self::instances::{Routable, routable};
 use crate::config::Settings;
 use crate::gateway::Gateway;
-use crate::limits::shared_limits::{self, SharedLimits};
+use crate::limits::shared_limits::{self, SharedLimits, Trigger};
 use crate::routing::patterns;
 use crate::routing::registry::Documents;
 use crate::routing::routes_file::FileContents;
@@ -88,8 +88,8 @@ pub(crate) async fn run(gateway: Gateway, mut sources: Sources, stop: Cancellati
                     gateway.shared.table.load().sweep();
                     gateway.shared.key_caches.maintain();
                 }
-                _ = round.tick() => sources.update_shares(&gateway, true),
-                () = changed(sources.shares.published.as_mut()) => sources.update_shares(&gateway, false),
+                _ = round.tick() => sources.update_shares(&gateway, Trigger::EndOfRound),
+                () = changed(sources.shares.published.as_mut()) => sources.update_shares(&gateway, Trigger::Change),
                 () = changed(sources.services.as_mut()) => sources.apply_registrations(&gateway),
                 () = changed(Some(&mut sources.routes)) => break,
                 () = changed(Some(&mut sources.file)) => break,
@@ -149,7 +149,7 @@ impl Sources {
         self.shares.apply(
             table.quota_shares(),
             &gateways(services.as_deref(), &registrations),
-            false,
+            Trigger::Change,
         );
         // The previous table still holds its key caches, so a changed route takes them over.
         for auth in table.routes().iter().filter_map(|route| route.auth.as_ref()) {
@@ -219,11 +219,11 @@ impl Sources {
     }
 
     /// Recomputes this gateway's share of each global rate limit.
-    fn update_shares(&mut self, gateway: &Gateway, ends_round: bool) {
+    fn update_shares(&mut self, gateway: &Gateway, trigger: Trigger) {
         let services = self.services();
         let registrations = self.registrations();
         let gateways = gateways(services.as_deref(), &registrations);
-        self.shares.apply(gateway.shared.table.load().quota_shares(), &gateways, ends_round);
+        self.shares.apply(gateway.shared.table.load().quota_shares(), &gateways, trigger);
     }
 }
 
@@ -269,7 +269,7 @@ fn add_instances(
         endpoints.keys().map(|key| key.address.authority.clone()).collect();
     // Of two registrations of one address, the one that is not failing wins.
     instances.sort_by_key(Routable::is_failing);
-    for (key, metadata) in instances.into_iter().filter_map(|it| discovered(it, zone)) {
+    for (key, metadata) in instances.into_iter().filter_map(|instance| discovered(instance, zone)) {
         if authorities.insert(key.address.authority.clone()) {
             endpoints.insert(key, metadata);
         }
@@ -279,8 +279,9 @@ fn add_instances(
 /// Returns the names of the registered gateways.
 fn gateways<'a>(services: Option<&'a Services>, registrations: &Snapshot) -> Vec<&'a str> {
     let registered = services.and_then(|registry| registry.services.get(Settings::SERVICE));
-    let routable = registered.map(|it| routable(Settings::SERVICE, it, registrations));
-    routable.into_iter().flatten().map(|it| it.name).collect()
+    let routable =
+        registered.map(|instances| routable(Settings::SERVICE, instances, registrations));
+    routable.into_iter().flatten().map(|instance| instance.name).collect()
 }
 
 fn discovered(routable: Routable<'_>, zone: &str) -> Option<(EndpointKey, EndpointMetadata)> {

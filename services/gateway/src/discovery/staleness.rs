@@ -32,7 +32,8 @@ pub(crate) fn start(snapshots: Vec<watch::Receiver<Arc<Snapshot>>>, context: &Co
         return;
     }
     let (publish, stale) = watch::channel(None::<StaleSince>);
-    let (current, clock) = (stale.clone(), context.clock.clone());
+    let current = stale.clone();
+    let clock = context.clock.clone();
     let help = "Seconds since the gateway lost its watch on the coordinator, or 0 while it has one";
     let gauge = context.metrics.gauge("gateway_coordinator_stale_seconds", help);
     context.metrics.before_encoding(move || {
@@ -57,22 +58,35 @@ async fn monitor(
     clock: Clock,
 ) {
     loop {
-        wait_until_current_is(false, &mut snapshots).await;
+        wait_until(Freshness::Stale, &mut snapshots).await;
         let since = StaleSince { instant: clock.now(), unix_ms: clock.unix_ms() };
-        let recovery = wait_until_current_is(true, &mut snapshots);
+        let recovery = wait_until(Freshness::Current, &mut snapshots);
         if tokio::time::timeout(REPORT_DELAY, recovery).await.is_ok() {
             continue;
         }
         tracing::warn!("no coordinator endpoint is current; serving the last known routes");
         publish.send_replace(Some(since));
-        wait_until_current_is(true, &mut snapshots).await;
+        wait_until(Freshness::Current, &mut snapshots).await;
         tracing::info!("coordinator data is current again");
         publish.send_replace(None);
     }
 }
 
-async fn wait_until_current_is(expected: bool, snapshots: &mut [watch::Receiver<Arc<Snapshot>>]) {
-    while snapshots.iter_mut().all(|it| it.borrow_and_update().connected) != expected {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Freshness {
+    /// All watches are connected.
+    Current,
+    Stale,
+}
+
+async fn wait_until(expected: Freshness, snapshots: &mut [watch::Receiver<Arc<Snapshot>>]) {
+    loop {
+        let is_current =
+            snapshots.iter_mut().all(|snapshot| snapshot.borrow_and_update().connected);
+        let freshness = if is_current { Freshness::Current } else { Freshness::Stale };
+        if freshness == expected {
+            return;
+        }
         let mut changes = Vec::new();
         for snapshot in &mut *snapshots {
             changes.push(Box::pin(changed(Some(snapshot))));

@@ -37,7 +37,8 @@ pub(crate) fn fast_path(gateway: &Gateway, port: Port) -> FastPath {
         None => FastPath::default(),
     };
     if port != Port::Admin {
-        let (matcher, handler) = (gateway.clone(), gateway.clone());
+        let matcher = gateway.clone();
+        let handler = gateway.clone();
         fast_path = fast_path.applications(
             move |request| is_for_application(&matcher, port, request),
             move |request| application::handle(&handler, request),

@@ -18,8 +18,8 @@ impl Modify for ForGenerators {
                 && let Some(RefOr::T(Schema::Object(mut own))) = parts.items.last().cloned()
             {
                 own.properties.extend(spec.properties);
-                (own.description, own.examples) =
-                    (parts.description.take(), parts.examples.clone());
+                own.description = parts.description.take();
+                own.examples = parts.examples.clone();
                 *schema = Schema::Object(own);
             }
         }

@@ -41,7 +41,8 @@ pub(super) async fn plan(
     State(file): State<RoutesFileWatch>,
     Json(request): Json<PlanRequest>,
 ) -> Result<Json<PlanResponse>, Problem> {
-    let (mut routes, mut methods) = (routes.draft().await?, methods.draft().await?);
+    let mut routes = routes.draft().await?;
+    let mut methods = methods.draft().await?;
     let mut response = PlanResponse::default();
     for resource in &request.resources {
         let mut put = || {

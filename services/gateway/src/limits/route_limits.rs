@@ -112,11 +112,11 @@ impl RouteLimits {
                 wait_timeout: PENDING_TIMEOUT,
             })
         });
-        let adaptive = || AdaptiveHandle::new(adaptive::Config::default(), SystemClock);
-        let throttle = || ThrottleHandle::new(throttle::Config::default());
         let rate = policy.rate_limit.as_ref().map(RateLimit::new);
-        let (throttle, adaptive) =
-            (policy.throttle.then(throttle), policy.adaptive_limit.then(adaptive));
+        let throttle = policy.throttle.then(|| ThrottleHandle::new(throttle::Config::default()));
+        let adaptive = policy
+            .adaptive_limit
+            .then(|| AdaptiveHandle::new(adaptive::Config::default(), SystemClock));
         let has_limit =
             rate.is_some() || throttle.is_some() || concurrency.is_some() || adaptive.is_some();
         has_limit.then_some(Self { rate, throttle, concurrency, adaptive })
@@ -155,9 +155,10 @@ impl RouteLimits {
         let busy = |error: &(dyn std::error::Error + 'static)| {
             Problem::from_error(Code::Overloaded, error).retry_after(Duration::from_secs(1))
         };
-        let throttle = self.throttle.clone();
-        throttle.as_ref().map_or(Ok(()), ThrottleHandle::try_send).map_err(|error| busy(&error))?;
-        let throttle = ThrottleTicket(throttle);
+        if let Some(throttle) = &self.throttle {
+            throttle.try_send().map_err(|error| busy(&error))?;
+        }
+        let throttle = ThrottleTicket(self.throttle.clone());
         let ticket = match &self.adaptive {
             Some(limit) => {
                 let ticket = limit.begin(priority(headers), MAX_PENDING, PENDING_TIMEOUT).await;
@@ -238,7 +239,9 @@ impl Admission {
             headers.insert(RATE_LIMIT, remaining);
             headers.insert(RATE_LIMIT_POLICY, policy);
         }
-        if let Some(ticket) = self.ticket.filter(|_| !is_client_caused) {
+        if let Some(ticket) = self.ticket
+            && !is_client_caused
+        {
             ticket.done();
         }
     }
@@ -358,9 +361,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn throttle_ignores_cancelled_requests_but_counts_upstream_failures() {
-        let (cancelled, failed) =
-            (limits(r#"{"throttle": true}"#), limits(r#"{"throttle": true}"#));
-        let (no_headers, mut sent) = (HeaderMap::new(), 0);
+        let cancelled = limits(r#"{"throttle": true}"#);
+        let failed = limits(r#"{"throttle": true}"#);
+        let no_headers = HeaderMap::new();
+        let mut sent = 0;
         for _ in 0..1_000 {
             drop(cancelled.admit(&no_headers, None).await.unwrap());
             if let Ok(admission) = failed.admit(&no_headers, None).await {

@@ -84,6 +84,15 @@ pub(crate) struct SharedLimits {
     by_route: BTreeMap<String, Share>,
 }
 
+/// The reason why the shares are computed again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trigger {
+    /// The routes, the gateways or their published demands have changed.
+    Change,
+    /// A [`ROUND_INTERVAL`] has passed.
+    EndOfRound,
+}
+
 impl SharedLimits {
     pub(crate) fn new(node: &str, published: Option<watch::Receiver<Arc<Snapshot>>>) -> Self {
         Self { node: node.to_owned(), published, by_route: BTreeMap::new() }
@@ -94,7 +103,7 @@ impl SharedLimits {
         &mut self,
         shares: impl Iterator<Item = (&'a str, &'a QuotaShare)>,
         gateways: &[&str],
-        ends_round: bool,
+        trigger: Trigger,
     ) {
         let published =
             self.published.as_mut().map(|published| published.borrow_and_update().clone());
@@ -107,7 +116,7 @@ impl SharedLimits {
             let current = own_share(&demands, own_index, route);
             let mut share = before.get(route).copied().unwrap_or_default();
             share.observe(current);
-            if ends_round {
+            if trigger == Trigger::EndOfRound {
                 share.next_round(current);
             }
             quota.set(share.usable());

@@ -40,7 +40,9 @@ pub(crate) async fn compressed(
 }
 
 fn may_transform(headers: &HeaderMap) -> bool {
-    let forbids = |line: &HeaderValue| line.to_str().is_ok_and(|it| it.contains("no-transform"));
+    let forbids = |line: &HeaderValue| {
+        line.to_str().is_ok_and(|directives| directives.contains("no-transform"))
+    };
     !headers.contains_key(CONTENT_ENCODING) && !headers.get_all(CACHE_CONTROL).iter().any(forbids)
 }
 

@@ -122,7 +122,10 @@ pub(crate) fn reset_reason(error: &(dyn Error + 'static)) -> Option<Reason> {
         if cause.is::<ResetWithoutError>() {
             return Some(Reason::NO_ERROR);
         }
-        cause.downcast_ref::<h2::Error>().filter(|it| it.is_reset() && it.is_remote())?.reason()
+        cause
+            .downcast_ref::<h2::Error>()
+            .filter(|h2_error| h2_error.is_reset() && h2_error.is_remote())?
+            .reason()
     })
 }
 

@@ -65,7 +65,8 @@ pub(crate) fn is_identity(name: &HeaderName) -> bool {
 /// Returns true if a server may take two header names for the same, as CGI does `x-user` and `x_user`.
 pub(crate) fn is_same_name(one: &HeaderName, other: &HeaderName) -> bool {
     let letters = |byte: u8| if byte.is_ascii_alphanumeric() { byte } else { b'-' };
-    let (one, other) = (one.as_str(), other.as_str());
+    let one = one.as_str();
+    let other = other.as_str();
     one.len() == other.len() && one.bytes().map(letters).eq(other.bytes().map(letters))
 }
 
@@ -101,7 +102,8 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
 /// Removes `Connection` and `Keep-Alive` if they are the only hop-by-hop headers and name no other
 /// header, as in most messages. Otherwise it changes nothing and returns false.
 fn strip_plain_hop_by_hop(headers: &mut HeaderMap) -> bool {
-    let (mut has_connection, mut has_keep_alive) = (false, false);
+    let mut has_connection = false;
+    let mut has_keep_alive = false;
     for (name, value) in &*headers {
         match name.as_str() {
             "connection" if value == "keep-alive" || value == "close" => has_connection = true,
@@ -151,7 +153,7 @@ pub(crate) fn upgrade_of(headers: &HeaderMap) -> Option<HeaderValue> {
 /// deprecates `h2c`.
 fn carries_requests(protocol: &str) -> bool {
     let name = protocol.split('/').next().unwrap_or_default().trim();
-    ["h2c", "http", "tls"].iter().any(|one| name.eq_ignore_ascii_case(one))
+    ["h2c", "http", "tls"].iter().any(|unsafe_name| name.eq_ignore_ascii_case(unsafe_name))
 }
 
 /// Returns true if the request has `TE: trailers`, which gRPC requires.
@@ -258,7 +260,9 @@ pub(crate) fn to_upstream(
 /// read only the first.
 fn append_forwarded_for(headers: &mut HeaderMap, address: HeaderValue) {
     match headers.entry(X_FORWARDED_FOR) {
-        Entry::Vacant(entry) => drop(entry.insert(address)),
+        Entry::Vacant(entry) => {
+            entry.insert(address);
+        }
         Entry::Occupied(mut existing) => {
             let hops = joined(existing.iter().chain([&address]), b", ");
             existing.insert(hops);
@@ -309,7 +313,8 @@ fn announce(headers: &mut HeaderMap, trailers: Vec<HeaderValue>) {
 /// Formats an address as a header value. IPv4 addresses bypass `fmt` for speed.
 fn address_value(address: IpAddr) -> HeaderValue {
     let IpAddr::V4(address) = address else { return text(&address.to_string()) };
-    let (mut dotted, mut len) = ([b'.'; "255.255.255.255".len()], 0);
+    let mut dotted = [b'.'; "255.255.255.255".len()];
+    let mut len = 0;
     let mut number = itoa::Buffer::new();
     for octet in address.octets() {
         let digits = number.format(octet).as_bytes();

@@ -154,7 +154,9 @@ impl Body for Inbound {
             }
             // Some servers merge the trailers into the headers.
             Poll::Ready(Some(Ok(frame))) => {
-                frame.trailers_mut().into_iter().for_each(|it| remove_all(it, is_identity));
+                if let Some(trailers) = frame.trailers_mut() {
+                    remove_all(trailers, is_identity);
+                }
             }
             _ => (),
         }

@@ -72,7 +72,8 @@ pub(crate) fn host(
         return Err(TargetError::HostRepeated { count: 2 + lines.count() });
     }
     if uri.authority().is_none()
-        && let Some((line, host)) = line.and_then(|line| Some((line, plain_host(line)?)))
+        && let Some(line) = line
+        && let Some(host) = plain_host(line)
     {
         return Ok(Target { host: Some(host.to_owned()), authority: Some(line.clone()) });
     }
@@ -121,14 +122,16 @@ pub(crate) fn strip_trailing_dot(host: &str) -> &str {
 
 fn authority(text: &[u8]) -> Result<Authority, TargetError> {
     // `Authority` also accepts `user@host`, which is invalid in `Host`.
-    let plain = !text.is_empty() && !text.contains(&b'@');
-    let parsed = plain.then(|| Authority::try_from(text).ok()).flatten();
-    let has_port = |authority: &Authority| authority.as_str() != authority.host();
-    let is_valid = |authority: &Authority| {
-        !strip_trailing_dot(authority.host()).is_empty()
-            && (!has_port(authority) || authority.port_u16().is_some())
-    };
-    parsed.filter(is_valid).ok_or(TargetError::HostInvalid)
+    if text.is_empty() || text.contains(&b'@') {
+        return Err(TargetError::HostInvalid);
+    }
+    let authority = Authority::try_from(text).map_err(|_invalid| TargetError::HostInvalid)?;
+    let has_port = authority.as_str() != authority.host();
+    let has_invalid_port = has_port && authority.port_u16().is_none();
+    if strip_trailing_dot(authority.host()).is_empty() || has_invalid_port {
+        return Err(TargetError::HostInvalid);
+    }
+    Ok(authority)
 }
 
 /// Rejects `.` and `..` segments. An upstream that resolves them would serve a different path from

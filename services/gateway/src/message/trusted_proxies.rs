@@ -35,18 +35,18 @@ impl TrustedProxies {
 
     /// Returns the client address: the last hop that is not a trusted proxy.
     pub(crate) fn client(&self, head: &Parts) -> Option<IpAddr> {
-        Some(chassis::forwarded::client_address(&head.headers, peer(head)?, &|it| {
-            self.contains(it)
-        }))
+        let is_trusted = |address| self.contains(address);
+        Some(chassis::forwarded::client_address(&head.headers, peer(head)?, &is_trusted))
     }
 
     /// Returns the scheme that the client used: `https` or `http`.
     pub(crate) fn scheme(&self, head: &Parts) -> &'static str {
-        let is_secure =
-            match head.headers.get(X_FORWARDED_PROTO).filter(|_| self.is_peer_trusted(head)) {
-                Some(header) => header.as_bytes().to_ascii_lowercase().starts_with(b"https"),
-                None => chassis::is_secure(&head.extensions),
-            };
+        let is_secure = match head.headers.get(X_FORWARDED_PROTO) {
+            Some(header) if self.is_peer_trusted(head) => {
+                header.as_bytes().to_ascii_lowercase().starts_with(b"https")
+            }
+            _ => chassis::is_secure(&head.extensions),
+        };
         if is_secure { "https" } else { "http" }
     }
 

@@ -39,7 +39,8 @@ impl Frames {
             bytes = rest;
             if let Some(len) = payload_len(&self.header[..self.header_len]) {
                 self.has_closed |= self.header[0] & 0x0F == CLOSE_OPCODE;
-                (self.header_len, self.payload_left) = (0, len);
+                self.header_len = 0;
+                self.payload_left = len;
             }
         }
     }
@@ -48,7 +49,9 @@ impl Frames {
 /// Returns the length of the payload if `header` is complete.
 fn payload_len(header: &[u8]) -> Option<u64> {
     let [_, second, rest @ ..] = header else { return None };
-    let (key_bytes, short) = (if second & 0x80 == 0 { 0 } else { 4 }, second & 0x7F);
+    let is_masked = second & 0x80 != 0;
+    let key_bytes = if is_masked { 4 } else { 0 };
+    let short = second & 0x7F;
     let length_bytes = match short {
         126 => 2,
         127 => 8,

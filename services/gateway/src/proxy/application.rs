@@ -87,10 +87,8 @@ fn route_request(
     });
     telemetry::trace::annotate_request("quartet.route", route.name());
     reject_loop(gateway, &head)?;
-    lookup
-        .check_headers(route)
-        .and_then(|()| lookup.check_path(&destination))
-        .map_err(invalid_target)?;
+    lookup.check_headers(route).map_err(invalid_target)?;
+    lookup.check_path(&destination).map_err(invalid_target)?;
     if table.has_protected_routes() {
         table.remove_reserved(route, target.host.as_deref(), &mut head.headers);
     }
@@ -116,9 +114,11 @@ pub(crate) fn is_unrouted_read(gateway: &Gateway, request: &Request<Body>) -> bo
         return false;
     }
     let (mut head, ()) = Request::new(()).into_parts();
-    (head.method, head.uri, head.version) =
-        (request.method().clone(), request.uri().clone(), request.version());
-    (head.headers, head.extensions) = (request.headers().clone(), request.extensions().clone());
+    head.method = request.method().clone();
+    head.uri = request.uri().clone();
+    head.version = request.version();
+    head.headers = request.headers().clone();
+    head.extensions = request.extensions().clone();
     target::validate(&head).is_ok_and(|target| {
         let lookup = Lookup { gateway, table: &table, target: &target, head: &head };
         lookup.with_query(|query| table.find(query)).is_none()
@@ -163,7 +163,9 @@ impl Lookup<'_> {
 
     /// Rejects a path that the upstream could resolve to a resource of another route.
     fn check_path(self, destination: &Destination) -> Result<(), TargetError> {
-        let (table, route, path) = (self.table, &destination.route, self.head.uri.path());
+        let table = self.table;
+        let route = &destination.route;
+        let path = self.head.uri.path();
         match route.spec().lenient_paths {
             true => target::check_lenient_path(path)?,
             false => target::check_request_path(path)?,

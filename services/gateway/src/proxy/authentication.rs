@@ -74,7 +74,9 @@ impl<'a> Authentication<'a> {
         let client = self.context.client;
         let rate_permit;
         if let Some(check_limit) = &self.route.auth_check_limit {
-            check_limit.acquire(self.head, client).inspect_err(|problem| self.rejected(problem))?;
+            check_limit
+                .acquire(self.head, client)
+                .map_err(|problem| self.record_rejection(problem))?;
             *cookies = self.call_service(forward, &mut identity).await?;
             rate_permit = self.acquire_rate_permit()?;
             check_limit.admitted(client);
@@ -107,10 +109,12 @@ impl<'a> Authentication<'a> {
         let Some(limits) = &self.route.limits else { return Ok(None) };
         limits
             .acquire_rate_permit(&self.head.headers, self.context.client)
-            .inspect_err(|problem| self.rejected(problem))
+            .map_err(|problem| self.record_rejection(problem))
     }
 
-    fn rejected(&self, problem: &Problem) {
+    /// Adds a limit's rejection to the span, and returns it.
+    fn record_rejection(&self, problem: Problem) -> Problem {
         events::not_admitted(self.route.name(), problem.code());
+        problem
     }
 }

@@ -80,9 +80,10 @@ pub(super) fn prepare(
         telemetry::trace::inject(&mut head.headers);
     }
     // The upstream must see the host that the route was matched on, unless the route rewrites it.
-    match forwarding.host.or(target.authority) {
-        Some(host) => drop(head.headers.insert(HOST, host)),
-        None => drop(head.headers.remove(HOST)),
+    if let Some(host) = forwarding.host.or(target.authority) {
+        head.headers.insert(HOST, host);
+    } else {
+        head.headers.remove(HOST);
     }
     if let Some(prefix) = forwarding.prefix {
         head.headers.insert(X_FORWARDED_PREFIX, prefix);
@@ -123,7 +124,10 @@ pub(super) fn downstream(gateway: &Gateway, head: &Parts, target: &Target) -> Do
 
 /// Takes the upgrade of an HTTP/1.1 request. HTTP/2's extended CONNECT is not supported.
 fn take_upgrade(head: &mut Parts) -> Option<Upgrade> {
-    let protocol = upgrade_of(&head.headers).filter(|_| head.version == Version::HTTP_11)?;
+    if head.version != Version::HTTP_11 {
+        return None;
+    }
+    let protocol = upgrade_of(&head.headers)?;
     // A body would be read as part of the tunnel.
     let has_length = head.headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0");
     if has_length || head.headers.contains_key(TRANSFER_ENCODING) {

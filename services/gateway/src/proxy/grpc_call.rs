@@ -43,9 +43,13 @@ pub(super) struct RouteCall {
 
 impl RouteCall {
     pub(super) fn start(gateway: &Gateway, route: &Arc<Route>, head: &Parts) -> Box<Self> {
-        let (gateway, route) = (gateway.clone(), Arc::clone(route));
         let deadline = head.extensions.get::<Deadline>().map(|deadline| deadline.0);
-        Box::new(Self { gateway, route, deadline, status: grpc::CANCELLED })
+        Box::new(Self {
+            gateway: gateway.clone(),
+            route: Arc::clone(route),
+            deadline,
+            status: grpc::CANCELLED,
+        })
     }
 
     /// Both sides cancel a call at its deadline, which a client reports as such.
@@ -79,7 +83,8 @@ impl RouteCall {
 
 impl Drop for RouteCall {
     fn drop(&mut self) {
-        let (route, status) = (&self.route, self.as_reported(self.status));
+        let route = &self.route;
+        let status = self.as_reported(self.status);
         self.gateway.shared.metrics.grpc_call_ended(route.name(), &route.calls, status);
     }
 }

@@ -23,11 +23,13 @@ pub(crate) fn of_service(service: &str) -> HeaderValue {
 
 /// The header value for a request: the prefix that a trusted proxy removed, followed by `stripped`.
 pub(crate) fn forwarded(gateway: &Gateway, head: &Parts, stripped: &HeaderValue) -> HeaderValue {
-    let is_trusted = gateway.shared.proxies.is_peer_trusted(head);
-    let outer = is_trusted.then(|| chassis::forwarded::prefix(&head.headers)).flatten();
-    let join =
-        |outer: &str| HeaderValue::try_from([outer.as_bytes(), stripped.as_bytes()].concat()).ok();
-    outer.and_then(join).unwrap_or_else(|| stripped.clone())
+    if gateway.shared.proxies.is_peer_trusted(head)
+        && let Some(outer) = chassis::forwarded::prefix(&head.headers)
+        && let Ok(joined) = HeaderValue::try_from([outer.as_bytes(), stripped.as_bytes()].concat())
+    {
+        return joined;
+    }
+    stripped.clone()
 }
 
 /// Turns the `Location` of one of Quartet's services into a path below `prefix`. Older releases
@@ -39,12 +41,15 @@ pub(crate) fn rewrite_location(response: &mut Response<BoxBody>, prefix: &Header
     }
     let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
     let Some(url) = location.and_then(|location| location.parse::<Uri>().ok()) else { return };
-    let Some(target) = url.path_and_query().filter(|it| it.as_str().starts_with('/')) else {
+    let Some(target) = url.path_and_query().filter(|target| target.as_str().starts_with('/'))
+    else {
         return;
     };
-    let missing = prefix.to_str().ok().filter(|prefix| !is_below(target.path(), prefix));
-    if let Ok(location) = HeaderValue::try_from(format!("{}{target}", missing.unwrap_or_default()))
-    {
+    let missing_prefix = match prefix.to_str() {
+        Ok(prefix) if !is_below(target.path(), prefix) => prefix,
+        _ => "",
+    };
+    if let Ok(location) = HeaderValue::try_from(format!("{missing_prefix}{target}")) {
         response.headers_mut().insert(LOCATION, location);
     }
 }

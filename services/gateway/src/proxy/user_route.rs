@@ -64,20 +64,27 @@ pub(super) async fn serve(
     route: Arc<Route>,
     mut request: Box<RoutedRequest>,
 ) -> Response<Body> {
-    let (gateway, is_grpc) = (&gateway, request.is_grpc);
-    let cors = route.cors.as_ref().map(|it| Box::new(it.response_headers(&request.head.headers)));
+    let gateway = &gateway;
+    let is_grpc = request.is_grpc;
+    let cors =
+        route.cors.as_ref().map(|cors| Box::new(cors.response_headers(&request.head.headers)));
     let grpc_call = request.is_stream().then(|| RouteCall::start(gateway, &route, &request.head));
     let metrics = &gateway.shared.metrics;
     let timer = metrics.time_route(route.name(), &route.calls);
     let mut upload = None;
     let mut rate_meter = None;
     let mut renewed_cookies = RenewedCookies::default();
+    // Every outcome needs the metrics and the headers below. This is a block and not an `async fn`, whose
+    // future would store its arguments a second time.
     let result = 'result: {
         let mut authenticated = None;
         if let Some(auth) = &route.auth {
             let check = authenticate(gateway, &route, auth, &mut request, &mut renewed_cookies);
             match Box::pin(check).await {
-                Ok(passed) => rate_meter = authenticated.insert(passed).rate_meter.take(),
+                Ok(mut passed) => {
+                    rate_meter = passed.rate_meter.take();
+                    authenticated = Some(passed);
+                }
                 Err(Denial::Problem(problem)) => break 'result Err(problem),
                 Err(Denial::Response(response)) => break 'result Ok(*response),
             }
@@ -97,15 +104,18 @@ pub(super) async fn serve(
                 Err(problem) => break 'result Err(problem),
             }
         }
-        let (head, proxies) = (&*request.head, &gateway.shared.proxies);
+        let head = &*request.head;
+        let proxies = &gateway.shared.proxies;
         let accept_encoding =
-            route.spec().compress.then(|| head.headers.get(ACCEPT_ENCODING).cloned());
+            if route.spec().compress { head.headers.get(ACCEPT_ENCODING).cloned() } else { None };
         let session = route.session(&head.headers, || proxies.client(head));
-        let cookie = session.map(|session| Box::new((session, proxies.scheme(head) == "https")));
+        let cookie = session.map(|session| {
+            Box::new(SessionCookie { session, is_secure: proxies.scheme(head) == "https" })
+        });
         let identity = authenticated.map(|passed| passed.identity);
         let call = prepare_call(gateway, &route, *request, identity, session);
         let result = gateway.execute(call).await;
-        match (finish(gateway, &route, admission, cookie, result), accept_encoding.flatten()) {
+        match (finish(gateway, &route, admission, cookie, result), accept_encoding) {
             (Ok(response), Some(accepted)) => Ok(Box::pin(compressed(accepted, response)).await),
             (result, _) => result,
         }
@@ -155,7 +165,8 @@ fn limit_upload(
     route: &Route,
     request: &mut RoutedRequest,
 ) -> Result<Option<LimitedUpload>, Problem> {
-    let (shared, spec) = (&*gateway.shared, route.spec());
+    let shared = &*gateway.shared;
+    let spec = route.spec();
     let (max_bytes, idle_timeout) = match spec.max_body_bytes {
         _ if request.body.is_end_stream() => return Ok(None),
         None if request.is_stream() => return Ok(None),
@@ -194,9 +205,10 @@ async fn admit(
         Some(permit) => limits.admit_with_permit(&head.headers, Some(permit)).await,
         None => limits.admit(&head.headers, gateway.shared.proxies.client(head)).await,
     };
-    admission
-        .map(Box::new)
-        .inspect_err(|problem| events::not_admitted(route.name(), problem.code()))
+    if let Err(problem) = &admission {
+        events::not_admitted(route.name(), problem.code());
+    }
+    admission.map(Box::new)
 }
 
 fn prepare_call(
@@ -225,13 +237,19 @@ fn prepare_call(
     prepare(gateway, head, body, target, forwarding)
 }
 
-/// Reports the outcome of the call to the route's limits, and applies its response headers. `cookie`
-/// has the session of a sticky route, and true if the client uses TLS.
+/// The contents of a sticky route's cookie that are known before an endpoint is chosen.
+struct SessionCookie {
+    session: Session,
+    /// The client uses TLS.
+    is_secure: bool,
+}
+
+/// Reports the outcome of the call to the route's limits, and applies its response headers.
 fn finish(
     gateway: &Gateway,
     route: &Route,
     admission: Option<Box<Admission>>,
-    cookie: Option<Box<(Session, bool)>>,
+    cookie: Option<Box<SessionCookie>>,
     result: Result<Response<BoxBody>, CallError>,
 ) -> ProxyResult {
     match result {
@@ -240,16 +258,24 @@ fn finish(
                 admission.on_response(&mut response);
             }
             route.response_headers.apply(response.headers_mut());
-            if let (Some(stickiness), Some(cookie)) = (&route.stickiness, cookie)
+            if let Some(stickiness) = &route.stickiness
+                && let Some(cookie) = cookie
                 && let Some(ServedBy { endpoint, .. }) = response.extensions().get().cloned()
             {
-                stickiness.set_cookie(cookie.0, &endpoint, cookie.1, response.headers_mut());
+                stickiness.set_cookie(
+                    cookie.session,
+                    &endpoint,
+                    cookie.is_secure,
+                    response.headers_mut(),
+                );
             }
             allow_slow_reader(route, &mut response);
             Ok(response)
         }
         Err(error) => {
-            if let Some(admission) = admission.filter(|_| error.is_upstream_failure()) {
+            if let Some(admission) = admission
+                && error.is_upstream_failure()
+            {
                 admission.upstream_failed();
             }
             Err(call_problem(gateway, error))

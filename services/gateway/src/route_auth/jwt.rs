@@ -77,21 +77,22 @@ impl JwtAuth {
     pub(super) fn new(spec: &JwtAuthSpec) -> Result<Self, InvalidUrl> {
         signatures::install();
         let refresh_seconds = spec.refresh_seconds.unwrap_or(DEFAULT_REFRESH_SECONDS);
-        let issuer = |name: &str, jwks_url: &str, audiences: &[String]| -> Result<_, InvalidUrl> {
-            Ok(Issuer {
-                name: name.to_owned(),
-                audiences: audiences.to_vec(),
-                jwks: Remote::parse(jwks_url)?,
-                refresh_interval: Duration::from_secs(refresh_seconds),
-                keys: OnceLock::new(),
-            })
-        };
+        let new_issuer =
+            |name: &str, jwks_url: &str, audiences: &[String]| -> Result<_, InvalidUrl> {
+                Ok(Issuer {
+                    name: name.to_owned(),
+                    audiences: audiences.to_vec(),
+                    jwks: Remote::parse(jwks_url)?,
+                    refresh_interval: Duration::from_secs(refresh_seconds),
+                    keys: OnceLock::new(),
+                })
+            };
         let mut audiences = vec![spec.audience.clone()];
         audiences.extend_from_slice(&spec.additional_audiences);
-        let mut issuers = vec![issuer(&spec.issuer, &spec.jwks_url, &audiences)?];
+        let mut issuers = vec![new_issuer(&spec.issuer, &spec.jwks_url, &audiences)?];
         for additional in &spec.additional_issuers {
             let audiences = additional.audiences.as_ref().unwrap_or(&audiences);
-            issuers.push(issuer(&additional.issuer, &additional.jwks_url, audiences)?);
+            issuers.push(new_issuer(&additional.issuer, &additional.jwks_url, audiences)?);
         }
         Ok(Self {
             issuers,
@@ -116,32 +117,27 @@ impl JwtAuth {
         self.issuers.iter().filter_map(status).collect()
     }
 
+    /// Authenticates a request by its token, and returns the identity that the upstream receives.
+    ///
+    /// # Errors
+    /// 401 if the token is invalid, and 503 if the keys of its issuer cannot be fetched.
     pub(super) async fn verify(
         &self,
         token: &str,
         context: &AuthContext<'_>,
     ) -> Result<Identity, Problem> {
-        let header = decode_header(token).map_err(|_| invalid("it is not a signed JWT"))?;
-        if header.alg.family() == AlgorithmFamily::Hmac {
-            return Err(invalid("it is not signed with a public-key algorithm"));
-        }
+        let header = public_key_header(token)?;
+        // The issuer is read before the signature is verified, because it selects the keys. A token that
+        // names a false issuer then fails, since that issuer's keys have not signed it.
         let issuer = self.claimed_issuer(token)?;
         trace::annotate_request("quartet.auth.issuer", issuer.name.as_str());
-        let validation = self.validation(&header);
-        let cache = issuer.keys(context.key_caches, context.upstreams);
-        let verified = cache.verify_with(|keys| verify(token, &header, keys, &validation)).await;
-        let claims = match verified {
-            Ok(Ok(claims)) => claims,
-            Ok(Err(error)) => return Err(invalid(reason(error.kind()))),
-            Err(KeyError::NotSigned) => {
-                return Err(invalid("none of the issuer's keys has signed it"));
-            }
-            Err(KeyError::Unavailable) => {
-                let detail = "cannot fetch the issuer's keys; retry shortly";
-                return Err(Problem::new(Code::Unavailable, detail));
-            }
-        };
+
+        let key_cache = issuer.keys(context.key_caches, context.upstreams);
+        let claims = self.verified_claims(token, &header, key_cache).await?;
+        // An issuer signs the tokens of all its applications with the same keys, so only the audience
+        // shows that this token is meant for this route.
         claims.check_audience(&issuer.audiences)?;
+
         let mut identity = self.identity(token, issuer, &claims);
         if context.rate_limits.is_enabled() {
             let subject = claims.subject().unwrap_or_default();
@@ -149,6 +145,28 @@ impl JwtAuth {
             identity.rate_limiter = Some(Box::new(limiter));
         }
         Ok(identity)
+    }
+
+    /// Returns the claims of a token that one of the issuer's keys has signed and that is valid now.
+    async fn verified_claims(
+        &self,
+        token: &str,
+        header: &Header,
+        key_cache: &Arc<KeyCache>,
+    ) -> Result<Claims, Problem> {
+        let validation = self.validation(header);
+        // If no cached key has signed the token, the issuer may have rotated its keys. The cache can then
+        // fetch them and call this again.
+        let decode = |keys: &KeySet| decode_with_any_key(token, header, keys, &validation);
+        match key_cache.verify_with(decode).await {
+            Ok(decoded) => decoded.map_err(|error| invalid(reason(error.kind()))),
+            Err(KeyError::NotSigned) => Err(invalid("none of the issuer's keys has signed it")),
+            // The token may be valid, so the client must not be sent to log in again.
+            Err(KeyError::Unavailable) => Err(Problem::new(
+                Code::Unavailable,
+                "cannot fetch the issuer's keys; retry shortly",
+            )),
+        }
     }
 
     /// Returns the issuer that an unverified token names.
@@ -167,6 +185,7 @@ impl JwtAuth {
         let mut validation = Validation::new(header.alg);
         validation.set_required_spec_claims(&["exp"]);
         validation.validate_nbf = true;
+        // `Claims::check_audience` does that, because it also accepts Cognito's `client_id`.
         validation.validate_aud = false;
         validation.leeway = self.leeway_seconds;
         validation
@@ -226,18 +245,34 @@ fn contains(claim: &Value, expected: &str) -> bool {
     }
 }
 
+/// Returns the header of a token that names a public-key algorithm.
+fn public_key_header(token: &str) -> Result<Header, Problem> {
+    let header = decode_header(token).map_err(|_malformed| invalid("it is not a signed JWT"))?;
+    // With HMAC, a client could sign its own token with the issuer's public key as the secret
+    // (RFC 8725 §2.1).
+    if header.alg.family() == AlgorithmFamily::Hmac {
+        return Err(invalid("it is not signed with a public-key algorithm"));
+    }
+    Ok(header)
+}
+
 /// Verifies the signature and the validity period. Returns `None` if none of `keys` has signed the token.
-fn verify(
+fn decode_with_any_key(
     token: &str,
     header: &Header,
     keys: &KeySet,
     validation: &Validation,
 ) -> Option<Result<Claims, Error>> {
-    keys.candidates(header).find_map(|key| match decode::<Claims>(token, key, validation) {
-        Ok(verified) => Some(Ok(verified.claims)),
-        Err(error) if *error.kind() == ErrorKind::InvalidSignature => None,
-        Err(error) => Some(Err(error)),
-    })
+    for key in keys.candidates(header) {
+        match decode::<Claims>(token, key, validation) {
+            Ok(verified) => return Some(Ok(verified.claims)),
+            // Another key may have signed the token.
+            Err(error) if *error.kind() == ErrorKind::InvalidSignature => (),
+            // No other key changes a result such as an expired token.
+            Err(error) => return Some(Err(error)),
+        }
+    }
+    None
 }
 
 fn reason(error: &ErrorKind) -> String {

@@ -54,8 +54,10 @@ impl Key {
     }
 
     fn fits(&self, header: &Header) -> bool {
+        // A key or a token without an ID may match any other.
+        let has_other_id = self.id.is_some() && header.kid.is_some() && self.id != header.kid;
         self.key.family() == header.alg.family()
-            && self.id.as_ref().zip(header.kid.as_ref()).is_none_or(|(own, named)| own == named)
-            && self.algorithm.as_ref().is_none_or(|own| *own == json!(header.alg))
+            && !has_other_id
+            && self.algorithm.as_ref().is_none_or(|algorithm| *algorithm == json!(header.alg))
     }
 }

@@ -176,12 +176,14 @@ impl Checks {
             Credential::Cookie(token) => (token, true),
             Credential::Bearer(token) => (token, self.tokens.is_none() || jwt::is_jwt(token)),
         };
-        let jwt = self.jwt.as_ref().filter(|_| is_jwt);
+        let jwt = if is_jwt { self.jwt.as_ref() } else { None };
         let identity = match jwt {
             Some(jwt) => jwt.verify(token, context).await?,
             None => self.check_quartet_token(token, &head.method, context)?,
         };
-        if let (Some(name), Credential::Bearer(token)) = (cookie, credential) {
+        if let Some(name) = cookie
+            && let Credential::Bearer(token) = credential
+        {
             let token = token.to_owned();
             credentials::remove_unverified_cookie(&mut head.headers, name, &token);
         }

@@ -14,14 +14,13 @@ use super::validation::{InvalidRoute, check_authority, header_name};
 use crate::upstream::health_check::INTERVAL;
 use crate::upstream::pool::trust;
 
-/// Whether a field is valid, its name, and what it must do.
-type Rule = (bool, &'static str, &'static str);
-
-pub(super) fn require<const N: usize>(rules: [Rule; N]) -> Result<(), InvalidRoute> {
-    match rules.into_iter().find(|(holds, ..)| !holds) {
-        Some((_, field, requirement)) => Err(InvalidRoute::Setting { field, requirement }),
-        None => Ok(()),
-    }
+/// Rejects `field` unless `holds` is true. `requirement` completes the sentence "`field` must".
+pub(super) fn require(
+    holds: bool,
+    field: &'static str,
+    requirement: &'static str,
+) -> Result<(), InvalidRoute> {
+    if holds { Ok(()) } else { Err(InvalidRoute::Setting { field, requirement }) }
 }
 
 pub(super) fn within(value: Option<u64>, range: RangeInclusive<u64>) -> bool {
@@ -36,29 +35,44 @@ fn are_statuses(statuses: &[u16], range: RangeInclusive<u16>) -> bool {
 pub(super) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
     const PROXIED: &str = "be omitted with `redirect`";
     const OWN: &str = "be omitted without `endpoints` or `dns`";
-    let (is_proxied, has_own) =
-        (spec.redirect.is_none(), !spec.endpoints.is_empty() || spec.dns.is_some());
+    let is_proxied = spec.redirect.is_none();
+    let has_own = !spec.endpoints.is_empty() || spec.dns.is_some();
     let failures = spec.failure_statuses.as_deref().unwrap_or_default();
-    require([
-        (
-            !spec.exact_path || spec.matches.path_prefix.is_some(),
-            "exact_path",
-            "come with match.path_prefix",
-        ),
-        (spec.max_body_bytes != Some(0), "max_body_bytes", "be at least 1"),
-        (within(spec.idle_timeout_seconds, 1..=86_400), "idle_timeout_seconds", "be 1 to 86400"),
-        (are_statuses(failures, 400..=599), "failure_statuses", "list statuses from 400 to 599"),
-        (is_proxied || spec.max_body_bytes.is_none(), "max_body_bytes", PROXIED),
-        (is_proxied || spec.idle_timeout_seconds.is_none(), "idle_timeout_seconds", PROXIED),
-        (is_proxied || spec.failure_statuses.is_none(), "failure_statuses", PROXIED),
-        (is_proxied || spec.sticky.is_none(), "sticky", PROXIED),
-        (has_own || spec.tls.is_none(), "tls", OWN),
-        (has_own || spec.health_check.is_none(), "health_check", OWN),
-    ])?;
-    spec.sticky.as_ref().map_or(Ok(()), |sticky| check_sticky(sticky, spec))?;
-    spec.tls.as_ref().map_or(Ok(()), |tls| check_tls(tls, spec))?;
-    spec.health_check.as_ref().map_or(Ok(()), |health| check_health(health, spec))?;
-    spec.auth.as_ref().map_or(Ok(()), auth_settings::check)
+    require(
+        !spec.exact_path || spec.matches.path_prefix.is_some(),
+        "exact_path",
+        "come with match.path_prefix",
+    )?;
+    require(spec.max_body_bytes != Some(0), "max_body_bytes", "be at least 1")?;
+    require(
+        within(spec.idle_timeout_seconds, 1..=86_400),
+        "idle_timeout_seconds",
+        "be 1 to 86400",
+    )?;
+    require(
+        are_statuses(failures, 400..=599),
+        "failure_statuses",
+        "list statuses from 400 to 599",
+    )?;
+    require(is_proxied || spec.max_body_bytes.is_none(), "max_body_bytes", PROXIED)?;
+    require(is_proxied || spec.idle_timeout_seconds.is_none(), "idle_timeout_seconds", PROXIED)?;
+    require(is_proxied || spec.failure_statuses.is_none(), "failure_statuses", PROXIED)?;
+    require(is_proxied || spec.sticky.is_none(), "sticky", PROXIED)?;
+    require(has_own || spec.tls.is_none(), "tls", OWN)?;
+    require(has_own || spec.health_check.is_none(), "health_check", OWN)?;
+    if let Some(sticky) = &spec.sticky {
+        check_sticky(sticky, spec)?;
+    }
+    if let Some(tls) = &spec.tls {
+        check_tls(tls, spec)?;
+    }
+    if let Some(health) = &spec.health_check {
+        check_health(health, spec)?;
+    }
+    if let Some(auth) = &spec.auth {
+        auth_settings::check(auth)?;
+    }
+    Ok(())
 }
 
 /// Validates what depends on the settings and the files of this gateway. A stored route stays in use on
@@ -66,118 +80,119 @@ pub(super) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
 pub(super) fn check_locally(spec: &RouteSpec, features: Features) -> Result<(), InvalidRoute> {
     let needs_tokens = spec.auth.as_ref().is_some_and(|auth| auth.tokens.is_some());
     // Shorter timeouts are capped instead, because existing routes may have them.
-    let long_timeout = spec.policy.timeout_ms.filter(|ms| *ms > MAX_TIMEOUT_MS);
-    let is_capped = long_timeout
-        .zip(features.max_timeout)
-        .is_some_and(|(ms, max)| Duration::from_millis(ms) > max);
-    require([
-        (
-            !needs_tokens || features.has_tokens,
-            "auth.tokens",
-            "come with the gateway's auth.tokens_file",
-        ),
-        (
-            !is_capped,
-            "policy.timeout_ms",
-            "not exceed the gateway's limits.request_timeout_seconds",
-        ),
-    ])?;
-    spec.tls
-        .as_ref()
-        .map_or(Ok(()), |tls| trust::load(tls, "").map(drop).map_err(InvalidRoute::File))
+    let is_capped = match (spec.policy.timeout_ms, features.max_timeout) {
+        (Some(ms), Some(max)) => ms > MAX_TIMEOUT_MS && Duration::from_millis(ms) > max,
+        _ => false,
+    };
+    require(
+        !needs_tokens || features.has_tokens,
+        "auth.tokens",
+        "come with the gateway's auth.tokens_file",
+    )?;
+    require(
+        !is_capped,
+        "policy.timeout_ms",
+        "not exceed the gateway's limits.request_timeout_seconds",
+    )?;
+    if let Some(tls) = &spec.tls {
+        trust::load(tls, "").map_err(InvalidRoute::File)?;
+    }
+    Ok(())
 }
 
 fn check_sticky(sticky: &StickySpec, spec: &RouteSpec) -> Result<(), InvalidRoute> {
     let StickySpec { cookie, max_age_seconds, header, .. } = sticky;
-    header.as_deref().map_or(Ok(()), |name| header_name("sticky.header", name).map(drop))?;
+    if let Some(name) = header {
+        header_name("sticky.header", name)?;
+    }
     // A cookie name has the syntax of a header name.
     let is_name = |name: &String| name.len() <= 64 && name.parse::<HeaderName>().is_ok();
-    require([
-        (
-            cookie.as_ref().is_none_or(is_name),
-            "sticky.cookie",
-            "be a cookie name of at most 64 characters",
-        ),
-        (cookie.is_none() || header.is_none(), "sticky", "have only one of `cookie` and `header`"),
-        (
-            max_age_seconds.is_none() || cookie.is_some(),
-            "sticky.max_age_seconds",
-            "come with `cookie`",
-        ),
-        (*max_age_seconds != Some(0), "sticky.max_age_seconds", "be at least 1"),
-        (!spec.policy.hedge, "policy.hedge", "be false with `sticky`"),
-        (
-            cookie.is_some() || spec.policy.balance.is_none(),
-            "policy.balance",
-            "be omitted with a `sticky` that has no `cookie`",
-        ),
-    ])
+    require(
+        cookie.as_ref().is_none_or(is_name),
+        "sticky.cookie",
+        "be a cookie name of at most 64 characters",
+    )?;
+    require(
+        cookie.is_none() || header.is_none(),
+        "sticky",
+        "have only one of `cookie` and `header`",
+    )?;
+    require(
+        max_age_seconds.is_none() || cookie.is_some(),
+        "sticky.max_age_seconds",
+        "come with `cookie`",
+    )?;
+    require(*max_age_seconds != Some(0), "sticky.max_age_seconds", "be at least 1")?;
+    require(!spec.policy.hedge, "policy.hedge", "be false with `sticky`")?;
+    require(
+        cookie.is_some() || spec.policy.balance.is_none(),
+        "policy.balance",
+        "be omitted with a `sticky` that has no `cookie`",
+    )
 }
 
 fn check_tls(tls: &UpstreamTls, spec: &RouteSpec) -> Result<(), InvalidRoute> {
     let is_https =
-        |url: &String| url.get(..8).is_some_and(|it| it.eq_ignore_ascii_case("https://"));
+        |url: &String| url.get(..8).is_some_and(|scheme| scheme.eq_ignore_ascii_case("https://"));
     let is_name = |name: &str| ServerName::try_from(name).is_ok();
-    require([
-        (
-            spec.endpoints.iter().chain(&spec.dns).all(is_https),
-            "tls",
-            "come with `https://` in all endpoints",
-        ),
-        (
-            tls.ca_file.is_none() || tls.pinned_certificate_file.is_none(),
-            "tls",
-            "have only one of `ca_file` and `pinned_certificate_file`",
-        ),
-        (
-            tls.certificate_file.is_some() == tls.key_file.is_some(),
-            "tls.certificate_file and tls.key_file",
-            "be set together",
-        ),
-        (
-            tls.server_name.as_deref().is_none_or(is_name),
-            "tls.server_name",
-            "be a host name without a port",
-        ),
-    ])
+    require(
+        spec.endpoints.iter().chain(&spec.dns).all(is_https),
+        "tls",
+        "come with `https://` in all endpoints",
+    )?;
+    require(
+        tls.ca_file.is_none() || tls.pinned_certificate_file.is_none(),
+        "tls",
+        "have only one of `ca_file` and `pinned_certificate_file`",
+    )?;
+    require(
+        tls.certificate_file.is_some() == tls.key_file.is_some(),
+        "tls.certificate_file and tls.key_file",
+        "be set together",
+    )?;
+    require(
+        tls.server_name.as_deref().is_none_or(is_name),
+        "tls.server_name",
+        "be a host name without a port",
+    )
 }
 
 fn check_health(health: &HealthCheckSpec, spec: &RouteSpec) -> Result<(), InvalidRoute> {
-    health.host.as_deref().map_or(Ok(()), |host| check_authority("health_check.host", host))?;
+    if let Some(host) = &health.host {
+        check_authority("health_check.host", host)?;
+    }
     let is_grpc = health.grpc_service.is_some();
     let interval_ms = health.interval_ms.unwrap_or(INTERVAL.as_millis() as u64);
-    require([
-        (
-            is_grpc != spec.health_path.is_some(),
-            "health_check",
-            "come with exactly one of `health_path` and `health_check.grpc_service`",
-        ),
-        (
-            !is_grpc || spec.protocol == Protocol::Http2,
-            "health_check.grpc_service",
-            "come with the `protocol` `http2`",
-        ),
-        (
-            within(health.interval_ms, 100..=3_600_000),
-            "health_check.interval_ms",
-            "be 100 to 3600000",
-        ),
-        (
-            within(health.timeout_ms, 1..=interval_ms),
-            "health_check.timeout_ms",
-            "be 1 to the interval",
-        ),
-        (
-            are_statuses(&health.statuses, 200..=599),
-            "health_check.statuses",
-            "list statuses from 200 to 599",
-        ),
-        (
-            !is_grpc || health.statuses.is_empty(),
-            "health_check.statuses",
-            "be omitted with `grpc_service`",
-        ),
-    ])
+    require(
+        is_grpc != spec.health_path.is_some(),
+        "health_check",
+        "come with exactly one of `health_path` and `health_check.grpc_service`",
+    )?;
+    require(
+        !is_grpc || spec.protocol == Protocol::Http2,
+        "health_check.grpc_service",
+        "come with the `protocol` `http2`",
+    )?;
+    require(
+        within(health.interval_ms, 100..=3_600_000),
+        "health_check.interval_ms",
+        "be 100 to 3600000",
+    )?;
+    require(
+        within(health.timeout_ms, 1..=interval_ms),
+        "health_check.timeout_ms",
+        "be 1 to the interval",
+    )?;
+    require(
+        are_statuses(&health.statuses, 200..=599),
+        "health_check.statuses",
+        "list statuses from 200 to 599",
+    )?;
+    require(
+        !is_grpc || health.statuses.is_empty(),
+        "health_check.statuses",
+        "be omitted with `grpc_service`",
+    )
 }
 
 #[cfg(test)]
@@ -221,7 +236,8 @@ mod tests {
             "auth.jwt.jwks_url = 'file:///a'\nauth.jwt.issuer = 'i'\nauth.jwt.audience = 'a'",
             "auth.jwt.audience = ''\nauth.jwt.issuer = 'i'\nauth.jwt.jwks_url = 'http://c'",
         ] {
-            let (error, field) = (check(setting).unwrap_err(), setting.split(' ').next().unwrap());
+            let error = check(setting).unwrap_err();
+            let field = setting.split(' ').next().unwrap();
             assert!(error.starts_with(field), "{setting}: {error}");
         }
     }

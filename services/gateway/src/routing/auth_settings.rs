@@ -25,70 +25,75 @@ pub(super) fn check(auth: &AuthSpec) -> Result<(), InvalidRoute> {
     let are_networks = |list: &[String]| {
         list.len() <= MAX_NETWORKS && list.iter().all(|network| parse_network(network).is_some())
     };
-    require([
-        (
-            *auth != AuthSpec::default(),
-            "auth",
-            "have `tokens`, `jwt`, `forward`, or an entry in `allow` or `deny`",
-        ),
-        (are_networks(&auth.allow), "auth.allow", NETWORKS),
-        (are_networks(&auth.deny), "auth.deny", NETWORKS),
-    ])?;
+    require(
+        *auth != AuthSpec::default(),
+        "auth",
+        "have `tokens`, `jwt`, `forward`, or an entry in `allow` or `deny`",
+    )?;
+    require(are_networks(&auth.allow), "auth.allow", NETWORKS)?;
+    require(are_networks(&auth.deny), "auth.deny", NETWORKS)?;
     if let Some(jwt) = &auth.jwt {
         check_jwt(jwt)?;
         check_additional_issuers(jwt)?;
     }
-    auth.forward.as_ref().map_or(Ok(()), check_forward)
+    if let Some(forward) = &auth.forward {
+        check_forward(forward)?;
+    }
+    Ok(())
 }
 
 fn check_jwt(jwt: &JwtAuthSpec) -> Result<(), InvalidRoute> {
-    require([
-        (Remote::parse(&jwt.jwks_url).is_ok(), "auth.jwt.jwks_url", URL),
-        (!jwt.issuer.is_empty(), "auth.jwt.issuer", "not be empty"),
-        (!jwt.audience.is_empty(), "auth.jwt.audience", "not be empty"),
-        (
-            are_audiences(&jwt.additional_audiences),
-            "auth.jwt.additional_audiences",
-            "list at most 16 audiences that are not empty",
-        ),
-        (
-            jwt.cookie.as_deref().is_none_or(is_cookie_name),
-            "auth.jwt.cookie",
-            "be a cookie name of at most 256 characters",
-        ),
-        (within(jwt.max_claims_bytes, 0..=65_536), "auth.jwt.max_claims_bytes", "be 0 to 65536"),
-        (within(jwt.leeway_seconds, 0..=3_600), "auth.jwt.leeway_seconds", "be 0 to 3600"),
-        (within(jwt.refresh_seconds, 1..=86_400), "auth.jwt.refresh_seconds", "be 1 to 86400"),
-    ])
+    require(Remote::parse(&jwt.jwks_url).is_ok(), "auth.jwt.jwks_url", URL)?;
+    require(!jwt.issuer.is_empty(), "auth.jwt.issuer", "not be empty")?;
+    require(!jwt.audience.is_empty(), "auth.jwt.audience", "not be empty")?;
+    require(
+        are_audiences(&jwt.additional_audiences),
+        "auth.jwt.additional_audiences",
+        "list at most 16 audiences that are not empty",
+    )?;
+    require(
+        jwt.cookie.as_deref().is_none_or(is_cookie_name),
+        "auth.jwt.cookie",
+        "be a cookie name of at most 256 characters",
+    )?;
+    require(
+        within(jwt.max_claims_bytes, 0..=65_536),
+        "auth.jwt.max_claims_bytes",
+        "be 0 to 65536",
+    )?;
+    require(within(jwt.leeway_seconds, 0..=3_600), "auth.jwt.leeway_seconds", "be 0 to 3600")?;
+    require(within(jwt.refresh_seconds, 1..=86_400), "auth.jwt.refresh_seconds", "be 1 to 86400")
 }
 
 fn check_additional_issuers(jwt: &JwtAuthSpec) -> Result<(), InvalidRoute> {
-    require([(
+    require(
         jwt.additional_issuers.len() <= MAX_AUTH_LIST_ITEMS,
         "auth.jwt.additional_issuers",
         "list at most 16 issuers",
-    )])?;
+    )?;
     let mut names = BTreeSet::from([&jwt.issuer]);
     for additional in &jwt.additional_issuers {
         let audiences = additional.audiences.as_deref();
-        require([
-            (
-                Remote::parse(&additional.jwks_url).is_ok(),
-                "auth.jwt.additional_issuers[].jwks_url",
-                URL,
-            ),
-            (!additional.issuer.is_empty(), "auth.jwt.additional_issuers[].issuer", "not be empty"),
-            (
-                names.insert(&additional.issuer),
-                "auth.jwt.additional_issuers[].issuer",
-                "differ from the route's other issuers",
-            ),
-            (
-                audiences.is_none_or(|list| !list.is_empty() && are_audiences(list)),
-                "auth.jwt.additional_issuers[].audiences",
-                "list 1 to 16 audiences that are not empty",
-            ),
-        ])?;
+        require(
+            Remote::parse(&additional.jwks_url).is_ok(),
+            "auth.jwt.additional_issuers[].jwks_url",
+            URL,
+        )?;
+        require(
+            !additional.issuer.is_empty(),
+            "auth.jwt.additional_issuers[].issuer",
+            "not be empty",
+        )?;
+        require(
+            names.insert(&additional.issuer),
+            "auth.jwt.additional_issuers[].issuer",
+            "differ from the route's other issuers",
+        )?;
+        require(
+            audiences.is_none_or(|list| !list.is_empty() && are_audiences(list)),
+            "auth.jwt.additional_issuers[].audiences",
+            "list 1 to 16 audiences that are not empty",
+        )?;
     }
     Ok(())
 }
@@ -102,25 +107,23 @@ fn check_forward(forward: &ForwardAuthSpec) -> Result<(), InvalidRoute> {
         }
     }
     let cookies = forward.cookies.as_deref().unwrap_or_default();
-    require([
-        (Remote::parse(&forward.url).is_ok(), "auth.forward.url", URL),
-        (
-            forward.headers.len() <= MAX_AUTH_LIST_ITEMS,
-            "auth.forward.headers",
-            "list at most 16 headers",
-        ),
-        (
-            cookies.len() <= MAX_AUTH_LIST_ITEMS
-                && cookies.iter().all(|pattern| is_cookie_pattern(pattern)),
-            "auth.forward.cookies",
-            "list at most 16 cookie names, which may have a `*` only at the end",
-        ),
-        (
-            within(forward.timeout_ms, 1..=MAX_TIMEOUT_MS),
-            "auth.forward.timeout_ms",
-            "be 1 to 120000",
-        ),
-    ])
+    require(Remote::parse(&forward.url).is_ok(), "auth.forward.url", URL)?;
+    require(
+        forward.headers.len() <= MAX_AUTH_LIST_ITEMS,
+        "auth.forward.headers",
+        "list at most 16 headers",
+    )?;
+    require(
+        cookies.len() <= MAX_AUTH_LIST_ITEMS
+            && cookies.iter().all(|pattern| is_cookie_pattern(pattern)),
+        "auth.forward.cookies",
+        "list at most 16 cookie names, which may have a `*` only at the end",
+    )?;
+    require(
+        within(forward.timeout_ms, 1..=MAX_TIMEOUT_MS),
+        "auth.forward.timeout_ms",
+        "be 1 to 120000",
+    )
 }
 
 fn are_audiences(list: &[String]) -> bool {

@@ -59,7 +59,10 @@ pub(super) fn check_protection(spec: &RouteSpec) -> Result<(), UnusablePattern> 
 
 /// Returns the prefix that a pattern such as `/api/*` stands for.
 fn without_trailing_wildcard(spec: &RouteSpec) -> Option<&str> {
-    let pattern = spec.matches.path_prefix.as_deref().filter(|_| !spec.exact_path)?;
+    if spec.exact_path {
+        return None;
+    }
+    let pattern = spec.matches.path_prefix.as_deref()?;
     let prefix = pattern.strip_suffix("/*").or_else(|| pattern.strip_suffix("/**"))?;
     Some(if prefix.is_empty() { "/" } else { prefix })
 }
@@ -89,8 +92,10 @@ pub(crate) fn correct(
 
 /// Returns true if `spec`, with the path prefix `prefix`, must not take requests from `other`.
 fn would_displace(spec: &RouteSpec, prefix: &str, other: &RouteSpec) -> bool {
-    let hosts = exact_host(&spec.matches).zip(exact_host(&other.matches));
-    if hosts.is_some_and(|(own, others)| own != others) {
+    if let Some(own_host) = exact_host(&spec.matches)
+        && let Some(other_host) = exact_host(&other.matches)
+        && own_host != other_host
+    {
         return false;
     }
     let canonical = |path: &str| {
@@ -98,13 +103,15 @@ fn would_displace(spec: &RouteSpec, prefix: &str, other: &RouteSpec) -> bool {
     };
     let prefix = canonical(prefix);
     let corrected = without_trailing_wildcard(other);
-    let others = canonical(corrected.or(other.matches.path_prefix.as_deref()).unwrap_or("/"));
+    let other_prefix = canonical(corrected.or(other.matches.path_prefix.as_deref()).unwrap_or("/"));
     // A route for one host precedes all routes without a host, whatever their paths.
     let has_other_host = spec.matches.host.is_some() && spec.matches.host != other.matches.host;
-    let overlaps = is_below(&prefix, &others) || (has_other_host && is_below(&others, &prefix));
+    let overlaps =
+        is_below(&prefix, &other_prefix) || (has_other_host && is_below(&other_prefix, &prefix));
     let bypasses_auth = overlaps && other.auth.is_some() && spec.auth.is_none();
+    // `other` already has the literal prefix, so it is probably the user's own correction of `spec`.
     let is_successor = corrected.is_none()
-        && prefix == others
+        && prefix == other_prefix
         && spec.matches.host == other.matches.host
         && (spec.auth.is_none() || other.auth.is_some());
     bypasses_auth || is_successor
@@ -156,9 +163,9 @@ fn path_remedy(path: &str) -> Option<String> {
     for (index, segment) in segments.iter().enumerate() {
         let is_last = segments[index + 1..].iter().all(|rest| rest.is_empty());
         if let Some(construct) = pattern_syntax(segment, is_last) {
-            let fixed: Vec<_> = segments[..index].iter().filter(|part| !part.is_empty()).collect();
-            let prefix = fixed.iter().fold(String::new(), |prefix, part| prefix + "/" + part);
-            let prefix = encode(if prefix.is_empty() { "/" } else { &prefix });
+            let mut literal_segments = segments[..index].to_vec();
+            literal_segments.retain(|segment| !segment.is_empty());
+            let prefix = encode(&format!("/{}", literal_segments.join("/")));
             return Some(format!(
                 "a prefix cannot contain {construct}; use a literal prefix such as `{prefix}`, which \
                  also matches every path below it"

@@ -43,16 +43,13 @@ struct Protected {
 impl Protection {
     /// `routes` are in matching order.
     pub(super) fn new(routes: &[Arc<Route>]) -> Self {
-        let protected = |(position, route): (usize, &Arc<Route>)| {
-            let copied = route.spec().auth.as_ref()?.forward.iter().flat_map(copied_headers);
-            // The authentication service needs the client's own credentials.
-            let copied = copied.filter(|name| name != AUTHORIZATION && name != COOKIE);
-            let reserved = copied.chain(PATH_OVERRIDES.map(HeaderName::from_static)).collect();
-            let folded_prefix = fold(route.prefix()).into_owned();
-            Some(Protected { route: Arc::clone(route), position, folded_prefix, reserved })
-        };
-        let routes: Vec<_> = routes.iter().enumerate().filter_map(protected).collect();
-        let mut reserved: Vec<_> = routes.iter().flat_map(|it| it.reserved.clone()).collect();
+        let routes: Vec<_> = routes
+            .iter()
+            .enumerate()
+            .filter_map(|(position, route)| Protected::new(route, position))
+            .collect();
+        let mut reserved: Vec<_> =
+            routes.iter().flat_map(|protected| protected.reserved.clone()).collect();
         reserved.sort_by(|a, b| a.as_str().cmp(b.as_str()));
         reserved.dedup();
         Self { routes, reserved }
@@ -63,7 +60,11 @@ impl Protection {
     }
 
     pub(super) fn sweep(&self) {
-        self.routes.iter().filter_map(|it| it.route.auth.as_ref()).for_each(|auth| auth.sweep());
+        for protected in &self.routes {
+            if let Some(auth) = &protected.route.auth {
+                auth.sweep();
+            }
+        }
     }
 
     /// Rejects a request that has matched `route`, at `position`, only because of its spelling.
@@ -73,8 +74,8 @@ impl Protection {
         position: usize,
         request: &RouteQuery,
     ) -> Result<(), TargetError> {
-        let others = self.routes.iter().filter(|it| it.position != position);
-        let others = others.filter(|it| it.route.covers_host(request.host));
+        let others = self.routes.iter().filter(|other| other.position != position);
+        let others = others.filter(|other| other.route.covers_host(request.host));
         if others.clone().next().is_none() {
             return Ok(());
         }
@@ -82,8 +83,10 @@ impl Protection {
             if has_parent_segment(&path) {
                 return Err(TargetError::DotSegment);
             }
-            let mut earlier = others.clone().take_while(|it| it.position < position);
-            if earlier.any(|it| it.would_match(&path, request) && !it.has_checks_of(route)) {
+            // A protected route that comes first would have taken the request in this reading of its path.
+            let mut earlier = others.clone().take_while(|other| other.position < position);
+            if earlier.any(|other| other.would_match(&path, request) && !other.has_checks_of(route))
+            {
                 return Err(TargetError::SpellsProtectedPath);
             }
         }
@@ -98,12 +101,15 @@ impl Protection {
         host: Option<&str>,
         headers: &mut HeaderMap,
     ) {
-        let is_in =
-            |list: &[HeaderName], name: &HeaderName| list.iter().any(|it| is_same_name(it, name));
+        let is_in = |list: &[HeaderName], name: &HeaderName| {
+            list.iter().any(|listed| is_same_name(listed, name))
+        };
         let is_related = |other: &Route| other.covers_host(host) || other.shares_target_with(route);
         remove_all(headers, |name| {
             is_in(&self.reserved, name)
-                && self.routes.iter().any(|it| is_in(&it.reserved, name) && is_related(&it.route))
+                && self.routes.iter().any(|protected| {
+                    is_in(&protected.reserved, name) && is_related(&protected.route)
+                })
         });
     }
 }
@@ -117,6 +123,17 @@ pub(super) fn restricts_clients(auth: &AuthSpec) -> bool {
 }
 
 impl Protected {
+    /// Returns `None` if the route has no `auth`.
+    fn new(route: &Arc<Route>, position: usize) -> Option<Self> {
+        let auth = route.spec().auth.as_ref()?;
+        let mut reserved: Vec<_> = auth.forward.iter().flat_map(copied_headers).collect();
+        // The authentication service needs the client's own credentials.
+        reserved.retain(|name| name != AUTHORIZATION && name != COOKIE);
+        reserved.extend(PATH_OVERRIDES.map(HeaderName::from_static));
+        let folded_prefix = fold(route.prefix()).into_owned();
+        Some(Self { route: Arc::clone(route), position, folded_prefix, reserved })
+    }
+
     /// Returns true if the route would match if the request had the folded `path`.
     fn would_match(&self, path: &str, request: &RouteQuery) -> bool {
         let has_path = match self.route.spec().exact_path {
@@ -124,7 +141,8 @@ impl Protected {
             false => is_below(path, &self.folded_prefix),
         };
         let overrides = METHOD_OVERRIDES.iter().flat_map(|name| request.headers.get_all(*name));
-        let mut methods = overrides.filter_map(|it| it.to_str().ok()).chain([request.method]);
+        let mut methods =
+            overrides.filter_map(|method| method.to_str().ok()).chain([request.method]);
         has_path
             && methods.any(|method| {
                 let method = &method.to_ascii_uppercase();

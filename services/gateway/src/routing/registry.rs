@@ -53,6 +53,21 @@ pub(crate) struct Documents<T> {
     ignored: BTreeMap<String, Vec<UnknownField>>,
 }
 
+impl<T: Clone> Documents<T> {
+    /// Takes over everything that `previous` has for the document `name`.
+    fn copy_from(&mut self, previous: &Self, name: &str) {
+        if let Some(document) = previous.entries.get(name) {
+            self.entries.insert(name.to_owned(), document.clone());
+        }
+        if let Some(error) = previous.invalid.get(name) {
+            self.invalid.insert(name.to_owned(), error.clone());
+        }
+        if let Some(fields) = previous.ignored.get(name) {
+            self.ignored.insert(name.to_owned(), fields.clone());
+        }
+    }
+}
+
 impl<T> Default for Documents<T> {
     fn default() -> Self {
         Self {
@@ -238,7 +253,11 @@ impl<T: Document> Registry<T> {
         let loaded = tokio::select! {
             biased;
             loaded = tokio::time::timeout(LOAD_TIMEOUT, loaded) => {
-                loaded.ok().and_then(|loaded| Some(loaded.ok()?.clone()))
+                match loaded {
+                    Ok(Ok(documents)) => Some(documents.clone()),
+                    // The time is up, or the gateway is stopping.
+                    Err(_) | Ok(Err(_)) => None,
+                }
             }
             never = probe => never,
         };
@@ -363,8 +382,9 @@ impl<T: Document> Draft<T> {
             document.check_new(self.features).map_err(RegistryError::Invalid)?;
         }
         let capacity = self.capacity.ok_or(RegistryError::NoCoordinator)?;
-        let left = capacity.checked_sub(usize::from(before.is_none()));
-        self.capacity = Some(left.ok_or(RegistryError::TooMany)?);
+        if before.is_none() {
+            self.capacity = Some(capacity.checked_sub(1).ok_or(RegistryError::TooMany)?);
+        }
         let mut before = before.map(|before| json!(before));
         if let Some(before) = &mut before
             && is_changed
@@ -397,7 +417,7 @@ impl<T: Document> Update<'_, T> {
         let json = parse_json(stored).map(T::from_stored);
         let mut fields = json.iter().filter_map(Value::as_object).flat_map(Map::keys);
         let keeps_nothing = fields.all(|field| self.replaced.contains(&field.as_str()));
-        if let Some(initial) = self.initial.filter(|_| keeps_nothing) {
+        if keeps_nothing && let Some(initial) = self.initial {
             // This also repairs a document that cannot be decoded.
             return Ok((initial.clone(), json!(initial)));
         }
@@ -470,35 +490,40 @@ fn decode_snapshot<T: Document>(
     let mut documents = Documents { revision, connected, ..Documents::default() };
     for (key, kv) in &snapshot.entries {
         let name = String::from_utf8_lossy(key.strip_prefix(prefix.as_bytes()).unwrap_or(key));
-        let is_new = before.entries.get(key) != Some(kv);
-        let mut last = previous.entries.get(&*name).cloned();
-        let error = match is_new.then(|| decode_document::<T>(&name, &kv.value, features)) {
-            Some(Ok(document)) => {
+        if before.entries.get(key) == Some(kv) {
+            documents.copy_from(previous, &name);
+            continue;
+        }
+        match decode_document::<T>(&name, &kv.value, features) {
+            Ok(document) => {
                 if !document.unknown_fields().is_empty() {
                     documents.ignored.insert(name.to_string(), document.unknown_fields().to_vec());
                 }
                 documents.entries.insert(name.into_owned(), document.into_known());
-                continue;
             }
-            Some(Err(error)) => {
-                let json = parse_json(&kv.value).map(T::from_stored).unwrap_or_default();
-                let substitute = T::in_place_of(&json).filter(|_| name.parse::<Name>().is_ok());
-                let has_old = substitute.is_none() && last.is_some();
-                last = substitute.or(last);
-                tracing::error!(prefix, %name, error, keeps_previous = has_old, "ignoring an invalid definition");
-                Some(error)
-            }
-            None => {
-                if let Some(fields) = previous.ignored.get(&*name) {
-                    documents.ignored.insert(name.to_string(), fields.clone());
+            Err(error) => {
+                // The last valid version stays in effect, unless that would be unsafe.
+                let substitute = safe_substitute::<T>(&name, &kv.value);
+                let last_valid = previous.entries.get(&*name);
+                let keeps_previous = substitute.is_none() && last_valid.is_some();
+                tracing::error!(prefix, %name, error, keeps_previous, "ignoring an invalid definition");
+                if let Some(document) = substitute.or_else(|| last_valid.cloned()) {
+                    documents.entries.insert(name.to_string(), document);
                 }
-                previous.invalid.get(&*name).cloned()
+                documents.invalid.insert(name.into_owned(), error);
             }
-        };
-        documents.entries.extend(last.map(|last| (name.to_string(), last)));
-        documents.invalid.extend(error.map(|error| (name.into_owned(), error)));
+        }
     }
     documents
+}
+
+/// Returns the document that [`Document::in_place_of`] puts in place of an invalid one.
+fn safe_substitute<T: Document>(name: &str, invalid: &[u8]) -> Option<T> {
+    if name.parse::<Name>().is_err() {
+        return None;
+    }
+    let json = parse_json(invalid).map(T::from_stored).unwrap_or_default();
+    T::in_place_of(&json)
 }
 
 fn decode_document<T: Document>(

@@ -43,7 +43,7 @@ impl Stickiness {
         match self {
             Self::Hash(header) => {
                 let value = header.as_ref().and_then(|name| headers.get(name));
-                let key = value.map_or_else(|| hash_of(&client), |it| hash_of(it.as_bytes()));
+                let key = value.map_or_else(|| hash_of(&client), |value| hash_of(value.as_bytes()));
                 Session { draw: key, sticky: Some(Sticky::Key(key)) }
             }
             Self::Cookie { name, .. } => read_cookie(headers, name)
@@ -59,9 +59,8 @@ impl Stickiness {
         is_secure: bool,
         response: &mut HeaderMap,
     ) {
-        let (Self::Cookie { name, max_age_seconds }, seed) = (self, seed_of(endpoint)) else {
-            return;
-        };
+        let Self::Cookie { name, max_age_seconds } = self else { return };
+        let seed = seed_of(endpoint);
         if session.sticky == Some(Sticky::Endpoint(seed)) {
             return;
         }
@@ -84,8 +83,10 @@ fn read_cookie(headers: &HeaderMap, name: &str) -> Option<Session> {
     let lines = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes);
     lines.flat_map(|line| line.split(|byte| *byte == b';')).find_map(|cookie| {
         let value = str::from_utf8(cookie).ok()?.trim().strip_prefix(name)?.strip_prefix('=')?;
-        let (draw, seed) = value.split_at_checked(16)?;
-        let [draw, seed] = [draw, seed].map(|hex| u64::from_str_radix(hex, 16).ok());
-        Some(Session { draw: draw?, sticky: Some(Sticky::Endpoint(seed?)) })
+        // The value has 16 hex digits each for the side of a split and for the endpoint.
+        let (draw_hex, seed_hex) = value.split_at_checked(16)?;
+        let draw = u64::from_str_radix(draw_hex, 16).ok()?;
+        let seed = u64::from_str_radix(seed_hex, 16).ok()?;
+        Some(Session { draw, sticky: Some(Sticky::Endpoint(seed)) })
     })
 }

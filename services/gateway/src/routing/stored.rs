@@ -56,7 +56,7 @@ mod tests {
             let released = WithUnknownFields::<api::gateway::RouteSpec>::from_value(stored.clone());
             let released = released.unwrap().into_known();
             assert_eq!(
-                (released.service.as_ref().map(|it| it.as_str()), released.dns),
+                (released.service.as_ref().map(|name| name.as_str()), released.dns),
                 (service, None)
             );
             assert_eq!(released.matches.host.unwrap(), "a");

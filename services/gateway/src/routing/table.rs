@@ -3,6 +3,7 @@
 //! The table is immutable and swapped atomically, so a lookup sees a consistent version.
 
 use std::borrow::Cow;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -138,6 +139,28 @@ enum HostPattern {
     Below(String),
 }
 
+/// The sort key that puts specific routes first. The fields are compared in this order, and `false` comes
+/// before `true`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    host: HostRank,
+    prefix_len: Reverse<usize>,
+    matches_paths_below: bool,
+    headers: Reverse<usize>,
+    headers_with_any_value: usize,
+    matches_any_method: bool,
+    /// A redirect comes first, because it does not match requests that are already at its destination.
+    is_proxied: bool,
+    name: String,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum HostRank {
+    Exact,
+    Below { suffix_len: Reverse<usize> },
+    Any,
+}
+
 impl Route {
     /// Compiles a validated route.
     pub(crate) fn new(name: &str, spec: &RouteSpec) -> Self {
@@ -148,15 +171,13 @@ impl Route {
         let prefix = spec.matches.path_prefix.as_deref().unwrap_or("/");
         // Request paths are normalized in the same way.
         let prefix = normalize_path(prefix).unwrap_or(Cow::Borrowed(prefix));
-        let mut methods: Vec<_> = spec.matches.methods.iter().map(|one| one.as_str()).collect();
+        let mut methods: Vec<_> =
+            spec.matches.methods.iter().map(|method| method.as_str()).collect();
         if methods.contains(&HttpMethod::Get.as_str()) {
             // RFC 9110 §9.3.2: HEAD is GET without a body.
             methods.push(HttpMethod::Head.as_str());
         }
-        let header = |(name, value): (&String, &String)| {
-            let value = (value != "*").then(|| value.parse()).transpose().ok()?;
-            Some((name.parse().ok()?, value))
-        };
+
         let rewrite = spec.rewrite.clone().unwrap_or_default();
         Self {
             name: name.to_owned(),
@@ -164,7 +185,12 @@ impl Route {
             prefix: prefix.trim_end_matches('/').to_owned(),
             exact_path: spec.exact_path.then(|| prefix.to_string()),
             methods,
-            headers: spec.matches.headers.iter().filter_map(header).collect(),
+            headers: spec
+                .matches
+                .headers
+                .iter()
+                .filter_map(|(name, value)| required_header(name, value))
+                .collect(),
             upstream,
             policy: Policy::of(spec),
             hash_header: spec.policy.hash_header.as_deref().and_then(|name| name.parse().ok()),
@@ -274,48 +300,51 @@ impl Route {
 
     /// Returns true if the route's host and path conditions hold.
     fn covers(&self, host: Option<&str>, path: &str) -> bool {
-        self.covers_host(host)
-            && self
-                .exact_path
-                .as_ref()
-                .map_or_else(|| is_below(path, &self.prefix), |it| it == path)
+        if !self.covers_host(host) {
+            return false;
+        }
+        match &self.exact_path {
+            Some(exact_path) => exact_path == path,
+            None => is_below(path, &self.prefix),
+        }
     }
 
     /// Returns true if the route's other conditions hold.
     pub(super) fn meets_conditions(&self, request: &RouteQuery) -> bool {
         let has = |(name, value): &(HeaderName, Option<HeaderValue>)| match value {
-            Some(value) => request.headers.get_all(name).iter().any(|one| one == value),
+            Some(value) => request.headers.get_all(name).iter().any(|sent| sent == value),
             None => request.headers.contains_key(name),
         };
         let announces = |(name, _): &(HeaderName, _)| {
             let mut names = request.preflight_headers.split(',');
-            names.any(|one| one.trim().eq_ignore_ascii_case(name.as_str()))
+            names.any(|announced| announced.trim().eq_ignore_ascii_case(name.as_str()))
         };
         (self.methods.is_empty() || self.methods.contains(&request.method))
             && self.headers.iter().all(|header| has(header) || announces(header))
             && !self.spec.redirect.as_ref().is_some_and(request.is_at_destination)
     }
 
-    /// Returns the sort key that puts specific routes first: by host, path, exact path, number of headers,
-    /// headers with an exact value, then methods. On a tie, a redirect comes first, because it does
-    /// not match requests that are already at its destination. The name breaks any remaining tie.
-    fn rank(&self) -> impl Ord + use<> {
-        let host = match &self.host {
-            Some(HostPattern::Exact(_)) => 0,
-            Some(HostPattern::Below(suffix)) => usize::MAX - suffix.len(),
-            None => usize::MAX,
-        };
-        let (path, headers) = (usize::MAX - self.prefix.len(), usize::MAX - self.headers.len());
-        let wildcards = self.headers.iter().filter(|(_, value)| value.is_none()).count();
-        let (any_method, is_proxied) = (self.methods.is_empty(), self.spec.redirect.is_none());
-        (
-            host,
-            (path, self.exact_path.is_none()),
-            (headers, wildcards),
-            any_method,
-            is_proxied,
-            self.name.clone(),
-        )
+    fn rank(&self) -> Rank {
+        Rank {
+            host: match &self.host {
+                Some(HostPattern::Exact(_)) => HostRank::Exact,
+                Some(HostPattern::Below(suffix)) => {
+                    HostRank::Below { suffix_len: Reverse(suffix.len()) }
+                }
+                None => HostRank::Any,
+            },
+            prefix_len: Reverse(self.prefix.len()),
+            matches_paths_below: self.exact_path.is_none(),
+            headers: Reverse(self.headers.len()),
+            headers_with_any_value: self
+                .headers
+                .iter()
+                .filter(|(_, value)| value.is_none())
+                .count(),
+            matches_any_method: self.methods.is_empty(),
+            is_proxied: self.spec.redirect.is_none(),
+            name: self.name.clone(),
+        }
     }
 
     /// Returns the request target after the prefix rewrite.
@@ -347,13 +376,22 @@ const OWN_WEIGHT: u64 = 100;
 /// service.
 fn split(shares: &[Share], draw: u64) -> Option<&str> {
     let total = OWN_WEIGHT + shares.iter().map(|share| u64::from(share.weight)).sum::<u64>();
+    // This scales `draw` from the range of `u64` to `0..total`, in which the shares follow each other.
     let mut point = ((u128::from(draw) * u128::from(total)) >> 64) as u64;
-    let mut is_match = |share: &&Share| {
-        let is_match = point < u64::from(share.weight);
-        point = point.saturating_sub(share.weight.into());
-        is_match
-    };
-    shares.iter().find(&mut is_match).map(|share| share.service.as_str())
+    for share in shares {
+        let weight = u64::from(share.weight);
+        if point < weight {
+            return Some(share.service.as_str());
+        }
+        point -= weight;
+    }
+    None
+}
+
+/// Compiles an entry of `match.headers`, in which `*` stands for any value.
+fn required_header(name: &str, value: &str) -> Option<(HeaderName, Option<HeaderValue>)> {
+    let value = if value == "*" { None } else { Some(value.parse().ok()?) };
+    Some((name.parse().ok()?, value))
 }
 
 fn host_pattern(host: &str) -> HostPattern {
@@ -470,10 +508,11 @@ impl RouteTable {
 
     /// Returns true if `path` is reserved and no route has claimed it on `host`.
     pub(crate) fn is_gateway_path(&self, host: Option<&str>, path: &str) -> bool {
-        let claimed = || host.and_then(|host| self.claimed.get(host));
-        let is_claimed =
-            |claimed: &Vec<String>| claimed.iter().any(|prefix| is_below(path, prefix));
-        !self.has_all_paths && is_reserved(path) && !claimed().is_some_and(is_claimed)
+        if self.has_all_paths || !is_reserved(path) {
+            return false;
+        }
+        let Some(claimed) = host.and_then(|host| self.claimed.get(host)) else { return true };
+        !claimed.iter().any(|prefix| is_below(path, prefix))
     }
 
     /// Returns true if any route has this host and path, whatever its other conditions.
@@ -603,7 +642,9 @@ mod tests {
         headers: &HeaderMap,
     ) -> Option<(String, String)> {
         let target = &target.parse().unwrap();
-        let (host, preflight_headers, is_at_destination) = (Some(host), "", &|_: &Redirect| false);
+        let host = Some(host);
+        let preflight_headers = "";
+        let is_at_destination = &|_: &Redirect| false;
         let request =
             RouteQuery { host, target, method, headers, preflight_headers, is_at_destination };
         let (upstream_name, target) = match table.find(&request) {

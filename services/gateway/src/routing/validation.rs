@@ -117,9 +117,7 @@ impl Document for RouteSpec {
     }
 
     fn check_new(&self, features: Features) -> Result<(), String> {
-        let checked = check(self, features).and_then(|()| check_addresses(self));
-        let checked = checked.and_then(|()| application_settings::check_locally(self, features));
-        checked.and_then(|()| has_effect(self)).map_err(|error| error.to_string())?;
+        check_new_route(self, features).map_err(|error| error.to_string())?;
         patterns::check(self).map_err(|error| error.to_string())
     }
 
@@ -138,6 +136,14 @@ impl Document for RouteSpec {
     fn in_place_of(invalid: &Value) -> Option<Self> {
         stored::closed(invalid)
     }
+}
+
+/// Validates a route that is about to be stored, which has more rules than one that already exists.
+fn check_new_route(spec: &RouteSpec, features: Features) -> Result<(), InvalidRoute> {
+    check(spec, features)?;
+    check_addresses(spec)?;
+    application_settings::check_locally(spec, features)?;
+    has_effect(spec)
 }
 
 /// Rejects hosts and ports that cannot exist. Applies only to new routes, because the other endpoints
@@ -165,38 +171,37 @@ pub(crate) fn has_effect(spec: &RouteSpec) -> Result<(), InvalidRoute> {
     const SHARED: &str = "without `endpoints` or `dns`; for a named service, set it under [upstreams] or \
                           in the `meta` of each registered instance";
     const REDIRECT: &str = "with `redirect`, because redirected requests are not proxied";
-    let (policy, breaker) = (&spec.policy, spec.policy.breaker.unwrap_or_default());
+    let policy = &spec.policy;
+    let breaker = spec.policy.breaker.unwrap_or_default();
     let has_own = !spec.endpoints.is_empty() || spec.dns.is_some();
     let is_redirect = spec.redirect.is_some();
     let is_hashed = policy.balance == Some(Balance::ConsistentHash);
+    let has_padded_header = spec.matches.headers.values().any(|value| value.trim_ascii() != value);
     let shortest = breaker.open_min_ms.unwrap_or_default();
-    let rules = [
-        (
-            spec.matches.headers.values().any(|value| value.trim_ascii() != value),
-            "match.headers",
-            "with whitespace around a value, which HTTP removes from every request",
-        ),
-        (!has_own && spec.health_path.is_some(), "health_path", SHARED),
-        (!has_own && spec.protocol != Protocol::default(), "protocol", SHARED),
-        (is_redirect && *policy != RoutePolicy::default(), "policy", REDIRECT),
-        (is_redirect && spec.rewrite.is_some(), "rewrite", REDIRECT),
-        (is_redirect && spec.strip_prefix, "strip_prefix", REDIRECT),
-        (is_redirect && spec.compress, "compress", REDIRECT),
-        (
-            policy.hash_header.is_some() && !is_hashed,
-            "policy.hash_header",
-            "without `\"balance\": \"consistent_hash\"`",
-        ),
-        (
-            breaker.open_max_ms.is_some_and(|longest| longest < shortest),
-            "policy.breaker.open_max_ms",
-            "below `open_min_ms`",
-        ),
-    ];
-    match rules.into_iter().find(|(has_no_effect, ..)| *has_no_effect) {
-        Some((_, field, reason)) => Err(InvalidRoute::NoEffect { field, reason }),
-        None => Ok(()),
-    }
+    let reject_if = |has_no_effect: bool, field, reason| {
+        if has_no_effect { Err(InvalidRoute::NoEffect { field, reason }) } else { Ok(()) }
+    };
+    reject_if(
+        has_padded_header,
+        "match.headers",
+        "with whitespace around a value, which HTTP removes from every request",
+    )?;
+    reject_if(!has_own && spec.health_path.is_some(), "health_path", SHARED)?;
+    reject_if(!has_own && spec.protocol != Protocol::default(), "protocol", SHARED)?;
+    reject_if(is_redirect && *policy != RoutePolicy::default(), "policy", REDIRECT)?;
+    reject_if(is_redirect && spec.rewrite.is_some(), "rewrite", REDIRECT)?;
+    reject_if(is_redirect && spec.strip_prefix, "strip_prefix", REDIRECT)?;
+    reject_if(is_redirect && spec.compress, "compress", REDIRECT)?;
+    reject_if(
+        policy.hash_header.is_some() && !is_hashed,
+        "policy.hash_header",
+        "without `\"balance\": \"consistent_hash\"`",
+    )?;
+    reject_if(
+        breaker.open_max_ms.is_some_and(|longest| longest < shortest),
+        "policy.breaker.open_max_ms",
+        "below `open_min_ms`",
+    )
 }
 
 /// Validates the constraints that the types cannot express.
@@ -216,7 +221,9 @@ pub(crate) fn check(spec: &RouteSpec, features: Features) -> Result<(), InvalidR
     for url in &spec.endpoints {
         parse_url(url)?;
     }
-    spec.dns.as_deref().map_or(Ok(()), |name| parse_dns_name(name).map(|_| ()))?;
+    if let Some(name) = &spec.dns {
+        parse_dns_name(name)?;
+    }
     if spec.matches.host.is_none() && spec.matches.path_prefix.is_none() {
         return Err(InvalidRoute::MatchesAll);
     }
@@ -226,10 +233,18 @@ pub(crate) fn check(spec: &RouteSpec, features: Features) -> Result<(), InvalidR
         _ => error,
     })?;
     check_headers("match.headers", &spec.matches.headers)?;
-    spec.health_path.as_deref().map_or(Ok(()), |text| check_path("health_path", text))?;
-    spec.rewrite.as_ref().map_or(Ok(()), |rewrite| check_rewrite(rewrite, spec.strip_prefix))?;
-    spec.redirect.as_ref().map_or(Ok(()), check_redirect)?;
-    spec.cors.as_ref().map_or(Ok(()), check_cors)?;
+    if let Some(path) = &spec.health_path {
+        check_path("health_path", path)?;
+    }
+    if let Some(rewrite) = &spec.rewrite {
+        check_rewrite(rewrite, spec.strip_prefix)?;
+    }
+    if let Some(redirect) = &spec.redirect {
+        check_redirect(redirect)?;
+    }
+    if let Some(cors) = &spec.cors {
+        check_cors(cors)?;
+    }
     if let Some(breaker) = &spec.policy.breaker {
         if spec.endpoints.is_empty() && spec.dns.is_none() {
             return Err(InvalidRoute::SharedBreaker);
@@ -241,9 +256,12 @@ pub(crate) fn check(spec: &RouteSpec, features: Features) -> Result<(), InvalidR
 }
 
 fn check_host_and_prefix(spec: &RouteSpec, features: Features) -> Result<(), InvalidRoute> {
-    spec.matches.host.as_deref().map_or(Ok(()), check_host)?;
+    if let Some(host) = &spec.matches.host {
+        check_host(host)?;
+    }
     let Some(prefix) = &spec.matches.path_prefix else { return Ok(()) };
-    check_path_prefix(prefix, features.has_admin_listener || exact_host(&spec.matches).is_some())
+    let may_be_reserved = features.has_admin_listener || exact_host(&spec.matches).is_some();
+    check_path_prefix(prefix, may_be_reserved)
 }
 
 fn check_breaker(breaker: &BreakerSpec) -> Result<(), InvalidRoute> {
@@ -308,7 +326,9 @@ fn check_rewrite(rewrite: &Rewrite, strip_prefix: bool) -> Result<(), InvalidRou
         }
         check_path("rewrite.path_prefix", prefix)?;
     }
-    rewrite.host.as_deref().map_or(Ok(()), |text| check_authority("rewrite.host", text))?;
+    if let Some(host) = &rewrite.host {
+        check_authority("rewrite.host", host)?;
+    }
     check_header_changes("rewrite.request_headers", &rewrite.request_headers)?;
     check_header_changes("rewrite.response_headers", &rewrite.response_headers)
 }
@@ -324,28 +344,39 @@ fn check_redirect(redirect: &Redirect) -> Result<(), InvalidRoute> {
     if !matches!(status, None | Some(301..=303 | 307 | 308)) {
         return Err(InvalidRoute::Redirect("status must be 301, 302, 303, 307 or 308"));
     }
-    host.as_deref().map_or(Ok(()), |text| check_authority("redirect.host", text))?;
-    path_prefix.as_deref().map_or(Ok(()), |text| check_path("redirect.path_prefix", text))
+    if let Some(host) = host {
+        check_authority("redirect.host", host)?;
+    }
+    if let Some(prefix) = path_prefix {
+        check_path("redirect.path_prefix", prefix)?;
+    }
+    Ok(())
+}
+
+/// Returns true for `*`, and for a URL with only a scheme, a host and a port.
+fn is_origin(text: &str) -> bool {
+    if text == "*" {
+        return true;
+    }
+    // `Uri` reports the path `/` also if the text has none, so the text itself is checked for it.
+    if text.ends_with('/') || text.contains('@') {
+        return false;
+    }
+    let Ok(uri) = text.parse::<http::Uri>() else { return false };
+    uri.scheme().is_some() && uri.path_and_query().is_none_or(|path| path == "/")
 }
 
 fn check_cors(cors: &Cors) -> Result<(), InvalidRoute> {
-    let is_origin = |origin: &String| {
-        let uri = origin.parse::<http::Uri>();
-        let plain = !origin.ends_with('/') && !origin.contains('@');
-        origin == "*"
-            || plain
-                && uri.is_ok_and(|uri| {
-                    uri.scheme().is_some() && uri.path_and_query().is_none_or(|path| path == "/")
-                })
-    };
-    if cors.origins.is_empty() || !cors.origins.iter().all(is_origin) {
+    if cors.origins.is_empty() || !cors.origins.iter().all(|origin| is_origin(origin)) {
         return Err(InvalidRoute::Origins);
     }
     if cors.credentials && cors.origins.iter().any(|origin| origin == "*") {
         return Err(InvalidRoute::Credentials);
     }
     for (field, names) in [("cors.headers", &cors.headers), ("cors.expose", &cors.expose)] {
-        names.iter().try_for_each(|name| header_name(field, name).map(|_| ()))?;
+        for name in names {
+            header_name(field, name)?;
+        }
     }
     Ok(())
 }
@@ -398,11 +429,15 @@ pub(super) fn header_name(field: &'static str, name: &str) -> Result<HeaderName,
 
 fn check_host(host: &str) -> Result<(), InvalidRoute> {
     let name = host.strip_prefix("*.").unwrap_or(host);
-    let allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'-' | b'[' | b']');
-    let v6 = name.starts_with('[') && name.ends_with(']');
-    let plain = name.bytes().all(|c| allowed(c) || (v6 && c == b':'));
-    let fits = (1..=253).contains(&name.len());
-    if fits && plain { Ok(()) } else { Err(InvalidRoute::Host) }
+    let is_ipv6 = name.starts_with('[') && name.ends_with(']');
+    let is_allowed = |byte: u8| {
+        byte.is_ascii_alphanumeric() || b".-[]".contains(&byte) || (is_ipv6 && byte == b':')
+    };
+    if (1..=253).contains(&name.len()) && name.bytes().all(is_allowed) {
+        Ok(())
+    } else {
+        Err(InvalidRoute::Host)
+    }
 }
 
 fn check_path_prefix(prefix: &str, may_be_reserved: bool) -> Result<(), InvalidRoute> {

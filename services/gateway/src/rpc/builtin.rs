@@ -199,7 +199,8 @@ fn put(put: PutInput) -> Result<BuiltinRequest, DataError> {
     if let Some(if_none_match) = put.if_none_match {
         headers.insert(http::header::IF_NONE_MATCH, header("if_none_match", &if_none_match)?);
     }
-    let (uri, content_type) = (query.finish(Builtin::KvPut)?, Some(content_type));
+    let uri = query.finish(Builtin::KvPut)?;
+    let content_type = Some(content_type);
     let built = MethodRequest { method: Method::PUT, uri, content_type, body };
     Ok(BuiltinRequest { built, headers })
 }
@@ -296,13 +297,13 @@ enum Value<'a> {
 pub(crate) fn get_result(data: &RawValue, headers: &HeaderMap, body: &Bytes) -> Box<RawValue> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
     let content_type = text(CONTENT_TYPE);
-    let json = content_type.is_some_and(is_json);
-    let utf8 = std::str::from_utf8(body).ok();
-    let raw = utf8.filter(|_| json).and_then(|text| serde_json::from_str(text).ok());
-    let value = match (raw, utf8) {
-        (Some(raw), _) => Value::Json(raw),
-        (None, Some(text)) => Value::Text(text),
-        (None, None) => Value::Bytes(STANDARD.encode(body)),
+    let claims_json = content_type.is_some_and(is_json);
+    let value = match std::str::from_utf8(body) {
+        Ok(text) if claims_json => {
+            serde_json::from_str(text).map_or(Value::Text(text), Value::Json)
+        }
+        Ok(text) => Value::Text(text),
+        Err(_not_utf8) => Value::Bytes(STANDARD.encode(body)),
     };
     let input: GetInput = serde_json::from_str(data.get())
         .expect("the data was validated when the request was built");

@@ -118,7 +118,8 @@ impl Rpc {
         let id = call.id.take();
         let outcome = self.execute(call, caller).in_span(&span).await;
         let failed = outcome.result.as_ref().err();
-        let failure = failed.and_then(|it| spans::rpc::fail(&mut span, &it.code, &it.cause));
+        let failure =
+            failed.and_then(|error| spans::rpc::fail(&mut span, &error.code, &error.cause));
         Reply { failure, ..wrap(id, outcome, clock.unix_ms()) }
     }
 
@@ -162,7 +163,11 @@ impl Rpc {
         caller: &Caller,
     ) -> Prepared {
         let schema = spec.data_schema.as_ref();
-        match schema.map_or(Ok(()), |schema| self.schemas.validate(name, schema, data)) {
+        let validated = match schema {
+            Some(schema) => self.schemas.validate(name, schema, data),
+            None => Ok(()),
+        };
+        match validated {
             Ok(()) => prepare_registered(spec, data, caller),
             Err(violations) => Prepared::failed(Code::InvalidRequest, violations),
         }
@@ -305,7 +310,8 @@ fn as_json(headers: &HeaderMap, body: &Bytes) -> Option<Box<RawValue>> {
     }
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let text = std::str::from_utf8(body).ok();
-    if let Some(text) = text.filter(|_| content_type.is_some_and(builtin::is_json))
+    if let Some(text) = text
+        && content_type.is_some_and(builtin::is_json)
         && let Ok(raw) = RawValue::from_string(text.trim_start_matches('\u{feff}').to_owned())
     {
         return Some(raw);

@@ -69,7 +69,10 @@ pub(crate) fn build(
     }
     let uri = target.parse().map_err(|_| BuildError::TooLong)?;
     let method = spec.http_method.as_str().parse().expect("HttpMethod names are valid methods");
-    let body = data.filter(|_| has_body).map(|data| Bytes::from(data.get().to_owned()));
+    let body = match data {
+        Some(data) if has_body => Some(Bytes::from(data.get().to_owned())),
+        _ => None,
+    };
     Ok(MethodRequest {
         method,
         uri,

@@ -18,16 +18,21 @@ use crate::rpc::template::encode;
 pub(super) fn section(topic: &str, list: &ConsumerGroupList) -> Markup {
     let prefix = format!("{topic}:");
     let members = |group: &ConsumerGroup| {
-        let all = group.members.iter();
-        let readers = all.filter(|it| it.partitions.iter().any(|it| it.starts_with(&prefix)));
-        readers.map(|it| format!("{} at {}", it.client_id, it.host)).collect::<Vec<_>>()
+        let reads_topic = |partitions: &[String]| {
+            partitions.iter().any(|partition| partition.starts_with(&prefix))
+        };
+        let readers = group.members.iter().filter(|member| reads_topic(&member.partitions));
+        readers.map(|member| format!("{} at {}", member.client_id, member.host)).collect::<Vec<_>>()
     };
     let lag = |group: &ConsumerGroup| {
-        let offsets = group.offsets.iter().filter(|it| it.topic == topic);
-        offsets.map(|it| it.lag.unwrap_or(0)).reduce(u64::saturating_add)
+        let offsets = group.offsets.iter().filter(|offset| offset.topic == topic);
+        offsets.map(|offset| offset.lag.unwrap_or(0)).reduce(u64::saturating_add)
     };
-    let groups: Vec<_> =
-        list.groups.iter().filter(|it| lag(it).is_some() || !members(it).is_empty()).collect();
+    let groups: Vec<_> = list
+        .groups
+        .iter()
+        .filter(|group| lag(group).is_some() || !members(group).is_empty())
+        .collect();
     if groups.is_empty() {
         return Markup::default();
     }
@@ -49,7 +54,7 @@ pub(super) fn section(topic: &str, list: &ConsumerGroupList) -> Markup {
     html! {
         (live("consumer-groups", "Consumer groups", &table))
         form.row method="post" action={ "/ui/topics/" (encode(topic)) "/reset" } {
-            label { "Group" select name="group" { @for it in &groups { option value=(it.name) { (it.name) } } } }
+            label { "Group" select name="group" { @for group in &groups { option value=(group.name) { (group.name) } } } }
             label { "Position" input name="to" required placeholder="earliest, latest, an offset or a time"; }
             button { "Reset offsets" }
         }

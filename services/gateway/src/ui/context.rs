@@ -103,8 +103,8 @@ impl PageContext {
     pub(super) async fn reader<'a>(&'a self, service: &'a str) -> Result<NodeReader<'a>, Problem> {
         let upstream = self.gateway.upstreams().get(service);
         let endpoints = upstream.map(|upstream| upstream.view().endpoints).unwrap_or_default();
-        let healthy = endpoints.into_iter().filter(|it| it.health == EndpointHealth::Healthy);
-        let mut nodes: Vec<String> = healthy.map(|it| it.endpoint).collect();
+        let healthy = endpoints.into_iter().filter(|view| view.health == EndpointHealth::Healthy);
+        let mut nodes: Vec<String> = healthy.map(|view| view.endpoint).collect();
         if nodes.len() < 2 {
             return Ok(self.reader_of(service, nodes.pop()).await);
         }
@@ -123,7 +123,7 @@ impl PageContext {
             }
             _ => false,
         };
-        NodeReader { context: self, service, node: node.filter(|_| !needs_proxy) }
+        NodeReader { context: self, service, node: if needs_proxy { None } else { node } }
     }
 
     async fn may_be_loopback(&self, service: &str, url: &str) -> bool {

@@ -26,8 +26,14 @@ struct Sample {
     counts: Vec<f64>,
 }
 
-/// The samples of one series, oldest first. Times are in seconds relative to now, so at most zero.
-pub(super) struct Series(Vec<(f64, Vec<f64>)>);
+/// The samples of one series, oldest first.
+pub(super) struct Series(Vec<Point>);
+
+struct Point {
+    /// The time in seconds relative to now, so at most zero.
+    seconds: f64,
+    counts: Vec<f64>,
+}
 
 impl History {
     /// Adds a sample to the series `name` and returns the series.
@@ -43,7 +49,10 @@ impl History {
         if samples.back().is_none_or(|last| age(last) >= MIN_SAMPLE_INTERVAL) {
             samples.push_back(Sample { at: now, counts: counts.to_vec() });
         }
-        let point = |sample: &Sample| (-age(sample).as_secs_f64(), sample.counts.clone());
+        let point = |sample: &Sample| Point {
+            seconds: -age(sample).as_secs_f64(),
+            counts: sample.counts.clone(),
+        };
         Series(samples.iter().map(point).collect())
     }
 }
@@ -52,34 +61,39 @@ impl Series {
     /// The increase of a counter per second over the last 10 seconds; `None` with fewer than two
     /// samples in that time.
     pub(super) fn rate(&self, counter: usize) -> Option<f64> {
-        let (now, _) = self.0.last()?;
-        let recent = self.intervals(counter).filter(|it| now - it.from <= RATE_WINDOW_SECONDS);
-        let (increase, seconds) =
-            recent.fold((0.0, 0.0), |sum, it| (sum.0 + it.increase, sum.1 + it.to - it.from));
+        let now = self.0.last()?.seconds;
+        let recent =
+            self.intervals(counter).filter(|interval| now - interval.from <= RATE_WINDOW_SECONDS);
+        let mut increase = 0.0;
+        let mut seconds = 0.0;
+        for interval in recent {
+            increase += interval.increase;
+            seconds += interval.to - interval.from;
+        }
         (seconds > 0.0).then(|| increase / seconds)
     }
 
     /// Returns the values of a counter over time.
     pub(super) fn values(&self, counter: usize) -> Vec<(f64, f64)> {
-        self.0.iter().map(|(at, counts)| (*at, counts[counter])).collect()
+        self.0.iter().map(|point| (point.seconds, point.counts[counter])).collect()
     }
 
     /// Returns the per-second rate of a counter over time.
     pub(super) fn rates(&self, counter: usize) -> Vec<(f64, f64)> {
-        self.intervals(counter).map(|it| (it.to, it.increase / (it.to - it.from))).collect()
+        self.intervals(counter)
+            .map(|interval| (interval.to, interval.increase / (interval.to - interval.from)))
+            .collect()
     }
 
     /// Omits intervals in which the counter decreased or jumped. An object was deleted or created,
     /// or a node lagged, so the real increase is unknown.
     fn intervals(&self, counter: usize) -> impl Iterator<Item = Interval> {
         self.0.windows(2).filter_map(move |pair| {
-            let [(from, before), (to, after)] = pair else { return None };
-            let increase = after[counter] - before[counter];
-            ((0.0..MAX_INCREASE).contains(&increase) && to > from).then_some(Interval {
-                from: *from,
-                to: *to,
-                increase,
-            })
+            let [before, after] = pair else { return None };
+            let increase = after.counts[counter] - before.counts[counter];
+            let is_usable =
+                (0.0..MAX_INCREASE).contains(&increase) && after.seconds > before.seconds;
+            is_usable.then_some(Interval { from: before.seconds, to: after.seconds, increase })
         })
     }
 }
@@ -97,8 +111,8 @@ mod tests {
 
     #[test]
     fn rate_covers_recent_samples_and_skips_decreases() {
-        let (history, start) =
-            (History::default(), resilience::Clock::now(&resilience::SystemClock));
+        let history = History::default();
+        let start = resilience::Clock::now(&resilience::SystemClock);
         let record =
             |seconds, count| history.record("jobs", start + Duration::from_secs(seconds), &[count]);
         assert_eq!(record(0, 100.0).rate(0), None);
@@ -114,7 +128,8 @@ mod tests {
 
     #[test]
     fn simultaneous_samples_count_once() {
-        let (history, now) = (History::default(), resilience::Clock::now(&resilience::SystemClock));
+        let history = History::default();
+        let now = resilience::Clock::now(&resilience::SystemClock);
         history.record("jobs", now, &[1.0]);
         assert_eq!(history.record("jobs", now, &[2.0]).values(0).len(), 1);
     }

@@ -64,9 +64,11 @@ impl Dashboard {
     /// The link to the trace in which a message was published.
     fn trace(&self, attributes: &BTreeMap<String, String>) -> Markup {
         let trace = attributes.get(TRACEPARENT).and_then(|context| context.split('-').nth(1));
-        match trace.filter(|_| !self.jaeger.is_empty()) {
-            Some(trace) => html! { a href={ (self.jaeger) "/trace/" (trace) } { "View trace" } },
-            None => html! { "–" },
+        match trace {
+            Some(trace) if !self.jaeger.is_empty() => {
+                html! { a href={ (self.jaeger) "/trace/" (trace) } { "View trace" } }
+            }
+            _ => html! { "–" },
         }
     }
 }

@@ -80,7 +80,7 @@ impl Monitor {
             _ => false,
         };
         let services: Vec<&str> =
-            targets.iter().filter(is_unresolved).map(|it| it.service).collect();
+            targets.iter().filter(is_unresolved).map(|target| target.service).collect();
         targets.retain(|target| services.contains(&target.service));
         targets
     }

@@ -21,7 +21,8 @@ impl Pager {
     pub(super) fn select<T>(self, rows: &[T]) -> (&[T], Markup) {
         let pages = rows.len().div_ceil(PAGE_ROWS).max(1);
         let page = self.page.clamp(1, pages);
-        let (start, end) = ((page - 1) * PAGE_ROWS, (page * PAGE_ROWS).min(rows.len()));
+        let start = (page - 1) * PAGE_ROWS;
+        let end = (page * PAGE_ROWS).min(rows.len());
         let links = html! {
             @if pages > 1 {
                 nav.pager aria-label="Pagination" {

@@ -147,7 +147,7 @@ fn settings(spec: &QueueSpec) -> Markup {
     };
     let facts = [
         ("Ack deadline", format::maybe(spec.ack_deadline_seconds, seconds)),
-        ("Max deliveries", limit(spec.max_deliveries.map(|it| format::count(it.into())))),
+        ("Max deliveries", limit(spec.max_deliveries.map(|max| format::count(max.into())))),
         ("Retry backoff", format::maybe(spec.retry.as_ref(), backoff)),
         ("Message TTL", limit(spec.message_ttl_seconds.map(seconds))),
         ("Delay", format::maybe(spec.delay_ms, |ms| format!("{ms} ms"))),
@@ -156,9 +156,9 @@ fn settings(spec: &QueueSpec) -> Markup {
         ("Capacity (bytes)", limit(spec.capacity.bytes.map(format::count))),
         ("Overflow", overflow.to_owned()),
         ("Max in flight", limit(spec.max_in_flight.map(format::count))),
-        ("Max priority", format::maybe(spec.max_priority, |it| it.to_string())),
+        ("Max priority", format::maybe(spec.max_priority, |priority| priority.to_string())),
         ("FIFO", if spec.fifo { "yes" } else { "no" }.to_owned()),
-        ("Replicas", format::maybe(spec.replicas, |it| it.to_string())),
+        ("Replicas", format::maybe(spec.replicas, |replicas| replicas.to_string())),
     ];
     let dead_letter = html! {
         @match &spec.dead_letter {

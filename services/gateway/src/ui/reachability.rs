@@ -66,7 +66,7 @@ pub(super) async fn probe(
     context: &PageContext,
     upstreams: Vec<Arc<Upstream>>,
 ) -> Vec<ProbedUpstream> {
-    let mut budget = 0..MAX_PROBES;
+    let mut endpoint_count = 0;
     let mut pending = Vec::new();
     for upstream in upstreams {
         let view = upstream.view();
@@ -74,12 +74,13 @@ pub(super) async fn probe(
         let checked: Vec<_> = upstream
             .health_checked_endpoints()
             .iter()
-            .map(|(it, _)| it.key.address.to_string())
+            .map(|(endpoint, _)| endpoint.key.address.to_string())
             .collect();
         let mut probes = Vec::new();
         for view in view.endpoints {
-            let (may_probe, has_check) =
-                (budget.next().is_some(), checked.contains(&view.endpoint));
+            endpoint_count += 1;
+            let may_probe = endpoint_count <= MAX_PROBES;
+            let has_check = checked.contains(&view.endpoint);
             probes.push(async move {
                 let state = match view.health {
                     EndpointHealth::Ejected => EndpointState::Ejected,

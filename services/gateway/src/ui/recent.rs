@@ -46,7 +46,8 @@ pub(super) async fn read(
         reads.push(read_partition(broker, &topic.name, stats.partition, stats.earliest..end));
     }
     let mut reads = stream::iter(reads).buffer_unordered(CONCURRENCY);
-    let (mut messages, mut cursor) = (Vec::new(), BTreeMap::new());
+    let mut messages = Vec::new();
+    let mut cursor = BTreeMap::new();
     while let Some(tail) = reads.next().await {
         let PartitionTail { partition, messages: more, unread_end } = tail?;
         cursor.insert(partition, unread_end);
@@ -62,7 +63,7 @@ pub(super) async fn read(
         }
     }
     let mut partitions = topic.partition_stats.iter();
-    let has_more = partitions.any(|it| cursor.get(&it.partition) > Some(&it.earliest));
+    let has_more = partitions.any(|stats| cursor.get(&stats.partition) > Some(&stats.earliest));
     let cursor: Vec<_> =
         cursor.iter().map(|(partition, end)| format!("{partition}:{end}")).collect();
     Ok(RecentMessages { messages, older: has_more.then(|| cursor.join(",")) })
@@ -82,7 +83,8 @@ async fn read_partition(
     partition: u32,
     offsets: Range<u64>,
 ) -> Result<PartitionTail, Problem> {
-    let (mut messages, mut end) = (Vec::<Message>::new(), offsets.end);
+    let mut messages = Vec::<Message>::new();
+    let mut end = offsets.end;
     for span in SPANS {
         if end <= offsets.start || messages.len() >= PAGE_MESSAGES {
             break;
@@ -94,7 +96,9 @@ async fn read_partition(
             let limit = end - from;
             let path = format!("{}/messages?from={partition}:{from}&limit={limit}", path_of(topic));
             let mut batch = broker.get::<Messages>(&path).await?.messages;
-            batch.retain(|it| it.partition == partition && (from..end).contains(&it.offset));
+            batch.retain(|message| {
+                message.partition == partition && (from..end).contains(&message.offset)
+            });
             let Some(last) = batch.last() else { break };
             from = last.offset + 1;
             messages.extend(batch);

@@ -63,15 +63,7 @@ impl Roster {
     /// Loads the roster from `directory`. With an empty path, the roster is not stored.
     pub(super) fn open(directory: &Path) -> Self {
         let file = (!directory.as_os_str().is_empty()).then(|| directory.join("nodes.json"));
-        let text = file.as_ref().and_then(|file| std::fs::read(file).ok());
-        let nodes = text.and_then(|text| {
-            let stored = serde_json::from_slice::<RosterFile>(&text).ok();
-            let stored = stored.filter(|stored| stored.version == FILE_VERSION);
-            if stored.is_none() {
-                tracing::warn!(?file, "cannot read the list of known nodes; starting a new one");
-            }
-            Some(stored?.nodes)
-        });
+        let nodes = file.as_deref().and_then(read_nodes);
         Self { entries: Arc::new(Mutex::new(nodes.unwrap_or_default())), file }
     }
 
@@ -82,7 +74,10 @@ impl Roster {
     /// Writes the roster if it differs from `saved`, and updates `saved`.
     pub(super) async fn save(&self, saved: &mut Vec<RosterEntry>) {
         let nodes = self.entries();
-        let Some(file) = self.file.as_ref().filter(|_| nodes != *saved) else { return };
+        let Some(file) = &self.file else { return };
+        if nodes == *saved {
+            return;
+        }
         saved.clone_from(&nodes);
         let text = serde_json::to_vec(&RosterFile { version: FILE_VERSION, nodes });
         store(file, text.expect("the roster serializes to JSON")).await;
@@ -98,9 +93,14 @@ impl Roster {
         let mut entries = self.lock();
         for target in targets.iter_mut().filter(|target| !target.is_conflicting()) {
             remember_endpoint(&mut entries, target);
-            let existing =
-                entries.iter().find(|it| it.service == target.service && it.url == target.url);
-            target.name = target.name.take().or_else(|| Some(existing?.name.clone()));
+            // A static endpoint has no name of its own, but an earlier report may have named its URL.
+            let is_same_node =
+                |entry: &&RosterEntry| entry.service == target.service && entry.url == target.url;
+            if target.name.is_none()
+                && let Some(entry) = entries.iter().find(is_same_node)
+            {
+                target.name = Some(entry.name.clone());
+            }
         }
         let is_endpoint = |entry: &RosterEntry| targets.iter().any(|target| entry.is(target));
         entries.retain(|entry| {
@@ -113,7 +113,8 @@ impl Roster {
         let missing: Vec<Target> = missing
             .filter_map(|entry| {
                 let service = SERVICES.into_iter().find(|service| *service == entry.service)?;
-                let (url, name) = (entry.url.clone(), Some(entry.name.clone()));
+                let url = entry.url.clone();
+                let name = Some(entry.name.clone());
                 Some(Target { service, url, name, endpoint: None })
             })
             .collect();
@@ -124,7 +125,11 @@ impl Roster {
     /// Records the result of a liveness probe of a gateway.
     pub(super) fn record_probe(&self, gateway: &Target, responded: bool, now_ms: u64) {
         if let Some(entry) = self.lock().iter_mut().find(|entry| entry.is(gateway)) {
-            entry.failing_since_ms = entry.failing_since_ms.or(Some(now_ms)).filter(|_| !responded);
+            if responded {
+                entry.failing_since_ms = None;
+            } else {
+                entry.failing_since_ms.get_or_insert(now_ms);
+            }
         }
     }
 
@@ -149,7 +154,9 @@ impl Roster {
         // The gateway's URL of a node takes precedence over the one that the node advertises.
         for report in endpoints {
             let entry = remember_endpoint(&mut entries, &report.target);
-            if let (Some(entry), Some(status)) = (entry, report.replica()) {
+            if let Some(entry) = entry
+                && let Some(status) = report.replica()
+            {
                 entry.group = Some(status.group.clone());
             }
         }
@@ -160,13 +167,27 @@ impl Roster {
     }
 }
 
+/// Returns `None` if the file is missing or unusable.
+fn read_nodes(file: &Path) -> Option<Vec<RosterEntry>> {
+    let text = std::fs::read(file).ok()?;
+    match serde_json::from_slice::<RosterFile>(&text) {
+        Ok(stored) if stored.version == FILE_VERSION => Some(stored.nodes),
+        _ => {
+            tracing::warn!(?file, "cannot read the list of known nodes; starting a new one");
+            None
+        }
+    }
+}
+
 fn remember_endpoint<'a>(
     entries: &'a mut Vec<RosterEntry>,
     target: &Target,
 ) -> Option<&'a mut RosterEntry> {
     let name = target.name.as_ref()?;
     // A node that took over the URL of another has replaced it.
-    entries.retain(|it| it.service != target.service || it.url != target.url || it.name == *name);
+    entries.retain(|entry| {
+        entry.service != target.service || entry.url != target.url || entry.name == *name
+    });
     remember(entries, target.service, name, &target.url)
 }
 
@@ -180,12 +201,19 @@ fn remember<'a>(
         return None;
     }
     let existing = entries.iter().position(|entry| entry.service == service && entry.name == name);
-    let index = existing.unwrap_or(entries.len());
-    if existing.is_none() && entries.len() < MAX_NODES {
-        let (service, name) = (service.to_owned(), name.to_owned());
-        entries.push(RosterEntry { service, name, ..RosterEntry::default() });
-    }
-    let entry = entries.get_mut(index)?;
+    let index = match existing {
+        Some(index) => index,
+        None if entries.len() >= MAX_NODES => return None,
+        None => {
+            entries.push(RosterEntry {
+                service: service.to_owned(),
+                name: name.to_owned(),
+                ..RosterEntry::default()
+            });
+            entries.len() - 1
+        }
+    };
+    let entry = &mut entries[index];
     if !url.is_empty() {
         url.clone_into(&mut entry.url);
     }
@@ -204,17 +232,19 @@ struct Membership<'a> {
 fn memberships(nodes: &Nodes) -> Vec<Membership<'_>> {
     let mut all = Vec::new();
     if let Some(cluster) = nodes.coordinator().filter(|cluster| cluster.leader.is_some()) {
-        let members = cluster.members.iter().map(|it| (&*it.name, &*it.client_url)).collect();
+        let members =
+            cluster.members.iter().map(|member| (&*member.name, &*member.client_url)).collect();
         all.push(Membership { service: "coordinator", group: None, members });
     }
     if let Some(cluster) = nodes.broker().filter(|cluster| cluster.leader.is_some()) {
-        let members = cluster.brokers.iter().map(|it| (&*it.name, &*it.client_url)).collect();
+        let members =
+            cluster.brokers.iter().map(|broker| (&*broker.name, &*broker.client_url)).collect();
         all.push(Membership { service: "broker", group: None, members });
     }
     for primary in
-        nodes.served().filter_map(NodeReport::replica).filter(|it| it.role == Role::Primary)
+        nodes.served().filter_map(NodeReport::replica).filter(|status| status.role == Role::Primary)
     {
-        let names = primary.replicas.iter().map(|it| &*it.node).chain([&*primary.node]);
+        let names = primary.replicas.iter().map(|replica| &*replica.node).chain([&*primary.node]);
         let members = names.map(|name| (name, "")).collect();
         all.push(Membership { service: "replica", group: Some(&primary.group), members });
     }

@@ -50,7 +50,8 @@ pub(super) async fn routes(
                 }
                 tbody {
                     @for route in routes {
-                        @let (name, spec) = (route.name(), route.spec());
+                        @let name = route.name();
+                        @let spec = route.spec();
                         @let counts = requests.get(name).copied().unwrap_or_default();
                         @let series = dashboard.history.record(&format!("route/{name}"), dashboard.clock.now(), &counts);
                         tr data-testid={ "route-" (name) } {
@@ -166,7 +167,7 @@ pub(super) async fn methods(
     context.caller.may_all(Role::Read)?;
     let documents = context.dashboard.data.methods.current();
     let mut all: Vec<(&String, &MethodSpec)> = documents.entries.iter().collect();
-    all.sort_by(|a, b| format::natural_order(a.0, b.0));
+    all.sort_by(|(name, _), (other_name, _)| format::natural_order(name, other_name));
     let (methods, links) = pager.select(&all);
     let names = methods.iter().map(|(_, spec)| spec.service.to_string()).collect();
     let upstreams = probe(&context, names).await;
@@ -291,13 +292,18 @@ fn features(spec: &RouteSpec) -> Vec<String> {
         policy
             .rate_limit
             .as_ref()
-            .map(|it| format!("limit {} per {} s", it.requests, it.per_seconds)),
+            .map(|limit| format!("limit {} per {} s", limit.requests, limit.per_seconds)),
         policy.max_in_flight.map(|max| format!("max {max} in flight")),
-        policy.mirror.as_ref().map(|it| format!("mirror {}% to {}", it.percent, it.service)),
+        policy
+            .mirror
+            .as_ref()
+            .map(|mirror| format!("mirror {}% to {}", mirror.percent, mirror.service)),
         balance.map(str::to_owned),
     ];
-    let splits =
-        policy.split.iter().map(|it| format!("split to {} (weight {})", it.service, it.weight));
+    let splits = policy
+        .split
+        .iter()
+        .map(|split| format!("split to {} (weight {})", split.service, split.weight));
     let flags = [
         (spec.auth.is_some(), "authentication"),
         (spec.exact_path, "exact path"),

@@ -43,7 +43,8 @@ pub(super) async fn page(
     });
     let (rows, links) = pager.select(&all);
     let services: BTreeSet<&str> = rows.iter().map(|row| row.service).collect();
-    let upstreams = services.iter().filter_map(|it| context.gateway.upstreams().get(it)).collect();
+    let upstreams =
+        services.iter().filter_map(|service| context.gateway.upstreams().get(service)).collect();
     let upstreams = reachability::probe(&context, upstreams).await;
     let stored = context.dashboard.data.registrations.as_ref().map(Mirror::snapshot);
     let content = html! {
@@ -64,10 +65,11 @@ pub(super) async fn page(
 fn render(row: &Row<'_>, upstreams: &[ProbedUpstream], stored: Option<&Snapshot>) -> Markup {
     let Instance { value, url, .. } = row.instance;
     let reason = stored.and_then(|stored| failure_reason(stored, row.service, row.name));
-    let address = parse_url(url.as_str()).map(|it| it.to_string()).unwrap_or_default();
+    let address = parse_url(url.as_str()).map(|address| address.to_string()).unwrap_or_default();
     let upstream = upstreams.iter().find(|upstream| upstream.service == row.service);
-    let endpoint =
-        upstream.and_then(|it| it.endpoints.iter().find(|it| it.view.endpoint == address));
+    let endpoint = upstream.and_then(|upstream| {
+        upstream.endpoints.iter().find(|endpoint| endpoint.view.endpoint == address)
+    });
     let state = match (value.status, endpoint) {
         (Some(InstanceStatus::Failing), _) => format::badge(Tone::Bad, "failing"),
         (_, Some(endpoint)) => endpoint.state.badge(),

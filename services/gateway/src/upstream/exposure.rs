@@ -178,7 +178,7 @@ impl ExposureGuard {
         if !is_quartet && !self.is_service {
             return Ok(EndpointKind::Application);
         }
-        let read = if is_quartet {
+        let requires_user = if is_quartet {
             if liveness.headers.contains_key(INSECURE)
                 || self.is_denied(Method::HEAD, "/metrics", "").await?
             {
@@ -189,7 +189,7 @@ impl ExposureGuard {
         } else {
             self.is_denied(Method::POST, "/v3/kv/range", ETCD_READ).await?
         };
-        Ok(if read { EndpointKind::WithUsers } else { EndpointKind::Unauthenticated })
+        Ok(if requires_user { EndpointKind::WithUsers } else { EndpointKind::Unauthenticated })
     }
 
     /// Returns true if the endpoint rejects an anonymous request for its missing credentials.
@@ -231,6 +231,7 @@ impl ExposureGuard {
             request = http2::to_http2(request, &self.address);
         }
         let response = connection.send(request).await.map_err(|_| CheckoutError::Probe)?;
-        Ok(response.into_parts().0)
+        let (head, _body) = response.into_parts();
+        Ok(head)
     }
 }

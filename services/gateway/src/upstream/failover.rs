@@ -43,7 +43,10 @@ impl Upstream {
         if self.remote.is_empty() || local.as_ref().is_ok_and(|pick| self.accepts(pick)) {
             return local;
         }
-        self.pick_probe(tried).or_else(|| self.pick_remote(tried, selection)).map_or(local, Ok)
+        match self.pick_probe(tried).or_else(|| self.pick_remote(tried, selection)) {
+            Some(pick) => Ok(pick),
+            None => local,
+        }
     }
 
     /// Chooses an endpoint for a retry or a hedged request. It prefers another datacenter to a local
@@ -54,8 +57,10 @@ impl Upstream {
         selection: Selection,
     ) -> Result<Pick, PickError> {
         let fails_over = !self.remote.is_empty() && !self.has_healthy_endpoint();
-        let remote = if fails_over { self.pick_remote(tried, selection) } else { None };
-        remote.map_or_else(|| self.pick_here(tried, selection), Ok)
+        if fails_over && let Some(pick) = self.pick_remote(tried, selection) {
+            return Ok(pick);
+        }
+        self.pick_here(tried, selection)
     }
 
     fn pick_here(&self, tried: &Tried, selection: Selection) -> Result<Pick, PickError> {

@@ -90,7 +90,11 @@ impl HealthCheck {
         HeaderMutations::new(&rewrite.request_headers).apply(&mut headers);
         let matched = route.matches.host.clone().filter(|host| !host.starts_with('*'));
         let host = settings.host.or(rewrite.host).or(matched);
-        headers.extend(host.and_then(|host| Some((HOST, host.parse().ok()?))));
+        if let Some(host) = host
+            && let Ok(host) = host.parse()
+        {
+            headers.insert(HOST, host);
+        }
         let interval = settings.interval_ms.map_or(INTERVAL, Duration::from_millis);
         Some(Self {
             path,
@@ -103,7 +107,9 @@ impl HealthCheck {
     }
 
     async fn probe(&self, endpoint: &Endpoint) -> Result<(), String> {
-        let (pool, address, path) = (&endpoint.value.pool, &endpoint.key.address, &self.path);
+        let pool = &endpoint.value.pool;
+        let address = &endpoint.key.address;
+        let path = &self.path;
         let mut request = background_request(path, AGENT)?;
         request.headers_mut().extend(self.headers.clone());
         let Some(service) = self.grpc_service.clone() else {
@@ -227,5 +233,6 @@ pub(crate) async fn get(
     user_agent: &'static str,
 ) -> Result<Parts, String> {
     let request = background_request(path, user_agent)?;
-    Ok(fetch(pool, address, request, MAX_BODY_BYTES).await?.into_parts().0)
+    let (head, _body) = fetch(pool, address, request, MAX_BODY_BYTES).await?.into_parts();
+    Ok(head)
 }

@@ -326,7 +326,7 @@ impl Upstream {
     /// Returns true if an endpoint other than `key` has a breaker that is not open.
     pub(crate) fn has_other_than(&self, key: &EndpointKey) -> bool {
         let set = self.active().endpoints.snapshot();
-        set.iter().any(|one| one.key != *key && one.state() != State::Open)
+        set.iter().any(|endpoint| endpoint.key != *key && endpoint.state() != State::Open)
     }
 
     /// Returns true if any endpoint can take traffic, or `None` if there are no endpoints.
@@ -380,24 +380,28 @@ impl Upstream {
         self.metadata_by_key.store(Arc::new(endpoints.clone()));
         let data = |key: &EndpointKey| EndpointData::new(key, self, settings);
         let member = |(key, metadata): (&EndpointKey, &EndpointMetadata)| {
-            let (seed, is_near) = (seed_of(&key.address.authority), !metadata.is_remote_zone);
+            let seed = seed_of(&key.address.authority);
+            let is_near = !metadata.is_remote_zone;
             Member { key: key.clone(), weight: metadata.weight, is_near, seed }
         };
         let weights = || endpoints.values().map(|metadata| metadata.weight);
         self.is_weighted.store(weights().min() != weights().max(), Relaxed);
         let check_of = |key: &EndpointKey| endpoints.get(key)?.health_check.as_ref();
         let before = previous.endpoints.snapshot();
-        let was_serving: BTreeMap<&str, bool> = before
+        let serving_by_address: BTreeMap<&str, bool> = before
             .iter()
             .map(|old| (old.key.address.authority.as_str(), is_serving(old)))
             .collect();
         let was_serving =
-            |key: &EndpointKey| was_serving.get(key.address.authority.as_str()).copied();
+            |key: &EndpointKey| serving_by_address.get(key.address.authority.as_str()).copied();
         let has_serving = endpoints.keys().any(|key| was_serving(key) == Some(true));
         // A new address waits for its first check while another one serves. An address that only has
         // new settings or a new registration stays in or out of use, so that it keeps its sessions.
         let prepare = |new: &Endpoint| {
-            let waits = was_serving(&new.key).map_or(has_serving, |was_serving| !was_serving);
+            let waits = match was_serving(&new.key) {
+                Some(was_serving) => !was_serving,
+                None => has_serving,
+            };
             if waits && check_of(&new.key).is_some() {
                 health_state::start_warming(new);
             }
@@ -423,7 +427,9 @@ impl Upstream {
     }
 
     fn clear(&self) {
-        self.endpoints.snapshot().iter().for_each(|endpoint| endpoint.value.pool.clear());
+        for endpoint in self.endpoints.snapshot().iter() {
+            endpoint.value.pool.clear();
+        }
     }
 
     /// Returns the state for `/v1/upstreams`.
@@ -623,12 +629,16 @@ impl Upstreams {
 
     /// Closes idle connections, and preconnects to healthy endpoints.
     pub(crate) fn sweep(&self) {
-        self.all_with_remote().iter().for_each(|upstream| upstream.sweep());
+        for upstream in self.all_with_remote() {
+            upstream.sweep();
+        }
     }
 
     /// Closes every connection that is not in use.
     pub(crate) fn clear(&self) {
-        self.all_with_remote().iter().for_each(|upstream| upstream.clear());
+        for upstream in self.all_with_remote() {
+            upstream.clear();
+        }
     }
 }
 

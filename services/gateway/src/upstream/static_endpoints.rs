@@ -43,15 +43,23 @@ impl StaticEndpoints {
     pub(crate) fn parse(config: &Endpoints) -> Result<Self, InvalidEndpoint> {
         let addresses =
             config.endpoints.iter().map(|url| parse_url(url)).collect::<Result<_, _>>()?;
-        let health_path = Some(config.health_path.clone()).filter(|path| !path.is_empty());
-        if health_path.as_ref().is_some_and(|path| !path.starts_with('/')) {
-            return Err(InvalidEndpoint::HealthPath);
-        }
-        let name = Some(config.dns.as_str()).filter(|name| !name.is_empty());
-        let name = name.map(parse_dns_name).transpose()?;
-        let (protocol, breaker) = (config.protocol, BreakerSpec::default());
-        let health_check = health_path.map(|path| Arc::new(HealthCheck::of_path(&path)));
-        Ok(Self { addresses, name, protocol, health_check, tls: None, breaker })
+        let health_check = match config.health_path.as_str() {
+            "" => None,
+            path if path.starts_with('/') => Some(Arc::new(HealthCheck::of_path(path))),
+            _ => return Err(InvalidEndpoint::HealthPath),
+        };
+        let name = match config.dns.as_str() {
+            "" => None,
+            name => Some(parse_dns_name(name)?),
+        };
+        Ok(Self {
+            addresses,
+            name,
+            protocol: config.protocol,
+            health_check,
+            tls: None,
+            breaker: BreakerSpec::default(),
+        })
     }
 
     /// Returns the endpoints of a route that defines its own.
@@ -73,14 +81,21 @@ impl StaticEndpoints {
 
     /// Returns the listed endpoints, followed by the addresses of the DNS name.
     pub(crate) fn endpoints(&self, resolved: &Addresses) -> Vec<(EndpointKey, EndpointMetadata)> {
-        let from_dns = self.name.iter().flat_map(|name| {
-            let found = resolved.get(&name.authority).into_iter().flatten();
-            found.map(|found| Address { authority: found.clone(), tls: name.tls.clone() })
-        });
-        let endpoints = self.addresses.iter().cloned().chain(from_dns).enumerate();
+        let mut addresses = self.addresses.clone();
+        if let Some(name) = &self.name {
+            for authority in resolved.get(&name.authority).into_iter().flatten() {
+                addresses.push(Address { authority: authority.clone(), tls: name.tls.clone() });
+            }
+        }
         let server_name = self.tls.as_ref().and_then(|tls| tls.server_name.as_ref());
-        let endpoints = endpoints.map(|(position, mut address)| {
-            address.tls = address.tls.map(|host| server_name.cloned().unwrap_or(host));
+        let mut endpoints = Vec::new();
+        for (position, mut address) in addresses.into_iter().enumerate() {
+            // The route's `server_name` replaces the name that the certificate must have.
+            if let Some(verified_name) = &mut address.tls
+                && let Some(server_name) = server_name
+            {
+                verified_name.clone_from(server_name);
+            }
             let key =
                 EndpointKey { tls: self.tls.clone(), ..EndpointKey::new(address, self.protocol) };
             let metadata = EndpointMetadata {
@@ -92,8 +107,8 @@ impl StaticEndpoints {
                 weight: 1,
                 identity: ClusterIdentity::default(),
             };
-            (key, metadata)
-        });
-        endpoints.collect()
+            endpoints.push((key, metadata));
+        }
+        endpoints
     }
 }

@@ -30,8 +30,8 @@ async fn start(routes: &str, broker: &Backend) -> (Proxy, String) {
 
 #[tokio::test]
 async fn route_has_every_path_of_traffic_port_and_none_of_admin_port() {
-    let (app, broker) =
-        (Backend::start(|_| Reply::ok("app")).await, Backend::always("broker").await);
+    let app = Backend::start(|_| Reply::ok("app")).await;
+    let broker = Backend::always("broker").await;
     let (proxy, admin) = start(&route("app", "/", &app, ""), &broker).await;
     for path in OWN_PATHS.into_iter().chain(["/", "/v1/rpc", "/broker/x", "/v3/a"]) {
         assert!(proxy.get(path, "").await.ends_with("\r\n\r\napp"), "{path}");
@@ -52,7 +52,8 @@ async fn route_has_every_path_of_traffic_port_and_none_of_admin_port() {
 
 #[tokio::test]
 async fn traffic_port_serves_built_in_routes_and_rpc_but_no_management() {
-    let (app, broker) = (Backend::always("app").await, Backend::always("broker").await);
+    let app = Backend::always("app").await;
+    let broker = Backend::always("broker").await;
     let (proxy, _) = start(&route("app", "/v1/orders", &app, ""), &broker).await;
     let get = async |path: &str| http().get(proxy.url(path)).send().await.unwrap();
     for path in OWN_PATHS.into_iter().chain(["/", "/v1/routes", "/v1/rpc/../routes", "/ui"]) {

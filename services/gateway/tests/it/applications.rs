@@ -33,7 +33,8 @@ async fn server_span_has_client_address() {
     let backend = Backend::always("ok").await;
     let routes = route("app", "/", &backend, "");
     let proxy =
-        Proxy::start_with(&routes, |it, _| it.trusted_proxies = vec!["127.0.0.1".into()]).await;
+        Proxy::start_with(&routes, |config, _| config.trusted_proxies = vec!["127.0.0.1".into()])
+            .await;
     let request = http().get(proxy.url("/a")).header("x-forwarded-for", "203.0.113.7");
     let traced = Traced::send(request, 2).await;
     assert_eq!(traced.of_kind("server")[0].attributes["client.address"], "203.0.113.7");
@@ -64,8 +65,10 @@ async fn body_limit_of_route_replaces_that_of_gateway() {
     let routes =
         [("large", "max_body_bytes = 300000"), ("small", "max_body_bytes = 10"), ("plain", "")];
     let routes = routes.map(|(name, limit)| route(name, &format!("/{name}"), &backend, limit));
-    let proxy =
-        Proxy::start_with(&routes.concat(), |it, _| it.base.limits.max_body_bytes = 100_000).await;
+    let proxy = Proxy::start_with(&routes.concat(), |config, _| {
+        config.base.limits.max_body_bytes = 100_000
+    })
+    .await;
     for (path, limit) in [("/large", 300_000), ("/small", 10), ("/plain", 100_000)] {
         for (len, expected) in [(limit, 200), (limit + 1, 413)] {
             let body = "x".repeat(len);
@@ -86,7 +89,8 @@ async fn body_limit_of_route_replaces_that_of_gateway() {
 
 #[tokio::test]
 async fn route_may_wait_longer_than_gateway_timeouts() {
-    let (head, tail) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let head = Arc::new(Notify::new());
+    let tail = Arc::new(Notify::new());
     let start = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\no".to_vec();
     let chunks = vec![(start, Arc::clone(&head)), (b"k".to_vec(), Arc::clone(&tail))];
     let backend = Backend::start(move |_| Reply::Chunks(chunks.clone())).await;
@@ -105,7 +109,8 @@ async fn route_may_wait_longer_than_gateway_timeouts() {
 
 #[tokio::test]
 async fn exact_path_precedes_prefix_and_matches_nothing_below() {
-    let (exact, rest) = (Backend::always("exact").await, Backend::always("rest").await);
+    let exact = Backend::always("exact").await;
+    let rest = Backend::always("rest").await;
     let routes = route("a", "/page", &rest, "") + &route("b", "/page", &exact, "exact_path = true");
     let proxy = Proxy::start(&routes).await;
     for (path, body) in
@@ -172,7 +177,8 @@ async fn cookie_holds_on_every_gateway_and_moves_when_its_endpoint_fails() {
     }
     drop(backends.remove(0));
     let mut moved = second.get("/", &cookie).await;
-    let (cookie, endpoint) = (cookie_of(&moved).unwrap(), moved.pop());
+    let cookie = cookie_of(&moved).unwrap();
+    let endpoint = moved.pop();
     for _ in 0..20 {
         assert_eq!(second.get("/", &cookie).await.pop(), endpoint);
     }
@@ -180,7 +186,8 @@ async fn cookie_holds_on_every_gateway_and_moves_when_its_endpoint_fails() {
 
 #[tokio::test]
 async fn only_listed_statuses_open_breaker() {
-    let backend = Backend::start(|it| Reply::status(&format!("{} X", &it.head[5..8]), "")).await;
+    let backend =
+        Backend::start(|request| Reply::status(&format!("{} X", &request.head[5..8]), "")).await;
     let settings =
         "failure_statuses = [500]\npolicy = { retries = 0, breaker.open_min_ms = 600000 }";
     let proxy = Proxy::start(&route("app", "/", &backend, settings)).await;

@@ -78,7 +78,9 @@ impl Fixture {
     /// The first call as the gateway stored it.
     fn stored(&self) -> Value {
         let received = self.broker.received();
-        let sent = received.iter().find(|it| it.request_line().contains("/quartet.rpc/messages"));
+        let sent = received
+            .iter()
+            .find(|request| request.request_line().contains("/quartet.rpc/messages"));
         serde_json::from_slice(&sent.unwrap().body).unwrap()
     }
 }
@@ -124,7 +126,9 @@ async fn forged_or_modified_call_fails_without_reaching_service() {
         assert_eq!(send.json(&call).send().await.unwrap().status(), 200);
         assert_eq!(fixture.result(&id, "qt_root").await["code"], "unauthenticated");
     }
-    assert!(fixture.replica.received().iter().all(|it| !it.request_line().contains("salary")));
+    assert!(
+        fixture.replica.received().iter().all(|request| !request.request_line().contains("salary"))
+    );
 }
 
 #[tokio::test]

@@ -35,7 +35,8 @@ impl Queues {
         let target = line.split(' ').nth(1).unwrap();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let mut parts = path.trim_start_matches("/v1/queues/").split('/');
-        let (name, operation) = (parts.next().unwrap().to_owned(), parts.next());
+        let name = parts.next().unwrap().to_owned();
+        let operation = parts.next();
         let body = String::from_utf8(received.body.clone()).unwrap();
         if operation.is_none() {
             self.by_name.entry(name).or_default();
@@ -371,7 +372,8 @@ async fn asynchronous_call_continues_its_trace_and_polls_are_untraced() {
     assert_eq!(span("echo").parent, Some(span("process quartet.rpc").context.span_id));
 
     let received = broker.received();
-    let request = |path: &str| received.iter().find(|it| it.request_line().contains(path)).unwrap();
+    let request =
+        |path: &str| received.iter().find(|request| request.request_line().contains(path)).unwrap();
     assert_eq!(request("/receive").header("tracestate"), ["quartet=untraced"]);
     let ack = span("POST /v1/queues/{queue}/ack").context.span_id;
     assert_eq!(request("/ack").header("traceparent"), [format!("00-{trace_id}-{ack}-03")]);

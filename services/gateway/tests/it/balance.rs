@@ -44,7 +44,8 @@ async fn endpoint_that_fails_fast_does_not_attract_traffic() {
         "HTTP/1.1 200 OK\r\ncontent-type: application/grpc\r\ngrpc-status: 14\r\ncontent-length: 0\r\n\r\n",
     ];
     let runs = responses.map(async |response: &'static str| {
-        let (good, bad) = (steady().await, Backend::start(|_| Reply::Bytes(response.into())).await);
+        let good = steady().await;
+        let bad = Backend::start(|_| Reply::Bytes(response.into())).await;
         let gateway = gateway(&[&good, &bad]).await;
         for _ in 0..200 {
             http().post(format!("{}/broker/x", gateway.url)).send().await.unwrap();
@@ -93,8 +94,10 @@ async fn mostly_unhealthy_upstream_spreads_load_over_all_endpoints() {
             false => Reply::ok(""),
         })
     };
-    let (healthy, one, two, three) =
-        (Backend::always("").await, unhealthy().await, unhealthy().await, unhealthy().await);
+    let healthy = Backend::always("").await;
+    let one = unhealthy().await;
+    let two = unhealthy().await;
+    let three = unhealthy().await;
     let gateway = gateway_with(&[&healthy, &one, &two, &three], |config| {
         config.upstreams.get_mut("broker").expect("the upstream is configured").health_path =
             "/healthz".into();

@@ -85,8 +85,10 @@ async fn drain_ends_event_stream_cleanly() {
 
 #[tokio::test]
 async fn drain_ends_long_poll_and_completes_other_requests() {
-    let (go, closed) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (release, close) = (Arc::clone(&go), Arc::clone(&closed));
+    let go = Arc::new(Notify::new());
+    let closed = Arc::new(Notify::new());
+    let release = Arc::clone(&go);
+    let close = Arc::clone(&closed);
     let backend =
         Backend::start(move |received| match received.request_line().contains("wait_seconds") {
             true => Reply::Hang(Arc::clone(&close)),

@@ -19,7 +19,8 @@ async fn breaker(gateway: &Running<Config>, service: &str) -> BreakerState {
 async fn fragile(backend: &Backend) -> Running<Config> {
     let change = |config: &mut Config| {
         config.breaker.consecutive_failures = 1;
-        (config.breaker.open_min_ms, config.breaker.open_max_ms) = (600_000, 600_000);
+        config.breaker.open_min_ms = 600_000;
+        config.breaker.open_max_ms = 600_000;
     };
     gateway_with(&[backend], change).await
 }
@@ -60,7 +61,8 @@ async fn retried_request_counts_once() {
     let backend = Backend::start(|_| Reply::status("503 Service Unavailable", "")).await;
     let gateway = gateway_with(&[&backend], |config| {
         config.breaker.consecutive_failures = 2;
-        (config.breaker.open_min_ms, config.breaker.open_max_ms) = (600_000, 600_000);
+        config.breaker.open_min_ms = 600_000;
+        config.breaker.open_max_ms = 600_000;
     })
     .await;
     get(&gateway, "/broker/x").send().await.unwrap();

@@ -30,11 +30,12 @@ async fn assert_only_serves(gateway: &Running<Config>, cluster: &str) {
 
 #[tokio::test]
 async fn static_endpoints_of_two_clusters_serve_only_first() {
-    let (first, second) = (node("one").await, node("two").await);
+    let first = node("one").await;
+    let second = node("two").await;
     let gateway = support::gateway(&[&first, &second]).await;
     assert_only_serves(&gateway, "one").await;
     let view = upstream(&gateway, "broker").await;
-    let excluded = view.endpoints.iter().find(|it| it.endpoint == second.url).unwrap();
+    let excluded = view.endpoints.iter().find(|endpoint| endpoint.endpoint == second.url).unwrap();
     assert_eq!(excluded.health, EndpointHealth::Ejected);
     let reason =
         "conflicting cluster: the node belongs to cluster two, but the gateway serves cluster one";
@@ -52,7 +53,8 @@ async fn static_endpoints_of_two_clusters_serve_only_first() {
 #[tokio::test]
 async fn manually_registered_node_of_another_cluster_gets_no_traffic() {
     let etcd = FakeEtcd::start().await;
-    let (incumbent, strays) = (node("one").await, [node("two").await, node("two").await]);
+    let incumbent = node("one").await;
+    let strays = [node("two").await, node("two").await];
     etcd.register("broker", "z", &incumbent.url);
     let gateway = discovery::gateway(&etcd).await;
     wait_for(&gateway, "/broker/x", "one").await;
@@ -90,7 +92,7 @@ async fn lost_coordinator_is_reported_as_stale_while_gateway_keeps_serving() {
     assert_eq!(text(&gateway, "/readyz").await, "ok\n");
     let metrics = text(&gateway, "/metrics").await;
     let value =
-        metrics.lines().find_map(|it| it.strip_prefix("gateway_coordinator_stale_seconds "));
+        metrics.lines().find_map(|line| line.strip_prefix("gateway_coordinator_stale_seconds "));
     assert!(value.unwrap().parse::<f64>().unwrap() > 0.0);
     assert_only_serves(&gateway, "one").await;
 }

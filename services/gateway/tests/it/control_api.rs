@@ -220,7 +220,8 @@ async fn registered_method_is_durable_shared_and_removable() {
     let etcd = FakeEtcd::start().await;
     let backend = Backend::start(|_| json(200, r#"{"price": 1.50}"#)).await;
     etcd.register("pricing", "pricing-1", &backend.url);
-    let (one, two) = (discovery::gateway(&etcd).await, discovery::gateway(&etcd).await);
+    let one = discovery::gateway(&etcd).await;
+    let two = discovery::gateway(&etcd).await;
     let spec = r#"{"service":"pricing","path":"/v1/price/{sku}","http_method":"GET"}"#;
     let created = send(&one, "PUT", "/v1/methods/price", spec).await;
     assert_eq!(created.status(), 201);
@@ -297,7 +298,8 @@ async fn registration_without_coordinator_returns_503() {
 #[tokio::test]
 async fn routes_take_effect_and_are_removed_immediately() {
     let etcd = FakeEtcd::start().await;
-    let (shop, own) = (Backend::always("shop").await, Backend::always("own").await);
+    let shop = Backend::always("shop").await;
+    let own = Backend::always("own").await;
     etcd.register("shop", "shop-1", &shop.url);
     let gateway = discovery::gateway(&etcd).await;
     let by_service = r#"{"match":{"path_prefix":"/shop"},"service":"shop","strip_prefix":true}"#;

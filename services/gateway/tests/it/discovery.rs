@@ -31,7 +31,8 @@ async fn get(gateway: &Running<Config>, path: &str) -> (u16, String) {
 #[tokio::test]
 async fn instances_get_traffic_from_registration_until_deregistration() {
     let etcd = FakeEtcd::start().await;
-    let (one, two) = (Backend::always("one").await, Backend::always("two").await);
+    let one = Backend::always("one").await;
+    let two = Backend::always("two").await;
     etcd.register("broker", "broker-1", &one.url);
     let gateway = gateway(&etcd).await;
     eventually("the first instance is discovered", async || {
@@ -71,7 +72,8 @@ async fn instances_get_traffic_from_registration_until_deregistration() {
 
 #[tokio::test]
 async fn consul_instances_get_traffic_by_weight_and_none_in_maintenance_or_before_first_pass() {
-    let (etcd, mut backends) = (FakeEtcd::start().await, Vec::new());
+    let etcd = FakeEtcd::start().await;
+    let mut backends = Vec::new();
     for (name, status, has_passed, has_warning, is_in_maintenance) in [
         ("passing", "passing", true, false, false),
         ("warning", "passing", true, true, false),
@@ -108,7 +110,8 @@ async fn consul_instances_get_traffic_by_weight_and_none_in_maintenance_or_befor
 #[tokio::test]
 async fn instances_in_own_zone_are_preferred_while_registered() {
     let etcd = FakeEtcd::start().await;
-    let (near, far) = (Backend::always("near").await, Backend::always("far").await);
+    let near = Backend::always("near").await;
+    let far = Backend::always("far").await;
     for (name, backend) in [("near", &near), ("far", &far)] {
         let port = backend.address.port();
         let value =
@@ -250,7 +253,8 @@ async fn gateway_in(etcd: &str, directory: &Path, backend: &Backend) -> Running<
 #[tokio::test]
 async fn gateway_started_without_coordinator_serves_from_disk_cache() {
     let directory = tempfile::tempdir().unwrap();
-    let (etcd, backend) = (FakeEtcd::start().await, Backend::always("ok").await);
+    let etcd = FakeEtcd::start().await;
+    let backend = Backend::always("ok").await;
     etcd.register("broker", "broker-1", &backend.url);
     etcd.put("quartet/methods/list", r#"{"service":"broker","path":"/x"}"#);
     etcd.put("quartet/routes/shop", r#"{"match":{"path_prefix":"/shop"},"service":"broker"}"#);

@@ -23,7 +23,8 @@ async fn start(backend: &Backend, drain_seconds: u64) -> Proxy {
 
 #[tokio::test]
 async fn event_stream_completes_within_drain_period() {
-    let (first, last) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let first = Arc::new(Notify::new());
+    let last = Arc::new(Notify::new());
     first.notify_one();
     let chunks =
         vec![(EVENTS.into(), first), (b"4\r\nlast\r\n0\r\n\r\n".to_vec(), Arc::clone(&last))];

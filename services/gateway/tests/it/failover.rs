@@ -77,8 +77,10 @@ async fn listed(gateway: &Running<Config>, name: &str, count: usize) -> Upstream
     eventually(&format!("{name} has {count} endpoints"), async || {
         let list: UpstreamList =
             serde_json::from_str(&get(gateway, "/v1/upstreams").await.1).unwrap();
-        let is_listed =
-            list.upstreams.iter().any(|it| it.service == name && it.endpoints.len() == count);
+        let is_listed = list
+            .upstreams
+            .iter()
+            .any(|upstream| upstream.service == name && upstream.endpoints.len() == count);
         is_listed.then_some(list)
     })
     .await
@@ -99,7 +101,8 @@ async fn breakable() -> (Backend, Arc<AtomicBool>) {
 async fn traffic_goes_to_first_datacenter_with_passing_instance_and_returns() {
     let sites = Sites::start().await;
     let local = Backend::always("local").await;
-    let (two, three) = (Backend::always("two").await, Backend::always("three").await);
+    let two = Backend::always("two").await;
+    let three = Backend::always("three").await;
     register(&sites.local, "a", local.address.port(), "passing");
     register(&sites.dc2, "a@node-1", two.address.port(), "passing");
     register(&sites.dc3, "a", three.address.port(), "passing");
@@ -145,7 +148,8 @@ async fn single_passing_local_instance_prevents_failover() {
 #[tokio::test]
 async fn instance_without_port_is_neither_used_nor_counted() {
     let sites = Sites::start().await;
-    let (remote, failing) = (Backend::always("remote").await, Backend::always("failing").await);
+    let remote = Backend::always("remote").await;
+    let failing = Backend::always("failing").await;
     register(&sites.local, "a", 0, "passing");
     register(&sites.dc2, "a", 0, "passing");
     register(&sites.dc3, "a", 0, "failing");
@@ -159,12 +163,14 @@ async fn instance_without_port_is_neither_used_nor_counted() {
 #[tokio::test]
 async fn open_breaker_fails_over_until_probe_succeeds() {
     let sites = Sites::start().await;
-    let ((local, is_broken), remote) = (breakable().await, Backend::always("remote").await);
+    let (local, is_broken) = breakable().await;
+    let remote = Backend::always("remote").await;
     register(&sites.local, "a", local.address.port(), "passing");
     register(&sites.dc2, "a", remote.address.port(), "passing");
     let mut config = config(&[]);
     config.breaker.consecutive_failures = 1;
-    (config.breaker.open_min_ms, config.breaker.open_max_ms) = (50, 50);
+    config.breaker.open_min_ms = 50;
+    config.breaker.open_max_ms = 50;
     let gateway = sites.gateway(json!({ "shop": ["dc2"] }), config).await;
     listed(&gateway, "shop@dc2", 1).await;
     served_by(&gateway, "local").await;
@@ -184,7 +190,8 @@ async fn open_breaker_fails_over_until_probe_succeeds() {
 #[tokio::test]
 async fn consistent_hashing_below_panic_threshold_still_probes_local_instance() {
     let sites = Sites::start().await;
-    let ((local, is_broken), remote) = (breakable().await, Backend::always("remote").await);
+    let (local, is_broken) = breakable().await;
+    let remote = Backend::always("remote").await;
     register(&sites.local, "a", local.address.port(), "passing");
     register(&sites.dc2, "a", remote.address.port(), "passing");
     let mut failing = Vec::new();
@@ -194,14 +201,16 @@ async fn consistent_hashing_below_panic_threshold_still_probes_local_instance() 
         failing.push(backend);
     }
     for balance in ["round_robin", "consistent_hash"] {
-        let (prefix, policy) = (format!("/{balance}"), json!({ "balance": balance }));
+        let prefix = format!("/{balance}");
+        let policy = json!({ "balance": balance });
         let route =
             json!({ "match": { "path_prefix": prefix }, "service": "shop", "policy": policy });
         sites.local.put(&format!("quartet/routes/{balance}"), &route.to_string());
     }
     let mut config = config(&[]);
     config.breaker.consecutive_failures = 1;
-    (config.breaker.open_min_ms, config.breaker.open_max_ms) = (50, 50);
+    config.breaker.open_min_ms = 50;
+    config.breaker.open_max_ms = 50;
     let gateway = sites.gateway(json!({ "shop": ["dc2"] }), config).await;
     is_broken.store(true, Relaxed);
     eventually("the service fails over", async || {
@@ -219,7 +228,8 @@ async fn consistent_hashing_below_panic_threshold_still_probes_local_instance() 
 #[tokio::test]
 async fn failed_health_check_fails_over_until_it_passes() {
     let sites = Sites::start().await;
-    let ((local, is_broken), remote) = (breakable().await, Backend::always("remote").await);
+    let (local, is_broken) = breakable().await;
+    let remote = Backend::always("remote").await;
     let meta = json!({ api::gateway::HEALTH_PATH: "/health" });
     let value = json!({ "address": "127.0.0.1", "port": local.address.port(), "meta": meta });
     sites.local.put("quartet/services/shop/a", &value.to_string());
@@ -233,7 +243,9 @@ async fn failed_health_check_fails_over_until_it_passes() {
     })
     .await;
     served_by(&gateway, "remote").await;
-    assert!(local.received().iter().all(|it| it.request_line().starts_with("GET /health")));
+    assert!(
+        local.received().iter().all(|request| request.request_line().starts_with("GET /health"))
+    );
     is_broken.store(false, Relaxed);
     served_by(&gateway, "local").await;
 }
@@ -281,7 +293,7 @@ async fn builtin_and_exempt_services_do_not_fail_over() {
     }
     let gateway = sites.gateway(json!({ "*": ["dc2"], "shop": [] }), config(&[])).await;
     let list = listed(&gateway, "search@dc2", 1).await;
-    assert_eq!(list.upstreams.iter().filter(|it| it.service.contains('@')).count(), 1);
+    assert_eq!(list.upstreams.iter().filter(|upstream| upstream.service.contains('@')).count(), 1);
     for path in ["/broker/x", "/replica/x", "/shop"] {
         eventually(&format!("{path} has no endpoint"), async || {
             get(&gateway, path).await.1.contains("no-endpoint").then_some(())
@@ -295,7 +307,8 @@ async fn builtin_and_exempt_services_do_not_fail_over() {
 async fn unreachable_datacenter_is_reported_and_skipped() {
     let mut sites = Sites::start().await;
     sites.dc2.url = format!("http://{}", reserved_address());
-    let (local, three) = (Backend::always("local").await, Backend::always("three").await);
+    let local = Backend::always("local").await;
+    let three = Backend::always("three").await;
     register(&sites.local, "a", local.address.port(), "passing");
     register(&sites.dc3, "a", three.address.port(), "passing");
     let gateway = sites.gateway(json!({ "shop": ["dc2", "dc3"] }), config(&[])).await;
@@ -342,7 +355,8 @@ async fn datacenter_gets_own_token_or_that_of_local_coordinator() {
         path.to_str().unwrap().to_owned()
     };
     let rejecting = || Backend::start(|_| Reply::status("401 Unauthorized", "{}"));
-    let (two, three) = (rejecting().await, rejecting().await);
+    let two = rejecting().await;
+    let three = rejecting().await;
     let mut config = config(&[]);
     config.base.coordinator.token_file = token_file("shared");
     let datacenters = json!({

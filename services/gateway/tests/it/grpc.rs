@@ -91,7 +91,8 @@ async fn start(url: &str) -> Running<Config> {
 
 async fn start_with(url: &str, change: impl FnOnce(&mut Config)) -> Running<Config> {
     gateway_with(&[], |config| {
-        let (endpoints, protocol) = (vec![url.to_owned()], api::gateway::Protocol::Http2);
+        let endpoints = vec![url.to_owned()];
+        let protocol = api::gateway::Protocol::Http2;
         let replica = Endpoints { endpoints, protocol, ..Endpoints::default() };
         config.upstreams.insert("replica".to_owned(), replica);
         change(config);
@@ -145,7 +146,8 @@ async fn call_is_forwarded_with_trailers() {
 async fn call_all(gateway: &Running<Config>, count: usize) {
     let client = connect(gateway).await;
     let calls = (0..count).map(|number| {
-        let (mut client, call) = (client.clone(), call(gateway, "/replica/x", &number.to_string()));
+        let mut client = client.clone();
+        let call = call(gateway, "/replica/x", &number.to_string());
         async move {
             let response = client.send_request(call).await.unwrap().into_body().collect().await;
             assert_eq!(response.unwrap().to_bytes(), number.to_string());
@@ -191,7 +193,8 @@ const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
 
 fn frame(kind: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let (length, flags) = (payload.len() as u8, if kind == HEADERS { 5 } else { 0 });
+    let length = payload.len() as u8;
+    let flags = if kind == HEADERS { 5 } else { 0 };
     [&[0, 0, length, kind, flags], &stream.to_be_bytes()[..], payload].concat()
 }
 
@@ -251,7 +254,8 @@ async fn unprocessed_stream_is_retried_without_counting_failure() {
 
 #[tokio::test]
 async fn b2_grpc_stream_is_exempt_from_body_limit_and_timeouts() {
-    let (echo, plain) = (Echo::start().await, Backend::always("").await);
+    let echo = Echo::start().await;
+    let plain = Backend::always("").await;
     let gateway = start_with(&echo.url, |config| {
         let broker = config.upstreams.get_mut("broker").expect("the upstream is configured");
         broker.endpoints = vec![plain.url.clone()];

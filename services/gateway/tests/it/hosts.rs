@@ -13,7 +13,8 @@ async fn get(gateway: &Running<Config>, host: &str, path: &str) -> (u16, String)
 
 #[tokio::test]
 async fn host_route_overrides_gateway_paths_only_on_its_host() {
-    let (broker, products) = (Backend::always("broker").await, Backend::always("products").await);
+    let broker = Backend::always("broker").await;
+    let products = Backend::always("products").await;
     let directory = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
         let file = directory.path().join(name);

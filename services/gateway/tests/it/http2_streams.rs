@@ -29,10 +29,12 @@ struct Server {
 impl Server {
     async fn start(&self, settings: &str) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, server) = (listener.local_addr().unwrap(), self.clone());
+        let address = listener.local_addr().unwrap();
+        let server = self.clone();
         spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (crash, connection) = (server.crash.clone(), server.clone().serve(stream));
+                let crash = server.crash.clone();
+                let connection = server.clone().serve(stream);
                 spawn(
                     async move { crash.run_until_cancelled(connection).await.unwrap_or_default() },
                 );
@@ -127,7 +129,8 @@ async fn call(client: &SendRequest<Bytes>, path: &str, bytes: usize) -> Option<u
 #[tokio::test]
 async fn paused_downloads_block_no_other_stream() {
     let proxy = Server::default().start("").await;
-    let (client, mut paused) = (connect(&proxy).await, Vec::new());
+    let client = connect(&proxy).await;
+    let mut paused = Vec::new();
     for _ in 0..8 {
         let request = Request::get("http://app/large/").body(()).unwrap();
         let response = client.clone().ready().await.unwrap().send_request(request, true).unwrap().0;
@@ -140,7 +143,8 @@ async fn paused_downloads_block_no_other_stream() {
 #[tokio::test]
 async fn unread_uploads_block_no_other_stream() {
     let proxy = Server::default().start("").await;
-    let (client, mut unread) = (connect(&proxy).await, Vec::new());
+    let client = connect(&proxy).await;
+    let mut unread = Vec::new();
     for _ in 0..8 {
         let (mut stream, response) = open(&client, "/hang/").await;
         stream.send_data(vec![0; 4 << 20].into(), false).unwrap();

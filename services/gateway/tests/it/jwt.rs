@@ -162,7 +162,8 @@ async fn only_valid_token_reaches_application_with_its_identity() {
         json!({ "aud": null }),
     ];
     let changed = changed.map(|changes| key.sign("ES256", &changes));
-    let relabeled = ["none", "HS256", "RS256", "ES384", "EdDSA"].map(|it| key.sign(it, &json!({})));
+    let relabeled = ["none", "HS256", "RS256", "ES384", "EdDSA"]
+        .map(|algorithm| key.sign(algorithm, &json!({})));
     let token = key.token();
     let unsigned = format!("{}.", token.rsplit_once('.').unwrap().0);
     for token in
@@ -174,14 +175,15 @@ async fn only_valid_token_reaches_application_with_its_identity() {
 
     assert_eq!(setup.status(&token).await, 200);
     let received = setup.app.only_request();
-    let identity =
-        ["method", "subject", "claims"].map(|it| received.header(&format!("x-quartet-auth-{it}")));
+    let identity = ["method", "subject", "claims"]
+        .map(|name| received.header(&format!("x-quartet-auth-{name}")));
     assert_eq!(identity.concat(), ["jwt", "%C3%A5da%201", token.split('.').nth(1).unwrap()]);
 }
 
 #[tokio::test]
 async fn rotation_takes_effect_at_first_token_and_unknown_keys_share_one_fetch() {
-    let (old, new) = (Key::new("old"), Key::new("new"));
+    let old = Key::new("old");
+    let new = Key::new("new");
     let setup = Setup::start(Some(&old)).await;
     assert_eq!((setup.status(&old.token()).await, setup.status(&old.token()).await), (200, 200));
     setup.publish(Some(&new));
@@ -195,7 +197,8 @@ async fn rotation_takes_effect_at_first_token_and_unknown_keys_share_one_fetch()
 #[tokio::test]
 async fn failing_issuer_closes_route_unless_its_keys_are_recent() {
     let key = Key::new("one");
-    let (setup, token) = (Setup::start(None).await, key.token());
+    let setup = Setup::start(None).await;
+    let token = key.token();
     assert_eq!(setup.status(&token).await, 503);
     setup.publish(Some(&key));
     eventually("the keys are fetched", async || (setup.status(&token).await == 200).then_some(()))

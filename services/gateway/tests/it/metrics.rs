@@ -169,8 +169,10 @@ async fn head_response_is_logged_as_complete() {
 
 #[tokio::test]
 async fn response_is_logged_when_its_body_ends() {
-    let (go, rest) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (first_gate, last_gate) = (Arc::clone(&go), Arc::clone(&rest));
+    let go = Arc::new(Notify::new());
+    let rest = Arc::new(Notify::new());
+    let first_gate = Arc::clone(&go);
+    let last_gate = Arc::clone(&rest);
     let backend = Backend::start(move |received| {
         if !received.request_line().contains("/slow") {
             return Reply::ok("ok");

@@ -84,7 +84,8 @@ impl Fixture {
 
         let parent = format!("00-{}-0000000000000001-01", line["trace_id"].as_str().unwrap());
         let trace_id = parent.parse::<TraceContext>().unwrap().trace_id;
-        let ended = async || record().trace(trace_id).into_iter().find(|it| it.kind == "server");
+        let ended =
+            async || record().trace(trace_id).into_iter().find(|span| span.kind == "server");
         let span = eventually("the server span has ended", ended).await;
         assert_eq!(span.attributes["http.response.status_code"], status.to_string());
         assert_eq!(span.attributes.get("quartet.problem.code").map(String::as_str), code);

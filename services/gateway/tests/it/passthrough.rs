@@ -58,7 +58,7 @@ async fn h6_forwarded_prefix_is_kept_only_from_trusted_proxy() {
     for (trusted, outer) in [("127.0.0.1", "/api"), ("192.0.2.1", "")] {
         let backend = Backend::always("ok").await;
         let gateway =
-            gateway_with(&[&backend], |it| it.trusted_proxies = vec![trusted.into()]).await;
+            gateway_with(&[&backend], |config| config.trusted_proxies = vec![trusted.into()]).await;
         let send = |path| get(&gateway, path).header("x-forwarded-prefix", "/api").send();
         send("/broker/x").await.unwrap();
         assert_eq!(

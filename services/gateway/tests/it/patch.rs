@@ -120,7 +120,8 @@ async fn pages_of_every_list_have_each_item_once() {
             Some(all).filter(|all| all.contains(&json!("a")) && all.contains(&json!("z")))
         };
         let all = eventually("the list is complete", complete).await;
-        let (mut paged, mut cursor) = (Vec::new(), Some(String::new()));
+        let mut paged = Vec::new();
+        let mut cursor = Some(String::new());
         while let Some(after) = cursor {
             let page = read(&gateway, &format!("{path}?limit=1&cursor={after}")).await;
             assert_eq!(names(&page).len(), 1, "{page}");
@@ -135,7 +136,8 @@ async fn pages_of_every_list_have_each_item_once() {
 async fn method_patch_keeps_other_fields() {
     let etcd = FakeEtcd::start().await;
     let gateway = gateway(&etcd).await;
-    let (path, patch) = ("/v1/methods/price", json!({"timeout_ms": 500}));
+    let path = "/v1/methods/price";
+    let patch = json!({"timeout_ms": 500});
     let (status, problem) = send(&gateway, Method::PATCH, path, patch.clone()).await;
     assert_eq!((status, &problem["code"]), (404, &json!("method-not-found")));
     let method = json!({"service": "pricing", "path": "/p", "http_method": "GET"});
@@ -194,7 +196,8 @@ async fn patch_keeps_fields_of_newer_versions() {
 
 #[tokio::test]
 async fn proxied_patch_passes_cors_and_reaches_upstream() {
-    let (etcd, backend) = (FakeEtcd::start().await, Backend::always("{}").await);
+    let etcd = FakeEtcd::start().await;
+    let backend = Backend::always("{}").await;
     let gateway = gateway(&etcd).await;
     let route = json!({
         "match": {"path_prefix": "/shop", "methods": ["PATCH"]}, "endpoints": [backend.url],

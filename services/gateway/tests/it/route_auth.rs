@@ -55,7 +55,8 @@ async fn address_lists_use_forwarded_address_only_from_trusted_proxy() {
         route("app", "/", &backend, "auth = { allow = ['10.0.0.0/8'], deny = ['10.0.0.9'] }");
     let direct = Proxy::start(&routes).await;
     let proxied =
-        Proxy::start_with(&routes, |it, _| it.trusted_proxies = vec!["127.0.0.1".into()]).await;
+        Proxy::start_with(&routes, |config, _| config.trusted_proxies = vec!["127.0.0.1".into()])
+            .await;
     for (hops, expected) in [
         ("10.0.0.1", 200),
         ("::ffff:10.0.0.1", 200),
@@ -147,9 +148,11 @@ async fn forward_auth_decides_and_alone_sets_its_headers() {
 
 #[tokio::test]
 async fn stored_route_is_closed_for_gateway_that_cannot_authenticate_it() {
-    let (backend, etcd) = (Backend::always("ok").await, FakeEtcd::start().await);
+    let backend = Backend::always("ok").await;
+    let etcd = FakeEtcd::start().await;
     let gateway = discovery::gateway(&etcd).await;
-    let (url, key) = (format!("{}/v1/routes/app", gateway.url), "quartet/routes/app");
+    let url = format!("{}/v1/routes/app", gateway.url);
+    let key = "quartet/routes/app";
     let becomes = async |expected: u16| {
         let status =
             async || http().get(format!("{}/app", gateway.url)).send().await.unwrap().status();

@@ -37,11 +37,13 @@ async fn client_of(server: &Proxy, tls: &[String]) -> Proxy {
 
 #[tokio::test]
 async fn route_verifies_certificate_that_listener_chooses_by_server_name() {
-    let (directory, backend) = (tempfile::tempdir().unwrap(), Backend::always("ok").await);
+    let directory = tempfile::tempdir().unwrap();
+    let backend = Backend::always("ok").await;
     let [[one, one_key], [two, two_key]] =
         ["one.test", "two.test"].map(|name| write_certificate(directory.path(), name, true));
     let server = Proxy::start_with(&route("app", "/", &backend, ""), |config, options| {
-        (config.base.tls.certificate_file, config.base.tls.key_file) = (one.clone(), one_key);
+        config.base.tls.certificate_file = one.clone();
+        config.base.tls.key_file = one_key;
         let additional = json!([{ "certificate_file": two, "key_file": two_key }]);
         options.extensions.tls.additional_certificates =
             serde_json::from_value(additional).unwrap();
@@ -65,11 +67,13 @@ async fn route_verifies_certificate_that_listener_chooses_by_server_name() {
 
 #[tokio::test]
 async fn route_presents_client_certificate_and_reloads_it() {
-    let (directory, backend) = (tempfile::tempdir().unwrap(), Backend::always("ok").await);
+    let directory = tempfile::tempdir().unwrap();
+    let backend = Backend::always("ok").await;
     let [[own, own_key], trusted, unknown] = ["server", "trusted", "unknown"]
         .map(|name| write_certificate(directory.path(), name, false));
     let server = Proxy::start_with(&route("app", "/", &backend, ""), |config, options| {
-        (config.base.tls.certificate_file, config.base.tls.key_file) = (own.clone(), own_key);
+        config.base.tls.certificate_file = own.clone();
+        config.base.tls.key_file = own_key;
         options.extensions.tls.client_ca_file.clone_from(&trusted[0]);
     })
     .await;

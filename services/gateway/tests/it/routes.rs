@@ -192,7 +192,8 @@ async fn route_at_concurrency_limit_does_not_affect_other_routes() {
 
 #[tokio::test]
 async fn canary_is_selected_by_header_or_weight() {
-    let (old, new) = (Backend::always("old").await, Backend::always("new").await);
+    let old = Backend::always("old").await;
+    let new = Backend::always("new").await;
     let (etcd, gateway) = shop(&old, json!({})).await;
     etcd.register("canary", "canary-1", &new.url);
     let text = async |request: reqwest::RequestBuilder| {
@@ -226,7 +227,8 @@ async fn canary_is_selected_by_header_or_weight() {
 
 #[tokio::test]
 async fn mirror_receives_copy_without_affecting_response() {
-    let (real, copy) = (Backend::always("real").await, Backend::always("copy").await);
+    let real = Backend::always("real").await;
+    let copy = Backend::always("copy").await;
     let (etcd, gateway) = shop(&real, json!({"policy": {"mirror": {"service": "next"}}})).await;
     etcd.register("next", "next-1", &copy.url);
     let url = format!("{}/shop/x?y", gateway.url);
@@ -248,7 +250,8 @@ async fn mirror_receives_copy_without_affecting_response() {
 #[tokio::test]
 async fn slow_request_is_hedged() {
     let is_stuck = Arc::new(AtomicBool::new(false));
-    let (stuck, never) = (Arc::clone(&is_stuck), Arc::new(Notify::new()));
+    let stuck = Arc::clone(&is_stuck);
+    let never = Arc::new(Notify::new());
     let one = Backend::start(move |_| match stuck.load(SeqCst) {
         true => Reply::Hang(Arc::clone(&never)),
         false => Reply::ok("quick"),
@@ -341,7 +344,8 @@ async fn with_file(routes: &str) -> (tempfile::TempDir, Running<Config>) {
 
 #[tokio::test]
 async fn percent_encoding_cannot_bypass_route() {
-    let (all, admin) = (Backend::always("all").await, Backend::always("admin").await);
+    let all = Backend::always("all").await;
+    let admin = Backend::always("admin").await;
     let (_file, gateway) = with_file(&format!(
         "[routes.all]\nmatch.path_prefix = \"/\"\nendpoints = [\"{}\"]\n\
          [routes.admin]\nmatch.path_prefix = \"/admin/%7Eann\"\nendpoints = [\"{}\"]\n",

@@ -20,7 +20,8 @@ pub(crate) struct Traced {
 impl Traced {
     /// Sends a sampled request with the `random` flag, and waits for at least `count` spans.
     pub(crate) async fn send(request: RequestBuilder, count: usize) -> Self {
-        let (recorder, TraceContext { trace_id, span_id, .. }) = (record(), TraceContext::random());
+        let recorder = record();
+        let TraceContext { trace_id, span_id, .. } = TraceContext::random();
         let request = request.header("traceparent", format!("00-{trace_id}-{span_id}-03"));
         let body = request.send().await.unwrap().text().await.unwrap();
         let spans = eventually("the spans have ended", async || {

@@ -92,7 +92,8 @@ async fn gateway_in(directory: &Path, etcd: &FakeEtcd) -> Running<Config> {
 
 #[tokio::test]
 async fn dead_service_is_shown_after_gateway_restart_until_forgotten() {
-    let (etcd, directory) = (FakeEtcd::start().await, tempfile::tempdir().unwrap());
+    let etcd = FakeEtcd::start().await;
+    let directory = tempfile::tempdir().unwrap();
     let backend = leader(Arc::new(AtomicBool::new(true))).await;
     etcd.register("broker", "broker-2", &backend.url);
     let first = gateway_in(directory.path(), &etcd).await;

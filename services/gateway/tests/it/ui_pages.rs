@@ -13,12 +13,12 @@ async fn interleaved_topic(gap: u64) -> Backend {
     Backend::start(move |received| {
         let target = received.request_line().split(' ').nth(1).unwrap();
         let Some((_, query)) = target.split_once("messages?") else {
-            let stats = [0, 1].map(|it| json!({ "partition": it, "earliest": 0, "next": 30 + gap, "messages": 30, "bytes": 0 }));
+            let stats = [0, 1].map(|partition| json!({ "partition": partition, "earliest": 0, "next": 30 + gap, "messages": 30, "bytes": 0 }));
             let topic = json!({ "name": "t", "partitions": 2, "replicas": 1, "retention": {}, "created_at": "",
                 "subscriptions": [], "messages": 60, "bytes": 0, "partition_stats": stats });
             return Reply::ok(&topic.to_string());
         };
-        let numbers: Vec<u64> = query.split([':', '&', '=']).filter_map(|it| it.parse().ok()).collect();
+        let numbers: Vec<u64> = query.split([':', '&', '=']).filter_map(|part| part.parse().ok()).collect();
         let [partition, from, limit] = numbers[..] else { panic!("{query}") };
         // At most 7 per response, as if the messages were large.
         let offsets = (0..20).chain(20 + gap..30 + gap).zip(0..).filter(|(offset, _)| *offset >= from);
@@ -59,13 +59,15 @@ async fn topic_pages_mark_totals_that_omit_partitions() {
 /// Follows the links to older messages and returns the numbers on all pages.
 async fn shown_messages(backend: &Backend) -> Vec<u32> {
     let gateway = gateway(&[backend]).await;
-    let (mut shown, mut query) = (Vec::<u32>::new(), Some(String::new()));
+    let mut shown = Vec::<u32>::new();
+    let mut query = Some(String::new());
     while let Some(before) = query {
         let url = format!("{}/ui/topics/t?before={before}", gateway.url);
         let html = http().get(url).send().await.unwrap().text().await.unwrap();
         let cells = html.split(">#").skip(1).map(|cell| cell.split_once('<').unwrap().0);
         shown.extend(cells.map(|number| number.parse::<u32>().unwrap()));
-        query = html.split_once("?before=").map(|(_, it)| it.split_once('"').unwrap().0.to_owned());
+        query =
+            html.split_once("?before=").map(|(_, rest)| rest.split_once('"').unwrap().0.to_owned());
     }
     shown
 }
@@ -108,7 +110,8 @@ async fn coordinator_pages_escape_keys_hide_secrets_and_find_locks() {
 
 #[tokio::test]
 async fn routes_are_in_matching_order_with_endpoint_state_and_without_header_values() {
-    let (etcd, backend) = (FakeEtcd::start().await, Backend::always("").await);
+    let etcd = FakeEtcd::start().await;
+    let backend = Backend::always("").await;
     etcd.register("shop", "shop-1", &backend.url);
     let wide =
         json!({ "match": { "path_prefix": "/a" }, "service": "shop", "auth": { "tokens": {} } });
@@ -117,7 +120,7 @@ async fn routes_are_in_matching_order_with_endpoint_state_and_without_header_val
     etcd.put("quartet/routes/z-narrow", &narrow.to_string());
     let gateway = crate::discovery::gateway(&etcd).await;
     let page =
-        async || Some(text(&gateway, "/ui/routes").await).filter(|it| it.contains("1 of 1 up"));
+        async || Some(text(&gateway, "/ui/routes").await).filter(|html| html.contains("1 of 1 up"));
     let routes = eventually("the routes are loaded", page).await;
     let narrow = routes.find("z-narrow /a/b header x-key service gone 0 of 0 up").unwrap();
     assert!(narrow < routes.find("a-wide /a service shop 1 of 1 up").unwrap(), "{routes}");

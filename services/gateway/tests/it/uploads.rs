@@ -11,7 +11,8 @@ async fn b2_default_timeout_cuts_idle_upload_but_not_flowing_one() {
     const LEN: usize = CHUNKS * 1000;
     let backend = Backend::always("ok").await;
     // This setting caps every default timeout.
-    let gateway = gateway_with(&[&backend], |it| it.base.limits.request_timeout_seconds = 2).await;
+    let gateway =
+        gateway_with(&[&backend], |config| config.base.limits.request_timeout_seconds = 2).await;
     let upload = async |chunks: usize| {
         let mut raw = RawClient::connect(&gateway.url).await;
         let head =

@@ -104,13 +104,18 @@ impl ClusterFilter {
                     is_conflict: true,
                 });
             }
-            let conflicting = || spec.excluded.iter().filter(|it| it.is_conflict);
+            let conflicting = || spec.excluded.iter().filter(|excluded| excluded.is_conflict);
             self.gauges.with(&[service]).set_count(conflicting().count() as u64);
-            let describe =
-                |it: &ExcludedEndpoint| format!("{service} {}: {}", it.endpoint, it.reason);
+            let describe = |excluded: &ExcludedEndpoint| {
+                format!("{service} {}: {}", excluded.endpoint, excluded.reason)
+            };
             conflicts.extend(conflicting().map(describe));
         }
-        self.targets.send_if_modified(|old| std::mem::replace(old, targets.clone()) != targets);
+        self.targets.send_if_modified(|current| {
+            let has_changed = *current != targets;
+            *current = targets;
+            has_changed
+        });
         for conflict in conflicts.difference(&self.conflicts.borrow()) {
             tracing::error!(conflict, "excluding a node from load balancing");
         }
@@ -129,11 +134,13 @@ impl ClusterFilter {
                     RejectionKind::ConflictingCluster.title()
                 ),
                 Exclusion::Unidentified => {
-                    let error = observations.get(&key).and_then(|it| it.error.as_deref());
+                    let error =
+                        observations.get(&key).and_then(|observation| observation.error.as_deref());
                     error.unwrap_or("the node has not reported its cluster yet").to_owned()
                 }
             };
-            let (endpoint, instance) = (key.address.to_string(), metadata.instance);
+            let endpoint = key.address.to_string();
+            let instance = metadata.instance;
             let source = metadata.source;
             spec.excluded.push(ExcludedEndpoint {
                 endpoint,
@@ -154,7 +161,8 @@ impl ServedClusters {
         record: &ClusterRecord,
         observations: &Observations,
     ) -> Vec<(EndpointKey, Exclusion)> {
-        if let Some(incumbent) = self.unprobed.take().filter(|it| spec.endpoints.contains_key(it)) {
+        if let Some(incumbent) = self.unprobed.take().filter(|key| spec.endpoints.contains_key(key))
+        {
             let Some(observation) = observations.get(&incumbent) else {
                 // New endpoints wait for the first probe of the one that has the traffic.
                 let others = spec.endpoints.keys().filter(|key| **key != incumbent);

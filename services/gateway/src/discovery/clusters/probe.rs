@@ -70,7 +70,8 @@ impl Prober {
         self.observations.send_if_modified(|observations| {
             let mut next = Observations::new();
             for (key, result) in self.pools.keys().zip(results) {
-                let previous = observations.get(key).and_then(|it| it.identity.clone());
+                let previous =
+                    observations.get(key).and_then(|observation| observation.identity.clone());
                 next.insert(key.clone(), Observation::new(previous, result));
             }
             let is_changed = *observations != next;
@@ -82,7 +83,8 @@ impl Prober {
 
 impl Observation {
     fn new(previous: Option<ClusterIdentity>, result: Result<ClusterIdentity, String>) -> Self {
-        let is_starting = |it: &ClusterIdentity| it.is_published() && it.id().is_none();
+        let is_starting =
+            |identity: &ClusterIdentity| identity.is_published() && identity.id().is_none();
         let identity = match (previous, result) {
             (None, Err(error)) => return Self { identity: None, error: Some(error) },
             (Some(previous), Err(_)) => previous,

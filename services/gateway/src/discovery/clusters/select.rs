@@ -82,7 +82,7 @@ pub(super) fn select(
     previous: &[ClusterIdentity],
 ) -> Selection {
     let priority = |candidate: &Candidate| {
-        let was_served = previous.iter().any(|it| it.is_same_cluster(&candidate.identity));
+        let was_served = previous.iter().any(|served| served.is_same_cluster(&candidate.identity));
         match (candidate.is_static, record.contains(&candidate.identity), was_served) {
             (true, true, _) => Priority::ConfiguredAndRecorded,
             (true, _, true) | (_, true, true) => Priority::Established,
@@ -93,14 +93,25 @@ pub(super) fn select(
         }
     };
     let size = |candidate: &Candidate| {
-        candidates.iter().filter(|it| it.identity.is_same_cluster(&candidate.identity)).count()
+        candidates
+            .iter()
+            .filter(|other| other.identity.is_same_cluster(&candidate.identity))
+            .count()
     };
     let (mut identified, unidentified): (Vec<_>, Vec<_>) =
         candidates.iter().partition(|candidate| candidate.is_identified);
-    identified.sort_by_cached_key(|it| {
-        (priority(it), Reverse(size(it)), it.key.incarnation, it.position)
+    identified.sort_by_cached_key(|candidate| {
+        (
+            priority(candidate),
+            Reverse(size(candidate)),
+            candidate.key.incarnation,
+            candidate.position,
+        )
     });
-    let preferred = identified.partition_point(|it| priority(it) < Priority::Recorded);
+    // The candidates that outrank the coordinator's record choose first. The record then claims the
+    // upstream, even for a cluster without endpoints, and the other candidates must agree with both.
+    let preferred =
+        identified.partition_point(|candidate| priority(candidate) < Priority::Recorded);
     let mut selection = Selection::default();
     for candidate in &identified[..preferred] {
         selection.consider(candidate);
@@ -120,7 +131,8 @@ impl Selection {
     fn consider(&mut self, candidate: &Candidate) {
         let identity = &candidate.identity;
         let is_comparable = |served: &ClusterIdentity| {
-            served.id().is_some() && identity.group().is_none_or(|it| served.group() == Some(it))
+            served.id().is_some()
+                && identity.group().is_none_or(|group| served.group() == Some(group))
         };
         let exclusion = match self.conflict(identity) {
             Some(served) => {
@@ -129,7 +141,10 @@ impl Selection {
             None if !candidate.is_identified && self.served.iter().any(is_comparable) => {
                 Exclusion::Unidentified
             }
-            None => return self.served.push(identity.clone()),
+            None => {
+                self.served.push(identity.clone());
+                return;
+            }
         };
         self.excluded.push((candidate.key.clone(), exclusion));
     }

@@ -11,7 +11,7 @@ use chassis::problem::{Problem, chain};
 use client::Url;
 use client::webhook::{WebhookRequest, sign};
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -79,7 +79,8 @@ impl AsyncCalls {
     /// Sends the webhook request. Returns false if it must be retried.
     async fn post(&self, callback: PendingCallback, unix_seconds: u64) -> bool {
         let Ok(url) = url(&callback.url) else { return true };
-        let (mut headers, id) = (headers(&callback, unix_seconds), callback.id);
+        let mut headers = headers(&callback, unix_seconds);
+        let id = callback.id;
         telemetry::trace::inject_traceparent(&mut headers);
         let body = callback.result.get().to_owned().into();
         let posted =
@@ -95,19 +96,23 @@ impl AsyncCalls {
 }
 
 fn headers(callback: &PendingCallback, unix_seconds: u64) -> HeaderMap {
-    let secret = callback.secret.as_ref().and_then(|secret| sign::parse(secret).ok());
-    let signed = secret.map(|secret| {
+    let mut headers = HeaderMap::new();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    if let Ok(id) = HeaderValue::try_from(&callback.id) {
+        headers.insert(WEBHOOK_ID, id);
+    }
+    headers.insert(WEBHOOK_TIMESTAMP, HeaderValue::from(unix_seconds));
+    if let Some(secret) = &callback.secret
+        && let Ok(secret) = sign::parse(secret)
+    {
         let body = callback.result.get().as_bytes();
-        sign::signature_header(std::iter::once(&secret[..]), &callback.id, unix_seconds, body)
-    });
-    let values = [
-        (CONTENT_TYPE, Some("application/json".to_owned())),
-        (WEBHOOK_ID, Some(callback.id.clone())),
-        (WEBHOOK_TIMESTAMP, Some(unix_seconds.to_string())),
-        (WEBHOOK_SIGNATURE, signed),
-    ];
-    let field = |(name, value): (HeaderName, Option<String>)| Some((name, value?.try_into().ok()?));
-    values.into_iter().filter_map(field).collect()
+        let secrets = std::iter::once(&secret[..]);
+        let signature = sign::signature_header(secrets, &callback.id, unix_seconds, body);
+        if let Ok(signature) = HeaderValue::try_from(signature) {
+            headers.insert(WEBHOOK_SIGNATURE, signature);
+        }
+    }
+    headers
 }
 
 #[cfg(test)]

@@ -27,7 +27,9 @@ impl Requester {
         let authorization = headers.get(AUTHORIZATION).cloned();
         let owner = match (caller.principal(), &authorization) {
             (Some(principal), _) => Some(principal.scope(&[])),
-            (None, value) => value.as_ref().map(|it| Principal::User("").scope(it.as_bytes())),
+            (None, value) => {
+                value.as_ref().map(|value| Principal::User("").scope(value.as_bytes()))
+            }
         };
         Self { caller, authorization, owner }
     }

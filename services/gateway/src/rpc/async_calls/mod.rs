@@ -98,6 +98,12 @@ pub(crate) struct Receipt {
     pub generated_secret: Option<String>,
 }
 
+/// A pending call or a result that a queue already has.
+struct FoundMessage {
+    queue: &'static str,
+    message: PeekedMessage,
+}
+
 pub(crate) enum CallState {
     /// The call has completed with this `RpcResponse`.
     Completed(Box<serde_json::value::RawValue>),
@@ -172,7 +178,10 @@ impl AsyncCalls {
             id: id.clone(),
             // The ID is scoped to the caller, which a service without authentication cannot do
             // itself.
-            key: key.filter(|_| caller.is_none()).unwrap_or(&id).to_owned(),
+            key: match key {
+                Some(key) if caller.is_none() => key.to_owned(),
+                _ => id.clone(),
+            },
             secret: client_secret.or_else(|| generated_secret.clone()),
             call,
             credentials: None,
@@ -189,15 +198,15 @@ impl AsyncCalls {
         if existing.is_none() {
             existing = self.send_once(CALLS, &message).await?;
         }
-        if let Some((_, existing)) = &existing {
-            check_fingerprint(existing, &fingerprint)?;
+        if let Some(existing) = &existing {
+            check_fingerprint(&existing.message, &fingerprint)?;
         }
         // The existing call is this request's own if the gateway has retried its send.
-        let is_own = existing.is_none_or(|(_, existing)| {
-            key.is_none() || callback_secret(&existing) == stored.secret
+        let is_own = existing.is_none_or(|existing| {
+            key.is_none() || callback_secret(&existing.message) == stored.secret
         });
         self.call_stored.notify_one();
-        Ok(Receipt { id, generated_secret: generated_secret.filter(|_| is_own) })
+        Ok(Receipt { id, generated_secret: if is_own { generated_secret } else { None } })
     }
 
     /// Stores a call or a result, unless it exists. Returns the existing one with its queue.
@@ -208,7 +217,7 @@ impl AsyncCalls {
         &self,
         queue: &'static str,
         message: &Message<'_>,
-    ) -> Result<Option<(&'static str, PeekedMessage)>, Problem> {
+    ) -> Result<Option<FoundMessage>, Problem> {
         let id = message.id;
         for generation in 0..MAX_GENERATIONS {
             let dedup_id = match generation {
@@ -220,7 +229,11 @@ impl AsyncCalls {
             }
             let existing = match queue {
                 CALLS => self.find(id).await?,
-                _ => self.broker.peek(queue, id).await?.map(|found| (queue, found)),
+                _ => self
+                    .broker
+                    .peek(queue, id)
+                    .await?
+                    .map(|message| FoundMessage { queue, message }),
             };
             if existing.is_some() {
                 return Ok(existing);
@@ -239,19 +252,21 @@ impl AsyncCalls {
         id: &str,
         requester: &Requester,
     ) -> Result<CallState, Problem> {
-        match self.find(id).await?.filter(|(_, message)| requester.may_see(message)) {
-            Some((RESULTS, result)) => completed(result),
-            Some(_) => Ok(CallState::Pending),
-            None => Ok(CallState::NotFound),
+        let Some(FoundMessage { queue, message }) = self.find(id).await? else {
+            return Ok(CallState::NotFound);
+        };
+        if !requester.may_see(&message) {
+            return Ok(CallState::NotFound);
         }
+        if queue == RESULTS { completed(message) } else { Ok(CallState::Pending) }
     }
 
     /// Returns the result of a call, or else the pending call, with the name of its queue.
-    async fn find(&self, id: &str) -> Result<Option<(&'static str, PeekedMessage)>, Problem> {
+    async fn find(&self, id: &str) -> Result<Option<FoundMessage>, Problem> {
         // The call may complete between the first two reads.
         for queue in [RESULTS, CALLS, RESULTS] {
-            if let Some(found) = self.broker.peek(queue, id).await? {
-                return Ok(Some((queue, found)));
+            if let Some(message) = self.broker.peek(queue, id).await? {
+                return Ok(Some(FoundMessage { queue, message }));
             }
         }
         Ok(None)
@@ -271,7 +286,9 @@ fn check_fingerprint(existing: &PeekedMessage, fingerprint: &str) -> Result<(), 
 
 /// Returns the signing secret in a pending call. A result has none.
 fn callback_secret(message: &PeekedMessage) -> Option<String> {
-    serde_json::from_str::<StoredCall>(message.data.as_ref()?.get()).ok()?.secret
+    let data = message.data.as_ref()?;
+    let call: StoredCall = serde_json::from_str(data.get()).ok()?;
+    call.secret
 }
 
 fn completed(message: PeekedMessage) -> Result<CallState, Problem> {

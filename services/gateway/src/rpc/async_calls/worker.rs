@@ -107,7 +107,8 @@ impl Worker {
         delivery: Delivery,
         permit: Option<OwnedSemaphorePermit>,
     ) {
-        let (async_calls, clock) = (self.async_calls.clone(), self.clock.clone());
+        let async_calls = self.async_calls.clone();
+        let clock = self.clock.clone();
         let budget = self.budget.clone();
         self.tasks.spawn(async move {
             let mut span = start_span(queue, &delivery);
@@ -198,13 +199,15 @@ impl AsyncCalls {
         let own = to_raw_value(&reply.envelope).map_err(|error| Problem::internal(&error))?;
         let message = Message { id, attributes, body: own.get().to_owned().into() };
         let existing = self.send_once(RESULTS, &message).await?;
-        Ok(existing.and_then(|(_, result)| result.data).unwrap_or(own))
+        Ok(existing.and_then(|found| found.message.data).unwrap_or(own))
     }
 
     /// Calls the method. An operation of a Quartet service that cannot deduplicate, such as a purge,
     /// rejects the idempotency key without running. It is then called without the key.
     async fn run(&self, call: RpcRequest, mut headers: HeaderMap, clock: &Clock) -> Reply {
-        let (id, method, data) = (call.id.clone(), call.method.clone(), call.data.clone());
+        let id = call.id.clone();
+        let method = call.method.clone();
+        let data = call.data.clone();
         let caller = Caller { headers: headers.clone(), deadline: None };
         let reply = self.rpc.call(call, caller, clock).await;
         if !rejects_key(&reply) {
@@ -244,9 +247,12 @@ fn headers(key: &str, authorization: Option<HeaderValue>) -> HeaderMap {
 }
 
 fn rejects_key(reply: &Reply) -> bool {
-    let body = reply.envelope.data.as_ref().filter(|_| reply.status == StatusCode::BAD_REQUEST);
-    let problem = body.and_then(|body| serde_json::from_str::<serde_json::Value>(body.get()).ok());
-    problem.is_some_and(|problem| problem["options"] == serde_json::json!([IDEMPOTENCY_KEY]))
+    if reply.status != StatusCode::BAD_REQUEST {
+        return false;
+    }
+    let Some(body) = &reply.envelope.data else { return false };
+    serde_json::from_str::<serde_json::Value>(body.get())
+        .is_ok_and(|problem| problem["options"] == serde_json::json!([IDEMPOTENCY_KEY]))
 }
 
 /// Starts the span of a delivery, in the trace of the request that stored the message.

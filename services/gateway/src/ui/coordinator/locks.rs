@@ -75,7 +75,7 @@ async fn scan(coordinator: &NodeReader<'_>, range: &KeyRange) -> Result<Scan, Pr
         let request = format!("{}&keys_only=true", range.request(&start, SCAN_KEYS));
         let page: KeyPage = coordinator.get(&request).await?;
         for entry in &page.kvs {
-            let Some(name) = lock_name(entry).filter(|it| !scan.names.contains(it)) else {
+            let Some(name) = lock_name(entry).filter(|name| !scan.names.contains(name)) else {
                 continue;
             };
             if scan.names.len() == PAGE_ROWS {

@@ -42,7 +42,8 @@ impl KeyRange {
 
     fn filter_form(&self, label: &str) -> Markup {
         let query = format!("prefix={}", self.prefix);
-        let prefix = url::form_urlencoded::parse(query.as_bytes()).next().unwrap_or_default().1;
+        let (_name, prefix) =
+            url::form_urlencoded::parse(query.as_bytes()).next().unwrap_or_default();
         html! {
             form.row method="get" {
                 label { (label) input name="prefix" value=(prefix) autocomplete="off"; }

@@ -29,7 +29,9 @@ impl Copies {
         // Any broker reports on all brokers.
         let broker = copying.iter().find(|node| node.target.service == "broker").copied();
         copying.retain(|node| node.target.service != "broker");
-        copying.extend(broker);
+        if let Some(broker) = broker {
+            copying.push(broker);
+        }
         let mut requests = Vec::new();
         for node in copying {
             requests.push(Box::pin(fetch_rows(fetcher, node)));

@@ -91,16 +91,17 @@ pub(super) fn list<'a>(
             nodes.push(of_member(member));
         }
     }
-    let has_report = |entry: &RosterEntry| reports.reports.iter().any(|it| entry.is(&it.target));
+    let has_report =
+        |entry: &RosterEntry| reports.reports.iter().any(|report| entry.is(&report.target));
     for entry in roster.iter().filter(|entry| !has_report(entry)) {
-        let service = diagnosis::SERVICES.into_iter().find(|it| *it == entry.service);
-        if let Some(service) = service.filter(|it| !is_listed(&nodes, it, &entry.name)) {
+        let service = diagnosis::SERVICES.into_iter().find(|service| *service == entry.service);
+        if let Some(service) = service.filter(|service| !is_listed(&nodes, service, &entry.name)) {
             let member = Member { service, name: &entry.name, url: "", is_up: None };
             nodes.push(Node { is_forgettable: true, ..of_member(&member) });
         }
     }
     // This gateway is running, even if it is unregistered or cannot reach its advertised address.
-    let own = nodes.iter().position(|it| it.service == "gateway" && it.name == own_name);
+    let own = nodes.iter().position(|node| node.service == "gateway" && node.name == own_name);
     let report = own.and_then(|index| nodes.remove(index).report);
     let note = failed_check(&survey.gateway.readiness);
     nodes.push(Node {
@@ -125,36 +126,42 @@ struct Member<'a> {
 }
 
 fn members(nodes: &Nodes) -> Vec<Member<'_>> {
-    let coordinators =
-        nodes.coordinator().into_iter().flat_map(|it| &it.members).map(|it| Member {
+    let mut members = Vec::new();
+    for member in nodes.coordinator().into_iter().flat_map(|cluster| &cluster.members) {
+        members.push(Member {
             service: "coordinator",
-            name: if it.name.is_empty() { &it.id } else { &it.name },
-            url: &it.client_url,
-            is_up: it.reachable.filter(|_| it.started),
+            name: if member.name.is_empty() { &member.id } else { &member.name },
+            url: &member.client_url,
+            is_up: if member.started { member.reachable } else { None },
         });
-    let brokers = nodes.broker().into_iter().flat_map(|it| &it.brokers).map(|it| Member {
-        service: "broker",
-        name: if it.name.is_empty() { &it.id } else { &it.name },
-        url: &it.client_url,
-        is_up: (!it.awaited).then_some(it.up),
-    });
-    let replicas = nodes.served().filter_map(NodeReport::replica).flat_map(|it| &it.replicas);
-    let replicas = replicas.map(|it| Member {
-        service: "replica",
-        name: &it.node,
-        url: "",
-        is_up: Some(it.connected),
-    });
-    coordinators.chain(brokers).chain(replicas).collect()
+    }
+    for broker in nodes.broker().into_iter().flat_map(|cluster| &cluster.brokers) {
+        members.push(Member {
+            service: "broker",
+            name: if broker.name.is_empty() { &broker.id } else { &broker.name },
+            url: &broker.client_url,
+            is_up: if broker.awaited { None } else { Some(broker.up) },
+        });
+    }
+    let statuses = nodes.served().filter_map(NodeReport::replica);
+    for replica in statuses.flat_map(|status| &status.replicas) {
+        members.push(Member {
+            service: "replica",
+            name: &replica.node,
+            url: "",
+            is_up: Some(replica.connected),
+        });
+    }
+    members
 }
 
 fn of_report<'a>(report: &'a NodeReport, members: &[Member<'_>]) -> Node<'a> {
     let target = &report.target;
-    let member = members.iter().filter(|it| it.service == target.service).find(|member| {
+    let member = members.iter().filter(|member| member.service == target.service).find(|member| {
         target.name.as_ref().map_or(member.url == target.url, |name| name == member.name)
     });
     let address = target.url.split_once("://").map_or(&*target.url, |(_, address)| address);
-    let name = target.name.as_deref().or(member.map(|it| it.name)).unwrap_or(address);
+    let name = target.name.as_deref().or(member.map(|member| member.name)).unwrap_or(address);
     let (health, note) = match (&report.unreachable, degradation(report, member)) {
         (Some(error), _) => (Health::Down, error.clone()),
         (None, Some(reason)) => (Health::Degraded, reason),
@@ -172,11 +179,16 @@ fn of_report<'a>(report: &'a NodeReport, members: &[Member<'_>]) -> Node<'a> {
 
 fn degradation(report: &NodeReport, member: Option<&Member<'_>>) -> Option<String> {
     let target = &report.target;
-    let fault = report.replica().and_then(|status| status.fault.clone());
-    fault.or_else(|| failed_check(&report.readiness)).or_else(|| match &target.endpoint {
-        _ if member.is_some_and(|it| it.is_up == Some(false)) => {
-            Some("its leader cannot reach it".to_owned())
-        }
+    if let Some(fault) = report.replica().and_then(|status| status.fault.clone()) {
+        return Some(fault);
+    }
+    if let Some(failure) = failed_check(&report.readiness) {
+        return Some(failure);
+    }
+    if member.is_some_and(|member| member.is_up == Some(false)) {
+        return Some("its leader cannot reach it".to_owned());
+    }
+    match &target.endpoint {
         Some(endpoint) if !target.is_in_rotation() => {
             let cause = endpoint.last_failure.as_deref().unwrap_or("requests failed");
             Some(format!("ejected by the gateway: {cause}"))
@@ -186,7 +198,7 @@ fn degradation(report: &NodeReport, member: Option<&Member<'_>>) -> Option<Strin
             Some("not registered in the coordinator".to_owned())
         }
         _ => None,
-    })
+    }
 }
 
 fn failed_check(readiness: &Readiness) -> Option<String> {
@@ -200,6 +212,7 @@ fn of_member<'a>(member: &Member<'_>) -> Node<'a> {
         Some(true) => (Health::Unknown, "its leader reaches it, but it is not an endpoint"),
         None => (Health::Unknown, "it has not joined, or its address is unknown"),
     };
-    let (service, name) = (member.service, member.name.to_owned());
+    let service = member.service;
+    let name = member.name.to_owned();
     Node { service, name, health, note: note.to_owned(), report: None, is_forgettable: false }
 }

@@ -29,9 +29,12 @@ pub(super) async fn render(context: &PageContext, survey: &Survey) -> Markup {
     let sample = |name, total: Option<u64>| {
         Some(dashboard.history.record(name, dashboard.clock.now(), &[total? as f64]))
     };
-    let (published, acked) = (sample("published", totals.published), sample("acked", totals.acked));
-    let rate = |series: &Option<Series>| format::rate(series.as_ref().and_then(|it| it.rate(0)));
-    let rates = |series: &Option<Series>| series.as_ref().map(|it| it.rates(0)).unwrap_or_default();
+    let published = sample("published", totals.published);
+    let acked = sample("acked", totals.acked);
+    let rate =
+        |series: &Option<Series>| format::rate(series.as_ref().and_then(|series| series.rate(0)));
+    let rates =
+        |series: &Option<Series>| series.as_ref().map(|series| series.rates(0)).unwrap_or_default();
     let errors = requests.rate(SERVER_ERRORS);
     html! {
         dl.tiles {
@@ -55,14 +58,16 @@ async fn totals(context: &PageContext, survey: &Survey) -> MessageTotals {
     let (Some(Ok(queues)), Some(Ok(topics))) = (&survey.queues, &survey.topics) else {
         return MessageTotals::default();
     };
-    let (mut published, mut acked, mut backlog) = (0, 0, 0);
+    let mut published = 0;
+    let mut acked = 0;
+    let mut backlog = 0;
     for queue in &queues.queues {
         published += queue.stats.sent;
         acked += queue.stats.acked;
         backlog += queue.stats.messages;
     }
     let is_complete =
-        topics.topics.iter().all(|it| it.partition_stats.len() >= it.partitions as usize);
+        topics.topics.iter().all(|topic| topic.partition_stats.len() >= topic.partitions as usize);
     let published = is_complete.then(|| published + offset_sum(&topics.topics));
     let Ok(Some(lists)) = tokio::time::timeout(NODE_TIMEOUT, subscriptions(context, topics)).await
     else {
@@ -78,7 +83,7 @@ async fn totals(context: &PageContext, survey: &Survey) -> MessageTotals {
 async fn subscriptions(context: &PageContext, topics: &TopicList) -> Option<Vec<SubscriptionList>> {
     let subscribed = topics.topics.iter().filter(|topic| !topic.subscriptions.is_empty());
     let paths: Vec<_> =
-        subscribed.map(|it| format!("{}/subscriptions", path_of(&it.name))).collect();
+        subscribed.map(|topic| format!("{}/subscriptions", path_of(&topic.name))).collect();
     if paths.len() > MAX_SUBSCRIBED_TOPICS {
         return None;
     }

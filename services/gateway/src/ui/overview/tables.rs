@@ -12,20 +12,23 @@ pub(super) fn coordinators(reports: &Nodes, nodes: &[Node<'_>]) -> Markup {
     let cluster = reports.coordinator();
     let header = html! { th { "Role" } th.number { "Applied" } th.number { "Lag (entries)" } th.number { "Log size" } };
     let cells = |node: &Node<'_>| {
-        let member = cluster.and_then(|it| it.members.iter().find(|it| it.name == node.name));
+        let member = cluster
+            .and_then(|cluster| cluster.members.iter().find(|member| member.name == node.name));
         // Only a member itself knows its applied index and the size of its log.
         let own = node.report.and_then(NodeReport::coordinator);
-        let own = own.and_then(|it| it.members.iter().find(|it| it.name == node.name));
-        let role = member.filter(|_| node.health != Health::Down).map(|it| match it.role {
+        let own = own.and_then(|view| view.members.iter().find(|member| member.name == node.name));
+        // The last known role of a node that is down would mislead.
+        let running_member = if node.health == Health::Down { None } else { member };
+        let role = running_member.map(|member| match member.role {
             MemberRole::Leader => "leader",
             MemberRole::Follower => "follower",
             MemberRole::Learner => "learner",
         });
         html! {
             td { (role.unwrap_or("–")) }
-            td.number { (format::maybe(own.and_then(|it| it.applied_index), format::count)) }
-            td.number { (format::maybe(member.and_then(|it| it.lag_entries), format::count)) }
-            td.number { (format::maybe(own.and_then(|it| it.disk_bytes), format::bytes)) }
+            td.number { (format::maybe(own.and_then(|own| own.applied_index), format::count)) }
+            td.number { (format::maybe(member.and_then(|member| member.lag_entries), format::count)) }
+            td.number { (format::maybe(own.and_then(|own| own.disk_bytes), format::bytes)) }
         }
     };
     html! {
@@ -47,20 +50,25 @@ pub(super) fn brokers(reports: &Nodes, nodes: &[Node<'_>]) -> Markup {
     let cluster = reports.broker();
     // Each broker knows the lag in the groups that it leads.
     let lag = |name: &str| {
-        let brokers = reports.served().filter_map(NodeReport::broker).flat_map(|it| &it.brokers);
-        brokers.filter(|it| it.name == name).filter_map(|it| it.lag_entries).reduce(|a, b| a + b)
+        let brokers =
+            reports.served().filter_map(NodeReport::broker).flat_map(|cluster| &cluster.brokers);
+        brokers
+            .filter(|broker| broker.name == name)
+            .filter_map(|broker| broker.lag_entries)
+            .reduce(|a, b| a + b)
     };
     let header = html! { th.number { "Replicas" } th.number { "Preferred leader of" } th.number { "Lag (entries)" } th { "Zone" } };
     let cells = |node: &Node<'_>| {
-        let broker = cluster.and_then(|it| it.brokers.iter().find(|it| it.name == node.name));
+        let broker = cluster
+            .and_then(|cluster| cluster.brokers.iter().find(|broker| broker.name == node.name));
         html! {
             td.number {
-                @if broker.is_some_and(|it| it.draining) { "draining, " }
-                (format::maybe(broker, |it| it.replicas.to_string()))
+                @if broker.is_some_and(|broker| broker.draining) { "draining, " }
+                (format::maybe(broker, |broker| broker.replicas.to_string()))
             }
-            td.number { (format::maybe(broker, |it| it.preferred.to_string())) }
+            td.number { (format::maybe(broker, |broker| broker.preferred.to_string())) }
             td.number { (format::maybe(lag(&node.name), format::count)) }
-            td { (format::maybe(broker.filter(|it| !it.zone.is_empty()), |it| it.zone.clone())) }
+            td { (format::maybe(broker.filter(|broker| !broker.zone.is_empty()), |broker| broker.zone.clone())) }
         }
     };
     html! {
@@ -77,11 +85,15 @@ pub(super) fn brokers(reports: &Nodes, nodes: &[Node<'_>]) -> Markup {
 
 pub(super) fn replicas(reports: &Nodes, nodes: &[Node<'_>]) -> Markup {
     let lag_ms = |status: &ReplicationStatus| {
-        let all = reports.served().filter_map(NodeReport::replica).flat_map(|it| &it.replicas);
-        let reported = all.filter(|it| it.node == status.node).find_map(|it| it.lag_ms);
-        reported
-            .or_else(|| status.primary.as_ref()?.lag_ms)
-            .filter(|_| status.role != Role::Primary)
+        if status.role == Role::Primary {
+            return None;
+        }
+        // The primary's view of a replica takes precedence over the replica's own.
+        let statuses = reports.served().filter_map(NodeReport::replica);
+        let views = statuses.flat_map(|primary| &primary.replicas);
+        let reported =
+            views.filter(|replica| replica.node == status.node).find_map(|replica| replica.lag_ms);
+        reported.or_else(|| status.primary.as_ref()?.lag_ms)
     };
     let header = html! {
         th { "Group" } th { "Role" } th.number { "Epoch" } th.number { "Applied" } th.number { "Committed" }
@@ -90,13 +102,13 @@ pub(super) fn replicas(reports: &Nodes, nodes: &[Node<'_>]) -> Markup {
     let cells = |node: &Node<'_>| {
         let status = node.report.and_then(NodeReport::replica);
         html! {
-            td { (format::maybe(status, |it| it.group.clone())) }
-            td { (status.map_or("–", |it| it.role.as_str())) }
-            td.number { (format::maybe(status, |it| it.epoch.to_string())) }
-            td.number { (format::maybe(status, |it| format::count(it.applied_index))) }
-            td.number { (format::maybe(status, |it| format::count(it.commit_index))) }
+            td { (format::maybe(status, |status| status.group.clone())) }
+            td { (status.map_or("–", |status| status.role.as_str())) }
+            td.number { (format::maybe(status, |status| status.epoch.to_string())) }
+            td.number { (format::maybe(status, |status| format::count(status.applied_index))) }
+            td.number { (format::maybe(status, |status| format::count(status.commit_index))) }
             td.number { (format::maybe(status.and_then(lag_ms), |ms| format::seconds(ms as f64 / 1e3))) }
-            td { code { (format::maybe(status, |it| it.digest.chars().take(12).collect())) } }
+            td { code { (format::maybe(status, |status| status.digest.chars().take(12).collect())) } }
         }
     };
     table("replica", nodes, &header, cells)
@@ -127,7 +139,7 @@ fn table(
                         td { (format::badge(node.health.tone(), node.health.label())) }
                         (cells(node))
                         td { code { (node.url()) } }
-                        td { (node.report.and_then(|it| it.version.as_deref()).unwrap_or("–")) }
+                        td { (node.report.and_then(|report| report.version.as_deref()).unwrap_or("–")) }
                     }
                     @if !node.note.is_empty() {
                         tr.note { td colspan="11" { (node.note) @if node.is_forgettable { (forget_form(node)) } } }

@@ -13,11 +13,11 @@ const MAX_PROBLEMS: usize = 200;
 
 /// Renders the findings of `quartet doctor`, and adds the unhealthy nodes that they do not name.
 pub(super) fn render(mut findings: Vec<Finding>, nodes: &[Node<'_>]) -> Markup {
-    let unnamed: Vec<Finding> = nodes.iter().filter_map(|it| of_node(it, &findings)).collect();
+    let unnamed: Vec<Finding> = nodes.iter().filter_map(|node| of_node(node, &findings)).collect();
     findings.extend(unnamed);
     findings.sort_by_key(|finding| (finding.inconclusive, !finding.grave));
-    let skipped = findings.iter().filter(|it| it.inconclusive).count();
-    let errors = findings.iter().filter(|it| it.grave && !it.inconclusive).count();
+    let skipped = findings.iter().filter(|finding| finding.inconclusive).count();
+    let errors = findings.iter().filter(|finding| finding.grave && !finding.inconclusive).count();
     let warnings = findings.len() - errors - skipped;
     let (tone, title) = match (errors, skipped, warnings) {
         (1.., ..) => (Tone::Bad, "Unhealthy"),
@@ -94,13 +94,18 @@ fn of_node(node: &Node<'_>, findings: &[Finding]) -> Option<Finding> {
         }
         Health::Degraded => Finding::warning(format!("{service} {name}: {note}"), "Check its log."),
     };
-    let names_node = |other: &Finding| {
-        let mut words = other.what.split([' ', ',']).map(|word| word.trim_end_matches(':'));
-        words.any(|word| word == name || !word.is_empty() && word == node.url())
-            || node.health == Health::Degraded
-                && other.what.contains(note.rsplit(": ").next().unwrap_or(note))
-    };
+    // A warning about the node does not replace an error.
     let mut comparable = findings.iter().filter(|other| other.grave || !finding.grave);
-    let is_reported = comparable.any(names_node);
+    let is_reported = comparable.any(|other| is_about(other, node));
     (!is_reported).then_some(finding)
+}
+
+/// Returns true if `finding` names the node or its URL, or quotes the cause of its degradation.
+fn is_about(finding: &Finding, node: &Node<'_>) -> bool {
+    let mut words = finding.what.split([' ', ',']).map(|word| word.trim_end_matches(':'));
+    if words.any(|word| word == node.name || (!word.is_empty() && word == node.url())) {
+        return true;
+    }
+    let cause = node.note.rsplit(": ").next().unwrap_or(&node.note);
+    node.health == Health::Degraded && finding.what.contains(cause)
 }

@@ -178,7 +178,8 @@ impl Http2Pool {
             let is_idle = shared.streams() == 0;
             let is_old = now >= shared.expires_at
                 || now.saturating_duration_since(shared.last_used) >= idle_timeout;
-            !(shared.sender.is_closed() || is_idle && is_old)
+            let is_unneeded = is_idle && is_old;
+            !shared.sender.is_closed() && !is_unneeded
         });
     }
 
@@ -196,12 +197,13 @@ impl Http2Pool {
         let mut connections = self.lock();
         connections.retain(|shared| !shared.sender.is_closed());
         let is_shareable = |shared: &SharedConnection| shared.streams() < EXCLUSIVE_STREAMS;
-        let is_full = connections.iter().filter(|it| is_shareable(it)).count() >= MAX_CONNECTIONS;
+        let is_full =
+            connections.iter().filter(|shared| is_shareable(shared)).count() >= MAX_CONNECTIONS;
         let is_usable = |shared: &&mut SharedConnection| match freshness {
             Freshness::Any => now < shared.expires_at,
             Freshness::OpenedAfter(time) => shared.opened_at > time,
         };
-        let usable = connections.iter_mut().filter(is_usable).filter(|it| is_shareable(it));
+        let usable = connections.iter_mut().filter(is_usable).filter(|shared| is_shareable(shared));
         let least = usable.min_by_key(|shared| shared.streams())?;
         let has_capacity = match sharing {
             Sharing::Shared => is_full || least.streams() < least.max_streams,

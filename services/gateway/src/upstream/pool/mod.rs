@@ -245,7 +245,8 @@ impl Pool {
         if missing == 0 || self.inner.warming.swap(true, Relaxed) {
             return;
         }
-        let (pool, stop) = (self.clone(), self.inner.tasks.stop.clone());
+        let pool = self.clone();
+        let stop = self.inner.tasks.stop.clone();
         self.inner.tasks.tracker.spawn(async move {
             let connecting = async {
                 for _ in 0..missing {

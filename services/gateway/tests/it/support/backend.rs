@@ -213,7 +213,7 @@ impl Server {
             let head = read_head(&mut stream, &mut buffer).await?;
             if head.contains("identity probe") {
                 let identity = self.cluster_id.get().map(|id| json!({ "cluster_id": id }));
-                let header = identity.map(|it| format!("x-quartet-cluster: {it}\r\n"));
+                let header = identity.map(|identity| format!("x-quartet-cluster: {identity}\r\n"));
                 let header = header.unwrap_or_default();
                 let reply = format!("HTTP/1.1 200 OK\r\n{header}content-length: 0\r\n\r\n");
                 stream.write_all(reply.as_bytes()).await.ok()?;

@@ -30,9 +30,11 @@ impl Proxy {
         routes: &str,
         change: impl FnOnce(&mut Config, &mut Options),
     ) -> Self {
-        let (directory, mut config) = (tempfile::tempdir().unwrap(), config(&[]));
+        let directory = tempfile::tempdir().unwrap();
+        let mut config = config(&[]);
         let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
-        (config.routes_file, config.access_log.file) = (path("routes.toml"), path("access.log"));
+        config.routes_file = path("routes.toml");
+        config.access_log.file = path("access.log");
         std::fs::write(&config.routes_file, routes).unwrap();
         let mut options = Options::of::<Config>();
         change(&mut config, &mut options);
@@ -71,8 +73,9 @@ impl Proxy {
 
     /// Waits for the access log's entry for `path`.
     pub(crate) async fn logged(&self, path: &str) -> Value {
-        let find =
-            async || access_log(&self.log_file()).into_iter().find(|it| it["path"] == json!(path));
+        let find = async || {
+            access_log(&self.log_file()).into_iter().find(|entry| entry["path"] == json!(path))
+        };
         testkit::eventually("the request is logged", find).await
     }
 }
