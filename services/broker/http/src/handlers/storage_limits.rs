@@ -33,7 +33,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// Limits the total size of the topics, queues and streams whose names start with the prefix. While
 /// the limit is reached, new messages are rejected with 429 `limit-reached`. A limit never deletes
 /// messages. If several limits cover a name, all of them apply.
-#[utoipa::path(put, path = "/v1/storage-limits/{prefix}", tag = "storage-limits",
+#[utoipa::path(put, path = STORAGE_LIMIT, tag = "storage-limits",
     params(("prefix" = String, Path, example = "billing.",
         description = "Prefix of topic names, queue names and stream paths, or `*` for all.")),
     request_body = StorageLimitSpec,
@@ -56,7 +56,7 @@ async fn put(
 }
 
 /// Get a storage limit and its usage
-#[utoipa::path(get, path = "/v1/storage-limits/{prefix}", tag = "storage-limits",
+#[utoipa::path(get, path = STORAGE_LIMIT, tag = "storage-limits",
     params(("prefix" = String, Path, description = "Prefix of the limit.", example = "billing.")),
     responses(
         (status = 200, body = StorageLimitView, description = "The limit."),
@@ -93,7 +93,7 @@ async fn list(
 }
 
 /// Delete a storage limit
-#[utoipa::path(delete, path = "/v1/storage-limits/{prefix}", tag = "storage-limits",
+#[utoipa::path(delete, path = STORAGE_LIMIT, tag = "storage-limits",
     params(("prefix" = String, Path, description = "Prefix of the limit.", example = "billing.")),
     responses(
         (status = 204, description = "The limit was deleted."),

@@ -69,6 +69,11 @@ pub fn register_error_format(formats: &ErrorFormats) {
 /// Implements the Amazon SQS JSON protocol. Point an AWS SDK or the AWS CLI at the broker as its
 /// endpoint URL. Requests, responses and errors follow the SQS API reference.
 #[utoipa::path(post, path = "/", tag = "sqs",
+    extensions(
+        ("x-actions" = json!({
+            "header": TARGET, "rpc_system": "aws-api", "service": "AmazonSQS", "names": ACTIONS})),
+        ("x-aliases" = json!([QUEUE_URL])),
+        ("x-long-poll" = json!({"action": "ReceiveMessage"}))),
     params(
         ("x-amz-target" = String, Header,
             description = "The action, as `AmazonSQS.ACTION`.", example = "AmazonSQS.CreateQueue"),

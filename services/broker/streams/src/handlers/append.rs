@@ -24,7 +24,7 @@ use super::{PRODUCER_EPOCH, PRODUCER_SEQ, SEQ, offset_headers, request};
 /// Appends the body, closes the stream, or does both atomically. In a JSON stream, each element of
 /// an array becomes one message. With the producer headers or an `Idempotency-Key`, retries are
 /// deduplicated.
-#[utoipa::path(post, path = "/streams/{path}", tag = "streams",
+#[utoipa::path(post, path = super::STREAM, tag = "streams",
     params(StreamParam, RetryKeyHeader,
         ("stream-seq" = Option<String>, Header, description = "Writer sequence. It must be \
             lexicographically greater than the previous one."),

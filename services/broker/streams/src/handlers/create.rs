@@ -26,7 +26,7 @@ const BYTES: &str = "application/octet-stream";
 ///
 /// The `Content-Type` header sets the stream's content type, and the body, if any, is its initial
 /// content. With `application/json`, the stream is a sequence of JSON messages.
-#[utoipa::path(put, path = "/streams/{path}", tag = "streams",
+#[utoipa::path(put, path = super::STREAM, tag = "streams",
     params(StreamParam,
         ("stream-ttl" = Option<u64>, Header, description = "Deletes the stream after this number \
             of seconds without a read or write."),

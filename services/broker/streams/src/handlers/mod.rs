@@ -110,7 +110,7 @@ fn secure(headers: &mut HeaderMap) {
 /// Get stream metadata
 ///
 /// This request does not reset the stream's TTL.
-#[utoipa::path(head, path = "/streams/{path}", tag = "streams", params(StreamParam),
+#[utoipa::path(head, path = STREAM, tag = "streams", params(StreamParam),
     responses(
         (status = 200, description = "Headers: `Content-Type`, `Stream-Next-Offset`, `Stream-TTL` \
             or `Stream-Expires-At`, `Stream-Closed`."),
@@ -140,7 +140,7 @@ async fn head(
 /// Delete a stream
 ///
 /// Deletes the stream and its data. The path can then be reused.
-#[utoipa::path(delete, path = "/streams/{path}", tag = "streams", params(StreamParam),
+#[utoipa::path(delete, path = STREAM, tag = "streams", params(StreamParam),
     responses(
         (status = 204, description = "The stream was deleted."),
         (status = 404, description = "The stream does not exist.")))]

@@ -28,7 +28,8 @@ const CACHED: HeaderValue =
 /// Read a stream
 ///
 /// Returns up to about 1 MiB from `offset`. Continue with the `Stream-Next-Offset` of the response.
-#[utoipa::path(get, path = "/streams/{path}", tag = "streams",
+#[utoipa::path(get, path = super::STREAM, tag = "streams",
+    extensions(("x-long-poll" = json!({"query": "live=long-poll"}))),
     params(StreamParam,
         ("offset" = Option<String>, Query, description = "Start position: `-1` (the beginning), \
             `now`, or an offset that the server returned. Required with `live`. Default: `-1`."),
