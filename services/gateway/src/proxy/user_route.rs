@@ -13,7 +13,7 @@ use chassis::proxy::{Body, LimitedUpload, ReadTimeout, limit_body, respond};
 use http::header::ACCEPT_ENCODING;
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{Response, Version};
+use http::{HeaderValue, Response, Version};
 use http_body::Body as _;
 use resilience::system_random;
 
@@ -105,13 +105,9 @@ pub(super) async fn serve(
             }
         }
         let head = &*request.head;
-        let proxies = &gateway.shared.proxies;
-        let accept_encoding =
-            if route.spec().compress { head.headers.get(ACCEPT_ENCODING).cloned() } else { None };
-        let session = route.session(&head.headers, || proxies.client(head));
-        let cookie = session.map(|session| {
-            Box::new(SessionCookie { session, is_secure: proxies.scheme(head) == "https" })
-        });
+        let accept_encoding = accept_encoding(&route, head);
+        let session = route.session(&head.headers, || gateway.shared.proxies.client(head));
+        let cookie = session.map(|session| SessionCookie::new(gateway, head, session));
         let identity = authenticated.map(|passed| passed.identity);
         let call = prepare_call(gateway, &route, *request, identity, session);
         let result = gateway.execute(call).await;
@@ -124,11 +120,8 @@ pub(super) async fn serve(
     if let Err(problem) = &result {
         metrics.local_reply(route.name(), &route.calls, problem.code());
     }
-    let mut response = respond(match grpc_call {
-        Some(call) => Ok(call.follow(grpc_call::response(result))),
-        None if is_grpc => Ok(grpc_call::response(result)),
-        None => result,
-    });
+    let result = if is_grpc { Ok(grpc_response(grpc_call, result)) } else { result };
+    let mut response = respond(result);
     if let Some(meter) = rate_meter {
         meter.finish(&mut response);
     }
@@ -141,6 +134,20 @@ pub(super) async fn serve(
         response.extensions_mut().insert(telemetry::Undelivered);
     }
     response
+}
+
+/// Converts a result to a gRPC response. `call` is present for a call over HTTP/2, and records its end.
+fn grpc_response(call: Option<Box<RouteCall>>, result: ProxyResult) -> Response<BoxBody> {
+    let response = grpc_call::response(result);
+    match call {
+        Some(call) => call.follow(response),
+        None => response,
+    }
+}
+
+/// Returns the codings that the client accepts, if the route compresses responses.
+fn accept_encoding(route: &Route, head: &Parts) -> Option<HeaderValue> {
+    if route.spec().compress { head.headers.get(ACCEPT_ENCODING).cloned() } else { None }
 }
 
 /// Authenticates a request, and applies the rate limit of its token or JWT subject.
@@ -242,6 +249,12 @@ struct SessionCookie {
     session: Session,
     /// The client uses TLS.
     is_secure: bool,
+}
+
+impl SessionCookie {
+    fn new(gateway: &Gateway, head: &Parts, session: Session) -> Box<Self> {
+        Box::new(Self { session, is_secure: gateway.shared.proxies.scheme(head) == "https" })
+    }
 }
 
 /// Reports the outcome of the call to the route's limits, and applies its response headers.

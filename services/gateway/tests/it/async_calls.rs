@@ -29,6 +29,18 @@ struct Stored {
     deliveries: u32,
 }
 
+impl Stored {
+    /// Marks the message as in flight, and returns its delivery.
+    fn deliver(&mut self) -> Value {
+        self.in_flight = true;
+        self.deliveries += 1;
+        let data: Value = serde_json::from_str(&self.body).unwrap();
+        json!({ "id": "1", "ack_id": self.id, "delivery": self.deliveries, "data": data,
+                "content_type": "application/json", "attributes": self.attributes,
+                "published_at": "", "ack_deadline": "" })
+    }
+}
+
 impl Queues {
     pub(crate) fn respond(&mut self, received: &RecordedRequest) -> Reply {
         let line = received.request_line();
@@ -76,23 +88,13 @@ impl Queues {
             }
             "receive" => {
                 let next = queue.iter_mut().find(|stored| !stored.in_flight);
-                let messages: Vec<_> = next
-                    .map(|stored| {
-                        stored.in_flight = true;
-                        stored.deliveries += 1;
-                        let data: Value = serde_json::from_str(&stored.body).unwrap();
-                        json!({ "id": "1", "ack_id": stored.id, "delivery": stored.deliveries,
-                                "data": data, "content_type": "application/json",
-                                "attributes": stored.attributes,
-                                "published_at": "", "ack_deadline": "" })
-                    })
-                    .into_iter()
-                    .collect();
+                let messages: Vec<_> = next.map(Stored::deliver).into_iter().collect();
                 Reply::ok(&json!({ "messages": messages }).to_string())
             }
             "nack" => {
-                let rejected = queue.iter_mut().filter(|stored| body.contains(&stored.id));
-                rejected.for_each(|stored| stored.in_flight = false);
+                for stored in queue.iter_mut().filter(|stored| body.contains(&stored.id)) {
+                    stored.in_flight = false;
+                }
                 Reply::ok("{}")
             }
             "ack" => {
