@@ -4,6 +4,7 @@ use api::problem::Code;
 use serde::de::DeserializeOwned;
 use serde_json::error::Category;
 
+use super::error_path::{Decoder, error_path};
 use crate::problem::Problem;
 use crate::text_file::strip_bom;
 
@@ -49,25 +50,20 @@ enum Position {
 }
 
 fn decode<T: DeserializeOwned>(json: &[u8], position: Position) -> Result<T, Problem> {
-    serde_json::from_slice(json)
-        .map_err(|error| invalid_json(json, &error, field_path::<T>(json), position))
-}
-
-/// Parses a second time to locate the error, so that valid requests do not pay for path tracking.
-#[cold]
-fn field_path<T: DeserializeOwned>(json: &[u8]) -> Option<String> {
-    let mut deserializer = serde_json::Deserializer::from_slice(json);
-    let error = serde_path_to_error::deserialize::<_, T>(&mut deserializer).err()?;
-    error.path().iter().next().map(|_| error.path().to_string())
+    serde_json::from_slice(json).map_err(|error| {
+        let decode_again: Decoder = |json| serde_json::from_slice::<T>(json).err();
+        invalid_json(json, &error, decode_again, position)
+    })
 }
 
 #[cold]
 fn invalid_json(
     json: &[u8],
     error: &serde_json::Error,
-    path: Option<String>,
+    decode_again: Decoder,
     position: Position,
 ) -> Problem {
+    let path = error_path(json, error, decode_again);
     let location = format!(" at line {} column {}", error.line(), error.column());
     let message = error.to_string();
     let mut cause = readable(message.strip_suffix(&location).unwrap_or(&message));

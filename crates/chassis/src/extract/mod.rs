@@ -4,6 +4,7 @@
 
 mod body;
 mod decode;
+mod error_path;
 mod json;
 mod merge_patch;
 mod params;
