@@ -28,6 +28,11 @@ class InstallTest(unittest.TestCase):
                 self.assertEqual(programs, {program})
                 self.assertEqual(crates & (SERVICES | {feature}), {feature})
 
+    def test_standard_feature_installs_everything_but_the_benchmarks(self) -> None:
+        crates, programs = resolve("standard")
+        self.assertEqual(programs, set(PROGRAMS.values()) - {"quartet-bench"})
+        self.assertNotIn("bench", crates)
+
     def test_programs_feature_installs_all_programs(self) -> None:
         _, programs = resolve("programs")
         self.assertEqual(programs, set(PROGRAMS.values()))
