@@ -30,6 +30,34 @@ build() { build_targets --bins; }
 # Builds only the services and the CLI, which is all that a local cluster needs.
 build_without_benchmarks() { build_targets --bin=quartet{,-coordinator,-broker,-replica,-gateway}; }
 
+# Like `build_without_benchmarks`. With the `dev` profile, `scripts/test` reuses every crate that this compiles.
+build_for_local_cluster() {
+    if [ -n "$built" ] || [ "$profile" != dev ]; then
+        build_without_benchmarks
+        return
+    fi
+    disable_incremental_unless_used
+    # Cargo enables the features that the tests need, such as Tokio's `test-util`, only if the build includes a test or
+    # an example. With other features, it would compile Tokio and every crate above it a second time for the tests.
+    build_targets --workspace --exclude quartet --example check_name \
+        --bin=quartet{,-coordinator,-broker,-replica,-gateway}
+    link_into_quick_directory
+}
+
+# Incremental state only costs time in a one-off run. A directory that has it would be rebuilt without it.
+disable_incremental_unless_used() {
+    compgen -G "$bin/incremental/*" >/dev/null || export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+}
+
+# Released instructions run the programs from target/quick. A build with the `quick` profile replaces these links.
+link_into_quick_directory() {
+    local program
+    mkdir -p "$target/quick"
+    for program in quartet{,-coordinator,-broker,-replica,-gateway}; do
+        ln -sf "../debug/$program" "$target/quick/$program"
+    done
+}
+
 build_targets() {
     [ -z "$built" ] || return 0
     command -v cargo >/dev/null || die "cargo is not on PATH; install a Rust toolchain from https://rustup.rs"
