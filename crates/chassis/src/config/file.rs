@@ -3,12 +3,12 @@
 use std::ops::Range;
 use std::path::Path;
 
-use serde_json::{Map, Number, Value};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::keys::{KeyLookup, Keys};
 use super::{ConfigError, Setting};
+use crate::extract::toml_to_json;
 use crate::text_file::read_text;
 
 /// Reads a file into settings, one for each leaf key.
@@ -59,7 +59,7 @@ impl Reader<'_> {
             (KeyLookup::Table, _) => Err(ConfigError::NotATable { key, origin }),
             (KeyLookup::Unknown, _) => Err(ConfigError::unknown(key, origin, self.keys)),
             (KeyLookup::Leaf(kind), value) => {
-                let value = plain(value);
+                let value = toml_to_json(value);
                 if !kind.fits(&value) {
                     let text = value.to_string();
                     let wanted = kind.description();
@@ -76,30 +76,4 @@ impl Reader<'_> {
 fn origin(name: &str, text: &str, span: Range<usize>) -> String {
     let before = text.get(..span.start).unwrap_or(text);
     format!("{name}:{}", before.matches('\n').count() + 1)
-}
-
-/// Converts a TOML value to JSON. Dates become strings.
-pub(super) fn plain(value: &DeValue<'_>) -> Value {
-    match value {
-        DeValue::String(text) => Value::from(text.as_ref()),
-        DeValue::Integer(integer) => {
-            let digits = integer.as_str().replace('_', "");
-            let number = i64::from_str_radix(&digits, integer.radix()).ok();
-            number.map_or(Value::Null, Value::from)
-        }
-        DeValue::Float(float) => {
-            let number = float.as_str().replace('_', "").parse().ok().and_then(Number::from_f64);
-            number.map_or(Value::Null, Value::Number)
-        }
-        DeValue::Boolean(flag) => Value::Bool(*flag),
-        DeValue::Datetime(datetime) => Value::from(datetime.to_string()),
-        DeValue::Array(items) => items.iter().map(|item| plain(item.get_ref())).collect(),
-        DeValue::Table(table) => {
-            let entry = |(name, value): (&Spanned<_>, &Spanned<DeValue<'_>>)| {
-                let name: &std::borrow::Cow<'_, str> = name.get_ref();
-                (name.to_string(), plain(value.get_ref()))
-            };
-            Value::Object(table.iter().map(entry).collect::<Map<_, _>>())
-        }
-    }
 }

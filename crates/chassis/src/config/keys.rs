@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::file;
+use crate::extract::toml_to_json;
 
 /// Every dotted leaf key, with the type of its default value.
 #[derive(Clone, Debug)]
@@ -117,7 +117,7 @@ fn collect(prefix: &str, value: &Value, keys: &mut BTreeMap<String, Kind>) {
 /// Parses an array or object written as JSON, or as inline TOML like the output of `check-config`.
 pub(super) fn parse_document(text: &str) -> Option<Value> {
     let text = Some(text.trim()).filter(|text| text.starts_with(['[', '{']))?;
-    let toml = || toml::de::DeValue::parse(text).ok().map(|value| file::plain(value.get_ref()));
+    let toml = || toml::de::DeValue::parse(text).ok().map(|value| toml_to_json(value.get_ref()));
     serde_json::from_str(text).ok().or_else(toml)
 }
 

@@ -122,18 +122,23 @@ impl Layers {
         path: &[String],
         given: &Override,
     ) -> Result<Setting, ConfigError> {
-        let current = effective(&self.settings).into_iter().find(|it| it.key == collection);
+        let current =
+            effective(&self.settings).into_iter().find(|setting| setting.key == collection);
         let current = current.map(|setting| setting.value).unwrap_or_default();
-        let rejected = |message| {
-            let (key, origin) = (given.key.clone(), given.origin.clone());
-            ConfigError::Rejected { key, origin, message }
+        let rejected = |message| ConfigError::Rejected {
+            key: given.key.clone(),
+            origin: given.origin.clone(),
+            message,
         };
         let mut readings = Vec::new();
         for reading in entry::readings(&given.text) {
             let mut value = current.clone();
             *entry::slot(&mut value, path, given.spelling).map_err(rejected)? = reading;
-            let (key, origin) = (collection.to_owned(), given.origin.clone());
-            readings.push(Setting { key, value, origin });
+            readings.push(Setting {
+                key: collection.to_owned(),
+                value,
+                origin: given.origin.clone(),
+            });
         }
         let fitting = readings.iter().position(|reading| self.has_right_type(reading));
         Ok(readings.swap_remove(fitting.unwrap_or(0)))
@@ -162,7 +167,7 @@ impl Layers {
     /// Resolves only the addresses that take effect.
     fn resolve_addresses(&mut self) -> Result<(), ConfigError> {
         for key in ["listen", "peer_listen"] {
-            let Some(setting) = self.settings.iter_mut().rfind(|it| it.key == key) else {
+            let Some(setting) = self.settings.iter_mut().rfind(|setting| setting.key == key) else {
                 continue;
             };
             let resolved = address::resolve(setting.value.as_str().unwrap_or_default());
@@ -179,7 +184,8 @@ impl Layers {
     /// Finds the setting that was rejected, because errors from flattened structs name no key.
     fn locate_error(&self, effective: &[Setting], error: &Rejected) -> ConfigError {
         let given = effective.iter().filter(|setting| setting.origin != DEFAULT_ORIGIN);
-        let mut rejections = given.filter_map(|it| Some((it, self.rejection_of(it)?)));
+        let mut rejections =
+            given.filter_map(|setting| Some((setting, self.rejection_of(setting)?)));
         let Some((Setting { key, origin, .. }, error)) = rejections.next() else {
             return ConfigError::Invalid { message: error.to_string() };
         };
@@ -201,11 +207,25 @@ pub(super) fn coerced<'de, D: Deserializer<'de>, T: DeserializeOwned>(
 }
 
 pub(super) fn read<C: DeserializeOwned>(settings: &[Setting]) -> Result<C, Rejected> {
+    merge(settings)?.try_deserialize()
+}
+
+/// Like [`read`], for a table that has every setting.
+pub(super) fn read_tree<C: DeserializeOwned>(tree: &serde_json::Value) -> Result<C, Rejected> {
+    let mut settings = Vec::new();
+    for (key, value) in tree.as_object().into_iter().flatten() {
+        let origin = "the extensions".to_owned();
+        settings.push(Setting { key: key.clone(), value: value.clone(), origin });
+    }
+    read(&settings)
+}
+
+fn merge(settings: &[Setting]) -> Result<Config, Rejected> {
     let mut builder = Config::builder();
     for setting in settings {
         builder = builder.add_source(setting.clone());
     }
-    builder.build()?.try_deserialize()
+    builder.build()
 }
 
 /// Returns the error message without the origin and key that the `config` crate adds.

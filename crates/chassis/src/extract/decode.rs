@@ -64,11 +64,9 @@ fn invalid_json(
     position: Position,
 ) -> Problem {
     let path = error_path(json, error, decode_again);
-    let location = format!(" at line {} column {}", error.line(), error.column());
-    let message = error.to_string();
-    let mut cause = readable(message.strip_suffix(&location).unwrap_or(&message));
+    let mut cause = readable(&message_without_position(error));
     if position == Position::Reported && error.line() > 0 {
-        cause.push_str(&location);
+        cause.push_str(&position_suffix(error));
     }
     let detail = match (json, error.classify(), path) {
         ([], ..) => "the request body is empty; send a JSON document".to_owned(),
@@ -77,7 +75,7 @@ fn invalid_json(
             "the JSON is encoded as UTF-16; encode it as UTF-8".to_owned()
         }
         (_, Category::Data, Some(path)) => {
-            let path: String = path.chars().take(MAX_PATH_CHARS).collect();
+            let path: String = path.to_string().chars().take(MAX_PATH_CHARS).collect();
             format!("invalid field `{path}`: {cause}")
         }
         (_, Category::Data, None) => format!("invalid JSON document: {cause}"),
@@ -85,6 +83,16 @@ fn invalid_json(
         _ => format!("malformed JSON: {cause}"),
     };
     Problem::new(Code::InvalidJson, detail)
+}
+
+/// Returns the text that serde_json appends to the message of `error`.
+fn position_suffix(error: &serde_json::Error) -> String {
+    format!(" at line {} column {}", error.line(), error.column())
+}
+
+pub(super) fn message_without_position(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    message.strip_suffix(&position_suffix(error)).unwrap_or(&message).to_owned()
 }
 
 /// Shortens a serde message and replaces the Rust type names in it.

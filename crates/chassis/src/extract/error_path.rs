@@ -4,12 +4,41 @@
 //! Those copies were 4% to 5% of the optimized code of each service. This module derives the path
 //! from the position in the error instead, and its tests compare the two results.
 
-use std::fmt::Write as _;
+use std::fmt;
 
 use serde_json::Error;
 
 /// Decodes a document as the type that failed, and returns the error.
 pub(super) type Decoder = fn(&[u8]) -> Option<Error>;
+
+/// The way from a document to one of its fields. It is displayed as in `items[1].count`.
+#[derive(Debug)]
+pub(super) struct FieldPath(Vec<Step>);
+
+#[derive(Debug)]
+pub(super) enum Step {
+    Key(String),
+    Index(usize),
+}
+
+impl FieldPath {
+    pub(super) fn steps(&self) -> &[Step] {
+        &self.0
+    }
+}
+
+impl fmt::Display for FieldPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (depth, step) in self.0.iter().enumerate() {
+            match step {
+                Step::Key(name) if depth == 0 => f.write_str(name)?,
+                Step::Key(name) => write!(f, ".{name}")?,
+                Step::Index(index) => write!(f, "[{index}]")?,
+            }
+        }
+        Ok(())
+    }
+}
 
 /// An object or array that has been opened and not yet closed.
 enum Container<'a> {
@@ -22,10 +51,20 @@ enum Container<'a> {
     },
 }
 
-/// Returns the path of the field that caused `error`, such as `items[1].count`.
+impl Container<'_> {
+    /// Returns the step to the current member or element.
+    fn step(&self) -> Option<Step> {
+        match *self {
+            Self::Object { key } => serde_json::from_slice(key?).ok().map(Step::Key),
+            Self::Array { index } => Some(Step::Index(index)),
+        }
+    }
+}
+
+/// Returns the path of the field that caused `error`.
 ///
 /// Returns `None` if the error concerns the syntax or the document as a whole.
-pub(super) fn error_path(json: &[u8], error: &Error, decode: Decoder) -> Option<String> {
+pub(super) fn error_path(json: &[u8], error: &Error, decode: Decoder) -> Option<FieldPath> {
     if !error.is_data() {
         return None;
     }
@@ -37,8 +76,8 @@ pub(super) fn error_path(json: &[u8], error: &Error, decode: Decoder) -> Option<
     {
         consumed = before;
     }
-    let path = format_path(&open_containers(consumed));
-    (!path.is_empty()).then_some(path)
+    let steps: Vec<Step> = open_containers(consumed).iter().filter_map(Container::step).collect();
+    (!steps.is_empty()).then_some(FieldPath(steps))
 }
 
 /// Returns the text before the position of the error. The column counts bytes.
@@ -85,26 +124,6 @@ fn string_length(text: &[u8]) -> usize {
         }
     }
     text.len()
-}
-
-fn format_path(containers: &[Container<'_>]) -> String {
-    let mut path = String::new();
-    for container in containers {
-        match container {
-            Container::Array { index } => {
-                let _ = write!(path, "[{index}]");
-            }
-            Container::Object { key: Some(quoted) } => {
-                if !path.is_empty() {
-                    path.push('.');
-                }
-                let name = serde_json::from_slice::<String>(quoted);
-                path.push_str(name.as_deref().unwrap_or("?"));
-            }
-            Container::Object { key: None } => {}
-        }
-    }
-    path
 }
 
 #[cfg(test)]
@@ -157,7 +176,8 @@ mod tests {
 
     fn path(json: &str) -> Option<String> {
         let decode: Decoder = |json| serde_json::from_slice::<Order>(json).err();
-        error_path(json.as_bytes(), &decode(json.as_bytes())?, decode)
+        let error = decode(json.as_bytes())?;
+        error_path(json.as_bytes(), &error, decode).map(|path| path.to_string())
     }
 
     fn tracked_path(json: &str) -> Option<String> {

@@ -9,6 +9,7 @@ mod json;
 mod merge_patch;
 mod params;
 mod replacement;
+mod toml_document;
 
 pub use crate::text_file::strip_bom;
 pub use body::{Body, HeadersAndBody, unreadable};
@@ -17,9 +18,11 @@ pub use json::{Json, JsonBytes, OneOrMany};
 pub use merge_patch::MergePatch;
 pub use params::{Path, Query};
 pub use replacement::Replacement;
+pub use toml_document::{TomlError, decode_toml};
 
 pub(crate) use body::{BodyError, MaxBody, read, read_body, too_large};
 pub(crate) use decode::readable;
+pub(crate) use toml_document::toml_to_json;
 
 #[allow(deprecated, reason = "keeps the old paths")]
 pub use crate::compat::Whole;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use api::gateway::Name;
 use api::gateway::latest::RouteSpec;
-use chassis::extract::strip_bom;
+use chassis::extract::{decode_toml, strip_bom};
 use chassis::problem::chain;
 use serde::Deserialize;
 use telemetry::metrics::Gauge;
@@ -156,14 +156,7 @@ fn line_at(text: &[u8], offset: usize) -> usize {
 
 /// Parses the TOML. Errors name the line and, unless the syntax is wrong, the field.
 fn parse(text: &str) -> Result<Document, FileError> {
-    let malformed = |field: &str, error: &toml::de::Error| FileError::Malformed {
-        line: line_at(text.as_bytes(), error.span().map_or(0, |span| span.start)),
-        cause: format!("{field}: {}", error.message()),
-    };
-    let toml =
-        toml::Deserializer::parse(text).map_err(|error| malformed("invalid TOML", &error))?;
-    serde_path_to_error::deserialize(toml)
-        .map_err(|error| malformed(&error.path().to_string(), error.inner()))
+    decode_toml(text).map_err(|error| FileError::Malformed { line: error.line, cause: error.cause })
 }
 
 pub(crate) fn load(text: &str, features: Features) -> Result<FileContents, FileError> {

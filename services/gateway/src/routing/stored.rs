@@ -31,7 +31,8 @@ pub(super) fn unwrap(mut stored: Value) -> Value {
 pub(super) fn closed(route: &Value) -> Option<RouteSpec> {
     route.get("auth").filter(|auth| !auth.is_null())?;
     let closed = json!({ "match": route["match"], "service": UPGRADE_REQUIRED });
-    let mut closed: RouteSpec = serde_json::from_value(closed).ok()?;
+    // Decoding from text reuses the deserializer of request bodies instead of compiling another one.
+    let mut closed: RouteSpec = serde_json::from_slice(closed.to_string().as_bytes()).ok()?;
     let mut auth = AuthSpec::default();
     auth.deny = vec!["0.0.0.0/0".to_owned(), "::/0".to_owned()];
     closed.auth = Some(auth);

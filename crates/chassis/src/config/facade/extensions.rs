@@ -109,7 +109,8 @@ impl Extensions {
     ) -> Result<T, String> {
         let mut tree = crate::config::schema::tree(defaults);
         json_patch::merge(&mut tree, &self.service.clone().into());
-        serde_path_to_error::deserialize(&tree).map_err(|error| error.to_string())
+        // The loader's deserializer is compiled for `T` anyway.
+        crate::config::load::read_tree(&tree).map_err(|error| error.to_string())
     }
 }
 
