@@ -37,7 +37,8 @@ pub fn split(address: &str) -> Result<(&str, Option<u16>), InvalidAddress> {
 
 /// Validates the scheme, host and port of an HTTP URL. The caller checks the other parts.
 pub fn check_url(url: &str) -> Result<(), InvalidAddress> {
-    let is_http = |scheme: &str| ["http", "https"].iter().any(|it| scheme.eq_ignore_ascii_case(it));
+    let is_http =
+        |scheme: &str| ["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known));
     let Some((_, rest)) = url.split_once("://").filter(|(scheme, _)| is_http(scheme)) else {
         return Err(InvalidAddress("it must start with http:// or https://"));
     };

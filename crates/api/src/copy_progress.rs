@@ -26,8 +26,10 @@ impl CopyProgress {
     /// Creates the progress of a copy that is not stalled, and estimates its remaining time.
     #[must_use]
     pub fn new(bytes_copied: u64, bytes_left: Option<u64>, bytes_per_second: u64) -> Self {
-        let bytes_to_time = bytes_left.filter(|_| bytes_per_second > 0);
-        let seconds_left = bytes_to_time.map(|bytes| bytes.div_ceil(bytes_per_second));
+        let seconds_left = match bytes_left {
+            Some(bytes) if bytes_per_second > 0 => Some(bytes.div_ceil(bytes_per_second)),
+            _ => None,
+        };
         Self { bytes_copied, bytes_left, bytes_per_second, seconds_left, stalled: false }
     }
 

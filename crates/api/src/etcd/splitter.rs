@@ -152,7 +152,9 @@ mod tests {
         let mut found = Vec::new();
         for byte in text.bytes() {
             splitter.push(&[byte]);
-            found.extend(splitter.take::<Value>().unwrap().map(|value| value.to_string()));
+            if let Some(value) = splitter.take::<Value>().unwrap() {
+                found.push(value.to_string());
+            }
         }
         assert_eq!(found, ["{\"a\":\"}\\\"{\",\"b\":[{},[]]}", "[1]", "\"x\\\\\"", "{}"]);
         assert_eq!(splitter.pending(), b"");

@@ -97,8 +97,10 @@ impl Position {
     /// positions.
     #[must_use]
     pub fn text(self) -> String {
-        let (mut epoch, mut index) = (itoa::Buffer::new(), itoa::Buffer::new());
-        let (epoch, index) = (epoch.format(self.epoch), index.format(self.index));
+        let mut epoch = itoa::Buffer::new();
+        let mut index = itoa::Buffer::new();
+        let epoch = epoch.format(self.epoch);
+        let index = index.format(self.index);
         String::with_capacity(epoch.len() + 1 + index.len()) + epoch + ":" + index
     }
 }

@@ -104,8 +104,8 @@ macro_rules! varint_field {
     };
 }
 
-varint_field!(Int, |it: Int| it.0.cast_unsigned(), |varint| Ok(Int(varint.cast_signed())));
-varint_field!(Uint, |it: Uint| it.0, |varint| Ok(Uint(varint)));
+varint_field!(Int, |number: Int| number.0.cast_unsigned(), |varint| Ok(Int(varint.cast_signed())));
+varint_field!(Uint, |number: Uint| number.0, |varint| Ok(Uint(varint)));
 varint_field!(u32, u64::from, |varint| Ok(varint as u32));
 varint_field!(bool, u64::from, |varint| Ok(varint != 0));
 varint_field!(Enum<T> where T: ProtoEnum, enum_number, enum_value);
