@@ -125,7 +125,8 @@ impl PeerState {
 
     fn with_values<T>(&self, key: Key, then: impl FnOnce(&[&str]) -> T) -> T {
         let (host, port) = &self.address;
-        let (port, status) = (port.to_string(), key.status.to_string());
+        let port = port.to_string();
+        let status = key.status.to_string();
         // By the semantic conventions, an error status is also the `error.type`.
         let error = if key.status >= 400 { &status } else { key.error };
         let status = if key.status > 0 { status.as_str() } else { "" };
@@ -190,7 +191,8 @@ mod tests {
     fn series_are_removed_with_last_peer_handle() {
         let registry = Registry::default();
         register_client_metrics(&registry);
-        let (first, second) = (Peer::new("gone.test", 1), Peer::new("gone.test", 1));
+        let first = Peer::new("gone.test", 1);
+        let second = Peer::new("gone.test", 1);
         first.begin(&Method::GET).answered(200);
         drop(first);
         assert_eq!(lines(&registry, "gone.test").len(), 1);

@@ -173,7 +173,8 @@ mod tests {
         let (text, json) = async { (write("INFO failed\n"), write("{\"level\":\"INFO\"}\n")) }
             .with_context(context)
             .await;
-        let (id, span) = (context.trace_id, context.span_id);
+        let id = context.trace_id;
+        let span = context.span_id;
         assert_eq!(text, format!("INFO failed span_id={span} trace_id={id}\n"));
         assert_eq!(
             json,

@@ -67,7 +67,8 @@ impl Collector {
         let url = format!("{scheme}://{}", listener.local_addr().unwrap());
         let state = Arc::new(Mutex::new(State { replies: replies.to_vec(), exports: Vec::new() }));
         let tls = tls.map(|config| TlsAcceptor::from(Arc::new(config)));
-        let (handle, shared) = (runtime.handle().clone(), Arc::clone(&state));
+        let handle = runtime.handle().clone();
+        let shared = Arc::clone(&state);
         runtime.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let state = Arc::clone(&shared);

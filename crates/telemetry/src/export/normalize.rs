@@ -28,7 +28,8 @@ pub(crate) fn describe_error(span: &mut SpanData) {
     if !matches!(&span.status, Status::Error { description } if description.is_empty()) {
         return;
     }
-    let is_error = |event: &&Event| field(event, "level").is_some_and(|it| it.as_str() == "ERROR");
+    let is_error =
+        |event: &&Event| field(event, "level").is_some_and(|level| level.as_str() == "ERROR");
     span.status = Status::error(match span.events.iter().find(is_error) {
         Some(event) => match field(event, "error") {
             Some(cause) => format!("{}: {cause}", event.name),
@@ -40,7 +41,11 @@ pub(crate) fn describe_error(span: &mut SpanData) {
 }
 
 fn field<'a>(event: &'a Event, key: &str) -> Option<&'a Value> {
-    event.attributes.iter().find(|it| it.key.as_str() == key).map(|it| &it.value)
+    event
+        .attributes
+        .iter()
+        .find(|attribute| attribute.key.as_str() == key)
+        .map(|attribute| &attribute.value)
 }
 
 #[cfg(test)]

@@ -144,8 +144,9 @@ fn next_request(batch: &[SpanData]) -> (usize, usize) {
 /// Estimates the memory of a span, which exceeds its size in protobuf.
 fn span_bytes(span: &SpanData) -> usize {
     let events = span.events.iter();
-    let events = events.map(|it| size_of::<Event>() + it.name.len() + list_bytes(&it.attributes));
-    let links = span.links.iter().map(|it| size_of::<Link>() + state_bytes(&it.span_context));
+    let events =
+        events.map(|event| size_of::<Event>() + event.name.len() + list_bytes(&event.attributes));
+    let links = span.links.iter().map(|link| size_of::<Link>() + state_bytes(&link.span_context));
     let status = match &span.status {
         Status::Error { description } => description.len(),
         Status::Ok | Status::Unset => 0,
@@ -171,6 +172,8 @@ fn list_bytes(attributes: &[KeyValue]) -> usize {
         }
         _ => 0,
     };
-    let texts = attributes.iter().map(|it| it.key.as_str().len() + value_bytes(&it.value));
+    let texts = attributes
+        .iter()
+        .map(|attribute| attribute.key.as_str().len() + value_bytes(&attribute.value));
     size_of_val(attributes) + texts.sum::<usize>()
 }

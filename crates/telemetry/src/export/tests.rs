@@ -164,7 +164,8 @@ fn limits_apply_to_spans_and_their_events() {
     let exports = collector.exports();
     let span = &exports[0].spans()[0];
     for attributes in [&span.attributes, &span.events[0].attributes] {
-        let values: Vec<_> = attributes.iter().map(|it| it.value.clone().unwrap().value).collect();
+        let values: Vec<_> =
+            attributes.iter().map(|attribute| attribute.value.clone().unwrap().value).collect();
         assert_eq!(values, [Some(Value::StringValue("äö".into()))]);
     }
 }

@@ -71,7 +71,8 @@ impl TlsSettings {
 
 impl ClientIdentity {
     fn load(certificate_file: &PemFile, key_file: &PemFile) -> Result<Self, BoxError> {
-        let (chain_pem, key_pem) = (read(certificate_file)?, read(key_file)?);
+        let chain_pem = read(certificate_file)?;
+        let key_pem = read(key_file)?;
         let chain = certificates(certificate_file, &chain_pem)?;
         let key = PrivateKeyDer::from_pem_slice(&key_pem)
             .map_err(|_error| unusable(key_file, "it holds no unencrypted private key in PEM"))?;
@@ -127,7 +128,9 @@ impl Verifier {
         };
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
-        if let Some(file) = file.filter(|_| roots.is_empty()) {
+        if roots.is_empty()
+            && let Some(file) = file
+        {
             return Err(unusable(file, "it holds no valid X.509 certificate"));
         }
         let algorithms = ring::default_provider().signature_verification_algorithms;
@@ -145,12 +148,16 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(end_entity)?;
-        let (roots, all) = (&self.roots, self.algorithms.all);
+        let roots = &self.roots;
+        let all = self.algorithms.all;
         match verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all) {
             // webpki reports this error only after it has checked the validity period.
             Err(Error::InvalidCertificate(CertificateError::Other(error)))
                 if error.to_string() == "CaUsedAsEndEntity"
-                    && self.trusted.iter().any(|it| it.as_ref() == end_entity.as_ref()) => {}
+                    && self
+                        .trusted
+                        .iter()
+                        .any(|certificate| certificate.as_ref() == end_entity.as_ref()) => {}
             result => result?,
         }
         verify_server_name(&parsed, server_name)?;

@@ -65,8 +65,8 @@ fn to_prometheus(open_metrics: &str) -> String {
                 "unknown" => ("", "untyped"),
                 kind => ("", kind),
             };
-            if let Some(help) = help.take().and_then(|help| help.split_once(name)) {
-                let _ = writeln!(text, "# HELP {name}{suffix}{}", help.1);
+            if let Some((_, description)) = help.take().and_then(|help| help.split_once(name)) {
+                let _ = writeln!(text, "# HELP {name}{suffix}{description}");
             }
             let _ = writeln!(text, "# TYPE {name}{suffix} {kind}");
         } else if !line.starts_with("# UNIT ") {

@@ -102,7 +102,9 @@ impl Family<Gauge> {
     ) {
         let mut samples: Vec<_> = samples.into_iter().collect();
         if samples.len() > MAX_SERIES {
-            samples.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+            samples.sort_unstable_by(|(labels, value), (other_labels, other_value)| {
+                other_value.total_cmp(value).then_with(|| labels.cmp(other_labels))
+            });
             let rest = samples.drain(MAX_SERIES..).map(|(_, value)| value);
             let combined = match overflow {
                 Overflow::Sum => rest.sum(),
@@ -113,7 +115,10 @@ impl Family<Gauge> {
         let current: HashSet<&[&str]> = samples.iter().map(|(values, _)| &values[..]).collect();
         let mut owners = lock(&self.0.owners);
         let is_stale = |labels: &&LabelSet| {
-            let values: [&str; N] = std::array::from_fn(|at| labels[at].1.as_str());
+            let values: [&str; N] = std::array::from_fn(|position| {
+                let (_name, value) = &labels[position];
+                value.as_str()
+            });
             !current.contains(&values[..])
         };
         let stale: Vec<_> = owners.keys().filter(is_stale).cloned().collect();
@@ -140,7 +145,8 @@ impl<M: Clone> Family<M> {
     ) -> Self {
         let constructor = Constructor(Arc::new(constructor));
         let series = family::Family::new_with_constructor(constructor.clone());
-        let (owners, len) = (Mutex::default(), AtomicUsize::new(0));
+        let owners = Mutex::default();
+        let len = AtomicUsize::new(0);
         Self(Arc::new(Shared { labels, constructor, series, owners, len }))
     }
 

@@ -15,8 +15,15 @@ pub struct Owner(Mutex<Claims>);
 
 #[derive(Debug, Default)]
 struct Claims {
-    series: Vec<(Arc<dyn Release>, LabelSet)>,
+    series: Vec<Claim>,
     is_retired: bool,
+}
+
+/// One series of an owner.
+#[derive(Debug)]
+struct Claim {
+    family: Arc<dyn Release>,
+    labels: LabelSet,
 }
 
 /// Remembers one series of an [`Owner`], so that a hot path finds it without a lock.
@@ -55,7 +62,9 @@ impl Owner {
         if let Some(own) = cache.own.get() {
             return own;
         }
-        if let Some(overflow) = cache.overflow.get().filter(|_| family.is_full()) {
+        if let Some(overflow) = cache.overflow.get()
+            && family.is_full()
+        {
             return overflow;
         }
         match self.claim(family, family.label_set(values)) {
@@ -68,7 +77,7 @@ impl Owner {
     pub fn retire(&self) {
         let mut claims = lock(&self.0);
         claims.is_retired = true;
-        for (family, labels) in std::mem::take(&mut claims.series) {
+        for Claim { family, labels } in std::mem::take(&mut claims.series) {
             family.release(&labels);
         }
     }
@@ -88,11 +97,13 @@ impl Owner {
             return Some(family.detached());
         }
         let release = family.releaser();
-        if claims.series.iter().any(|(of, own)| Arc::ptr_eq(of, &release) && *own == labels) {
+        let is_same =
+            |claim: &Claim| Arc::ptr_eq(&claim.family, &release) && claim.labels == labels;
+        if claims.series.iter().any(is_same) {
             return Some(family.get(&labels).unwrap_or_else(|| family.detached()));
         }
         let metric = family.acquire(&labels)?;
-        claims.series.push((release, labels));
+        claims.series.push(Claim { family: release, labels });
         Some(metric)
     }
 }
@@ -122,8 +133,9 @@ mod tests {
     #[test]
     fn retired_owner_does_not_recreate_series() {
         let (registry, family) = counters();
-        let (owner, used, unused) =
-            (Owner::default(), SeriesCache::default(), SeriesCache::default());
+        let owner = Owner::default();
+        let used = SeriesCache::default();
+        let unused = SeriesCache::default();
         owner.cached(&used, &family, &["a"]).inc();
         owner.series(&family, &["a"]).inc();
         assert_eq!(samples(&registry), [r#"sent_total{queue="a"} 2"#]);
@@ -137,7 +149,8 @@ mod tests {
     #[test]
     fn shared_series_stays_until_last_owner_is_dropped() {
         let (registry, family) = counters();
-        let (first, second) = (Owner::default(), Owner::default());
+        let first = Owner::default();
+        let second = Owner::default();
         first.series(&family, &["a"]).inc();
         second.series(&family, &["a"]).inc();
         drop(first);
@@ -153,7 +166,8 @@ mod tests {
         for queue in 0..MAX_SERIES {
             filler.series(&family, &[&queue.to_string()]).inc();
         }
-        let (late, cache) = (Owner::default(), SeriesCache::default());
+        let late = Owner::default();
+        let cache = SeriesCache::default();
         late.cached(&cache, &family, &["late"]).add(2);
         assert_eq!(samples(&registry).len(), MAX_SERIES + 1);
         drop(filler);

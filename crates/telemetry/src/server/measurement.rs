@@ -34,7 +34,8 @@ pub struct Observation {
 
 impl Observation {
     pub(crate) fn new(span: ActiveSpan, progress: ActiveRequest, keeps_header: bool) -> Self {
-        let (context, scope) = (span.context(), span.scope().clone());
+        let context = span.context();
+        let scope = span.scope().clone();
         let span = span.is_recorded().then_some(span);
         Self { context, scope, span, progress: Some(progress), keeps_header }
     }
@@ -64,23 +65,28 @@ impl Observation {
             self.set_trace_id(response.headers_mut());
         }
         let response = response.as_deref();
-        if response.is_some_and(|it| it.extensions().get::<Undelivered>().is_some()) {
+        if response.is_some_and(|response| response.extensions().get::<Undelivered>().is_some()) {
             self.cancel();
             return None;
         }
         let status = response.map_or(StatusCode::INTERNAL_SERVER_ERROR, Response::status);
         self.progress.take()?.finish(status.as_u16(), self.context, now());
         let mut span = self.span.take()?;
-        record_response(&mut span, status, response.and_then(|it| it.extensions().get()));
+        record_response(
+            &mut span,
+            status,
+            response.and_then(|response| response.extensions().get()),
+        );
         Some(span)
     }
 
     fn set_trace_id(&self, headers: &mut HeaderMap) {
         let id = HeaderValue::from_bytes(&self.context.trace_id.hex());
         let id = id.expect("hex digits are a valid header value");
-        match self.keeps_header {
-            true => _ = headers.entry(X_TRACE_ID).or_insert(id),
-            false => _ = headers.insert(X_TRACE_ID, id),
+        if self.keeps_header {
+            headers.entry(X_TRACE_ID).or_insert(id);
+        } else {
+            headers.insert(X_TRACE_ID, id);
         }
     }
 

@@ -51,7 +51,8 @@ impl ServerLayer {
     /// Creates an observer for one route.
     #[must_use]
     pub fn observer(&self) -> Observer {
-        let (lookup, metrics) = (self.lookup, Arc::clone(&self.metrics));
+        let lookup = self.lookup;
+        let metrics = Arc::clone(&self.metrics);
         Observer { lookup, metrics, route: OnceLock::new(), keeps_header: false }
     }
 }
@@ -214,7 +215,8 @@ fn span_verb(method: &'static str) -> &'static str {
 /// the handler knows a more specific route than the router. `route` is called only for a recorded span.
 pub fn found_route(method: &http::Method, route: impl FnOnce() -> String) {
     if let Some(recording) = trace::recording() {
-        let (span, route) = (recording.request(), route());
+        let span = recording.request();
+        let route = route();
         span.rename(format!("{} {route}", span_verb(known_method(method))));
         span.set_route(route);
     }

@@ -187,8 +187,8 @@ fn propagators(env: &mut Env<'_>) -> Propagators {
         return Propagators { trace_context: true, baggage: true };
     };
     Propagators {
-        trace_context: chosen.iter().any(|it| it.trace_context),
-        baggage: chosen.iter().any(|it| it.baggage),
+        trace_context: chosen.iter().any(|propagators| propagators.trace_context),
+        baggage: chosen.iter().any(|propagators| propagators.baggage),
     }
 }
 

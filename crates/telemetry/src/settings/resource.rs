@@ -46,7 +46,9 @@ fn attributes(env: &mut Env<'_>) -> Vec<KeyValue> {
             return Vec::new();
         }
     }
-    attributes.retain(|it| it.key.as_str() != "service.name" || !it.value.as_str().is_empty());
+    attributes.retain(|attribute| {
+        attribute.key.as_str() != "service.name" || !attribute.value.as_str().is_empty()
+    });
     attributes
 }
 

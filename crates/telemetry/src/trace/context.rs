@@ -54,7 +54,8 @@ impl TraceContext {
     /// The `traceparent` value. Of the flags, it has only `sampled`; see [`super::traceparent`].
     #[must_use]
     pub fn text(&self) -> String {
-        let (trace_id, span_id) = (hex(&self.trace_id.0), hex(&self.span_id.0));
+        let trace_id = hex(&self.trace_id.0);
+        let span_id = hex(&self.span_id.0);
         let flags = if self.sampled { "-01" } else { "-00" };
         String::with_capacity(TRACEPARENT_LEN)
             + "00-"

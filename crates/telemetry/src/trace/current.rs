@@ -16,8 +16,9 @@ use super::recording::Recording;
 use super::tracestate::VendorState;
 use super::{TraceContext, Value};
 
-/// The `tracestate` entry that marks background work, which no sampler records.
-const UNTRACED: (&str, &str) = ("quartet", "untraced");
+/// The key of the `tracestate` entry that marks background work, which no sampler records.
+const UNTRACED_KEY: &str = "quartet";
+const UNTRACED_VALUE: &str = "untraced";
 
 /// The parts of a propagated context that few requests have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,7 +57,7 @@ impl Scope {
     /// The scope of background work: a new, unsampled trace that is marked as untraced.
     pub(crate) fn untraced() -> Self {
         static EXTRAS: LazyLock<Arc<TraceExtras>> = LazyLock::new(|| {
-            let state = VendorState::parse(&format!("{}={}", UNTRACED.0, UNTRACED.1));
+            let state = VendorState::parse(&format!("{UNTRACED_KEY}={UNTRACED_VALUE}"));
             Arc::new(TraceExtras { state, ..TraceExtras::default() })
         });
         let context = super::ids::new_trace();
@@ -66,12 +67,16 @@ impl Scope {
     /// Returns true if this process or its caller marked the work as untraced.
     pub(crate) fn is_untraced(&self) -> bool {
         self.context.is_some_and(|context| !context.sampled)
-            && self.state().is_some_and(|state| state.exported.get(UNTRACED.0) == Some(UNTRACED.1))
+            && self
+                .state()
+                .is_some_and(|state| state.exported.get(UNTRACED_KEY) == Some(UNTRACED_VALUE))
     }
 
     /// Returns true if a `tracestate` header consists of the marker of untraced work.
     pub(crate) fn is_untraced_marker(tracestate: &http::HeaderValue) -> bool {
-        tracestate.to_str().is_ok_and(|text| text.split_once('=') == Some(UNTRACED))
+        tracestate
+            .to_str()
+            .is_ok_and(|text| text.split_once('=') == Some((UNTRACED_KEY, UNTRACED_VALUE)))
     }
 
     /// The `tracestate` of the trace.
@@ -222,7 +227,8 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_futures_keep_separate_contexts() {
-        let (a, b) = (TraceContext::random(), TraceContext::random());
+        let a = TraceContext::random();
+        let b = TraceContext::random();
         let work = |context: TraceContext| {
             async move {
                 for _ in 0..10 {

@@ -151,7 +151,7 @@ fn extract_with(propagators: Propagators, headers: &HeaderMap) -> Scope {
         }
         _ => None,
     };
-    let baggage = joined(headers, BAGGAGE).filter(|_| propagators.baggage);
+    let baggage = if propagators.baggage { joined(headers, BAGGAGE) } else { None };
     let tracestate = joined(headers, TRACESTATE);
     remote_scope(caller.as_ref(), tracestate.as_deref(), baggage.and_then(limited_baggage))
 }
@@ -217,7 +217,9 @@ fn write_with(propagators: Propagators, scope: &Scope, headers: &mut HeaderMap) 
             Some(state) => headers.insert(TRACESTATE, state.header.clone()),
             None => headers.remove(TRACESTATE),
         };
-    } else if let Some(marker) = scope.state().filter(|_| scope.is_untraced()) {
+    } else if let Some(marker) = scope.state()
+        && scope.is_untraced()
+    {
         // Background work stays untraced without propagation. Other systems ignore a `tracestate`
         // that has no `traceparent`.
         headers.insert(TRACESTATE, marker.header.clone());

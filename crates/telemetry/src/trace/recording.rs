@@ -101,15 +101,18 @@ impl Recording {
         };
         let parent_context = match &parent.recording {
             Some(parent) => Some(parent.context.clone()),
-            None => parent.span_context().map(|it| Context::new().with_remote_span_context(it)),
+            None => {
+                parent.span_context().map(|remote| Context::new().with_remote_span_context(remote))
+            }
         };
         if let Some(context) = parent_context {
             // This fails only under a thread's own subscriber, which records nothing.
             let _ = span.set_parent(context);
         }
         let context = super::ids::with_trace_id(trace_id, || span.context());
-        let local_parent = parent.recording.as_ref().filter(|_| *kind != SpanKind::Server);
-        let request = local_parent.map(|it| Arc::clone(it.request.as_ref().unwrap_or(it)));
+        let local_parent = if *kind == SpanKind::Server { None } else { parent.recording.as_ref() };
+        let request =
+            local_parent.map(|parent| Arc::clone(parent.request.as_ref().unwrap_or(parent)));
         Self { span, context, request, route: Mutex::default() }
     }
 

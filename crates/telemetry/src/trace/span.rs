@@ -187,7 +187,8 @@ pub struct ActiveSpan {
 
 impl ActiveSpan {
     fn skipped(context: TraceContext, parent: Scope) -> Self {
-        let (context, extras) = (Some(context), parent.extras);
+        let context = Some(context);
+        let extras = parent.extras;
         Self { scope: Scope { context, extras, remote: false, recording: None } }
     }
 

@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn invalid_list_is_discarded() {
-        let (long, many) = (format!("a={}", "x".repeat(257)), members(33));
+        let long = format!("a={}", "x".repeat(257));
+        let many = members(33);
         for list in ["", "a", "=1", "a=", "a==1", "A=1", "@a=1", "a =1", "a=1\t2", &long, &many] {
             assert_eq!(VendorState::parse(list), None, "{list}");
         }
