@@ -171,7 +171,8 @@ pub fn init_tracing(service: &str) -> Result<Tracing, Error> {
         log_json: false,
     };
     // The settings alone would yield `quartet-<service>`.
-    let is_named = set("OTEL_RESOURCE_ATTRIBUTES").is_some_and(|it| it.contains("service.name="));
+    let is_named = set("OTEL_RESOURCE_ATTRIBUTES")
+        .is_some_and(|attributes| attributes.contains("service.name="));
     let lookup = |name: &str| match name {
         "OTEL_SERVICE_NAME" if !is_named => set(name).or_else(|| Some(service.to_owned())),
         _ => variable(name),

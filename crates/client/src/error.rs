@@ -171,7 +171,8 @@ impl Error {
         // etcd reports a full database with the same code, which no retry resolves.
         let is_etcd_limit =
             self.etcd_code() == Some(8) && self.detail.contains("too many requests");
-        self.retry_after.filter(|_| is_etcd_limit || self.known_code() == Some(Code::RateLimited))
+        let is_rate_limited = is_etcd_limit || self.known_code() == Some(Code::RateLimited);
+        if is_rate_limited { self.retry_after } else { None }
     }
 
     /// Returns true if the same request may succeed later. That does not make a retry safe: see

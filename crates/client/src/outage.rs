@@ -52,7 +52,9 @@ pub(crate) async fn retry_if<T, F>(
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let (mut failures, mut first_failure, mut may_be_applied) = (0, None, false);
+    let mut failures = 0;
+    let mut first_failure = None;
+    let mut may_be_applied = false;
     loop {
         let mut error = match attempt().await {
             Ok(value) => return Ok(value),

@@ -26,8 +26,15 @@ pub struct Resolver(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     known: Option<Addresses>,
-    /// The latest lookup, and the time at which it counts as slow.
-    latest: Option<(Shared<BoxFuture<'static, Found>>, Instant)>,
+    latest: Option<Lookup>,
+}
+
+/// A lookup that several connections can await.
+#[derive(Clone, Debug)]
+struct Lookup {
+    result: Shared<BoxFuture<'static, Found>>,
+    /// The time at which the lookup counts as slow.
+    slow_at: Instant,
 }
 
 impl Resolver {
@@ -49,20 +56,27 @@ impl Resolver {
 
     /// Runs `lookup`, unless an earlier one is still running.
     async fn resolve_with(&self, lookup: BoxFuture<'static, Found>) -> Found {
-        let (running, slow_at, known) = {
+        let (running, known) = {
             let mut state = self.lock();
-            let finished = state.latest.as_ref().and_then(|(it, _)| it.clone().now_or_never());
+            let finished =
+                state.latest.as_ref().and_then(|latest| latest.result.clone().now_or_never());
             if let Some(found) = finished {
-                state.known = found.ok().or(state.known.take());
+                // After a failed lookup, the earlier addresses stay in use.
+                if let Ok(addresses) = found {
+                    state.known = Some(addresses);
+                }
                 state.latest = None;
             }
-            let start = || (lookup.shared(), Instant::now() + SLOW_LOOKUP);
-            let (running, slow_at) = state.latest.get_or_insert_with(start).clone();
-            (running, slow_at, state.known.clone())
+            let start =
+                || Lookup { result: lookup.shared(), slow_at: Instant::now() + SLOW_LOOKUP };
+            let running = state.latest.get_or_insert_with(start).clone();
+            (running, state.known.clone())
         };
         match known {
-            Some(known) => tokio::time::timeout_at(slow_at, running).await.unwrap_or(Ok(known)),
-            None => running.await,
+            Some(known) => {
+                tokio::time::timeout_at(running.slow_at, running.result).await.unwrap_or(Ok(known))
+            }
+            None => running.result.await,
         }
     }
 

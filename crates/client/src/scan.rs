@@ -38,7 +38,8 @@ impl Coordinator {
     /// with `compacted` if that revision is compacted before the last page.
     #[must_use]
     pub fn scan(&self, prefix: &[u8]) -> BoxStream<'static, Result<KeyValue, Error>> {
-        let (coordinator, prefix) = (self.clone(), prefix.to_vec());
+        let coordinator = self.clone();
+        let prefix = prefix.to_vec();
         items(Default::default(), move |options| async move {
             let (page, next) = coordinator.list_page(&prefix, options).await?;
             Ok((page.kvs, next))
@@ -55,7 +56,9 @@ impl Replica {
         prefix: &[u8],
         options: &ReadOptions,
     ) -> BoxStream<'static, Result<Item, Error>> {
-        let (replica, prefix, options) = (self.clone(), prefix.to_vec(), *options);
+        let replica = self.clone();
+        let prefix = prefix.to_vec();
+        let options = *options;
         items(None, move |start: Option<String>| async move {
             let list = || replica.list(&prefix, start.as_deref(), None, &options);
             let page = retry(RETRY_LIMIT, list).await?;
@@ -69,7 +72,8 @@ impl Broker {
     /// `read.limit` is the page size.
     #[must_use]
     pub fn scan(&self, topic: &str, read: &Read) -> BoxStream<'static, Result<Message, Error>> {
-        let (broker, topic) = (self.clone(), topic.to_owned());
+        let broker = self.clone();
+        let topic = topic.to_owned();
         items(read.clone(), move |read: Read| async move {
             let page = retry(RETRY_LIMIT, || broker.read(&topic, &read)).await?;
             let next = Read { from: Some(page.next), ..read };

@@ -138,7 +138,8 @@ pub(crate) fn find_cause<E: Error + 'static>(error: &reqwest::Error) -> Option<&
 
 /// Returns true if the server's certificate was rejected, which no retry changes.
 pub(crate) fn is_certificate_error(error: &(dyn Error + 'static)) -> bool {
-    causes(error).any(|it| matches!(it.downcast_ref(), Some(rustls::Error::InvalidCertificate(_))))
+    causes(error)
+        .any(|cause| matches!(cause.downcast_ref(), Some(rustls::Error::InvalidCertificate(_))))
 }
 
 /// Returns the message of the innermost cause, such as `Connection refused`.

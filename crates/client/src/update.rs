@@ -37,7 +37,8 @@ async fn update<S: Store, E: From<Error>>(
     key: &[u8],
     mut change: impl FnMut(Option<&[u8]>) -> Result<Bytes, E>,
 ) -> Result<Bytes, E> {
-    let (start, mut conflicts) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut conflicts = 0;
     loop {
         let (old, metadata) = store.read(key).await?.unzip();
         let new = change(old.as_deref())?;
@@ -108,9 +109,14 @@ impl Coordinator {
     }
 }
 
+/// The metadata of a coordinator key at the time of a read.
+struct KeyMetadata {
+    mod_revision: u64,
+    lease: Option<LeaseId>,
+}
+
 impl Store for Coordinator {
-    /// The revision and the lease of the key.
-    type Metadata = Option<(u64, Option<LeaseId>)>;
+    type Metadata = Option<KeyMetadata>;
 
     async fn read(&self, key: &[u8]) -> Result<Option<(Bytes, Self::Metadata)>, Error> {
         let found = retry(RETRY_LIMIT, || self.get_meta(key, GetOptions::default())).await?;
@@ -118,13 +124,16 @@ impl Store for Coordinator {
         let value = found.value.map(|value| value.decode()).transpose().map_err(|error| {
             Error::invalid_response("the response has an invalid value").because(error)
         })?;
-        Ok(Some((value.unwrap_or_default(), Some((found.mod_revision, found.lease)))))
+        let metadata = KeyMetadata { mod_revision: found.mod_revision, lease: found.lease };
+        Ok(Some((value.unwrap_or_default(), Some(metadata))))
     }
 
     async fn write(&self, key: &[u8], value: Bytes, read: Self::Metadata) -> Result<(), Error> {
         let put = self.requests().put(key, value).idempotency_key(Some(&idempotency_key()));
         let put = match read {
-            Some((revision, lease)) => put.if_match(Some(&format!("\"{revision}\""))).lease(lease),
+            Some(KeyMetadata { mod_revision, lease }) => {
+                put.if_match(Some(&format!("\"{mod_revision}\""))).lease(lease)
+            }
             None => put.if_absent(),
         };
         put.send_with_retry(RETRY_LIMIT).await.map(drop)

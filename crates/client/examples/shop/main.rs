@@ -133,7 +133,8 @@ async fn write_report(replica: &Replica) -> Result<(), client::Error> {
         let orders = replica.scan(prefix.as_bytes(), &ReadOptions::strong());
         orders.try_fold(0, |count, _| async move { Ok(count + 1) })
     };
-    let (shipped, invoiced) = (count("shipping/").await?, count("invoices/").await?);
+    let shipped = count("shipping/").await?;
+    let invoiced = count("invoices/").await?;
     let report = format!("{shipped} shipped, {invoiced} invoiced\n");
     replica.put(b"report", report, &WriteOptions::default()).await.map(drop)
 }

@@ -44,7 +44,8 @@ impl BrokerRequests {
         to: &str,
     ) -> Request<ConsumerGroup> {
         let mut reset = wire::GroupReset::default();
-        (reset.topic, reset.to) = (topic.to_owned(), to.to_owned());
+        reset.topic = topic.to_owned();
+        reset.to = to.to_owned();
         self.0.post(wire::CONSUMER_GROUP_RESET, &[group]).json(&reset)
     }
 

@@ -158,7 +158,8 @@ impl Contender {
     }
 
     fn request(&self, wait_seconds: u64) -> Request<Holder> {
-        let (ttl_seconds, wait_seconds) = (Some(self.ttl_seconds), Some(wait_seconds));
+        let ttl_seconds = Some(self.ttl_seconds);
+        let wait_seconds = Some(wait_seconds);
         let requests = self.coordinator.requests();
         match self.kind {
             Kind::Lock => {

@@ -137,7 +137,8 @@ impl Coordinator {
     ) -> Result<(KeyPage, Option<ListOptions>), Error> {
         let mut page = retry(RETRY_LIMIT, || self.list(prefix, &options)).await?;
         let revision = Some(page.revision);
-        let next = page.next.take().map(|it| ListOptions { start: Some(it), revision, ..options });
+        let next =
+            page.next.take().map(|start| ListOptions { start: Some(start), revision, ..options });
         Ok((page, next))
     }
 

@@ -75,7 +75,8 @@ impl LockGuard {
         // The time of the grant is unknown after a wait, so only a keepalive gives a safe deadline.
         let (state, validity) = watch::channel(claim.valid_from(Instant::now()));
         let first = claim.renew(&state).untraced().await;
-        let (holder, grace) = (claim.holder, claim.grace());
+        let holder = claim.holder;
+        let grace = claim.grace();
         let renewed = first.as_ref().ok().copied();
         let task = RenewalTask::spawn(|stop| async move {
             if let Some(renewed) = renewed {

@@ -88,13 +88,15 @@ impl PrefixWatch {
     async fn step(&mut self) -> Result<Option<Change>, Error> {
         match &mut self.state {
             &mut State::Listing(cause) => {
-                let (mut keys, mut revision, mut next) =
-                    (Vec::new(), 0, Some(ListOptions::default()));
+                let mut keys = Vec::new();
+                let mut revision = 0;
+                let mut next = Some(ListOptions::default());
                 while let Some(options) = next {
                     let (page, following) =
                         self.coordinator.list_page(&self.prefix, options).await?;
                     keys.extend(page.kvs);
-                    (revision, next) = (page.revision, following);
+                    revision = page.revision;
+                    next = following;
                 }
                 self.state = State::Opening(revision);
                 Ok(Some(Change::Snapshot { revision, keys, cause }))

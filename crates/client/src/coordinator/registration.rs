@@ -23,7 +23,9 @@ impl Coordinator {
         address: &str,
         port: u16,
     ) -> Registration {
-        let (address, tags, meta) = (address.to_owned(), Vec::new(), BTreeMap::new());
+        let address = address.to_owned();
+        let tags = Vec::new();
+        let meta = BTreeMap::new();
         Registration {
             coordinator: self.clone(),
             service: service.to_owned(),
@@ -117,7 +119,9 @@ impl Registration {
                 },
             };
             // A restored backup can contain an older registration under the same name.
-            if current.is_none_or(|it| it.lease != own.lease || it.revision < own.revision) {
+            if current
+                .is_none_or(|current| current.lease != own.lease || current.revision < own.revision)
+            {
                 tracing::warn!(service = %self.service, "registration lost; registering again");
                 own = self.register(Duration::MAX).await?;
             }

@@ -21,6 +21,11 @@ use serde::Serialize;
 use super::failover::{Failover, Request, Resend, decode};
 use crate::Error;
 
+/// The gRPC status codes with which etcd reports problems of authentication.
+const INVALID_ARGUMENT: u32 = 3;
+const FAILED_PRECONDITION: u32 = 9;
+const UNAUTHENTICATED: u32 = 16;
+
 /// The name and password of an etcd user.
 #[derive(Clone, PartialEq, Eq, Serialize)]
 #[serde(into = "PasswordRequest")]
@@ -71,8 +76,15 @@ type Login = Shared<BoxFuture<'static, Result<Token, Arc<Error>>>>;
 pub(super) struct Session {
     failover: Arc<Failover>,
     credentials: Arc<Credentials>,
-    /// The number of logins and the latest one. The lock is never held across an await.
-    latest: Arc<Mutex<(u64, Option<Login>)>>,
+    /// The lock is never held across an await.
+    logins: Arc<Mutex<Logins>>,
+}
+
+#[derive(Default)]
+struct Logins {
+    /// The number of logins that have started.
+    count: u64,
+    latest: Option<Login>,
 }
 
 impl fmt::Debug for Session {
@@ -83,7 +95,7 @@ impl fmt::Debug for Session {
 
 impl Session {
     pub(super) fn new(failover: Arc<Failover>, credentials: Credentials) -> Self {
-        Self { failover, credentials: Arc::new(credentials), latest: Arc::default() }
+        Self { failover, credentials: Arc::new(credentials), logins: Arc::default() }
     }
 
     /// Returns a token other than `rejected`, and logs in if necessary.
@@ -94,20 +106,19 @@ impl Session {
 
     /// Returns the latest login if it is pending or usable, and otherwise starts a new one.
     fn login(&self, rejected: Option<u64>) -> Login {
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
-        let (count, login) = &mut *latest;
+        let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
         let is_usable = |login: &&Login| match login.peek() {
             Some(Ok(token)) => Some(token.login) != rejected,
             Some(Err(_)) => false,
             None => true,
         };
-        if let Some(login) = login.as_ref().filter(is_usable) {
+        if let Some(login) = logins.latest.as_ref().filter(is_usable) {
             return login.clone();
         }
-        *count += 1;
-        let next = log_in(Arc::clone(&self.failover), Arc::clone(&self.credentials), *count);
+        logins.count += 1;
+        let next = log_in(Arc::clone(&self.failover), Arc::clone(&self.credentials), logins.count);
         let next = next.boxed().shared();
-        *login = Some(next.clone());
+        logins.latest = Some(next.clone());
         next
     }
 }
@@ -120,9 +131,11 @@ async fn log_in(
     let request = Request::new("/v3/auth/authenticate", &*credentials, Resend::Hedged)?;
     let response = match failover.send(&request, decode::<AuthenticateResponse>).await {
         Ok(served) => served.response,
-        // Code 9: authentication is disabled. Once it is enabled, the next call is rejected and
-        // triggers a new login.
-        Err(error) if error.etcd_code() == Some(9) => return Ok(Token { login, value: None }),
+        // Authentication is disabled. Once it is enabled, the next call is rejected and triggers a
+        // new login.
+        Err(error) if error.etcd_code() == Some(FAILED_PRECONDITION) => {
+            return Ok(Token { login, value: None });
+        }
         Err(error) => return Err(error.into()),
     };
     let mut value = HeaderValue::try_from(response.token).map_err(|_| {
@@ -135,7 +148,9 @@ async fn log_in(
 /// Builds the error for a call whose login failed. The call itself was never sent.
 fn login_error(error: &Error) -> Error {
     let detail = match error.etcd_code() {
-        Some(3) => format!("the coordinator rejected the user name or password: {}", error.detail),
+        Some(INVALID_ARGUMENT) => {
+            format!("the coordinator rejected the user name or password: {}", error.detail)
+        }
         _ => error.detail.to_string(),
     };
     let mut copy = Error::invalid(detail);
@@ -151,8 +166,8 @@ fn login_error(error: &Error) -> Error {
 pub(super) fn is_auth_failure(error: &Error) -> bool {
     const REASONS: [&str; 2] = ["user name is empty", "revision of auth store is old"];
     match error.etcd_code() {
-        Some(16) => true,
-        Some(3) => REASONS.iter().any(|reason| error.detail.ends_with(reason)),
+        Some(UNAUTHENTICATED) => true,
+        Some(INVALID_ARGUMENT) => REASONS.iter().any(|reason| error.detail.ends_with(reason)),
         _ => false,
     }
 }

@@ -161,7 +161,9 @@ impl Failover {
                 biased;
                 finished = in_flight.select_next_some() => finished,
                 () = tokio::time::sleep(hedge_delay), if may_hedge => {
-                    in_flight.extend(untried.next().map(&attempt));
+                    if let Some(endpoint) = untried.next() {
+                        in_flight.push(attempt(endpoint));
+                    }
                     continue;
                 }
             };
@@ -185,8 +187,11 @@ impl Failover {
             }
             self.abandon(endpoint);
             let may_resend = request.resend != Resend::IfNotExecuted || outcome == Outcome::NotDone;
-            if may_resend && !time_left().is_zero() {
-                in_flight.extend(untried.next().map(&attempt));
+            if may_resend
+                && !time_left().is_zero()
+                && let Some(endpoint) = untried.next()
+            {
+                in_flight.push(attempt(endpoint));
             }
             if in_flight.is_empty() {
                 return Err(error);

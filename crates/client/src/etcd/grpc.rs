@@ -70,7 +70,9 @@ impl GrpcClient {
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(PING_INTERVAL);
         let connector = tower::service_fn(move |_: Uri| {
-            let (host, address, tls) = (host.clone(), address.clone(), Arc::clone(&tls));
+            let host = host.clone();
+            let address = address.clone();
+            let tls = Arc::clone(&tls);
             async move {
                 let stream = Priority::External.connect(&address).await?;
                 stream.set_nodelay(true)?;
@@ -102,7 +104,8 @@ impl GrpcClient {
     /// # Errors
     /// Returns the status of the failed call.
     pub async fn login(&self, user: &str, password: &str) -> Result<Self, GrpcStatus> {
-        let (name, password) = (user.to_owned(), password.to_owned());
+        let name = user.to_owned();
+        let password = password.to_owned();
         let request = PasswordRequest { name, password, ..PasswordRequest::default() };
         let response: AuthenticateResponse = self.call(method::AUTHENTICATE, request).await?;
         self.with_metadata("token", &response.token)

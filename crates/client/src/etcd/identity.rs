@@ -88,8 +88,9 @@ impl ClusterIdentity {
     pub fn conflicts_with(&self, other: &Self) -> bool {
         if self.group.is_some() && other.group.is_some() && self.group != other.group {
             // While a group is being added, only its own nodes list it.
-            let shares_slots =
-                self.all_groups().any(|group| other.all_groups().any(|it| it == group));
+            let shares_slots = self
+                .all_groups()
+                .any(|group| other.all_groups().any(|other_group| other_group == group));
             return !shares_slots && (self.is_published() || other.is_published());
         }
         if !self.is_published() || !other.is_published() {
@@ -112,7 +113,10 @@ impl fmt::Display for ClusterIdentity {
             Some(id) => write!(f, "cluster {id}")?,
             None => f.write_str("an unidentified cluster")?,
         }
-        self.group.iter().try_for_each(|group| write!(f, " (group {group})"))
+        if let Some(group) = &self.group {
+            write!(f, " (group {group})")?;
+        }
+        Ok(())
     }
 }
 
@@ -157,7 +161,8 @@ impl ClusterRecord {
             self.clusters
                 .push(RecordedCluster { identity: identity.clone(), ..Default::default() });
         }
-        for cluster in self.clusters.iter_mut().filter(|it| it.identity.is_same_cluster(&identity))
+        for cluster in
+            self.clusters.iter_mut().filter(|cluster| cluster.identity.is_same_cluster(&identity))
         {
             cluster.identity = identity.clone();
             cluster.nodes.retain(|_, recorded| *recorded != address);
@@ -252,14 +257,17 @@ pub struct ClusterKeys {
 impl ClusterKeys {
     /// Decodes the keys of `service` and ignores all others. An invalid record counts as empty.
     pub fn read<'a>(service: &str, keys: impl IntoIterator<Item = &'a KeyValue>) -> Self {
-        let (record_key, rejected) = (record_key(service), rejection_prefix(service));
+        let record_key = record_key(service);
+        let rejected = rejection_prefix(service);
         let mut decoded = Self::default();
         for kv in keys {
             if kv.key == record_key {
                 decoded.record = serde_json::from_slice(&kv.value).unwrap_or_default();
                 decoded.record_revision = kv.mod_revision;
-            } else if kv.key.starts_with(rejected.as_bytes()) {
-                decoded.rejections.extend(serde_json::from_slice::<Rejection>(&kv.value).ok());
+            } else if kv.key.starts_with(rejected.as_bytes())
+                && let Ok(rejection) = serde_json::from_slice::<Rejection>(&kv.value)
+            {
+                decoded.rejections.push(rejection);
             }
         }
         decoded

@@ -77,7 +77,8 @@ impl RangeRequest {
 
     /// Reads the keys from `key` up to `range_end`, or only `key` if that is empty.
     pub(super) fn between(key: Vec<u8>, range_end: Vec<u8>) -> Self {
-        let (key, range_end) = (Blob(key.into()), Blob(range_end.into()));
+        let key = Blob(key.into());
+        let range_end = Blob(range_end.into());
         Self { message: wire::RangeRequest { key, range_end, ..Default::default() } }
     }
 
@@ -187,7 +188,8 @@ impl DeleteRequest {
     }
 
     fn between(key: Vec<u8>, range_end: Vec<u8>) -> Self {
-        let (key, range_end) = (Blob(key.into()), Blob(range_end.into()));
+        let key = Blob(key.into());
+        let range_end = Blob(range_end.into());
         Self { message: wire::DeleteRangeRequest { key, range_end, prev_kv: false } }
     }
 }

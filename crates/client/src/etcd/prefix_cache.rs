@@ -166,7 +166,10 @@ impl MirrorTask {
         loop {
             let last = page.kvs.last().map(|kv| kv.key.clone());
             entries.extend(page.kvs.drain(..).map(|kv| (kv.key.clone(), kv)));
-            let Some(last) = last.filter(|_| page.more) else { return Ok((header, entries)) };
+            let last = match last {
+                Some(last) if page.more => last,
+                _ => return Ok((header, entries)),
+            };
             // The smallest key after `last` is `last` followed by a zero byte.
             let start = [&last[..], &[0]].concat();
             let next = RangeRequest::prefix_from(&self.prefix, start);

@@ -98,43 +98,99 @@ impl Registrar<'_> {
         others
     }
 
+    /// Builds the transaction that executes `decision`, provided that the keys on which it is based
+    /// are unchanged. It has no operations if the keys already reflect the decision.
     fn transaction(&self, keys: &Keys, decision: &Decision) -> Result<TxnRequest, Error> {
-        let (key, record_key) = (self.node.key(), record_key(&self.node.service));
-        let rejection_key = format!("{}{}", rejection_prefix(&self.node.service), self.lease);
-        let current = keys.registrations.iter().find(|kv| kv.key == key);
-        let published = keys.clusters.iter().find(|kv| kv.key == rejection_key);
-        let is_admitted = decision.verdict == Verdict::Admit;
-        let mut txn = TxnRequest::default();
-        txn.compare.push(Compare::unchanged(&*key, current.map_or(0, |kv| kv.mod_revision)));
-        txn.compare.push(Compare::unchanged(&*record_key, keys.decoded.record_revision));
+        let own_key = self.node.key();
+        let own_registration = keys.registrations.iter().find(|kv| kv.key == own_key);
+
+        let mut operations = self.evictions(decision);
+        if let Some(operation) = self.record_update(keys, decision)? {
+            operations.push(operation);
+        }
+        if let Some(operation) = self.registration_update(own_registration, &decision.verdict)? {
+            operations.push(operation);
+        }
+        if let Some(operation) = self.rejection_update(keys, &decision.verdict)? {
+            operations.push(operation);
+        }
+
+        // A key that does not exist has revision 0.
+        let own_revision = own_registration.map_or(0, |kv| kv.mod_revision);
+        let mut conditions = vec![
+            Compare::unchanged(&*own_key, own_revision),
+            Compare::unchanged(&*record_key(&self.node.service), keys.decoded.record_revision),
+        ];
+        // If the key of an evicted process was written again, a running process owns it.
         for evicted in &decision.evicted {
-            let evicted_key = format!("{}{}", self.prefix(), evicted.name);
-            txn.compare.push(Compare::unchanged(&*evicted_key, evicted.revision));
-            // etcd rejects a transaction that both deletes and puts a key.
-            if !is_admitted || evicted_key != key {
-                txn.success.push(TxnOp::Delete(DeleteRequest::key(evicted_key)));
+            conditions.push(Compare::unchanged(&*self.key_of(evicted), evicted.revision));
+        }
+        Ok(TxnRequest { compare: conditions, success: operations, ..TxnRequest::default() })
+    }
+
+    fn key_of(&self, registered: &Registered) -> String {
+        format!("{}{}", self.prefix(), registered.name)
+    }
+
+    /// Deletes the registrations of the crashed processes that this one succeeds.
+    fn evictions(&self, decision: &Decision) -> Vec<TxnOp> {
+        let mut deletes = Vec::new();
+        for evicted in &decision.evicted {
+            let key = self.key_of(evicted);
+            // etcd rejects a transaction that both deletes and puts a key. The put is sufficient.
+            let is_overwritten = decision.verdict == Verdict::Admit && key == self.node.key();
+            if !is_overwritten {
+                deletes.push(TxnOp::Delete(DeleteRequest::key(key)));
             }
         }
-        let is_member = is_admitted && identity(self.node).id().is_some();
-        if is_member || decision.record != keys.decoded.record {
-            txn.success.push(TxnOp::Put(PutRequest::new(record_key, json(&decision.record)?)));
+        deletes
+    }
+
+    /// Writes the cluster record if the decision changes it or admits a member of a cluster.
+    ///
+    /// A member also writes an unchanged record. The new revision fails the transaction of a
+    /// conflicting node that read the keys before this registration existed.
+    fn record_update(&self, keys: &Keys, decision: &Decision) -> Result<Option<TxnOp>, Error> {
+        let admits_member =
+            decision.verdict == Verdict::Admit && identity(self.node).id().is_some();
+        if !admits_member && decision.record == keys.decoded.record {
+            return Ok(None);
         }
-        if is_admitted {
-            let put = PutRequest::new(key, json(&self.node.value)?);
-            txn.success.push(TxnOp::Put(put.lease(self.lease)));
-        } else if current.is_some_and(|kv| kv.lease == self.lease) {
-            txn.success.push(TxnOp::Delete(DeleteRequest::key(key)));
+        let put = PutRequest::new(record_key(&self.node.service), json(&decision.record)?);
+        Ok(Some(TxnOp::Put(put)))
+    }
+
+    /// Registers an admitted node, or withdraws the registration of one that no longer is.
+    fn registration_update(
+        &self,
+        current: Option<&KeyValue>,
+        verdict: &Verdict,
+    ) -> Result<Option<TxnOp>, Error> {
+        if *verdict == Verdict::Admit {
+            let put = PutRequest::new(self.node.key(), json(&self.node.value)?);
+            return Ok(Some(TxnOp::Put(put.lease(self.lease))));
         }
-        if let Verdict::Reject(rejection) = &decision.verdict {
-            let value = json(rejection)?;
-            if published.is_none_or(|kv| kv.value != value) {
-                let put = PutRequest::new(rejection_key, value);
-                txn.success.push(TxnOp::Put(put.lease(self.lease)));
-            }
-        } else if published.is_some() {
-            txn.success.push(TxnOp::Delete(DeleteRequest::key(rejection_key)));
+        // Under another lease, the key belongs to another process with the same name.
+        if current.is_some_and(|kv| kv.lease == self.lease) {
+            return Ok(Some(TxnOp::Delete(DeleteRequest::key(self.node.key()))));
         }
-        Ok(txn)
+        Ok(None)
+    }
+
+    /// Publishes the reason for a rejection, or deletes a reason that no longer applies. The key is
+    /// attached to the node's lease, so it disappears with the process.
+    fn rejection_update(&self, keys: &Keys, verdict: &Verdict) -> Result<Option<TxnOp>, Error> {
+        let key = format!("{}{}", rejection_prefix(&self.node.service), self.lease);
+        let published = keys.clusters.iter().find(|kv| kv.key == key);
+        let Verdict::Reject(rejection) = verdict else {
+            return Ok(published.map(|_| TxnOp::Delete(DeleteRequest::key(key))));
+        };
+        let value = json(rejection)?;
+        // A rejected node keeps retrying, and must not create a revision with each attempt.
+        if published.is_some_and(|kv| kv.value == value) {
+            return Ok(None);
+        }
+        Ok(Some(TxnOp::Put(PutRequest::new(key, value).lease(self.lease))))
     }
 }
 

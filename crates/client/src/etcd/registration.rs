@@ -160,7 +160,8 @@ impl RegistrationTask {
     }
 
     fn spawn(self, tasks: &TaskTracker, stop: CancellationToken) -> Registration {
-        let (state, rejection) = (self.state.subscribe(), self.rejection.subscribe());
+        let state = self.state.subscribe();
+        let rejection = self.rejection.subscribe();
         let is_withdrawn = self.is_withdrawn.clone();
         tasks.spawn(self.run(stop));
         Registration { state, rejection, is_withdrawn }
@@ -180,7 +181,8 @@ impl RegistrationTask {
     }
 
     async fn keep_registered(&mut self) {
-        let (mut failures, mut is_withdrawn) = (0, self.is_withdrawn.subscribe());
+        let mut failures = 0;
+        let mut is_withdrawn = self.is_withdrawn.subscribe();
         loop {
             self.refresh_cluster_id();
             let wait = match Box::pin(self.renew()).await {
@@ -276,7 +278,8 @@ impl RegistrationTask {
             // The lease expired during an outage, or the coordinator was replaced.
             tracing::info!(lease = %lease.id, "service registration was lost; registering again");
             self.admission.handle_outage(SystemClock.now());
-            (self.lease, self.is_written) = (None, false);
+            self.lease = None;
+            self.is_written = false;
         }
         let lease = self.etcd.grant(self.config.ttl).await?;
         self.lease = Some(lease);

@@ -112,7 +112,9 @@ impl ActiveCall {
             }
             Ok(_) => Some(Feedback::Report(Report::Answered)),
             Err(AttemptError { error, feedback, .. }) => {
-                if let Some(span) = span.as_ref().filter(|_| error.trace_id.is_none()) {
+                if error.trace_id.is_none()
+                    && let Some(span) = span.as_ref()
+                {
                     error.trace_id = Some(span.context().trace_id.to_string().into());
                 }
                 // Only failures of the endpoint itself: other details describe one caller's
@@ -153,7 +155,8 @@ impl ActiveCall {
         url: Url,
         retries: u32,
     ) -> Result<AttemptResponse, AttemptError> {
-        let (call, base) = (&self.call, &picked.endpoint.key);
+        let call = &self.call;
+        let base = &picked.endpoint.key;
         let shared = &call.client.shared;
         let started_at = SystemClock.now();
         let headers = self.headers(retries)?;
@@ -176,7 +179,8 @@ impl ActiveCall {
                 return Err(self.timed_out(base, started_at));
             }
         };
-        let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
+        let status = response.status();
+        let headers = std::mem::take(response.headers_mut());
         measurement.answered(status.as_u16());
         let success = status.is_success() || status == StatusCode::NOT_MODIFIED;
         if success && self.read_mode == ReadMode::HeadersOnly {

@@ -70,7 +70,8 @@ impl Forwarder {
         if path.split('/').any(is_dots) {
             return Err(Error::invalid("a path with a `.` or `..` segment cannot be forwarded"));
         }
-        let (first, count) = (self.preferred.load(Relaxed), self.nodes.len());
+        let first = self.preferred.load(Relaxed);
+        let count = self.nodes.len();
         let mut index = first;
         loop {
             let result = self.attempt(&self.nodes[index], request).await;
@@ -95,16 +96,17 @@ impl Forwarder {
             .map_err(|error| Error::invalid("the path cannot be forwarded").because(error))?;
         let span = client_span(&request.method, &url, || redact_path(url.path()).into_owned());
         let Some(mut span) = span.map(Span::start) else {
-            return self.exchange(url, request).await.map_err(|(_, error)| error);
+            return self.exchange(url, request).await.map_err(|failure| failure.error);
         };
         let result = self.exchange(url, request).in_span(&span).await;
         record(&mut span, &result);
-        result.map_err(|(_, error)| error)
+        result.map_err(|failure| failure.error)
     }
 
     async fn exchange(&self, url: Url, request: &ForwardRequest) -> Result<Streaming, Failure> {
         let ForwardRequest { method, headers, body, timeout, .. } = request;
-        let (mut headers, node) = (headers.clone(), url.authority().to_owned());
+        let mut headers = headers.clone();
+        let node = url.authority().to_owned();
         inject(&mut headers);
         let sent = self.transport.send(method.clone(), url, headers, body.clone());
         match tokio::time::timeout(*timeout, sent).await {
@@ -118,18 +120,26 @@ impl Forwarder {
                 let outcome = if error.is_connect() { Outcome::NotDone } else { Outcome::Unknown };
                 let cause = self.transport.certificate_error(&error);
                 let detail = format!("{node}: {}", cause.unwrap_or_else(|| root_cause(&error)));
-                Err((error_type(&error), Error::local(Code::BadGateway, outcome, detail)))
+                Err(Failure {
+                    error_type: error_type(&error),
+                    error: Error::local(Code::BadGateway, outcome, detail),
+                })
             }
             Err(_elapsed) => {
                 let detail = format!("{node} did not respond within {} s", timeout.as_secs());
-                Err(("timeout", Error::local(Code::DeadlineExceeded, Outcome::Unknown, detail)))
+                let error = Error::local(Code::DeadlineExceeded, Outcome::Unknown, detail);
+                Err(Failure { error_type: "timeout", error })
             }
         }
     }
 }
 
-/// A failed attempt, with the `error.type` of its span.
-type Failure = (&'static str, Error);
+/// A failed attempt.
+struct Failure {
+    /// The `error.type` attribute of the attempt's span.
+    error_type: &'static str,
+    error: Error,
+}
 
 fn record(span: &mut ActiveSpan, result: &Result<Streaming, Failure>) {
     match result {
@@ -142,6 +152,6 @@ fn record(span: &mut ActiveSpan, result: &Result<Streaming, Failure>) {
                 );
             }
         }
-        Err((error_type, error)) => span.fail_with(*error_type, &error.detail),
+        Err(Failure { error_type, error }) => span.fail_with(*error_type, &error.detail),
     }
 }

@@ -24,7 +24,8 @@ fn parse<'a, P: Default, T>(
     push: fn(&mut P, &[u8]),
     take: fn(&mut P) -> Result<Option<T>, Error>,
 ) -> (Vec<T>, bool) {
-    let (mut parser, mut items) = (P::default(), Vec::new());
+    let mut parser = P::default();
+    let mut items = Vec::new();
     for chunk in chunks {
         push(&mut parser, chunk);
         loop {

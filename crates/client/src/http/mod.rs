@@ -183,7 +183,10 @@ pub(crate) fn check_base(url: &Url) -> Result<(), Error> {
     // Without a scheme, `user:password@host` parses as the scheme `user` and a path.
     let (scheme, rest) = url.as_str().split_once("://").unwrap_or(("", url.as_str()));
     let rest = rest.split_inclusive(['?', '#']).next().unwrap_or_default();
-    let rest = rest.rsplit_once('@').map_or_else(|| rest.to_owned(), |it| format!("***@{}", it.1));
+    let rest = match rest.rsplit_once('@') {
+        Some((_credentials, after_credentials)) => format!("***@{after_credentials}"),
+        None => rest.to_owned(),
+    };
     let url = if scheme.is_empty() { rest } else { format!("{scheme}://{rest}") };
     Err(Error::invalid(format!(
         "`{url}` is not a valid base URL; use http://host:port or https://host:port/prefix, \

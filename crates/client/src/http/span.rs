@@ -17,7 +17,9 @@ use crate::span::client_span;
 /// Starts the span of an attempt, if the call is part of a trace.
 pub(super) fn start(call: &Call, url: &Url, retries: u32) -> Option<ActiveSpan> {
     let mut span = client_span(&call.method, url, || redact_path(url.path()).into_owned())?;
-    if let Some(template) = call.path.template().filter(|_| span.is_recorded()) {
+    if span.is_recorded()
+        && let Some(template) = call.path.template()
+    {
         span = span.subject(template).attr("url.template", template);
     }
     if retries > 0 {
@@ -57,8 +59,8 @@ fn status_message(error: &Error, endpoint: &Url) -> String {
         return error.detail.replace(&endpoint[Position::BeforeUsername..Position::BeforeHost], "");
     };
     let content_type = error.headers().and_then(|headers| headers.get(CONTENT_TYPE));
-    let is_problem =
-        content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/problem+json"));
+    let is_problem = content_type
+        .is_some_and(|header| header.as_bytes().starts_with(b"application/problem+json"));
     // The detail of a 4xx can quote a key, and the body from another server can contain anything.
     if (is_problem || error.etcd_code().is_some()) && (status.is_server_error() || records_keys()) {
         error.detail.to_string()

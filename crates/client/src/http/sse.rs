@@ -82,7 +82,9 @@ impl EventParser {
             "event" => value.clone_into(&mut self.event),
             "id" if !value.contains('\0') => value.clone_into(&mut self.last_id),
             "retry" => {
-                self.retry = value.parse().ok().map(Duration::from_millis).or(self.retry);
+                if let Ok(retry_ms) = value.parse() {
+                    self.retry = Some(Duration::from_millis(retry_ms));
+                }
             }
             // Comments, which serve as keepalives, have an empty field name. Unknown fields are
             // ignored too.
@@ -93,7 +95,8 @@ impl EventParser {
 
     /// Ends the current block. A block without data produces no event.
     fn end_block(&mut self) -> Option<Event> {
-        let (event, data) = (std::mem::take(&mut self.event), std::mem::take(&mut self.data));
+        let event = std::mem::take(&mut self.event);
+        let data = std::mem::take(&mut self.data);
         self.completed_id.clone_from(&self.last_id);
         if !std::mem::take(&mut self.has_data) {
             return None;

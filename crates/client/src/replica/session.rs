@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn token_keeps_newest_position_per_group() {
-        let (one, other) = (1_u64 << GROUP_TAG_SHIFT, 2_u64 << GROUP_TAG_SHIFT);
+        let one = 1_u64 << GROUP_TAG_SHIFT;
+        let other = 2_u64 << GROUP_TAG_SHIFT;
         let session = Session::default();
         assert_eq!(session.token(), None);
         session.observe(&format!("{}:20,{}:5", one + 3, other + 1));

@@ -143,7 +143,8 @@ impl Caller {
         headers.insert(header::ACCEPT, HeaderValue::from_static("*/*"));
         let response = self.transport.send(Method::POST, url, headers, body).await;
         let mut response = response.map_err(|error| call_error(&error, &self.transport, host))?;
-        let (status, retry_after) = (response.status().as_u16(), retry_after(response.headers()));
+        let status = response.status().as_u16();
+        let retry_after = retry_after(response.headers());
         let mut body = Vec::new();
         // The status counts even if the body is incomplete.
         while body.len() < MAX_RESPONSE_BYTES

@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn two_secrets_produce_two_signatures() {
-        let (one, two) = (generate(), generate());
+        let one = generate();
+        let two = generate();
         let alone = |secret| signature_header(std::iter::once(secret), "m", 1, b"x");
         let both = signature_header([&one[..], &two].into_iter(), "m", 1, b"x");
         assert_eq!(both, format!("{} {}", alone(&one), alone(&two)));

@@ -14,7 +14,8 @@ use crate::scripted_server::{ScriptedServer, Step, client, closed_port_url, ok, 
 async fn dead_endpoint_opens_breaker_after_five_calls() {
     let mut config = Config::default();
     let stays_open = Duration::from_secs(600);
-    (config.breaker.open_min, config.breaker.open_max) = (stays_open, stays_open);
+    config.breaker.open_min = stays_open;
+    config.breaker.open_max = stays_open;
     let client = Client::new(config, [closed_port_url()]).unwrap();
     let mut codes = Vec::new();
     for _ in 0..6 {
@@ -64,10 +65,8 @@ async fn fast_failing_endpoint_does_not_attract_traffic() {
     for error_response in
         [problem(500, "internal"), problem(429, "queue-full"), problem(503, "no-endpoint")]
     {
-        let (good, bad) = (
-            ScriptedServer::start([ok("good")]).await,
-            ScriptedServer::start([error_response.clone()]).await,
-        );
+        let good = ScriptedServer::start([ok("good")]).await;
+        let bad = ScriptedServer::start([error_response.clone()]).await;
         let client = client(&[&good, &bad]);
         for _ in 0..100 {
             let _ = client.call(Method::POST, "/x").send().await;

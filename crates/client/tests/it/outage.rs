@@ -18,21 +18,23 @@ use crate::scripted_server::{ScriptedServer, Step, client, ok, problem, respond_
 async fn producer_merges_sends_and_retries_identical_batch() {
     let sent = ok(r#"{"count":3,"ids":["7","8","9"],"deduplicated":0}"#);
     let peer = ScriptedServer::start([Step::HangUp, problem(504, "indeterminate"), sent]).await;
-    let (producer, options) = (Broker::new(client(&[&peer])).producer(), SendOptions::default());
+    let producer = Broker::new(client(&[&peer])).producer();
+    let options = SendOptions::default();
     let sends = ["a", "b", "c"].map(|data| producer.send("jobs", Payload::bytes(data), &options));
     let ids: Vec<_> = join_all(sends).await.into_iter().map(Result::unwrap).collect();
     assert_eq!(ids, ["7", "8", "9"]);
     let received = peer.received();
     assert_eq!((received.len(), received[0].body.lines().count()), (3, 3));
     let key = received[0].header("idempotency-key").unwrap();
-    assert!(received.iter().all(|it| it.header("idempotency-key") == Some(key)));
-    assert!(received.iter().all(|it| it.body == received[0].body));
+    assert!(received.iter().all(|request| request.header("idempotency-key") == Some(key)));
+    assert!(received.iter().all(|request| request.body == received[0].body));
 }
 
 #[tokio::test]
 async fn producer_does_not_split_batch_that_may_be_stored() {
     let peer = ScriptedServer::start([Step::HangUp, problem(429, "queue-full")]).await;
-    let (producer, options) = (Broker::new(client(&[&peer])).producer(), SendOptions::default());
+    let producer = Broker::new(client(&[&peer])).producer();
+    let options = SendOptions::default();
     let sends = ["a", "b"].map(|data| producer.send("jobs", Payload::bytes(data), &options));
     for result in join_all(sends).await {
         assert_eq!(result.unwrap_err().outcome, Outcome::Unknown);

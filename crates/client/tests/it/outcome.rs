@@ -61,7 +61,8 @@ async fn connection_refused_is_not_applied() {
 async fn call_above_concurrency_limit_is_not_applied() {
     let peer = ScriptedServer::start([Step::Hang]).await;
     let mut config = Config::default();
-    (config.limit.max_in_flight, config.limit.max_waiting) = (1, 0);
+    config.limit.max_in_flight = 1;
+    config.limit.max_waiting = 0;
     let client = Client::new(config, [peer.url()]).unwrap();
     let error = tokio::select! {
         biased;

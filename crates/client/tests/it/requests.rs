@@ -169,7 +169,8 @@ async fn coordinator_administration_uses_cluster_routes() {
 async fn replica_administration_uses_its_routes() {
     let peer = ScriptedServer::start([ok("{}")]).await;
     let replica = Replica::new(client(&[&peer])).requests();
-    let (promote, demote) = (PromoteRequest { node: None }, DemoteRequest { to: None });
+    let promote = PromoteRequest { node: None };
+    let demote = DemoteRequest { to: None };
     check(&peer, replica.promote(&promote), "POST /v1/replication/promote").await;
     check(&peer, replica.demote(&demote), "POST /v1/replication/demote").await;
     let verify = replica.verify(Some("a"), true);

@@ -147,7 +147,10 @@ impl Consumer {
         };
         let settings = settings?;
         let has_no_backoff = settings.as_ref().is_some_and(|settings| {
-            settings.retry.as_ref().is_none_or(|it| it.initial_ms == 0 && it.delays_ms.is_empty())
+            settings
+                .retry
+                .as_ref()
+                .is_none_or(|retry| retry.initial_ms == 0 && retry.delays_ms.is_empty())
         });
         let configured = settings
             .and_then(|settings| Duration::try_from_secs_f64(settings.ack_deadline_seconds?).ok())

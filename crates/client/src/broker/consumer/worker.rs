@@ -91,7 +91,8 @@ impl Workers {
         ack_ids: Vec<String>,
         handler: &mut Handler,
     ) -> Result<(), Error> {
-        let (requests, source) = (&self.origin.requests, self.origin.source());
+        let requests = &self.origin.requests;
+        let source = self.origin.source();
         let attempt = deliveries.iter().map(|delivery| delivery.delivery).max().unwrap_or(1);
         let message = |delivery| Message { delivery, origin: Arc::clone(&self.origin) };
         let messages: Vec<Message> = deliveries.into_iter().map(message).collect();
@@ -112,7 +113,8 @@ impl Workers {
         tracing::warn!(%destination, attempt, %reason, "handler failed; nacking the message");
         reason.truncate(reason.floor_char_boundary(MAX_REASON_BYTES));
         let delay = NACK_BACKOFF.ceiling(attempt.saturating_sub(1));
-        let delay_ms = u64::try_from(delay.as_millis()).ok().filter(|_| self.has_no_backoff);
+        let delay_ms =
+            if self.has_no_backoff { u64::try_from(delay.as_millis()).ok() } else { None };
         let body = NackRequest { ack_ids, delay_ms, failed: None, reason: Some(reason) };
         settle(requests.nack(source, &body)).in_span(&span).await
     }
@@ -131,8 +133,10 @@ impl Workers {
                 Ok(settled) => settled.results.into_iter(),
                 Err(error) => return tracing::warn!(%error, "cannot extend the ack deadline"),
             };
-            ack_ids =
-                results.filter(|it| it.result == AckOutcome::Ok).map(|it| it.ack_id).collect();
+            ack_ids = results
+                .filter(|delivery| delivery.result == AckOutcome::Ok)
+                .map(|delivery| delivery.ack_id)
+                .collect();
         }
     }
 
@@ -156,7 +160,10 @@ impl Workers {
             [message] => span.attr("messaging.message.id", message.id.as_str()),
             _ => span.attr("messaging.batch.message_count", messages.len()),
         };
-        messages.iter().skip(1).filter_map(Message::trace_context).fold(span, Span::link).start()
+        for context in messages.iter().skip(1).filter_map(Message::trace_context) {
+            span = span.link(context);
+        }
+        span.start()
     }
 }
 
@@ -164,7 +171,8 @@ impl Workers {
 async fn settle(request: Request<Settled>) -> Result<(), Error> {
     match request.send_with_retry(RETRY_LIMIT).await {
         Ok(response) => {
-            if response.parse()?.results.iter().any(|it| it.result == AckOutcome::Late) {
+            if response.parse()?.results.iter().any(|delivery| delivery.result == AckOutcome::Late)
+            {
                 tracing::warn!("a delivery expired before it was settled; it is redelivered");
             }
         }

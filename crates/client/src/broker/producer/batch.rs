@@ -60,7 +60,7 @@ impl Destination {
         for message in batch {
             // Without a known partition, only messages with the same key can share a request.
             let partition = message.key.as_ref().and_then(|key| partitions.get(key).copied());
-            let key = message.key.clone().filter(|_| partition.is_none());
+            let key = if partition.is_none() { message.key.clone() } else { None };
             parts.entry((partition, key)).or_default().push(message);
         }
         let mut sends = Vec::new();
@@ -77,7 +77,8 @@ impl Destination {
         requests: &BrokerRequests,
         batch: &[Pending],
     ) -> BTreeMap<String, u32> {
-        let keys: BTreeSet<String> = batch.iter().filter_map(|it| it.key.clone()).collect();
+        let keys: BTreeSet<String> =
+            batch.iter().filter_map(|message| message.key.clone()).collect();
         if keys.len() < 2 {
             return BTreeMap::new();
         }
@@ -89,7 +90,7 @@ impl Destination {
         let lines: Vec<_> = keys.iter().map(line).collect();
         let dry_run = requests.publish_batch(self.name(), &lines).flag("dry_run", true);
         let plan = dry_run.parse_as::<Vec<WouldPublish>>().fetch().await.unwrap_or_default();
-        keys.into_iter().zip(plan.iter().map(|it| it.partition)).collect()
+        keys.into_iter().zip(plan.iter().map(|planned| planned.partition)).collect()
     }
 
     /// Sends messages of one partition. A rejected batch is halved, and its halves are sent in order.
@@ -128,7 +129,7 @@ impl Destination {
         batch: &[Pending],
         key: &str,
     ) -> Result<Reply, Error> {
-        let body = batch.iter().map(|it| &it.line[..]).collect::<Vec<_>>().join(&b'\n');
+        let body = batch.iter().map(|message| &message.line[..]).collect::<Vec<_>>().join(&b'\n');
         let payload = Payload::bytes(body).content_type(headers::NDJSON).idempotency_key(key);
         let request: Request<Opaque> = match self {
             Self::Queue(name) => requests.send(name, payload, &SendOptions::default()).parse_as(),
@@ -136,15 +137,18 @@ impl Destination {
         };
         // The loop below retries instead of the HTTP client, which would also retry `queue-full`.
         let request = request.map(|call| call.repeat(Repeat::Unsafe));
-        let deadline = batch.iter().map(|it| it.deadline).max().unwrap_or_else(Instant::now);
+        let deadline =
+            batch.iter().map(|message| message.deadline).max().unwrap_or_else(Instant::now);
         let limit = deadline.saturating_duration_since(Instant::now());
         let send = retry(limit, || request.clone().send());
         // The request joins one caller's trace, unless a message without a context would inherit it.
-        let contexts: Option<Vec<_>> = batch.iter().map(|it| it.context).collect();
-        let context = contexts.and_then(|all| all.into_iter().min_by_key(|it| !it.sampled));
-        let response = match context.filter(|_| trace::current().is_none()) {
-            Some(context) => send.with_context(context).await,
-            None => send.await,
+        let contexts: Option<Vec<_>> = batch.iter().map(|message| message.context).collect();
+        // A sampled context is preferred, because only its trace is recorded.
+        let context = contexts
+            .and_then(|contexts| contexts.into_iter().min_by_key(|context| !context.sampled));
+        let response = match context {
+            Some(context) if trace::current().is_none() => send.with_context(context).await,
+            _ => send.await,
         };
         Ok(response?.reply().clone())
     }
@@ -173,7 +177,8 @@ impl Destination {
 
 /// Returns true if nothing was stored and a part of the batch might be accepted.
 fn may_concern_one_message(error: &Error) -> bool {
-    let is_about_content = error.status.is_some_and(|it| !matches!(it.as_u16(), 401 | 403 | 404));
+    let is_about_content =
+        error.status.is_some_and(|status| !matches!(status.as_u16(), 401 | 403 | 404));
     is_about_content && error.outcome == Outcome::NotDone && !is_outage(error)
 }
 

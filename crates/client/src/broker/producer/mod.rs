@@ -137,7 +137,9 @@ impl Producer {
         if is_traced && idempotency_key.is_none() && !attributes.contains_key(headers::TRACEPARENT)
         {
             attributes.insert(headers::TRACEPARENT.to_owned(), span.traceparent());
-            attributes.extend(trace::tracestate().map(|it| (headers::TRACESTATE.to_owned(), it)));
+            if let Some(state) = trace::tracestate() {
+                attributes.insert(headers::TRACESTATE.to_owned(), state);
+            }
         }
         let line = serde_json::to_vec(&line(Some(BASE64.encode(data)), content_type, attributes))
             .expect("batch lines are always serializable");
@@ -172,7 +174,8 @@ impl Producer {
         match self.lanes().entry(destination) {
             Entry::Occupied(mut lane) => lane.get_mut().push_back(message),
             Entry::Vacant(lane) => {
-                let (producer, destination) = (self.clone(), lane.key().clone());
+                let producer = self.clone();
+                let destination = lane.key().clone();
                 lane.insert(VecDeque::from([message]));
                 tokio::spawn(async move {
                     while let Some(batch) = producer.next_batch(&destination) {
@@ -187,7 +190,8 @@ impl Producer {
     fn next_batch(&self, destination: &Destination) -> Option<Vec<Pending>> {
         let mut lanes = self.lanes();
         let lane = lanes.get_mut(destination)?;
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < MAX_BATCH_MESSAGES
             && let Some(message) =
                 lane.pop_front_if(|next| bytes == 0 || bytes + next.line.len() <= MAX_BATCH_BYTES)

@@ -91,7 +91,8 @@ impl Admission {
     pub(super) fn handle_commit(&mut self, decision: &Decision) {
         self.has_evicted |= !decision.evicted.is_empty();
         if decision.verdict == Verdict::Admit {
-            (self.blocked_since, self.contested) = (None, None);
+            self.blocked_since = None;
+            self.contested = None;
         }
     }
 
@@ -220,8 +221,10 @@ impl Attempt<'_> {
                 .cloned()
                 .partition(|cluster| cluster.identity.conflicts_with(&self.identity));
         let recorded = &conflicting.first()?.identity;
-        let nodes: BTreeMap<_, _> = conflicting.iter().flat_map(|it| it.nodes.clone()).collect();
-        let is_in_place = nodes.values().filter(|it| self.occupies(it)).count() * 2 > nodes.len();
+        let nodes: BTreeMap<_, _> =
+            conflicting.iter().flat_map(|cluster| cluster.nodes.clone()).collect();
+        let occupied = nodes.values().filter(|address| self.occupies(address)).count();
+        let is_in_place = occupied * 2 > nodes.len();
         let is_barred = self.record.is_barred(&self.identity);
         if !is_in_place && (is_barred || !self.is_overdue) {
             let condition = match is_barred {
@@ -262,7 +265,8 @@ impl Attempt<'_> {
         let value = &self.node.value;
         let scheme = value.meta.get(api::gateway::SCHEME).map_or("http", String::as_str);
         let url = format!("{scheme}://{}", address(value));
-        let (node, identity) = (self.node.instance.clone(), self.identity.clone());
+        let node = self.node.instance.clone();
+        let identity = self.identity.clone();
         Verdict::Reject(Rejection { kind, node, url, identity, detail })
     }
 }

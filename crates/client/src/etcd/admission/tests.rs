@@ -40,7 +40,8 @@ impl Registry {
         let Node { config, admission } = node;
         let decision = admission.decide(config, self.registered.clone(), &self.keys, self.now);
         admission.handle_commit(&decision);
-        self.registered.retain(|it| decision.evicted.iter().all(|gone| gone.name != it.name));
+        self.registered
+            .retain(|registered| decision.evicted.iter().all(|gone| gone.name != registered.name));
         self.keys.record = decision.record;
         match &decision.verdict {
             Verdict::Admit => self.registered.push(Registered {

@@ -64,7 +64,9 @@ pub(super) fn config(instance: &str, port: u16) -> RegistrationConfig {
 }
 
 pub(super) async fn withdrawn_instance_stays_registered_only_as_last_one(server: Server) {
-    let (etcd, own, other) = (server.client(), TaskGroup::new(), TaskGroup::new());
+    let etcd = server.client();
+    let own = TaskGroup::new();
+    let other = TaskGroup::new();
     let start = |config, group: &TaskGroup| {
         Registration::start(etcd.clone(), config, &group.tasks, group.stop.clone())
     };
@@ -109,7 +111,9 @@ pub(super) async fn mirror_survives_server_restart(mut server: Server) {
 }
 
 pub(super) async fn discovery_follows_registrations(mut server: Server) {
-    let (watcher, one, two) = (TaskGroup::new(), TaskGroup::new(), TaskGroup::new());
+    let watcher = TaskGroup::new();
+    let one = TaskGroup::new();
+    let two = TaskGroup::new();
     let discovery = Discovery::start(server.client(), &watcher.tasks, watcher.stop.clone());
     let endpoints = discovery.endpoints("shop");
     let ports = |ports: &[u16]| {

@@ -34,14 +34,14 @@ impl Member {
         tokio::select! {
             () = self.registered() => None,
             () = until("the registration is rejected", &rejection, Option::is_some) => {
-                rejection.borrow().as_ref().map(|it| it.kind)
+                rejection.borrow().as_ref().map(|rejection| rejection.kind)
             }
         }
     }
 
     async fn registered(&self) {
         let is_registered =
-            |it: &RegistrationState| matches!(it, RegistrationState::Registered { .. });
+            |state: &RegistrationState| matches!(state, RegistrationState::Registered { .. });
         until("the instance is registered", &self.registration.state(), is_registered).await;
     }
 }

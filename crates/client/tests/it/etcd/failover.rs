@@ -12,9 +12,11 @@ use crate::scripted_server::{ScriptedServer, ok};
 /// Breaks the first endpoint, then puts or deletes a key and waits until the mirror shows that.
 async fn mirror_fails_over(server: &Server, fault: Link, deletes: bool) {
     let prefix = format!("{fault:?}-{deletes}/");
-    let (old, new) = (format!("{prefix}old"), format!("{prefix}new"));
+    let old = format!("{prefix}old");
+    let new = format!("{prefix}new");
     server.client().put(&put(&old, "1")).await.unwrap();
-    let (relay, group) = (Relay::start(Some(server.url().as_str())).await, TaskGroup::new());
+    let relay = Relay::start(Some(server.url().as_str())).await;
+    let group = TaskGroup::new();
     let etcd = Etcd::new([relay.url.parse().unwrap(), server.url()]).unwrap();
     let mirror = Mirror::start(etcd, prefix, &group.tasks, group.stop.clone());
     until("the mirror is connected", &mirror.watch(), |snapshot| snapshot.connected).await;
@@ -25,7 +27,8 @@ async fn mirror_fails_over(server: &Server, fault: Link, deletes: bool) {
         server.client().put(&put(&new, "1")).await.unwrap();
     }
     let expected = if deletes { 0 } else { 2 };
-    let is_current = |it: &Arc<Snapshot>| it.connected && it.entries.len() == expected;
+    let is_current =
+        |snapshot: &Arc<Snapshot>| snapshot.connected && snapshot.entries.len() == expected;
     until("the change arrives", &mirror.watch(), is_current).await;
     group.shut_down().await;
 }

@@ -28,13 +28,15 @@ async fn start(spec: QueueSpec) -> (Service, Broker, CancellationToken) {
 }
 
 async fn send(broker: &Broker, numbers: std::ops::Range<u32>) {
-    let (producer, options) = (broker.producer(), SendOptions::default());
-    let sends = numbers.map(|it| producer.send("jobs", Payload::json(&it).unwrap(), &options));
+    let producer = broker.producer();
+    let options = SendOptions::default();
+    let sends =
+        numbers.map(|number| producer.send("jobs", Payload::json(&number).unwrap(), &options));
     try_join_all(sends).await.unwrap();
 }
 
 async fn stop_when_empty(broker: &Broker, stop: &CancellationToken) {
-    let is_empty = async || broker.queue("jobs").await.is_ok_and(|it| it.stats.messages == 0);
+    let is_empty = async || broker.queue("jobs").await.is_ok_and(|queue| queue.stats.messages == 0);
     eventually("the queue is empty", is_empty).await;
     stop.cancel();
 }
@@ -45,7 +47,8 @@ async fn handlers_outlast_deadlines_and_finish_after_stop() {
     let (_service, broker, stop) = start(spec).await;
     send(&broker, 0..13).await;
     // More handlers than concurrent pulls.
-    let (barrier, stopper) = (Arc::new(Barrier::new(12)), stop.clone());
+    let barrier = Arc::new(Barrier::new(12));
+    let stopper = stop.clone();
     let handler = move |_| async move {
         barrier.wait().await;
         stopper.cancel();
@@ -62,7 +65,8 @@ async fn handlers_outlast_deadlines_and_finish_after_stop() {
 async fn failures_keep_fifo_order_and_reach_dead_letter_queue() {
     let (_service, broker, stop) = start(QueueSpec::default()).await;
     broker.put_queue("dead", &QueueSpec::default()).await.unwrap();
-    let (dead_letter, max_deliveries) = (Some("dead".to_owned()), Some(2));
+    let dead_letter = Some("dead".to_owned());
+    let max_deliveries = Some(2);
     let spec = QueueSpec { fifo: true, dead_letter, max_deliveries, ..QueueSpec::default() };
     broker.put_queue("jobs", &spec).await.unwrap();
     send(&broker, 0..5).await;
@@ -81,7 +85,8 @@ async fn failures_keep_fifo_order_and_reach_dead_letter_queue() {
     tokio::join!(consume, stop_when_empty(&broker, &stop)).0.unwrap();
     assert_eq!(*calls.lock().unwrap(), [0, 1, 1, 2, 3, 3, 4]);
     let dead = broker.peek("dead", None).await.unwrap().messages.into_iter();
-    let reasons: Vec<_> = dead.map(|it| it.dead_letter.unwrap().failure.unwrap()).collect();
+    let reasons: Vec<_> =
+        dead.map(|message| message.dead_letter.unwrap().failure.unwrap()).collect();
     assert_eq!(reasons, ["é".repeat(128), "the handler panicked: number 3".to_owned()]);
 }
 
@@ -113,13 +118,15 @@ async fn subscriber_continues_trace_of_each_merged_publish() {
     let (_service, broker, stop) = start(QueueSpec::default()).await;
     broker.put_topic("events", &Default::default()).await.unwrap();
     broker.put_subscription("events", "audit", &Default::default()).await.unwrap();
-    let (producer, roots) = (broker.producer(), [(); 3].map(|()| Span::server("root").start()));
+    let producer = broker.producer();
+    let roots = [(); 3].map(|()| Span::server("root").start());
     let publishes = roots.iter().map(|root| {
         let payload = Payload::bytes(root.context().trace_id.to_string());
         producer.publish("events", None, payload).in_span(root)
     });
     try_join_all(publishes).await.unwrap();
-    let (barrier, stopper) = (Arc::new(Barrier::new(3)), stop.clone());
+    let barrier = Arc::new(Barrier::new(3));
+    let stopper = stop.clone();
     let handler = move |message: Message| async move {
         barrier.wait().await;
         stopper.cancel();
@@ -200,13 +207,16 @@ async fn leader_kill_loses_and_duplicates_no_message() {
             ("QUARTET_CLUSTER__INITIAL_PEERS__B2", url(2)),
         ]
     });
-    let mut nodes = join_all(environments.iter().map(|it| Service::start("broker", it))).await;
+    let mut nodes =
+        join_all(environments.iter().map(|environment| Service::start("broker", environment)))
+            .await;
     let broker =
         Broker::new(Client::new(Config::default(), nodes.iter().map(Service::url)).unwrap());
     let spec =
         QueueSpec { ack_deadline_seconds: Some(2.0), replicas: Some(3), ..QueueSpec::default() };
     broker.requests().queue("jobs").put(&spec).send_with_retry(TIMEOUT).await.unwrap();
-    let (handled, stop) = (Arc::new(Mutex::new(BTreeSet::new())), CancellationToken::new());
+    let handled = Arc::new(Mutex::new(BTreeSet::new()));
+    let stop = CancellationToken::new();
     let log = Arc::clone(&handled);
     let handler = move |message: Message| async move {
         log.lock().unwrap().insert((message.json::<u32>()?, message.id.clone()));

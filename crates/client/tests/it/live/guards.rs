@@ -48,7 +48,8 @@ async fn lock_is_renewed_and_signals_partition_before_successor_acquires() {
 #[tokio::test]
 async fn singleton_job_restarts_with_higher_token_after_each_loss() {
     let (_service, coordinator) = start().await;
-    let (stop, tokens) = (CancellationToken::new(), Mutex::new(Vec::new()));
+    let stop = CancellationToken::new();
+    let tokens = Mutex::new(Vec::new());
     let candidate = coordinator.candidate("cron", "node-1").ttl_seconds(4);
     let run = candidate.run(&stop, async |token| {
         tokens.lock().unwrap().push(token);
@@ -109,7 +110,7 @@ async fn registration_and_watch_recover_from_restore() {
     let coordinator = Coordinator::new(client);
     let has_port = async |coordinator: &Coordinator, port: u16| {
         let found = coordinator.service("shop", None).await;
-        found.is_ok_and(|found| found.instances.iter().any(|it| it.port == port))
+        found.is_ok_and(|found| found.instances.iter().any(|instance| instance.port == port))
     };
     // The backup has an older registration under the same name.
     let old = direct.registration("shop", "one", "10.0.0.1", 80).ttl_seconds(600);

@@ -26,8 +26,10 @@ async fn each_publish_gets_position_of_its_own_message() {
     let read = Read { limit: Some(30), ..Read::earliest() };
     let stored: Vec<_> = broker.scan("events", &read).try_collect().await.unwrap();
     assert_eq!(stored.len(), 100);
-    let stored: BTreeMap<_, _> =
-        stored.into_iter().map(|it| ((it.partition, it.offset), it.data.unwrap())).collect();
+    let stored: BTreeMap<_, _> = stored
+        .into_iter()
+        .map(|message| ((message.partition, message.offset), message.data.unwrap()))
+        .collect();
     for (number, position) in positions.into_iter().enumerate() {
         assert_eq!(stored[&(position.partition, position.offset)].get(), number.to_string());
     }
