@@ -24,10 +24,13 @@ pub struct GatewayState {
 impl GatewayState {
     /// Names of the services that are upstreams, or that a route or a method sends requests to.
     pub(crate) fn services_in_use(&self) -> BTreeSet<&str> {
-        let upstreams = self.upstreams.upstreams.iter().map(|it| it.service.as_str());
+        let upstreams = self.upstreams.upstreams.iter().map(|upstream| upstream.service.as_str());
         let targets = self.routes.iter().filter_map(|route| route.service.as_ref());
-        let splits = self.routes.iter().flat_map(|it| &it.policy.split).map(|it| &it.service);
+        let splits =
+            self.routes.iter().flat_map(|route| &route.policy.split).map(|share| &share.service);
         let methods = self.methods.iter().map(|method| &method.service);
-        upstreams.chain(targets.chain(splits).chain(methods).map(|it| it.as_str())).collect()
+        upstreams
+            .chain(targets.chain(splits).chain(methods).map(|service| service.as_str()))
+            .collect()
     }
 }

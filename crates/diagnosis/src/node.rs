@@ -32,7 +32,7 @@ impl Target {
     pub fn of_upstreams(list: &UpstreamList) -> Vec<Self> {
         let mut targets: Vec<Self> = Vec::new();
         for upstream in &list.upstreams {
-            let Some(service) = SERVICES.into_iter().find(|it| *it == upstream.service) else {
+            let Some(service) = SERVICES.into_iter().find(|name| *name == upstream.service) else {
                 continue;
             };
             for endpoint in &upstream.endpoints {
@@ -50,13 +50,13 @@ impl Target {
     /// Returns true if the gateway sends traffic to the node.
     #[must_use]
     pub fn is_in_rotation(&self) -> bool {
-        self.endpoint.as_ref().is_some_and(|it| it.health == EndpointHealth::Healthy)
+        self.endpoint.as_ref().is_some_and(|endpoint| endpoint.health == EndpointHealth::Healthy)
     }
 
     /// Returns true if the node belongs to another cluster or has a duplicate name.
     #[must_use]
     pub fn is_conflicting(&self) -> bool {
-        let reason = self.endpoint.as_ref().and_then(|it| it.last_failure.as_deref());
+        let reason = self.endpoint.as_ref().and_then(|endpoint| endpoint.last_failure.as_deref());
         !self.is_in_rotation() && reason.is_some_and(|reason| conflict_kind(reason).is_some())
     }
 }
@@ -135,8 +135,11 @@ impl NodeReport {
             status(fetcher, &target),
         );
         let responded = has_response(&version) || has_response(&readiness) || status.is_some();
-        let unreachable = readiness.as_ref().err().filter(|_| !responded).map(describe);
-        let (version, name) = version.map_or((None, None), |it| (Some(it.version), it.node));
+        let unreachable = if responded { None } else { readiness.as_ref().err().map(describe) };
+        let (version, name) = match version {
+            Ok(Version { version, node }) => (Some(version), node),
+            Err(_) => (None, None),
+        };
         target.name = target.name.or(name);
         Self { target, unreachable, readiness: readiness.unwrap_or_default(), version, status }
     }
@@ -209,7 +212,7 @@ impl Nodes {
     #[must_use]
     pub fn coordinator(&self) -> Option<&coordinator::Cluster> {
         self.served().filter_map(NodeReport::coordinator).max_by_key(|cluster| {
-            let probed = cluster.members.iter().filter(|it| it.reachable.is_some()).count();
+            let probed = cluster.members.iter().filter(|member| member.reachable.is_some()).count();
             (cluster.leader.is_some(), cluster.term, probed)
         })
     }
@@ -241,7 +244,8 @@ impl Nodes {
                 || self.reports.iter().any(|other| is_member(&other.target, member));
             is_found && !is_member(&report.target, member)
         };
-        self.coordinator()
-            .is_some_and(|it| it.leader.is_some() && it.members.iter().all(is_elsewhere))
+        self.coordinator().is_some_and(|cluster| {
+            cluster.leader.is_some() && cluster.members.iter().all(is_elsewhere)
+        })
     }
 }

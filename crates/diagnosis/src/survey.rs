@@ -134,23 +134,32 @@ impl Survey {
         findings.extend(self.query_failure(COORDINATOR_CLUSTER, &self.coordinator));
         let coordinator =
             reports.coordinator().or_else(|| Some(&response(&self.coordinator)?.cluster));
-        findings.extend(coordinator.into_iter().flat_map(services::check_coordinators));
+        if let Some(cluster) = coordinator {
+            findings.extend(services::check_coordinators(cluster));
+        }
         findings.extend(self.query_failure("/broker/v1/cluster", &self.broker));
         let broker = reports.broker().or_else(|| response(&self.broker));
-        findings.extend(broker.into_iter().flat_map(services::check_brokers));
+        if let Some(cluster) = broker {
+            findings.extend(services::check_brokers(cluster));
+        }
         findings.extend(self.query_failure("/broker/v1/queues", &self.queues));
-        findings.extend(response(&self.queues).into_iter().flat_map(services::check_queues));
+        if let Some(queues) = response(&self.queues) {
+            findings.extend(services::check_queues(queues));
+        }
         findings.extend(self.query_failure("/broker/v1/topics", &self.topics));
         findings.extend(check_growth(&self.stored_data()));
 
         let endpoints = reports.reports.iter().filter(|report| report.target.endpoint.is_some());
-        let replicas: Vec<(&str, &ReplicationStatus)> =
-            endpoints.filter_map(|it| Some((it.target.url.as_str(), it.replica()?))).collect();
+        let replicas: Vec<(&str, &ReplicationStatus)> = endpoints
+            .filter_map(|report| Some((report.target.url.as_str(), report.replica()?)))
+            .collect();
         findings.extend(replicas.iter().flat_map(|(_, status)| services::check_replica(status)));
         findings.extend(services::check_replica_groups(&replicas));
         findings.extend(conflicts::check_primaries(&replicas));
         findings.extend(self.query_failure("/replica/v1/replication/verify", &self.digests));
-        findings.extend(response(&self.digests).into_iter().flat_map(services::check_digests));
+        if let Some(digests) = response(&self.digests) {
+            findings.extend(services::check_digests(digests));
+        }
         findings.sort_by_key(|finding| !finding.grave);
         findings
     }
@@ -170,7 +179,9 @@ impl Survey {
         let status = error.status.map(|status| status.as_u16());
         let mut problem = format!("{path}: {}", describe(error));
         // Direct queries are untraced.
-        if let Some(trace) = error.trace_id.as_ref().filter(|_| !self.is_direct) {
+        if !self.is_direct
+            && let Some(trace) = &error.trace_id
+        {
             problem = format!("{problem}\ntrace ID: {trace}");
         }
         let inconclusive =
@@ -204,7 +215,8 @@ async fn base_url(
     if let Access::Gateway(url) = access {
         return Some(format!("{url}/{service}"));
     }
-    let usable = targets.iter().filter(|it| it.service == service && it.is_in_rotation());
+    let usable =
+        targets.iter().filter(|target| target.service == service && target.is_in_rotation());
     let urls = usable.map(|target| target.url.clone()).collect();
     fetcher.first_ready(urls).await
 }
@@ -222,7 +234,7 @@ async fn unauthenticated(fetcher: &Fetcher, targets: &[Target]) -> Vec<String> {
     let mut probes = Vec::new();
     for Target { url, endpoint, .. } in targets {
         let host = url.split_once("://").map_or("", |(_, host)| host);
-        let is_local = ["127.", "localhost", "[::1]"].iter().any(|it| host.starts_with(it));
+        let is_local = ["127.", "localhost", "[::1]"].iter().any(|prefix| host.starts_with(prefix));
         if endpoint.is_some() && !is_local {
             probes.push(
                 async move { anonymous.get(url, "/metrics").await.ok().map(|_| url.clone()) },

@@ -28,16 +28,22 @@ pub(crate) fn check_primaries(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Fi
 
 /// Reports brokers or coordinators that receive traffic but have no cluster member in common.
 pub(crate) fn check_memberships(nodes: &Nodes) -> Vec<Finding> {
-    let (mut brokers, mut coordinators) = (Memberships::new(), Memberships::new());
+    let mut brokers = Memberships::new();
+    let mut coordinators = Memberships::new();
     for report in nodes.reports.iter().filter(|report| report.target.is_in_rotation()) {
         let url = report.target.url.clone();
         match &report.status {
             Some(NodeStatus::Broker(cluster)) => {
-                brokers.insert(url, cluster.brokers.iter().map(|it| it.name.clone()).collect());
+                brokers.insert(
+                    url,
+                    cluster.brokers.iter().map(|broker| broker.name.clone()).collect(),
+                );
             }
             Some(NodeStatus::Coordinator(cluster)) => {
-                coordinators
-                    .insert(url, cluster.members.iter().map(|it| it.name.clone()).collect());
+                coordinators.insert(
+                    url,
+                    cluster.members.iter().map(|member| member.name.clone()).collect(),
+                );
             }
             Some(NodeStatus::Replica(_)) | None => (),
         }

@@ -9,7 +9,8 @@ use crate::{Finding, GatewayState, Nodes};
 
 /// Reports services that are down. A service that is not `in_use` has been decommissioned.
 pub(crate) fn check_availability(list: &AvailabilityList, in_use: &BTreeSet<&str>) -> Vec<Finding> {
-    let down = list.services.iter().filter(|it| !it.available && in_use.contains(&*it.service));
+    let down =
+        list.services.iter().filter(|view| !view.available && in_use.contains(&*view.service));
     let findings = down.map(|view| {
         let since = view.last_outages.first().map(|outage| format!(" since {}", outage.from));
         let problem =
@@ -23,7 +24,11 @@ pub(crate) fn check_availability(list: &AvailabilityList, in_use: &BTreeSet<&str
 /// a service with endpoints may have no sample yet.
 pub(crate) fn check_missing_services(state: &GatewayState) -> Vec<Finding> {
     let is_discovered = |service: &str| {
-        state.upstreams.upstreams.iter().any(|it| it.service == service && !it.endpoints.is_empty())
+        state
+            .upstreams
+            .upstreams
+            .iter()
+            .any(|upstream| upstream.service == service && !upstream.endpoints.is_empty())
             || state.availability.services.iter().any(|view| view.service == service)
     };
     let missing =
@@ -40,12 +45,14 @@ pub(crate) fn check_missing_services(state: &GatewayState) -> Vec<Finding> {
 
 /// Reports ejected endpoints, and configured coordinator endpoints that are not members.
 pub(crate) fn check_upstreams(list: &UpstreamList, nodes: &Nodes) -> Vec<Finding> {
-    let former = nodes.reports.iter().filter(|it| nodes.is_former_coordinator(it));
-    let former: Vec<&str> =
-        former.filter_map(|it| Some(it.target.endpoint.as_ref()?.endpoint.as_str())).collect();
+    let former = nodes.reports.iter().filter(|report| nodes.is_former_coordinator(report));
+    let former: Vec<&str> = former
+        .filter_map(|report| Some(report.target.endpoint.as_ref()?.endpoint.as_str()))
+        .collect();
     let endpoints = list.upstreams.iter().flat_map(|upstream| &upstream.endpoints);
-    let ejected = endpoints
-        .filter(|it| it.health == EndpointHealth::Ejected && !former.contains(&&*it.endpoint));
+    let ejected = endpoints.filter(|view| {
+        view.health == EndpointHealth::Ejected && !former.contains(&&*view.endpoint)
+    });
     let finding = |endpoint: &EndpointView| {
         let reason = endpoint.last_failure.as_deref().unwrap_or("requests failed");
         let restart = "Start that node, or check its log. Traffic resumes automatically.";

@@ -40,12 +40,16 @@ struct NamedSize<'a> {
 pub(crate) fn check_growth(data: &StoredData<'_>) -> Vec<Finding> {
     let mut growths = data.broker_growths();
     let missing_limit = data.missing_limit(&growths);
-    growths.extend(data.coordinator.and_then(history_growth));
+    if let Some(growth) = data.coordinator.and_then(history_growth) {
+        growths.push(growth);
+    }
     growths.sort_by_key(|growth| Reverse(growth.bytes));
 
     let mut findings: Vec<_> = data.storage_limits().iter().filter_map(check_limit).collect();
     findings.extend(growths.into_iter().map(|growth| growth.finding));
-    findings.extend(missing_limit);
+    if let Some(finding) = missing_limit {
+        findings.push(finding);
+    }
     findings
 }
 

@@ -17,6 +17,7 @@ fn check<T: serde::de::DeserializeOwned>(
     expected: &[(bool, &str)],
 ) {
     let findings = evaluate(&serde_json::from_value(response).unwrap());
-    let actual: Vec<_> = findings.iter().map(|it| (it.grave, it.what.as_str())).collect();
+    let actual: Vec<_> =
+        findings.iter().map(|finding| (finding.grave, finding.what.as_str())).collect();
     assert_eq!(actual, expected);
 }

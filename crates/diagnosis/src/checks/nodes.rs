@@ -15,7 +15,7 @@ pub(crate) fn check_nodes(
     nodes: &Nodes,
     unauthenticated: &[String],
 ) -> Vec<Finding> {
-    let listed = gateway.upstreams.upstreams.iter().flat_map(|it| &it.endpoints);
+    let listed = gateway.upstreams.upstreams.iter().flat_map(|upstream| &upstream.endpoints);
     let conflicts: Vec<&str> = listed
         .filter_map(|endpoint| endpoint.last_failure.as_deref())
         .filter(|reason| conflict_kind(reason).is_some())
@@ -23,18 +23,20 @@ pub(crate) fn check_nodes(
     let mut findings = Vec::new();
     let mut versions = BTreeSet::new();
     let mut checks = Vec::new();
-    for report in nodes.reports.iter().filter(|it| it.target.endpoint.is_some()) {
+    for report in nodes.reports.iter().filter(|report| report.target.endpoint.is_some()) {
         let url = &report.target.url;
         findings.extend(check_readiness(url, &report.readiness, &conflicts));
         let service = report.target.service;
-        checks.extend(report.readiness.checks.iter().map(|it| (service, url.as_str(), it)));
+        checks.extend(report.readiness.checks.iter().map(|check| (service, url.as_str(), check)));
         if unauthenticated.contains(url) {
             findings.push(Finding::warning(
                 format!("{url} accepts unauthenticated requests"),
                 "Create tokens with `quartet token new` and set auth.tokens_file.",
             ));
         }
-        versions.extend(report.version.as_deref());
+        if let Some(version) = report.version.as_deref() {
+            versions.insert(version);
+        }
     }
     findings.extend(super::groups::check_groups(&checks));
     if versions.len() > 1 {
@@ -50,7 +52,8 @@ pub(crate) fn check_nodes(
 
 /// Checks the gateway in use, which a stale or empty registry may not list.
 fn check_gateway(readiness: &Readiness) -> Option<Finding> {
-    let stale = readiness.checks.iter().find(|it| it.name == "coordinator_watch" && !it.ok)?;
+    let stale =
+        readiness.checks.iter().find(|check| check.name == "coordinator_watch" && !check.ok)?;
     let problem = format!("gateway: {}", stale.reason.as_deref().unwrap_or_default());
     Some(Finding::error(problem, STALE_REMEDY))
 }
@@ -58,7 +61,8 @@ fn check_gateway(readiness: &Readiness) -> Option<Finding> {
 /// Omits checks that repeat one of `conflicts`, which are reported as ejected endpoints.
 fn check_readiness(node: &str, readiness: &Readiness, conflicts: &[&str]) -> Vec<Finding> {
     let is_listed = |check: &Check| {
-        conflicts.iter().any(|it| check.reason.as_ref().is_some_and(|reason| reason.contains(it)))
+        let Some(reason) = &check.reason else { return false };
+        conflicts.iter().any(|conflict| reason.contains(conflict))
     };
     let failed = readiness
         .checks

@@ -20,8 +20,11 @@ pub(crate) fn check_coordinators(cluster: &coordinator::Cluster) -> Vec<Finding>
         let remedy = "Start a majority of its members.";
         findings.push(Finding::error("the coordinator has no leader", remedy));
     }
-    let voters =
-        cluster.members.iter().filter(|m| m.role != coordinator::MemberRole::Learner).count();
+    let voters = cluster
+        .members
+        .iter()
+        .filter(|member| member.role != coordinator::MemberRole::Learner)
+        .count();
     if voters > 0 && voters.is_multiple_of(2) {
         let problem =
             format!("{voters} voting coordinators tolerate no more failures than {}", voters - 1);
@@ -104,16 +107,13 @@ pub(crate) fn check_queues(list: &broker::QueueList) -> Vec<Finding> {
 }
 
 pub(crate) fn check_replica(status: &ReplicationStatus) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = status
-        .fault
-        .iter()
-        .map(|fault| {
-            Finding::error(
-                format!("replica {}: {fault}", status.node),
-                "Fix the reported cause; the node's log has details.",
-            )
-        })
-        .collect();
+    let mut findings = Vec::new();
+    if let Some(fault) = &status.fault {
+        findings.push(Finding::error(
+            format!("replica {}: {fault}", status.node),
+            "Fix the reported cause; the node's log has details.",
+        ));
+    }
     for replica in &status.replicas {
         if !replica.connected {
             let problem = format!("replica {} is disconnected from the primary", replica.node);
@@ -150,9 +150,12 @@ pub(crate) fn check_digests(verified: &Verification) -> Vec<Finding> {
 
 /// Reports groups in which no node is the primary or is connected to one.
 pub(crate) fn check_replica_groups(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Finding> {
-    let mut groups: BTreeSet<&str> = replicas.iter().map(|(_, it)| it.group.as_str()).collect();
+    let mut groups: BTreeSet<&str> =
+        replicas.iter().map(|(_, status)| status.group.as_str()).collect();
     for (_, status) in replicas {
-        if status.role == Role::Primary || status.primary.as_ref().is_some_and(|it| it.connected) {
+        if status.role == Role::Primary
+            || status.primary.as_ref().is_some_and(|primary| primary.connected)
+        {
             groups.remove(status.group.as_str());
         }
     }
