@@ -55,10 +55,13 @@ impl Allocator {
 
     /// Claims the first unclaimed block from `preferred` on.
     fn claim_block(&mut self, preferred: u16) {
-        let (first, claim) = (0..BLOCK_COUNT)
-            .map(|step| FIRST_PORT + (preferred + step) % BLOCK_COUNT * BLOCK_SIZE)
-            .find_map(|first| Some((first, TcpListener::bind((Ipv4Addr::LOCALHOST, first)).ok()?)))
-            .expect("a block of test ports is unclaimed");
+        let try_claim = |step: u16| {
+            let first = FIRST_PORT + (preferred + step) % BLOCK_COUNT * BLOCK_SIZE;
+            let claim = TcpListener::bind((Ipv4Addr::LOCALHOST, first)).ok()?;
+            Some((first, claim))
+        };
+        let claimed = (0..BLOCK_COUNT).find_map(try_claim);
+        let (first, claim) = claimed.expect("a block of test ports is unclaimed");
         self.unused = first + 1..first + BLOCK_SIZE;
         self.claims.push_back(claim);
         if self.claims.len() > MAX_CLAIMS {

@@ -83,7 +83,8 @@ impl Drop for VirtualTime {
 /// Sends the elapsed real time in whole milliseconds, until the runtime shuts down.
 #[expect(clippy::disallowed_methods, reason = "the source of real time")]
 fn measure_steps(steps: &mpsc::Sender<Duration>) {
-    let (start, mut previous_ms) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut previous_ms = 0;
     loop {
         std::thread::sleep(TICK_INTERVAL);
         let now_ms = start.elapsed().as_millis() as u64;
