@@ -47,17 +47,19 @@ async fn trace_headers(application: &TcpListener) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn gateway_without_exporter_leaves_trace_context_unchanged() {
     let application = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, file) =
-        (application.local_addr().unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let address = application.local_addr().unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
     let route = format!("[routes.app]\nmatch.path_prefix = '/'\nendpoints = ['http://{address}']");
     fs::write(file.path(), route).unwrap();
     let gateway = Node::start_with("gateway", &format!("routes_file = {:?}", file.path())).await;
     let parent = "traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331";
-    let (sampled, unsampled) = (format!("{parent}-01"), format!("{parent}-00"));
+    let sampled = format!("{parent}-01");
+    let unsampled = format!("{parent}-00");
     for sent in [&[][..], &[&*sampled, "tracestate: a=b"], &[&unsampled], &["tracestate: invalid"]]
     {
         let headers = sent.iter().filter_map(|line| line.split_once(": "));
-        let request = headers.fold(gateway.get("/a"), |it, (name, value)| it.header(name, value));
+        let request =
+            headers.fold(gateway.get("/a"), |request, (name, value)| request.header(name, value));
         let (_, mut received) = tokio::join!(ok(request), trace_headers(&application));
         received.sort();
         assert_eq!(received, sent);

@@ -35,7 +35,8 @@ const OUTAGE: Duration = Duration::from_secs(10);
 /// Longest acceptable time from the return of the endpoints to full goodput.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The gateway's default retry budget: percent of requests, and floor per second.
-const BUDGET: (u64, u64) = (10, 3);
+const BUDGET_PERCENT: u64 = 10;
+const BUDGET_PER_SECOND: u64 = 3;
 
 struct Endpoint {
     permit: Semaphore,
@@ -57,21 +58,23 @@ async fn work(State(endpoint): State<Arc<Endpoint>>) -> StatusCode {
 }
 
 async fn endpoints(tasks: &mut JoinSet<()>) -> (Vec<Arc<Endpoint>>, Vec<String>) {
-    let mut endpoints = (Vec::new(), Vec::new());
+    let mut endpoints = Vec::new();
+    let mut urls = Vec::new();
     for _ in 0..ENDPOINTS {
-        let (permit, is_down, received) =
-            (Semaphore::new(1), AtomicBool::new(false), AtomicU64::new(0));
+        let permit = Semaphore::new(1);
+        let is_down = AtomicBool::new(false);
+        let received = AtomicU64::new(0);
         let endpoint = Arc::new(Endpoint { permit, is_down, received });
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        endpoints.1.push(format!("\"http://{}\"", listener.local_addr().expect("its address")));
+        urls.push(format!("\"http://{}\"", listener.local_addr().expect("its address")));
         // The gateway probes every endpoint once a second. Probes are not retries, so they must
         // neither be counted nor use capacity.
         let router = Router::new().route("/x", get(work)).fallback(|| async { StatusCode::OK });
         let router = router.with_state(Arc::clone(&endpoint));
         tasks.spawn(async move { axum::serve(listener, router).await.expect("the server runs") });
-        endpoints.0.push(endpoint);
+        endpoints.push(endpoint);
     }
-    endpoints
+    (endpoints, urls)
 }
 
 /// An open-loop load generator, whose rate does not depend on the responses.
@@ -93,7 +96,8 @@ impl Callers {
             ticks.tick().await;
             while requests.try_join_next().is_some() {}
             self.sent.fetch_add(1, Relaxed);
-            let (callers, request) = (Arc::clone(&self), client.get(&url));
+            let callers = Arc::clone(&self);
+            let request = client.get(&url);
             requests.spawn(async move {
                 let response = request.timeout(Duration::from_secs(5)).send().await;
                 if response.is_ok_and(|response| response.status() == 200) {
@@ -106,11 +110,12 @@ impl Callers {
 
     /// Measures the percentage of successful requests over one second.
     async fn goodput(&self) -> u64 {
-        let now = || (self.completed.load(Relaxed), self.served.load(Relaxed));
-        let before = now();
+        let completed_before = self.completed.load(Relaxed);
+        let served_before = self.served.load(Relaxed);
         sleep(Duration::from_secs(1)).await;
-        let after = now();
-        (after.1 - before.1) * 100 / (after.0 - before.0).max(1)
+        let completed = self.completed.load(Relaxed) - completed_before;
+        let served = self.served.load(Relaxed) - served_before;
+        served * 100 / completed.max(1)
     }
 }
 
@@ -146,7 +151,8 @@ async fn goodput_recovers_soon_after_capacity_returns() {
     let sent = callers.sent.load(Relaxed);
     assert!(received > served, "the endpoints counted only {received} requests");
     let extra = received.saturating_sub(sent);
-    let allowed = sent * BUDGET.0 / 100 + (started.elapsed().as_secs() + 1) * BUDGET.1;
+    let allowed =
+        sent * BUDGET_PERCENT / 100 + (started.elapsed().as_secs() + 1) * BUDGET_PER_SECOND;
     println!(
         "served {served} during the outage, recovered after {recovery:?}; {extra} retries of \
          {sent}, {allowed} allowed"

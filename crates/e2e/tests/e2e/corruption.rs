@@ -145,7 +145,8 @@ fn largest_log_file(directory: &Path) -> PathBuf {
         file.components().any(|part| part.as_os_str() == "wal" || part.as_os_str() == "log")
     });
     let files = files.map(|file| (written(&fs::read(&file).unwrap()), file));
-    files.max().expect("there is a log").1
+    let (_, largest) = files.max().expect("there is a log");
+    largest
 }
 
 fn collect(directory: &Path, files: &mut Vec<PathBuf>) {

@@ -123,7 +123,8 @@ async fn killed_replica_catches_up() {
     let primary = &primary;
     let replica = &replica;
     eventually("both have the same state", || async move {
-        let (one, two) = (status(primary).await, status(replica).await);
+        let one = status(primary).await;
+        let two = status(replica).await;
         one["applied_index"] == two["applied_index"] && one["digest"] == two["digest"]
     })
     .await;
@@ -159,7 +160,8 @@ async fn kill_under_load<F>(node: &mut Node, request: F) -> Vec<u64>
 where
     F: Fn(&reqwest::Client, &str, u64) -> reqwest::RequestBuilder + Clone + Send + 'static,
 {
-    let (client, url) = (node.client().clone(), node.url(""));
+    let client = node.client().clone();
+    let url = node.url("");
     let load = Load::start(move |number| request(&client, &url, number));
     for _ in 0..ROUNDS {
         load.progress(LOAD).await;

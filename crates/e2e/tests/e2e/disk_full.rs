@@ -325,7 +325,8 @@ async fn readiness(node: &Node) -> String {
 /// Waits until both nodes have the same applied index and digest.
 async fn same_state(primary: &Node, replica: &Node) {
     eventually("both have the same state", || async move {
-        let (one, two) = (status(primary).await, status(replica).await);
+        let one = status(primary).await;
+        let two = status(replica).await;
         one["applied_index"] == two["applied_index"] && one["digest"] == two["digest"]
     })
     .await;

@@ -67,7 +67,8 @@ async fn primary(nodes: &[Node]) -> usize {
 
 async fn kill_primary_repeatedly(coordinator: &str) {
     let mut nodes = group(coordinator).await;
-    let (client, urls) = (nodes[0].client().clone(), [0, 1, 2].map(|node| nodes[node].url("")));
+    let client = nodes[0].client().clone();
+    let urls = [0, 1, 2].map(|node| nodes[node].url(""));
     let load = Load::start(move |number| {
         client.put(format!("{}/v1/kv/load/{number}", urls[number as usize % 3])).body("x")
     });
@@ -104,15 +105,19 @@ async fn kill_primary_repeatedly(coordinator: &str) {
 async fn pause_primary(coordinator: &str) {
     let nodes = group(coordinator).await;
     let old = primary(&nodes).await;
-    let (resumed, stop) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let resumed = Arc::new(AtomicBool::new(false));
+    let stop = Arc::new(AtomicBool::new(false));
     let completed = Arc::new(AtomicU64::new(0));
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
-        let (client, url) = (nodes[old].client().clone(), nodes[old].url("/v1/kv"));
-        let (resumed, stop) = (Arc::clone(&resumed), Arc::clone(&stop));
+        let client = nodes[old].client().clone();
+        let url = nodes[old].url("/v1/kv");
+        let resumed = Arc::clone(&resumed);
+        let stop = Arc::clone(&stop);
         let completed = Arc::clone(&completed);
         writers.spawn(async move {
-            let (mut late, mut before) = (Vec::new(), None);
+            let mut late = Vec::new();
+            let mut before = None;
             for number in 0.. {
                 let key = format!("{writer}/{number}");
                 // `async` is the level at which the primary acknowledges without any other member.

@@ -140,7 +140,12 @@ async fn healthy_gateway_emits_no_failed_span() {
     }
 
     let spans = sink.spans();
-    assert!(spans.iter().any(|it| it.title() == "quartet-gateway process quartet.rpc"));
-    let failed = spans.iter().filter(|it| it.span.status.as_ref().is_some_and(|it| it.code == 2));
-    assert_eq!(failed.map(|it| (it.title(), &it.span.status)).collect::<Vec<_>>(), []);
+    assert!(spans.iter().any(|exported| exported.title() == "quartet-gateway process quartet.rpc"));
+    let failed = spans
+        .iter()
+        .filter(|exported| exported.span.status.as_ref().is_some_and(|status| status.code == 2));
+    assert_eq!(
+        failed.map(|exported| (exported.title(), &exported.span.status)).collect::<Vec<_>>(),
+        []
+    );
 }

@@ -29,7 +29,8 @@ impl Load {
         let mut writers = JoinSet::new();
         for writer in 0..WRITERS {
             let request = request.clone();
-            let (stop, acknowledged) = (Arc::clone(&stop), Arc::clone(&acknowledged));
+            let stop = Arc::clone(&stop);
+            let acknowledged = Arc::clone(&acknowledged);
             writers.spawn(async move {
                 let mut numbers = Vec::new();
                 for number in (writer..).step_by(WRITERS as usize) {

@@ -28,7 +28,8 @@ fn damage(node: &Node, fault: Fault, value: &str) {
     let file = File::options().read(true).write(true).open(&path).unwrap();
     let mut bytes = vec![0; WRITTEN_BYTES];
     file.read_exact_at(&mut bytes, 0).unwrap();
-    let at = bytes.windows(value.len()).position(|it| it == value.as_bytes()).unwrap() as u64;
+    let at =
+        bytes.windows(value.len()).position(|window| window == value.as_bytes()).unwrap() as u64;
     match fault {
         Fault::CutInRecord => file.set_len(at),
         Fault::CutAtSector => file.set_len(at / 512 * 512),
@@ -69,7 +70,8 @@ async fn assert_has(node: &Node, value: &str) {
 async fn until_unready(node: &Node, reason: &str) {
     eventually(&format!("{} reports {reason:?}", node.name()), async || {
         let response = node.get("/readyz?verbose").send().await.map_err(|_| node.log())?;
-        let (status, body) = (response.status(), response.text().await.unwrap_or_default());
+        let status = response.status();
+        let body = response.text().await.unwrap_or_default();
         if status == 503 && body.contains(reason) { Ok(()) } else { Err(body) }
     })
     .await;
@@ -80,7 +82,7 @@ async fn until_logged(node: &Node, value: &str) {
         let mut bytes = vec![0; WRITTEN_BYTES];
         let file = File::open(segments(&node.data_dir()).pop().unwrap()).unwrap();
         file.read_exact_at(&mut bytes, 0).unwrap();
-        bytes.windows(value.len()).any(|it| it == value.as_bytes())
+        bytes.windows(value.len()).any(|window| window == value.as_bytes())
     })
     .await;
 }

@@ -314,7 +314,8 @@ fn metric_sum(metrics: &str, name: &str) -> u64 {
 }
 
 fn write(node: &Node) -> Load {
-    let (client, url) = (node.client().clone(), node.url("/v1/kv/load/"));
+    let client = node.client().clone();
+    let url = node.url("/v1/kv/load/");
     Load::start(move |number| client.put(format!("{url}{number}")).body(number.to_string()))
 }
 

@@ -283,7 +283,9 @@ fn secured(url: &str, peer_tls: &str) -> String {
 }
 
 fn member(node: &Node) -> String {
-    let (name, url, peer_url) = (&node.name, node.url(""), node.peer_url());
+    let name = &node.name;
+    let url = node.url("");
+    let peer_url = node.peer_url();
     format!("[[replication.members]]\nname = {name:?}\nurl = {url:?}\npeer_url = {peer_url:?}\n")
 }
 

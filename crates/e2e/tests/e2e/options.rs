@@ -45,7 +45,7 @@ fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 fn collect_fields(document: &Value, schema: &Value, fields: &mut Names) {
     fields.extend(entries(&schema["properties"]).map(|(name, _)| name.clone()));
-    let target = schema["$ref"].as_str().and_then(|it| document.pointer(&it[1..]));
+    let target = schema["$ref"].as_str().and_then(|reference| document.pointer(&reference[1..]));
     let parts = ["allOf", "anyOf", "oneOf"].map(|key| schema[key].as_array());
     for part in target.into_iter().chain(parts.into_iter().flatten().flatten()) {
         collect_fields(document, part, fields);
@@ -61,8 +61,10 @@ async fn operations(node: &Node) -> Vec<Operation<'_>> {
         for (method, spec) in entries(item).filter(|(method, _)| *method != "head") {
             let declared = |location: &str| {
                 let all = spec["parameters"].as_array().into_iter().flatten();
-                let located = all.filter(|it| it["in"] == location);
-                located.map(|it| it["name"].as_str().unwrap().to_lowercase()).collect()
+                let located = all.filter(|parameter| parameter["in"] == location);
+                located
+                    .map(|parameter| parameter["name"].as_str().unwrap().to_lowercase())
+                    .collect()
             };
             let mut fields = Names::new();
             for (_, content) in entries(&spec["requestBody"]["content"]) {
@@ -105,7 +107,9 @@ impl Operation<'_> {
 
     /// Returns the header that a query parameter stands for.
     fn header_for(&self, parameter: &str) -> Option<&String> {
-        self.headers.iter().find(|it| it.trim_start_matches("x-").replace('-', "_") == parameter)
+        self.headers
+            .iter()
+            .find(|header| header.trim_start_matches("x-").replace('-', "_") == parameter)
     }
 
     /// Sends the harmful options that the operation does not declare in one request, and returns

@@ -90,7 +90,8 @@ async fn export(State(spans): State<Spans>, headers: HeaderMap, body: Bytes) -> 
         let attributes = batch.resource.unwrap_or_default().attributes;
         let resource = |key| text(&attributes, key).unwrap_or_default();
         for span in batch.scope_spans.into_iter().flat_map(|scope| scope.spans) {
-            let (service, instance) = (resource("service.name"), resource("service.instance.id"));
+            let service = resource("service.name");
+            let instance = resource("service.instance.id");
             spans.push(ExportedSpan { service, instance, span });
         }
     }

@@ -80,8 +80,10 @@ async fn corrupt_broker_is_rebuilt_from_peers() {
             trio_of("broker", &format!("{LONG_ELECTION_TIMEOUT}settle_seconds = 0")).await;
         let large = fill(&brokers).await;
 
-        let (victim, gone) = (rng.index(3), rng.range(1..3) as usize);
-        let (gone, third) = ((victim + gone) % 3, (victim + 3 - gone) % 3);
+        let victim = rng.index(3);
+        let distance = rng.range(1..3) as usize;
+        let gone = (victim + distance) % 3;
+        let third = (victim + 3 - distance) % 3;
         let dir = brokers[victim].data_dir();
         eventually("the broker has two segments and a snapshot", async || {
             segments(&dir).len() > 1 && !snapshots(&dir).is_empty()
@@ -156,8 +158,10 @@ async fn fill(brokers: &[Node; 3]) -> Vec<String> {
 /// Flips bits in the middle of the oldest segment, in the newest one, in one of the two checkpoints
 /// at its head, and in a snapshot.
 fn corrupt(broker: &Node, rng: &mut Rng) {
-    let (logs, files) = (segments(&broker.data_dir()), snapshots(&broker.data_dir()));
-    let (oldest, newest) = (&logs[0], &logs[logs.len() - 1]);
+    let logs = segments(&broker.data_dir());
+    let files = snapshots(&broker.data_dir());
+    let oldest = &logs[0];
+    let newest = &logs[logs.len() - 1];
     assert!(oldest != newest && !files.is_empty(), "too few segments or snapshots to corrupt");
     let snapshot = rng.pick(&files).expect("a snapshot exists");
     let flips = [
@@ -200,7 +204,8 @@ async fn check_topic(broker: &Node) {
 /// Receives and acks messages until `count` have arrived and the queue is empty. Ignores
 /// redeliveries, which a leader change can cause.
 async fn receive_all(broker: &Node, queue: &str, count: usize) -> Vec<String> {
-    let (mut all, mut progressed) = (BTreeMap::new(), Instant::now());
+    let mut all = BTreeMap::new();
+    let mut progressed = Instant::now();
     loop {
         let receive = broker.post(&format!("/v1/queues/{queue}/receive"));
         let batch = ok(receive.json(&json!({ "max": 5, "wait_seconds": 1 }))).await;

@@ -23,7 +23,7 @@ fn corrupt(node: &Node, text: &str) {
     let file = fs::File::options().read(true).write(true).open(path).unwrap();
     let mut bytes = vec![0; 1 << 20];
     file.read_exact_at(&mut bytes, 0).unwrap();
-    let at = bytes.windows(text.len()).position(|it| it == text.as_bytes()).unwrap();
+    let at = bytes.windows(text.len()).position(|window| window == text.as_bytes()).unwrap();
     file.write_all_at(b"?", at as u64).unwrap();
 }
 

@@ -275,7 +275,8 @@ async fn peers_replicate_over_mtls() {
         let options = serde_json::json!({ "wait_seconds": 1 });
         let response = brokers[2].post("/v1/queues/jobs/receive").json(&options).send().await;
         let response = response.unwrap();
-        let (status, body) = (response.status(), response.text().await.unwrap());
+        let status = response.status();
+        let body = response.text().await.unwrap();
         if status == 200 && body.contains("work") { Ok(()) } else { Err(body) }
     })
     .await;
@@ -307,7 +308,8 @@ async fn full_cluster_works_with_tokens() {
     std::fs::write(&own_file, own).expect("a file");
     let coordinator = tokens.start_node("coordinator").await;
     let settings = |more: &str| {
-        let (url, file) = (coordinator.url(""), tokens.file());
+        let url = coordinator.url("");
+        let file = tokens.file();
         format!(
             "{more}\n[coordinator]\nendpoints = [{url:?}]\ntoken_file = {own_file:?}\n\
              [auth]\ntokens_file = {file:?}"

@@ -35,7 +35,8 @@ async fn roll(
     rollback: Rollback,
     write: impl Fn(&Client, &str, u64) -> RequestBuilder + Clone + Send + 'static,
 ) -> ([Node; 3], Vec<u64>) {
-    let (client, urls) = (nodes[0].client().clone(), nodes.each_ref().map(|node| node.url("")));
+    let client = nodes[0].client().clone();
+    let urls = nodes.each_ref().map(|node| node.url(""));
     let load = Load::start(move |number| write(&client, &urls[number as usize % 3], number));
     let steps: &[_] = match rollback {
         Rollback::AfterUpgrade => &[(None, 3), (Some(other), 3)],

@@ -79,7 +79,8 @@ pub(crate) fn stale_read(record: &mut Record) -> bool {
         .collect();
     for (at, first) in reads.iter().enumerate() {
         for second in &reads[at + 1..] {
-            let (old, new) = (&operations[*first], &operations[*second]);
+            let old = &operations[*first];
+            let new = &operations[*second];
             let is_later = old.returned.is_some_and(|returned| returned < new.call);
             if is_later && old.op == new.op && old.outcome != new.outcome {
                 let late = new.returned.expect("the read has completed") + 1;
@@ -128,7 +129,8 @@ fn swap_that_failed(record: &mut Record) -> bool {
         if operation.outcome != Outcome::Done(Ret::Swapped(true)) {
             return None;
         }
-        let (key, value) = (key.clone(), value.clone());
+        let key = key.clone();
+        let value = value.clone();
         let op = Op::Cas { key, expected: Some("never written".into()), value };
         Some(Operation { op, ..operation.clone() })
     })
@@ -180,7 +182,8 @@ fn double_grant(record: &mut Record) -> bool {
     let Some((lock, token, end)) = released else { return false };
     let op = Op::Acquire { lock, owner: "owner-thief".into() };
     let outcome = Outcome::Done(Ret::Granted(token + 1));
-    let (call, returned) = (end.saturating_sub(2), Some(end.saturating_sub(1)));
+    let call = end.saturating_sub(2);
+    let returned = Some(end.saturating_sub(1));
     let theft = Operation { process: 1000, call, returned, op, outcome, at: None };
     record.locks = operations.iter().cloned().chain([theft]).collect();
     true
@@ -190,7 +193,9 @@ fn double_grant(record: &mut Record) -> bool {
 fn read_of_the_future(record: &mut Record) -> bool {
     let read = record.serializable.iter_mut().rfind(|read| !read.found.is_empty());
     read.is_some_and(|read| {
-        (read.call, read.returned, read.life) = (0, 0, None);
+        read.call = 0;
+        read.returned = 0;
+        read.life = None;
         true
     })
 }

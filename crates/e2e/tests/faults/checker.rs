@@ -49,8 +49,8 @@ pub(crate) fn check_history(record: &Record) -> Result<Checked, String> {
             .map_err(|error| format!("members 1 and {}: {error}", member + 1))?;
     }
     check_writes(record, final_history)?;
-    let (kv, kv_steps) = registers(record, final_history)?;
-    let (locks, lock_steps) = locks(record, final_history)?;
+    let ((kv_operations, kv_unknown), kv_steps) = registers(record, final_history)?;
+    let ((lock_operations, lock_unknown), lock_steps) = locks(record, final_history)?;
     serializable::check(
         &serializable::StoreHistory::new(final_history, &invocation_times(record, final_history)),
         &record.serializable,
@@ -81,8 +81,8 @@ pub(crate) fn check_history(record: &Record) -> Result<Checked, String> {
             .map_err(|fault| format!("behind lock {name}: {fault}"))?;
     }
     Ok(Checked {
-        operations: kv.0 + locks.0,
-        unknown: kv.1 + locks.1,
+        operations: kv_operations + lock_operations,
+        unknown: kv_unknown + lock_unknown,
         revisions: final_history.len(),
         local_reads: record.serializable.len(),
         events: record.watched.iter().map(|watched| watched.events.len()).sum(),
@@ -269,7 +269,8 @@ mod tests {
     #[test]
     fn missing_key_is_explained_by_indeterminate_delete_but_not_by_failed_one() {
         let key = || "a".to_owned();
-        let (put, gone) = (Op::Put { key: key(), value: "1".into() }, Op::Get { key: key() });
+        let put = Op::Put { key: key(), value: "1".into() };
+        let gone = Op::Get { key: key() };
         let remove = Op::Txn {
             when: vec![(key(), Some("1".into()))],
             then: vec![Op::Delete { key: key() }],
@@ -285,7 +286,8 @@ mod tests {
                 (gone.clone(), Outcome::Done(Ret::Value(None))),
             ];
             let operation = |(turn, (op, outcome)): (u64, (Op, Outcome<Ret>))| {
-                let (call, returned) = (turn * 10, Some(turn * 10 + 1));
+                let call = turn * 10;
+                let returned = Some(turn * 10 + 1);
                 Operation { process: turn, call, returned, op, outcome, at: None }
             };
             let kv = (0..).zip(all).map(operation).collect();

@@ -170,7 +170,8 @@ impl Cluster {
             "if": [{ "key": "there is none", "exists": true }],
             "then": [{ "put": { "key": "large", "value": "x".repeat(1 << 20) } }],
         });
-        let (member, endpoints) = (&self.members[number], self.endpoints());
+        let member = &self.members[number];
+        let endpoints = self.endpoints();
         let mut endpoints = endpoints.iter().cycle();
         for _ in 0..COMMANDS_MAX {
             // Only accepted commands count, since any number may be rejected during an election.

@@ -34,7 +34,8 @@ async fn partial_partitions_do_not_stop_majority() {
     for seed in seeds(1) {
         let run = Run::start("partial", seed).await;
         let leader = run.cluster.leader().await;
-        let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let one = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         let partitions: [&[Link]; 5] = [
             // The followers cannot reach each other.
             &between(one, other),

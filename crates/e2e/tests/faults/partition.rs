@@ -62,7 +62,8 @@ fn replica_settings(locations: &[Location], number: usize) -> String {
 /// Isolates a member that has the old value of `color`, and then changes the value on the majority.
 async fn isolate(cluster: &Cluster, isolated: usize, local_query: &str) -> Endpoint {
     let endpoints = cluster.endpoints();
-    let (isolated, other) = (&endpoints[isolated], &endpoints[(isolated + 1) % MEMBERS]);
+    let other = &endpoints[(isolated + 1) % MEMBERS];
+    let isolated = &endpoints[isolated];
     write(other, "before").await;
     read_until_served(isolated, local_query).await;
     around(isolated.number).into_iter().for_each(|link| cluster.network.cut(link));

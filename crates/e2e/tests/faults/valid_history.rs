@@ -31,7 +31,8 @@ pub(crate) fn record() -> Record {
         event(6, "e/1", None),
         event(7, "e/2", Some("owner-2")),
     ];
-    let (name, prefix) = ("watcher".into(), String::new());
+    let name = "watcher".into();
+    let prefix = String::new();
     let grant = Grant { owner: "owner-1".into(), call: 70, returned: 71, token: 5 };
     Record {
         kv: registers(),

@@ -127,7 +127,8 @@ async fn missing_permission_is_found_before_first_write() {
     let new = ["token", "new", "team", "--role", "admin", "--prefix", "a", "--file"];
     let token = cli.ok(&[&new[..], &[tokens.to_str().unwrap()]].concat());
     let broker = Node::start_with("broker", &format!("[auth]\ntokens_file = {tokens:?}")).await;
-    let (url, file) = (broker.url(""), cli.file("[queues.a]\n[queues.b]"));
+    let url = broker.url("");
+    let file = cli.file("[queues.a]\n[queues.b]");
     let error = cli.error(&["--endpoint", &url, "--token", token.trim(), "apply", "-f", &file]);
     assert!(error.contains("toml:2: queue b: token `team`"), "{error}");
     let queue = broker.get("/v1/queues/a").bearer_auth(token.trim()).send().await.unwrap();

@@ -57,7 +57,8 @@ fn assert_serves_dns(address: &str) {
 #[test]
 fn listeners_are_served_and_survive_second_up() {
     let cluster = Cluster::new();
-    let (http, dns) = (cluster.address(8500), cluster.address(8600));
+    let http = cluster.address(8500);
+    let dns = cluster.address(8600);
     let (banner, warnings) = cluster.up_coordinator(&[]);
     assert!(banner.contains(&format!("http://{http}")) && banner.contains(&dns), "{banner}");
     assert!(!warnings.contains("Consul"), "{warnings}");

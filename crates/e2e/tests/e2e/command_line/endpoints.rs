@@ -54,7 +54,8 @@ async fn only_safe_request_is_retried_after_unknown_outcome() {
         .route("/version", get(async || json!({ "service": "quartet-broker" }).to_string()))
         .route("/readyz", get(async || "ok"))
         .fallback(time_out);
-    let (mut servers, mut flags) = (tokio::task::JoinSet::new(), Vec::new());
+    let mut servers = tokio::task::JoinSet::new();
+    let mut flags = Vec::new();
     for _ in 0..2 {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         flags.push(format!("--endpoint={}", listener.local_addr().unwrap()));

@@ -33,14 +33,15 @@ fn special_keys_are_distinct_in_both_stores_and_through_gateway() {
 
 /// Lists one key per page, following the cursor that each page prints.
 fn page_through(cluster: &Cluster, kv: &[&str]) -> Vec<String> {
-    let (mut keys, mut cursor) = (Vec::new(), None::<String>);
+    let mut keys = Vec::new();
+    let mut cursor = None::<String>;
     loop {
         let mut arguments = [kv, &["ls", "--limit", "1"]].concat();
         arguments.extend(cursor.iter().flat_map(|cursor| ["--start", cursor]));
         let page = cluster.run(&arguments);
         assert!(page.status.success() && keys.len() < 100, "{page:?}");
-        let (table, note) = (String::from_utf8(page.stdout), String::from_utf8(page.stderr));
-        let (table, note) = (table.unwrap(), note.unwrap());
+        let table = String::from_utf8(page.stdout).unwrap();
+        let note = String::from_utf8(page.stderr).unwrap();
         keys.extend(table.lines().skip(1).map(|row| row.split("  ").next().unwrap().to_owned()));
         match note.split_once("--start ") {
             Some((_, next)) => cursor = Some(next.trim().to_owned()),

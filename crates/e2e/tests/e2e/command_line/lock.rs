@@ -12,7 +12,8 @@ use super::{Cluster, WAIT_TIMEOUT};
 fn hold(cluster: &Cluster, ttl: &str, script: &str) -> (Child, String) {
     let mut command = cluster.command(&["lock", "--ttl", ttl, "job", "--", "sh", "-c", script]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let (mut child, mut line) = (command.spawn().unwrap(), String::new());
+    let mut child = command.spawn().unwrap();
+    let mut line = String::new();
     BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
     (child, line.trim_end().to_owned())
 }

@@ -332,8 +332,10 @@ fn snapshots(cluster: &Cluster) {
     let equal = cluster.json(&["--endpoint", &other, "replica", "digest", "--at", at]);
     assert_eq!(equal, digest);
 
-    let (file, new) = (cluster.data().join("backup"), cluster.data().join("restored"));
-    let (file, new) = (file.to_str().unwrap(), new.to_str().unwrap());
+    let file = cluster.data().join("backup");
+    let new = cluster.data().join("restored");
+    let file = file.to_str().unwrap();
+    let new = new.to_str().unwrap();
     let saved = cluster.ok(&["replica", "snapshot", file]);
     assert!(saved.starts_with("saved 1 key to "), "{saved}");
     cluster.ok(&["replica", "restore", file, "--data-dir", new]);
@@ -355,12 +357,14 @@ async fn verify_and_snapshot_cover_every_group() {
         cluster.run(&[&["--endpoint", &endpoint, "replica"], arguments].concat())
     };
     let message = |output: &Output| {
-        let (out, err) = (&output.stdout, &output.stderr);
+        let out = &output.stdout;
+        let err = &output.stderr;
         String::from_utf8_lossy(out).into_owned() + &String::from_utf8_lossy(err)
     };
     let all = run(&["verify"]);
     assert!(
-        all.status.success() && ["group a", "group b"].iter().all(|it| message(&all).contains(it)),
+        all.status.success()
+            && ["group a", "group b"].iter().all(|group| message(&all).contains(group)),
         "{all:?}"
     );
     let file = cluster.data().join("backup");
@@ -395,7 +399,8 @@ fn unreachable_service_error_suggests_quartet_up() {
 
 #[test]
 fn bench_program_is_found_on_path_or_reported_missing() {
-    let (own, path) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let own = tempfile::tempdir().unwrap();
+    let path = tempfile::tempdir().unwrap();
     // Copied by another process: a file that this one has open for writing cannot be executed.
     assert!(Command::new("cp").arg(binary("quartet")).arg(own.path()).status().unwrap().success());
     let bench = || {

@@ -82,7 +82,8 @@ fn route_method_and_instance_changes_keep_other_settings() {
     cluster.line("method put m --service shop --path /a --http-method GET --timeout-ms 500");
     let mut expected = cluster.line("method show m");
     cluster.line("method put m --path /b --idempotent=false");
-    (expected["path"], expected["idempotent"]) = (json!("/b"), json!(false));
+    expected["path"] = json!("/b");
+    expected["idempotent"] = json!(false);
     assert_eq!(cluster.line("method show m"), expected);
 
     let instance = |flags: &str| {

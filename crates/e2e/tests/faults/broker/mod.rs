@@ -158,7 +158,8 @@ impl Run {
     /// Waits until every group is fully replicated, with a replica on broker `one`. The broker is
     /// ready, so it knows that its corrupt replicas have been removed.
     async fn rebuilt(&self, one: usize) {
-        let (name, endpoints) = (self.cluster.members[one].name(), self.cluster.endpoints());
+        let name = self.cluster.members[one].name();
+        let endpoints = self.cluster.endpoints();
         let is_complete = |group: &Value| {
             let replicas = group["replicas"].as_array().cloned().unwrap_or_default();
             replicas.len() == MEMBERS
@@ -185,7 +186,8 @@ impl Run {
         self.cluster.ready().await;
         let endpoints = self.cluster.endpoints();
         self.load.drain(&endpoints[0]).await;
-        let (record, stored) = (self.load.record(), read_all(&endpoints).await);
+        let record = self.load.record();
+        let stored = read_all(&endpoints).await;
         for partition in &stored {
             assert!(
                 partition.keys().copied().eq(0..partition.len() as u64),

@@ -60,11 +60,16 @@ impl Effects {
                 let delete = DeleteRangeRequest { key: blob(key), ..Default::default() };
                 let response = client.call(delete).await?;
                 let was_there = response.deleted.0 == 1;
-                self.written.extend(was_there.then(|| (key.clone(), None)));
+                if was_there {
+                    self.written.push((key.clone(), None));
+                }
                 (response.header, Ret::Deleted(was_there))
             }
             Op::Cas { key, value, .. } => {
-                let revision = last_reads.get(key).and_then(Option::as_ref).map_or(0, |it| it.1);
+                let revision = last_reads
+                    .get(key)
+                    .and_then(Option::as_ref)
+                    .map_or(0, |(_, revision)| *revision);
                 let response = client.call(compare_and_put(key, revision, value)).await?;
                 if response.succeeded {
                     self.wrote(key, value);
@@ -118,7 +123,8 @@ pub(super) fn key_values(range: &RangeResponse) -> BTreeMap<String, (String, u64
 
 /// The transaction with which Kubernetes writes. Revision 0 requires that the key does not exist.
 fn compare_and_put(key: &str, revision: u64, value: &str) -> TxnRequest {
-    let (target, mod_revision) = (Enum(Target::Mod), int(revision));
+    let target = Enum(Target::Mod);
+    let mod_revision = int(revision);
     TxnRequest {
         compare: vec![CompareRequest {
             key: blob(key),

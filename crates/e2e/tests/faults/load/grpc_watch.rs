@@ -31,7 +31,9 @@ impl LeaderWatch {
     async fn open(endpoint: &Endpoint, prefix: &str, from: u64) -> Option<Self> {
         let client = endpoint.grpc.with_metadata("hasleader", "true").expect("valid metadata");
         let open = BidiStream::open(&client, method::WATCH, create_request(prefix, from));
-        timeout(IDLE_TIMEOUT, open).await.ok()?.ok().map(Self)
+        // The caller retries with another member, whatever the cause.
+        let Ok(Ok(stream)) = timeout(IDLE_TIMEOUT, open).await else { return None };
+        Some(Self(stream))
     }
 
     /// Waits until a watch of an unused prefix exists on the member.

@@ -26,7 +26,8 @@ pub(crate) enum CallResult {
 pub(crate) async fn send(request: RequestBuilder) -> CallResult {
     match request.send().await {
         Ok(response) => {
-            let (status, headers) = (response.status().as_u16(), response.headers().clone());
+            let status = response.status().as_u16();
+            let headers = response.headers().clone();
             CallResult::Response { status, headers, text: response.text().await.ok() }
         }
         Err(error) if error.is_connect() => CallResult::NeverSent,

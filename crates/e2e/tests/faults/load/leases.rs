@@ -84,7 +84,8 @@ impl LeaseClient {
     }
 
     async fn renew(&mut self, lease: Int, tenancy: &mut LeaseHistory) {
-        let (call, transport) = (self.now(), self.transport);
+        let call = self.now();
+        let transport = self.transport;
         let endpoint = self.shared.any_endpoint(&mut self.rng);
         match self.keep_alive.renew(EtcdClient { endpoint, transport }, lease).await {
             Some(true) => {
@@ -100,8 +101,9 @@ impl LeaseClient {
 
     async fn read_key(&mut self, tenancy: &mut LeaseHistory) {
         let call = self.now();
-        let present = is_there(self.client(), &tenancy.key).await;
-        tenancy.looks.extend(present.map(|is_there| self.observation(call, is_there)));
+        if let Some(is_present) = is_there(self.client(), &tenancy.key).await {
+            tenancy.looks.push(self.observation(call, is_present));
+        }
     }
 
     /// Returns a client of a random member.

@@ -84,7 +84,8 @@ impl Locker {
         let endpoint = self.shared.any_endpoint(&mut self.rng);
         let lease = queue.lease(endpoint).await?;
         let owner = queue.owner(format!("{OWNER}{}-{}", self.process, self.sequence), lease);
-        let (called, recorder) = (self.shared.recorder.now(), &self.shared.recorder);
+        let called = self.shared.recorder.now();
+        let recorder = &self.shared.recorder;
         let op = Op::Acquire { lock: queue.name.to_owned(), owner: owner.clone() };
         let call = recorder.call_lock(self.process, op);
         let ownership = match queue.acquire(endpoint, &owner, lease).await {
@@ -143,7 +144,8 @@ impl Locker {
     /// Writes the fencing token to the resource. Returns `false` if a higher token has written.
     async fn write(&mut self, holding: &Holding) -> bool {
         self.sequence += 1;
-        let (key, token) = (format!("{FENCE}{}", holding.queue.name), holding.ownership.token);
+        let key = format!("{FENCE}{}", holding.queue.name);
+        let token = holding.ownership.token;
         // Zero-padded, because the store compares values as text.
         let value = format!("{token:020}-{}-{}", self.process, self.sequence);
         let below_next = format!("{:020}", token + 1);
@@ -155,7 +157,8 @@ impl Locker {
         let endpoint = self.shared.any_endpoint(&mut self.rng);
         let result = send(endpoint.request(Method::POST, "/v1/txn").json(&body)).await;
         let Some(reply) = result.success() else { return true };
-        let (now, recorder) = (self.shared.recorder.now(), &self.shared.recorder);
+        let now = self.shared.recorder.now();
+        let recorder = &self.shared.recorder;
         if reply["succeeded"] == true {
             let revision = reply["revision"].as_u64().expect("a revision");
             let written = Event { revision, key, value: Some(value) };

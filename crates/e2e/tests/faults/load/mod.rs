@@ -106,7 +106,8 @@ impl Load {
             coverage: GrpcCoverage::new(),
         });
         let goal = watch::Sender::new(None);
-        let (mut workers, mut watchers) = (JoinSet::new(), JoinSet::new());
+        let mut workers = JoinSet::new();
+        let mut watchers = JoinSet::new();
         for process in 0..WRITERS {
             workers.spawn(registers::Writer::new(process, Arc::clone(&shared), rng.fork()).run());
         }
@@ -179,7 +180,8 @@ impl Load {
     pub(crate) async fn watched(mut self, through: u64) -> Vec<Watched> {
         self.goal.send_replace(Some(through));
         // This watch is a whole run behind when it requests progress.
-        let (name, shared) = ("late gRPC watch".to_owned(), Arc::clone(&self.shared));
+        let name = "late gRPC watch".to_owned();
+        let shared = Arc::clone(&self.shared);
         self.watchers.spawn(grpc_watch::follow(name, shared, "", self.goal.subscribe()));
         let mut all = Vec::new();
         let deadline = Instant::now() + member::WAIT_TIMEOUT;

@@ -94,7 +94,8 @@ async fn transact(
     let succeeded = reply["succeeded"] == true;
     let branch = if succeeded { then } else { otherwise };
     let results = reply["results"].as_array().cloned().unwrap_or_default();
-    let (mut changed, mut reads) = (Vec::new(), Vec::new());
+    let mut changed = Vec::new();
+    let mut reads = Vec::new();
     for (op, result) in branch.iter().zip(&results) {
         match op {
             Op::Put { key, value } => changed.push(written(&result["put"], key, Some(value))),

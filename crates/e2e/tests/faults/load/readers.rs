@@ -49,7 +49,8 @@ impl Reader {
     }
 
     async fn read(&mut self, endpoint: &Endpoint, keys: Keys) {
-        let (call, incarnation) = (self.shared.recorder.now(), endpoint.incarnation());
+        let call = self.shared.recorder.now();
+        let incarnation = endpoint.incarnation();
         let read_result = match &keys {
             keys if self.rng.chance(2, 3) => {
                 let transport = Transport::draw(&mut self.rng);
@@ -59,8 +60,9 @@ impl Reader {
             Keys::Prefix(prefix) => page(endpoint, prefix).await,
         };
         let incarnation = (incarnation == endpoint.incarnation()).then_some(incarnation);
-        let (process, node, returned) =
-            (self.process, endpoint.number as u64, self.shared.recorder.now());
+        let process = self.process;
+        let node = endpoint.number as u64;
+        let returned = self.shared.recorder.now();
         if let Some((revision, found)) = read_result {
             let read =
                 Read { process, node, life: incarnation, call, returned, keys, revision, found };

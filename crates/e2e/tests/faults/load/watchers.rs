@@ -63,7 +63,7 @@ async fn read(endpoint: &Endpoint, watched: &mut Watched, goal: &mut watch::Rece
 
 /// Opens a stream. Returns `None` on an error or a timeout.
 pub(super) async fn open(request: RequestBuilder) -> Option<Response> {
-    let stream = timeout(IDLE_TIMEOUT, request.send()).await.ok()?.ok()?;
+    let Ok(Ok(stream)) = timeout(IDLE_TIMEOUT, request.send()).await else { return None };
     stream.status().is_success().then_some(stream)
 }
 

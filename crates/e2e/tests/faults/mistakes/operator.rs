@@ -160,7 +160,8 @@ impl<'a, S: Service> Operator<'a, S> {
     ) -> Outcome {
         let node = victim.node;
         let data_dir = self.member(node).data_dir();
-        let (own, wrong) = (self.scratch.path().join("own"), self.scratch.path().join("wrong"));
+        let own = self.scratch.path().join("own");
+        let wrong = self.scratch.path().join("wrong");
         let keeps_own = rng.chance(1, 2);
         self.prepare_directory(victim, mistake, &wrong, rng).await;
         self.service.before_directory_loss(node).await;
@@ -198,7 +199,8 @@ impl<'a, S: Service> Operator<'a, S> {
         to: &Path,
         rng: &mut Rng,
     ) {
-        let (member, peer) = (self.member(victim.node), self.member(victim.peer));
+        let member = self.member(victim.node);
+        let peer = self.member(victim.peer);
         match mistake {
             // The node may have been replaced since the early copy was taken.
             DirectoryMistake::OldCopy if rng.chance(1, 2) => {

@@ -49,7 +49,9 @@ impl Mistake {
         let mut all = vec![Self::DuplicateName];
         all.extend([NoConfigFile, OtherName, OtherMembers, OtherCluster].map(Self::Config));
         all.extend([OldCopy, PeerCopy, Wiped, PartRemoved, Restored].map(Self::Directory));
-        all.extend((!elects_leader).then_some(Self::Config(SecondPrimary)));
+        if !elects_leader {
+            all.push(Self::Config(SecondPrimary));
+        }
         all
     }
 

@@ -82,11 +82,9 @@ impl Proxies {
     }
 
     pub(crate) fn register_process(&self, member: usize, pid: Option<u32>) {
-        self.shared
-            .pids
-            .lock()
-            .expect("mutex is not poisoned")
-            .extend(pid.map(|pid| (pid, member)));
+        if let Some(pid) = pid {
+            self.shared.pids.lock().expect("mutex is not poisoned").insert(pid, member);
+        }
     }
 }
 

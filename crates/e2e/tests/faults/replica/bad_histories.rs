@@ -46,7 +46,7 @@ fn valid_histories() -> Histories {
         history.extend(events_of(&written));
     }
     let session = vec![
-        Step::Wrote(KEY.into(), ("v8".into(), (1, 8))),
+        Step::Wrote(KEY.into(), ("v8".into(), super::Position::new(1, 8))),
         Step::Read(read(KEY, 8, written[0].ended, Consistency::Session)),
         Step::Read(read(KEY, 9, written[1].ended, Consistency::Session)),
     ];
@@ -111,24 +111,26 @@ fn unlisted_discarded_write(_: &mut Record, client_history: &mut ClientHistory) 
     else {
         return false;
     };
-    let (value, at) = ("async-alone".to_owned(), Some((1, u64::MAX)));
+    let value = "async-alone".to_owned();
+    let at = Some(super::Position::new(1, u64::MAX));
     client_history.written.push(WriteRecord { value, at, outcome: WriteOutcome::Done, ..write });
     true
 }
 
 fn applied_rejected_write(_: &mut Record, client_history: &mut ClientHistory) -> bool {
-    let write = client_history.written.iter_mut().find(|write| is_safe(write));
-    write.is_some_and(|write| {
-        std::mem::replace(&mut write.outcome, WriteOutcome::Rejected) == WriteOutcome::Done
-    })
+    let Some(write) = client_history.written.iter_mut().find(|write| is_safe(write)) else {
+        return false;
+    };
+    let was_done = write.outcome == WriteOutcome::Done;
+    write.outcome = WriteOutcome::Rejected;
+    was_done
 }
 
 fn wrong_position(_: &mut Record, client_history: &mut ClientHistory) -> bool {
     let write = client_history.written.iter_mut().find(|write| is_safe(write));
-    write.and_then(|write| write.at.as_mut()).is_some_and(|at| {
-        at.1 += 1;
-        true
-    })
+    let Some(at) = write.and_then(|write| write.at.as_mut()) else { return false };
+    at.index += 1;
+    true
 }
 
 fn phantom(_: &mut Record, client_history: &mut ClientHistory) -> bool {
@@ -140,7 +142,7 @@ fn phantom(_: &mut Record, client_history: &mut ClientHistory) -> bool {
     })
 }
 
-fn version(observed: &ReadRecord) -> Option<super::At> {
+fn version(observed: &ReadRecord) -> Option<super::Position> {
     observed.found.as_ref().map(|(_, version)| *version)
 }
 

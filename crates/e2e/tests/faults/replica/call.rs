@@ -2,14 +2,14 @@
 
 use reqwest::{RequestBuilder, Response};
 
-use super::record::{At, WriteOutcome};
+use super::record::{Position, WriteOutcome};
 
 /// A complete response.
 pub(super) struct Reply {
     pub(super) status: u16,
     pub(super) text: String,
     /// The version of the record.
-    pub(super) version: Option<At>,
+    pub(super) version: Option<Position>,
     /// The session token, which the client sends back unchanged.
     pub(super) session: Option<String>,
     pub(super) node: String,
@@ -49,7 +49,7 @@ impl Reply {
 
     /// Returns the result of a successful read: the value and version, or `Some(None)` for a
     /// missing key.
-    pub(super) fn found(&self) -> Option<Option<(String, At)>> {
+    pub(super) fn found(&self) -> Option<Option<(String, Position)>> {
         match self.status {
             200 => Some(Some((self.text.clone(), self.version?))),
             404 if self.text.contains("key-not-found") => Some(None),
@@ -59,7 +59,7 @@ impl Reply {
 }
 
 /// Parses a position such as `7:18342`, with or without quotes.
-pub(super) fn position(text: &str) -> Option<At> {
+pub(super) fn position(text: &str) -> Option<Position> {
     let (epoch, index) = text.trim_matches('"').split_once(':')?;
-    Some((epoch.parse().ok()?, index.parse().ok()?))
+    Some(Position { epoch: epoch.parse().ok()?, index: index.parse().ok()? })
 }

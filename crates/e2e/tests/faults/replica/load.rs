@@ -47,8 +47,9 @@ impl Load {
         intensity: Intensity,
         rng: &mut Rng,
     ) -> Self {
-        let (client_history, over, done) =
-            (Mutex::default(), AtomicBool::new(false), AtomicU64::new(0));
+        let client_history = Mutex::default();
+        let over = AtomicBool::new(false);
+        let done = AtomicU64::new(0);
         let shared =
             Arc::new(Shared { endpoints, recorder, intensity, client_history, over, done });
         let mut clients = JoinSet::new();
@@ -98,8 +99,8 @@ impl Shared {
 
     /// Counts an acknowledged write and records which primary accepted it.
     pub(super) fn acknowledged(&self, response: &Reply) {
-        if let (WriteOutcome::Done, Some((epoch, _))) = (response.outcome(), response.version) {
-            self.record_primary(&response.node, epoch);
+        if let (WriteOutcome::Done, Some(version)) = (response.outcome(), response.version) {
+            self.record_primary(&response.node, version.epoch);
             self.done.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -123,8 +124,11 @@ impl Shared {
             let number = {
                 // Record the write first, since a reader may see it before the response arrives.
                 let mut history = self.client_history();
-                let (key, value) = (key.clone(), value.clone());
-                let (outcome, at, started) = (WriteOutcome::Unknown, None, self.recorder.now());
+                let key = key.clone();
+                let value = value.clone();
+                let outcome = WriteOutcome::Unknown;
+                let at = None;
+                let started = self.recorder.now();
                 history.written.push(WriteRecord {
                     key,
                     value,
@@ -200,7 +204,8 @@ impl Shared {
         let get = endpoint.request(Method::GET, &format!("/v1/kv/{key}?{query}"));
         let Ok(response) = send(get).await else { return };
         let Some(found) = response.found() else { return };
-        let (key, node) = (key.to_owned(), response.node);
+        let key = key.to_owned();
+        let node = response.node;
         self.client_history().observed.push(ReadRecord { key, found, consistency, started, node });
     }
 
@@ -220,7 +225,9 @@ impl Shared {
         }
         let Some(found) = response.found() else { return };
         token.clone_from(&response.session);
-        let (key, node, consistency) = (key.to_owned(), response.node, Consistency::Session);
+        let key = key.to_owned();
+        let node = response.node;
+        let consistency = Consistency::Session;
         self.step(session, Step::Read(ReadRecord { key, found, consistency, started, node }));
     }
 

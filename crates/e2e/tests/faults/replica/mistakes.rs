@@ -9,7 +9,7 @@ use testkit::eventually;
 
 use super::call::{position, send};
 use super::load::status;
-use super::record::At;
+use super::record::Position;
 use super::{Run, discarded, lease, name, settings_with};
 use crate::cluster::{Cluster, Endpoint};
 use crate::load::Intensity;
@@ -114,7 +114,11 @@ impl Service for Run {
         let commit = status["epoch"].as_u64().zip(status["commit_index"].as_u64());
         let mut client_history = self.load.shared.client_history();
         client_history.discarded.extend(discarded);
-        client_history.lost_disks.extend(commit.filter(|_| status["role"] == "primary"));
+        if let Some((epoch, index)) = commit
+            && status["role"] == "primary"
+        {
+            client_history.lost_disks.push(Position { epoch, index });
+        }
     }
 
     async fn replace(&mut self, node: usize) {
@@ -142,7 +146,7 @@ impl Run {
     }
 
     /// Writes a unique value with `ack=quorum`, and returns its position.
-    async fn write_marker(&self, endpoint: &Endpoint) -> Option<At> {
+    async fn write_marker(&self, endpoint: &Endpoint) -> Option<Position> {
         let put = probe(endpoint, Method::PUT, "/v1/kv/marker?ack=quorum");
         let response = send(put.body(self.evidence.0.now().to_string())).await.ok()?;
         response.version.filter(|_| response.status == 200)
@@ -160,7 +164,7 @@ fn replace_setting(member: &mut Member, old: &str, new: &str) {
 }
 
 /// The digests of the node's state and history at a position, if the node reaches it.
-async fn digest(endpoint: &Endpoint, (epoch, index): At) -> Option<[Value; 2]> {
+async fn digest(endpoint: &Endpoint, Position { epoch, index }: Position) -> Option<[Value; 2]> {
     let get = probe(endpoint, Method::GET, &format!("/v1/digest?at={epoch}:{index}"));
     let response = send(get).await.ok().filter(|response| response.status == 200)?;
     let body: Value = serde_json::from_str(&response.text).ok()?;

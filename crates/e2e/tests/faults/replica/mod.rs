@@ -36,7 +36,7 @@ use crate::network::{Kind, MEMBERS, around};
 use crate::record::{Evidence, Record, Recorder};
 use call::{position, send};
 use load::{Load, status};
-use record::{At, ClientHistory};
+use record::{ClientHistory, Position};
 
 /// Timeout of a manual promotion.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -153,7 +153,7 @@ impl Run {
     }
 
     const fn has_coordinator(&self) -> bool {
-        self.groups * MEMBERS < self.cluster.members.len()
+        self.cluster.members.len() > self.groups * MEMBERS
     }
 
     /// Waits for a primary of `group`, and returns the one with the newest epoch.
@@ -168,7 +168,9 @@ impl Run {
                     newest = newest.max(Some((status["epoch"].as_u64(), endpoint.number)));
                 }
             }
-            newest.inspect(|(_, number)| primary.store(*number, Ordering::Relaxed)).is_some()
+            let Some((_, number)) = newest else { return false };
+            primary.store(number, Ordering::Relaxed);
+            true
         })
         .await;
         primary.load(Ordering::Relaxed)
@@ -256,8 +258,9 @@ impl Run {
                 let history = history.expect("the node returns its history");
                 *merged =
                     merged.take().zip(history).map(|(merged, history)| [merged, history].concat());
-                let mark = end.0 & !u64::from(u32::MAX);
-                let positions = discarded(endpoint).await.into_iter().map(|at| (at.0 | mark, at.1));
+                let group_tag = end.epoch & !u64::from(u32::MAX);
+                let with_tag = |at: Position| Position { epoch: at.epoch | group_tag, ..at };
+                let positions = discarded(endpoint).await.into_iter().map(with_tag);
                 self.load.shared.client_history().discarded.extend(positions);
             }
             if states.windows(2).any(|pair| pair[0] != pair[1]) {
@@ -298,7 +301,7 @@ fn check_histories(
 }
 
 /// Makes a final write with `ack=all` in `group`, which commits everything before it.
-async fn end(endpoints: &[Endpoint], group: usize) -> At {
+async fn end(endpoints: &[Endpoint], group: usize) -> Position {
     let endpoint = &endpoints[0];
     let written = async {
         let key = slots::key_of(endpoint, &name(group), "end").await;
@@ -316,7 +319,7 @@ async fn end(endpoints: &[Endpoint], group: usize) -> At {
 }
 
 /// Returns the digests of the node's state and history at a position.
-async fn digest(endpoint: &Endpoint, (epoch, index): At) -> Value {
+async fn digest(endpoint: &Endpoint, Position { epoch, index }: Position) -> Value {
     let digest = async {
         loop {
             let get = endpoint.request(Method::GET, &format!("/v1/digest?at={epoch}:{index}"));
@@ -333,7 +336,7 @@ async fn digest(endpoint: &Endpoint, (epoch, index): At) -> Value {
 }
 
 /// Reads every change up to `end` from one node. Returns `None` if its log is compacted.
-async fn history(endpoint: &Endpoint, (_, end): At) -> Option<Vec<Event>> {
+async fn history(endpoint: &Endpoint, end: Position) -> Option<Vec<Event>> {
     let get = endpoint.request(Method::GET, "/v1/changes?from=0:0").timeout(WAIT_TIMEOUT);
     let mut response = get.send().await.expect("the node responds");
     if response.status() == 410 {
@@ -354,9 +357,9 @@ async fn history(endpoint: &Endpoint, (_, end): At) -> Option<Vec<Event>> {
             for change in entry["changes"].as_array().into_iter().flatten() {
                 let text = |name: &str| change[name].as_str().map(str::to_owned);
                 let key = text("key").expect("a change has a key").replace("%2F", "/");
-                events.push(Event { revision: at.1, key, value: text("value") });
+                events.push(Event { revision: at.index, key, value: text("value") });
             }
-            if end <= at.1 {
+            if at.index >= end.index {
                 return Some(events);
             }
         }
@@ -364,8 +367,9 @@ async fn history(endpoint: &Endpoint, (_, end): At) -> Option<Vec<Event>> {
 }
 
 /// Returns the positions of the writes that a node discarded as a former primary.
-async fn discarded(endpoint: &Endpoint) -> Vec<At> {
-    let (mut all, mut after) = (Vec::new(), String::new());
+async fn discarded(endpoint: &Endpoint) -> Vec<Position> {
+    let mut all = Vec::new();
+    let mut after = String::new();
     loop {
         let get = endpoint.request(Method::GET, &format!("/v1/replication/discarded{after}"));
         let Ok(response) = send(get.timeout(WAIT_TIMEOUT)).await else {

@@ -9,16 +9,26 @@ use sim::watch::Event;
 
 use crate::record::lines;
 
-/// Epoch and index of an entry.
-pub(super) type At = (u64, u64);
+/// The position of an entry in the log of a replication group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(super) struct Position {
+    pub(super) epoch: u64,
+    pub(super) index: u64,
+}
+
+impl Position {
+    pub(super) const fn new(epoch: u64, index: u64) -> Self {
+        Self { epoch, index }
+    }
+
+    /// Returns the group tag, which is the upper half of the epoch.
+    const fn group(self) -> u64 {
+        self.epoch >> 32
+    }
+}
 
 /// A value and its version.
-pub(super) type Version = (String, At);
-
-/// Returns the group tag, which is the upper half of the epoch.
-fn group(at: At) -> u64 {
-    at.0 >> 32
-}
+pub(super) type Version = (String, Position);
 
 /// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -39,7 +49,7 @@ pub(super) struct WriteRecord {
     pub(super) level: &'static str,
     pub(super) outcome: WriteOutcome,
     /// The position that the response reported.
-    pub(super) at: Option<At>,
+    pub(super) at: Option<Position>,
     /// The invocation and completion times, in microseconds.
     pub(super) started: u64,
     pub(super) ended: u64,
@@ -84,10 +94,10 @@ pub(super) struct ClientHistory {
     /// The nodes that accepted writes or claimed to be the primary, by group and epoch.
     pub(super) primaries: BTreeMap<(usize, u64), BTreeSet<String>>,
     /// The positions of the writes that former primaries list as discarded.
-    pub(super) discarded: BTreeSet<At>,
+    pub(super) discarded: BTreeSet<Position>,
     /// The epoch and commit index of each primary just before the test took its data directory away.
     /// Later `async` and `semi` writes of that epoch may have existed only in that directory.
-    pub(super) lost_disks: Vec<At>,
+    pub(super) lost_disks: Vec<Position>,
 }
 
 /// Statistics of a valid history.
@@ -155,7 +165,8 @@ impl ClientHistory {
                 (WriteOutcome::Rejected, Some(_)) => {
                     return Err(format!("refused and there: {write:?}"));
                 }
-                (WriteOutcome::Done, Some(index)) if write.at.is_some_and(|at| at.1 == index) => (),
+                (WriteOutcome::Done, Some(index))
+                    if write.at.is_some_and(|at| at.index == index) => {}
                 (WriteOutcome::Done, Some(index)) => {
                     return Err(format!("not where it was said to be, but at {index}: {write:?}"));
                 }
@@ -173,8 +184,8 @@ impl ClientHistory {
         Ok(discarded)
     }
 
-    fn is_on_lost_disk(&self, (epoch, index): At) -> bool {
-        self.lost_disks.iter().any(|commit| epoch == commit.0 && index > commit.1)
+    fn is_on_lost_disk(&self, at: Position) -> bool {
+        self.lost_disks.iter().any(|commit| at.epoch == commit.epoch && at.index > commit.index)
     }
 
     /// Checks that every read returns a written value with the version of that write.
@@ -209,7 +220,7 @@ impl ClientHistory {
             let Consistency::Bounded(lag) = read.consistency else { continue };
             let missed = acknowledged.get(read.key.as_str()).into_iter().flatten();
             let missed = missed.filter(|(version, ended)| {
-                ended + lag + SLACK_US < read.started
+                read.started > ended + lag + SLACK_US
                     && times.is_older(&read.key, read.found.as_ref(), version)
             });
             if let Some((version, ended)) = missed.min_by_key(|(_, ended)| *ended) {
@@ -226,7 +237,9 @@ impl ClientHistory {
     pub(super) fn has_migrated_key(&self) -> bool {
         let mut groups: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
         for write in &self.written {
-            groups.entry(&write.key).or_default().extend(write.at.map(group));
+            if let Some(at) = write.at {
+                groups.entry(&write.key).or_default().insert(at.group());
+            }
         }
         groups.values().any(|groups| groups.len() > 1)
     }
@@ -255,8 +268,10 @@ impl Times<'_> {
     /// group. Across groups, a write is older if it was acknowledged before the other was invoked.
     fn is_older(&self, key: &str, found: Option<&Version>, version: &Version) -> bool {
         let Some(found) = found else { return true };
-        if group(found.1) == group(version.1) {
-            return found.1 < version.1;
+        let (_, found_at) = found;
+        let (_, version_at) = version;
+        if found_at.group() == version_at.group() {
+            return found_at < version_at;
         }
         let of = |(value, _): &Version| self.0.get(&(key, value.as_str())).copied();
         let ended = of(found).and_then(|(_, ended)| ended);
@@ -284,7 +299,9 @@ fn check_session(steps: &[Step], times: &Times<'_>) -> Result<(), String> {
                 {
                     return Err(format!("a session that knew {before:?} then got {read:?}"));
                 }
-                latest.extend(found.map(|version| (read.key.as_str(), version)));
+                if let Some(version) = found {
+                    latest.insert(&read.key, version);
+                }
             }
         }
     }
@@ -297,7 +314,9 @@ pub(super) mod tests {
 
     pub(in crate::replica) fn write(key: &str, index: u64, level: &'static str) -> WriteRecord {
         let value = format!("v{index}");
-        let (outcome, at, ended) = (WriteOutcome::Done, Some((1, index)), index * 1_000_000);
+        let outcome = WriteOutcome::Done;
+        let at = Some(Position::new(1, index));
+        let ended = index * 1_000_000;
         WriteRecord { key: key.to_owned(), value, level, outcome, at, started: ended - 1, ended }
     }
 
@@ -307,13 +326,13 @@ pub(super) mod tests {
         started: u64,
         consistency: Consistency,
     ) -> ReadRecord {
-        let found = (index != 0).then(|| (format!("v{index}"), (1, index)));
+        let found = (index != 0).then(|| (format!("v{index}"), Position::new(1, index)));
         ReadRecord { key: key.to_owned(), found, consistency, started, node: "a".to_owned() }
     }
 
     pub(in crate::replica) fn events_of(written: &[WriteRecord]) -> Vec<Event> {
         let event = |write: &WriteRecord| Event {
-            revision: write.at.unwrap_or_default().1,
+            revision: write.at.unwrap_or_default().index,
             key: write.key.clone(),
             value: Some(write.value.clone()),
         };
@@ -335,7 +354,7 @@ pub(super) mod tests {
             anomaly(&history, &events[..1]).contains("acknowledged and lost"),
             "the writes are not listed as discarded"
         );
-        history.discarded.extend([(1, 1), (1, 2), (1, 3)]);
+        history.discarded.extend([1, 2, 3].map(|index| Position::new(1, index)));
         assert_eq!(history.check(&events[..1]).unwrap().discarded, 2);
         assert!(
             anomaly(&history, &events[1..]).contains("acknowledged and lost"),
@@ -343,7 +362,8 @@ pub(super) mod tests {
         );
         history.written[1].outcome = WriteOutcome::Rejected;
         assert!(anomaly(&history, &events).contains("refused and there"));
-        history.written[1] = WriteRecord { at: Some((1, 9)), ..write("a", 2, "async") };
+        history.written[1] =
+            WriteRecord { at: Some(Position::new(1, 9)), ..write("a", 2, "async") };
         assert!(anomaly(&history, &events).contains("not where it was said"));
     }
 
@@ -352,8 +372,11 @@ pub(super) mod tests {
         let written = vec![write("a", 1, "async"), write("a", 2, "async"), write("a", 3, "quorum")];
         let all = events_of(&written);
         let without = |lost: usize| [&all[..lost], &all[lost + 1..]].concat();
-        let history =
-            ClientHistory { written, lost_disks: vec![(1, 1)], ..ClientHistory::default() };
+        let history = ClientHistory {
+            written,
+            lost_disks: vec![Position::new(1, 1)],
+            ..ClientHistory::default()
+        };
         assert!(
             anomaly(&history, &without(0)).contains("acknowledged and lost"),
             "it was committed"
@@ -386,14 +409,14 @@ pub(super) mod tests {
             check_session(&[&[first], between, &[last]].concat(), &times).is_err()
         };
         assert!(regresses(&[]) && !regresses(&[Step::Lost]));
-        let wrote = Step::Wrote("a".to_owned(), ("v2".to_owned(), (1, 2)));
+        let wrote = Step::Wrote("a".to_owned(), ("v2".to_owned(), Position::new(1, 2)));
         let nothing = Step::Read(read("a", 0, 0, Consistency::Session));
         assert!(check_session(&[wrote, nothing], &times).is_err());
     }
 
     #[test]
     fn writes_in_different_groups_are_ordered_by_real_time() {
-        let other = |index| Some((2 << 32 | 1, index));
+        let other = |index| Some(Position::new(2 << 32 | 1, index));
         let written = vec![
             write("a", 7, "quorum"),
             WriteRecord { at: other(1), ..write("a", 8, "quorum") },

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use super::call::{Reply, send};
 use super::load::Shared;
-use super::record::{At, WriteOutcome};
+use super::record::{Position, WriteOutcome};
 use crate::record::Completion;
 
 const KEYS: u64 = 3;
@@ -32,7 +32,7 @@ pub(super) struct Register {
     rng: Rng,
     operations: u64,
     /// The most recently read or written version of each key.
-    versions: BTreeMap<String, Option<(String, At)>>,
+    versions: BTreeMap<String, Option<(String, Position)>>,
 }
 
 impl Register {
@@ -116,7 +116,10 @@ impl Register {
                 };
                 let versions = value.clone().map(|value| (value, version));
                 self.versions.insert(key.clone(), versions);
-                Completion::wrote(swapped(true), vec![Event { revision: version.1, key, value }])
+                Completion::wrote(
+                    swapped(true),
+                    vec![Event { revision: version.index, key, value }],
+                )
             }
             (_, _) if response.status == 412 => {
                 self.versions.remove(&key);
@@ -130,9 +133,11 @@ impl Register {
     }
 }
 
-fn on_condition(request: RequestBuilder, version: Option<At>) -> RequestBuilder {
+fn on_condition(request: RequestBuilder, version: Option<Position>) -> RequestBuilder {
     match version {
-        Some((epoch, index)) => request.header("if-match", format!("\"{epoch}:{index}\"")),
+        Some(Position { epoch, index }) => {
+            request.header("if-match", format!("\"{epoch}:{index}\""))
+        }
         None => request.header("if-none-match", "*"),
     }
 }

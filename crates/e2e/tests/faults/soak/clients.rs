@@ -186,7 +186,8 @@ async fn list(
     endpoint: &Endpoint,
     consistency: &str,
 ) -> Result<BTreeMap<String, String>, String> {
-    let (mut stored, mut start) = (BTreeMap::new(), String::new());
+    let mut stored = BTreeMap::new();
+    let mut start = String::new();
     loop {
         let prefix = service.name();
         let path = format!("/v1/kv?prefix={prefix}/&limit=500&consistency={consistency}{start}");

@@ -49,7 +49,8 @@ pub(super) async fn prepare(directory: &Path, libraries: &Libraries) -> (Cluster
     let service = new_token("service", &["--role=read,write", "--prefix=quartet/"]);
     fs::write(directory.join("token"), service).expect("the token file is written");
 
-    let (source, library) = (directory.join("slow_sync.c"), directory.join("slow_sync.so"));
+    let source = directory.join("slow_sync.c");
+    let library = directory.join("slow_sync.so");
     fs::write(&source, include_str!("slow_sync.c")).expect("the source file is written");
     run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]));
 
@@ -84,8 +85,8 @@ fn settings(directory: &Path, locations: &[Location], node: usize) -> String {
     );
     let Some(service) = Service::ALL.get(node / MEMBERS) else { return auth + &discovery };
     let peer = |node: usize| {
-        let (name, peer_url) =
-            (format!("{}-{}", service.name(), node + 1), &locations[node].peer_url);
+        let name = format!("{}-{}", service.name(), node + 1);
+        let peer_url = &locations[node].peer_url;
         match service {
             Service::Replica => {
                 format!("{{ name = {name:?}, url = {:?}, peer_url = {peer_url:?} }}", url(node))

@@ -152,7 +152,8 @@ impl Soak {
     }
 
     async fn fill_disk(&mut self, service: Service, node: usize) {
-        let (endpoint, body) = (&self.clients.endpoints[node], self.rng.bytes(1 << 20));
+        let endpoint = &self.clients.endpoints[node];
+        let body = self.rng.bytes(1 << 20);
         // Segments are preallocated, so a node notices a full disk only after many more writes.
         until("a node with a full disk is not ready", async || {
             for _ in 0..8 {
@@ -175,8 +176,9 @@ impl Soak {
     async fn active_segment(&self, node: usize) -> (PathBuf, usize) {
         let data_dir = self.cluster.members[node].data_dir();
         until("the node appends to a segment", async || {
-            let modified =
-                |segment: &PathBuf| fs::metadata(segment).and_then(|it| it.modified()).ok();
+            let modified = |segment: &PathBuf| {
+                fs::metadata(segment).and_then(|metadata| metadata.modified()).ok()
+            };
             let segment = e2e::segments(&data_dir).into_iter().max_by_key(modified);
             let segment = segment.ok_or("the node has no segment")?;
             let read = || fs::read(&segment).map_err(|error| error.to_string());
@@ -221,7 +223,8 @@ impl Soak {
     /// remains. The node with that copy starts last.
     async fn damage(&mut self, fault: Fault, service: Service, node: usize) {
         let peers: Vec<usize> = service.peers_of(node).collect();
-        let (lagging, intact) = (peers[0], peers[1]);
+        let lagging = peers[0];
+        let intact = peers[1];
         let has_lagging_peer = fault == Fault::ShortenedFile;
         if has_lagging_peer {
             self.cluster.members[lagging].kill().await;

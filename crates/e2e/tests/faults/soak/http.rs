@@ -36,7 +36,8 @@ pub(super) fn require(holds: bool, state: impl ToString) -> Result<(), String> {
 pub(super) async fn text(request: RequestBuilder) -> Result<String, String> {
     let response = request.timeout(REQUEST_TIMEOUT).send().await;
     let response = response.map_err(|error| error.to_string())?;
-    let (status, url) = (response.status(), response.url().clone());
+    let status = response.status();
+    let url = response.url().clone();
     let text = response.text().await.map_err(|error| error.to_string())?;
     if status.is_success() { Ok(text) } else { Err(format!("{status} from {url}: {text}")) }
 }

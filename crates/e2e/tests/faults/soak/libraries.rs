@@ -50,8 +50,9 @@ impl Libraries {
 
     /// Returns the line of a node's configuration that starts its listener.
     pub(super) fn setting(&self, node: usize, location: &Location) -> Option<String> {
-        let service = Service::ALL.into_iter().find(|it| it.nodes().contains(&node))?;
-        Some(format!("{}.listen = [{:?}]\n", client_of(service)?.0, self.address(node, location)))
+        let service = Service::ALL.into_iter().find(|service| service.nodes().contains(&node))?;
+        let (protocol, _) = client_of(service)?;
+        Some(format!("{protocol}.listen = [{:?}]\n", self.address(node, location)))
     }
 
     pub(super) async fn start(&mut self, locations: &[Location], token: &str) {

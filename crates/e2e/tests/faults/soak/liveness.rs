@@ -38,7 +38,8 @@ impl Soak {
 
     /// Waits until each of `nodes` and the gateway acknowledge new writes.
     pub(super) async fn await_writes(&self, service: Service, nodes: impl Iterator<Item = usize>) {
-        let (since, condition) = (self.timeline.now(), format!("{} writes resume", service.name()));
+        let since = self.timeline.now();
+        let condition = format!("{} writes resume", service.name());
         for node in nodes.chain([GATEWAY]) {
             until(&condition, async || self.serves(service, node, since)).await;
         }

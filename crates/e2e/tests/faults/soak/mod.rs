@@ -78,7 +78,8 @@ impl Soak {
         let _evidence = Evidence(Arc::clone(&recorder));
         cluster.start().await;
 
-        let (endpoints, mut rng) = (cluster.endpoints(), Rng::new(seed));
+        let endpoints = cluster.endpoints();
+        let mut rng = Rng::new(seed);
         let brokers = &endpoints[Service::Broker.nodes()];
         broker::create_resources(&brokers[0]).await;
         for (path, settings) in [
@@ -91,7 +92,8 @@ impl Soak {
         let messages = broker::load::Load::start(brokers, Intensity::Light, &mut rng);
         libraries.start(&cluster.network.locations(), &token).await;
 
-        let (timeline, mut tasks) = (Arc::new(Timeline::new()), JoinSet::new());
+        let timeline = Arc::new(Timeline::new());
+        let mut tasks = JoinSet::new();
         for (endpoint, member) in endpoints.iter().zip(&cluster.members) {
             tasks.spawn(resources::sample(timeline.clone(), endpoint.clone(), member.data_dir()));
         }
@@ -122,8 +124,8 @@ impl Soak {
             self.await_redundancy(service).await;
         }
         let before = self.store_expiring(service, "before").await;
-        let (leader, any) =
-            (self.leader(service).await, service.nodes().start + self.rng.index(MEMBERS));
+        let leader = self.leader(service).await;
+        let any = service.nodes().start + self.rng.index(MEMBERS);
         let node = if is_mixed && self.rng.chance(1, 3) { any } else { leader };
         let other = self.rng.index(GATEWAY);
         let has_second_fault =
@@ -164,7 +166,8 @@ impl Soak {
     }
 
     fn mark_fault(&self, name: &str, node: usize) {
-        let (service, label) = (Service::ALL[node / MEMBERS], format!("{name} {}", node + 1));
+        let service = Service::ALL[node / MEMBERS];
+        let label = format!("{name} {}", node + 1);
         let time = self.timeline.now()..f64::INFINITY;
         self.timeline.events().faults.push(FaultPeriod { service, label, time });
     }

@@ -37,7 +37,8 @@ impl Drop for Picture {
 impl Picture {
     fn draw(&self) -> Drawn {
         std::fs::create_dir_all(self.file.with_file_name(""))?;
-        let (events, end) = (self.timeline.events(), self.timeline.now());
+        let events = self.timeline.events();
+        let end = self.timeline.now();
         let root = SVGBackend::new(&self.file, (1600, 1200)).into_drawing_area();
         root.fill(&WHITE)?;
         let areas = root.split_evenly((Service::ALL.len() + RESOURCES.len(), 1));
@@ -86,7 +87,9 @@ fn draw_service(area: &Area<'_>, events: &Events, service: Service, end: f64) ->
             one.is_acknowledged == next.is_acknowledged && next.time.start - one.time.end < 1.0
         });
         chart.draw_series(streaks.map(|streak| {
-            let (first, last, row) = (streak[0], streak[streak.len() - 1], row as f64);
+            let first = streak[0];
+            let last = streak[streak.len() - 1];
+            let row = row as f64;
             let color = if first.is_acknowledged { ACKNOWLEDGED } else { FAILED };
             // A single write is at least one pixel wide.
             let right = last.time.end.max(first.time.start + end / 1400.0);

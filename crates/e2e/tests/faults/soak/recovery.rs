@@ -51,8 +51,8 @@ impl Soak {
     }
 
     async fn restore(&mut self, service: Service, node: usize, backup: &[u8]) {
-        let (member, file) =
-            (&mut self.cluster.members[node], self.directory.path().join("backup"));
+        let member = &mut self.cluster.members[node];
+        let file = self.directory.path().join("backup");
         fs::write(&file, backup).expect("the backup is written");
         member.leave().await;
         let mut command = Command::new(member.program());
@@ -86,7 +86,8 @@ impl Soak {
         if service == Service::Replica {
             return self.cluster.spawn(node);
         }
-        let (endpoints, member) = (&self.clients.endpoints, &mut self.cluster.members[node]);
+        let endpoints = &self.clients.endpoints;
+        let member = &mut self.cluster.members[node];
         let body = json!({ "name": member.name(), "peer_url": member.peer_url() });
         until("the member is added", async || {
             let request = endpoints[survivor].request(Method::POST, "/v1/cluster/members");

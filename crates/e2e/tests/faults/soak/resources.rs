@@ -83,7 +83,8 @@ fn disk_bytes(path: &Path) -> u64 {
 /// ignores the sawtooth of snapshots and compactions.
 fn growth(values: &[u64]) -> u64 {
     let third = values.len() / 3;
-    let (first, last) = (values[..third].iter().max(), values.iter().rev().take(third).min());
+    let first = values[..third].iter().max();
+    let last = values.iter().rev().take(third).min();
     first.zip(last).map_or(0, |(first, last)| last.saturating_sub(*first))
 }
 
@@ -119,12 +120,17 @@ impl Soak {
             Ok::<_, String>(positions)
         };
         until("the logs of an idle cluster stop growing", async || {
-            let (started, before) = (self.timeline.now(), positions().await?);
+            let started = self.timeline.now();
+            let before = positions().await?;
             sleep(IDLE_PERIOD).await;
             for ((name, entries, output), before) in positions().await?.into_iter().zip(before) {
-                let rate = (entries - before.1) as f64 / (self.timeline.now() - started);
+                let (_, earlier_entries, earlier_output) = before;
+                let rate = (entries - earlier_entries) as f64 / (self.timeline.now() - started);
                 require(rate <= MAX_IDLE_ENTRIES_PER_SECOND, format!("{name}: {rate} entries/s"))?;
-                require(output == before.2, format!("{name}: {}", &output[before.2.len()..]))?;
+                require(
+                    output == earlier_output,
+                    format!("{name}: {}", &output[earlier_output.len()..]),
+                )?;
             }
             Ok(())
         })
