@@ -67,10 +67,18 @@ impl Meta {
             read => read?,
         }
         let mut fields = &bytes[..];
-        let [magic, version, page_bytes, _flags] = [(); 4].map(|()| fields.get_u32_le());
-        let [root, _sequence, _freelist, pages, transaction, checksum] =
-            [(); 6].map(|()| fields.get_u64_le());
-        let is_valid = (magic, version) == (MAGIC, VERSION)
+        let magic = fields.get_u32_le();
+        let version = fields.get_u32_le();
+        let page_bytes = fields.get_u32_le();
+        let _flags = fields.get_u32_le();
+        let root = fields.get_u64_le();
+        let _sequence = fields.get_u64_le();
+        let _freelist = fields.get_u64_le();
+        let pages = fields.get_u64_le();
+        let transaction = fields.get_u64_le();
+        let checksum = fields.get_u64_le();
+        let is_valid = magic == MAGIC
+            && version == VERSION
             && checksum == fnv1a(&bytes[..META_BYTES - size_of::<u64>()])
             && page_bytes >= 512;
         Ok(is_valid.then_some(Self { page_bytes: page_bytes.into(), root, pages, transaction }))
@@ -86,6 +94,7 @@ impl Database {
     pub(super) fn open(file: File) -> Result<Self, BoltError> {
         let first = Meta::read(&file, 0)?.ok_or(BoltError::Foreign)?;
         let second = Meta::read(&file, first.page_bytes)?;
+        // bbolt writes the two meta pages alternately, so the newer valid one is current.
         let meta = second.filter(|second| second.transaction > first.transaction).unwrap_or(first);
         if meta.pages > file.metadata()?.len() / meta.page_bytes {
             return Err(BoltError::Corrupt("it is truncated"));
@@ -103,7 +112,8 @@ impl Database {
             if value.len() < HEADER_BYTES {
                 return Err(BoltError::Corrupt("a bucket header is truncated"));
             }
-            let (root, _sequence) = (value.get_u64_le(), value.get_u64_le());
+            let root = value.get_u64_le();
+            let _sequence = value.get_u64_le();
             return Ok(Some(match root {
                 0 => Cursor { leaf: Node::parse(value)?, ..Cursor::new(self, Vec::new()) },
                 root => Cursor::new(self, vec![root]),
@@ -120,8 +130,12 @@ impl Database {
         }
         let mut header = [0; HEADER_BYTES];
         self.file.read_exact_at(&mut header, id * page_bytes)?;
-        let (stored_id, span) =
-            ((&header[..]).get_u64_le(), u64::from((&header[12..]).get_u32_le()) + 1);
+        let mut fields = &header[..];
+        let stored_id = fields.get_u64_le();
+        let _flags = fields.get_u16_le();
+        let _element_count = fields.get_u16_le();
+        let overflow_pages = fields.get_u32_le();
+        let span = u64::from(overflow_pages) + 1;
         if stored_id != id || span > pages - id || span * page_bytes > MAX_NODE_BYTES {
             return Err(BoltError::Corrupt("a page header is invalid"));
         }
@@ -149,7 +163,8 @@ impl Node {
     fn parse(bytes: Bytes) -> Result<Self, BoltError> {
         let invalid = BoltError::Corrupt("a page is neither a valid branch nor a valid leaf");
         let Some(mut fields) = bytes.get(8..HEADER_BYTES) else { return Err(invalid) };
-        let (flags, count) = (fields.get_u16_le(), usize::from(fields.get_u16_le()));
+        let flags = fields.get_u16_le();
+        let count = usize::from(fields.get_u16_le());
         if !matches!(flags, BRANCH_PAGE | LEAF_PAGE) || (count + 1) * HEADER_BYTES > bytes.len() {
             return Err(invalid);
         }
@@ -163,11 +178,20 @@ impl Node {
     fn entry(&self, index: usize) -> Option<Entry> {
         let element = (index + 1) * HEADER_BYTES;
         let mut fields = &self.bytes[element..];
-        let [_flags, offset, key_len, value_len] = [(); 4].map(|()| fields.get_u32_le() as usize);
-        let start = element.checked_add(offset)?;
-        let middle = start.checked_add(key_len)?;
-        let end = middle.checked_add(value_len).filter(|end| *end <= self.bytes.len())?;
-        Some(Entry { key: self.bytes.slice(start..middle), value: self.bytes.slice(middle..end) })
+        let _flags = fields.get_u32_le();
+        let key_offset = fields.get_u32_le() as usize;
+        let key_len = fields.get_u32_le() as usize;
+        let value_len = fields.get_u32_le() as usize;
+        let key_start = element.checked_add(key_offset)?;
+        let value_start = key_start.checked_add(key_len)?;
+        let value_end = value_start.checked_add(value_len)?;
+        if value_end > self.bytes.len() {
+            return None;
+        }
+        Some(Entry {
+            key: self.bytes.slice(key_start..value_start),
+            value: self.bytes.slice(value_start..value_end),
+        })
     }
 }
 
@@ -194,7 +218,8 @@ impl<'a> Cursor<'a> {
             let Some(id) = self.pending.pop() else { return Ok(None) };
             let node = self.database.read_node(id)?;
             if !node.is_branch {
-                (self.leaf, self.index) = (node, 0);
+                self.leaf = node;
+                self.index = 0;
                 continue;
             }
             self.children += node.count as u64;
@@ -206,7 +231,8 @@ impl<'a> Cursor<'a> {
         let entry = self.leaf.entry(self.index);
         let entry = entry.ok_or(BoltError::Corrupt("an entry is outside its page"))?;
         self.index += 1;
-        if self.previous_key.replace(entry.key.clone()).is_some_and(|key| key >= entry.key) {
+        let previous_key = self.previous_key.replace(entry.key.clone());
+        if previous_key.is_some_and(|previous| previous >= entry.key) {
             return Err(BoltError::Corrupt("the keys are out of order"));
         }
         Ok(Some(entry))

@@ -60,7 +60,8 @@ impl<'a> Etcd<'a> {
 
     async fn connect_to(url: &'a str, connection: &'a Connection) -> Result<Self, GrpcStatus> {
         let anonymous = GrpcClient::new(url, Arc::clone(&connection.tls))?;
-        let (credentials, client) = (connection.credentials.as_ref(), anonymous.clone().into());
+        let credentials = connection.credentials.as_ref();
+        let client = Mutex::new(anonymous.clone());
         let etcd = Self { url, credentials, anonymous, client };
         etcd.login().await?;
         // A snapshot is one member's state. After a linearizable read, it has all earlier writes.
@@ -138,8 +139,11 @@ impl<'a> Etcd<'a> {
             Err(status) if status.code() == GrpcCode::Unimplemented => {}
             response => return response.map_err(failed),
         }
-        let (user, password) =
-            self.credentials.map_or(("", ""), |it| (&it.user[..], &it.password[..]));
+        // Even the response to a failed login shows whether authentication is enabled.
+        let (user, password) = match self.credentials {
+            Some(Credentials { user, password }) => (user.as_str(), password.as_str()),
+            None => ("", ""),
+        };
         let enabled = match within(TIMEOUT, self.anonymous.login(user, password)).await {
             Ok(_) => true,
             Err(status) if status.code() == GrpcCode::InvalidArgument => true,

@@ -1,5 +1,9 @@
 //! Converts etcd's database to a store. Equal etcd states give equal stores, so the members of a new
 //! cluster can each convert their own snapshot of an idle etcd.
+//!
+//! etcd's `key` bucket is the whole history in revision order, and can be much larger than the
+//! current state. The import therefore reads it twice: first to find the position of each key's
+//! newest value and to check the limits, and then to load only those values.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -42,15 +46,15 @@ pub(super) fn read(
     let mut import = Import { database: Database::open(file)?, options, warnings: Vec::new() };
     import.check_alarms()?;
     let auth = import.auth()?;
-    let index = import.index(progress)?;
-    let source_revision = index.revision.max(import.compacted()?);
+    let current = import.find_current_values(progress)?;
+    let source_revision = current.revision.max(import.compacted()?);
     if options.bump_revision > MAX_REVISION.saturating_sub(source_revision.0) {
         return Err(MigrationError::Bump);
     }
     let revision = Revision(source_revision.0 + options.bump_revision);
     let mut store = Store::for_import(revision, import.leases()?);
     store.auth = auth;
-    import.load_keys(&mut store, &index.positions, progress)?;
+    import.load_keys(&mut store, &current.positions, progress)?;
     let used = store.charged_bytes();
     import.check_quota(used)?;
     if used > options.quota_bytes / 4 * 3 {
@@ -70,17 +74,25 @@ struct Import {
 }
 
 /// The result of the first pass over the history.
-struct Index {
+struct CurrentValues {
     /// The positions in the history of the current values, in ascending order.
     positions: Vec<u64>,
     /// The revision of the last change.
     revision: Revision,
 }
 
-/// The newest value of a key.
-struct Version {
+/// The location and size of a key's newest value.
+struct NewestValue {
+    /// The number of changes that precede it in the history.
     position: u64,
-    value_len: usize,
+    len: usize,
+}
+
+/// One entry of the history: a put or a deletion of a key.
+struct Change {
+    id: ChangeId,
+    /// Has only the key if the change is a deletion.
+    pair: KeyValue,
 }
 
 impl Import {
@@ -94,7 +106,8 @@ impl Import {
         name: &'static str,
         decode: impl Fn(Entry) -> Option<T>,
     ) -> Result<Vec<T>, MigrationError> {
-        let (mut cursor, mut all) = (self.bucket(name)?, Vec::new());
+        let mut cursor = self.bucket(name)?;
+        let mut all = Vec::new();
         while let Some(entry) = cursor.next_entry()? {
             all.push(decode(entry).ok_or(MigrationError::Bucket(name))?);
         }
@@ -136,38 +149,61 @@ impl Import {
     }
 
     /// Finds the current value of each key, and checks the sizes.
-    fn index(&self, progress: &mut Progress) -> Result<Index, MigrationError> {
+    fn find_current_values(
+        &self,
+        progress: &mut Progress,
+    ) -> Result<CurrentValues, MigrationError> {
         progress.start("scanning the history", None)?;
-        let (mut cursor, mut position) = (self.bucket(schema::KEYS)?, 0);
-        let (mut versions, mut revision) = (HashMap::<Bytes, Version>::new(), Revision::FIRST);
-        // The quota also bounds the memory of `versions`.
+        let mut cursor = self.bucket(schema::KEYS)?;
+        let mut position = 0;
+        let mut revision = Revision::FIRST;
+        let mut newest_by_key = HashMap::<Bytes, NewestValue>::new();
+        // The keys are charged during the scan, so that the quota also bounds the size of the map.
         let mut keys_cost = 0;
         while let Some(entry) = cursor.next_entry()? {
-            let (id, KeyValue { key, value, .. }) = decode_change(&entry)?;
-            let key_cost = record_cost(key.0.len(), 0);
+            let Change { id, pair } = decode_change(&entry)?;
+            let key = pair.key.0;
+            let key_cost = record_cost(key.len(), 0);
             if id.is_delete {
-                keys_cost -= versions.remove(&key.0).map_or(0, |_| key_cost);
-            } else if versions
-                .insert(key.0, Version { position, value_len: value.0.len() })
-                .is_none()
-            {
-                keys_cost += key_cost;
-                self.check_quota(keys_cost)?;
+                if newest_by_key.remove(&key).is_some() {
+                    keys_cost -= key_cost;
+                }
+            } else {
+                let newest = NewestValue { position, len: pair.value.0.len() };
+                let is_new_key = newest_by_key.insert(key, newest).is_none();
+                if is_new_key {
+                    keys_cost += key_cost;
+                    self.check_quota(keys_cost)?;
+                }
             }
-            (revision, position) = (id.revision, position + 1);
+            revision = id.revision;
+            position += 1;
             progress.advance(1)?;
         }
-        let sizes = || versions.iter().map(|(key, newest)| (key.len() + newest.value_len, key));
-        let max = self.options.max_request_bytes;
-        if let Some((len, key)) = sizes().max().filter(|(len, _)| *len > max) {
-            return Err(MigrationError::KeyTooLarge { key: key_text(key), len, max });
-        }
-        self.check_quota(sizes().map(|(len, _)| record_cost(len, 0)).sum())?;
-        let mut positions: Vec<_> = versions.into_values().map(|newest| newest.position).collect();
+        self.check_sizes(&newest_by_key)?;
+        let mut positions: Vec<_> =
+            newest_by_key.into_values().map(|newest| newest.position).collect();
         positions.sort_unstable();
-        Ok(Index { positions, revision })
+        Ok(CurrentValues { positions, revision })
     }
 
+    /// Fails if a key with its value exceeds the request limit, or all of them exceed the quota.
+    fn check_sizes(
+        &self,
+        newest_by_key: &HashMap<Bytes, NewestValue>,
+    ) -> Result<(), MigrationError> {
+        let sizes = || newest_by_key.iter().map(|(key, newest)| (key.len() + newest.len, key));
+        let max = self.options.max_request_bytes;
+        // The error names the largest key, whose size is the limit that the operator must set.
+        if let Some((len, key)) = sizes().max()
+            && len > max
+        {
+            return Err(MigrationError::KeyTooLarge { key: key_text(key), len, max });
+        }
+        self.check_quota(sizes().map(|(len, _)| record_cost(len, 0)).sum())
+    }
+
+    /// Loads the values at `positions` of the history into `store`, which already has the leases.
     fn load_keys(
         &mut self,
         store: &mut Store,
@@ -175,15 +211,18 @@ impl Import {
         progress: &mut Progress,
     ) -> Result<(), MigrationError> {
         progress.start("loading the keys", Some(positions.len() as u64))?;
-        let (mut cursor, mut position) = (self.bucket(schema::KEYS)?, 0);
-        let (mut current, mut orphans) = (positions.iter().peekable(), 0);
+        let mut cursor = self.bucket(schema::KEYS)?;
+        let mut position = 0;
+        let mut remaining = positions.iter().peekable();
+        let mut orphans = 0;
         while let Some(entry) = cursor.next_entry()? {
-            let is_current = current.next_if_eq(&&position).is_some();
+            let is_current = remaining.next_if_eq(&&position).is_some();
             if is_current {
-                let mut record = record(decode_change(&entry)?.1);
+                let mut record = record(decode_change(&entry)?.pair);
                 // A later lease with this ID would own the key only on members that restart.
                 if record.lease != LeaseId::NONE && store.leases.get(record.lease).is_none() {
-                    (record.lease, orphans) = (LeaseId::NONE, orphans + 1);
+                    record.lease = LeaseId::NONE;
+                    orphans += 1;
                 }
                 store.import_key(record);
             }
@@ -207,7 +246,10 @@ impl Import {
                 0 => ttl_seconds,
                 checkpoint => checkpoint.min(ttl_seconds),
             };
-            (id != 0 && ttl_seconds <= MAX_TTL_SECONDS).then(|| Lease {
+            if id == 0 || ttl_seconds > MAX_TTL_SECONDS {
+                return None;
+            }
+            Some(Lease {
                 id: LeaseId(id),
                 ttl_seconds,
                 deadline_ms: remaining_seconds * 1000,
@@ -228,14 +270,17 @@ impl Import {
         })?;
         let mut users = Vec::new();
         for user in self.decode_all(schema::USERS, decode::<StoredUser>)? {
-            let (password, roles) = (self.password(&user)?, user.roles.into_iter().collect());
+            let password = self.password(&user)?;
+            let roles = user.roles.into_iter().collect();
             users.push((user.name, User { password, password_revision: 0, roles }));
         }
         Ok(Auth::imported(is_enabled, revision, users, roles))
     }
 
     fn password(&mut self, user: &StoredUser) -> Result<Option<PasswordHash>, MigrationError> {
-        if user.password.is_empty() || user.options.as_ref().is_some_and(|it| it.no_password) {
+        if user.password.is_empty()
+            || user.options.as_ref().is_some_and(|options| options.no_password)
+        {
             return Ok(None);
         }
         match PasswordHash::parse_bcrypt(&user.password) {
@@ -256,15 +301,21 @@ fn decode<M: prost::Message + Default>(entry: Entry) -> Option<M> {
     M::decode(entry.value).ok()
 }
 
-fn decode_change(entry: &Entry) -> Result<(ChangeId, KeyValue), MigrationError> {
-    let is_valid = |(id, pair): &(ChangeId, KeyValue)| {
-        id.is_delete
-            || pair.version.0 > 0
-                && pair.mod_revision.0.cast_unsigned() == id.revision.0
-                && (1..=pair.mod_revision.0).contains(&pair.create_revision.0)
-    };
-    let change = ChangeId::parse(&entry.key).zip(KeyValue::decode(&entry.value).ok());
-    change.filter(is_valid).ok_or(MigrationError::Bucket(schema::KEYS))
+fn decode_change(entry: &Entry) -> Result<Change, MigrationError> {
+    let invalid = || MigrationError::Bucket(schema::KEYS);
+    let id = ChangeId::parse(&entry.key).ok_or_else(invalid)?;
+    let pair = KeyValue::decode(&entry.value).map_err(|_| invalid())?;
+    if !id.is_delete && !is_valid_put(&pair, id.revision) {
+        return Err(invalid());
+    }
+    Ok(Change { id, pair })
+}
+
+/// Returns true if the metadata of `pair` is possible for a put at `revision`.
+fn is_valid_put(pair: &KeyValue, revision: Revision) -> bool {
+    pair.version.0 > 0
+        && pair.mod_revision.0.cast_unsigned() == revision.0
+        && (1..=pair.mod_revision.0).contains(&pair.create_revision.0)
 }
 
 fn record(pair: KeyValue) -> Record {
@@ -315,8 +366,13 @@ mod tests {
             assert_eq!((source_revision.0, store.revision().0, warnings), (50, 1050, vec![]));
             assert_eq!((store.mvcc.compacted().0, store.mvcc.live_keys()), (1050, 44));
             let key = |key: &str| {
-                let it = store.mvcc.get(key.as_bytes())?;
-                Some((it.value.len(), it.create_revision.0, it.mod_revision.0, it.version))
+                let record = store.mvcc.get(key.as_bytes())?;
+                Some((
+                    record.value.len(),
+                    record.create_revision.0,
+                    record.mod_revision.0,
+                    record.version,
+                ))
             };
             assert_eq!(
                 ["updated", "deleted", "recreated", "large"].map(key),

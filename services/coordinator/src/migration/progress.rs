@@ -52,7 +52,9 @@ impl Progress {
         if !bar.is_hidden() {
             bar.enable_steady_tick(REDRAW_INTERVAL);
         }
-        (self.step, self.bar, self.logged_at) = (step, bar, Duration::ZERO);
+        self.step = step;
+        self.bar = bar;
+        self.logged_at = Duration::ZERO;
         Ok(())
     }
 
@@ -61,7 +63,8 @@ impl Progress {
         self.bar.inc(units);
         if self.bar.is_hidden() && self.bar.elapsed() >= self.logged_at + LOG_INTERVAL {
             self.logged_at = self.bar.elapsed();
-            let (step, done) = (self.step, self.bar.position());
+            let step = self.step;
+            let done = self.bar.position();
             (self.print)(&match self.bar.length() {
                 Some(total) => format!("{step}: {}%", done.saturating_mul(100) / total.max(1)),
                 None => format!("{step}: {done} entries"),

@@ -121,7 +121,8 @@ mod tests {
     fn permissions_on_same_range_are_merged() {
         use etcd::PermissionKind::{Read, Write};
         let messages = [(Read, "b"), (Read, ""), (Write, "b"), (Read, "")].map(|(kind, end)| {
-            let (key, range_end) = (Blob("a".into()), Blob(end.into()));
+            let key = Blob("a".into());
+            let range_end = Blob(end.into());
             PermissionMessage { kind: Enum(kind), key, range_end }
         });
         let between = KeyRange::Between { start: "a".into(), end: "b".into() };

@@ -22,11 +22,13 @@ pub(super) async fn download(
 ) -> Result<File, MigrationError> {
     let failed = MigrationError::file("write a temporary file in", dir);
     let mut file = tempfile::tempfile_in(dir).map_err(&failed)?;
-    let (mut stream, mut checksum) = (etcd.snapshot().await?, TrailingChecksum::default());
+    let mut stream = etcd.snapshot().await?;
+    let mut checksum = TrailingChecksum::default();
     let mut is_first = true;
     while let Some(chunk) = etcd.next_chunk(&mut stream).await? {
         let bytes = &chunk.blob.0;
-        if std::mem::take(&mut is_first) {
+        if is_first {
+            is_first = false;
             check_format(bytes)?;
             let len = chunk.remaining_bytes.0.saturating_add(bytes.len() as u64);
             check_disk_space(dir, len)?;
@@ -36,7 +38,8 @@ pub(super) async fn download(
         file.write_all(bytes).map_err(&failed)?;
         progress.advance(bytes.len() as u64)?;
     }
-    checksum.verify().map(|()| file)
+    checksum.verify()?;
+    Ok(file)
 }
 
 /// Opens a snapshot file. With `skip_hash_check`, it may lack the checksum.
@@ -60,9 +63,12 @@ pub(super) fn open(
     };
     let mut chunk = read_chunk()?;
     check_format(&chunk)?;
+    // A bbolt file consists of whole pages, so an aligned length means that no checksum follows.
     if metadata.len().is_multiple_of(ALIGNMENT_BYTES) {
-        let missing = || MigrationError::NoChecksum(path.to_owned());
-        return skip_hash_check.then_some(file).ok_or_else(missing);
+        if !skip_hash_check {
+            return Err(MigrationError::NoChecksum(path.to_owned()));
+        }
+        return Ok(file);
     }
     progress.start("checking the snapshot", Some(metadata.len()))?;
     let mut checksum = TrailingChecksum::default();
@@ -71,7 +77,8 @@ pub(super) fn open(
         progress.advance(chunk.len() as u64)?;
         chunk = read_chunk()?;
     }
-    checksum.verify().map(|()| file)
+    checksum.verify()?;
+    Ok(file)
 }
 
 fn check_format(start: &[u8]) -> Result<(), MigrationError> {

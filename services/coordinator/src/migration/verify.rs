@@ -64,9 +64,11 @@ async fn compare_keys(
     progress: &mut Progress,
 ) -> Result<(), MigrationError> {
     let all = KeyRange::all();
-    let (mut records, mut start) = (copy.mvcc.scan(&all, None).peekable(), NUL);
+    let mut records = copy.mvcc.scan(&all, None).peekable();
+    let mut start = NUL;
     loop {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         while let Some(record) = records.next_if(|_| bytes < PAGE_BYTES) {
             bytes += record_cost(record.key.len(), record.value.len());
             page.push(record);
@@ -75,6 +77,7 @@ async fn compare_keys(
         let request = RangeRequest {
             key: Blob(start),
             range_end: Blob(end.clone().unwrap_or(NUL)),
+            // One more than the copy has, so that the response shows a key that the copy lacks.
             limit: Int(page.len() as i64 + 1),
             revision: Int(revision.0.cast_signed()),
             ..RangeRequest::default()
@@ -97,16 +100,21 @@ fn first_difference<'a>(
     pairs: &'a [KeyValue],
 ) -> Option<&'a [u8]> {
     let is_equal = |record: &Record, pair: &KeyValue| {
+        // The import detaches a key from a lease that does not exist.
         let lease = copy.leases.get(LeaseId(pair.lease.0)).map_or(LeaseId::NONE, |lease| lease.id);
-        let numbers = [&pair.create_revision, &pair.mod_revision, &pair.version];
         record.key == pair.key.0
-            && (&record.value, record.lease) == (&pair.value.0, lease)
-            && [record.create_revision.0, record.mod_revision.0, record.version]
-                == numbers.map(|number| number.0.cast_unsigned())
+            && record.value == pair.value.0
+            && record.lease == lease
+            && record.create_revision.0 == pair.create_revision.0.cast_unsigned()
+            && record.mod_revision.0 == pair.mod_revision.0.cast_unsigned()
+            && record.version == pair.version.0.cast_unsigned()
     };
-    let equal = records.iter().zip(pairs).take_while(|(a, b)| is_equal(a, b)).count();
-    let record_key = records.get(equal).map(|record| &record.key[..]);
-    record_key.into_iter().chain(pairs.get(equal).map(|pair| &pair.key.0[..])).min()
+    let equal =
+        records.iter().zip(pairs).take_while(|(record, pair)| is_equal(record, pair)).count();
+    let key_in_copy = records.get(equal).map(|record| &record.key[..]);
+    let key_in_etcd = pairs.get(equal).map(|pair| &pair.key.0[..]);
+    // Both sides are sorted, so the lower key is the one that the other side lacks.
+    [key_in_copy, key_in_etcd].into_iter().flatten().min()
 }
 
 async fn compare_lease_ttls(
@@ -165,9 +173,10 @@ fn compare_inventories(
     if granted + ended > 0 {
         changes.push(format!("{granted} leases were granted and {ended} ended"));
     }
-    if (&before.users, &before.roles) != (&after.users, &after.roles)
-        || (before.is_auth_enabled, before.auth_revision)
-            != (after.is_auth_enabled, after.auth_revision)
+    if before.users != after.users
+        || before.roles != after.roles
+        || before.is_auth_enabled != after.is_auth_enabled
+        || before.auth_revision != after.auth_revision
     {
         changes.push("users, roles or the authentication status changed".to_owned());
     }
@@ -258,12 +267,12 @@ mod tests {
         };
         assert!(compare_inventories(&base, &base, &base).unwrap().is_empty());
         let edits: [fn(&mut Inventory); 6] = [
-            |it| it.leases.clear(),
-            |it| it.users.clear(),
-            |it| it.users.values_mut().for_each(BTreeSet::clear),
-            |it| it.roles.values_mut().for_each(Vec::clear),
-            |it| drop(it.roles.insert("other".to_owned(), Vec::new())),
-            |it| it.is_auth_enabled = true,
+            |inventory| inventory.leases.clear(),
+            |inventory| inventory.users.clear(),
+            |inventory| inventory.users.values_mut().for_each(BTreeSet::clear),
+            |inventory| inventory.roles.values_mut().for_each(Vec::clear),
+            |inventory| drop(inventory.roles.insert("other".to_owned(), Vec::new())),
+            |inventory| inventory.is_auth_enabled = true,
         ];
         for edit in edits {
             let mut edited = base.clone();
