@@ -67,7 +67,8 @@ impl Agent {
 /// Returns the first host among `urls` that is not a wildcard.
 pub(super) fn first_host(urls: &[String]) -> String {
     let mut hosts = urls.iter().filter_map(|url| host_and_port(url)).map(|(host, _)| host);
-    let host = hosts.find(|host| !host.parse().is_ok_and(|it: IpAddr| it.is_unspecified()));
+    let host =
+        hosts.find(|host| !host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()));
     host.unwrap_or_else(|| "127.0.0.1".to_owned())
 }
 

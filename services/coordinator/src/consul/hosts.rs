@@ -52,8 +52,9 @@ impl Hosts {
 
     /// Returns the address of the client behind the trusted proxies.
     pub(crate) fn client_address(&self, headers: &HeaderMap, peer: IpAddr) -> IpAddr {
-        let is_trusted =
-            |it: IpAddr| self.trusted_proxies.iter().any(|net| net.contains(&it.to_canonical()));
+        let is_trusted = |address: IpAddr| {
+            self.trusted_proxies.iter().any(|net| net.contains(&address.to_canonical()))
+        };
         chassis::forwarded::client_address(headers, peer, &is_trusted).to_canonical()
     }
 
@@ -69,13 +70,14 @@ impl Hosts {
             return Err("the request names its host, but consul.host_nodes is not set".to_owned());
         }
         let stated_address = stated.and_then(|text| text.trim_matches(['[', ']']).parse().ok());
-        let client = stated_address.map(|it: IpAddr| it.to_canonical()).or(client);
+        let client = stated_address.map(|address: IpAddr| address.to_canonical()).or(client);
         let remote_address = client.filter(|address| !address.is_loopback());
-        let is_member_host = |it: &IpAddr| {
-            let is_localhost = *it == Ipv4Addr::LOCALHOST || *it == Ipv6Addr::LOCALHOST;
-            if self.has_nodes { is_localhost } else { it.is_loopback() }
+        // With host nodes, another loopback address such as 127.0.0.2 is a host of its own.
+        let is_member_host = |address: &IpAddr| {
+            let is_localhost = *address == Ipv4Addr::LOCALHOST || *address == Ipv6Addr::LOCALHOST;
+            if self.has_nodes { is_localhost } else { address.is_loopback() }
         };
-        let address = match client.filter(|it| !is_member_host(it)) {
+        let address = match client.filter(|address| !is_member_host(address)) {
             Some(address) => address.to_string(),
             // Members on one machine have different loopback addresses, but one host.
             None if self.has_nodes && is_loopback(&agent.member_address) => {
@@ -83,7 +85,8 @@ impl Hosts {
             }
             None => agent.member_address.clone(),
         };
-        let node = match stated.filter(|_| stated_address.is_none()) {
+        let stated_name = if stated_address.is_none() { stated } else { None };
+        let node = match stated_name {
             _ if !self.has_nodes => AGENT.to_owned(),
             Some(name) => agent.stored_name(validate_name(name)?),
             None => name_of_address(&address),
@@ -138,7 +141,11 @@ mod tests {
             ("10.0.0.7", Some("a/b"), None),
         ] {
             let host = hosts.identify(&agent, client.parse().ok(), stated).ok();
-            assert_eq!(host.as_ref().map(|it| (&*it.node, &*it.address)), expected, "{stated:?}");
+            assert_eq!(
+                host.as_ref().map(|host| (&*host.node, &*host.address)),
+                expected,
+                "{stated:?}"
+            );
         }
     }
 }

@@ -36,7 +36,8 @@ use crate::store::{Revision, Snapshot, Store};
 /// Returns this member's state for a stale read. It fails on a member that has not received any
 /// state yet, because clients would take an empty catalog for the loss of all instances.
 pub(crate) async fn stale_snapshot(coordinator: &Coordinator) -> Result<Snapshot, Failure> {
-    Some(coordinator.recent().await).filter(|store| has_state(store)).ok_or(Failure::NoLeader)
+    let store = coordinator.recent().await;
+    if has_state(&store) { Ok(store) } else { Err(Failure::NoLeader) }
 }
 
 fn has_state(store: &Store) -> bool {

@@ -69,12 +69,15 @@ fn instance_ranges(store: &Store, node: &str) -> Vec<KeyRange> {
 
 impl Scope {
     pub(crate) fn index(&self, store: &Store) -> Revision {
-        let (mvcc, catalog) = (&store.mvcc, store.mvcc.catalog());
+        let mvcc = &store.mvcc;
+        let catalog = store.mvcc.catalog();
+        // The last change in a range may be a delete that a compaction has discarded.
         let of_range =
             |range| mvcc.last_change(&range).max(catalog.compacted_deletes.last_in(&range));
         let of_key = |key: &Bytes| of_range(KeyRange::One(key.clone()));
         let nodes_of = |service| {
-            let mut nodes: Vec<_> = catalog.service(service).map(|it| it.node.as_str()).collect();
+            let mut nodes: Vec<_> =
+                catalog.service(service).map(|instance| instance.node.as_str()).collect();
             nodes.dedup();
             nodes.into_iter()
         };

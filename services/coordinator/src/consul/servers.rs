@@ -65,7 +65,8 @@ impl Server {
         let failed =
             || Check { status: Health::Critical, output: output.into(), ..Check::serf_health() };
         let checks = Vec::from_iter((!self.is_reachable).then(failed));
-        let (create_index, modify_index) = (Revision::FIRST, Revision::FIRST);
+        let create_index = Revision::FIRST;
+        let modify_index = Revision::FIRST;
         Instance {
             service,
             checks,
@@ -88,8 +89,15 @@ pub(crate) struct Servers {
 struct State {
     /// The start of the last linearizable read that succeeded.
     last_contact: Option<Instant>,
-    /// The reachability of each member, and the time of its last change.
-    reachability: BTreeMap<NodeId, (bool, u64)>,
+    reachability: BTreeMap<NodeId, Reachability>,
+}
+
+/// The state of this member's connection to a member.
+#[derive(Clone, Copy)]
+struct Reachability {
+    is_reachable: bool,
+    /// The Unix time in milliseconds at which `is_reachable` last changed.
+    since_ms: u64,
 }
 
 impl Servers {
@@ -100,7 +108,8 @@ impl Servers {
     /// Returns the members as this member knows them.
     pub(crate) async fn list(&self) -> Result<Vec<Server>, Failure> {
         let status = self.coordinator.status().await?;
-        let ((_, membership), own) = (&status.settled, self.groups.node());
+        let (_, membership) = &status.settled;
+        let own = self.groups.node();
         let reachability = &mut self.lock().reachability;
         reachability.retain(|node, _| membership.info.contains_key(node));
         let describe = |node: NodeId| {
@@ -110,11 +119,20 @@ impl Servers {
             // The membership can have a wildcard as the host of a peer URL.
             let host = first_host(&[std::slice::from_ref(&peer_url), &client_urls].concat());
             client_urls.push(peer_url);
-            let now = (node == own || self.groups.is_connected(node), self.clock.unix_ms());
-            let known = reachability.entry(node).or_insert(now);
-            *known = if known.0 == now.0 { *known } else { now };
-            let matched =
-                status.peers.iter().find(|peer| peer.node == node).map(|peer| peer.matched);
+            let current = Reachability {
+                is_reachable: node == own || self.groups.is_connected(node),
+                since_ms: self.clock.unix_ms(),
+            };
+            let recorded = reachability.entry(node).or_insert(current);
+            if recorded.is_reachable != current.is_reachable {
+                *recorded = current;
+            }
+            let last_index = if node == own {
+                status.last
+            } else {
+                let peer = status.peers.iter().find(|peer| peer.node == node);
+                peer.map_or(status.commit, |peer| peer.matched)
+            };
             Some(Server {
                 id: Uuid::from_u64_pair(self.coordinator.cluster_id(), node.0).to_string(),
                 member_id: node.0,
@@ -124,14 +142,9 @@ impl Servers {
                 client_host: first_host(&client_urls),
                 is_leader: status.leader == Some(node),
                 is_voter: membership.is_voter(node),
-                is_reachable: known.0,
-                stable_since_ms: known.1,
-                last_index: if node == own {
-                    status.last
-                } else {
-                    matched.unwrap_or(status.commit)
-                }
-                .0,
+                is_reachable: recorded.is_reachable,
+                stable_since_ms: recorded.since_ms,
+                last_index: last_index.0,
             })
         };
         Ok(membership.members().into_iter().filter_map(describe).collect())
@@ -168,8 +181,8 @@ impl Servers {
         };
         let address = async {
             loop {
-                let reachable =
-                    self.list().await.into_iter().flatten().filter(|it| it.is_reachable);
+                let servers = self.list().await.unwrap_or_default();
+                let reachable = servers.into_iter().filter(|server| server.is_reachable);
                 if let Some(first) = reachable.min_by(|a, b| a.name.cmp(&b.name)) {
                     agent.set_node_address(first.client_host);
                 }

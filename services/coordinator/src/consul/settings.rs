@@ -69,8 +69,9 @@ impl ConsulSettings {
     }
 
     pub(crate) fn dns_addresses(&self) -> Result<Vec<SocketAddr>, String> {
-        let resolve =
-            |text: &String| resolve_address(text).map_err(|it| format!("consul.dns_listen: {it}"));
+        let resolve = |text: &String| {
+            resolve_address(text).map_err(|reason| format!("consul.dns_listen: {reason}"))
+        };
         self.dns_listen.iter().map(resolve).collect()
     }
 
@@ -100,7 +101,7 @@ impl ConsulSettings {
             return Err("consul.dns_token must be printable ASCII without spaces".into());
         }
         if self.dns_domain.len() > MAX_DOMAIN_BYTES
-            || !self.domain_labels().iter().all(|it| is_label(it))
+            || !self.domain_labels().iter().all(|label| is_label(label))
         {
             return Err(format!(
                 "consul.dns_domain must be a domain name of at most {MAX_DOMAIN_BYTES} bytes, such as consul"
@@ -113,7 +114,11 @@ impl ConsulSettings {
         self.trusted_networks()?;
         Datacenters::new(self, &Arc::default())?;
         let is_allowed = may_expose || !self.dns_services.is_empty();
-        match self.dns_addresses()?.iter().find(|it| !it.ip().is_loopback() && !is_allowed) {
+        match self
+            .dns_addresses()?
+            .iter()
+            .find(|address| !address.ip().is_loopback() && !is_allowed)
+        {
             Some(address) => Err(format!(
                 "consul.dns_listen = {address} is reachable from other machines, and DNS has no \
                  authentication; list the public services in consul.dns_services (\"*\" for all), \

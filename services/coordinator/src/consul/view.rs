@@ -86,7 +86,10 @@ impl<'a> CatalogView<'a> {
             output: deferred(check).unwrap_or(&check.output).to_owned(),
             ..check.clone()
         };
-        checks.iter().any(|it| deferred(it).is_some()).then(|| checks.iter().map(latest).collect())
+        if checks.iter().all(|check| deferred(check).is_none()) {
+            return None;
+        }
+        Some(checks.iter().map(latest).collect())
     }
 
     /// Returns the node with this stored name.
@@ -113,7 +116,10 @@ impl<'a> CatalogView<'a> {
         let servers = self.servers.iter().filter(|_| name.eq_ignore_ascii_case(SERVER_SERVICE));
         // Permissions protect only one spelling of a reserved name.
         let is_exact = self.requires_auth && keys::is_reserved(&name.to_lowercase());
-        let stored = self.catalog.service(name).filter(|it| !is_exact || it.service.name == name);
+        let stored = self
+            .catalog
+            .service(name)
+            .filter(|instance| !is_exact || instance.service.name == name);
         let mut entries = self.entries(stored.chain(servers));
         entries.sort_by(|a, b| a.position().cmp(&b.position()));
         entries
@@ -194,7 +200,7 @@ impl ServiceEntry {
         let of_node = self
             .on
             .own_checks()
-            .filter(|it| !self.instance.is_native && it.check().id != SERF_HEALTH);
+            .filter(|entry| !self.instance.is_native && entry.check().id != SERF_HEALTH);
         of_node.chain(self.own_checks())
     }
 
@@ -212,6 +218,10 @@ impl ServiceEntry {
 
 impl CheckEntry {
     pub(crate) fn check(&self) -> &Check {
-        &self.instance.as_ref().map_or(&self.on.node.checks, |it| &it.checks)[self.position]
+        let checks = match &self.instance {
+            Some(instance) => &instance.checks,
+            None => &self.on.node.checks,
+        };
+        &checks[self.position]
     }
 }

@@ -201,7 +201,8 @@ impl Serialize for HealthEntry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let ServiceEntry { on, instance } = &self.0;
         let of_node = self.0.node_checks().map(|check| CheckJson::new(on, None, check));
-        let own = instance.checks.iter().map(|it| CheckJson::new(on, Some(&instance.service), it));
+        let own =
+            instance.checks.iter().map(|check| CheckJson::new(on, Some(&instance.service), check));
         HealthJson { node: on, service: &self.0, checks: of_node.chain(own).collect() }
             .serialize(serializer)
     }
@@ -249,7 +250,8 @@ struct CatalogJson<'a> {
 impl Serialize for CatalogEntry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let ServiceEntry { on, instance } = &self.0;
-        let (node, service) = (&on.node.definition, &instance.service);
+        let node = &on.node.definition;
+        let service = &instance.service;
         let json = CatalogJson {
             id: &node.id,
             node: &node.name,

@@ -49,7 +49,7 @@ impl Lookup {
             public_services: settings
                 .dns_services
                 .iter()
-                .map(|it| it.trim().to_lowercase())
+                .map(|name| name.trim().to_lowercase())
                 .collect(),
             token: settings.dns_token.trim().to_owned(),
             remote_lookups: tokio::sync::Semaphore::new(MAX_REMOTE_LOOKUPS),
@@ -66,7 +66,8 @@ impl Lookup {
     fn authorize(&self, service: Option<&str>) -> Result<(), ResponseCode> {
         let is_allowed = match &self.public_services[..] {
             [] => !self.agent().has_tokens_file && !self.coordinator.is_auth_enabled(),
-            listed => service.is_none_or(|name| listed.iter().any(|it| it == "*" || it == name)),
+            listed => service
+                .is_none_or(|name| listed.iter().any(|pattern| pattern == "*" || pattern == name)),
         };
         if is_allowed { Ok(()) } else { Err(ResponseCode::Refused) }
     }
@@ -132,17 +133,13 @@ impl Lookup {
     ) -> Result<T, ResponseCode> {
         let forwarder = self.consul.datacenters.get(datacenter).ok_or(ResponseCode::ServFail)?;
         let mut headers = HeaderMap::new();
-        headers.extend(
-            HeaderValue::from_str(&self.agent().datacenter)
-                .ok()
-                .map(|it| (http::HeaderName::from_static(FORWARDED_BY), it)),
-        );
-        if !self.token.is_empty() {
-            headers.extend(
-                HeaderValue::try_from(format!("Bearer {}", self.token))
-                    .ok()
-                    .map(|it| (AUTHORIZATION, it)),
-            );
+        if let Ok(own_datacenter) = HeaderValue::from_str(&self.agent().datacenter) {
+            headers.insert(FORWARDED_BY, own_datacenter);
+        }
+        if !self.token.is_empty()
+            && let Ok(credentials) = HeaderValue::try_from(format!("Bearer {}", self.token))
+        {
+            headers.insert(AUTHORIZATION, credentials);
         }
         let target = format!("{path}&dc={}", encode(datacenter));
         let request = ForwardRequest {
@@ -190,7 +187,8 @@ fn weight(weights: Weights, health: Health) -> Option<u16> {
 }
 
 fn local_target(entry: &ServiceEntry) -> Option<Target> {
-    let (node, service) = (&entry.on.node.definition, &entry.instance.service);
+    let node = &entry.on.node.definition;
+    let service = &entry.instance.service;
     Some(Target {
         weight: weight(service.weights, entry.health())?,
         node: node.name.clone(),

@@ -28,6 +28,10 @@ use crate::coordinator::Coordinator;
 const HEADER_BYTES: usize = 12;
 /// The size of a response to a client without EDNS.
 const PLAIN_UDP_BYTES: usize = 512;
+/// The QR bit in the third byte of the header (RFC 1035, section 4.1.1).
+const RESPONSE_FLAG: u8 = 0x80;
+/// The maximum number of questions and records in a query.
+const MAX_QUERY_ENTRIES: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Transport {
@@ -53,9 +57,10 @@ impl DnsServer {
             "DNS responses by response code. `dropped` counts queries beyond `limits.max_in_flight`.",
             &["code"],
         );
-        let (ttl_seconds, marks_truncation) =
-            (settings.dns_ttl_seconds, settings.dns_enable_truncate);
-        let encoder = ResponseEncoder { ttl_seconds, marks_truncation };
+        let encoder = ResponseEncoder {
+            ttl_seconds: settings.dns_ttl_seconds,
+            marks_truncation: settings.dns_enable_truncate,
+        };
         Self { lookup: Lookup::new(consul, coordinator, settings), encoder, responses }
     }
 
@@ -99,12 +104,14 @@ impl DnsServer {
 /// Returns the query, or else the error response to it. A response gets no response, because two
 /// servers could otherwise keep answering each other.
 fn parse(message: &[u8]) -> Option<Result<Message, Box<Message>>> {
-    let header = message.get(..HEADER_BYTES).filter(|header| header[2] & 0x80 == 0)?;
+    let header = message.get(..HEADER_BYTES).filter(|header| header[2] & RESPONSE_FLAG == 0)?;
     let id = u16::from_be_bytes([header[0], header[1]]);
+    // The header ends with the number of entries in each of the four sections.
+    let section_counts =
+        header[4..].chunks(2).map(|count| u16::from_be_bytes([count[0], count[1]]));
+    let entries: usize = section_counts.map(usize::from).sum();
     // Decompressing the names of many records would take much more memory than the message has.
-    let counts =
-        header[4..].chunks(2).map(|count| usize::from(u16::from_be_bytes([count[0], count[1]])));
-    let request = (counts.sum::<usize>() <= 8).then(|| Message::from_vec(message).ok()).flatten();
+    let request = if entries <= MAX_QUERY_ENTRIES { Message::from_vec(message).ok() } else { None };
     let Some(request) = request else {
         return Some(Err(Box::new(Message::error_msg(id, OpCode::Query, ResponseCode::FormErr))));
     };

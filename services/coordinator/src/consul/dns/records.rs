@@ -13,12 +13,22 @@ use crate::consul::Agent;
 
 pub(super) struct Answer {
     pub(super) code: ResponseCode,
-    /// Each answer with the address record of the name that it refers to.
-    pub(super) records: Vec<(Record, Option<Record>)>,
+    pub(super) records: Vec<AnswerRecord>,
     pub(super) authority: Option<Record>,
 }
 
-type Records = Vec<(Record, Option<Record>)>;
+/// A record of the answer section.
+pub(super) struct AnswerRecord {
+    pub(super) record: Record,
+    /// The address of the name that `record` refers to, for the additional section.
+    pub(super) additional: Option<Record>,
+}
+
+impl AnswerRecord {
+    const fn without_additional(record: Record) -> Self {
+        Self { record, additional: None }
+    }
+}
 
 /// Answers with at most `limit` records of a service, which are chosen at random.
 pub(super) async fn answer(
@@ -30,13 +40,12 @@ pub(super) async fn answer(
     let mut found = find(lookup, query, question, limit).await;
     // A stub resolver does not follow an alias itself, so one within the domain is resolved here.
     if let Ok(records) = &mut found
-        && let [(Record { data: RData::CNAME(CNAME(alias)), .. }, _)] = &records[..]
+        && let [only] = &records[..]
+        && let RData::CNAME(CNAME(alias)) = &only.record.data
         && query.query_type != RecordType::CNAME
     {
-        let (question, query) = (
-            Question::parse(alias, &lookup.agent().domain),
-            Query::query(alias.clone(), query.query_type),
-        );
+        let question = Question::parse(alias, &lookup.agent().domain);
+        let query = Query::query(alias.clone(), query.query_type);
         records.extend(find(lookup, &query, question, limit).await.unwrap_or_default());
     }
     let code = found.as_ref().err().copied().unwrap_or(ResponseCode::NoError);
@@ -51,7 +60,7 @@ async fn find(
     query: &Query,
     question: Question,
     limit: usize,
-) -> Result<Records, ResponseCode> {
+) -> Result<Vec<AnswerRecord>, ResponseCode> {
     let agent = lookup.agent();
     match question {
         Question::Service { name, tag, datacenter } => {
@@ -75,14 +84,8 @@ async fn find(
             Ok(addresses(query, &HostSet::new([address.to_string().as_str()].into_iter()), limit))
         }
         Question::Apex => Ok(match query.query_type {
-            RecordType::SOA => vec![(soa(agent), None)],
-            RecordType::NS => Vec::from_iter(
-                in_domain(agent, &[&agent.node_name, "node", &agent.datacenter]).map(|server| {
-                    let glue =
-                        ip(&agent.node_address()).map(|address| record(&server, address.into()));
-                    (record(&query.name, RData::NS(NS(server))), glue)
-                }),
-            ),
+            RecordType::SOA => vec![AnswerRecord::without_additional(soa(agent))],
+            RecordType::NS => Vec::from_iter(name_server(agent, &query.name)),
             _ => Vec::new(),
         }),
         Question::Unknown => Err(ResponseCode::NXDomain),
@@ -92,7 +95,7 @@ async fn find(
 
 /// Returns the distinct addresses of the requested type. If no host is an IP address, the answer is
 /// an alias for the first one, because a name cannot have both (RFC 1034, section 3.6.2).
-fn addresses(query: &Query, hosts: &HostSet, limit: usize) -> Records {
+fn addresses(query: &Query, hosts: &HostSet, limit: usize) -> Vec<AnswerRecord> {
     let draw = |pool: &Pool<IpAddr>| -> Vec<RData> {
         pool.shuffled().take(limit).map(|address| RData::from(*address)).collect()
     };
@@ -108,32 +111,55 @@ fn addresses(query: &Query, hosts: &HostSet, limit: usize) -> Records {
         RecordType::ANY => draw(&hosts.any_ip),
         _ => Vec::new(),
     };
-    data.into_iter().map(|data| (record(&query.name, data), None)).collect()
+    data.into_iter()
+        .map(|data| AnswerRecord::without_additional(record(&query.name, data)))
+        .collect()
+}
+
+/// Returns the NS record that names the agent's node as the server of `zone`, with its glue record.
+fn name_server(agent: &Agent, zone: &Name) -> Option<AnswerRecord> {
+    let server = in_domain(agent, &[&agent.node_name, "node", &agent.datacenter])?;
+    let glue = ip(&agent.node_address()).map(|address| record(&server, address.into()));
+    Some(AnswerRecord { record: record(zone, RData::NS(NS(server))), additional: glue })
 }
 
 /// Returns `None` if the host of the instance is not a valid name.
-fn srv(
-    agent: &Agent,
-    name: &Name,
-    target: &Target,
-    datacenter: &str,
-) -> Option<(Record, Option<Record>)> {
+fn srv(agent: &Agent, name: &Name, target: &Target, datacenter: &str) -> Option<AnswerRecord> {
     let address = ip(target.host());
+    // The target of an SRV record must be a name. An IP address gets the name of its node, or else
+    // a name that encodes it.
     let target_name = match address {
-        Some(address) => (target.address.is_empty())
-            .then(|| in_domain(agent, &[&target.node, "node", datacenter]))
-            .flatten()
-            .or_else(|| in_domain(agent, &[&to_hex(address), "addr", datacenter]))?,
+        Some(address) => {
+            let node_name = if target.address.is_empty() {
+                in_domain(agent, &[&target.node, "node", datacenter])
+            } else {
+                None
+            };
+            node_name.or_else(|| in_domain(agent, &[&to_hex(address), "addr", datacenter]))?
+        }
         None => host_name(target.host())?,
     };
     let additional = address.map(|address| record(&target_name, address.into()));
     let srv = SRV::new(1, target.weight, target.port, target_name);
-    Some((record(name, RData::SRV(srv)), additional))
+    Some(AnswerRecord { record: record(name, RData::SRV(srv)), additional })
 }
 
 fn soa(agent: &Agent) -> Record {
     let name = |labels: &[&str]| in_domain(agent, labels).expect("the domain was validated");
-    let soa = SOA::new(name(&["ns"]), name(&["hostmaster"]), 1, 3600, 600, 86_400, 0);
+    let serial = 1;
+    let refresh_seconds = 3600;
+    let retry_seconds = 600;
+    let expire_seconds = 86_400;
+    let negative_ttl_seconds = 0;
+    let soa = SOA::new(
+        name(&["ns"]),
+        name(&["hostmaster"]),
+        serial,
+        refresh_seconds,
+        retry_seconds,
+        expire_seconds,
+        negative_ttl_seconds,
+    );
     record(&name(&[]), RData::SOA(soa))
 }
 

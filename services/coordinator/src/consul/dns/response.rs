@@ -7,10 +7,10 @@ use std::collections::HashSet;
 
 use hickory_proto::ProtoError;
 use hickory_proto::op::Message;
-use hickory_proto::rr::{Name, RData, Record};
+use hickory_proto::rr::{RData, Record};
 use hickory_proto::serialize::binary::{BinEncodable as _, BinEncoder};
 
-use super::records::Answer;
+use super::records::{Answer, AnswerRecord};
 use super::{HEADER_BYTES, PLAIN_UDP_BYTES, Transport};
 
 /// Consul's limit for a buffer of 512 bytes, with or without EDNS.
@@ -23,6 +23,8 @@ const MIN_RECORD_BYTES: usize = 16;
 const SRV_NUMBERS_BYTES: usize = 6;
 /// Marks an offset as a compressed name. Only an offset without these bits can be used.
 const POINTER: u16 = 0xc000;
+/// The offset in the header of the counts of answer, authority and additional records.
+const RECORD_COUNTS_OFFSET: usize = 6;
 
 /// The size limits of one response.
 struct Limits {
@@ -65,21 +67,23 @@ impl ResponseEncoder {
         answer: &Answer,
         transport: Transport,
     ) -> Option<Vec<u8>> {
-        let all = answer.records.len();
+        let available = answer.records.len();
         let limits = Limits::of(&head, transport);
-        let fits = |head: &Message, count| {
+        let encode_if_it_fits = |head: &Message, count| {
             let message = self.encode_first(head, answer, count).ok()?;
             (message.len() <= limits.bytes).then_some(message)
         };
-        let most = all.min(limits.answers);
-        if let Some(complete) = (most == all).then(|| fits(&head, all)).flatten() {
+        if available <= limits.answers
+            && let Some(complete) = encode_if_it_fits(&head, available)
+        {
             return Some(complete);
         }
-        let counts: Vec<_> = (1..=most).collect();
-        let count = counts.partition_point(|count| fits(&head, *count).is_some());
+        // The size of a record depends on name compression, so a binary search finds how many fit.
+        let counts: Vec<_> = (1..=available.min(limits.answers)).collect();
+        let count = counts.partition_point(|count| encode_if_it_fits(&head, *count).is_some());
         head.metadata.truncation =
-            count == 0 || self.marks_truncation && transport == Transport::Udp;
-        fits(&head, count).or_else(|| head.to_vec().ok())
+            count == 0 || (self.marks_truncation && transport == Transport::Udp);
+        encode_if_it_fits(&head, count).or_else(|| head.to_vec().ok())
     }
 
     /// Encodes a response with the first `count` answers and the addresses of their targets.
@@ -89,19 +93,27 @@ impl ResponseEncoder {
         answer: &Answer,
         count: usize,
     ) -> Result<Vec<u8>, ProtoError> {
+        // The EDNS options are a record of the additional section, so they are written last.
         let mut start = head.clone();
         let edns = start.edns.take();
-        let (mut message, query) = (Vec::new(), &head.queries[0].name);
-        let (mut encoder, mut names, mut additionals) =
-            (BinEncoder::new(&mut message), HashSet::new(), Vec::new());
+        let mut message = Vec::new();
+        let mut encoder = BinEncoder::new(&mut message);
         encoder.emit_vec(&start.to_vec()?)?;
-        let question = |name: &Name| (name == query).then_some(HEADER_BYTES);
-        for (record, additional) in &answer.records[..count] {
-            let data = emit(&mut encoder, record, question(&record.name), self.ttl_seconds)?;
-            let target = matches!(record.data, RData::SRV(_)).then_some(data + SRV_NUMBERS_BYTES);
-            additionals.extend(
-                additional.iter().filter(|it| names.insert(&it.name)).map(|it| (it, target)),
-            );
+
+        let query_name = &head.queries[0].name;
+        let mut additional_names = HashSet::new();
+        let mut additionals = Vec::new();
+        for AnswerRecord { record, additional } in &answer.records[..count] {
+            // The name of the question directly follows the header.
+            let name_at = (record.name == *query_name).then_some(HEADER_BYTES);
+            let data_at = emit(&mut encoder, record, name_at, self.ttl_seconds)?;
+            if let Some(additional) = additional
+                && additional_names.insert(&additional.name)
+            {
+                let is_srv = matches!(record.data, RData::SRV(_));
+                let target_at = is_srv.then_some(data_at + SRV_NUMBERS_BYTES);
+                additionals.push((additional, target_at));
+            }
         }
         // A negative answer is not cached, so that a new service resolves immediately.
         if let Some(record) = &answer.authority {
@@ -110,9 +122,14 @@ impl ResponseEncoder {
         for (record, name_at) in &additionals {
             emit(&mut encoder, record, *name_at, self.ttl_seconds)?;
         }
-        edns.iter().try_for_each(|edns| edns.emit(&mut encoder))?;
-        let counts = [count, answer.authority.iter().len(), additionals.len() + edns.iter().len()];
-        for (field, count) in message[6..HEADER_BYTES].chunks_mut(2).zip(counts) {
+        if let Some(edns) = &edns {
+            edns.emit(&mut encoder)?;
+        }
+        let authority_count = usize::from(answer.authority.is_some());
+        let additional_count = additionals.len() + usize::from(edns.is_some());
+        let counts = [count, authority_count, additional_count];
+        for (field, count) in message[RECORD_COUNTS_OFFSET..HEADER_BYTES].chunks_mut(2).zip(counts)
+        {
             field.copy_from_slice(&u16::try_from(count).unwrap_or(u16::MAX).to_be_bytes());
         }
         Ok(message)

@@ -46,8 +46,13 @@ pub(super) struct TargetCache(Mutex<Contents>);
 
 #[derive(Default)]
 struct Contents {
-    entries: HashMap<Selector, (Version, Arc<TargetSet>)>,
+    entries: HashMap<Selector, CachedTargets>,
     bytes: usize,
+}
+
+struct CachedTargets {
+    version: Version,
+    targets: Arc<TargetSet>,
 }
 
 impl TargetCache {
@@ -58,22 +63,24 @@ impl TargetCache {
         version: Version,
         build: impl FnOnce() -> TargetSet,
     ) -> Arc<TargetSet> {
-        if let Some((cached_version, targets)) = self.lock().entries.get(&selector)
-            && *cached_version == version
+        if let Some(cached) = self.lock().entries.get(&selector)
+            && cached.version == version
         {
-            return Arc::clone(targets);
+            return Arc::clone(&cached.targets);
         }
         let targets = Arc::new(build());
         let mut contents = self.lock();
-        if let Some((_, outdated)) = contents.entries.remove(&selector) {
-            contents.bytes -= outdated.bytes;
+        if let Some(outdated) = contents.entries.remove(&selector) {
+            contents.bytes -= outdated.targets.bytes;
         }
         if (MIN_ENTRY_BYTES..=MAX_BYTES).contains(&targets.bytes) {
             if contents.bytes + targets.bytes > MAX_BYTES {
                 *contents = Contents::default();
             }
             contents.bytes += targets.bytes;
-            contents.entries.insert(selector, (version, Arc::clone(&targets)));
+            contents
+                .entries
+                .insert(selector, CachedTargets { version, targets: Arc::clone(&targets) });
         }
         targets
     }

@@ -109,16 +109,18 @@ fn resolve(mut shape: Shape, selector: Vec<String>) -> Option<(Vec<Step>, Shape)
             path.push(Step::AnyElement);
             shape = *element;
         }
-        let step;
-        (step, shape) = match shape {
+        shape = match shape {
             Shape::Struct(fields) => {
-                let (_, shape) = fields.iter().find(|(field, _)| *field == name)?;
-                (Step::Field(name), *shape)
+                let (_, field_shape) = fields.iter().find(|(field, _)| *field == name)?;
+                path.push(Step::Field(name));
+                *field_shape
             }
-            Shape::Map(value) => (Step::Key(name), *value),
+            Shape::Map(value_shape) => {
+                path.push(Step::Key(name));
+                *value_shape
+            }
             _ => return None,
         };
-        path.push(step);
     }
     Some((path, shape))
 }
@@ -131,7 +133,7 @@ impl Test {
             (Self::Number(expected), _) => value.as_i64().unwrap_or_default() == *expected,
             (Self::Bool(expected), _) => value.as_bool().unwrap_or_default() == *expected,
             (Self::Contains(element), Value::Array(list)) => {
-                list.iter().any(|it| it == element.as_str())
+                list.iter().any(|listed| listed == element.as_str())
             }
             (Self::Contains(key), Value::Object(map)) => map.contains_key(key),
             (Self::Contains(part), _) => value.is_string() && text.contains(part.as_str()),

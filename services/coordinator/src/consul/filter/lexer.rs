@@ -23,7 +23,8 @@ impl fmt::Display for Token<'_> {
 const SYMBOLS: [&str; 6] = ["(", ")", "[", "]", "==", "!="];
 
 pub(super) fn tokenize(text: &str) -> Result<Vec<Token<'_>>, String> {
-    let (mut tokens, mut rest) = (Vec::new(), text.trim_start());
+    let mut tokens = Vec::new();
+    let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
         let (token, len) = match first {
             '"' => double_quoted(rest)?,

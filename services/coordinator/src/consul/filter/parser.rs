@@ -56,11 +56,13 @@ impl Parser<'_> {
         }
         if self.take("(") {
             let inner = self.any(depth + 1)?;
-            return self.expect(")").map(|()| inner);
+            self.expect(")")?;
+            return Ok(inner);
         }
         let (selector, operator, is_negated) = match self.tokens {
             [_, Token::Word("in"), ..] | [_, Token::Word("not"), Token::Word("in"), ..] => {
-                let (value, is_negated) = (self.value()?, self.take("not"));
+                let value = self.value()?;
+                let is_negated = self.take("not");
                 self.expect("in")?;
                 (self.selector()?, Operator::Contains(value), is_negated)
             }
@@ -82,7 +84,8 @@ impl Parser<'_> {
         }
         if self.take("is") {
             let is_negated = self.take("not");
-            return self.expect("empty").map(|()| (Operator::IsEmpty, is_negated));
+            self.expect("empty")?;
+            return Ok((Operator::IsEmpty, is_negated));
         }
         let is_negated = self.take("not");
         if self.take("contains") {
@@ -102,9 +105,10 @@ impl Parser<'_> {
     fn selector(&mut self) -> Result<Vec<String>, String> {
         let mut path: Vec<String> = match self.tokens.first() {
             Some(Token::Word(word)) => word.split('.').map(str::to_owned).collect(),
-            Some(Token::Quoted(pointer)) if pointer.starts_with('/') => {
-                pointer[1..].split('/').map(|it| it.replace("~1", "/").replace("~0", "~")).collect()
-            }
+            Some(Token::Quoted(pointer)) if pointer.starts_with('/') => pointer[1..]
+                .split('/')
+                .map(|segment| segment.replace("~1", "/").replace("~0", "~"))
+                .collect(),
             _ => return Err(self.expected("a selector")),
         };
         self.tokens = &self.tokens[1..];
@@ -137,7 +141,9 @@ impl Parser<'_> {
     fn take(&mut self, text: &str) -> bool {
         let is_next =
             matches!(self.tokens, [Token::Word(next) | Token::Symbol(next), ..] if *next == text);
-        self.tokens = &self.tokens[usize::from(is_next)..];
+        if is_next {
+            self.tokens = &self.tokens[1..];
+        }
         is_next
     }
 

@@ -47,8 +47,8 @@ pub(super) async fn checks(call: Call) -> Result<Response, Problem> {
     checks.sort_by(|a, b| a.check().id.cmp(&b.check().id));
     checks.dedup_by(|a, b| a.check().id == b.check().id);
     let by_id = filtered(checks, filter).map(|entry| (entry.check().id.clone(), entry));
-    Ok(result
-        .respond(Document::new(&call).object(by_id).into_response(&call, result.store.revision())))
+    let document = Document::new(&call).object(by_id);
+    Ok(result.respond(document.into_response(&call, result.store.revision())))
 }
 
 /// Responds with one instance. With `?hash`, it waits until the instance's content hash differs.
@@ -60,13 +60,14 @@ pub(super) async fn service(call: Call) -> Result<Response, Problem> {
         #[serde(rename = "ContentHash")]
         hash: &'a str,
     }
-    let (id, node) = (call.name("service ID")?, call.host()?.node);
+    let id = call.name("service ID")?;
+    let node = call.host()?.node;
     let hash = |entry: &ServiceEntry| format!("{:016x}", entry.instance.modify_index.0);
     let scope =
         Scope::Definitions(service_name(&call, &id).await?.ok_or_else(|| unknown_service(&id))?);
     let has_changed = |result: &QueryResult| {
         find(&call, &result.store, &node, &id)
-            .is_none_or(|it| call.params.get("hash") != Some(&hash(&it)))
+            .is_none_or(|entry| call.params.get("hash") != Some(&hash(&entry)))
     };
     let result = call.query_until(scope, has_changed).await?;
     let entry = find(&call, &result.store, &node, &id).ok_or_else(|| unknown_service(&id))?;
@@ -95,7 +96,8 @@ fn unknown_service(id: &str) -> Problem {
 }
 
 pub(super) async fn health_by_name(call: Call, headers: HeaderMap) -> Result<Response, Problem> {
-    let (name, node) = (call.name("service name")?, call.host()?.node);
+    let name = call.name("service name")?;
+    let node = call.host()?.node;
     let result = call.read(Scope::Health(name.clone())).await?;
     let mut entries = call.agent_view(&result.store).service(&name);
     entries.retain(|entry| entry.instance.node == node);
@@ -104,7 +106,9 @@ pub(super) async fn health_by_name(call: Call, headers: HeaderMap) -> Result<Res
 }
 
 pub(super) async fn health_by_id(call: Call, headers: HeaderMap) -> Result<Response, Problem> {
-    let (id, node, mut entry) = (call.name("service ID")?, call.host()?.node, None);
+    let id = call.name("service ID")?;
+    let node = call.host()?.node;
+    let mut entry = None;
     if let Some(name) = service_name(&call, &id).await? {
         let result = call.read(Scope::Health(name.clone())).await?;
         entry = find(&call, &result.store, &node, &id)
@@ -117,7 +121,8 @@ pub(super) async fn health_by_id(call: Call, headers: HeaderMap) -> Result<Respo
 
 /// Returns the status that load balancers check for, and the aggregated status as text.
 fn aggregate(entries: &[ServiceEntry]) -> (StatusCode, &'static str) {
-    let checks = || entries.iter().flat_map(|it| it.node_checks().chain(&it.instance.checks));
+    let checks =
+        || entries.iter().flat_map(|entry| entry.node_checks().chain(&entry.instance.checks));
     match entries.iter().map(ServiceEntry::health).max() {
         None => (StatusCode::NOT_FOUND, "critical"),
         Some(Health::Passing) => (StatusCode::OK, "passing"),
@@ -142,8 +147,9 @@ fn health_response(
     body: &Value,
 ) -> Response {
     let (status, text) = aggregate(entries);
-    let accepts_text =
-        headers.get(header::ACCEPT).is_some_and(|it| it.as_bytes().starts_with(b"text/plain"));
+    let accepts_text = headers
+        .get(header::ACCEPT)
+        .is_some_and(|accept| accept.as_bytes().starts_with(b"text/plain"));
     match call.params.get("format").map_or(accepts_text, |format| format == "text") {
         true => (status, text).into_response(),
         false => (status, call.json(body)).into_response(),
@@ -192,9 +198,11 @@ pub(super) async fn update_check(call: Call, request: Request) -> Result<(), Pro
 }
 
 async fn heartbeat(call: &Call, status: Health, output: &str) -> Result<(), Problem> {
-    let (id, output) = (call.name("check ID")?, truncate_output(output));
+    let id = call.name("check ID")?;
+    let output = truncate_output(output);
     let update = CheckUpdate { id, status, output, source: UpdateSource::Heartbeat };
-    let (node, output_delay_ms) = (call.host()?.node, call.consul.output_delay_ms);
+    let node = call.host()?.node;
+    let output_delay_ms = call.consul.output_delay_ms;
     call.apply(ConsulCommand::UpdateCheckV8 { node, update, output_delay_ms }).await.map(drop)
 }
 
@@ -217,8 +225,11 @@ pub(super) async fn node_maintenance(call: Call) -> Result<(), Problem> {
 }
 
 fn enables_maintenance(call: &Call) -> Result<bool, Problem> {
-    let enable = call.params.boolean("enable")?.filter(|_| call.params.get("enable") != Some(""));
-    enable.ok_or_else(|| bad_request("Missing value for enable"))
+    let has_value = call.params.get("enable") != Some("");
+    match call.params.boolean("enable")? {
+        Some(enable) if has_value => Ok(enable),
+        _ => Err(bad_request("Missing value for enable")),
+    }
 }
 
 /// Registers the critical check that stands for maintenance. `service_id` is empty for the node.

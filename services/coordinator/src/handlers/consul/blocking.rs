@@ -64,8 +64,8 @@ impl Freshness {
     pub(super) const LINEARIZABLE: Self = Self { has_leader: true, last_contact: Duration::ZERO };
 
     pub(super) fn add_to(self, response: &mut Response) {
-        let (headers, has_leader) =
-            (response.headers_mut(), if self.has_leader { "true" } else { "false" });
+        let headers = response.headers_mut();
+        let has_leader = if self.has_leader { "true" } else { "false" };
         headers.insert(KNOWN_LEADER, HeaderValue::from_static(has_leader));
         headers.insert(LAST_CONTACT, duration::millis(self.last_contact).into());
     }
@@ -75,12 +75,14 @@ impl QueryResult {
     /// Returns true if the client's result at the index `known` may be outdated. A restore or a
     /// forced recovery can lower the index, and Consul's clients then reset theirs.
     fn supersedes(&self, known: Revision) -> bool {
+        if self.index >= known {
+            return self.index > known;
+        }
+        // A lower index is news only if the history that the client has seen is lost. A compaction
+        // that covers a lost history raises the floor.
         let mvcc = &self.store.mvcc;
-        // A compaction that covers a lost history raises the floor.
-        let is_compacted = || known < mvcc.compacted() && self.index >= index_floor(&self.store);
-        let is_lost =
-            || !is_compacted() && mvcc.check_watch(Revision(known.0.saturating_add(1))).is_err();
-        self.index > known || (self.index < known && is_lost())
+        let is_compacted = known < mvcc.compacted() && self.index >= index_floor(&self.store);
+        !is_compacted && mvcc.check_watch(Revision(known.0.saturating_add(1))).is_err()
     }
 
     /// Adds the headers without which clients cannot parse the response, even a 404.
@@ -129,10 +131,13 @@ impl Call {
         has_changed: impl Fn(&QueryResult) -> bool,
     ) -> Result<QueryResult, Problem> {
         let mut end = Instant::now() + wait.mul_f64(1.0 + JITTER * rand::random::<f64>());
-        if let Some(deadline) = self.deadline.and_then(|it| it.0.checked_sub(DEADLINE_MARGIN)) {
+        if let Some(deadline) =
+            self.deadline.and_then(|deadline| deadline.0.checked_sub(DEADLINE_MARGIN))
+        {
             end = end.min(deadline.into());
         }
-        let (coordinator, is_stale) = (self.app.coordinator(), self.params.is_stale()?);
+        let coordinator = self.app.coordinator();
+        let is_stale = self.params.is_stale()?;
         let stall = StallSignal { requires_leader: !is_stale, ..self.app.stall_signal() };
         let mut waiter = RangeWaiter::new(coordinator.subscriber());
         let _waiting = WaitingGauge::new(&self.consul.blocking_queries);

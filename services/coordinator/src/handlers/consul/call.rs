@@ -44,6 +44,7 @@ impl FromRequestParts<Api> for Call {
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
         let params = Params::parse(parts.uri.query());
         params.reject_unsupported()?;
+        // The name starts where the route's pattern has its parameter.
         let start = chassis::route(&parts.extensions).and_then(|route| route.find('{'));
         let name = start.and_then(|start| parts.uri.path().get(start..)).unwrap_or_default();
         let name: Vec<u8> = percent_decode_str(name).collect();
@@ -71,7 +72,8 @@ impl Call {
     }
 
     pub(super) fn host(&self) -> Result<Host, Problem> {
-        let header = self.host_header.as_ref().map(|it| String::from_utf8_lossy(it.as_bytes()));
+        let header =
+            self.host_header.as_ref().map(|value| String::from_utf8_lossy(value.as_bytes()));
         let stated = self.params.get(HOST_PARAM).or(header.as_deref());
         self.consul.hosts.identify(self.agent(), self.client, stated).map_err(bad_request)
     }
@@ -98,7 +100,8 @@ impl Call {
 
     /// Returns a linearizable snapshot, or with `?stale` this member's if `?max_stale` allows it.
     pub(super) async fn snapshot(&self) -> Result<Snapshot, Problem> {
-        let (coordinator, servers) = (self.app.coordinator(), &self.consul.servers);
+        let coordinator = self.app.coordinator();
+        let servers = &self.consul.servers;
         if self.params.max_stale()?.is_some_and(|max| servers.max_age() > max) {
             servers.contact_leader().await.map_err(failed)?;
         }

@@ -19,7 +19,8 @@ pub(super) async fn datacenters(call: Call) -> Result<Response, Problem> {
 }
 
 pub(super) async fn nodes(call: Call) -> Result<Response, Problem> {
-    let (filter, meta) = (call.params.filter(NodeEntry::SHAPE)?, call.params.node_meta());
+    let filter = call.params.filter(NodeEntry::SHAPE)?;
+    let meta = call.params.node_meta();
     let result = call.query(Scope::Prefix(keys::NODES.into())).await?;
     let view = call.view(&result.store, &[]);
     let nodes = view.node_names().into_iter().filter_map(|name| view.node(name));
@@ -29,7 +30,8 @@ pub(super) async fn nodes(call: Call) -> Result<Response, Problem> {
 
 /// Responds with the tags of each service.
 pub(super) async fn services(call: Call) -> Result<Response, Problem> {
-    let (filter, meta) = (call.params.filter(CatalogEntry::SHAPE)?, call.params.node_meta());
+    let filter = call.params.filter(CatalogEntry::SHAPE)?;
+    let meta = call.params.node_meta();
     let servers = call.servers().await?;
     let result = call.query(Scope::AllDefinitions).await?;
     let entries = call.view(&result.store, &servers).all_instances();
@@ -83,10 +85,9 @@ pub(super) fn by_id(
     instances.into_iter().map(move |entry| {
         let service = &entry.instance.service;
         let is_first = seen.insert(service.id.clone());
-        (
-            if is_first { service.id.clone() } else { format!("{}/{}", service.name, service.id) },
-            entry,
-        )
+        let id =
+            if is_first { service.id.clone() } else { format!("{}/{}", service.name, service.id) };
+        (id, entry)
     })
 }
 
@@ -96,13 +97,14 @@ impl Call {
         &self,
         scope: fn(String) -> Scope,
     ) -> Result<(QueryResult, Vec<ServiceEntry>), Problem> {
-        let (name, meta) = (self.name("service name")?, self.params.node_meta());
+        let name = self.name("service name")?;
+        let meta = self.params.node_meta();
         let result = self.query(scope(name.clone())).await?;
         let is_servers = name.eq_ignore_ascii_case(SERVER_SERVICE);
         let servers = if is_servers { self.servers().await? } else { Vec::new() };
         let mut entries = self.view(&result.store, &servers).service(&name);
-        entries.retain(|it| {
-            it.on.has_meta(&meta) && self.params.all("tag").all(|tag| it.has_tag(tag))
+        entries.retain(|entry| {
+            entry.on.has_meta(&meta) && self.params.all("tag").all(|tag| entry.has_tag(tag))
         });
         Ok((result, entries))
     }

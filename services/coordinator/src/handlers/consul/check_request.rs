@@ -96,9 +96,12 @@ fn kind(fields: Fields<'_>, remote_client: Option<IpAddr>) -> Result<CheckKind, 
     if let Some(name) = UNSUPPORTED_FIELDS.iter().find(|name| fields.is_set(name)) {
         return Err(not_implemented(format_args!("a check with `{name}`")));
     }
-    let (ttl, interval) = (fields.duration("TTL")?, fields.duration("Interval")?);
-    let targets = (fields.text("HTTP")?, fields.text("TCP")?, fields.text("GRPC")?);
-    let endpoint = match (targets.0.trim(), targets.1.trim(), targets.2.trim()) {
+    let ttl = fields.duration("TTL")?;
+    let interval = fields.duration("Interval")?;
+    let http = fields.text("HTTP")?;
+    let tcp = fields.text("TCP")?;
+    let grpc = fields.text("GRPC")?;
+    let endpoint = match (http.trim(), tcp.trim(), grpc.trim()) {
         ("", "", "") if ttl.is_zero() => return Err(invalid("TTL must be > 0 for TTL checks")),
         ("", "", "") => return Ok(CheckKind::Ttl { ttl_ms: millis(ttl) }),
         _ if !ttl.is_zero() => return Err(invalid("Interval and TTL cannot both be specified")),
@@ -112,8 +115,8 @@ fn kind(fields: Fields<'_>, remote_client: Option<IpAddr>) -> Result<CheckKind, 
         },
         ("", "", grpc) => {
             let (target, service) = grpc.split_once('/').unwrap_or((grpc, ""));
-            let (address, uses_tls) =
-                (address(target, remote_client)?, fields.boolean("GRPCUseTLS")?);
+            let address = address(target, remote_client)?;
+            let uses_tls = fields.boolean("GRPCUseTLS")?;
             Endpoint::Grpc { address, service: service.to_owned(), uses_tls }
         }
         _ => return Err(invalid("only one of HTTP, TCP and GRPC may be set")),
@@ -140,8 +143,10 @@ fn http_request(
 ) -> Result<HttpRequest, Problem> {
     let invalid_url = || invalid("HTTP must be an http:// or https:// URL");
     let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-    let (mut url, mut headers) = (url.ok_or_else(invalid_url)?, fields.headers("Header")?);
-    if let Some(client) = remote_client.filter(|_| is_localhost(url.host_str().unwrap_or_default()))
+    let mut url = url.ok_or_else(invalid_url)?;
+    let mut headers = fields.headers("Header")?;
+    if let Some(client) = remote_client
+        && is_localhost(url.host_str().unwrap_or_default())
     {
         url.set_ip_host(client).map_err(|()| invalid_url())?;
     }
@@ -155,14 +160,15 @@ fn http_request(
     url.as_str().parse::<Uri>().map_err(|_| invalid_url())?;
     let is_valid = |(name, values): (&String, &Vec<String>)| {
         HeaderName::try_from(name).is_ok()
-            && values.iter().all(|it| HeaderValue::try_from(it).is_ok())
+            && values.iter().all(|value| HeaderValue::try_from(value).is_ok())
     };
     if !headers.iter().all(is_valid) {
         return Err(invalid("Header has a name or value that HTTP does not allow"));
     }
-    let method =
-        Some(fields.text("Method")?.to_ascii_uppercase()).filter(|method| !method.is_empty());
-    let method = method.unwrap_or_else(|| "GET".to_owned());
+    let mut method = fields.text("Method")?.to_ascii_uppercase();
+    if method.is_empty() {
+        method = "GET".to_owned();
+    }
     if !method.parse().is_ok_and(|method: Method| method != Method::CONNECT) {
         return Err(invalid("Method must be an HTTP method such as GET"));
     }
@@ -179,20 +185,20 @@ fn http_request(
 /// Parses `HOST:PORT`. An empty host is `localhost`, as in Go.
 fn address(text: &str, remote_client: Option<IpAddr>) -> Result<String, Problem> {
     let full = if text.starts_with(':') { format!("localhost{text}") } else { text.to_owned() };
-    let authority = full.parse::<Authority>().ok().filter(|_| !full.contains('@'));
+    let authority = if full.contains('@') { None } else { full.parse::<Authority>().ok() };
     let parts =
         authority.as_ref().and_then(|authority| Some((authority.host(), authority.port_u16()?)));
     let (host, port) = parts.ok_or_else(|| invalid(&format!("{text:?} must be HOST:PORT")))?;
-    Ok(match remote_client.filter(|_| is_localhost(host)) {
-        Some(client) => std::net::SocketAddr::new(client, port).to_string(),
-        None => full,
+    Ok(match remote_client {
+        Some(client) if is_localhost(host) => std::net::SocketAddr::new(client, port).to_string(),
+        _ => full,
     })
 }
 
 fn is_localhost(host: &str) -> bool {
     let address = host.trim_matches(['[', ']']).parse();
     host.eq_ignore_ascii_case("localhost")
-        || address.is_ok_and(|it: IpAddr| it.is_loopback() || it.is_unspecified())
+        || address.is_ok_and(|address: IpAddr| address.is_loopback() || address.is_unspecified())
 }
 
 #[cfg(test)]

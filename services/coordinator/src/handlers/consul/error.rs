@@ -43,14 +43,19 @@ const NOT_IMPLEMENTED: [&str; 19] = [
 ];
 
 pub(super) fn render(details: &ProblemDetails) -> Response {
-    let own_status = details.extensions.get(STATUS).and_then(|it| u16::try_from(it.as_u64()?).ok());
-    let status = own_status.or((details.status == 401).then_some(403)).unwrap_or(details.status);
+    let own_status =
+        details.extensions.get(STATUS).and_then(|status| u16::try_from(status.as_u64()?).ok());
+    // Consul responds with 403 to a request without valid credentials.
+    let default_status = if details.status == 401 { 403 } else { details.status };
+    let status = own_status.unwrap_or(default_status);
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     // Clients print the text, so it must not carry terminal escapes.
     let printable = |c: char| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c };
     // Terraform and OpenTofu split a state into several keys when they find "too large".
     let is_unmarked = status == StatusCode::PAYLOAD_TOO_LARGE
-        && !["too large", "Transaction contains"].iter().any(|it| details.detail.contains(it));
+        && !["too large", "Transaction contains"]
+            .iter()
+            .any(|marker| details.detail.contains(marker));
     let start = if is_unmarked { "Request too large: " } else { "" };
     let text: String =
         start.chars().chain(details.detail.chars()).take(MAX_TEXT_CHARS).map(printable).collect();

@@ -46,7 +46,8 @@ impl<'a> Fields<'a> {
 
     pub(super) fn get(self, name: &str) -> Option<&'a Value> {
         let mut fields = self.0?.iter();
-        fields.find(|(given, value)| is_named(given, name) && !value.is_null()).map(|(_, it)| it)
+        let (_, value) = fields.find(|(given, value)| is_named(given, name) && !value.is_null())?;
+        Some(value)
     }
 
     /// Returns the fields that are in none of the `known` lists and do not have their zero value.
@@ -124,8 +125,9 @@ impl<'a> Fields<'a> {
 
     /// Reads HTTP headers, whose values are lists or single strings.
     pub(super) fn headers(self, name: &str) -> Result<BTreeMap<String, Vec<String>>, Problem> {
-        let convert =
-            |value: &Value| value.as_str().map(|it| vec![it.to_owned()]).or_else(|| texts(value));
+        let convert = |value: &Value| {
+            value.as_str().map(|text| vec![text.to_owned()]).or_else(|| texts(value))
+        };
         self.map(name, "an object of arrays of strings", convert)
     }
 
@@ -151,8 +153,9 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn objects(self, name: &str) -> Result<Vec<Self>, Problem> {
-        let convert =
-            |value: &'a Value| value.as_array()?.iter().map(|it| Self::of(it).ok()).collect();
+        let convert = |value: &'a Value| {
+            value.as_array()?.iter().map(|element| Self::of(element).ok()).collect()
+        };
         Ok(self.convert(name, "an array of objects", convert)?.unwrap_or_default())
     }
 }

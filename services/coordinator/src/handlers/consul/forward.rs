@@ -49,7 +49,9 @@ pub(super) async fn layer(
     if matches!(request.uri().path(), REGISTER | DEREGISTER) {
         let (parts, body) = read(request).await?;
         let in_body = Fields::of(&parse_json(&body)?)?.text("Datacenter")?;
-        datacenter = if in_body.is_empty() { datacenter } else { in_body };
+        if !in_body.is_empty() {
+            datacenter = in_body;
+        }
         request = Request::from_parts(parts, body.into());
     }
     if api.consul.agent.is_local(&datacenter) {
@@ -122,8 +124,9 @@ fn target(parts: &Parts) -> String {
 
 fn request_headers(call: &Call, received: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    headers
-        .extend(chassis::auth::credentials(received).map(|value| (header::AUTHORIZATION, value)));
+    if let Some(credentials) = chassis::auth::credentials(received) {
+        headers.insert(header::AUTHORIZATION, credentials);
+    }
     let own = HeaderValue::from_str(&call.agent().datacenter).expect("the name was validated");
     headers.insert(FORWARDED_BY, own);
     if let Some(deadline) = call.deadline {
@@ -139,7 +142,8 @@ fn relay(mut remote: Streaming) -> Response {
         let standard = [header::CONTENT_TYPE, header::CONTENT_LENGTH, header::RETRY_AFTER];
         name.as_str().starts_with("x-consul-") || standard.contains(name)
     };
-    let (status, headers) = (remote.status, std::mem::take(&mut remote.headers));
+    let status = remote.status;
+    let headers = std::mem::take(&mut remote.headers);
     let chunks = stream::try_unfold(remote, |mut remote| async {
         remote.chunk().await.map(|chunk| Some((chunk?, remote)))
     });

@@ -36,7 +36,8 @@ pub(super) async fn node(call: Call) -> Result<Response, Problem> {
 
 /// Responds with the checks that have a status, or with all of them for `any`.
 pub(super) async fn state(call: Call) -> Result<Response, Problem> {
-    let (filter, meta) = (call.params.filter(CheckEntry::SHAPE)?, call.params.node_meta());
+    let filter = call.params.filter(CheckEntry::SHAPE)?;
+    let meta = call.params.node_meta();
     let state = call.name("check state")?;
     let result = call.query(Scope::Everything).await?;
     let view = call.view(&result.store, &[]);

@@ -75,7 +75,8 @@ pub(super) async fn read(call: Call) -> Result<Response, Problem> {
 
 /// Responds with the entries or the keys below a prefix.
 fn list(call: &Call, result: &QueryResult, stored_prefix: Bytes) -> Response {
-    let (mvcc, prefix_len) = (result.store.mvcc.clone(), stored_prefix.len());
+    let mvcc = result.store.mvcc.clone();
+    let prefix_len = stored_prefix.len();
     let mut records =
         RangeScan::new(&mvcc, RangeQuery::of(KeyRange::prefix(stored_prefix))).peekable();
     // As in Consul, listing the keys of an empty store succeeds.
@@ -85,10 +86,15 @@ fn list(call: &Call, result: &QueryResult, stored_prefix: Bytes) -> Response {
     let document = if call.params.has("keys") {
         // Consul has always accepted the misspelling too.
         let separator = call.params.get("separator").or(call.params.get("seperator"));
-        let (separator, mut last) = (separator.unwrap_or_default().to_owned(), None);
+        let separator = separator.unwrap_or_default().to_owned();
         let names = records.map(move |record| shorten(&record.key, prefix_len, &separator));
-        Document::new(call)
-            .array(names.filter(move |name| last.replace(name.clone()).as_ref() != Some(name)))
+        // The keys are sorted, so those that are shortened to the same name are adjacent.
+        let mut last_name = None;
+        let is_new = move |name: &String| {
+            let previous = last_name.replace(name.clone());
+            previous.as_ref() != Some(name)
+        };
+        Document::new(call).array(names.filter(is_new))
     } else {
         Document::new(call).array(records.map(move |record| EntryJson(KvEntry::of(&mvcc, &record))))
     };
@@ -97,10 +103,15 @@ fn list(call: &Call, result: &QueryResult, stored_prefix: Bytes) -> Response {
 
 /// Returns the Consul key up to and including the first separator after the prefix.
 fn shorten(stored_key: &[u8], prefix_len: usize, separator: &str) -> String {
-    let (rest, len) = (&stored_key[prefix_len..], separator.len());
-    let found =
-        (len > 0).then(|| rest.windows(len).position(|it| it == separator.as_bytes())).flatten();
-    let end = found.map_or(stored_key.len(), |at| prefix_len + at + len);
+    let separator = separator.as_bytes();
+    let after_prefix = &stored_key[prefix_len..];
+    let mut end = stored_key.len();
+    if !separator.is_empty()
+        && let Some(at) =
+            after_prefix.windows(separator.len()).position(|window| window == separator)
+    {
+        end = prefix_len + at + separator.len();
+    }
     String::from_utf8_lossy(&stored_key[keys::KV.len()..end]).into_owned()
 }
 
@@ -109,15 +120,18 @@ pub(super) async fn write(call: Call, request: Request) -> Result<Response, Prob
     reject_conflicts(&call, &["cas", "acquire", "release"])?;
     op.flags = call.params.number("flags")?.unwrap_or_default();
     if let Some(index) = call.params.number("cas")? {
-        (op.verb, op.index) = (KvVerb::Cas, Revision(index));
+        op.verb = KvVerb::Cas;
+        op.index = Revision(index);
     }
     for (name, verb) in [("acquire", KvVerb::Lock), ("release", KvVerb::Unlock)] {
         if let Some(session) = call.params.get(name) {
-            (op.verb, op.session) = (verb, session.to_ascii_lowercase());
+            op.verb = verb;
+            op.session = session.to_ascii_lowercase();
         }
     }
     let max_bytes = MAX_BODY_BYTES.min(call.app.max_request_bytes());
-    Body(op.value) = Body::at_most(request, max_bytes as u64).await?;
+    let Body(value) = Body::at_most(request, max_bytes as u64).await?;
+    op.value = value;
     apply(&call, op).await
 }
 

@@ -50,13 +50,18 @@ impl Document {
         [open, close]: [u8; 2],
         mut entries: impl Iterator<Item = (Option<String>, T)> + Send + 'static,
     ) -> Self {
-        let (is_pretty, mut separator) = (self.is_pretty, open);
+        let is_pretty = self.is_pretty;
+        let mut is_first = true;
         self.body.push_list(move |chunk| {
             let Some((key, value)) = entries.next() else {
-                chunk.extend((separator == open).then_some(open).into_iter().chain([close]));
+                if is_first {
+                    chunk.push(open);
+                }
+                chunk.push(close);
                 return false;
             };
-            chunk.push(std::mem::replace(&mut separator, b','));
+            chunk.push(if is_first { open } else { b',' });
+            is_first = false;
             if let Some(key) = key {
                 write(chunk, &key, false);
                 chunk.push(b':');
@@ -88,7 +93,9 @@ pub(super) fn filtered<T: Serialize>(
     elements: impl IntoIterator<Item = T>,
     filter: Option<Filter>,
 ) -> impl Iterator<Item = T> {
-    elements.into_iter().filter(move |element| filter.as_ref().is_none_or(|it| it.matches(element)))
+    elements
+        .into_iter()
+        .filter(move |element| filter.as_ref().is_none_or(|filter| filter.matches(element)))
 }
 
 fn json(body: Body) -> Response {

@@ -29,11 +29,14 @@ const MAX_META_VALUE_BYTES: usize = 512;
 
 pub(super) async fn register_service(call: Call, request: Request) -> Result<(), Problem> {
     let body = read_json(request).await?;
-    let (fields, host) = (Fields::of(&body)?, call.host()?);
+    let fields = Fields::of(&body)?;
+    let host = call.host()?;
     known_fields::of_service(fields)?;
     let mut service = parse_service(fields, fields.text("Name")?)?;
     // Only the catalog API takes zero weights for the default, because the Go client sends them.
-    fields.object("Weights")?.map(parse_weights).transpose()?;
+    if let Some(weights) = fields.object("Weights")? {
+        parse_weights(weights)?;
+    }
     if service.is_address_implied {
         service.address.clone_from(&host.address);
     }
@@ -57,7 +60,8 @@ pub(super) async fn register_service(call: Call, request: Request) -> Result<(),
 
 pub(super) async fn register_check(call: Call, request: Request) -> Result<(), Problem> {
     let body = read_json(request).await?;
-    let (fields, host) = (Fields::of(&body)?, call.host()?);
+    let fields = Fields::of(&body)?;
+    let host = call.host()?;
     known_fields::of_check(fields)?;
     let name = fields.text("Name")?;
     if name.is_empty() {
@@ -84,9 +88,9 @@ pub(super) async fn catalog_register(call: Call, request: Request) -> Result<Res
     }
     let checks = fields.object("Check")?.into_iter().chain(fields.objects("Checks")?);
     let mut checks: Vec<_> =
-        checks.map(|it| catalog_check(it, &definition.name)).collect::<Result<_, _>>()?;
+        checks.map(|check| catalog_check(check, &definition.name)).collect::<Result<_, _>>()?;
     // The agent's node and its `serfHealth` are defined by the settings.
-    checks.retain(|it| node != AGENT || it.check.id != SERF_HEALTH);
+    checks.retain(|registration| node != AGENT || registration.check.id != SERF_HEALTH);
     let definition = (node != AGENT).then_some(definition);
     let registration = CatalogRegistration {
         node,
@@ -96,7 +100,8 @@ pub(super) async fn catalog_register(call: Call, request: Request) -> Result<Res
         checks,
         replaces_checks: false,
     };
-    register(&call, registration, false).await.map(|()| call.json(&true))
+    register(&call, registration, NodeKind::Catalog).await?;
+    Ok(call.json(&true))
 }
 
 pub(super) async fn catalog_deregister(call: Call, request: Request) -> Result<Response, Problem> {
@@ -124,21 +129,33 @@ pub(super) async fn register_on_host(
     host: &Host,
     registration: CatalogRegistration,
 ) -> Result<(), Problem> {
-    let (node, definition) = (host.node.clone(), host.definition());
-    let is_host = definition.is_some();
-    register(call, CatalogRegistration { node, definition, ..registration }, is_host).await
+    let node = host.node.clone();
+    let definition = host.definition();
+    // A host without a definition uses the agent's node.
+    let node_kind = if definition.is_some() { NodeKind::Host } else { NodeKind::Catalog };
+    register(call, CatalogRegistration { node, definition, ..registration }, node_kind).await
+}
+
+/// The kind of node on which a registration is made.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NodeKind {
+    /// The node of the client's host, which is removed once it is empty.
+    Host,
+    /// The agent's node, or a node that a client defines through the catalog API.
+    Catalog,
 }
 
 async fn register(
     call: &Call,
     registration: CatalogRegistration,
-    is_host: bool,
+    node_kind: NodeKind,
 ) -> Result<(), Problem> {
     if let Some(service) = &registration.service {
         registry::authorize_spelling(call.app.coordinator(), &service.name)
             .await
             .map_err(failed)?;
     }
+    let is_host = node_kind == NodeKind::Host;
     let command = ConsulCommand::RegisterV8 { registration: Box::new(registration), is_host };
     if let ConsulReply::TookOver(Takeover { id, previous_address }) = call.apply(command).await? {
         tracing::warn!(
@@ -176,12 +193,12 @@ fn parse_service(fields: Fields<'_>, name: String) -> Result<Service, Problem> {
     let id = or_else(fields.text("ID")?, || name.clone());
     validate_id("service ID", &id)?;
     let tagged = fields.object_map("TaggedAddresses")?.into_iter().map(|(tag, fields)| {
-        Ok((
-            tag,
-            ServiceAddress { address: fields.text("Address")?, port: fields.small_number("Port")? },
-        ))
+        let address = fields.text("Address")?;
+        let port = fields.small_number("Port")?;
+        Ok((tag, ServiceAddress { address, port }))
     });
-    let (address, port) = (parse_address(fields, "service")?, fields.small_number("Port")?);
+    let address = parse_address(fields, "service")?;
+    let port = fields.small_number("Port")?;
     // Without a Port, some clients use the whole Address as the endpoint.
     if port != 0 && api::address::split(&address).is_ok_and(|(_, port)| port.is_some()) {
         return Err(bad_request(
@@ -199,7 +216,7 @@ fn parse_service(fields: Fields<'_>, name: String) -> Result<Service, Problem> {
         tagged_addresses: tagged.collect::<Result<_, Problem>>()?,
         weights: fields
             .object("Weights")?
-            .filter(|it| !it.is_empty())
+            .filter(|weights| !weights.is_empty())
             .map_or(Ok(Weights::default()), parse_weights)?,
         enable_tag_override: fields.boolean("EnableTagOverride")?,
     })
@@ -216,7 +233,7 @@ fn parse_weights(fields: Fields<'_>) -> Result<Weights, Problem> {
 fn parse_address(fields: Fields<'_>, kind: &str) -> Result<String, Problem> {
     let address = fields.text("Address")?.trim().to_owned();
     let is_wildcard =
-        address.trim_matches(['[', ']']).parse().is_ok_and(|it: IpAddr| it.is_unspecified());
+        address.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
     let is_unusable = |c: char| c.is_control() || c.is_whitespace() || c == '/';
     if is_wildcard || address.len() > MAX_ADDRESS_BYTES || address.contains(is_unusable) {
         return Err(bad_request(format!(
@@ -255,12 +272,14 @@ fn node_name(fields: Fields<'_>) -> Result<String, Problem> {
     if name.is_empty() {
         return Err(bad_request("Must provide node"));
     }
-    validate_id("node name", &name).map(|()| name)
+    validate_id("node name", &name)?;
+    Ok(name)
 }
 
 fn parse_node(fields: Fields<'_>, may_lack_address: bool) -> Result<NodeDefinition, Problem> {
-    let (name, id, address) =
-        (node_name(fields)?, fields.text("ID")?, parse_address(fields, "node")?);
+    let name = node_name(fields)?;
+    let id = fields.text("ID")?;
+    let address = parse_address(fields, "node")?;
     if address.is_empty() && !may_lack_address {
         return Err(bad_request("Must provide address if SkipNodeUpdate is not set"));
     }
@@ -268,8 +287,8 @@ fn parse_node(fields: Fields<'_>, may_lack_address: bool) -> Result<NodeDefiniti
         return Err(bad_request("Bad node ID: it must be a UUID"));
     }
     // Node metadata has no rules for its keys in the catalog API.
-    let (tagged_addresses, meta) =
-        (fields.text_map("TaggedAddresses")?, fields.text_map("NodeMeta")?);
+    let tagged_addresses = fields.text_map("TaggedAddresses")?;
+    let meta = fields.text_map("NodeMeta")?;
     Ok(NodeDefinition { name, id, address, tagged_addresses, meta })
 }
 
@@ -279,7 +298,9 @@ fn catalog_check(fields: Fields<'_>, node: &str) -> Result<CheckRegistration, Pr
         return Err(bad_request(format!("check node {own_node:?} does not match node {node:?}")));
     }
     reject_scripts(fields)?;
-    fields.object("Definition")?.map(reject_scripts).transpose()?;
+    if let Some(definition) = fields.object("Definition")? {
+        reject_scripts(definition)?;
+    }
     let id = fields.first_text(&["CheckID", "Name"])?;
     validate_id("check ID", &id)?;
     let status = match fields.text("Status")?.as_str() {

@@ -44,10 +44,15 @@ pub(super) async fn create(call: Call, request: Request) -> Result<Response, Pro
     };
     let checks = fields.texts("Checks")?;
     // An empty `Checks` is how older clients ask for a session without checks.
-    let default = || Vec::from_iter((checks != Some(Vec::new())).then(|| SERF_HEALTH.to_owned()));
-    let node_checks = fields.texts("NodeChecks")?.unwrap_or_else(default);
+    let wants_no_checks = checks.as_ref().is_some_and(Vec::is_empty);
+    let node_checks = match fields.texts("NodeChecks")? {
+        Some(listed) => listed,
+        None if wants_no_checks => Vec::new(),
+        None => vec![SERF_HEALTH.to_owned()],
+    };
     let service_checks = fields.objects("ServiceChecks")?.into_iter().map(|check| check.text("ID"));
-    let (node, ttl) = (fields.text("Node")?, fields.text("TTL")?);
+    let node = fields.text("Node")?;
+    let ttl = fields.text("TTL")?;
     let host = host.filter(|host| node.is_empty() || node.eq_ignore_ascii_case(&host.name));
     let session = Session {
         id: uuid::Uuid::new_v4().to_string(),
@@ -130,7 +135,8 @@ pub(super) async fn of_node(call: Call) -> Result<Response, Problem> {
     call.params.reject_filter()?;
     let node = call.agent().stored_name(&call.name("node name")?);
     let result = call.query(Scope::Prefix(keys::SESSIONS.into())).await?;
-    Ok(respond(&call, &result, result.store.mvcc.catalog().sessions().filter(|it| it.node == node)))
+    let sessions = result.store.mvcc.catalog().sessions().filter(|session| session.node == node);
+    Ok(respond(&call, &result, sessions))
 }
 
 fn id(call: &Call) -> Result<String, Problem> {
@@ -142,9 +148,10 @@ fn respond<'a>(
     result: &QueryResult,
     sessions: impl Iterator<Item = &'a Arc<Session>>,
 ) -> Response {
-    let (sessions, consul): (Vec<_>, _) = (sessions.cloned().collect(), Arc::clone(&call.consul));
-    let document =
-        Document::new(call).array(sessions.into_iter().map(move |it| to_json(&consul, &it)));
+    let sessions: Vec<_> = sessions.cloned().collect();
+    let consul = Arc::clone(&call.consul);
+    let document = Document::new(call)
+        .array(sessions.into_iter().map(move |session| to_json(&consul, &session)));
     result.respond(document.into_response(call, result.store.revision()))
 }
 

@@ -30,7 +30,9 @@ pub(super) async fn leader(call: Call) -> Result<Response, Problem> {
 /// Needs no credentials, as in Consul.
 pub(super) async fn peers(call: Call) -> Result<Response, Problem> {
     let servers = call.servers().await?;
-    Ok(call.json(&servers.iter().filter(|it| it.is_voter).map(Server::address).collect::<Vec<_>>()))
+    let voters = servers.iter().filter(|server| server.is_voter);
+    let addresses: Vec<_> = voters.map(Server::address).collect();
+    Ok(call.json(&addresses))
 }
 
 pub(super) async fn raft_configuration(call: Call) -> Result<Response, Problem> {
@@ -81,15 +83,15 @@ pub(super) async fn autopilot_health(call: Call) -> Result<Response, Problem> {
     };
     let voters = || servers.iter().filter(|server| server.is_voter);
     let healthy_voters = voters().filter(|server| server.is_reachable).count();
-    let is_healthy =
-        servers.iter().all(|it| it.is_reachable) && servers.iter().any(|it| it.is_leader);
+    let is_healthy = servers.iter().all(|server| server.is_reachable)
+        && servers.iter().any(|server| server.is_leader);
     let body = call.json(&json!({
         "Healthy": is_healthy,
         "FailureTolerance": healthy_voters.saturating_sub(voters().count() / 2 + 1),
         "Servers": servers.iter().map(describe).collect::<Vec<_>>(),
     }));
-    Ok((if is_healthy { StatusCode::OK } else { StatusCode::TOO_MANY_REQUESTS }, body)
-        .into_response())
+    let status = if is_healthy { StatusCode::OK } else { StatusCode::TOO_MANY_REQUESTS };
+    Ok((status, body).into_response())
 }
 
 pub(super) async fn members(call: Call) -> Result<Response, Problem> {
@@ -101,7 +103,8 @@ pub(super) async fn members(call: Call) -> Result<Response, Problem> {
 
 pub(super) async fn agent_self(call: Call) -> Result<Response, Problem> {
     call.authenticate().await?;
-    let (agent, servers) = (call.agent(), call.servers().await?);
+    let agent = call.agent();
+    let servers = call.servers().await?;
     let local = servers.iter().find(|server| server.member_id == call.app.member_id());
     let mut own = match local {
         Some(server) => member(agent, server).await,
@@ -109,8 +112,9 @@ pub(super) async fn agent_self(call: Call) -> Result<Response, Problem> {
     };
     let (name, id, address) = match call.host()?.definition() {
         Some(host) => {
-            own["Addr"] =
-                resolve(&host.address).await.map_or_else(|| own["Addr"].take(), |it| json!(it));
+            if let Some(ip) = resolve(&host.address).await {
+                own["Addr"] = json!(ip);
+            }
             (host.name, host.id, host.address)
         }
         None => {
@@ -146,9 +150,13 @@ pub(super) async fn agent_self(call: Call) -> Result<Response, Problem> {
 }
 
 async fn member(agent: &Agent, server: &Server) -> Value {
+    let address = match resolve(&server.host).await {
+        Some(ip) => ip.to_string(),
+        None => server.host.clone(),
+    };
     json!({
         "Name": server.name,
-        "Addr": resolve(&server.host).await.map_or_else(|| server.host.clone(), |it| it.to_string()),
+        "Addr": address,
         "Port": server.port,
         "Status": if server.is_reachable { ALIVE } else { FAILED },
         "Tags": {
@@ -163,8 +171,10 @@ async fn member(agent: &Agent, server: &Server) -> Value {
     })
 }
 
-/// Clients parse the address of a member as an IP address.
+/// Clients parse the address of a member as an IP address. IPv4 is preferred. Returns `None` if the
+/// lookup fails or times out, and the caller then reports what it has.
 async fn resolve(host: &str) -> Option<IpAddr> {
-    let addresses = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
-    addresses.ok()?.ok()?.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6)
+    let lookup = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
+    let Ok(Ok(addresses)) = lookup else { return None };
+    addresses.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6)
 }

@@ -57,27 +57,34 @@ pub(super) async fn run(call: Call, request: Request) -> Result<Response, Proble
             .array(entries.into_iter().map(|entry| OpResult { entry: EntryJson(entry) }))
             .text(r#","Errors":null}"#)
             .into_response(&call, revision),
-        Err(CommandError::Refused(ConsulError::RolledBack(errors))) => rolled_back(
-            &call,
-            errors.into_iter().map(|(at, error)| (at, error.to_string())).collect(),
-        ),
+        Err(CommandError::Refused(ConsulError::RolledBack(errors))) => {
+            let errors =
+                errors.into_iter().map(|(index, error)| OpError { index, text: error.to_string() });
+            rolled_back(&call, errors.collect())
+        }
         Err(error) => return Err(rejected(error)),
     };
-    if is_read { call.freshness()? } else { Freshness::LINEARIZABLE }.add_to(&mut response);
+    let freshness = if is_read { call.freshness()? } else { Freshness::LINEARIZABLE };
+    freshness.add_to(&mut response);
     Ok(response)
 }
 
-/// The position and the error text of each failed operation.
-type OpErrors = Vec<(usize, String)>;
+/// The failure of one operation of a transaction.
+struct OpError {
+    index: usize,
+    text: String,
+}
 
-fn rolled_back(call: &Call, errors: OpErrors) -> Response {
-    let errors: Vec<_> =
-        errors.into_iter().map(|(at, what)| json!({"OpIndex": at, "What": what})).collect();
+fn rolled_back(call: &Call, errors: Vec<OpError>) -> Response {
+    let errors: Vec<_> = errors
+        .into_iter()
+        .map(|error| json!({"OpIndex": error.index, "What": error.text}))
+        .collect();
     (StatusCode::CONFLICT, call.json(&json!({"Results": null, "Errors": errors}))).into_response()
 }
 
 /// An unknown verb is an error of its operation, as in Consul.
-fn parse(body: &[u8]) -> Result<Result<Vec<KvOp>, OpErrors>, Problem> {
+fn parse(body: &[u8]) -> Result<Result<Vec<KvOp>, Vec<OpError>>, Problem> {
     let items = match parse_json(body)? {
         Value::Array(items) => items,
         Value::Null if !body.trim_ascii().is_empty() => Vec::new(),
@@ -88,21 +95,22 @@ fn parse(body: &[u8]) -> Result<Result<Vec<KvOp>, OpErrors>, Problem> {
             format!("Transaction contains too many operations ({} > {MAX_OPS})", items.len());
         return Err(Problem::new(Code::TooLarge, text));
     }
-    let (mut ops, mut errors) = (Vec::new(), Vec::new());
-    for (at, item) in items.iter().enumerate() {
+    let mut ops = Vec::new();
+    let mut errors = Vec::new();
+    for (index, item) in items.iter().enumerate() {
         let fields = Fields::of(item)?;
         if let Some(kind) =
-            ["Node", "Service", "Check", "Session"].iter().find(|it| fields.get(it).is_some())
+            ["Node", "Service", "Check", "Session"].iter().find(|kind| fields.get(kind).is_some())
         {
             return Err(not_implemented(format_args!("the transaction operation `{kind}`")));
         }
         let missing =
-            || bad_request(format!("Failed to parse body: operation {at} has no field KV"));
+            || bad_request(format!("Failed to parse body: operation {index} has no field KV"));
         let fields = fields.object("KV")?.ok_or_else(missing)?;
         let verb = fields.text("Verb")?;
         match KvVerb::parse(&verb) {
             Some(verb) => ops.push(parse_op(verb, fields)?),
-            None => errors.push((at, format!("unknown KV verb {verb:?}"))),
+            None => errors.push(OpError { index, text: format!("unknown KV verb {verb:?}") }),
         }
     }
     Ok(if errors.is_empty() { Ok(ops) } else { Err(errors) })

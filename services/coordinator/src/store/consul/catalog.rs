@@ -71,24 +71,43 @@ impl LastChanges {
 
 /// A multimap from a node and an ID on it.
 #[derive(Clone, Debug, Default)]
-struct Links<T: Ord + Clone>(OrdSet<(String, String, T)>);
+struct Links<T: Ord + Clone>(OrdSet<Link<T>>);
+
+/// An entry of [`Links`]. The order of the fields keeps the entries of one node, and of one ID on
+/// it, adjacent.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Link<T> {
+    node: String,
+    id: String,
+    target: T,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum LinkChange {
+    Add,
+    Remove,
+}
 
 impl<T: Ord + Clone + Default> Links<T> {
-    fn set(&mut self, node: &str, id: &str, target: &T, is_linked: bool) {
-        let link = (node.to_owned(), id.to_owned(), target.clone());
-        if is_linked {
-            self.0.insert(link);
-        } else {
-            self.0.remove(&link);
-        }
+    fn update(&mut self, node: &str, id: &str, target: &T, change: LinkChange) {
+        let link = Link { node: node.to_owned(), id: id.to_owned(), target: target.clone() };
+        match change {
+            LinkChange::Add => self.0.insert(link),
+            LinkChange::Remove => self.0.remove(&link),
+        };
     }
 
     /// Returns the targets of one ID, or of all IDs on the node.
     fn get<'a>(&'a self, node: &'a str, id: Option<&'a str>) -> impl Iterator<Item = &'a T> {
-        let first = (node.to_owned(), id.unwrap_or_default().to_owned(), T::default());
-        (self.0.range((Bound::Included(first), Bound::Unbounded)))
-            .take_while(move |link| link.0 == node && id.is_none_or(|id| link.1 == id))
-            .map(|link| &link.2)
+        let first = Link {
+            node: node.to_owned(),
+            id: id.unwrap_or_default().to_owned(),
+            target: T::default(),
+        };
+        let from_first = self.0.range((Bound::Included(first), Bound::Unbounded));
+        from_first
+            .take_while(move |link| link.node == node && id.is_none_or(|id| link.id == id))
+            .map(|link| &link.target)
     }
 }
 
@@ -173,9 +192,8 @@ impl Catalog {
     /// Returns the Consul keys that a session has locked.
     pub(super) fn locked_by<'a>(&'a self, session: &'a str) -> impl Iterator<Item = &'a Bytes> {
         let first = (session.to_owned(), Bytes::new());
-        (self.locks.range((Bound::Included(first), Bound::Unbounded)))
-            .take_while(move |lock| lock.0 == session)
-            .map(|lock| &lock.1)
+        let from_first = self.locks.range((Bound::Included(first), Bound::Unbounded));
+        from_first.take_while(move |(holder, _)| holder == session).map(|(_, key)| key)
     }
 
     /// Returns the last changes of one service, or of all. Revisions up to the
@@ -217,7 +235,8 @@ impl Catalog {
     /// Returns true if changes of this key must be passed to [`update`](Self::update).
     pub(in crate::store) fn indexes(key: &[u8]) -> bool {
         let prefixes = [SERVICE_PREFIX, keys::NODES, keys::SESSIONS, keys::ATTRIBUTES];
-        key.starts_with(b"quartet/") && prefixes.iter().any(|it| key.starts_with(it.as_bytes()))
+        key.starts_with(b"quartet/")
+            && prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     }
 
     /// Replaces the previous record of a key with `record`. Either may be a tombstone.
@@ -233,7 +252,9 @@ impl Catalog {
             if let Some(lock) = previous.and_then(lock) {
                 self.locks.remove(&lock);
             }
-            self.locks.extend(lock(record));
+            if let Some(lock) = lock(record) {
+                self.locks.insert(lock);
+            }
         } else if let Some(name) = name_in(keys::NODES) {
             self.last_node_change = self.last_node_change.max(record.mod_revision);
             if let Ok(name) = str::from_utf8(name) {
@@ -259,13 +280,13 @@ impl Catalog {
         let mut instances = self.services.remove(&service).unwrap_or_default();
         let old = instances.remove(&*record.key);
         if let Some(old) = &old {
-            self.link(old, false);
+            self.update_instance_links(old, LinkChange::Remove);
         }
         let mut changes = LastChanges { any: record.mod_revision, definition: record.mod_revision };
         let new = Instance::decode(record).map(Arc::new);
         if let Some(instance) = &new {
             changes.definition = instance.modify_index;
-            self.link(instance, true);
+            self.update_instance_links(instance, LinkChange::Add);
             instances.insert(instance.key.clone(), Arc::clone(instance));
         }
         self.all_changes.include(changes);
@@ -298,25 +319,32 @@ impl Catalog {
         }
     }
 
-    fn link(&mut self, Instance { key, node, service, checks, .. }: &Instance, is_linked: bool) {
-        self.by_id.set(node, &service.id, key, is_linked);
+    fn update_instance_links(&mut self, instance: &Instance, change: LinkChange) {
+        let Instance { key, node, service, checks, .. } = instance;
+        self.by_id.update(node, &service.id, key, change);
         for check in checks {
-            self.by_check.set(node, &check.id, key, is_linked);
+            self.by_check.update(node, &check.id, key, change);
         }
     }
 
     fn update_session(&mut self, id: &str, record: &Record) {
         let new = serde_json::from_slice::<Session>(&record.value).ok();
         let new = new.filter(|session| session.id == id).map(Arc::new);
-        for (session, is_linked) in [(self.sessions.remove(id), false), (new.clone(), true)] {
-            let Some(session) = session else { continue };
-            self.session_nodes.set(&session.node, "", &session.id, is_linked);
-            for check in session.stored_checks() {
-                self.session_checks.set(&session.node, check, &session.id, is_linked);
-            }
-            self.review_session_checks(&session.node, session.stored_checks());
+        if let Some(old) = self.sessions.remove(id) {
+            self.update_session_links(&old, LinkChange::Remove);
         }
-        self.sessions.extend(new.map(|session| (id.to_owned(), session)));
+        if let Some(new) = new {
+            self.update_session_links(&new, LinkChange::Add);
+            self.sessions.insert(id.to_owned(), new);
+        }
+    }
+
+    fn update_session_links(&mut self, session: &Session, change: LinkChange) {
+        self.session_nodes.update(&session.node, "", &session.id, change);
+        for check in session.stored_checks() {
+            self.session_checks.update(&session.node, check, &session.id, change);
+        }
+        self.review_session_checks(&session.node, session.stored_checks());
     }
 
     /// Ends a compaction at `at`, and forgets the removed services and nodes if there are too many.

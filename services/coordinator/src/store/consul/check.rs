@@ -29,7 +29,9 @@ impl Health {
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        [Self::Passing, Self::Warning, Self::Critical].into_iter().find(|it| it.as_str() == text)
+        [Self::Passing, Self::Warning, Self::Critical]
+            .into_iter()
+            .find(|health| health.as_str() == text)
     }
 }
 
@@ -66,7 +68,8 @@ impl Check {
 
     /// Returns the passing [`SERF_HEALTH`] check.
     pub(crate) fn serf_health() -> Self {
-        let (name, kind) = ("Serf Health Status", CheckKind::External { type_name: String::new() });
+        let name = "Serf Health Status";
+        let kind = CheckKind::External { type_name: String::new() };
         Self {
             output: "Agent alive and reachable".to_owned(),
             ..Self::new(SERF_HEALTH.to_owned(), name.to_owned(), Health::Passing, kind)

@@ -233,7 +233,9 @@ impl Store {
         if author != ConsulAuthor::Caller(Caller::Node) && self.has_alarm(AlarmKind::Corrupt) {
             return Err(Denied::Corrupt.into());
         }
-        let (granted, user);
+        // The identity borrows from one of these.
+        let granted;
+        let user;
         let identity = match author {
             ConsulAuthor::Caller(caller) => {
                 // An expired token must be rejected before a use can extend it.
@@ -250,7 +252,8 @@ impl Store {
                 Identity::Granted(&granted)
             }
         };
-        let (mut draft, adds_data) = (Draft::new(self, identity)?, command.adds_data());
+        let mut draft = Draft::new(self, identity)?;
+        let adds_data = command.adds_data();
         let reply = command.run(&mut draft)?;
         let changes = draft.finish();
         if adds_data {

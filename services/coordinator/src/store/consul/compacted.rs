@@ -35,7 +35,8 @@ impl CompactedDeletes {
 
     /// Starts to record a compaction from the revision `previous` to `at`.
     pub(in crate::store) fn start(&mut self, previous: Revision, at: Revision) {
-        (self.floor, self.compacted) = (self.floor(previous), at);
+        self.floor = self.floor(previous);
+        self.compacted = at;
     }
 
     pub(in crate::store) fn insert(&mut self, key: &[u8], revision: Revision) {

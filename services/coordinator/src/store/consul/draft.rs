@@ -132,7 +132,8 @@ impl<'a> Draft<'a> {
     /// Creates the node if it does not exist.
     pub(super) fn node_mut(&mut self, name: &str) -> &mut Node {
         let stored = || self.store.mvcc.catalog().node(name).map(|node| Node::clone(node));
-        let (create_index, modify_index) = (self.revision, self.revision);
+        let create_index = self.revision;
+        let modify_index = self.revision;
         let pending = self.nodes.entry(name.to_owned()).or_insert_with(stored);
         pending.get_or_insert_with(|| Node { create_index, modify_index, ..Node::default() })
     }
@@ -143,30 +144,33 @@ impl<'a> Draft<'a> {
     }
 
     pub(super) fn instance_mut(&mut self, key: &Bytes) -> Option<&mut Instance> {
-        let stored = || self.store.mvcc.catalog().instance(key).map(|it| Instance::clone(it));
+        let stored =
+            || self.store.mvcc.catalog().instance(key).map(|instance| Instance::clone(instance));
         self.instances.entry(key.clone()).or_insert_with(stored).as_mut()
     }
 
     /// Returns the instance with this ID. One that was registered through Consul's API takes
     /// precedence, and an ID that only several native instances share identifies none of them.
     pub(super) fn find_instance(&self, node: &str, id: &str) -> Option<&Instance> {
-        let stored = self.catalog().instances_on(node, Some(id)).map(|it| &it.key);
-        let found = self.matching(stored, |it| it.node == node && it.service.id == id);
-        let only = || found.first().filter(|_| found.len() == 1);
+        let stored = self.catalog().instances_on(node, Some(id)).map(|instance| &instance.key);
+        let found =
+            self.matching(stored, |instance| instance.node == node && instance.service.id == id);
+        let only = || if found.len() == 1 { found.first() } else { None };
         found.iter().find(|instance| !instance.is_native).or_else(only).copied()
     }
 
     /// Returns a check and its owner.
     pub(super) fn find_check(&self, node: &str, id: &str) -> Option<(Owner, &Check)> {
-        let is_it = |check: &&Check| check.id == id;
-        if let Some(check) = self.node(node).and_then(|node| node.checks.iter().find(is_it)) {
+        let has_id = |check: &&Check| check.id == id;
+        if let Some(check) = self.node(node).and_then(|node| node.checks.iter().find(has_id)) {
             return Some((Owner::Node(node.to_owned()), check));
         }
-        let stored = self.catalog().check_owners(node, id).map(|it| &it.key);
-        let owners =
-            self.matching(stored, |it| it.node == node && it.checks.iter().any(|it| it.id == id));
+        let stored = self.catalog().check_owners(node, id).map(|owner| &owner.key);
+        let owners = self.matching(stored, |instance| {
+            instance.node == node && instance.checks.iter().any(|check| check.id == id)
+        });
         let owner = owners.into_iter().min_by_key(|owner| owner.is_native)?;
-        Some((Owner::Instance(owner.key.clone()), owner.checks.iter().find(is_it)?))
+        Some((Owner::Instance(owner.key.clone()), owner.checks.iter().find(has_id)?))
     }
 
     /// Returns the instances that match, among the stored candidates and the pending instances.
@@ -177,7 +181,10 @@ impl<'a> Draft<'a> {
     ) -> Vec<&Instance> {
         let unchanged = stored.filter(|key| !self.instances.contains_key(*key));
         let unchanged = unchanged.filter_map(|key| self.instance(key));
-        unchanged.chain(self.instances.values().flatten()).filter(|it| is_match(it)).collect()
+        unchanged
+            .chain(self.instances.values().flatten())
+            .filter(|instance| is_match(instance))
+            .collect()
     }
 
     pub(super) fn checks_mut(&mut self, owner: &Owner) -> &mut Vec<Check> {
@@ -191,7 +198,9 @@ impl<'a> Draft<'a> {
     pub(super) fn finish(mut self) -> Changes {
         self.derive_health();
         self.remove_empty_hosts();
-        let (catalog, revision, mut writes) = (self.catalog(), self.revision, Vec::new());
+        let catalog = self.catalog();
+        let revision = self.revision;
+        let mut writes = Vec::new();
         for (key, entry) in self.entries {
             KvEntry::write(&self.store.mvcc, &key, entry, &mut writes);
         }
@@ -218,7 +227,10 @@ impl Store {
         let mut writer = self.mvcc.write();
         for (key, value) in changes.writes {
             let previous = match value {
-                Some(value) => writer.put(&key, value, LeaseId::NONE).0,
+                Some(value) => {
+                    let (previous, _) = writer.put(&key, value, LeaseId::NONE);
+                    previous
+                }
                 None => writer.delete(&KeyRange::One(key)).pop(),
             };
             if let Some(previous) = previous {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::check::{Check, CheckKind, Health, ProbeDefinition};
 use super::draft::{Draft, Owner};
 use super::error::ConsulError;
-use super::instance::Routing;
+use super::instance::{Instance, Routing};
 use super::node::{AGENT, Node};
 use super::timers::{CheckKey, Timer};
 
@@ -53,7 +53,8 @@ impl Draft<'_> {
         };
         self.may_change(&owner)?;
         self.reject_native(&owner)?;
-        let (has_status, has_output) = (check.status == status, check.output == output);
+        let has_status = check.status == status;
+        let has_output = check.output == output;
         let may_defer = has_status && output_delay_ms > 0 && !check.has_expired();
         match (source, &check.kind) {
             (UpdateSource::Heartbeat, CheckKind::Ttl { ttl_ms }) => {
@@ -81,7 +82,9 @@ impl Draft<'_> {
     fn set_status(&mut self, owner: &Owner, key: CheckKey, status: Health, output: String) {
         let revision = self.revision;
         if let Some(check) = self.checks_mut(owner).iter_mut().find(|check| check.id == key.id) {
-            (check.status, check.output, check.modify_index) = (status, output, revision);
+            check.status = status;
+            check.output = output;
+            check.modify_index = revision;
         }
         self.cancel_timer(Timer::Output(key));
     }
@@ -92,7 +95,9 @@ impl Draft<'_> {
         let due = store.timers.iter().take_while(|(at_ms, _)| *at_ms <= store.now_ms());
         let due: Vec<_> = due.take(MAX_EXPIRED).map(|(_, timer)| timer).collect();
         // All are canceled first, because one that fires can restart another.
-        due.iter().for_each(|timer| self.cancel_timer(Timer::clone(timer)));
+        for timer in &due {
+            self.cancel_timer(Timer::clone(timer));
+        }
         for timer in due {
             match timer {
                 Timer::Session(id) => self.end_session(id),
@@ -141,58 +146,74 @@ impl Draft<'_> {
 
     /// Adds everything that follows from the pending nodes and instances.
     pub(super) fn derive_health(&mut self) {
-        for (node, id) in self.affected_checks() {
+        for CheckKey { node, id } in self.affected_checks() {
             self.follow_check(&node, &id);
         }
         self.include_instances_of_changed_nodes();
-        let (catalog, mut instances) = (self.catalog(), std::mem::take(&mut self.instances));
+        // The instances are taken out of the draft, so that it can be read while they change.
+        let mut instances = std::mem::take(&mut self.instances);
         for instance in instances.values_mut().flatten().filter(|instance| !instance.is_native) {
-            let node = self.node(&instance.node);
-            let critical = instance.checks.iter().find(|check| check.is_critical());
-            let critical = critical.or_else(|| node.and_then(Node::critical_check));
-            instance.failure = critical.map(|check| format!("check `{}` is critical", check.id));
-            if self.adds_routing || instance.routing.is_some() {
-                let has_passed = instance.routing.is_none_or(|routing| routing.has_passed)
-                    || Routing::of(instance.checks.iter()).has_passed;
-                let checks = node.into_iter().flat_map(|node| &node.checks).chain(&instance.checks);
-                instance.routing = Some(Routing { has_passed, ..Routing::of(checks) });
-            }
-            let service = &mut instance.service;
-            if let Some(node) =
-                node.filter(|_| service.is_address_implied && instance.node != AGENT)
-            {
-                service.address.clone_from(&node.definition.address);
-            }
-            let old = catalog.instance(&instance.key).filter(|old| !old.is_native);
-            if old.is_none_or(|old| old.service != *service) {
-                instance.modify_index = self.revision;
-            }
+            self.derive_instance(instance);
         }
         self.instances = instances;
     }
 
-    /// Returns the node and ID of each check that the pending changes add, change or remove.
-    fn affected_checks(&self) -> BTreeSet<(String, String)> {
-        let (catalog, mut affected) = (self.catalog(), BTreeSet::new());
-        let mut compare = |node: &str, old: Option<&Vec<Check>>, new: Option<&Vec<Check>>| {
-            for (one, other) in [(old, new), (new, old)] {
-                let is_changed = |check: &&Check| other.is_none_or(|other| !other.contains(check));
-                let changed = one.into_iter().flatten().filter(is_changed);
-                affected.extend(changed.map(|check| (node.to_owned(), check.id.clone())));
+    /// Updates the fields of an instance that follow from its checks and from its node.
+    fn derive_instance(&self, instance: &mut Instance) {
+        let node = self.node(&instance.node);
+        let own_critical = instance.checks.iter().find(|check| check.is_critical());
+        let critical = own_critical.or_else(|| node.and_then(Node::critical_check));
+        instance.failure = critical.map(|check| format!("check `{}` is critical", check.id));
+
+        if self.adds_routing || instance.routing.is_some() {
+            // An instance that has passed once keeps that mark, even if a check fails later.
+            let has_passed = instance.routing.is_none_or(|routing| routing.has_passed)
+                || Routing::of(instance.checks.iter()).has_passed;
+            let checks = node.into_iter().flat_map(|node| &node.checks).chain(&instance.checks);
+            instance.routing = Some(Routing { has_passed, ..Routing::of(checks) });
+        }
+
+        // On the agent's node, an implied address is that of the client that registered.
+        if let Some(node) = node
+            && instance.service.is_address_implied
+            && instance.node != AGENT
+        {
+            instance.service.address.clone_from(&node.definition.address);
+        }
+
+        // A change of health alone does not move the index of the definition.
+        let old = self.catalog().instance(&instance.key).filter(|old| !old.is_native);
+        if old.is_none_or(|old| old.service != instance.service) {
+            instance.modify_index = self.revision;
+        }
+    }
+
+    /// Returns the checks that the pending changes add, change or remove.
+    fn affected_checks(&self) -> BTreeSet<CheckKey> {
+        let catalog = self.catalog();
+        let mut affected = BTreeSet::new();
+        let mut add_differences = |node: &str, old: &[Check], new: &[Check]| {
+            let only_in_old = old.iter().filter(|check| !new.contains(check));
+            let only_in_new = new.iter().filter(|check| !old.contains(check));
+            for check in only_in_old.chain(only_in_new) {
+                affected.insert(CheckKey::new(node, &check.id));
             }
         };
         for (name, new) in &self.nodes {
-            compare(
-                name,
-                catalog.node(name).map(|it| &it.checks),
-                new.as_ref().map(|it| &it.checks),
-            );
+            let old_checks = catalog.node(name).map(|node| node.checks.as_slice());
+            let new_checks = new.as_ref().map(|node| node.checks.as_slice());
+            add_differences(name, old_checks.unwrap_or_default(), new_checks.unwrap_or_default());
         }
         for (key, new) in &self.instances {
-            let (old, new) = (catalog.instance(key).map(AsRef::as_ref), new.as_ref());
-            if let Some(instance) = new.or(old) {
-                compare(&instance.node, old.map(|it| &it.checks), new.map(|it| &it.checks));
-            }
+            let old = catalog.instance(key).map(AsRef::as_ref);
+            let Some(instance) = new.as_ref().or(old) else { continue };
+            let old_checks = old.map(|instance| instance.checks.as_slice());
+            let new_checks = new.as_ref().map(|instance| instance.checks.as_slice());
+            add_differences(
+                &instance.node,
+                old_checks.unwrap_or_default(),
+                new_checks.unwrap_or_default(),
+            );
         }
         affected
     }
@@ -228,22 +249,27 @@ impl Draft<'_> {
 
     /// An instance stores its node's address and health, because gateways read only instances.
     fn include_instances_of_changed_nodes(&mut self) {
-        let (catalog, mut keys) = (self.catalog(), Vec::new());
+        let catalog = self.catalog();
+        let mut keys = Vec::new();
         let status = |node: Option<&Node>| {
             let address = node.map(|node| node.definition.address.clone()).unwrap_or_default();
             (address, node.and_then(Node::critical_check).map(|check| check.id.clone()))
         };
-        let routing = |node: Option<&Node>| Routing::of(node.into_iter().flat_map(|it| &it.checks));
+        let routing =
+            |node: Option<&Node>| Routing::of(node.into_iter().flat_map(|node| &node.checks));
         for (name, new) in &self.nodes {
-            let (old, new) = (catalog.node(name).map(AsRef::as_ref), new.as_ref());
+            let old = catalog.node(name).map(AsRef::as_ref);
+            let new = new.as_ref();
             let has_new_status = status(old) != status(new);
             if has_new_status || routing(old) != routing(new) {
-                let instances = catalog.instances_on(name, None).filter(|it| {
-                    !it.is_native && (has_new_status || self.adds_routing || it.routing.is_some())
+                let instances = catalog.instances_on(name, None).filter(|instance| {
+                    !instance.is_native
+                        && (has_new_status || self.adds_routing || instance.routing.is_some())
                 });
                 keys.extend(instances.map(|instance| instance.key.clone()));
             }
         }
+        // `instance_mut` adds a stored instance to the pending ones.
         for key in keys {
             self.instance_mut(&key);
         }

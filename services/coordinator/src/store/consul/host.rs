@@ -13,9 +13,10 @@ impl Draft<'_> {
     /// definition.
     pub(super) fn add_host(&mut self, name: &str, host: NodeDefinition) -> Result<(), ConsulError> {
         self.store.auth.check_any_write(self.identity)?;
-        let (revision, existing) = (self.revision, self.catalog().node(name));
+        let revision = self.revision;
+        let existing = self.catalog().node(name);
         let has_moved =
-            existing.is_some_and(|it| it.is_host && it.definition.address != host.address);
+            existing.is_some_and(|node| node.is_host && node.definition.address != host.address);
         // The address of the node is also that of its instances.
         if has_moved && self.may_change(&Owner::Node(name.to_owned())).is_err() {
             for instance in self.catalog().instances_on(name, None) {
@@ -24,7 +25,9 @@ impl Draft<'_> {
         }
         let node = self.node_mut(name);
         if existing.is_none() || has_moved {
-            (node.definition, node.modify_index, node.is_host) = (host, revision, true);
+            node.definition = host;
+            node.modify_index = revision;
+            node.is_host = true;
         }
         if let Err(at) = node.checks.binary_search_by(|check| check.id.as_str().cmp(SERF_HEALTH)) {
             let check =
@@ -43,17 +46,21 @@ impl Draft<'_> {
         let affected: BTreeSet<_> =
             of_instances.chain(of_sessions).chain(self.nodes.keys()).collect();
         let empty: Vec<_> =
-            affected.into_iter().filter(|it| self.is_empty_host(it)).cloned().collect();
+            affected.into_iter().filter(|name| self.is_empty_host(name)).cloned().collect();
         self.nodes.extend(empty.into_iter().map(|name| (name, None)));
     }
 
     fn is_empty_host(&self, name: &str) -> bool {
-        let (catalog, Some(node)) = (self.catalog(), self.node(name)) else { return false };
+        let Some(node) = self.node(name) else { return false };
+        let catalog = self.catalog();
+        // A stored instance or session that is also pending is decided by its pending state.
         node.is_host
             && node.checks.iter().all(|check| check.id == SERF_HEALTH)
             && self.instances.values().flatten().all(|instance| instance.node != name)
             && self.sessions.values().flatten().all(|session| session.node != name)
-            && catalog.instances_on(name, None).all(|it| self.instances.contains_key(&it.key))
+            && catalog
+                .instances_on(name, None)
+                .all(|instance| self.instances.contains_key(&instance.key))
             && catalog.sessions_on(name).all(|id| self.sessions.contains_key(id))
     }
 }

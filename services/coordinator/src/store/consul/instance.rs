@@ -154,7 +154,8 @@ impl Instance {
         let json = record.value.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&record.value);
         let Stored { address, port, tags, meta, check, status, reason, probe, consul } =
             serde_json::from_slice(json).ok()?;
-        let (id, name) = (instance_name.to_owned(), name.to_owned());
+        let id = instance_name.to_owned();
+        let name = name.to_owned();
         let status = status.unwrap_or_default();
         let mut instance = Self {
             key: record.key.to_bytes(),
@@ -182,8 +183,11 @@ impl Instance {
         service.tagged_addresses = stored.tagged_addresses;
         service.weights = stored.weights;
         service.enable_tag_override = stored.enable_tag_override;
-        (self.node, self.checks, self.is_native) = (stored.node, stored.checks, false);
-        (self.create_index, self.routing) = (stored.create_index, stored.routing);
+        self.node = stored.node;
+        self.checks = stored.checks;
+        self.is_native = false;
+        self.create_index = stored.create_index;
+        self.routing = stored.routing;
         if stored.revision == self.modify_index {
             self.modify_index = stored.modify_index.min(self.modify_index);
         }

@@ -74,7 +74,10 @@ mod tests {
         let long = "x".repeat(300);
         let names = [(AGENT, "a"), ("n", "a"), (AGENT, "a@n"), (AGENT, "a/n"), ("n", &long)];
         let keys = names.map(|(node, id)| instance("web", node, id));
-        let names = keys.each_ref().map(|key| split_instance(key).unwrap().1);
+        let names = keys.each_ref().map(|key| {
+            let (_, instance_name) = split_instance(key).unwrap();
+            instance_name
+        });
         assert_eq!(names[..2], ["a", "a@n"]);
         assert_eq!(std::collections::BTreeSet::from(names).len(), names.len());
         for name in names {

@@ -64,7 +64,8 @@ impl KvEntry {
         if let Some(attributes) = stored.and_then(|record| Attributes::decode(record))
             && attributes.create_index == entry.create_index
         {
-            (entry.flags, entry.lock_index) = (attributes.flags, attributes.lock_index);
+            entry.flags = attributes.flags;
+            entry.lock_index = attributes.lock_index;
             entry.session = attributes.session;
         }
         entry
@@ -77,7 +78,8 @@ impl KvEntry {
         entry: Option<Self>,
         writes: &mut Vec<(Bytes, Option<Bytes>)>,
     ) {
-        let (value_key, mut attributes) = (keys::join(keys::KV, key), None);
+        let value_key = keys::join(keys::KV, key);
+        let mut attributes = None;
         let stored = mvcc.get(&value_key).map(|record| record.create_revision);
         // A key that the transaction deletes and sets again gets a new create index.
         if stored.is_some() && stored != entry.as_ref().map(|entry| entry.create_index) {
@@ -85,8 +87,10 @@ impl KvEntry {
         }
         if let Some(Self { value, flags, lock_index, session, create_index, .. }) = entry {
             writes.push((value_key, Some(value)));
-            attributes = (flags != 0 || lock_index != 0)
-                .then(|| to_json(&Attributes { create_index, flags, lock_index, session }));
+            if flags != 0 || lock_index != 0 {
+                attributes =
+                    Some(to_json(&Attributes { create_index, flags, lock_index, session }));
+            }
         }
         let attributes_key = keys::join(keys::ATTRIBUTES, key);
         if attributes.as_ref() != mvcc.get(&attributes_key).map(|record| &record.value) {
@@ -177,8 +181,11 @@ impl KvOp {
 impl Draft<'_> {
     /// As in Consul, the operations after a failed one still run, so that all errors are reported.
     pub(super) fn run_txn(&mut self, ops: Vec<KvOp>) -> Result<Vec<KvEntry>, ConsulError> {
-        ops.iter().try_for_each(|op| self.authorize_op(op))?;
-        let (mut results, mut errors) = (Vec::new(), Vec::new());
+        for op in &ops {
+            self.authorize_op(op)?;
+        }
+        let mut results = Vec::new();
+        let mut errors = Vec::new();
         for (index, op) in ops.into_iter().enumerate() {
             if op.verb == KvVerb::GetTree {
                 let keys = self.keys_below(&op.key);
@@ -189,7 +196,8 @@ impl Draft<'_> {
                 continue;
             }
             match self.run_op(op) {
-                Ok(result) => results.extend(result),
+                Ok(Some(entry)) => results.push(entry),
+                Ok(None) => {}
                 Err(error) => errors.push((index, error)),
             }
         }
@@ -242,7 +250,8 @@ impl Draft<'_> {
             }
             KvVerb::Lock if !is_holder => {
                 self.check_lock(&entry, &session)?;
-                (entry.session, entry.lock_index) = (Some(session), entry.lock_index + 1);
+                entry.session = Some(session);
+                entry.lock_index += 1;
             }
             KvVerb::Unlock if is_holder => entry.session = None,
             KvVerb::Unlock => return Err(KvError::NotHolder(entry.key)),

@@ -47,6 +47,7 @@ pub(crate) enum Removal {
 }
 
 impl Draft<'_> {
+    /// Applies [`RegisterV8`](super::ConsulCommand::RegisterV8).
     pub(super) fn register_v8(
         &mut self,
         mut registration: CatalogRegistration,
@@ -54,25 +55,30 @@ impl Draft<'_> {
     ) -> Result<Option<Takeover>, ConsulError> {
         let node = registration.node.clone();
         self.adds_routing = true;
-        if let Some(host) = registration.definition.take_if(|_| is_host) {
+        if is_host && let Some(host) = registration.definition.take() {
             self.add_host(&node, host)?;
         }
         let takeover = if node == AGENT { self.free_ids(&registration)? } else { None };
-        let is_new = |id: &str| self.find_check(&node, id).is_none();
-        let checks =
-            registration.checks.iter().filter(|it| it.check.kind != CheckKind::Maintenance);
-        let checks: Vec<_> = checks.map(|it| (it.check.id.clone(), is_new(&it.check.id))).collect();
+        // Which checks are new can only be determined before the registration is applied.
+        let mut registered_checks = Vec::new();
+        for CheckRegistration { check, .. } in &registration.checks {
+            if check.kind != CheckKind::Maintenance {
+                let is_new = self.find_check(&node, &check.id).is_none();
+                registered_checks.push((check.id.clone(), is_new));
+            }
+        }
         self.register(registration)?;
-        for (id, is_new) in checks {
+        for (id, is_new) in registered_checks {
             let Some((Owner::Instance(key), check)) = self.find_check(&node, &id) else { continue };
-            let (is_critical, after_ms) = (check.is_critical(), check.deregister_after_ms);
-            if is_critical && after_ms > 0 {
+            if !check.is_critical() {
+                continue;
+            }
+            // A client that registers again is alive, so its instance gets the full time again.
+            let after_ms = check.deregister_after_ms;
+            if after_ms > 0 {
                 self.start_timer(Timer::deregistration(&node, &id), after_ms);
             }
-            if is_critical
-                && is_new
-                && let Some(instance) = self.instance_mut(&key)
-            {
+            if is_new && let Some(instance) = self.instance_mut(&key) {
                 instance.routing = Some(Routing { has_passed: false, ..Routing::default() });
             }
         }
@@ -90,15 +96,20 @@ impl Draft<'_> {
             && existing.is_none_or(|existing| !keeps_node && *existing != definition)
         {
             self.may_change(&Owner::Node(node.clone()))?;
-            let (revision, node) = (self.revision, self.node_mut(&node));
-            (node.definition, node.modify_index) = (definition, revision);
+            let revision = self.revision;
+            let node = self.node_mut(&node);
+            node.definition = definition;
+            node.modify_index = revision;
         }
         if let Some(service) = service {
             let owner = self.register_instance(&node, service)?;
             let is_listed = |old: &Check| checks.iter().any(|new| new.check.id == old.id);
             self.checks_mut(&owner).retain(|old| !replaces_checks || is_listed(old));
         }
-        checks.into_iter().try_for_each(|check| self.register_check(&node, check))
+        for check in checks {
+            self.register_check(&node, check)?;
+        }
+        Ok(())
     }
 
     /// An instance that registers again keeps its checks, also under another service name.
@@ -111,7 +122,8 @@ impl Draft<'_> {
             self.instances.insert(old.key.clone(), None);
         }
         let created = || Instance { create_index: self.revision, ..Instance::default() };
-        let (node, old) = (node.to_owned(), old.unwrap_or_else(created));
+        let node = node.to_owned();
+        let old = old.unwrap_or_else(created);
         let instance = Instance { key: key.clone(), node, service, ..old };
         self.instances.insert(key.clone(), Some(instance));
         Ok(Owner::Instance(key))
@@ -129,7 +141,8 @@ impl Draft<'_> {
             Some(found) => Owner::Instance(found.key.clone()),
         };
         self.may_change(&owner)?;
-        (check.create_index, check.modify_index) = (self.revision, self.revision);
+        check.create_index = self.revision;
+        check.modify_index = self.revision;
         let old = self.find_check(node, &check.id).filter(|(owner, _)| !self.is_native(owner));
         if let Some((old_owner, old)) = old {
             check = updated(old, check);
@@ -187,7 +200,9 @@ impl Draft<'_> {
         for instance in catalog.instances_on(node, None) {
             self.remove_instance(instance.key.clone())?;
         }
-        catalog.sessions_on(node).for_each(|id| self.end_session(id));
+        for session_id in catalog.sessions_on(node) {
+            self.end_session(session_id);
+        }
         self.nodes.insert(node.to_owned(), None);
         Ok(())
     }
@@ -212,10 +227,13 @@ fn updated(old: &Check, new: Check) -> Check {
     let is_run = |check: &Check| matches!(check.kind, CheckKind::Ttl { .. } | CheckKind::Probe(_));
     let mut check = Check { create_index: old.create_index, ..new };
     if is_run(old) && is_run(&check) {
-        (check.status, check.output) = (old.status, old.output.clone());
+        check.status = old.status;
+        check.output = old.output.clone();
     }
     let is_in_maintenance = old.kind == CheckKind::Maintenance && check.kind == old.kind;
-    if is_in_maintenance || *old == (Check { modify_index: old.modify_index, ..check.clone() }) {
+    // Registering the same check again changes no index.
+    let is_unchanged = *old == Check { modify_index: old.modify_index, ..check.clone() };
+    if is_in_maintenance || is_unchanged {
         return old.clone();
     }
     check

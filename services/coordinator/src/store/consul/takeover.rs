@@ -29,26 +29,31 @@ impl Draft<'_> {
             && !old.is_native
             && old.service.address != service.address
         {
-            let (id, previous_address) = (service.id.clone(), old.service.address.clone());
+            let id = service.id.clone();
+            let previous_address = old.service.address.clone();
             takeover = Some(Takeover { id, previous_address });
         }
         let is_replaced = takeover.is_some();
         for CheckRegistration { service_id, check } in &registration.checks {
-            let service = registration.service.as_ref().filter(|it| it.id == *service_id);
+            let service = registration.service.as_ref().filter(|service| service.id == *service_id);
             let service = service.or_else(|| Some(&self.find_instance(AGENT, service_id)?.service));
             let address = service.map(|service| service.address.clone());
+            // The instance registers the check under its own ID again, so drop a renamed copy.
             self.remove_own_check(service_id, &displaced_id(&check.id, service_id))?;
+            // The new instance must not inherit the status of the one that it replaces.
             if is_replaced && check.kind != CheckKind::Maintenance {
                 self.remove_own_check(service_id, &check.id)?;
             }
-            takeover = self.displace_check(&check.id, service_id, address)?.or(takeover);
+            if let Some(displaced) = self.displace_check(&check.id, service_id, address)? {
+                takeover = Some(displaced);
+            }
         }
         Ok(takeover)
     }
 
     fn remove_own_check(&mut self, service_id: &str, id: &str) -> Result<(), ConsulError> {
-        let instance = self.find_instance(AGENT, service_id).filter(|it| !it.is_native);
-        match instance.filter(|it| it.checks.iter().any(|check| check.id == id)) {
+        let instance = self.find_instance(AGENT, service_id).filter(|instance| !instance.is_native);
+        match instance.filter(|instance| instance.checks.iter().any(|check| check.id == id)) {
             Some(instance) => self.remove_check(&Owner::Instance(instance.key.clone()), id),
             None => Ok(()),
         }
@@ -72,10 +77,12 @@ impl Draft<'_> {
         let Some((Owner::Instance(key), check)) = self.find_check(AGENT, id) else {
             return Ok(None);
         };
-        let holder = self.instance(&key).filter(|it| !it.is_native && it.service.id != service_id);
+        let holder = self
+            .instance(&key)
+            .filter(|instance| !instance.is_native && instance.service.id != service_id);
         let Some(holder) = holder.map(|instance| &instance.service) else { return Ok(None) };
-        let (owner, is_other_host) =
-            (Owner::Instance(key), address.is_some_and(|it| it != holder.address));
+        let owner = Owner::Instance(key);
+        let is_other_host = address.is_some_and(|address| address != holder.address);
         self.may_change(&owner)?;
         if is_other_host && matches!(check.kind, CheckKind::Ttl { .. }) && !check.has_expired() {
             return Err(ConsulError::CheckOfOtherHost(id.to_owned()));

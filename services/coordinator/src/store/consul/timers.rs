@@ -123,13 +123,18 @@ impl Timers {
 
     pub(in crate::store) fn defer_output(&mut self, key: CheckKey, output: String) {
         self.cost += output.len() as u64;
-        self.cost -= self.outputs.insert(key, output).map_or(0, |old| old.len() as u64);
+        if let Some(replaced) = self.outputs.insert(key, output) {
+            self.cost -= replaced.len() as u64;
+        }
     }
 
     /// Starts, restarts or, with `None`, cancels a timer.
     pub(in crate::store) fn set(&mut self, timer: Timer, deadline_ms: Option<u64>) {
-        if let (Timer::Output(key), None) = (&timer, deadline_ms) {
-            self.cost -= self.outputs.remove(key).map_or(0, |old| old.len() as u64);
+        if let Timer::Output(key) = &timer
+            && deadline_ms.is_none()
+            && let Some(output) = self.outputs.remove(key)
+        {
+            self.cost -= output.len() as u64;
         }
         if let Some(old) = self.deadlines.remove(&timer) {
             self.cost -= timer.cost();
@@ -153,7 +158,9 @@ impl Timers {
 
     pub(in crate::store) fn from_image(image: Vec<(u64, Timer)>) -> Self {
         let mut timers = Self::default();
-        image.into_iter().for_each(|(deadline_ms, timer)| timers.set(timer, Some(deadline_ms)));
+        for (deadline_ms, timer) in image {
+            timers.set(timer, Some(deadline_ms));
+        }
         timers
     }
 }

@@ -30,7 +30,8 @@ fn register_at(node: &str, id: &str, address: &str, status: Health) -> ConsulCom
 }
 
 fn update(node: &str, status: Health, output: &str) -> ConsulCommand {
-    let (output, source) = (output.into(), UpdateSource::Heartbeat);
+    let output = output.into();
+    let source = UpdateSource::Heartbeat;
     let update = CheckUpdate { id: "c".into(), status, output, source };
     ConsulCommand::UpdateCheckV8 { node: node.into(), update, output_delay_ms: 3000 }
 }
@@ -52,7 +53,7 @@ fn run(store: &mut Store, now_ms: u64, commands: impl IntoIterator<Item = Consul
 
 /// Returns the address of each instance that is not failing.
 fn passing(store: &Store) -> Vec<&str> {
-    let instances = store.mvcc.catalog().instances().filter(|it| it.failure.is_none());
+    let instances = store.mvcc.catalog().instances().filter(|instance| instance.failure.is_none());
     instances.map(|instance| instance.service.address.as_str()).collect()
 }
 
@@ -174,7 +175,8 @@ fn full_store_allows_release_and_deregistration() {
 fn command_version_8_and_snapshot_version_6_are_stable() {
     let commands = include_bytes!("../../../../tests/fixtures/commands-v8.bin");
     let snapshot = include_bytes!("../../../../tests/fixtures/snapshot-v6.bin");
-    let (mut store, mut log) = (Store::default(), Vec::new());
+    let mut store = Store::default();
+    let mut log = Vec::new();
     run(&mut store, 0, [session("s", Behavior::Release, &[]), kv(KvVerb::Lock, "l", "s")]);
     for command in [
         register_at("a", "w", "a", Health::Passing),
@@ -199,10 +201,12 @@ fn command_version_8_and_snapshot_version_6_are_stable() {
 
 pub(super) fn any_command() -> impl Strategy<Value = ConsulCommand> {
     let pick = |names: &'static [&'static str]| prop::sample::select(names);
-    let (node, id) = (|| pick(&[AGENT, "m", "n"]), || pick(&["a", "b"]));
+    let node = || pick(&[AGENT, "m", "n"]);
+    let id = || pick(&["a", "b"]);
     let status = || prop::sample::select(&[Health::Passing, Health::Warning, Health::Critical][..]);
     prop_oneof![
-        (node(), id(), id(), status()).prop_map(|(n, id, at, it)| register_at(n, id, at, it)),
+        (node(), id(), id(), status())
+            .prop_map(|(node, id, address, status)| register_at(node, id, address, status)),
         (node(), status(), id()).prop_map(|(node, status, output)| update(node, status, output)),
         (node(), id()).prop_map(|(node, id)| deregister(node, id)),
         (pick(&["m", "n"]), pick(&["s", "t"])).prop_map(|(node, id)| host_session(node, id)),

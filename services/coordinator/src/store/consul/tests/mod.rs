@@ -66,7 +66,9 @@ fn register(service: Option<(&str, &str)>, checks: Vec<CheckRegistration>) -> Co
 }
 
 fn heartbeat(id: &str, status: Health) -> ConsulCommand {
-    let (id, output, source) = (id.into(), String::new(), UpdateSource::Heartbeat);
+    let id = id.into();
+    let output = String::new();
+    let source = UpdateSource::Heartbeat;
     ConsulCommand::UpdateCheck(CheckUpdate { id, status, output, source })
 }
 
@@ -187,7 +189,8 @@ fn transaction_sees_its_own_writes_and_rolls_back_completely() {
 #[test]
 fn node_check_fails_only_instances_of_consul_api() {
     let mut store = locked_store();
-    let (key, value) = ("quartet/services/db/w".into(), r#"{"address":"h","port":1}"#.into());
+    let key = "quartet/services/db/w".into();
+    let value = r#"{"address":"h","port":1}"#.into();
     let native =
         crate::store::Registration { key, value, ttl_seconds: None, own: Default::default() };
     store.apply(stamp(0), Command::Register(native));
@@ -312,7 +315,8 @@ fn every_command() -> Vec<ConsulCommand> {
 fn command_version_6_and_snapshot_version_5_are_stable() {
     let commands = include_bytes!("../../../../tests/fixtures/commands-v6.bin");
     let snapshot = include_bytes!("../../../../tests/fixtures/snapshot-v5.bin");
-    let (mut store, mut log) = (Store::default(), Vec::new());
+    let mut store = Store::default();
+    let mut log = Vec::new();
     for (now_ms, command) in (1..).zip(every_command()) {
         apply(&mut store, now_ms, &command).unwrap();
         let encoded = command.encode(stamp(now_ms), &NODE);
@@ -329,8 +333,9 @@ fn command_version_6_and_snapshot_version_5_are_stable() {
 
 fn any_command() -> impl Strategy<Value = ConsulCommand> {
     let pick = |names: &'static [&'static str]| prop::sample::select(names);
-    let (id, check, session_id) =
-        (|| pick(&["a", "b"]), || pick(&["c", "d"]), || pick(&["s", "t"]));
+    let id = || pick(&["a", "b"]);
+    let check = || pick(&["c", "d"]);
+    let session_id = || pick(&["s", "t"]);
     let verb =
         prop::sample::select(&[KvVerb::Set, KvVerb::Lock, KvVerb::Unlock, KvVerb::Delete][..]);
     let status = prop::sample::select(&[Health::Passing, Health::Critical][..]);
@@ -355,7 +360,9 @@ proptest! {
     fn member_that_loads_snapshots_agrees_and_invariants_hold(
         steps in prop::collection::vec((prop_oneof![any_command(), hosts::any_command()], 0..4000_u64, prop::bool::weighted(0.1)), 0..40),
     ) {
-        let (mut live, mut loaded, mut now_ms) = (Store::default(), Store::default(), 0);
+        let mut live = Store::default();
+        let mut loaded = Store::default();
+        let mut now_ms = 0;
         for (command, pause_ms, compacts) in steps {
             now_ms += pause_ms;
             loaded = Store::decode(&loaded.encode()).unwrap();
@@ -365,7 +372,8 @@ proptest! {
             }
             prop_assert_eq!(live.encode(), loaded.encode());
             let index = |store: &Store, service| {
-                let (changes, floor) = (store.mvcc.catalog().last_changes(service), store.mvcc.compacted());
+                let changes = store.mvcc.catalog().last_changes(service);
+                let floor = store.mvcc.compacted();
                 (changes.any.max(floor), changes.definition.max(floor))
             };
             for service in [None, Some("web"), Some("db")] {
