@@ -32,8 +32,10 @@ pub(super) async fn member_add(
     EtcdClient(app): EtcdClient,
     Message(request): Message<MemberAddRequest>,
 ) -> Result<Reply<MemberAddResponse>, EtcdError> {
-    let (peer_urls, votes) = (request.peer_urls, !request.is_learner);
-    let (node, name) = (Members::new_id(), String::new());
+    let peer_urls = request.peer_urls;
+    let votes = !request.is_learner;
+    let node = Members::new_id();
+    let name = String::new();
     let member_request = MemberRequest::Add { node, name, peer_urls, votes };
     let list = change(&app, &member_request).await?;
     let added = list.member(node).cloned().ok_or(error::MEMBER_NOT_FOUND)?;
@@ -53,7 +55,8 @@ pub(super) async fn member_update(
     EtcdClient(app): EtcdClient,
     Message(request): Message<MemberUpdateRequest>,
 ) -> Result<Reply<MemberListResponse>, EtcdError> {
-    let (node, peer_urls) = (NodeId(request.id.0), request.peer_urls);
+    let node = NodeId(request.id.0);
+    let peer_urls = request.peer_urls;
     let member_request = MemberRequest::Move { node, peer_urls };
     Ok(app.reply(list_response(&app, change(&app, &member_request).await?)))
 }

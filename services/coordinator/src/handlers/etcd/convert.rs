@@ -147,7 +147,8 @@ pub(super) fn range_key_value(record: &Record, keys_only: bool) -> KeyValue {
 }
 
 pub(super) fn range_response(header: Header, result: &RangeResult) -> RangeResponse {
-    let kvs = result.records.iter().map(|it| range_key_value(it, result.keys_only)).collect();
+    let kvs =
+        result.records.iter().map(|record| range_key_value(record, result.keys_only)).collect();
     RangeResponse { header, kvs, more: result.more, count: Int(result.count.cast_signed()) }
 }
 

@@ -135,7 +135,9 @@ impl EtcdError {
 
     /// Returns the last message of a failed stream, with the fields of both etcd 3.5 and 3.6.
     pub(crate) fn streamed(&self) -> Vec<u8> {
-        let (code, status, text) = (self.code.number(), self.code.status(), self.code.http_text());
+        let code = self.code.number();
+        let status = self.code.status();
+        let text = self.code.http_text();
         let message = json!(self.message);
         format!(
             "{{\"error\":{{\"grpc_code\":{code},\"code\":{code},\"http_code\":{status},\

@@ -85,7 +85,9 @@ mod tests {
     fn reason_uses_etcd_texts() {
         let mut store = Store::default();
         assert_eq!(reason("", Ok(store.clone().into())), "");
-        let (member, kind, on) = (1, AlarmKind::Corrupt, true);
+        let member = 1;
+        let kind = AlarmKind::Corrupt;
+        let on = true;
         let stamp = Stamp { now_ms: 0, quota_bytes: u64::MAX };
         store.apply(stamp, Command::Alarm { member, kind, on });
         let store = Snapshot::from(store);

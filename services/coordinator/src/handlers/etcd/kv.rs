@@ -94,7 +94,8 @@ pub(super) async fn txn(
     } else {
         app.coordinator().once(None).txn_deferring(txn).await?
     };
-    let (header, revision) = (app.header(result.revision), result.revision);
+    let header = app.header(result.revision);
+    let revision = result.revision;
     if json_body::is_small(&result, &reads) && !omits_leases(&app, &reads) {
         return Ok(app.reply(convert::txn_response(header, &result)));
     }

@@ -132,8 +132,11 @@ pub(super) async fn keep_alive(
         app.coordinator().may_renew(&*app.coordinator().snapshot().await?, id)?;
     }
     let rest = stream::try_unfold((app.clone(), requests), async |(app, mut requests)| {
-        let next = app.draining().run_until_cancelled(requests.next()).await;
-        Ok(next.ok_or(error::STOPPED)??.map(|request| (request, (app, requests))))
+        let Some(next) = app.draining().run_until_cancelled(requests.next()).await else {
+            return Err(error::STOPPED);
+        };
+        let request = next?;
+        Ok(request.map(|request| (request, (app, requests))))
     });
     let renewer = app.clone();
     let messages = stream::iter(first.map(Ok))
@@ -151,10 +154,12 @@ pub(super) async fn keep_alive(
 }
 
 async fn renew(app: App, request: Result<LeaseRequest, EtcdError>) -> Result<Bytes, EtcdError> {
-    let (coordinator, request) = (app.coordinator(), request?);
+    let coordinator = app.coordinator();
+    let request = request?;
     // Read the revision before the renewal, so that a successful renewal never reports a revision
     // later than the lease's revocation.
-    let (revision, id) = (coordinator.snapshot().await?.revision(), LeaseId(request.id.0));
+    let revision = coordinator.snapshot().await?.revision();
+    let id = LeaseId(request.id.0);
     let ttl = match coordinator.keep_alive(id).await {
         Ok(lease) => lease.ttl_seconds,
         Err(CommandError::Refused(_not_found)) => 0,

@@ -33,7 +33,10 @@ pub(super) async fn status(
     let group = app.coordinator().status().await?;
     let size = Int(store.charged_bytes().cast_signed());
     let leader = app.coordinator().leader();
-    let mut errors = Vec::from_iter((leader == 0).then(|| error::NO_LEADER.message.into_owned()));
+    let mut errors = Vec::new();
+    if leader == 0 {
+        errors.push(error::NO_LEADER.message.into_owned());
+    }
     errors.extend(alarms(&app, &store, Alarm::None).iter().map(AlarmMember::to_string));
     Ok(app.reply(StatusResponse {
         header: app.header(store.revision()),
@@ -53,7 +56,8 @@ pub(super) async fn alarm(
     EtcdClient(app): EtcdClient,
     Message(request): Message<AlarmRequest>,
 ) -> Result<(Option<Extension<audit::ReadOnly>>, Reply<AlarmResponse>), EtcdError> {
-    let (member, alarm) = (request.member_id.0, request.alarm.0);
+    let member = request.member_id.0;
+    let alarm = request.alarm.0;
     let requested = AlarmMember { member_id: Uint(member), alarm: Enum(alarm) };
     let listed = match (request.action.0, convert::alarm_kind(alarm)) {
         (AlarmAction::Get, _) => {
@@ -171,7 +175,8 @@ pub(super) async fn snapshot(
     })?;
     let encoder = app.clone();
     let messages = snapshot::chunks(&app, backup).map_ok(move |part| {
-        let (remaining_bytes, blob) = (Uint(part.remaining), Blob(part.bytes));
+        let remaining_bytes = Uint(part.remaining);
+        let blob = Blob(part.bytes);
         encoder.stream_message(&SnapshotResponse { remaining_bytes, blob })
     });
     // An interrupted JSON stream is aborted, because clients may not look for an error message.

@@ -31,7 +31,8 @@ pub(super) struct Messages {
 impl Messages {
     pub(super) fn of<Q: ToSchema, R: ToSchema>() -> Self {
         let mut schemas = Vec::new();
-        let (request, response) = (add::<Q>(&mut schemas), add::<R>(&mut schemas));
+        let request = add::<Q>(&mut schemas);
+        let response = add::<R>(&mut schemas);
         Self { schemas, request, response, is_stream: false }
     }
 
@@ -99,7 +100,8 @@ pub(in crate::handlers) fn document() -> OpenApi {
     let mut schemas = Vec::new();
     add::<Failure>(&mut schemas);
     for call in calls() {
-        let (path, messages) = (call.path, (call.messages)());
+        let path = call.path;
+        let messages = (call.messages)();
         let mut operation =
             operation(&messages, OPERATION_DOCS.iter().find(|doc| doc.path == path));
         operation.operation_id = Some(path[1..].replace(['/', '-'], "_"));

@@ -59,7 +59,8 @@ pub(super) async fn read_grpc<T: protobuf::Message>(
     app: &App,
 ) -> Result<T, EtcdError> {
     let (parts, mut body) = request.into_parts();
-    let (mut received, mut expected) = (Vec::new(), None);
+    let mut received = Vec::new();
+    let mut expected = None;
     while let Some(chunk) = body.frame().await {
         let chunk = chunk.map_err(|error| unreadable(&error))?;
         received.extend_from_slice(chunk.data_ref().map_or(&[], |data| data));

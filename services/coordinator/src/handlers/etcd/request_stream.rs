@@ -137,8 +137,9 @@ impl RequestStream {
         }
         loop {
             if let Some(message) = self.splitter.take(self.max_bytes)? {
-                let is_first_message = std::mem::take(&mut self.is_first_message);
-                if let Some(meter) = self.rate_meter.as_ref().filter(|_| !is_first_message) {
+                if self.is_first_message {
+                    self.is_first_message = false;
+                } else if let Some(meter) = &self.rate_meter {
                     self.pause = meter.limiter().pace_stream(Resource::Requests, 1);
                 }
                 return Ok(Some(message));
@@ -151,11 +152,14 @@ impl RequestStream {
             self.charge.resize(pending)?;
             match self.body.next().await {
                 Some(Ok(bytes)) => {
-                    self.received_bytes.iter().for_each(|counter| counter.add(bytes.len() as u64));
+                    if let Some(counter) = &self.received_bytes {
+                        counter.add(bytes.len() as u64);
+                    }
                     self.splitter.push(&bytes);
                 }
                 Some(Err(error)) => match chassis::extract::unreadable(&error) {
                     problem if problem.code() == Code::TooLarge => return Err(problem.into()),
+                    // A stream may be idle between messages, but not inside a large one.
                     problem if problem.code() == Code::RequestTimeout => {
                         if is_large {
                             return Err(problem.into());

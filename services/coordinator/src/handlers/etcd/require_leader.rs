@@ -46,7 +46,7 @@ async fn wait_for_election(app: &App) -> Result<(), EtcdError> {
     tokio::select! {
         biased;
         _ = app.progress().stalled() => Err(error::NO_LEADER),
-        Ok(_) = leadership.wait_for(|it| it.leader.is_some()) => Ok(()),
+        Ok(_) = leadership.wait_for(|leadership| leadership.leader.is_some()) => Ok(()),
         () = tokio::time::sleep(app.inner.election_timeout * 2) => Err(error::NO_LEADER),
     }
 }

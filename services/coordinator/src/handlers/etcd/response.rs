@@ -73,16 +73,14 @@ impl IntoResponse for EtcdError {
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// The header in which etcd's gateway reports the content type of its gRPC backend.
-const GRPC_CONTENT_TYPE: (HeaderName, HeaderValue) = (
-    HeaderName::from_static("grpc-metadata-content-type"),
-    HeaderValue::from_static("application/grpc"),
-);
+const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
+const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 pub(super) fn success(body: Body) -> Response {
     let mut response = Response::new(body);
     let mut headers = HeaderMap::with_capacity(App::HEADER_CAPACITY);
     headers.insert(header::CONTENT_TYPE, JSON);
-    headers.insert(GRPC_CONTENT_TYPE.0, GRPC_CONTENT_TYPE.1);
+    headers.insert(GRPC_CONTENT_TYPE, GRPC);
     *response.headers_mut() = headers;
     cors::open(response)
 }

@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn streamed_txn_response_equals_serialized_one() {
-        let ((mut complete, mut reads), mut body) = (sample_txn(), JsonBody::default());
+        let (mut complete, mut reads) = sample_txn();
+        let mut body = JsonBody::default();
         reads.complete(&mut complete);
         let (result, mut reads) = sample_txn();
         txn(&mut body, Header::default(), result, &mut reads);

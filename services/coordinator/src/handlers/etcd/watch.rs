@@ -357,9 +357,12 @@ impl WatchStream {
     /// Starts the read for a progress response. Requests that arrive meanwhile share the next one.
     fn request_progress(&mut self) {
         self.is_progress_queued = self.progress_read.is_some();
+        if self.is_progress_queued {
+            return;
+        }
         let coordinator = self.app.coordinator().clone();
         let read = async move { coordinator.snapshot().await.map(|store| store.revision()) };
-        self.progress_read.get_or_insert_with(|| read.boxed());
+        self.progress_read = Some(read.boxed());
     }
 
     fn finish_progress_read(&mut self, read: Result<Revision, Failure>) -> Result<(), EtcdError> {
@@ -507,8 +510,8 @@ impl WatchStream {
             return;
         }
         for watcher in self.watchers.values_mut() {
-            let quiet = !std::mem::take(&mut watcher.active);
-            if watcher.progress_notify && quiet && watcher.is_at(store) {
+            let was_active = std::mem::take(&mut watcher.active);
+            if watcher.progress_notify && !was_active && watcher.is_at(store) {
                 self.output.push_back(self.app.stream_message(&watcher.message(&self.app, store)));
             }
         }
@@ -519,6 +522,8 @@ impl Drop for WatchStream {
     fn drop(&mut self) {
         let metrics = self.app.coordinator().metrics();
         metrics.watch_streams.dec();
-        self.watchers.iter().for_each(|_| metrics.watchers.dec());
+        for _watcher in self.watchers.values() {
+            metrics.watchers.dec();
+        }
     }
 }

@@ -112,7 +112,10 @@ impl Watcher {
         store: &Store,
     ) -> Result<Vec<Bytes>, HistoryCompacted> {
         let earlier = history.before_compaction(self.next.revision, store);
-        let store = earlier.as_deref().filter(|_| self.has_valid_start).unwrap_or(store);
+        let store = match earlier.as_deref() {
+            Some(earlier) if self.has_valid_start => earlier,
+            _ => store,
+        };
         let encode = |events: &[Event]| self.encode_message(app, store, events, false);
         // A cached chunk is smaller than a fragment.
         match app.watch_cache().read(&self.spec, self.next, store, encode)? {
@@ -172,9 +175,11 @@ impl Watcher {
         let Some(head) = head else {
             let part = watch_message::grpc_events(events);
             // A compaction at this revision removes the previous values, and so shortens the events.
-            let left = self.announced_bytes.checked_sub(part.len());
-            let left = left.filter(|left| is_last == (*left == 0));
-            self.announced_bytes = left.ok_or(HistoryCompacted { oldest: start.revision })?;
+            // The announced length must be used up by the last part, and not before it.
+            match self.announced_bytes.checked_sub(part.len()) {
+                Some(left) if is_last == (left == 0) => self.announced_bytes = left,
+                _ => return Err(HistoryCompacted { oldest: start.revision }),
+            }
             return Ok(part);
         };
         self.announced_bytes = self.measure_rest_of_revision(store)?;
@@ -186,7 +191,8 @@ impl Watcher {
     /// No client can receive a revision of about 2 GiB as one message. It is reported as compacted, so
     /// that the client reads the keys again.
     fn measure_rest_of_revision(&self, store: &Store) -> Result<usize, HistoryCompacted> {
-        let (mut next, mut bytes) = (self.next, 0);
+        let mut next = self.next;
+        let mut bytes = 0;
         while next.is_inside_revision() {
             let (batch, end) = read_batch(&self.spec.filter, next, store)?;
             bytes += watch_message::grpc_events_len(&batch.events);
@@ -219,13 +225,15 @@ impl Watcher {
 /// Splits events into parts of about `limit` bytes, each with at least one event.
 fn split(events: &[Event], limit: usize) -> Vec<&[Event]> {
     let mut parts = Vec::new();
-    let (mut from, mut bytes) = (0, 0);
+    let mut from = 0;
+    let mut bytes = 0;
     for (at, event) in events.iter().enumerate() {
         let previous = event.previous.as_ref().map_or(0, |previous| previous.value.len());
         let size = event.record.key.len() + event.record.value.len() + previous;
         if from < at && bytes + size > limit {
             parts.push(&events[from..at]);
-            (from, bytes) = (at, 0);
+            from = at;
+            bytes = 0;
         }
         bytes += size;
     }

@@ -42,7 +42,9 @@ impl ProtobufBody {
         let len = measured.try_fold(0, |len, item| limited(len + item.field_len(number)))?;
         let mut fields = ChunkedBody::default();
         fields.push_list(move |chunk| {
-            items.next().map(|item| item.encode_field(number, chunk)).is_some()
+            let Some(item) = items.next() else { return false };
+            item.encode_field(number, chunk);
+            true
         });
         Ok(Self { fields, len })
     }

@@ -14,6 +14,10 @@ use super::super::error::{self, EtcdError, GrpcCode};
 
 pub(in super::super) const PREFIX_BYTES: usize = 5;
 
+/// The values of the compression flag.
+const UNCOMPRESSED: u8 = 0;
+const COMPRESSED: u8 = 1;
+
 /// The largest response message, as in etcd. Clients cannot receive a larger one.
 pub(in super::super) const MAX_RESPONSE_BYTES: usize = i32::MAX as usize;
 
@@ -32,8 +36,10 @@ const NOT_GZIP: EtcdError = EtcdError::new(
 
 /// Returns the prefix of a message of less than 4 GiB.
 pub(in super::super) fn prefix(len: usize) -> [u8; PREFIX_BYTES] {
-    let [a, b, c, d] = u32::try_from(len).expect("the caller limits the length").to_be_bytes();
-    [0, a, b, c, d]
+    let len = u32::try_from(len).expect("the caller limits the length");
+    let mut prefix = [UNCOMPRESSED; PREFIX_BYTES];
+    prefix[1..].copy_from_slice(&len.to_be_bytes());
+    prefix
 }
 
 /// Encodes a message with its prefix.
@@ -54,13 +60,13 @@ pub(in super::super) fn frame_len(
     let Some([flag, len @ ..]) = received.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
     let len = u32::from_be_bytes(*len) as usize;
     let max_received = max_bytes.saturating_add(ETCD_OVERHEAD_BYTES);
-    match flag {
+    match *flag {
         _ if len > max_received => Err(EtcdError::with_text(
             GrpcCode::ResourceExhausted,
             format_args!("grpc: received message larger than max ({len} vs. {max_received})"),
         )),
-        0 if len > max_bytes => Err(error::TOO_LARGE),
-        0 | 1 => Ok(Some(PREFIX_BYTES + len)),
+        UNCOMPRESSED if len > max_bytes => Err(error::TOO_LARGE),
+        UNCOMPRESSED | COMPRESSED => Ok(Some(PREFIX_BYTES + len)),
         _ => Err(EtcdError::with_text(
             GrpcCode::InvalidMessage,
             format_args!("grpc: received unexpected payload format {flag}"),
@@ -73,7 +79,7 @@ pub(in super::super) fn decompress(
     frame: &[u8],
     max_bytes: usize,
 ) -> Result<Cow<'_, [u8]>, EtcdError> {
-    if frame[0] == 0 {
+    if frame[0] == UNCOMPRESSED {
         return Ok(Cow::Borrowed(frame));
     }
     let mut plain = vec![0; PREFIX_BYTES];
@@ -124,7 +130,8 @@ impl FrameSplitter {
     ) -> Result<Option<T>, EtcdError> {
         let len = frame_len(&self.pending, max_bytes)?;
         let Some(frame) = len.and_then(|len| self.pending.get(..len)) else { return Ok(None) };
-        let (message, len) = (decode(&decompress(frame, max_bytes)?)?, frame.len());
+        let message = decode(&decompress(frame, max_bytes)?)?;
+        let len = frame.len();
         self.pending.advance(len);
         if self.pending.is_empty() || len as u64 > SMALL_BYTES {
             // An idle stream must not keep the buffer of an earlier message.
@@ -144,7 +151,8 @@ mod tests {
     fn messages_are_found_at_any_chunk_boundary() {
         let bytes = [7, 0, -1].map(|id| encode(&LeaseRequest { id: Int(id) })).concat();
         for chunk_len in 1..=bytes.len() {
-            let (mut splitter, mut ids) = (FrameSplitter::default(), Vec::new());
+            let mut splitter = FrameSplitter::default();
+            let mut ids = Vec::new();
             for chunk in bytes.chunks(chunk_len) {
                 splitter.push(chunk);
                 while let Some(request) = splitter.take::<LeaseRequest>(100).unwrap() {

@@ -64,7 +64,8 @@ fn round_trip<T: Message + std::fmt::Debug>(input: &[u8]) -> Option<T> {
 
 fn stream(input: &[u8]) {
     let read = |chunk_len: usize| {
-        let (mut splitter, mut messages) = (FrameSplitter::default(), Vec::new());
+        let mut splitter = FrameSplitter::default();
+        let mut messages = Vec::new();
         for chunk in input.chunks(chunk_len) {
             splitter.push(chunk);
             while let Some(taken) = splitter.take::<WatchRequest>(64).transpose() {

@@ -15,6 +15,12 @@ const PUT_PREV_KV: u32 = 2;
 const DELETE_PREV_KVS: u32 = 3;
 const TXN_RESPONSES: u32 = 3;
 
+/// The field numbers of the variants of `ResponseOp`.
+const OP_RANGE: u32 = 1;
+const OP_PUT: u32 = 2;
+const OP_DELETE: u32 = 3;
+const OP_TXN: u32 = 4;
+
 pub(in super::super) fn range(
     header: Header,
     result: RangeResult,
@@ -52,24 +58,28 @@ pub(in super::super) fn txn(
     reads: &mut RangeReads,
 ) -> Result<ProtobufBody, EtcdError> {
     let results = std::mem::take(&mut result.results);
-    let head = ProtobufBody::of(&convert::txn_response(header, &result));
-    results
-        .into_iter()
-        .try_fold(head, |body, result| body.and(op(result, reads)?.nested(TXN_RESPONSES)?))
+    let mut body = ProtobufBody::of(&convert::txn_response(header, &result));
+    for result in results {
+        let response = op(result, reads)?.nested(TXN_RESPONSES)?;
+        body = body.and(response)?;
+    }
+    Ok(body)
 }
 
 /// Returns a `ResponseOp`, whose field number tells the kind of operation.
 fn op(result: OpResult, reads: &mut RangeReads) -> Result<ProtobufBody, EtcdError> {
     match result {
-        OpResult::Range(result) => range(nested_header(result.revision), result, reads)?.nested(1),
+        OpResult::Range(result) => {
+            range(nested_header(result.revision), result, reads)?.nested(OP_RANGE)
+        }
         OpResult::Put { revision, previous, .. } => {
             let head = ProtobufBody::of(&HeaderOnly { header: nested_header(revision) });
-            head.and(key_values(PUT_PREV_KV, previous.into_iter().collect())?)?.nested(2)
+            head.and(key_values(PUT_PREV_KV, previous.into_iter().collect())?)?.nested(OP_PUT)
         }
         OpResult::Delete { revision, deleted, previous } => {
-            delete(nested_header(revision), deleted, previous)?.nested(3)
+            delete(nested_header(revision), deleted, previous)?.nested(OP_DELETE)
         }
-        OpResult::Txn(result) => txn(Header::default(), result, reads)?.nested(4),
+        OpResult::Txn(result) => txn(Header::default(), result, reads)?.nested(OP_TXN),
     }
 }
 

@@ -14,7 +14,7 @@ pub(super) mod metrics;
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use api::problem::Code;
 use axum::body::Body;
@@ -139,10 +139,12 @@ impl<B: http_body::Body + Unpin> http_body::Body for WithOkStatus<B> {
         if self.has_ended {
             return None.into();
         }
-        Pin::new(&mut self.body).poll_frame(cx).map(|frame| {
-            self.has_ended = frame.is_none();
-            frame.or_else(|| Some(Ok(Frame::trailers(ok_trailers()))))
-        })
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if frame.is_some() {
+            return Poll::Ready(frame);
+        }
+        self.has_ended = true;
+        Poll::Ready(Some(Ok(Frame::trailers(ok_trailers()))))
     }
 
     fn is_end_stream(&self) -> bool {
