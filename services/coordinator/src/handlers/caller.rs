@@ -141,9 +141,8 @@ async fn authorize_route(app: &App, path: &str) -> Result<(), Problem> {
         return Ok(());
     }
     // The local auth state may be stale here, but the handler authorizes the request again.
-    if !coordinator.requires_auth() && PER_KEY_ROUTES.contains(&path)
-        || PUBLIC_ROUTES.contains(&path)
-    {
+    let is_left_to_handler = !coordinator.requires_auth() && PER_KEY_ROUTES.contains(&path);
+    if is_left_to_handler || PUBLIC_ROUTES.contains(&path) {
         return Ok(());
     }
     let store = coordinator.snapshot().await?;

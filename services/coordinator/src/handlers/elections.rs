@@ -92,7 +92,8 @@ pub(super) async fn show(
     let key = wait_queue::name(&name)?;
     let store = app.read_range(&params, &waiter_keys(&key)).await?;
     let mut queue = store.mvcc.scan_wait_queue(&key);
-    let (leader, election) = (queue.next().map(|record| candidate(&name, &record)), name.clone());
+    let leader = queue.next().map(|record| candidate(&name, &record));
+    let election = name.clone();
     let head = Election { revision: store.revision().0, leader, candidates: Vec::new(), name };
     let body = page.wait_queue_body(&head, queue, move |record| candidate(&election, &record));
     Ok(body.into_response(&app, store.revision()))

@@ -67,7 +67,8 @@ mod tests {
     #[test]
     fn record_is_encoded_once_and_collisions_are_detected() {
         let encoded = EventCache::default();
-        let (first, colliding) = (record(1, 1), record(1 + SLOTS as u64, 1));
+        let first = record(1, 1);
+        let colliding = record(1 + SLOTS as u64, 1);
         assert_eq!(encoded.get(&first, || 1), 1);
         assert_eq!(encoded.get(&first, || 2), 1);
         assert_eq!(encoded.get(&colliding, || 3), 3);

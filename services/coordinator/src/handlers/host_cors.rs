@@ -78,8 +78,9 @@ pub(super) async fn guard(
     if !access.allows(host(&request)) {
         return misdirected(host(&request), is_etcd);
     }
-    let Some(policy) = access.origins.as_ref().filter(|_| is_etcd) else {
-        return next.run(request).await;
+    let policy = match &access.origins {
+        Some(policy) if is_etcd => policy,
+        _ => return next.run(request).await,
     };
     let cors = policy.preflight_headers(request.headers());
     let mut response = next.run(request).await;

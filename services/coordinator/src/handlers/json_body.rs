@@ -153,7 +153,8 @@ pub(super) fn sample_txn() -> (TxnResult, RangeReads) {
         Author, Command, Delete, KeyRange, LeaseId, Op, Put, RangeQuery, Reply, Stamp, Store, Txn,
     };
     let put = |key: String| {
-        let (value, lease) = (Some("\"v\"".into()), Some(LeaseId::NONE));
+        let value = Some("\"v\"".into());
+        let lease = Some(LeaseId::NONE);
         Op::Put(Put { key: key.into(), value, lease, previous: true })
     };
     let txn = |success| Txn { success, ..Txn::default() };
@@ -162,7 +163,8 @@ pub(super) fn sample_txn() -> (TxnResult, RangeReads) {
         Op::Range(RangeQuery { limit, keys_only, ..RangeQuery::of(range(prefix)) })
     };
     let delete = |prefix| Op::Delete(Delete { range: range(prefix), previous: true });
-    let (mut store, mut reads) = (Store::default(), RangeReads::deferring());
+    let mut store = Store::default();
+    let mut reads = RangeReads::deferring();
     let stamp = Stamp { now_ms: 0, quota_bytes: u64::MAX };
     store.apply(stamp, Command::Txn(txn((0..9000).map(|key| put(key.to_string())).collect())));
     let nested = txn(vec![read("1", 2, false), read("x", 0, false), Op::Txn(txn(vec![]))]);

@@ -79,7 +79,8 @@ pub(super) async fn read(
 ) -> Result<Response, Problem> {
     let key = key(request.uri())?;
     let params = Params::parse(request.uri().query(), &["meta", "revision", "consistency"])?;
-    let (meta, revision) = (params.flag("meta")?, revision(&params)?);
+    let meta = params.flag("meta")?;
+    let revision = revision(&params)?;
     let range = KeyRange::One(key.clone());
     crate::trace::read(&range);
     let store = app.read(params.is_serializable()?).await?;
@@ -289,7 +290,8 @@ pub(super) async fn list(
     const KNOWN: &[&str] =
         &["prefix", "start", "cursor", "limit", "keys_only", "revision", "consistency"];
     let params = Params::parse(request.uri().query(), KNOWN)?;
-    let (revision, keys_only) = (revision(&params)?, params.flag("keys_only")?);
+    let revision = revision(&params)?;
+    let keys_only = params.flag("keys_only")?;
     let keys @ 1..=PAGE_MAX = params.number("limit")?.unwrap_or(DEFAULT_PAGE_KEYS) else {
         return Err(invalid(format!("limit must be between 1 and {PAGE_MAX}")));
     };

@@ -21,7 +21,9 @@ pub(super) fn has_too_many_objects(json: &[u8]) -> bool {
     if json.len() <= UNCHECKED_BYTES {
         return false;
     }
-    let (mut objects, mut in_string, mut is_escaped) = (0, false, false);
+    let mut objects = 0;
+    let mut in_string = false;
+    let mut is_escaped = false;
     for byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,

@@ -75,8 +75,11 @@ impl PageRequest {
 
 /// Returns the position in the parameter `cursor`. An empty one selects the first page.
 pub(super) fn cursor(params: &Params) -> Result<Option<Bytes>, Problem> {
-    let cursor = params.bytes("cursor").filter(|cursor| !cursor.is_empty());
-    cursor.map(|it| paging::decode(&String::from_utf8_lossy(&it)).map(Bytes::from)).transpose()
+    let Some(cursor) = params.bytes("cursor").filter(|cursor| !cursor.is_empty()) else {
+        return Ok(None);
+    };
+    let position = paging::decode(&String::from_utf8_lossy(&cursor))?;
+    Ok(Some(Bytes::from(position)))
 }
 
 /// Like [`std::iter::Take`], with access to the items after the limit.

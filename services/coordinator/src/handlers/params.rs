@@ -13,7 +13,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 
 /// Returns the key in `/v1/kv/{key}`: the whole rest of the path, including slashes.
 pub(super) fn key(uri: &Uri) -> Result<Bytes, Problem> {
-    check_key(decode(uri.path().strip_prefix("/v1/kv/").unwrap_or_default(), false)?)
+    check_key(decode(uri.path().strip_prefix("/v1/kv/").unwrap_or_default(), UrlPart::Path)?)
 }
 
 /// Rejects a key that is empty or too long for the native API.
@@ -38,7 +38,7 @@ impl Params {
                 let detail = format!("unknown parameter `{shown}`; {}", list(allowed));
                 return Err(invalid(detail));
             }
-            if params.insert(name.to_owned(), decode(value, true)?).is_some() {
+            if params.insert(name.to_owned(), decode(value, UrlPart::Query)?).is_some() {
                 return Err(invalid(format!("the parameter `{name}` is given more than once")));
             }
         }
@@ -57,10 +57,11 @@ impl Params {
         allowed: &[&str],
         repeatable: &str,
     ) -> Result<(Self, Vec<Bytes>), Problem> {
-        let (mut others, mut values) = (Vec::new(), Vec::new());
+        let mut others = Vec::new();
+        let mut values = Vec::new();
         for pair in query.unwrap_or_default().split('&') {
             match pair.split_once('=').unwrap_or((pair, "")) {
-                (name, value) if name == repeatable => values.push(decode(value, true)?),
+                (name, value) if name == repeatable => values.push(decode(value, UrlPart::Query)?),
                 _ => others.push(pair),
             }
         }
@@ -131,8 +132,16 @@ pub(super) fn invalid(detail: impl std::fmt::Display) -> Problem {
     Problem::new(Code::InvalidRequest, detail)
 }
 
-/// Percent-decodes `text`. With `form`, a `+` is a space, as in a query.
-fn decode(text: &str, form: bool) -> Result<Bytes, Problem> {
+/// The part of a URL that a percent-encoded text comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum UrlPart {
+    Path,
+    /// Here a `+` stands for a space.
+    Query,
+}
+
+/// Percent-decodes `text`.
+fn decode(text: &str, part: UrlPart) -> Result<Bytes, Problem> {
     // `percent_decode_str` would keep a malformed escape as literal text.
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     if !text.split('%').skip(1).all(is_escape) {
@@ -141,8 +150,13 @@ fn decode(text: &str, form: bool) -> Result<Bytes, Problem> {
              write %25 for a literal `%`",
         ));
     }
-    let spaced = (form && text.contains('+')).then(|| text.replace('+', " "));
-    Ok(Cow::from(percent_decode_str(spaced.as_deref().unwrap_or(text))).into_owned().into())
+    let text = if part == UrlPart::Query && text.contains('+') {
+        Cow::Owned(text.replace('+', " "))
+    } else {
+        Cow::Borrowed(text)
+    };
+    let decoded = Cow::from(percent_decode_str(&text)).into_owned();
+    Ok(decoded.into())
 }
 
 /// Percent-encodes a key so that it is valid in both a query and a path.
@@ -165,14 +179,14 @@ mod tests {
     #[test]
     fn every_byte_round_trips() {
         let all: Vec<u8> = (0..=255).collect();
-        assert_eq!(decode(&encode(&all), true).unwrap(), all);
-        assert_eq!(decode(&encode(&all), false).unwrap(), all);
+        assert_eq!(decode(&encode(&all), UrlPart::Query).unwrap(), all);
+        assert_eq!(decode(&encode(&all), UrlPart::Path).unwrap(), all);
     }
 
     #[test]
     fn malformed_escape_is_rejected() {
         for bad in ["%", "%4", "%zz", "a%+1", "%é"] {
-            assert!(decode(bad, false).is_err(), "{bad}");
+            assert!(decode(bad, UrlPart::Path).is_err(), "{bad}");
         }
     }
 

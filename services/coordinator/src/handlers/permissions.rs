@@ -35,6 +35,7 @@ const LAYOUT: &[(&str, &str)] = &[("quartet/", "quartet0")];
 pub(super) fn granted(bearer: &chassis::Caller) -> Granted {
     let is_admin = bearer.has(Role::Admin);
     let prefixes = bearer.prefixes();
+    // A token without prefixes has the empty prefix, which covers all keys.
     let all = prefixes.is_empty().then_some("");
     let mut permissions = Vec::with_capacity(INTERNAL.len() + 2);
     for prefix in prefixes.iter().map(String::as_str).chain(all) {
@@ -60,6 +61,7 @@ fn ranges(prefix: &str, excluded: &'static [(&str, &str)]) -> impl Iterator<Item
         Some((_, end)) => all.starting_at(Some(Bytes::from_static(end.as_bytes()))),
         None => all,
     };
+    // Each range lies between the end of one excluded range and the start of the next.
     let before = excluded.iter().map(move |(first, end)| KeyRange::Between {
         start: std::mem::replace(&mut start, Bytes::from_static(end.as_bytes())),
         end: Bytes::from_static(first.as_bytes()),
@@ -71,9 +73,13 @@ fn ranges(prefix: &str, excluded: &'static [(&str, &str)]) -> impl Iterator<Item
 pub(super) fn granted_for_consul(bearer: &chassis::Caller) -> Granted {
     let mut granted = granted(bearer);
     for (role, kind) in ROLES {
-        let prefixes = bearer.prefixes().iter().filter(|_| bearer.has(role));
-        let ranges = prefixes.map(|prefix| KeyRange::prefix(keys::join(keys::KV, prefix)));
-        granted.permissions.extend(ranges.map(|range| Permission { kind, range }));
+        if !bearer.has(role) {
+            continue;
+        }
+        for prefix in bearer.prefixes() {
+            let range = KeyRange::prefix(keys::join(keys::KV, prefix));
+            granted.permissions.push(Permission { kind, range });
+        }
     }
     granted
 }

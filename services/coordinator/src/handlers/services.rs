@@ -64,12 +64,15 @@ pub(super) async fn list(
     // Other parameters are ignored, for compatibility.
     let query = retain_known(query.as_deref(), LIST_PARAMS);
     let (params, tags) = params_and_tags(Some(&query), LIST_PARAMS)?;
-    let (page, range) = (PageRequest::parse(&params)?, registry::keys_of(None));
-    let (filter, store) = (filter(&params, tags)?, app.read_range(&params, &range).await?);
+    let page = PageRequest::parse(&params)?;
+    let range = registry::keys_of(None);
+    let filter = filter(&params, tags)?;
+    let store = app.read_range(&params, &range).await?;
     let head = ServiceList { revision: store.revision().0, services: Vec::new() };
     let instances = registry::instances(&store, range.starting_at(page.start.clone()));
-    let position = |it: &ServiceSummary| registry::keys_of(Some(&it.service)).start().to_vec();
-    let body = page.body(&head, summaries(instances.filter(filter)), position, |it| it);
+    let position =
+        |summary: &ServiceSummary| registry::keys_of(Some(&summary.service)).start().to_vec();
+    let body = page.body(&head, summaries(instances.filter(filter)), position, |summary| summary);
     Ok(body.into_response(&app, store.revision()))
 }
 
@@ -79,8 +82,8 @@ fn filter(
     tags: Vec<String>,
 ) -> Result<impl Fn(&Instance) -> bool + Send + use<>, Problem> {
     let healthy = params.flag("healthy")?;
-    Ok(move |it: &Instance| {
-        has_tags(it, &tags) && (!healthy || it.status == InstanceStatus::Passing)
+    Ok(move |instance: &Instance| {
+        has_tags(instance, &tags) && (!healthy || instance.status == InstanceStatus::Passing)
     })
 }
 
@@ -125,14 +128,18 @@ pub(super) async fn show(
 ) -> Result<Response, Problem> {
     let (params, tags) = params_and_tags(query.as_deref(), LIST_PARAMS)?;
     let service = name("service", service)?;
-    let (page, range) = (PageRequest::parse(&params)?, registry::keys_of(Some(&service)));
-    let (filter, store) = (filter(&params, tags)?, app.read_range(&params, &range).await?);
+    let page = PageRequest::parse(&params)?;
+    let range = registry::keys_of(Some(&service));
+    let filter = filter(&params, tags)?;
+    let store = app.read_range(&params, &range).await?;
     let prefix = range.start().clone();
-    let position = move |it: &Instance| [&prefix[..], it.instance.as_bytes()].concat();
+    let position = move |instance: &Instance| [&prefix[..], instance.instance.as_bytes()].concat();
     let instances =
         registry::instances(&store, range.starting_at(page.start.clone())).filter(filter);
     let head = ServiceInstances { service, revision: store.revision().0, instances: Vec::new() };
-    Ok(page.body(&head, instances, position, |it| it).into_response(&app, store.revision()))
+    Ok(page
+        .body(&head, instances, position, |instance| instance)
+        .into_response(&app, store.revision()))
 }
 
 /// List Prometheus scrape targets
@@ -160,7 +167,8 @@ pub(super) async fn targets(
         params.bytes("service").map(|service| String::from_utf8_lossy(&service).into_owned());
     let service = service.map(|service| name("service", service)).transpose()?;
     let range = registry::keys_of(service.as_deref());
-    let (filter, store) = (filter(&params, tags)?, app.read_range(&params, &range).await?);
+    let filter = filter(&params, tags)?;
+    let store = app.read_range(&params, &range).await?;
     let instances = registry::instances(&store, range).filter(filter);
     let mut body = JsonBody::default();
     body.text("[").items(instances.map(target)).text("]");
@@ -174,7 +182,7 @@ fn target(instance: Instance) -> TargetGroup {
     let host = if is_bare { format!("[{address}]") } else { address };
     // A gateway with an admin listener serves its metrics there.
     let (scheme, target) =
-        match meta.get(api::gateway::ADMIN_URL).and_then(|it| it.split_once("://")) {
+        match meta.get(api::gateway::ADMIN_URL).and_then(|url| url.split_once("://")) {
             Some((scheme, authority)) => (Some(scheme.to_owned()), authority.to_owned()),
             None => (meta.get(api::gateway::SCHEME).cloned(), format!("{host}:{port}")),
         };
@@ -418,7 +426,8 @@ pub(super) async fn watch(
     let stream =
         SseWatch { spec, encode: move |event: &store::Event| change(event, &required_tags) };
     let keep = |record: &Record| {
-        tags.is_empty() || registry::instance(record).is_some_and(|it| has_tags(&it, &tags))
+        tags.is_empty()
+            || registry::instance(record).is_some_and(|instance| has_tags(&instance, &tags))
     };
     match watch::start(&params, &headers)? {
         Some(from) => stream.open(&app, Some(from)).await,
@@ -430,7 +439,8 @@ pub(super) async fn watch(
 /// deleted.
 fn change(event: &store::Event, tags: &[String]) -> Option<Event> {
     let record = &event.record;
-    let matching = |record: &Record| registry::instance(record).filter(|it| has_tags(it, tags));
+    let matching =
+        |record: &Record| registry::instance(record).filter(|instance| has_tags(instance, tags));
     if let Some(instance) = matching(record) {
         return Some(watch::json(&instance).named("put"));
     }

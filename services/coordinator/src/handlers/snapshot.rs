@@ -89,7 +89,8 @@ pub(super) fn chunks(
 /// Reads `stale` and `consistency`. Other parameters are ignored, for compatibility.
 pub(super) fn freshness(query: Option<&str>) -> Result<Freshness, Problem> {
     let params = Params::parse_known(query, &["stale", "consistency"])?;
-    let (is_stale, is_serializable) = (params.flag("stale")?, params.is_serializable()?);
+    let is_stale = params.flag("stale")?;
+    let is_serializable = params.is_serializable()?;
     if is_stale && !is_serializable && params.bytes("consistency").is_some() {
         return Err(invalid("stale=true contradicts a linearizable `consistency`; send only one"));
     }

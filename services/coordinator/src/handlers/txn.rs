@@ -68,7 +68,8 @@ pub(super) async fn txn(
     if json_body::is_small(&result, &reads) {
         return Ok((headers, Json(wire::txn_reply(&result))).into_response());
     }
-    let (mut body, revision) = (JsonBody::default(), result.revision);
+    let mut body = JsonBody::default();
+    let revision = result.revision;
     wire::stream_txn_reply(&mut body, result, &mut reads);
     Ok((headers, body.into_response(&app, revision)).into_response())
 }

@@ -131,7 +131,7 @@ fn compare(request: wire::Compare) -> Result<Compare, Problem> {
         (wire::CompareOp::Greater, None) => Relation::Greater,
         (wire::CompareOp::Less, None) => Relation::Less,
     };
-    let operand = operands.pop().filter(|_| operands.is_empty());
+    let operand = if operands.len() == 1 { operands.pop() } else { None };
     let operand = operand.ok_or_else(|| {
         invalid(
             "a comparison needs exactly one of `exists`, `value`, `version`, `create_revision`, \
@@ -200,7 +200,12 @@ pub(super) fn stream_txn_reply(body: &mut JsonBody, result: TxnResult, reads: &m
                 };
                 body.text(r#"{"get":{"kvs":["#);
                 let records = reads.records(range);
-                body.list(Brackets::NONE, records, move |it| key_value(&it, keys_only), finish);
+                body.list(
+                    Brackets::NONE,
+                    records,
+                    move |record| key_value(&record, keys_only),
+                    finish,
+                );
             }
             OpResult::Txn(nested) => {
                 stream_txn_reply(body.text(r#"{"txn":"#), nested, reads);
@@ -221,7 +226,8 @@ mod tests {
 
     #[test]
     fn streamed_txn_reply_equals_serialized_one() {
-        let ((mut complete, mut reads), mut body) = (sample_txn(), JsonBody::default());
+        let (mut complete, mut reads) = sample_txn();
+        let mut body = JsonBody::default();
         reads.complete(&mut complete);
         let (result, mut reads) = sample_txn();
         stream_txn_reply(&mut body, result, &mut reads);
