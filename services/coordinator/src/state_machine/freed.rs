@@ -54,7 +54,9 @@ impl FreedMemory {
     /// Forgets the compactions whose memory has been returned, and returns the new total.
     fn update(&self, now: Instant, added: Option<Compaction>) -> u64 {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        recent.extend(added);
+        if let Some(compaction) = added {
+            recent.push_back(compaction);
+        }
         recent.retain(|compaction| now < compaction.at + PURGE_DELAY);
         let total = recent.iter().map(|compaction| compaction.freed_bytes).sum();
         self.total_bytes.store(total, Relaxed);
@@ -70,7 +72,8 @@ mod tests {
 
     #[test]
     fn freed_memory_counts_until_allocator_has_returned_it() {
-        let (freed, start) = (FreedMemory::new(200 * MIB), Instant::now());
+        let freed = FreedMemory::new(200 * MIB);
+        let start = Instant::now();
         let is_over =
             |mib, ms| freed.is_over_limit(mib * MIB, || start + Duration::from_millis(ms));
         assert!(!is_over(400, 0), "the quota alone limits a store that has freed nothing");

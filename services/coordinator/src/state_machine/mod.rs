@@ -311,10 +311,14 @@ impl StateMachine for StoreMachine {
         let shared = &*self.0;
         let mut state = shared.lock();
         state.snapshot = None;
-        let (mut pinned, mut is_retained, bytes_before) = (None, false, shared.charged_bytes());
+        let mut pinned = None;
+        let mut is_retained = false;
+        let bytes_before = shared.charged_bytes();
         let outcome = apply_entry(&mut state.store, entry, |command, store| {
             if let Some(at) = command.compaction_revision() {
-                pinned = (!shared.pins.is_empty()).then(|| store.mvcc.clone());
+                if !shared.pins.is_empty() {
+                    pinned = Some(store.mvcc.clone());
+                }
                 is_retained = shared.recent_history.prepare_compaction(at, store, Instant::now());
             }
         });
@@ -322,7 +326,7 @@ impl StateMachine for StoreMachine {
         shared.update_mirrors(&state.store);
         drop(state);
         if let Reply::Compact(Ok(done)) = &outcome.reply {
-            let delay = recent_history::GRACE * u32::from(is_retained);
+            let delay = if is_retained { recent_history::GRACE } else { std::time::Duration::ZERO };
             shared.freed.record(
                 bytes_before.saturating_sub(shared.charged_bytes()),
                 Instant::now(),
@@ -340,7 +344,8 @@ impl StateMachine for StoreMachine {
     fn snapshot(&self) -> Encode {
         let store = self.0.lock().store.clone();
         let pin = self.0.pins.pin_snapshot(store.revision(), store.charged_bytes());
-        let (shared, generation) = (Arc::clone(&self.0), self.0.generation.load(Relaxed));
+        let shared = Arc::clone(&self.0);
+        let generation = self.0.generation.load(Relaxed);
         Box::new(move |file| {
             let mut written = 0;
             store.encode_into(|bytes| {

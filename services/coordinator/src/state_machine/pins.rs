@@ -51,6 +51,13 @@ struct Entry {
     response: Option<Weak<dyn Abort>>,
 }
 
+/// The bytes of one compaction for which a clone is the oldest holder.
+struct CompactedShare {
+    id: u64,
+    revision: Revision,
+    bytes: u64,
+}
+
 /// Registers a clone until it is dropped.
 #[derive(Debug)]
 pub(crate) struct PinGuard {
@@ -124,20 +131,27 @@ impl Pins {
     /// Records that the store has discarded values, given by their revisions and sizes.
     pub(crate) fn note_compacted(&self, values: impl Iterator<Item = (Revision, u64)>) {
         // A compaction may discard millions of values, so they are summed without the lock.
-        let mut sums: Vec<_> = self.lock().iter().map(|it| (it.id, it.revision, 0)).collect();
+        let empty_share =
+            |entry: &Entry| CompactedShare { id: entry.id, revision: entry.revision, bytes: 0 };
+        let mut shares: Vec<_> = self.lock().iter().map(empty_share).collect();
         for (revision, bytes) in values {
-            let oldest_holder = sums.partition_point(|(_, pinned, _)| *pinned < revision);
-            if let Some((.., sum)) = sums.get_mut(oldest_holder) {
-                *sum += bytes;
+            let oldest_holder = shares.partition_point(|share| share.revision < revision);
+            if let Some(share) = shares.get_mut(oldest_holder) {
+                share.bytes += bytes;
             }
         }
         self.update(|entries| {
-            let (mut held_bytes, mut exclusive_bytes) = (0, 0);
-            for (id, _, sum) in sums {
-                (held_bytes, exclusive_bytes) = (held_bytes + sum, exclusive_bytes + sum);
-                if let Some(entry) = entries.iter_mut().find(|entry| entry.id == id) {
+            // A clone also counts as holding the shares of all older clones. If a clone was dropped
+            // meanwhile, the next one becomes the oldest holder of its share.
+            let mut held_bytes = 0;
+            let mut unassigned_bytes = 0;
+            for share in shares {
+                held_bytes += share.bytes;
+                unassigned_bytes += share.bytes;
+                if let Some(entry) = entries.iter_mut().find(|entry| entry.id == share.id) {
                     entry.held_bytes += held_bytes;
-                    entry.exclusive_bytes += std::mem::take(&mut exclusive_bytes);
+                    entry.exclusive_bytes += unassigned_bytes;
+                    unassigned_bytes = 0;
                 }
             }
         });
@@ -192,8 +206,8 @@ impl Pins {
         let response = self
             .lock()
             .iter()
-            .find(|it| it.id == id)
-            .and_then(|it| it.response.as_ref()?.upgrade());
+            .find(|entry| entry.id == id)
+            .and_then(|entry| entry.response.as_ref()?.upgrade());
         let is_aborted = response.is_some_and(|response| response.try_abort());
         if is_aborted {
             tracing::warn!("aborted a slow response that kept compacted history in memory");
@@ -257,7 +271,8 @@ trait Abort: Send + Sync {
 impl<S: Send> Abort for Mutex<Slot<S>> {
     fn try_abort(&self) -> bool {
         let Ok(mut slot) = self.try_lock() else { return false };
-        let (response, waker) = (slot.response.take(), slot.waker.take());
+        let response = slot.response.take();
+        let waker = slot.waker.take();
         drop(slot);
         drop(response);
         if let Some(waker) = waker {
@@ -277,7 +292,8 @@ mod tests {
 
     #[tokio::test]
     async fn stalled_response_is_dropped_only_when_its_pinned_values_exceed_limit() {
-        let (pins, clone) = (Arc::new(Pins::new(QUOTA)), Arc::new(()));
+        let pins = Arc::new(Pins::new(QUOTA));
+        let clone = Arc::new(());
         let mut old = Box::pin(pins.abortable(Revision(10), stream::repeat(Arc::clone(&clone))));
         pins.note_compacted([(Revision(11), QUOTA), (Revision(10), QUOTA / 16)].into_iter());
         pins.enforce(QUOTA);
@@ -293,7 +309,8 @@ mod tests {
 
     #[test]
     fn snapshot_far_over_limit_is_canceled_but_not_indefinitely() {
-        let (pins, now) = (Arc::new(Pins::new(QUOTA)), Instant::now());
+        let pins = Arc::new(Pins::new(QUOTA));
+        let now = Instant::now();
         let _snapshot = pins.pin_snapshot(Revision(10), QUOTA);
         pins.note_compacted([(Revision(5), QUOTA / 2)].into_iter());
         let slightly_over = QUOTA / 2 + QUOTA / 16 + 1;

@@ -26,9 +26,22 @@ pub(crate) struct RecentHistory {
 #[derive(Debug, Default)]
 struct State {
     /// The revisions that were published within [`GRACE`], and the last one before.
-    published: VecDeque<(Instant, Revision)>,
-    /// The stores before recent compactions, with the times at which they are released.
-    retained: VecDeque<(Instant, Snapshot)>,
+    published: VecDeque<Publication>,
+    /// The stores before recent compactions.
+    retained: VecDeque<RetainedStore>,
+}
+
+#[derive(Debug)]
+struct Publication {
+    at: Instant,
+    revision: Revision,
+}
+
+#[derive(Debug)]
+struct RetainedStore {
+    /// The time at which the store is released.
+    until: Instant,
+    store: Snapshot,
 }
 
 /// A watcher's access to the [`RecentHistory`]. Without one, nothing is retained.
@@ -42,9 +55,10 @@ impl HistoryReader {
         if from > store.mvcc.compacted() {
             return None;
         }
-        let has_events =
-            |it: &&Snapshot| from <= it.revision() && it.mvcc.check_watch(from).is_ok();
-        lock(&self.0).retained.iter().map(|(_, store)| store).find(has_events).cloned()
+        let has_events = |earlier: &&Snapshot| {
+            from <= earlier.revision() && earlier.mvcc.check_watch(from).is_ok()
+        };
+        lock(&self.0).retained.iter().map(|retained| &retained.store).find(has_events).cloned()
     }
 }
 
@@ -56,12 +70,13 @@ impl RecentHistory {
     /// Records that the watchers have been notified of `revision`.
     pub(crate) fn note_published(&self, revision: Revision, now: Instant) {
         let published = &mut lock(&self.state).published;
-        let before_last = published.len().checked_sub(2).map(|at| published[at].0);
+        // The last entry is replaced until it is `RESOLUTION` later than the one before it.
+        let before_last = published.len().checked_sub(2).map(|index| published[index].at);
         if before_last.is_some_and(|at| now < at + RESOLUTION) {
             published.pop_back();
         }
-        published.push_back((now, revision));
-        while published.get(1).is_some_and(|(at, _)| *at + GRACE <= now) {
+        published.push_back(Publication { at: now, revision });
+        while published.get(1).is_some_and(|second| now >= second.at + GRACE) {
             published.pop_front();
         }
     }
@@ -70,11 +85,15 @@ impl RecentHistory {
     /// true if any store is retained.
     pub(super) fn prepare_compaction(&self, at: Revision, store: &Store, now: Instant) -> bool {
         let mut state = lock(&self.state);
-        let settled = state.published.iter().rfind(|(time, _)| *time + GRACE <= now);
-        let is_covered = settled.is_some_and(|(_, revision)| at <= *revision)
-            || state.retained.back().is_some_and(|(_, store)| at <= store.revision());
-        if !is_covered && at <= store.revision() && Arc::strong_count(&self.state) > 1 {
-            state.retained.push_back((now + GRACE, Arc::new(store.clone())));
+        // A watcher that is not lagging has read everything published before the grace period.
+        let settled = state.published.iter().rfind(|published| now >= published.at + GRACE);
+        let is_covered = settled.is_some_and(|settled| at <= settled.revision)
+            || state.retained.back().is_some_and(|retained| at <= retained.store.revision());
+        let has_readers = Arc::strong_count(&self.state) > 1;
+        if !is_covered && at <= store.revision() && has_readers {
+            state
+                .retained
+                .push_back(RetainedStore { until: now + GRACE, store: Arc::new(store.clone()) });
             self.has_retained.notify_one();
         }
         !state.retained.is_empty()
@@ -83,14 +102,15 @@ impl RecentHistory {
     /// Releases each retained store after [`GRACE`]. It never returns.
     pub(crate) async fn release_expired(&self) {
         loop {
-            let next = lock(&self.state).retained.front().map(|(until, _)| *until);
+            let next = lock(&self.state).retained.front().map(|retained| retained.until);
             match next {
                 Some(until) => tokio::time::sleep_until(until).await,
                 None => self.has_retained.notified().await,
             }
             // Dropping a large store takes long, so it happens without the lock.
-            let expired =
-                lock(&self.state).retained.pop_front_if(|(until, _)| *until <= Instant::now());
+            let expired = lock(&self.state)
+                .retained
+                .pop_front_if(|retained| retained.until <= Instant::now());
             drop(expired);
         }
     }
@@ -107,7 +127,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_recent_history_is_retained_for_readers_until_grace_ends() {
-        let (history, mut store) = (RecentHistory::default(), Store::default());
+        let history = RecentHistory::default();
+        let mut store = Store::default();
         let put = Put {
             key: "k".into(),
             value: Some("v".into()),

@@ -374,7 +374,8 @@ mod tests {
         for (command, needed) in [(txn("a"), 5), (txn("l"), 0), (compact(0), 5), (compact(1), 0)] {
             let encoded = command.encode(STAMP, Caller::Node);
             assert_eq!(Command::needed(&encoded), needed, "{command:?}");
-            assert_eq!(Command::decode(&encoded).unwrap().2, command);
+            let (_, _, decoded) = Command::decode(&encoded).unwrap();
+            assert_eq!(decoded, command);
         }
     }
 
@@ -384,7 +385,8 @@ mod tests {
         let older = [&[BASELINE_VERSION], &encoded[1..]].concat();
         let mut store = Store::default();
         let outcomes = [&older[..], &encoded, &encoded].map(|entry| {
-            let reply = store.apply(STAMP, Command::decode(entry).unwrap().2);
+            let (_, _, command) = Command::decode(entry).unwrap();
+            let reply = store.apply(STAMP, command);
             matches!(reply, Reply::Compact(Ok(_)))
         });
         assert_eq!(outcomes, [false, true, false]);

@@ -56,7 +56,8 @@ mod tests {
     /// Existing logs contain these bytes.
     #[test]
     fn certificate_user_has_stable_encoding_and_survives_restamp() {
-        let (command, author) = (Command::Revoke { id: LeaseId(1) }, Author::Certificate("app"));
+        let command = Command::Revoke { id: LeaseId(1) };
+        let author = Author::Certificate("app");
         let encoded = command.encode_with_author(STAMP, author);
         assert_eq!(&encoded[..], b"\x05\x05\x06\x00\x03\x02app");
         assert_eq!(Command::needed(&encoded), 5);

@@ -60,14 +60,16 @@ impl Mvcc {
 
     fn trim(&mut self, key: &[u8], at: Revision) {
         let Some(history) = self.keys.get_mut(key) else { return };
-        let (mut freed, mut last_dropped) = (0, Revision(0));
+        let mut freed = 0;
+        let mut last_dropped = Revision(0);
         self.heap_bytes -= footprint::history(key.len(), history);
         while let Some(first) = history.first() {
             let superseded = history.get(1).is_some_and(|next| next.mod_revision <= at);
             if first.mod_revision >= at || !(superseded || first.is_delete()) {
                 break;
             }
-            (freed, last_dropped) = (freed + first.cost(), first.mod_revision);
+            freed += first.cost();
+            last_dropped = first.mod_revision;
             self.heap_bytes -= footprint::record(first);
             history.pop_first();
         }
@@ -145,7 +147,8 @@ mod tests {
     #[test]
     fn compaction_preserves_reads_at_and_after_its_revision() {
         for at in 2..=6 {
-            let (before, mut after) = (sample(), sample());
+            let before = sample();
+            let mut after = sample();
             after.compact(Revision(at)).unwrap();
             for revision in at..=6 {
                 for key in [b"a", b"b"] {

@@ -102,7 +102,8 @@ mod tests {
     const STAMP: Stamp = Stamp { now_ms: 0, quota_bytes: u64::MAX };
 
     fn put(key: i64, len: usize, lease: LeaseId) -> Command {
-        let (key, value) = (key.to_string().into(), Some(vec![1; len].into()));
+        let key = key.to_string().into();
+        let value = Some(vec![1; len].into());
         Command::Txn(Txn::always(Op::Put(Put { key, value, lease: Some(lease), previous: false })))
     }
 
@@ -112,7 +113,8 @@ mod tests {
 
     #[test]
     fn surcharge_applies_to_leased_small_keys_and_not_to_large_values() {
-        let (mut leased, mut large) = (Store::default(), Store::default());
+        let mut leased = Store::default();
+        let mut large = Store::default();
         for id in 1..=10_000 {
             leased.apply(STAMP, Command::Grant { id: LeaseId(id), ttl_seconds: 60 });
             leased.apply(STAMP, put(id, 8, LeaseId(id)));

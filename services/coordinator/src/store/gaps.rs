@@ -70,7 +70,8 @@ impl Gaps {
     /// history may have closed that gap, and a bump alone is too small to cover its revisions.
     pub(super) fn bump(&mut self, current: Revision, by: u64) {
         if let Some(Gap { after, resume }) = self.open_mut(current) {
-            (after.0, resume.0) = (after.0.saturating_add(by), resume.0.saturating_add(by));
+            after.0 = after.0.saturating_add(by);
+            resume.0 = resume.0.saturating_add(by);
         }
     }
 
@@ -135,17 +136,21 @@ mod tests {
     fn ordinals_count_existing_revisions() {
         let existing: Vec<_> = (1..=7).map(|ordinal| gaps().revision(ordinal).0).collect();
         assert_eq!(existing, [1, 2, 3, 10, 11, 20, 21]);
-        let ordinals = [3, 4, 9, 10, 11, 12, 20, 21].map(|it| gaps().ordinal(Revision(it)));
+        let ordinals =
+            [3, 4, 9, 10, 11, 12, 20, 21].map(|revision| gaps().ordinal(Revision(revision)));
         assert_eq!(ordinals, [3, 4, 4, 4, 5, 6, 6, 7]);
-        assert_eq!([2, 3, 5, 11].map(|it| gaps().next(Revision(it)).0), [3, 10, 10, 20]);
+        assert_eq!(
+            [2, 3, 5, 11].map(|revision| gaps().next(Revision(revision)).0),
+            [3, 10, 10, 20]
+        );
     }
 
     #[test]
     fn only_revisions_inside_gap_are_lost() {
         let lost = |revision, current| gaps().lost(Revision(revision), Revision(current));
-        assert_eq!([3, 9, 10, 11, 19, 99].map(|it| lost(it, 20)), [None; 6]);
-        assert_eq!([4, 8, 12].map(|it| lost(it, 20).unwrap().0), [10, 10, 20]);
-        assert_eq!([12, 19, 99].map(|it| lost(it, 11).unwrap().0), [12; 3]);
+        assert_eq!([3, 9, 10, 11, 19, 99].map(|revision| lost(revision, 20)), [None; 6]);
+        assert_eq!([4, 8, 12].map(|revision| lost(revision, 20).unwrap().0), [10, 10, 20]);
+        assert_eq!([12, 19, 99].map(|revision| lost(revision, 11).unwrap().0), [12; 3]);
     }
 
     #[test]

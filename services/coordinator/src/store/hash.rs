@@ -81,7 +81,8 @@ mod tests {
         put(&mut store, "a", "1");
         put(&mut store, "b", "1");
         put(&mut store, "a", "2");
-        let (two, four) = (at(&store, 2), at(&store, 4));
+        let two = at(&store, 2);
+        let four = at(&store, 4);
         put(&mut store, "a", "3");
         assert_eq!((at(&store, 2), at(&store, 4)), (two, four));
         store.mvcc.compact(Revision(4)).unwrap();
@@ -94,7 +95,8 @@ mod tests {
 
     #[test]
     fn hash_detects_any_difference() {
-        let (mut one, mut two) = (Store::default(), Store::default());
+        let mut one = Store::default();
+        let mut two = Store::default();
         put(&mut one, "a", "bc");
         put(&mut two, "ab", "c");
         assert_ne!(at(&one, 2), at(&two, 2));

@@ -185,9 +185,11 @@ impl Requests {
     }
 
     pub(super) fn from_image(image: Vec<CacheEntry>) -> Self {
-        let mut this = Self::default();
-        image.into_iter().for_each(|entry| this.push(entry));
-        this
+        let mut requests = Self::default();
+        for entry in image {
+            requests.push(entry);
+        }
+        requests
     }
 
     fn push(&mut self, entry: CacheEntry) {
@@ -200,8 +202,8 @@ impl Requests {
 
     /// Evicts the request that created a waiter, after that waiter has left.
     pub(super) fn evict_waiter(&mut self, key: &Bytes, token: Revision) {
-        let is_waiter = |cached: &CachedReply| matches!(cached, CachedReply::Enqueue(waiter) if waiter.token == token);
-        if self.by_key.get(key).is_some_and(|(_, entry)| is_waiter(&entry.cached)) {
+        let Some((_, entry)) = self.by_key.get(key) else { return };
+        if matches!(&entry.cached, CachedReply::Enqueue(waiter) if waiter.token == token) {
             self.evict(key);
         }
     }

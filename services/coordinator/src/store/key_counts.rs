@@ -17,11 +17,28 @@ use std::sync::Arc;
 
 use super::ids::{KeyRange, Revision};
 use super::key::Key;
-use super::mvcc::{KeyMap, visible};
+use super::mvcc::{KeyMap, Record, visible};
 
 /// Entries of the key map per block. Unit tests use small blocks to get a deep tree.
 const MAX_BLOCK_ENTRIES: usize = if cfg!(test) { 8 } else { 64 };
 const MAX_CHILDREN: usize = 16;
+
+/// The state of a key in the key map.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyState {
+    /// The map has no entry for the key.
+    Absent,
+    /// The last record of the key is a tombstone.
+    Deleted,
+    Live,
+}
+
+impl KeyState {
+    /// Returns the state of a key whose last record is `record`.
+    pub(super) const fn after(record: &Record) -> Self {
+        if record.is_delete() { Self::Deleted } else { Self::Live }
+    }
+}
 
 /// A change to the key map that affects the index.
 #[derive(Clone, Copy, Debug)]
@@ -37,10 +54,10 @@ impl KeyChange {
     /// The removal of a deleted key by a compaction.
     pub(super) const COMPACTED: Self = Self { entries: -1, live: 0, revision: Revision(0) };
 
-    /// A record that is written at `revision`. `was_live` is `None` if the map had no entry.
-    pub(super) fn written(revision: Revision, was_live: Option<bool>, is_live: bool) -> Self {
-        let live = isize::from(is_live) - isize::from(was_live == Some(true));
-        Self { entries: isize::from(was_live.is_none()), live, revision }
+    /// A write at `revision` that takes a key from the state `before` to the state `after`.
+    pub(super) fn written(revision: Revision, before: KeyState, after: KeyState) -> Self {
+        let live = isize::from(after == KeyState::Live) - isize::from(before == KeyState::Live);
+        Self { entries: isize::from(before == KeyState::Absent), live, revision }
     }
 }
 
@@ -64,8 +81,12 @@ impl KeyCounts {
         if change.entries == 0 && change.live == 0 {
             return;
         }
-        let Some(root) = self.root.as_mut().filter(|_| !keys.is_empty()) else {
-            self.root = (!keys.is_empty()).then(|| Span::block(keys, key, 1));
+        if keys.is_empty() {
+            self.root = None;
+            return;
+        }
+        let Some(root) = &mut self.root else {
+            self.root = Some(Span::block(keys, key, 1));
             return;
         };
         root.update(keys, key, change);
@@ -111,7 +132,8 @@ struct Span {
 impl Span {
     /// Summarizes the `entries` entries of the map that start at `first`.
     fn block(keys: &KeyMap, first: &[u8], entries: usize) -> Self {
-        let (mut live, mut stable_since) = (0, Revision(0));
+        let mut live = 0;
+        let mut stable_since = Revision(0);
         let histories = keys.range::<_, [u8]>((Included(first), Unbounded)).take(entries);
         for newest in histories.filter_map(|(_, history)| history.last()) {
             let changed =
@@ -127,7 +149,10 @@ impl Span {
             first: children[0].first.clone(),
             entries: children.iter().map(|child| child.entries).sum(),
             live: children.iter().map(|child| child.live).sum(),
-            stable_since: children.iter().fold(Revision(0), |max, it| max.max(it.stable_since)),
+            stable_since: children
+                .iter()
+                .map(|child| child.stable_since)
+                .fold(Revision(0), Ord::max),
             children: Some(Arc::new(children)),
         }
     }
@@ -186,7 +211,8 @@ impl Span {
 /// Returns the key of the entry that is `skipped` entries after the first one at or after `from`.
 fn nth_key(keys: &KeyMap, from: &[u8], skipped: usize) -> Key {
     let entry = keys.range::<_, [u8]>((Included(from), Unbounded)).nth(skipped);
-    entry.expect("the index counts only entries of the key map").0.clone()
+    let (key, _) = entry.expect("the index counts only entries of the key map");
+    key.clone()
 }
 
 /// Returns the index of the child to which `key` belongs.
@@ -348,7 +374,8 @@ mod tests {
 
         #[test]
         fn count_matches_scan(steps in vec(step(), 1..30), ranges in vec(range(), 4)) {
-            let (mut mvcc, mut clones) = (Mvcc::default(), Vec::new());
+            let mut mvcc = Mvcc::default();
+            let mut clones = Vec::new();
             for step in steps {
                 match step {
                     Step::Commit(writes) => commit(&mut mvcc, &writes),
@@ -388,7 +415,8 @@ mod tests {
     #[test]
     fn count_visits_only_range_ends_and_blocks_with_later_creations_or_deletions() {
         let mut mvcc = with_tombstones();
-        let (range, listed_at) = (between(105, 19_005), Some(mvcc.revision()));
+        let range = between(105, 19_005);
+        let listed_at = Some(mvcc.revision());
         // Neither overwrites nor changes outside the range add work.
         let overwrites = (1..LISTED).step_by(10).map(|start| Write::Put { start, len: 9 });
         commit(&mut mvcc, &overwrites.collect::<Vec<_>>());

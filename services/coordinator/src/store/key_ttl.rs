@@ -82,7 +82,12 @@ impl Store {
                 put.lease = Some(lease);
             }
         }
-        self.run(&txn, quota, reads).inspect_err(|_| self.leases = before)
+        let result = self.run(&txn, quota, reads);
+        if result.is_err() {
+            // A failed transaction changes nothing, so the grant is undone.
+            self.leases = before;
+        }
+        result
     }
 }
 
@@ -94,7 +99,8 @@ mod tests {
     const STAMP: Stamp = Stamp { now_ms: 5, quota_bytes: 1000 };
 
     fn put(value: Bytes) -> Command {
-        let (value, lease) = (Some(value), Some(LeaseId::NONE));
+        let value = Some(value);
+        let lease = Some(LeaseId::NONE);
         Command::Txn(Txn::always(Op::Put(Put { key: "k".into(), value, lease, previous: false })))
     }
 
@@ -106,10 +112,12 @@ mod tests {
     #[test]
     fn command_version_7_is_stable_and_needs_upgraded_members() {
         let fixture = include_bytes!("../../tests/fixtures/command-v7.bin");
-        let (command, author) = (put("v".into()), Author::Certificate("app"));
+        let command = put("v".into());
+        let author = Author::Certificate("app");
         let encoded = command.encode_with_ttl(STAMP, author, 60);
         assert_eq!((&encoded[..], Command::needed(&encoded)), (&fixture[..], 7));
-        let (restamped, stamp) = (Command::restamp(encoded, 300), Stamp { now_ms: 300, ..STAMP });
+        let restamped = Command::restamp(encoded, 300);
+        let stamp = Stamp { now_ms: 300, ..STAMP };
         let expected = LoggedCommand { stamp, author, command, ttl_seconds: Some(60) };
         assert_eq!(LoggedCommand::decode(&restamped).unwrap(), expected);
     }

@@ -114,7 +114,8 @@ impl Leases {
         &self,
         start: LeaseId,
     ) -> impl Iterator<Item = Lease> + Send + use<> {
-        let (by_id, mut from) = (self.by_id.clone(), Bound::Included(start));
+        let by_id = self.by_id.clone();
+        let mut from = Bound::Included(start);
         std::iter::from_fn(move || {
             let (id, lease) = by_id.range((from, Bound::Unbounded)).next()?;
             from = Bound::Excluded(*id);
@@ -253,9 +254,11 @@ impl Leases {
     }
 
     pub(super) fn from_image(id_counter: u64, leases: Vec<Lease>) -> Self {
-        let mut this = Self { id_counter, ..Self::default() };
-        leases.into_iter().for_each(|lease| this.insert(lease));
-        this
+        let mut loaded = Self { id_counter, ..Self::default() };
+        for lease in leases {
+            loaded.insert(lease);
+        }
+        loaded
     }
 
     pub(super) fn scoped(&self) -> Vec<LeaseId> {

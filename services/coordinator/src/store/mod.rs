@@ -280,8 +280,9 @@ impl Store {
                 } else {
                     // Deactivating NOSPACE also clears the automatic out-of-space state, until the
                     // next write is rejected.
-                    self.rejected_bytes =
-                        self.rejected_bytes.filter(|_| kind != AlarmKind::NoSpace);
+                    if kind == AlarmKind::NoSpace {
+                        self.rejected_bytes = None;
+                    }
                     self.alarms.remove(&alarm).is_some()
                 };
                 Reply::Alarm(changed)
@@ -342,18 +343,19 @@ impl Store {
         self.leases.keep_alive(id, self.now_ms).ok_or(LeaseNotFound(id))
     }
 
+    /// Revokes the observed leases that have expired and were not renewed since the observation.
     fn expire(&mut self, observed: &[LeaseSeen]) -> Vec<LeaseId> {
-        let now_ms = self.now_ms;
-        let is_expired = |store: &Self, observed: &LeaseSeen| {
-            store.leases.get(observed.id).is_some_and(|lease| {
-                lease.renewals == observed.renewals && now_ms >= lease.deadline_ms
-            })
-        };
-        observed
-            .iter()
-            .filter(|observed| is_expired(self, observed) && self.revoke(observed.id).is_some())
-            .map(|observed| observed.id)
-            .collect()
+        let mut revoked = Vec::new();
+        for &LeaseSeen { id, renewals } in observed {
+            let is_expired = self.leases.get(id).is_some_and(|lease| {
+                lease.renewals == renewals && self.now_ms >= lease.deadline_ms
+            });
+            if is_expired {
+                self.revoke(id);
+                revoked.push(id);
+            }
+        }
+        revoked
     }
 }
 

@@ -21,7 +21,7 @@ use super::footprint;
 use super::gaps::Gaps;
 use super::ids::{KeyRange, LeaseId, Revision};
 use super::key::Key;
-use super::key_counts::{KeyChange, KeyCounts};
+use super::key_counts::{KeyChange, KeyCounts, KeyState};
 use super::log::Log;
 use super::records::Records;
 
@@ -201,7 +201,10 @@ impl Mvcc {
         let first = compacted.max(Revision::FIRST.next());
         // The compacted revision itself may have no changes left.
         let is_plausible = gaps.ordinal(revision).saturating_sub(gaps.ordinal(first)) <= count;
-        let log = is_plausible.then(|| Log::spanning(first, revision, gaps))?;
+        if !is_plausible {
+            return None;
+        }
+        let log = Log::spanning(first, revision, gaps);
         Some(Self { revision, compacted, log, ..Self::default() })
     }
 
@@ -213,19 +216,19 @@ impl Mvcc {
         let record = Arc::new(record);
         self.log.insert(Arc::clone(&record));
         let history = self.keys.entry(record.key.clone()).or_default();
-        let was_live = history.last().map(|last| !last.is_delete());
+        let before = history.last().map_or(KeyState::Absent, |last| KeyState::after(last));
         self.heap_bytes += append(history, &record);
-        self.index(&record, was_live);
+        self.index(&record, before);
     }
 
     pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
         self.keys.iter().flat_map(|(_, history)| history.iter().map(Arc::as_ref))
     }
 
-    /// Counts and indexes a record that was appended to `keys`. `was_live` is `None` for a key
-    /// without history.
-    fn index(&mut self, record: &Record, was_live: Option<bool>) {
-        let change = KeyChange::written(record.mod_revision, was_live, !record.is_delete());
+    /// Counts and indexes a record that was appended to `keys`. `before` is the previous state of
+    /// its key.
+    fn index(&mut self, record: &Record, before: KeyState) {
+        let change = KeyChange::written(record.mod_revision, before, KeyState::after(record));
         self.counts.update(&self.keys, &record.key, change);
         self.bytes += record.cost();
         if Catalog::indexes(&record.key) {
@@ -277,8 +280,10 @@ impl Writer<'_> {
         value: impl Into<Option<Bytes>>,
         lease: impl Into<Option<LeaseId>>,
     ) -> (Option<Arc<Record>>, Arc<Record>) {
-        let (revision, order) = (self.revision, self.order());
-        let (value, lease) = (value.into(), lease.into());
+        let revision = self.revision;
+        let order = self.order();
+        let value = value.into();
+        let lease = lease.into();
         let next = |key: Key, previous: Option<&Record>| {
             let value_and_lease = |record: &Record| (record.value.clone(), record.lease);
             let (old_value, old_lease) = previous.map_or_else(Default::default, value_and_lease);
@@ -292,23 +297,24 @@ impl Writer<'_> {
                 order,
             })
         };
-        let (was_live, previous, record) = match self.mvcc.keys.get_mut(key) {
+        let (before, previous, record) = match self.mvcc.keys.get_mut(key) {
             Some(history) => {
                 let shared_key = history.last().map_or_else(|| key.into(), |last| last.key.clone());
                 let previous = visible(history, None).cloned();
                 let record = next(shared_key, previous.as_deref());
                 self.mvcc.heap_bytes += append(history, &record);
-                (Some(previous.is_some()), previous, record)
+                let before = if previous.is_some() { KeyState::Live } else { KeyState::Deleted };
+                (before, previous, record)
             }
             None => {
                 let record = next(key.into(), None);
                 let mut history = Records::default();
                 self.mvcc.heap_bytes += append(&mut history, &record);
                 self.mvcc.keys.insert(record.key.clone(), history);
-                (None, None, record)
+                (KeyState::Absent, None, record)
             }
         };
-        self.record_change(&record, was_live);
+        self.record_change(&record, before);
         (previous, record)
     }
 
@@ -327,7 +333,7 @@ impl Writer<'_> {
             });
             let history = self.mvcc.keys.get_mut(&*record.key).expect("the key exists");
             self.mvcc.heap_bytes += append(history, &deletion);
-            self.record_change(&deletion, Some(true));
+            self.record_change(&deletion, KeyState::Live);
         }
         previous
     }
@@ -345,8 +351,8 @@ impl Writer<'_> {
         u32::try_from(self.changes.len()).expect("a transaction changes fewer than 2^32 keys")
     }
 
-    fn record_change(&mut self, record: &Arc<Record>, was_live: Option<bool>) {
-        self.mvcc.index(record, was_live);
+    fn record_change(&mut self, record: &Arc<Record>, before: KeyState) {
+        self.mvcc.index(record, before);
         self.changes.push(Arc::clone(record));
     }
 }
@@ -388,7 +394,8 @@ mod tests {
     #[test]
     fn every_revision_stays_readable() {
         let mut mvcc = Mvcc::default();
-        let (one, two) = (put(&mut mvcc, "a", "1"), put(&mut mvcc, "a", "2"));
+        let one = put(&mut mvcc, "a", "1");
+        let two = put(&mut mvcc, "a", "2");
         let deleted = delete(&mut mvcc, "a");
         assert_eq!((one, two, deleted), (Revision(2), Revision(3), Revision(4)));
         assert!(mvcc.get_at(b"a", Revision::FIRST).is_none());

@@ -154,7 +154,8 @@ mod tests {
         /// Each step pushes a record or pops the first one.
         #[test]
         fn records_match_vec_model(steps in proptest::collection::vec(any::<bool>(), 0..40)) {
-            let (mut records, mut model) = (Records::default(), Vec::new());
+            let mut records = Records::default();
+            let mut model = Vec::new();
             for (revision, push) in (1..).zip(steps) {
                 if push {
                     records.push(record(2 * revision));
@@ -166,7 +167,7 @@ mod tests {
                 let all: Vec<u64> = records.iter().map(|record| record.mod_revision.0).collect();
                 prop_assert_eq!(&all, &model);
                 prop_assert_eq!((records.len(), records.is_empty()), (model.len(), model.is_empty()));
-                let number = |record: Option<&Arc<Record>>| record.map(|it| it.mod_revision.0);
+                let number = |record: Option<&Arc<Record>>| Some(record?.mod_revision.0);
                 prop_assert_eq!(number(records.first()), model.first().copied());
                 prop_assert_eq!(number(records.last()), model.last().copied());
                 for at in 0..2 * revision + 2 {

@@ -89,7 +89,8 @@ mod tests {
 
     fn register(store: &mut Store, ttl_seconds: Option<u64>, own: LeaseId) -> Registered {
         let stamp = Stamp { now_ms: store.now_ms() + 1000, quota_bytes: u64::MAX };
-        let (key, value) = ("k".into(), "v".into());
+        let key = "k".into();
+        let value = "v".into();
         let registration = Registration { key, value, ttl_seconds, own };
         match store.apply(stamp, Command::Register(registration)) {
             Reply::Register(Ok(registered)) => registered,

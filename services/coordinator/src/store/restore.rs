@@ -103,7 +103,8 @@ mod tests {
     const STAMP: Stamp = Stamp { now_ms: 0, quota_bytes: u64::MAX };
 
     fn put(key: &'static str) -> Command {
-        let (value, lease) = (Some("v".into()), Some(LeaseId::NONE));
+        let value = Some("v".into());
+        let lease = Some(LeaseId::NONE);
         Command::Txn(Txn::always(Op::Put(Put { key: key.into(), value, lease, previous: false })))
     }
 
@@ -134,7 +135,10 @@ mod tests {
     fn watch(store: &Store, from: u64) -> Result<Vec<u64>, u64> {
         let filter =
             WatchFilter { range: KeyRange::all(), puts: true, deletes: true, previous: true };
-        let batch = store.mvcc.events(Revision(from), &filter, 1000).map_err(|it| it.oldest.0)?;
+        let batch = store
+            .mvcc
+            .events(Revision(from), &filter, 1000)
+            .map_err(|compacted| compacted.oldest.0)?;
         Ok(batch.events.iter().map(|event| event.record.mod_revision.0).collect())
     }
 

@@ -46,7 +46,8 @@ pub(crate) struct RangeScan {
 impl RangeScan {
     /// The caller has checked the revision of `query`.
     pub(crate) fn new(mvcc: &Mvcc, query: RangeQuery) -> Self {
-        let (batch, is_last_batch) = (Vec::new().into_iter(), query.count_only);
+        let batch = Vec::new().into_iter();
+        let is_last_batch = query.count_only;
         Self { mvcc: mvcc.clone(), query, batch, after: None, is_last_batch, returned: 0 }
     }
 
@@ -211,7 +212,8 @@ impl RangeReads {
             self.deferred.push_back(scan);
             RangeTotals { more: false, count: 0 }
         };
-        let (revision, keys_only) = (mvcc.revision(), query.keys_only);
+        let revision = mvcc.revision();
+        let keys_only = query.keys_only;
         Ok(RangeResult { revision, records, keys_only, more, count })
     }
 
@@ -245,7 +247,8 @@ impl RangeReads {
                     let mut records = self.records(RangeResult { records: collected, ..*range });
                     range.records = records.by_ref().collect();
                     let totals = records.totals();
-                    (range.more, range.count) = (totals.more, totals.count);
+                    range.more = totals.more;
+                    range.count = totals.count;
                 }
                 OpResult::Txn(nested) => self.complete(nested),
                 OpResult::Put { .. } | OpResult::Delete { .. } => {}
@@ -308,7 +311,8 @@ mod tests {
             request: Request { key: "retry".into(), fingerprint: 1 },
             command: Box::new(Command::Txn(Txn { success, ..Txn::default() })),
         };
-        let (mut collecting, mut reads) = (store(1000), RangeReads::deferring());
+        let mut collecting = store(1000);
+        let mut reads = RangeReads::deferring();
         let mut deferring = collecting.clone();
         let expected = collecting.apply(STAMP, command.clone());
         let logged = crate::store::LoggedCommand::new(Author::Node, STAMP, command);

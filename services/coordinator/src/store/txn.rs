@@ -352,7 +352,7 @@ impl Executor<'_> {
         OpResult::Put {
             revision: self.writer.revision(),
             record,
-            previous: previous.filter(|_| put.previous),
+            previous: if put.previous { previous } else { None },
         }
     }
 
@@ -398,7 +398,8 @@ mod tests {
     }
 
     fn put_a(value: Option<&'static str>, lease: i64) -> Op {
-        let (value, lease) = (value.map(Bytes::from), Some(LeaseId(lease)));
+        let value = value.map(Bytes::from);
+        let lease = Some(LeaseId(lease));
         Op::Put(Put { key: "a".into(), value, lease, previous: false })
     }
 
@@ -430,7 +431,8 @@ mod tests {
             let command = Command::Once { request, command: Box::new(Command::Txn(txn)) };
             let encoded = command.encode(Stamp { now_ms: 0, quota_bytes: 0 }, Caller::Node);
             let mut store = Store::default();
-            let first = apply(&mut store, Command::decode(&encoded).unwrap().2);
+            let (_, _, decoded) = Command::decode(&encoded).unwrap();
+            let first = apply(&mut store, decoded);
             assert!(matches!(first, Reply::Txn(Ok(_))));
             let mut restored = Store::decode(&store.encode()).unwrap();
             assert!(matches!(apply(&mut restored, command), Reply::Txn(Ok(_))));

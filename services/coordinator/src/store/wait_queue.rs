@@ -311,7 +311,9 @@ mod tests {
         let waiter = once(&mut store);
         assert_eq!(once(&mut store), waiter);
         let leave = |waiter: &Waiter| {
-            let (key, token, request) = (waiter.key.clone(), waiter.token, Some("r".into()));
+            let key = waiter.key.clone();
+            let token = waiter.token;
+            let request = Some("r".into());
             Command::Leave { key, token, request }
         };
         // While it has a predecessor, no client can have been told that it holds the lock.

@@ -121,7 +121,8 @@ impl Mvcc {
         let mut log = self.log.since(from.revision);
         let mut skipped = from.change;
         for (revision, changes) in log.by_ref().take(MAX_SCANNED_REVISIONS) {
-            let (earlier_events, earlier_bytes) = (batch.events.len(), batch.bytes);
+            let earlier_events = batch.events.len();
+            let earlier_bytes = batch.bytes;
             let changes = (skipped..).zip(changes.iter_from(skipped));
             for (change, record) in changes.filter(|(_, record)| filter.matches(record)) {
                 let events = batch.events.len() - earlier_events;
@@ -134,7 +135,7 @@ impl Mvcc {
                     batch.bytes = earlier_bytes;
                     return Ok(batch.ending_with_revision());
                 }
-                let previous = filter.previous.then(|| self.before(record)).flatten();
+                let previous = if filter.previous { self.before(record) } else { None };
                 batch.bytes += record.key.len() + record.value.len();
                 batch.bytes += previous.as_ref().map_or(0, |previous| previous.value.len());
                 batch.events.push(Event { record: Arc::clone(record), previous });
@@ -166,7 +167,7 @@ impl Mvcc {
     /// Returns the first change of `revision`, unless it is compacted.
     pub(crate) fn first_change(&self, revision: Revision) -> Option<&Arc<Record>> {
         let (found, changes) = self.log.since(revision).next()?;
-        changes.first().filter(|_| found == revision)
+        if found == revision { changes.first() } else { None }
     }
 
     fn before(&self, record: &Record) -> Option<Arc<Record>> {
@@ -240,7 +241,8 @@ mod tests {
 
     #[test]
     fn large_revision_is_read_in_parts_that_hold_no_other_revision() {
-        let (mvcc, all) = (sample(), filter(KeyRange::all()));
+        let mvcc = sample();
+        let all = filter(KeyRange::all());
         let limit = BatchLimit { bytes: usize::MAX, split_bytes: EVENT_BYTES };
         let mut next = Position::start_of(Revision(1));
         for (expected, is_inside) in [

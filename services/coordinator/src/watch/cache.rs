@@ -112,7 +112,8 @@ impl WatchCache {
         store: &Store,
         encode: impl FnOnce(&[Event]) -> Bytes,
     ) -> Result<Read<Bytes>, HistoryCompacted> {
-        let (from, is_resumed) = (start.revision, start.is_inside_revision());
+        let from = start.revision;
+        let is_resumed = start.is_inside_revision();
         if !is_resumed && let Some(chunk) = self.find(spec, from, store) {
             return Ok(chunk);
         }
@@ -224,7 +225,8 @@ mod tests {
 
     #[test]
     fn chunk_is_encoded_once_per_spec_and_position() {
-        let (cache, store) = (WatchCache::default(), store(&["a", "b", "c"]));
+        let cache = WatchCache::default();
+        let store = store(&["a", "b", "c"]);
         assert_eq!(read_keys(&cache, &everything(), 2, &store), ("abc".into(), 5, true));
         assert_eq!(read_keys(&cache, &everything(), 2, &store), ("abc".into(), 5, false));
         assert_eq!(read_keys(&cache, &everything(), 3, &store), ("bc".into(), 5, true));
@@ -236,7 +238,8 @@ mod tests {
 
     #[test]
     fn lagging_watcher_reads_consecutive_cached_chunks() {
-        let (cache, mut store) = (WatchCache::default(), store(&["a"]));
+        let cache = WatchCache::default();
+        let mut store = store(&["a"]);
         assert_eq!(read_keys(&cache, &everything(), 2, &store), ("a".into(), 3, true));
         put(&mut store, "b", "v");
         assert_eq!(read_keys(&cache, &everything(), 3, &store), ("b".into(), 4, true));
@@ -246,7 +249,8 @@ mod tests {
 
     #[test]
     fn chunk_of_newer_store_or_other_history_is_not_returned() {
-        let (cache, older) = (WatchCache::default(), store(&["a"]));
+        let cache = WatchCache::default();
+        let older = store(&["a"]);
         let mut newer = older.clone();
         put(&mut newer, "b", "v");
         assert_eq!(read_keys(&cache, &everything(), 2, &newer), ("ab".into(), 4, true));
@@ -260,7 +264,8 @@ mod tests {
 
     #[test]
     fn compacted_history_is_not_served_from_cache() {
-        let (cache, mut store) = (WatchCache::default(), store(&["a", "b"]));
+        let cache = WatchCache::default();
+        let mut store = store(&["a", "b"]);
         read_keys(&cache, &everything(), 2, &store);
         store.mvcc.compact(Revision(3)).unwrap();
         let read = cache.read(&everything(), Position::start_of(Revision(2)), &store, |_| {
@@ -271,7 +276,8 @@ mod tests {
 
     #[test]
     fn oversized_batch_is_not_encoded() {
-        let (cache, mut store) = (WatchCache::default(), Store::default());
+        let cache = WatchCache::default();
+        let mut store = Store::default();
         put(&mut store, "a", vec![0; MAX_BATCH_BYTES]);
         let read = cache.read(&everything(), Position::start_of(Revision(2)), &store, |_| {
             panic!("the batch is too large")
@@ -281,7 +287,8 @@ mod tests {
 
     #[test]
     fn cache_is_limited_in_entries_and_bytes() {
-        let (cache, store) = (WatchCache::default(), store(&["a"]));
+        let cache = WatchCache::default();
+        let store = store(&["a"]);
         for watch_id in 0..2 * MAX_ENTRIES as i64 {
             read_keys(&cache, &spec(KeyRange::all(), Encoding::Message { watch_id }), 2, &store);
         }
@@ -295,6 +302,7 @@ mod tests {
             let new = spec(KeyRange::all(), Encoding::Instance { tags: Vec::new() });
             cache.read(&new, Position::start_of(Revision(2)), &store, long).unwrap();
         }
-        assert!(usage(&cache).1 <= MAX_CACHE_BYTES);
+        let (_, bytes) = usage(&cache);
+        assert!(bytes <= MAX_CACHE_BYTES);
     }
 }

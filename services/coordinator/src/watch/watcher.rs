@@ -75,6 +75,13 @@ impl<E: Fn(&[Event]) -> Bytes> Reader for CachedReader<E> {
     }
 }
 
+/// The user for which a watch was authorized.
+struct WatchUser {
+    name: String,
+    /// The auth revision of the user's password. A new password revokes the user's tokens.
+    password_revision: u64,
+}
+
 pub(crate) struct Watcher<R> {
     subscriber: Subscriber,
     is_parked: bool,
@@ -96,8 +103,7 @@ pub(crate) struct Watcher<R> {
     /// Acts for the client. A watch outlives the expiry of the client's token, but neither its
     /// revocation nor the client's permission.
     coordinator: Coordinator,
-    /// The user's name, and the auth revision of its password.
-    user: Option<(String, u64)>,
+    user: Option<WatchUser>,
     /// The auth version at the last permission check.
     rights: Rights,
 }
@@ -169,7 +175,8 @@ impl<R: Reader> Watcher<R> {
                 }
                 continue;
             }
-            if !std::mem::replace(&mut self.is_parked, true) {
+            if !self.is_parked {
+                self.is_parked = true;
                 self.subscriber.park(WATCH_ID, self.reader.range(), self.next.revision);
             }
             // The first bookmark waits until the start of the watch has been published.
@@ -256,7 +263,7 @@ impl<R: Reader> Watcher<R> {
         }
         let range = self.reader.range();
         match &self.user {
-            Some((name, password_revision)) => {
+            Some(WatchUser { name, password_revision }) => {
                 let current = store.auth.user(name).map(|user| user.password_revision);
                 let is_revoked =
                     self.coordinator.has_login_token() && current != Some(*password_revision);
@@ -279,9 +286,11 @@ impl<R: Reader> Watcher<R> {
     }
 }
 
-fn identify(coordinator: &Coordinator, store: &Store) -> Option<(String, u64)> {
-    let name = coordinator.user(store).ok()??;
-    Some((name.to_owned(), store.auth.user(name)?.password_revision))
+/// Returns `None` if the client is not a user of the store, or if its credentials are invalid.
+fn identify(coordinator: &Coordinator, store: &Store) -> Option<WatchUser> {
+    let Ok(Some(name)) = coordinator.user(store) else { return None };
+    let password_revision = store.auth.user(name)?.password_revision;
+    Some(WatchUser { name: name.to_owned(), password_revision })
 }
 
 impl<R> Drop for Watcher<R> {

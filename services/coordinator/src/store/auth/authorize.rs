@@ -212,7 +212,10 @@ impl Auth {
         access: Access,
         lease: &Lease,
     ) -> Result<(), Denied> {
-        let mut next = lease.keys.get_min().filter(|_| !self.is_administrator(identity));
+        if self.is_administrator(identity) {
+            return Ok(());
+        }
+        let mut next = lease.keys.get_min();
         while let Some(key) = next {
             self.check(identity, access, &KeyRange::One(key.clone()))
                 .map_err(|denied| Needed::LeaseKeys(access).explain(identity, denied))?;
@@ -224,7 +227,8 @@ impl Auth {
 
     /// Fails unless the client may write at least one key.
     pub(in crate::store) fn check_any_write(&self, identity: Identity<'_>) -> Result<(), Denied> {
-        let is_writer = self.permissions(identity).any(|it| it.grants(Access::Write));
+        let is_writer =
+            self.permissions(identity).any(|permission| permission.grants(Access::Write));
         if is_writer { Ok(()) } else { self.check_root(identity) }
     }
 

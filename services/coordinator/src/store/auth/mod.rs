@@ -161,7 +161,9 @@ impl Auth {
                 return self.issue(user, password_revision, token, ttl_ms, now_ms);
             }
             AuthCommand::Refresh { tokens } => {
-                tokens.into_iter().for_each(|token| self.tokens.refresh(token, now_ms));
+                for token in tokens {
+                    self.tokens.refresh(token, now_ms);
+                }
                 return Ok(());
             }
         }

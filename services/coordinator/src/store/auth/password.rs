@@ -119,15 +119,15 @@ mod tests {
         let argon2 = PasswordHash { memory_kib: 8, ..bcrypt };
         let name = || "alice".to_owned();
         let mut store = Store::default();
-        for (command, versions) in [
-            (AuthCommand::AddUser { name: name(), password: Some(bcrypt.clone()) }, (5, 4)),
-            (AuthCommand::SetPassword { name: name(), password: Some(argon2) }, (2, 2)),
-            (AuthCommand::SetPassword { name: name(), password: Some(bcrypt) }, (5, 4)),
+        for (command, command_version, snapshot_version) in [
+            (AuthCommand::AddUser { name: name(), password: Some(bcrypt.clone()) }, 5, 4),
+            (AuthCommand::SetPassword { name: name(), password: Some(argon2) }, 2, 2),
+            (AuthCommand::SetPassword { name: name(), password: Some(bcrypt) }, 5, 4),
         ] {
             let command = Command::Auth(command);
-            assert_eq!(command.encode(STAMP, Caller::Node)[0], versions.0);
+            assert_eq!(command.encode(STAMP, Caller::Node)[0], command_version);
             store.apply(STAMP, command);
-            assert_eq!(store.encode()[0], versions.1);
+            assert_eq!(store.encode()[0], snapshot_version);
         }
     }
 }

@@ -54,7 +54,7 @@ pub(super) fn cover<'a>(
         return ranges.any(|range| range.contains(start));
     }
     let mut spans: Vec<_> = ranges.filter(|range| !range.is_empty()).map(span).collect();
-    spans.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    spans.sort_unstable_by(|(start, _), (other_start, _)| start.cmp(other_start));
     // All requested keys before `at` are covered.
     let mut at = start.clone();
     for (from, to) in spans {
@@ -77,8 +77,14 @@ pub(super) fn end_of_access<'a>(
     access: Access,
     key: &Bytes,
 ) -> Option<Bytes> {
-    let mut ends = permissions.filter(|it| it.grants(access) && it.range.contains(key));
-    ends.try_fold(key.clone(), |furthest, it| Some(furthest.max(span(&it.range).1?)))
+    let mut furthest = key.clone();
+    for permission in permissions {
+        if permission.grants(access) && permission.range.contains(key) {
+            let (_, end) = span(&permission.range);
+            furthest = furthest.max(end?);
+        }
+    }
+    Some(furthest)
 }
 
 /// Returns the first key and the exclusive end.

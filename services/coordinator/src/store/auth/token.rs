@@ -110,9 +110,11 @@ impl Tokens {
     }
 
     pub(super) fn from_image(image: Vec<(TokenDigest, Token)>) -> Self {
-        let mut this = Self::default();
-        image.into_iter().for_each(|(digest, token)| this.insert(digest, token));
-        this
+        let mut tokens = Self::default();
+        for (digest, token) in image {
+            tokens.insert(digest, token);
+        }
+        tokens
     }
 
     fn drop_expired(&mut self, user: &str, now_ms: u64) {
