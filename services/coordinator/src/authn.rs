@@ -301,7 +301,8 @@ pub(crate) async fn refresh_tokens(
         }
         tokens.sort_unstable();
         tokens.dedup();
-        let (store, now_ms) = (coordinator.recent().await, coordinator.now_ms());
+        let store = coordinator.recent().await;
+        let now_ms = coordinator.now_ms();
         // A token is often queued several times before its first refresh is applied.
         tokens.retain(|token| store.auth.needs_refresh(*token, now_ms));
         if tokens.is_empty() {

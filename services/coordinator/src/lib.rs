@@ -148,7 +148,8 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
 
     let removed = member.maintain(&context);
     let fenced = local.startup.fenced(&local.groups);
-    let (failed, ended) = (local.groups.failed(), member.group.ended());
+    let failed = local.groups.failed();
+    let ended = member.group.ended();
     member.monitor(&context);
     let app = handlers::App::new(coordinator.clone(), &member, &context);
     handlers::rate_limit::register(&context, &app);

@@ -35,8 +35,14 @@ pub(crate) struct Capacity {
     pub(crate) quota_bytes: u64,
     data_dir: PathBuf,
     clock: Clock,
-    /// The time of a recent measurement of the free bytes, and its result.
-    measured: Mutex<Option<(Instant, u64)>>,
+    /// The latest measurement of the disk.
+    measured: Mutex<Option<Measurement>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Measurement {
+    at: Instant,
+    free_bytes: u64,
 }
 
 impl Capacity {
@@ -67,8 +73,14 @@ impl Capacity {
     fn recent_free_bytes(&self) -> u64 {
         let now = self.clock.now();
         let mut measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
-        measured.take_if(|(at, _)| now >= *at + MEASUREMENT_INTERVAL);
-        measured.get_or_insert_with(|| (now, self.free_bytes())).1
+        if let Some(recent) = *measured
+            && now < recent.at + MEASUREMENT_INTERVAL
+        {
+            return recent.free_bytes;
+        }
+        let free_bytes = self.free_bytes();
+        *measured = Some(Measurement { at: now, free_bytes });
+        free_bytes
     }
 }
 
@@ -87,7 +99,7 @@ mod tests {
     fn free_space_is_measured_once_per_interval() {
         let clock = Clock::manual(0);
         let capacity = Capacity::new(u64::MAX, std::env::temp_dir(), clock.clone());
-        *capacity.measured.lock().unwrap() = Some((clock.now(), 1));
+        *capacity.measured.lock().unwrap() = Some(Measurement { at: clock.now(), free_bytes: 1 });
         clock.advance(MEASUREMENT_INTERVAL / 2);
         assert_eq!(capacity.recent_free_bytes(), 1);
         clock.advance(MEASUREMENT_INTERVAL / 2);

@@ -36,7 +36,8 @@ fn add_etcd_raft_metrics(registry: &Registry, group: Group<StoreMachine>) {
             .gauge("etcd_server_proposals_pending", "Entries in the log that are not committed."),
     ];
     registry.before_scrape(move || {
-        let (group, [committed, applied, pending]) = (group.clone(), gauges.clone());
+        let group = group.clone();
+        let [committed, applied, pending] = gauges.clone();
         async move {
             applied.set_count(group.applied().borrow().0);
             if let Ok(Ok(status)) = tokio::time::timeout(STATUS_TIMEOUT, group.status()).await {

@@ -120,7 +120,7 @@ impl Backup {
         // The task holds the permit, so it stays in use even if the request is cancelled.
         let measured =
             tokio::task::spawn_blocking(move || (measure(&measured, padding), permit)).await?;
-        let ((len, checksum), permit) = measured;
+        let (Measurement { len, checksum }, permit) = measured;
         let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
         let revision = store.revision();
         tokio::task::spawn_blocking(move || send(&store, padding, &sender));
@@ -175,22 +175,30 @@ pub(crate) fn write_file(store: &Store, mut file: impl Write) -> io::Result<[u8;
     let checksum = checksum(store);
     write(store, Padding::None, |bytes| file.write_all(bytes))?;
     file.write_all(&checksum)?;
-    file.flush().map(|()| checksum)
+    file.flush()?;
+    Ok(checksum)
 }
 
 /// Returns the checksum of the store's backup without padding.
 pub(crate) fn checksum(store: &Store) -> [u8; CHECKSUM_BYTES] {
-    measure(store, Padding::None).1
+    measure(store, Padding::None).checksum
 }
 
-fn measure(store: &Store, padding: Padding) -> (u64, [u8; CHECKSUM_BYTES]) {
-    let (mut len, mut hash) = (0, Sha256::new());
+/// The length and the checksum of everything in a backup that precedes the checksum.
+struct Measurement {
+    len: u64,
+    checksum: [u8; CHECKSUM_BYTES],
+}
+
+fn measure(store: &Store, padding: Padding) -> Measurement {
+    let mut len = 0;
+    let mut hash = Sha256::new();
     let Ok(()) = write(store, padding, |bytes| {
         len += bytes.len() as u64;
         hash.update(bytes);
         Ok::<_, std::convert::Infallible>(())
     });
-    (len, hash.finalize().into())
+    Measurement { len, checksum: hash.finalize().into() }
 }
 
 fn send(store: &Store, padding: Padding, sender: &mpsc::Sender<Bytes>) {
@@ -235,7 +243,8 @@ mod tests {
     fn store(keys: usize) -> Store {
         let mut store = Store::default();
         for at in 0..keys {
-            let (key, value) = (format!("key {at}").into(), Some(vec![7; 1000].into()));
+            let key = format!("key {at}").into();
+            let value = Some(vec![7; 1000].into());
             let put = Put { key, value, lease: Some(LeaseId::NONE), previous: false };
             let stamp = Stamp { now_ms: 5, quota_bytes: u64::MAX };
             store.apply(stamp, Command::Txn(Txn::always(Op::Put(put))));
@@ -246,7 +255,8 @@ mod tests {
     async fn file(store: &Store, padding: Padding) -> Vec<u8> {
         let backup =
             Backup::start(&Backups::default(), Arc::new(store.clone()), padding).await.unwrap();
-        let (len, mut file) = (backup.len(), Vec::new());
+        let len = backup.len();
+        let mut file = Vec::new();
         let mut chunks = std::pin::pin!(backup.chunks());
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.unwrap();
@@ -261,7 +271,8 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_backups_are_limited() {
-        let (permits, store) = (Backups::default(), Snapshot::default());
+        let permits = Backups::default();
+        let store = Snapshot::default();
         let mut open = Vec::new();
         for _ in 0..MAX_BACKUPS {
             open.push(Box::pin(

@@ -99,7 +99,9 @@ impl Replay {
             replay.skip(index.0 - applied.next().0, revisions, &[]);
             applied = index;
             let entry = log.read_unverified(index)?;
-            let Some(entry) = entry.filter(|it| it.kind == EntryKind::Command) else { continue };
+            let Some(entry) = entry.filter(|entry| entry.kind == EntryKind::Command) else {
+                continue;
+            };
             if !log.is_intact(index) {
                 replay.skip(1, revisions, &entry.payload);
                 continue;

@@ -62,7 +62,8 @@ async fn local_state(
     if coordinator.has_leader() {
         return Ok(coordinator.recent().await);
     }
-    let (coordinator, wal) = (coordinator.clone(), groups.wal().clone());
+    let coordinator = coordinator.clone();
+    let wal = groups.wal().clone();
     let replayed = tokio::task::spawn_blocking(move || {
         let (store, applied) = coordinator.recent_with_index();
         replay(Store::clone(&store), &wal, applied)

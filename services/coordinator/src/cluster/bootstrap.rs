@@ -76,9 +76,11 @@ mod tests {
 
     #[test]
     fn same_backup_with_other_members_gets_other_ids() {
-        let (first, second) = (restored_ids([(1, 3), (2, 3)]), restored_ids([(1, 3), (4, 3)]));
-        assert!(first.0 != second.0 && first.1 != second.1);
-        assert_eq!(restored_ids([(2, 3), (1, 3)]), first);
+        let (cluster_id, lease_id) = restored_ids([(1, 3), (2, 3)]);
+        let (other_cluster_id, other_lease_id) = restored_ids([(1, 3), (4, 3)]);
+        assert_ne!(cluster_id, other_cluster_id);
+        assert_ne!(lease_id, other_lease_id);
+        assert_eq!(restored_ids([(2, 3), (1, 3)]), (cluster_id, lease_id));
     }
 
     #[test]

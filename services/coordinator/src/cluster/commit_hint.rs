@@ -43,8 +43,12 @@ pub(crate) async fn recover(data_dir: &Path, groups: &Groups) -> Option<Index> {
         let hard_state = HardState { commit: hint.index, ..state.hard_state };
         let token = wal.submit(vec![Write::HardState { group: GROUP, hard_state }]).ok()?;
         let mut durable = wal.durable();
-        let is_durable = durable.wait_for(|now| now.token >= token || now.failed.is_some()).await;
-        is_durable.is_ok_and(|now| now.failed.is_none()).then_some(())?;
+        let outcome =
+            durable.wait_for(|state| state.token >= token || state.failed.is_some()).await;
+        let is_durable = outcome.is_ok_and(|state| state.failed.is_none());
+        if !is_durable {
+            return None;
+        }
     }
     Some(hint.index)
 }
@@ -64,7 +68,8 @@ pub(crate) async fn record(
     let mut applied = group.applied();
     applied.mark_changed();
     while applied.changed().await.is_ok() {
-        let (file, shared_store) = (Arc::clone(&file), shared_store.clone());
+        let file = Arc::clone(&file);
+        let shared_store = shared_store.clone();
         let write = move || match shared_store.last_command() {
             Some(position) => file.write_all_at(&encode(node, position), 0),
             None => Ok(()),
@@ -90,6 +95,7 @@ fn encode(node: NodeId, position: LogPosition) -> Vec<u8> {
 fn decode(bytes: &[u8], node: NodeId) -> Option<LogPosition> {
     let mut fields = bytes.get(1 + size_of::<u64>()..LEN)?;
     let position = LogPosition { index: Index(fields.get_u64()), term: Term(fields.get_u64()) };
+    // Encoding the position again checks the version, the node ID, the length and the checksum.
     (encode(node, position) == bytes).then_some(position)
 }
 

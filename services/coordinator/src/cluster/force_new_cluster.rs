@@ -13,7 +13,8 @@ pub(crate) async fn recover(
     local: &LocalMember,
 ) -> Result<(), StartError> {
     let settings = &context.config;
-    let (survivor, bump_revision) = (local.groups.node().0, settings.force_bump_revision);
+    let survivor = local.groups.node().0;
+    let bump_revision = settings.force_bump_revision;
     let is_default = bump_revision == Settings::default().force_bump_revision;
     let now_ms = context.clock.unix_ms();
     let fork = move |store: Store| {
@@ -33,5 +34,8 @@ pub(crate) async fn recover(
         .startup
         .recover(&local.data_dir, request, machine, move |machine| machine.amend(fork));
     let pending = pending.await.map_err(StartError::from_error)?;
-    pending.map_or(Ok(()), |pending| pending.finish(&local.groups)).map_err(StartError::from_error)
+    if let Some(pending) = pending {
+        pending.finish(&local.groups).map_err(StartError::from_error)?;
+    }
+    Ok(())
 }

@@ -29,7 +29,8 @@ pub(crate) fn register(
         None => Ok(()),
         Some(error) => Err(error.to_string()),
     });
-    let (wal, handle) = (groups.wal().clone(), coordinator.clone());
+    let wal = groups.wal().clone();
+    let handle = coordinator.clone();
     health.probe("disk", move || match wal.stats().disk_full || !handle.has_disk_space() {
         false => Ok(()),
         true => {

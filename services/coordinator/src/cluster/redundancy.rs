@@ -13,7 +13,8 @@ const TITLE: &str = "the coordinator cluster";
 
 /// Publishes the state of the group, and tells peers when they must not count on this node.
 pub(super) fn watch(context: &Context<Settings>, groups: &Groups) {
-    let (health, members) = (context.health.clone(), groups.members(GROUP));
+    let health = context.health.clone();
+    let members = groups.members(GROUP);
     let mut monitor = ReplicaMonitor::new(groups.clone());
     let mut output = GroupHealth::new(&context.metrics, &health);
     let report = groups.clone().report_impairment(move || safe_to_stop::impairment(&health));
@@ -21,14 +22,16 @@ pub(super) fn watch(context: &Context<Settings>, groups: &Groups) {
     context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(async move {
         loop {
             let list = members.list().await.unwrap_or_default();
-            let lacks_voter = list.members.iter().any(|it| !it.is_voter && it.info.is_to_vote);
+            let lacks_voter =
+                list.members.iter().any(|member| !member.is_voter && member.info.is_to_vote);
             let condition = match monitor.sample().await.get(&GROUP) {
                 Some(ReplicaState::Leaderless) => Some(Condition::Leaderless),
                 Some(ReplicaState::Corrupt) => Some(Condition::Corrupt),
                 Some(ReplicaState::UnderReplicated) => Some(Condition::UnderReplicated),
                 _ => lacks_voter.then_some(Condition::UnderReplicated),
             };
-            output.publish(Vec::from_iter(condition.map(|it| (it, TITLE.to_owned())))).await;
+            let degraded = condition.map(|condition| (condition, TITLE.to_owned()));
+            output.publish(Vec::from_iter(degraded)).await;
         }
     }));
 }
@@ -39,16 +42,17 @@ pub(crate) async fn reasons_not_to_stop(
     params: Params,
 ) -> Result<Vec<String>, MemberError> {
     let list = groups.members(GROUP).list().await?;
-    let voters = list.members.iter().filter(|it| it.is_voter || it.info.is_to_vote).count();
+    let voters =
+        list.members.iter().filter(|member| member.is_voter || member.info.is_to_vote).count();
     if params.ignore_non_redundant && voters < MIN_REDUNDANT_MEMBERS {
         return Ok(Vec::new());
     }
     let blockers = groups.stop_blockers().await.map_err(|_| MemberError::Stopped)?;
     let name_of = |node: NodeId| {
-        list.member(node).map_or_else(|| node.to_string(), |it| it.info.name.clone())
+        list.member(node).map_or_else(|| node.to_string(), |member| member.info.name.clone())
     };
     Ok(blockers
         .iter()
-        .map(|it| format!("{TITLE} needs this node: {}", it.reason(&name_of)))
+        .map(|blocker| format!("{TITLE} needs this node: {}", blocker.reason(&name_of)))
         .collect())
 }

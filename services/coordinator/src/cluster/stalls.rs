@@ -14,9 +14,11 @@ const DISK_ELECTIONS: u32 = 3;
 
 /// Starts the disk and quorum probes, and isolates the node while its disk is stalled.
 pub(super) fn watch(context: &Context<Settings>, groups: Groups, group: Group<StoreMachine>) {
-    let (progress, stop) = (context.progress().clone(), || context.stop.clone());
+    let progress = context.progress().clone();
+    let stop = || context.stop.clone();
     let election_timeout = Duration::from_millis(context.config.cluster.members.election_ms);
-    let (dir, wal) = (context.config.base.data_dir.clone(), groups.wal().clone());
+    let dir = context.config.base.data_dir.clone();
+    let wal = groups.wal().clone();
     let disk = progress.clone().watch_disk_within(election_timeout * DISK_ELECTIONS, dir, wal);
     context.tasks.spawn(stop().run_until_cancelled_owned(disk));
     let quorum = progress.clone().watch_quorum(election_timeout, move || {

@@ -41,7 +41,8 @@ impl ClusterOptions {
         let cluster = raft_node::Cluster { initial_peers: peers, ..Default::default() };
         let invalid = |reason: String| reason.replace("cluster.initial_peers: ", "");
         cluster.validate(name).map_err(invalid).map_err(ClusterOptionsError::Members)?;
-        let (name, token) = (name.clone(), self.initial_cluster_token.clone());
+        let name = name.clone();
+        let token = self.initial_cluster_token.clone();
         Ok(Some(InitialCluster { name, peers: cluster.initial_peers, token }))
     }
 

@@ -67,27 +67,10 @@ const MIN_PROGRESS_INTERVAL_MS: u64 = 100;
 pub(super) fn translate(args: ProcessArgs) -> Result<Translated, FlagError> {
     let ProcessArgs { arguments, environment } = args;
     let mut flags = from_environment(&environment);
-    let (mut native, mut arguments) = (Vec::new(), arguments.into_iter().peekable());
-    native.extend(arguments.next());
-    let mut given = BTreeMap::new();
-    while let Some(argument) = arguments.next() {
-        let Some((flag, value)) = etcd_flag(&argument) else {
-            native.push(argument);
-            continue;
-        };
-        let value = match value {
-            Some(value) => value,
-            None if SWITCHES.contains(&&*flag) => {
-                let explicit = arguments.next_if(|next| next == "true" || next == "false");
-                explicit.unwrap_or_else(|| "true".to_owned())
-            }
-            None => arguments.next().ok_or_else(|| FlagError::NoValue { flag: flag.clone() })?,
-        };
-        given.insert(flag, value);
-    }
+    let SplitArguments { mut native, etcd: mut given } = split_arguments(arguments)?;
     let is_healthcheck = native.get(1).is_some_and(|first| first == "healthcheck");
     // With further etcd flags, this is the server's command line and the certificate is its own.
-    if is_healthcheck && given.keys().all(|flag| CLIENT_CERTIFICATE.contains(&&**flag)) {
+    if is_healthcheck && given.keys().all(|flag| CLIENT_CERTIFICATE.contains(&flag.as_str())) {
         let files = std::mem::take(&mut given);
         native.extend(files.into_iter().map(|(flag, file)| format!("--{flag}={file}")));
     }
@@ -100,15 +83,7 @@ pub(super) fn translate(args: ProcessArgs) -> Result<Translated, FlagError> {
         flags = etcd_config_file::read(&path, is_etcd, &mut warnings)
             .map_err(|reason| FlagError::File { path, reason })?;
     }
-    // Templates of unit files leave the flags that a host does not use empty.
-    flags.retain(|flag, value| {
-        !(value.is_empty()
-            && (TLS.contains(&&**flag)
-                || matches!(
-                    &**flag,
-                    "listen-metrics-urls" | "listen-client-http-urls" | "wal-dir"
-                )))
-    });
+    flags.retain(|flag, value| !(value.is_empty() && is_unset_if_empty(flag)));
     if let Some(value) = flags.remove(FORCE_NEW_CLUSTER) {
         // The settings reject any other value.
         let value = values::boolean(&value).map_or(value, |is_on| is_on.to_string());
@@ -122,6 +97,45 @@ pub(super) fn translate(args: ProcessArgs) -> Result<Translated, FlagError> {
         native.extend(["--data-dir".to_owned(), dir.clone()]);
     }
     Ok(Translated { args: ProcessArgs { arguments: native, environment }, warnings })
+}
+
+/// A command line, divided into etcd's flags and everything else.
+struct SplitArguments {
+    /// The program name and the other arguments, in their order.
+    native: Vec<String>,
+    /// The last value of each etcd flag.
+    etcd: BTreeMap<String, String>,
+}
+
+fn split_arguments(arguments: Vec<String>) -> Result<SplitArguments, FlagError> {
+    let mut arguments = arguments.into_iter().peekable();
+    let mut native = Vec::new();
+    let mut etcd = BTreeMap::new();
+    if let Some(program) = arguments.next() {
+        native.push(program);
+    }
+    while let Some(argument) = arguments.next() {
+        let Some((flag, value)) = etcd_flag(&argument) else {
+            native.push(argument);
+            continue;
+        };
+        let value = match value {
+            Some(value) => value,
+            None if SWITCHES.contains(&flag.as_str()) => {
+                let explicit = arguments.next_if(|next| next == "true" || next == "false");
+                explicit.unwrap_or_else(|| "true".to_owned())
+            }
+            None => arguments.next().ok_or_else(|| FlagError::NoValue { flag: flag.clone() })?,
+        };
+        etcd.insert(flag, value);
+    }
+    Ok(SplitArguments { native, etcd })
+}
+
+/// Returns true for the flags that templates of unit files leave empty if a host does not use them.
+fn is_unset_if_empty(flag: &str) -> bool {
+    TLS.contains(&flag)
+        || matches!(flag, "listen-metrics-urls" | "listen-client-http-urls" | "wal-dir")
 }
 
 /// Parses an etcd flag in the form `--name=value`, `--name` or Go's `-name`.
@@ -178,9 +192,11 @@ fn settings(
     settings.limits()?;
     settings.auth_token()?;
     for (flag, value) in flags {
-        let is_translated =
-            SUPPORTED.contains(&&**flag) || TLS.contains(&&**flag) || is_bootstrap_flag(flag);
-        if !(is_translated || value == "false" && is_off_by_default(flag)) {
+        let is_translated = SUPPORTED.contains(&flag.as_str())
+            || TLS.contains(&flag.as_str())
+            || is_bootstrap_flag(flag);
+        let is_default = value == "false" && is_off_by_default(flag);
+        if !is_translated && !is_default {
             let value = if flag.ends_with("password") { "..." } else { value };
             settings.warnings.push(format!("--{flag}={value} is accepted but has no effect"));
         }
@@ -279,7 +295,8 @@ impl Settings<'_> {
         }
         match (peers.get(name), own) {
             (Some(listed), Some(own)) if *listed != own => {
-                let (name, listed) = (name.to_owned(), listed.clone());
+                let name = name.to_owned();
+                let listed = listed.clone();
                 return Err(FlagError::Peers { own, name, listed });
             }
             (None, Some(own)) if peers.is_empty() => {

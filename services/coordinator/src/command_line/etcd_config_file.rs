@@ -43,7 +43,9 @@ pub(super) fn read(
                 text if DURATIONS.contains(&key) && value.as_i64().is_some() => {
                     flags.insert(flag, text + "ns");
                 }
-                text if is_flag(&flag) => drop(flags.insert(flag, text)),
+                text if is_flag(&flag) => {
+                    flags.insert(flag, text);
+                }
                 _ if key.ends_with("-transport-security") => {
                     return Err(format!("`{name}` is not supported"));
                 }

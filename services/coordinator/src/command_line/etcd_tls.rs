@@ -155,7 +155,8 @@ fn version(text: &str) -> Result<&'static str, ValueError> {
 
 /// Returns the listed TLS 1.2 suites that are supported. Omitting the others only restricts more.
 fn cipher_suites(text: &str) -> Result<Vec<&'static str>, ValueError> {
-    let (supported, mut suites) = (TlsPolicy::supported_cipher_suites(), Vec::new());
+    let supported = TlsPolicy::supported_cipher_suites();
+    let mut suites = Vec::new();
     for name in values::list(text) {
         // Go also accepts the ChaCha20 suites without their hash.
         let is_named = |suite: &&&str| {

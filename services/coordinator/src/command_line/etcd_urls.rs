@@ -27,7 +27,9 @@ impl Settings<'_> {
         for (flag, url, tls) in
             [(LISTEN_CLIENTS, clients.first(), &CLIENT), (LISTEN_PEERS, peers.last(), &PEER)]
         {
-            url.map_or(Ok(()), |url| self.check_scheme(flag, url.is_tls, tls))?;
+            if let Some(url) = url {
+                self.check_scheme(flag, url.is_tls, tls)?;
+            }
         }
         // Every client listener serves both gRPC and HTTP.
         let has_client_urls = !clients.is_empty();

@@ -101,13 +101,16 @@ fn address(authority: &str) -> Result<SocketAddr, ValueError> {
 /// Returns a warning for each URL in `--initial-cluster` that is not the first of its member.
 pub(super) fn unused_peer_urls(text: &str) -> Vec<String> {
     let mut names = BTreeSet::new();
-    let pairs = text.split(',').filter_map(|pair| pair.trim().split_once('='));
-    pairs
-        .filter(|(name, _)| !names.insert(*name))
-        .map(|(name, url)| {
-            format!("--initial-cluster: ignoring {url}; only the first URL of {name} is used")
-        })
-        .collect()
+    let mut warnings = Vec::new();
+    for (name, url) in text.split(',').filter_map(|pair| pair.trim().split_once('=')) {
+        let is_first_url = names.insert(name);
+        if !is_first_url {
+            warnings.push(format!(
+                "--initial-cluster: ignoring {url}; only the first URL of {name} is used"
+            ));
+        }
+    }
+    warnings
 }
 
 /// Parses `--initial-cluster` into member names and peer URLs. Only a member's first URL is used.

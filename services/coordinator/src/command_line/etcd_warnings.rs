@@ -29,8 +29,9 @@ pub(super) fn unused_values(flags: &BTreeMap<String, String>) -> Vec<String> {
     for url in flags.get(flag).into_iter().flat_map(|urls| urls.split(',').skip(1)) {
         warnings.push(format!("--{flag}: ignoring {url}; only the first URL is used"));
     }
-    warnings
-        .extend(flags.get("initial-cluster").into_iter().flat_map(|list| unused_peer_urls(list)));
+    if let Some(list) = flags.get("initial-cluster") {
+        warnings.extend(unused_peer_urls(list));
+    }
     let has = |flag: &str| flags.contains_key(flag);
     if has("auto-compaction-mode") && !has("auto-compaction-retention") {
         warnings.push(

@@ -61,7 +61,8 @@ impl EtcdctlOptions {
         }
         let has_tls = given(&self.cacert).or(given(&self.cert)).is_some();
         let endpoints = parse_endpoints(&self.from, if has_tls { "https" } else { "http" })?;
-        let (tls, credentials) = (Arc::new(self.tls()?), self.credentials()?);
+        let tls = Arc::new(self.tls()?);
+        let credentials = self.credentials()?;
         Ok(Source::Live(Connection { endpoints, tls, credentials }))
     }
 
@@ -115,7 +116,8 @@ fn parse_endpoints(list: &str, default_scheme: &str) -> Result<Vec<String>, Etcd
         let uri: Uri = endpoint.trim().trim_end_matches('/').parse().ok()?;
         let scheme = uri.scheme_str().or_else(|| uri.port().map(|_| default_scheme))?;
         let is_valid = matches!(scheme, "http" | "https") && matches!(uri.path(), "" | "/");
-        uri.authority().filter(|_| is_valid).map(|authority| format!("{scheme}://{authority}"))
+        let authority = uri.authority()?;
+        is_valid.then(|| format!("{scheme}://{authority}"))
     };
     let invalid = |endpoint: &str| EtcdctlOptionsError::Endpoint(endpoint.to_owned());
     let endpoints = list.trim().trim_end_matches(',').split(',');

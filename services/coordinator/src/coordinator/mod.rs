@@ -612,8 +612,8 @@ impl<'a> Change<'a> {
     ) -> Result<(TxnResult, RangeReads), CommandError<TxnError>> {
         self.metrics().count_txn(&txn);
         if txn.is_read_only() {
-            let (snapshot, mut reads) =
-                (self.coordinator.snapshot().await?, RangeReads::deferring());
+            let snapshot = self.coordinator.snapshot().await?;
+            let mut reads = RangeReads::deferring();
             self.coordinator.check_txn(&snapshot, &txn)?;
             let result = snapshot.read_with(&txn, &mut reads).map_err(CommandError::Refused)?;
             return Ok((result, reads));

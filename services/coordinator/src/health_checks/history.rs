@@ -36,14 +36,17 @@ pub(super) enum Update {
 
 impl History {
     pub(super) fn record(&mut self, result: ProbeResult) {
-        let count =
-            |is_counted: bool, count: u32| if is_counted { count.saturating_add(1) } else { 0 };
         let last = self.last.as_ref();
-        self.identical =
-            count(last.is_some_and(|it| it.outcome == result.outcome), self.identical).max(1);
-        self.is_output_stable = last.is_some_and(|it| it.output == result.output);
-        self.successes = count(result.outcome.is_ok(), self.successes);
-        self.failures = count(result.outcome.is_err(), self.failures);
+        let has_same_outcome = last.is_some_and(|last| last.outcome == result.outcome);
+        self.identical = if has_same_outcome { self.identical.saturating_add(1) } else { 1 };
+        self.is_output_stable = last.is_some_and(|last| last.output == result.output);
+        if result.outcome.is_ok() {
+            self.successes = self.successes.saturating_add(1);
+            self.failures = 0;
+        } else {
+            self.successes = 0;
+            self.failures = self.failures.saturating_add(1);
+        }
         self.probes = self.probes.wrapping_add(1);
         self.last = Some(result);
     }
@@ -83,8 +86,13 @@ impl History {
                 let is_output_due = stored_output.is_empty()
                     || self.is_output_stable
                     || self.probes.is_multiple_of(PROBES_PER_CHANGING_OUTPUT);
-                (status != *stored_status || is_output_due && output != stored_output)
-                    .then(|| Update::Consul { id: id.clone(), status, output: output.clone() })
+                let is_outdated =
+                    status != *stored_status || (is_output_due && output != stored_output);
+                is_outdated.then(|| Update::Consul {
+                    id: id.clone(),
+                    status,
+                    output: output.clone(),
+                })
             }
         }
     }
@@ -103,9 +111,11 @@ impl History {
             Err(_) if self.failures >= definition.failures_before_critical => {
                 Some(Health::Critical)
             }
-            Err(_) => (1..=self.failures)
-                .contains(&definition.failures_before_warning)
-                .then_some(Health::Warning),
+            Err(_) => {
+                // A threshold of 0 means that failures cause no warning.
+                let threshold = definition.failures_before_warning;
+                (threshold > 0 && self.failures >= threshold).then_some(Health::Warning)
+            }
         }
     }
 }
@@ -122,7 +132,8 @@ mod tests {
         mut target: Target,
         results: impl IntoIterator<Item = (Result<(), ProbeError>, String)>,
     ) -> Vec<(usize, Update)> {
-        let (mut history, mut updates) = (History::default(), Vec::new());
+        let mut history = History::default();
+        let mut updates = Vec::new();
         for (at, (outcome, output)) in results.into_iter().enumerate() {
             history.record(ProbeResult { outcome, output });
             let Some(update) = history.update_for(&target) else { continue };
@@ -146,7 +157,8 @@ mod tests {
             failures_before_critical: critical,
             ..(*native.definition).clone()
         });
-        let (id, output) = ("a".to_owned(), String::new());
+        let id = "a".to_owned();
+        let output = String::new();
         Target {
             definition,
             recorded: Recorded::Consul { id, status: Health::Critical, output },
@@ -156,18 +168,21 @@ mod tests {
 
     #[test]
     fn failures_are_stored_once_and_alternating_reasons_cause_no_writes() {
-        let (refused, status) = (ProbeError::Refused, ProbeError::Status(StatusCode::BAD_GATEWAY));
+        let refused = ProbeError::Refused;
+        let status = ProbeError::Status(StatusCode::BAD_GATEWAY);
         let errors = [refused, refused, refused, status, refused, status, status, status, status];
-        let writes = updates(native_example("a".into()), errors.map(|it| (Err(it), String::new())));
+        let writes =
+            updates(native_example("a".into()), errors.map(|error| (Err(error), String::new())));
         assert_eq!(writes, [(1, Update::Native(Err(refused))), (7, Update::Native(Err(status)))]);
     }
 
     #[test]
     fn consul_status_changes_at_its_thresholds() {
-        let (refused, limited) =
-            (ProbeError::Refused, ProbeError::Status(StatusCode::TOO_MANY_REQUESTS));
+        let refused = ProbeError::Refused;
+        let limited = ProbeError::Status(StatusCode::TOO_MANY_REQUESTS);
         let outcomes = [Ok(()), Ok(()), Err(refused), Err(refused), Err(refused), Err(limited)];
-        let writes = updates(consul_target([2, 2, 3]), outcomes.map(|it| (it, String::new())));
+        let writes =
+            updates(consul_target([2, 2, 3]), outcomes.map(|outcome| (outcome, String::new())));
         let expected = [
             (1, Health::Passing),
             (3, Health::Warning),

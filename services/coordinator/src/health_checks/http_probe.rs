@@ -51,9 +51,9 @@ async fn exchange(
     for _ in 0..=MAX_REDIRECTS {
         let (response, _connection) = attempt.limit(hop.send(attempt)).await?;
         let status = response.status();
-        let location = response.headers().get(LOCATION);
-        if let Some(location) =
-            location.filter(|_| request.follows_redirects && status.is_redirection())
+        if request.follows_redirects
+            && status.is_redirection()
+            && let Some(location) = response.headers().get(LOCATION)
         {
             hop = hop.redirected(status, location).ok_or(ProbeError::Status(status))?;
             continue;
@@ -70,7 +70,8 @@ async fn exchange(
 }
 
 async fn read_body(attempt: &Attempt<'_>, mut body: Incoming) -> Result<Vec<u8>, ProbeError> {
-    let (mut quoted, mut bytes) = (Vec::new(), 0);
+    let mut quoted = Vec::new();
+    let mut bytes = 0;
     while bytes <= MAX_BODY_BYTES {
         let frame = timeout_at(attempt.deadline, body.frame()).await;
         let Some(frame) = frame.map_err(|_| ProbeError::SlowBody(attempt.timeout))? else { break };
@@ -96,13 +97,17 @@ impl Hop {
         headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("Quartet Health Check"));
         headers.insert(HEALTH_CHECK, HeaderValue::from_static("1"));
         telemetry::trace::inject_untraced(&mut headers);
-        let (uri, method) = (request.url.parse().ok()?, request.method.parse().ok()?);
+        let uri = request.url.parse().ok()?;
+        let method = request.method.parse().ok()?;
         Some(Self { uri, method, headers, body: request.body.clone().into() })
     }
 
     fn redirected(mut self, status: StatusCode, location: &HeaderValue) -> Option<Self> {
-        let url = Url::parse(&self.uri.to_string()).ok()?.join(location.to_str().ok()?).ok()?;
+        let current = Url::parse(&self.uri.to_string()).ok()?;
+        let location = location.to_str().ok()?;
+        let url = current.join(location).ok()?;
         let uri: Uri = url.as_str().parse().ok()?;
+        // Credentials are meant only for the host of the check.
         if uri.host() != self.uri.host() {
             for name in [AUTHORIZATION, COOKIE, HOST] {
                 self.headers.remove(name);
@@ -111,7 +116,8 @@ impl Hop {
         let keeps_method =
             matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
         if !keeps_method && self.method != Method::HEAD {
-            (self.method, self.body) = (Method::GET, Bytes::new());
+            self.method = Method::GET;
+            self.body = Bytes::new();
         }
         matches!(url.scheme(), "http" | "https").then_some(Self { uri, ..self })
     }
@@ -121,7 +127,8 @@ impl Hop {
         &self,
         attempt: &Attempt<'_>,
     ) -> Result<(http::Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>), ProbeError> {
-        let (uri, uses_tls) = (&self.uri, self.uri.scheme_str() == Some("https"));
+        let uri = &self.uri;
+        let uses_tls = self.uri.scheme_str() == Some("https");
         let host = uri.host().unwrap_or_default();
         let address =
             format!("{host}:{}", uri.port_u16().unwrap_or(if uses_tls { 443 } else { 80 }));

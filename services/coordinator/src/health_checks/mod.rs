@@ -132,8 +132,9 @@ async fn write_native(coordinator: &Coordinator, probe: &Probe) -> Result<(), St
     let Some(record) = store.mvcc.get(&key).cloned() else { return Ok(()) };
     drop(store);
     let endpoint = &probe.target.definition.endpoint;
-    let current = Target::native(&record).filter(|it| it.definition.endpoint == *endpoint);
-    if let Some(Update::Native(result)) = current.and_then(|it| probe.history.update_for(&it))
+    let current = Target::native(&record).filter(|target| target.definition.endpoint == *endpoint);
+    if let Some(Update::Native(result)) =
+        current.and_then(|target| probe.history.update_for(&target))
         && let Some(value) = with_health(&record.value, result)
     {
         let written = registry::put_if(coordinator, key, record.mod_revision, value, None).await;

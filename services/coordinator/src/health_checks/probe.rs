@@ -90,7 +90,8 @@ impl Prober {
         // Wait before the timeout starts: a local shortage is not a failure of the instance.
         Priority::External.available().await;
         let TlsOptions { skips_verification, server_name } = &target.definition.tls;
-        let (endpoint, timeout) = (&target.definition.endpoint, target.timeout());
+        let endpoint = &target.definition.endpoint;
+        let timeout = target.timeout();
         let is_consul = matches!(target.recorded, Recorded::Consul { .. });
         let attempt = Attempt {
             deadline: Instant::now() + timeout,

@@ -75,7 +75,8 @@ pub(super) struct Schedule {
 
 impl Schedule {
     pub(super) fn new(max_slots: usize) -> Self {
-        let (checks, slots) = (BTreeMap::new(), BTreeMap::new());
+        let checks = BTreeMap::new();
+        let slots = BTreeMap::new();
         Self { max_slots, checks, queues: Default::default(), in_flight: [0; 3], slots, next_id: 0 }
     }
 
@@ -84,6 +85,7 @@ impl Schedule {
         let is_same = |old: &Check| old.target.is_same_check(&target);
         let check = match self.take(&target.key).filter(is_same) {
             Some(old) => {
+                // If a write has replaced the health that the probes found, probe again now.
                 let is_overwritten =
                     old.target.revision != target.revision && old.history.contradicts(&target);
                 let limit = if is_overwritten && old.probe.is_none() {
@@ -137,7 +139,8 @@ impl Schedule {
         let check = self.checks.get_mut(&key)?;
         self.next_id += 1;
         let id = self.next_id;
-        (check.probe, check.due) = (Some(id), now + check.target.interval());
+        check.probe = Some(id);
+        check.due = now + check.target.interval();
         self.slots.insert(id, now + SLOT_TIMEOUT);
         self.in_flight[priority as usize] += 1;
         Some(Probe { id, priority, target: check.target.clone(), history: check.history.clone() })
@@ -147,8 +150,11 @@ impl Schedule {
     pub(super) fn next_start(&self) -> Option<Instant> {
         let due =
             Priority::ALL.into_iter().filter_map(|priority| self.first_due(priority)).min()?;
-        let free = self.slots.values().next().filter(|_| self.slots.len() >= self.max_slots);
-        Some(free.map_or(due, |free| due.max(*free)))
+        let has_free_slot = self.slots.len() < self.max_slots;
+        match self.slots.values().next() {
+            Some(freed_at) if !has_free_slot => Some(due.max(*freed_at)),
+            _ => Some(due),
+        }
     }
 
     fn first_due(&self, priority: Priority) -> Option<Instant> {
@@ -186,7 +192,8 @@ mod tests {
 
     #[test]
     fn responsive_check_starts_on_time_while_thousands_hang() {
-        let (mut schedule, start) = (Schedule::new(32), Instant::now());
+        let mut schedule = Schedule::new(32);
+        let start = Instant::now();
         schedule.set_target(target("0".into()), start);
         let mut first = schedule.start(start).unwrap();
         first.history.record(SUCCESS);
@@ -194,7 +201,8 @@ mod tests {
         for number in 0..3000 {
             schedule.set_target(target(number.to_string()), start);
         }
-        let (mut hanging, mut responded) = (0, Vec::new());
+        let mut hanging = 0;
+        let mut responded = Vec::new();
         for step in 0..=30 {
             let now = start + SLOT_TIMEOUT * step;
             while let Some(probe) = schedule.start(now) {
@@ -212,7 +220,8 @@ mod tests {
 
     #[test]
     fn check_runs_again_immediately_when_its_result_is_overwritten() {
-        let (mut schedule, now) = (Schedule::new(1), Instant::now());
+        let mut schedule = Schedule::new(1);
+        let now = Instant::now();
         schedule.set_target(target("a".into()), now);
         let mut probe = schedule.start(now).unwrap();
         probe.history.record(SUCCESS);

@@ -34,7 +34,10 @@ impl Target {
         let instance = registry::instance(record)?;
         let recorded =
             Recorded::Native { status: instance.status, reason: instance.reason.clone() };
-        let definition = registry::probe_definition(&registry::request_of(instance)).ok()??;
+        let Ok(Some(definition)) = registry::probe_definition(&registry::request_of(instance))
+        else {
+            return None;
+        };
         Some(Self {
             key: record.key.to_bytes(),
             node: AGENT.to_owned(),
@@ -70,8 +73,9 @@ impl Target {
 
     /// Returns true if the results of one are valid for the other.
     pub(super) fn is_same_check(&self, other: &Self) -> bool {
-        let (one, two) = (&self.definition, &other.definition);
-        (&one.endpoint, &one.tls, self.created) == (&two.endpoint, &two.tls, other.created)
+        self.definition.endpoint == other.definition.endpoint
+            && self.definition.tls == other.definition.tls
+            && self.created == other.created
     }
 }
 

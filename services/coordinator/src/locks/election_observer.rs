@@ -53,7 +53,8 @@ impl Observer {
         loop {
             let leader = self.candidates.first_key_value().map(|(_, record)| Arc::clone(record));
             let change = leader.as_ref().map(|leader| leader.mod_revision);
-            if self.reported.replace(change) != Some(change) {
+            if self.reported != Some(change) {
+                self.reported = Some(change);
                 return Some(Observation { leader, revision: self.revision });
             }
             self.read().await?;

@@ -127,7 +127,7 @@ impl WaitQueue {
         params: Enqueue,
         limit: WaitLimit,
     ) -> Result<Acquired, AcquireError> {
-        let mut ended = None;
+        let mut last_ended_token = None;
         loop {
             let mut guard = self.enqueue(request.clone(), params.clone()).await?;
             let waiter = guard.waiter().clone();
@@ -144,9 +144,10 @@ impl WaitQueue {
                 // enqueue again. Getting the same waiter back means that its lease has ended.
                 Err(AcquireError::Ended(lease)) => {
                     guard.disarm();
-                    if request.is_none() || ended.replace(waiter.token) == Some(waiter.token) {
+                    if request.is_none() || last_ended_token == Some(waiter.token) {
                         return Err(AcquireError::Ended(lease));
                     }
+                    last_ended_token = Some(waiter.token);
                 }
                 Err(error) => {
                     let is_partitioned = matches!(error, AcquireError::Failed(Failure::NoLeader));
@@ -391,7 +392,8 @@ impl WaiterGuard {
 
     fn spawn_leave(&mut self) -> Option<JoinHandle<()>> {
         let waiter = self.waiter.take()?;
-        let (coordinator, request) = (self.queue.as_node(), self.request.take());
+        let coordinator = self.queue.as_node();
+        let request = self.request.take();
         let leave = async move { leave(&coordinator, waiter, request).await };
         Some(self.queue.tasks.spawn(leave.with_current_context()))
     }

@@ -38,7 +38,8 @@ impl Compaction {
 
     /// Returns the revision at which this node must compact now.
     async fn due(&mut self, coordinator: &Coordinator) -> Option<Revision> {
-        let (store, quota_bytes) = (coordinator.recent().await, coordinator.quota_bytes());
+        let store = coordinator.recent().await;
+        let quota_bytes = coordinator.quota_bytes();
         self.is_near_quota = warn_of_quota(&store, quota_bytes, self.is_near_quota);
         if !coordinator.leads() {
             return None;
@@ -72,21 +73,31 @@ impl PeriodicJob for Compaction {
 
 /// Samples of the time and revision since this node started, for time-based compaction.
 #[derive(Debug, Default)]
-struct RevisionSamples(VecDeque<(u64, Revision)>);
+struct RevisionSamples(VecDeque<Sample>);
+
+#[derive(Debug)]
+struct Sample {
+    at_ms: u64,
+    revision: Revision,
+}
 
 impl RevisionSamples {
     /// Records a sample if one is due, and returns the newest revision that is at least `seconds`
     /// old.
-    fn revision(&mut self, seconds: u64, now_ms: u64, now: Revision) -> Option<Revision> {
+    fn revision(&mut self, seconds: u64, now_ms: u64, current: Revision) -> Option<Revision> {
         let retention_ms = seconds.saturating_mul(1000);
-        let newest = self.0.back().map(|(at_ms, _)| *at_ms);
-        if newest.is_none_or(|at_ms| at_ms + retention_ms / SAMPLES <= now_ms) {
-            self.0.push_back((now_ms, now));
+        let interval_ms = retention_ms / SAMPLES;
+        if self.0.back().is_none_or(|newest| now_ms >= newest.at_ms + interval_ms) {
+            self.0.push_back(Sample { at_ms: now_ms, revision: current });
+        }
+        let is_old = |sample: &Sample| now_ms >= sample.at_ms.saturating_add(retention_ms);
+        let old_samples = self.0.partition_point(is_old);
+        if old_samples == 0 {
+            return None;
         }
         // The newest old sample stays, so that a failed compaction is retried.
-        let old = self.0.partition_point(|(at_ms, _)| at_ms.saturating_add(retention_ms) <= now_ms);
-        self.0.drain(..old.checked_sub(1)?);
-        self.0.front().map(|(_, revision)| *revision)
+        self.0.drain(..old_samples - 1);
+        self.0.front().map(|sample| sample.revision)
     }
 }
 
@@ -152,7 +163,8 @@ mod tests {
     fn compaction_retains_less_near_quota() {
         let store = store(2000);
         assert_eq!(compaction_revision(&store, 0, store.used_bytes() * 2), None);
-        let (used, oldest) = (store.used_bytes(), store.revision().0 - 1000);
+        let used = store.used_bytes();
+        let oldest = store.revision().0 - 1000;
         assert_eq!(compaction_revision(&store, 0, used + used / 10), Some(Revision(oldest)));
         let oldest = store.revision().0 - 10;
         assert_eq!(compaction_revision(&store, 0, used), Some(Revision(oldest)));

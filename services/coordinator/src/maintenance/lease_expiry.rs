@@ -53,9 +53,13 @@ fn delay(store: &Store, now_ms: u64, term_start_ms: Option<u64>) -> Duration {
 /// Returns when the leader must log the time unless another command does, or `None` without leases
 /// and timers.
 fn next_tick_ms(store: &Store, term_start_ms: Option<u64>) -> Option<u64> {
-    let lease_ms = store.leases.by_deadline().next().map(|it| it.ttl_seconds.saturating_mul(1000));
-    let timer_ms = store.timers.first_deadline_ms().map(|at| at.saturating_sub(store.now_ms()));
-    let ttl_ms = lease_ms.into_iter().chain(timer_ms.map(|ms| ms.max(MIN_TIMER_TTL_MS))).min()?;
+    let first_lease = store.leases.by_deadline().next();
+    let lease_ttl_ms = first_lease.map(|lease| lease.ttl_seconds.saturating_mul(1000));
+    let timer_ttl_ms = store
+        .timers
+        .first_deadline_ms()
+        .map(|at_ms| at_ms.saturating_sub(store.now_ms()).max(MIN_TIMER_TTL_MS));
+    let ttl_ms = [lease_ttl_ms, timer_ttl_ms].into_iter().flatten().min()?;
     let term_age_ms = store.now_ms().saturating_sub(term_start_ms?);
     Some(store.now_ms() + tick_interval_ms(ttl_ms, term_age_ms))
 }
@@ -72,7 +76,8 @@ async fn maintain_leases(
     coordinator: &Coordinator,
     term_start_ms: Option<u64>,
 ) -> Result<(), Failure> {
-    let (store, now_ms) = (coordinator.recent().await, coordinator.now_ms());
+    let store = coordinator.recent().await;
+    let now_ms = coordinator.now_ms();
     let expired = store.leases.expired(now_ms, MAX_EXPIRED);
     let tick_ms = next_tick_ms(&store, term_start_ms);
     drop(store);

@@ -52,11 +52,14 @@ pub(crate) fn start(
 
 fn spawn<P: PeriodicJob>(jobs: &Jobs, coordinator: Coordinator, mut periodic: P) {
     jobs.spawn(P::NAME, |job| async move {
-        let (mut leadership, mut last_failure) = (coordinator.leadership(), None);
+        let mut leadership = coordinator.leadership();
+        let mut last_failure = None;
         loop {
             let outcome = job.run(Box::pin(periodic.run_once(&coordinator, &job))).await;
             // A lasting failure, such as a full disk, is logged only once.
-            if let Some(failure) = outcome.err().filter(|it| last_failure != Some(*it)) {
+            if let Err(failure) = outcome
+                && last_failure != Some(failure)
+            {
                 tracing::warn!(name = P::NAME, %failure, "background job failed");
             }
             last_failure = outcome.err();

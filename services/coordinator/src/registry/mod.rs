@@ -141,7 +141,8 @@ struct StoredInstance {
 
 /// Encodes a registration. It keeps the health of `current` if both probe the same endpoint.
 fn encode(request: &RegisterRequest, current: Option<Instance>) -> Vec<u8> {
-    let (mut status, mut reason) = (is_probed(request).then_some(InstanceStatus::Unknown), None);
+    let mut status = is_probed(request).then_some(InstanceStatus::Unknown);
+    let mut reason = None;
     let target = |request: &RegisterRequest| {
         let definition = probe_definition(request).ok().flatten()?;
         Some((request.address.clone(), request.port, definition.endpoint))
@@ -149,7 +150,8 @@ fn encode(request: &RegisterRequest, current: Option<Instance>) -> Vec<u8> {
     if let Some(current) = current
         && target(request).is_some_and(|new| target(&request_of(current.clone())) == Some(new))
     {
-        (status, reason) = (Some(current.status), current.reason);
+        status = Some(current.status);
+        reason = current.reason;
     }
     let RegisterRequest { address, port, tags, meta, check } = request.clone();
     let (check, probe) = check.map(CheckRequest::into_parts).unzip();
@@ -168,7 +170,8 @@ pub(crate) async fn authorize_spelling(
     if lowercase == service || !coordinator.requires_auth() {
         return Ok(());
     }
-    let (store, range) = (coordinator.snapshot().await?, keys_of(Some(&lowercase)));
+    let store = coordinator.snapshot().await?;
+    let range = keys_of(Some(&lowercase));
     let is_taken = keys::is_reserved(&lowercase) || store.mvcc.scan(&range, None).next().is_some();
     if is_taken { coordinator.may_write(&store, &range) } else { Ok(()) }
 }
@@ -261,8 +264,12 @@ pub(crate) async fn current_instance(
 /// Returns the lease that was granted for the instance's TTL check. Any other lease belongs to the
 /// client.
 fn own_lease(instance: Option<&Instance>) -> LeaseId {
-    let has_ttl = |it: &&Instance| it.check.as_ref().is_some_and(|it| it.ttl_seconds.is_some());
-    instance.filter(has_ttl).and_then(|it| it.lease).map_or(LeaseId::NONE, |id| LeaseId(id.0))
+    let Some(instance) = instance else { return LeaseId::NONE };
+    let has_ttl_check = instance.check.as_ref().is_some_and(|check| check.ttl_seconds.is_some());
+    match instance.lease {
+        Some(lease) if has_ttl_check => LeaseId(lease.0),
+        _ => LeaseId::NONE,
+    }
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ fn url(request: &RegisterRequest, http: &str) -> Result<String, String> {
     };
     let is_valid = url.parse().is_ok_and(|uri: Uri| {
         matches!(uri.scheme_str(), Some("http" | "https"))
-            && uri.host().is_some_and(|it| !it.is_empty())
+            && uri.host().is_some_and(|host| !host.is_empty())
     });
     let invalid =
         || format!("`{http}` must be a path such as /health, or an http:// or https:// URL");
@@ -79,8 +79,8 @@ fn address(request: &RegisterRequest, target: &str) -> Result<String, String> {
         _ if target.starts_with(':') => format!("{}{target}", host(request)),
         _ => target.to_owned(),
     };
-    let has_port =
-        address.parse().is_ok_and(|it: Authority| it.port_u16().is_some_and(|it| it > 0));
+    let port = address.parse::<Authority>().ok().and_then(|authority| authority.port_u16());
+    let has_port = port.is_some_and(|port| port > 0);
     let invalid = || format!("`{target}` must be HOST:PORT, :PORT, or empty for the instance");
     if has_port && !address.contains('@') { Ok(address) } else { Err(invalid()) }
 }

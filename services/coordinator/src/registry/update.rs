@@ -30,7 +30,8 @@ pub(crate) async fn try_update(
     let Some(value) = updated_value(record, current.status, &old, new) else {
         return Ok(Some(Registered { revision: record.mod_revision, lease: record.lease }));
     };
-    let (old_ttl, new_ttl) = (ttl_seconds(&old), ttl_seconds(new));
+    let old_ttl = ttl_seconds(&old);
+    let new_ttl = ttl_seconds(new);
     // The TTL of a lease is fixed, so another TTL needs another lease.
     let new_lease = match new_ttl {
         _ if new_ttl == old_ttl => None,
@@ -60,7 +61,8 @@ pub(crate) async fn try_update(
 /// Like a registration, an update needs only write permission. The comparison also needs read
 /// permission, which a write-only client is lent for this one key.
 async fn writer_for(coordinator: &Coordinator, key: &Bytes) -> Result<Coordinator, Failure> {
-    let (store, range) = (coordinator.recent().await, KeyRange::One(key.clone()));
+    let store = coordinator.recent().await;
+    let range = KeyRange::One(key.clone());
     coordinator.may_write(&store, &range)?;
     if coordinator.may_read(&store, &range).is_ok() {
         return Ok(coordinator.clone());
@@ -118,7 +120,8 @@ async fn grant(coordinator: &Coordinator, ttl_seconds: u64) -> Result<LeaseId, R
 
 /// Revokes a lease that has no keys. A failure is harmless, because the lease expires anyway.
 async fn revoke_if_empty(coordinator: &Coordinator, id: LeaseId) {
-    let is_empty = coordinator.recent().await.leases.get(id).is_some_and(|one| one.keys.is_empty());
+    let is_empty =
+        coordinator.recent().await.leases.get(id).is_some_and(|lease| lease.keys.is_empty());
     if is_empty && let Err(error) = coordinator.revoke(id).await {
         tracing::debug!(%error, lease = %id, "cannot revoke an unused lease");
     }
