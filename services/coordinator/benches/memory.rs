@@ -45,7 +45,8 @@ impl Meter {
             thread::sleep(Duration::from_millis(100));
             drop(Vec::<u8>::with_capacity(64 << 20));
         }
-        let (now, peak) = (status("VmRSS") - self.before, status("VmHWM") - self.before);
+        let now = status("VmRSS") - self.before;
+        let peak = status("VmHWM") - self.before;
         println!(
             "{step}: {:.0} bytes a key ({:.0} MiB), at most {:.0} MiB",
             now / self.keys,

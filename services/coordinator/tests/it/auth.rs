@@ -241,7 +241,8 @@ async fn invalid_tokens_are_rate_limited_in_both_apis() {
 #[tokio::test]
 async fn revocation_takes_effect_immediately() {
     let server = start_with_users().await;
-    let (root, writer) = (token(&server, "root").await, token(&server, "writer").await);
+    let root = token(&server, "root").await;
+    let writer = token(&server, "writer").await;
     assert_eq!(native(&server, &writer, "PUT", "/v1/kv/w/a", "1").await.status, 200);
     admin(&server, &root, "user/revoke", json!({ "name": "writer", "role": "writer" })).await;
     native(&server, &writer, "PUT", "/v1/kv/w/a", "2").await.assert_problem(403, "forbidden");
@@ -260,7 +261,8 @@ async fn revocation_takes_effect_immediately() {
 #[tokio::test]
 async fn token_expires_only_when_idle() {
     let server = start_with_users().await;
-    let (root, reader) = (token(&server, "root").await, token(&server, "reader").await);
+    let root = token(&server, "root").await;
+    let reader = token(&server, "reader").await;
     for _ in 0..5 {
         server.clock.advance(Duration::from_secs(200));
         // A read renews its token asynchronously; a write does so in its own log entry.
@@ -285,7 +287,8 @@ async fn token_expires_only_when_idle() {
 #[tokio::test]
 async fn users_and_tokens_survive_restart_and_backup_omits_tokens() {
     let mut server = start_with_users().await;
-    let (root, reader) = (token(&server, "root").await, token(&server, "reader").await);
+    let root = token(&server, "root").await;
+    let reader = token(&server, "reader").await;
     server.restart().await;
     assert_eq!(native(&server, &reader, "GET", "/v1/kv/r/a", "").await.status, 200);
     server.get("/v1/kv/r/a").await.assert_problem(401, "unauthenticated");
@@ -302,7 +305,8 @@ async fn users_and_tokens_survive_restart_and_backup_omits_tokens() {
 #[tokio::test]
 async fn watch_ends_when_permission_is_revoked() {
     let server = start_with_users().await;
-    let (root, reader) = (token(&server, "root").await, token(&server, "reader").await);
+    let root = token(&server, "root").await;
+    let reader = token(&server, "reader").await;
     let create = json!({ "create_request": { "key": b64("r/"), "range_end": b64("r0") } });
     let request = server.request("POST", "/v3/watch").header("authorization", &reader);
     let mut etcd = StreamReader::open(request.body(create.to_string())).await;
@@ -323,7 +327,8 @@ async fn watch_ends_when_permission_is_revoked() {
 #[tokio::test]
 async fn native_watch_ends_when_password_changes() {
     let server = start_with_users().await;
-    let (root, reader) = (token(&server, "root").await, token(&server, "reader").await);
+    let root = token(&server, "root").await;
+    let reader = token(&server, "reader").await;
     let request = server.request("GET", "/v1/watch?prefix=r/");
     let mut sse = StreamReader::open(request.bearer_auth(&reader)).await;
     admin(&server, &root, "user/changepw", json!({ "name": "reader", "password": "q" })).await;
@@ -346,7 +351,8 @@ async fn keepalives_alone_keep_token_valid() {
 #[tokio::test]
 async fn lease_access_requires_permission_on_its_keys() {
     let server = start_with_users().await;
-    let (root, writer) = (token(&server, "root").await, token(&server, "writer").await);
+    let root = token(&server, "root").await;
+    let writer = token(&server, "writer").await;
     let lease = call(&server, &root, "/v3/lease/grant", json!({ "TTL": 60, "ID": 7 })).await;
     assert_eq!(lease.status, 200);
     let put = |key: &str| json!({ "key": b64(key), "lease": 7 });
@@ -375,7 +381,8 @@ async fn lease_access_requires_permission_on_its_keys() {
 #[tokio::test]
 async fn denial_names_missing_permission_but_no_key_of_lease() {
     let server = start_with_users().await;
-    let (root, writer) = (token(&server, "root").await, token(&server, "writer").await);
+    let root = token(&server, "root").await;
+    let writer = token(&server, "writer").await;
     call(&server, &root, "/v3/lease/grant", json!({ "TTL": 60, "ID": 7 })).await;
     call(&server, &root, "/v3/kv/put", json!({ "key": b64("x"), "lease": 7 })).await;
     for (method, path, missing) in [

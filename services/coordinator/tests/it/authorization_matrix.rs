@@ -129,7 +129,8 @@ async fn add_user(server: &Server, name: &str, kind: &str, prefix: &str) {
     administer(server, "auth/role/add", json!({ "name": name })).await;
     administer(server, "auth/user/grant", json!({ "user": name, "role": name })).await;
     for start in [prefix.to_owned(), format!("quartet/consul/kv/{prefix}")] {
-        let (key, end) = (base64(format!("{start}/")), base64(format!("{start}0")));
+        let key = base64(format!("{start}/"));
+        let end = base64(format!("{start}0"));
         let perm = json!({ "permType": kind, "key": key, "range_end": end });
         administer(server, "auth/role/grant", json!({ "name": name, "perm": perm })).await;
     }
@@ -144,8 +145,8 @@ async fn identity_has_same_permissions_in_every_api() {
         token_entry("other-prefix", "roles = ['read', 'write']\nprefixes = ['other/']"),
         token_entry("short-prefix", "roles = ['read', 'write']\nprefixes = ['q']"),
     ];
-    let (file, mut config) =
-        (tempfile::NamedTempFile::new().unwrap(), coordinator::Config::default());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let mut config = coordinator::Config::default();
     std::fs::write(file.path(), tokens.concat()).unwrap();
     config.auth.tokens_file = file.path().to_str().unwrap().to_owned();
     let settings = json!({ "consul": { "listen": ["127.0.0.1:0"] } });

@@ -26,31 +26,25 @@ async fn backup_under_load_is_consistent_at_one_revision() {
     let lease = server.post("/v1/leases", json!({ "ttl_seconds": 60 })).await.json();
     let lease = lease["id"].as_str().unwrap().to_owned();
     server.put(&format!("/v1/kv/leased?lease={lease}"), "v").await;
-    let stop = Arc::new(AtomicBool::new(false));
-    let writer = {
-        let (server, stop) = (&server, stop.clone());
-        async move {
-            let mut at = 0;
-            while !stop.load(Ordering::SeqCst) {
-                // The two keys are written atomically, so a backup has both or neither.
-                let put = |name| json!({ "put": { "key": format!("{name}/{at}"), "value": "v" } });
-                let txn = json!({ "then": [put("left"), put("right")] });
-                assert_eq!(server.post("/v1/txn", txn).await.status, 200);
-                at += 1;
-            }
-            at
+    let stop = AtomicBool::new(false);
+    let writer = async {
+        let mut at = 0;
+        while !stop.load(Ordering::SeqCst) {
+            // The two keys are written atomically, so a backup has both or neither.
+            let put = |name| json!({ "put": { "key": format!("{name}/{at}"), "value": "v" } });
+            let txn = json!({ "then": [put("left"), put("right")] });
+            assert_eq!(server.post("/v1/txn", txn).await.status, 200);
+            at += 1;
         }
+        at
     };
-    let backups = {
-        let (server, stop) = (&server, stop.clone());
-        async move {
-            let mut newest = None;
-            for _ in 0..5 {
-                newest = Some(server.get("/v1/snapshot").await);
-            }
-            stop.store(true, Ordering::SeqCst);
-            newest.unwrap()
+    let backups = async {
+        let mut newest = None;
+        for _ in 0..5 {
+            newest = Some(server.get("/v1/snapshot").await);
         }
+        stop.store(true, Ordering::SeqCst);
+        newest.unwrap()
     };
     let (written, backup) = tokio::join!(writer, backups);
     assert!(written > 0, "the writer made progress");
@@ -124,7 +118,8 @@ fn restore(dir: &std::path::Path, arguments: &[&str]) {
 }
 
 async fn start(dir: &std::path::Path, data_dir: &str) -> (Process, String) {
-    let (port, peer) = (free_port(), free_port());
+    let port = free_port();
+    let peer = free_port();
     let mut command = process::command(dir);
     command.args(["--data-dir", data_dir, "--listen", &format!("127.0.0.1:{port}")]);
     command.args(["--peer-listen", &format!("127.0.0.1:{peer}")]);

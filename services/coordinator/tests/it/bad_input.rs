@@ -75,7 +75,8 @@ async fn oversized_request_is_rejected_in_both_apis() {
     server.put("/v1/kv/a", &value).await.assert_problem(413, "too-large");
     server.put("/v1/kv/a", &"x".repeat(9 << 20)).await.assert_problem(413, "too-large");
     let half = |key: &str| json!({ "put": { "key": key, "value": &value[..800 << 10] } });
-    let (one, two) = (half("b"), half("c"));
+    let one = half("b");
+    let two = half("c");
     server.post("/v1/txn", json!({ "then": [one] })).await.json()["revision"].as_u64().unwrap();
     let both = json!({ "then": [one, { "txn": { "then": [two] } }] });
     server.post("/v1/txn", both).await.assert_problem(413, "too-large");

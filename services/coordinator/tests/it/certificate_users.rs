@@ -6,7 +6,7 @@ use reqwest::Client;
 use serde_json::json;
 use testkit::eventually;
 
-use crate::cluster_fixture::send;
+use crate::cluster_fixture::{body_of, send, status_of};
 use crate::kubeadm::{Host, three_members};
 use crate::pki::Pki;
 use crate::stream::StreamReader;
@@ -81,7 +81,9 @@ async fn common_name_applies_to_grpc_watches_audit_log_and_log_replay() {
     let put = async |key: &str| {
         let request: PutRequest =
             serde_json::from_value(json!({ "key": key, "value": "MQ==" })).unwrap();
-        grpc.call::<PutResponse>("/etcdserverpb.KV/Put", request).await.map_err(|it| it.code())
+        grpc.call::<PutResponse>("/etcdserverpb.KV/Put", request)
+            .await
+            .map_err(|status| status.code())
     };
     assert_eq!(put("Yg==").await.unwrap_err(), GrpcCode::PermissionDenied);
     put("YQ==").await.unwrap();
@@ -95,7 +97,7 @@ async fn common_name_applies_to_grpc_watches_audit_log_and_log_replay() {
     process.kill().await.unwrap();
     let _process = host.start(&[&host], &[]).await;
     assert_eq!(send(root.get(host.url("/v1/kv/a"))).await, (200, "1".to_owned()));
-    assert_eq!(send(root.get(host.url("/v1/kv/b"))).await.0, 404);
+    assert_eq!(status_of(root.get(host.url("/v1/kv/b"))).await, 404);
 }
 
 #[tokio::test]
@@ -116,10 +118,10 @@ async fn token_or_proxy_header_overrides_certificate() {
         ("via", "1.1 gateway", 401),
     ] {
         let request = root.get(host.url("/v1/kv/b")).header(header, value);
-        assert_eq!(send(request).await.0, status, "{header}: {value}");
+        assert_eq!(status_of(request).await, status, "{header}: {value}");
     }
     let unknown = pki.client(Some("unknown"));
-    assert_eq!(send(unknown.get(host.url("/v1/leases"))).await.0, 403);
+    assert_eq!(status_of(unknown.get(host.url("/v1/leases"))).await, 403);
 }
 
 #[tokio::test]
@@ -149,7 +151,8 @@ async fn certificate_does_not_bypass_tokens_file() {
 async fn service_registers_with_its_client_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::new(dir.path());
-    let (host, service) = (Host::new(&pki, 1), Host::new(&pki, 2));
+    let host = Host::new(&pki, 1);
+    let service = Host::new(&pki, 2);
     let _process = host.start(&[&host], &[]).await;
     let root = pki.client(Some("root"));
     enable_auth(&host, &root).await;
@@ -163,6 +166,6 @@ async fn service_registers_with_its_client_certificate() {
     ];
     let _service = service.start(&[&service], &further).await;
     let instances = || root.get(host.url("/v1/services/coordinator"));
-    eventually("the service is registered", async || send(instances()).await.1.contains("cp2"))
+    eventually("the service is registered", async || body_of(instances()).await.contains("cp2"))
         .await;
 }

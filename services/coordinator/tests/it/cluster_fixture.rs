@@ -67,7 +67,7 @@ impl Node {
     /// Writes a key and waits until this node has applied it.
     pub(crate) async fn put(&self, key: &str) {
         let put = || Client::new().put(self.url(&format!("/v1/kv/{key}"))).body("v");
-        eventually("the write succeeds", async || send(put()).await.0 < 300).await;
+        eventually("the write succeeds", async || status_of(put()).await < 300).await;
     }
 
     /// Grants a lease and returns its ID.
@@ -91,7 +91,7 @@ pub(crate) fn peers(nodes: &[Node]) -> BTreeMap<String, String> {
 pub(crate) async fn start_all(nodes: &mut [Node]) {
     join_all(nodes.iter_mut().map(Node::start)).await;
     for node in nodes {
-        eventually("the node is ready", async || send(node.get("/readyz")).await.0 == 200).await;
+        eventually("the node is ready", async || status_of(node.get("/readyz")).await == 200).await;
     }
 }
 
@@ -104,6 +104,18 @@ pub(crate) async fn three_nodes() -> [Node; 3] {
     }
     start_all(&mut nodes).await;
     nodes
+}
+
+/// Sends a request and returns the status of its response.
+pub(crate) async fn status_of(request: RequestBuilder) -> u16 {
+    let (status, _) = send(request).await;
+    status
+}
+
+/// Sends a request and returns the body of its response.
+pub(crate) async fn body_of(request: RequestBuilder) -> String {
+    let (_, body) = send(request).await;
+    body
 }
 
 /// Returns the status and the whole body.

@@ -256,7 +256,8 @@ async fn older_copy_elects_no_leader_that_lacks_acknowledged_write() {
 async fn copied_foreign_or_wiped_directory_stops_only_that_node() {
     // A stall must not cost the cluster its leader just before a starting node queries it.
     VirtualTime::enable();
-    let (root, other_root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let root = tempfile::tempdir().unwrap();
+    let other_root = tempfile::tempdir().unwrap();
     let ([first, _second, mut third], mut other) =
         tokio::join!(cluster(&root), cluster(&other_root));
     join_all(other.iter_mut().map(Node::stop)).await;

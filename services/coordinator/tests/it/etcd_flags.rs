@@ -18,7 +18,8 @@ async fn post(url: String, body: serde_json::Value) -> serde_json::Value {
 #[tokio::test]
 async fn etcd_command_line_starts_coordinator() {
     let dir = tempfile::tempdir().unwrap();
-    let (client, peer) = (free_port(), free_port());
+    let client = free_port();
+    let peer = free_port();
     let url = format!("http://127.0.0.1:{client}");
     let mut command = command(dir.path());
     command
@@ -47,7 +48,8 @@ async fn etcd_command_line_starts_coordinator() {
 #[tokio::test]
 async fn etcd_environment_variables_apply_and_flags_override_them() {
     let dir = tempfile::tempdir().unwrap();
-    let (client, peer) = (free_port(), free_port());
+    let client = free_port();
+    let peer = free_port();
     let mut command = command(dir.path());
     command
         .env("ETCD_NAME", "from-variable")
@@ -64,7 +66,9 @@ async fn etcd_environment_variables_apply_and_flags_override_them() {
 #[tokio::test]
 async fn config_file_replaces_flags_and_variables() {
     let dir = tempfile::tempdir().unwrap();
-    let (client, peer, name) = (free_port(), free_port(), "etcd-0.".repeat(30) + "test");
+    let client = free_port();
+    let peer = free_port();
+    let name = "etcd-0.".repeat(30) + "test";
     let lines = [
         format!("\u{feff}name: '{name}' # A host name."),
         "data-dir: d".to_owned(),
@@ -89,7 +93,8 @@ async fn config_file_replaces_flags_and_variables() {
 #[tokio::test]
 async fn max_request_bytes_flag_is_not_capped_by_other_limits() {
     let dir = tempfile::tempdir().unwrap();
-    let (client, peer) = (free_port(), free_port());
+    let client = free_port();
+    let peer = free_port();
     let mut command = command(dir.path());
     command
         .arg(format!("--listen-client-urls=http://127.0.0.1:{client}"))
@@ -301,7 +306,8 @@ fn check_config_rejects_same_settings_as_startup() {
     let run = |arguments: &[&str]| command(dir.path()).args(arguments).output().unwrap();
     let initial_peers = [("n1", "http://127.0.0.1:1"), ("n2", "http://127.0.0.1:2")];
     let initial_peers = initial_peers.map(|(name, url)| (name.to_owned(), url.to_owned())).into();
-    let (restored, snapshot) = (dir.path().join("restored"), bytes::Bytes::from_static(b"state"));
+    let restored = dir.path().join("restored");
+    let snapshot = bytes::Bytes::from_static(b"state");
     raft_node::stage_restore(
         &restored,
         consensus::GroupId(1),

@@ -142,7 +142,8 @@ async fn unlisted_host_header_returns_421() {
 #[tokio::test]
 async fn etcd_limit_flags_take_effect() {
     let dir = tempfile::tempdir().unwrap();
-    let (client, peer) = (free_port(), free_port());
+    let client = free_port();
+    let peer = free_port();
     let mut command = command(dir.path());
     command
         .arg(format!("--listen-client-urls=http://127.0.0.1:{client}"))

@@ -27,7 +27,8 @@ impl Node {
     fn new(number: usize) -> Self {
         static NEXT_HOST: AtomicU8 = AtomicU8::new(1);
         let host = Ipv4Addr::new(127, 0, 1, NEXT_HOST.fetch_add(1, Ordering::Relaxed));
-        let (name, dir) = (format!("n{number}"), tempfile::tempdir().unwrap());
+        let name = format!("n{number}");
+        let dir = tempfile::tempdir().unwrap();
         Self { name, host, port: free_port(), peer_port: free_port(), process: None, dir }
     }
 

@@ -56,7 +56,8 @@ async fn failing_check_reports_reason_and_keeps_it_when_registered_again() {
 
 #[tokio::test]
 async fn registering_again_keeps_health_unless_checked_endpoint_changes() {
-    let (server, path) = (Server::start().await, "/v1/services/web/a");
+    let server = Server::start().await;
+    let path = "/v1/services/web/a";
     let (healthy, _task) = instance("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
     server.put(path, &registration(healthy, 3600).to_string()).await;
     server.until(path, |view| view.json()["status"] == "passing").await;
@@ -82,7 +83,8 @@ async fn tcp_and_grpc_checks_report_health_in_form_that_released_clients_parse()
         ("c", json!({ "grpc": open }), "passing", Value::Null),
         ("d", json!({ "grpc": format!("{open}/other") }), "failing", json!("gRPC status NotFound")),
     ] {
-        let (path, mut sent) = (format!("/v1/services/web/{name}"), check.clone());
+        let path = format!("/v1/services/web/{name}");
+        let mut sent = check.clone();
         sent["interval_seconds"] = json!(1);
         server
             .put(&path, &json!({ "address": "127.0.0.1", "port": 1, "check": sent }).to_string())

@@ -61,7 +61,8 @@ proptest! {
     #[test]
     fn key_is_applied_once_per_window(steps in prop::collection::vec(step(), 1..80)) {
         let mut store = Store::default();
-        let (mut applied, mut now_ms) = (Vec::<Applied>::new(), 0);
+        let mut applied = Vec::<Applied>::new();
+        let mut now_ms = 0;
         for step in &steps {
             now_ms += step.wait_ms;
             if step.restart {

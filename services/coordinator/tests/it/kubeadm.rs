@@ -8,7 +8,7 @@ use reqwest::Client;
 use serde_json::{Value, json};
 use testkit::{Process, eventually, free_ports};
 
-use crate::cluster_fixture::send;
+use crate::cluster_fixture::{send, status_of};
 use crate::pki::Pki;
 use crate::process::{command, start};
 use crate::stream::StreamReader;
@@ -31,7 +31,8 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn new(pki: &Pki, number: u8) -> Self {
-        let (name, ip) = (format!("cp{number}"), format!("127.0.1.{number}"));
+        let name = format!("cp{number}");
+        let ip = format!("127.0.1.{number}");
         pki.issue(&name, &[&name, "localhost", &ip, "127.0.0.1"]);
         pki.issue(&format!("{name}-peer"), &[&name, "localhost", &ip, "127.0.0.1"]);
         let dir = PathBuf::from(pki.path(&name));
@@ -52,7 +53,9 @@ impl Host {
     }
 
     pub(crate) fn arguments(&self, members: &[&Self]) -> Vec<String> {
-        let (name, url, peer_url) = (&self.name, self.url(""), self.peer_url());
+        let name = &self.name;
+        let url = self.url("");
+        let peer_url = self.peer_url();
         let members: Vec<_> =
             members.iter().map(|host| format!("{}={}", host.name, host.peer_url())).collect();
         let arguments = format!(
@@ -79,7 +82,7 @@ impl Host {
     pub(crate) async fn start(&self, members: &[&Self], further: &[&str]) -> Process {
         let process = start(self.command(members, further)).await;
         let probe = || Client::new().get(self.metrics_url("/readyz"));
-        eventually("the member is ready", async || send(probe()).await.0 == 200).await;
+        eventually("the member is ready", async || status_of(probe()).await == 200).await;
         process
     }
 
@@ -104,7 +107,8 @@ async fn first_node_listens_only_where_asked_and_requires_certificates() {
     let pki = Pki::new(dir.path());
     let host = Host::new(&pki, 1);
     let _process = host.start(&[&host], &ETCD_3_5).await;
-    let (client, anonymous) = (pki.client(Some("kube-apiserver-etcd-client")), pki.client(None));
+    let client = pki.client(Some("kube-apiserver-etcd-client"));
+    let anonymous = pki.client(None);
     for ip in ["127.0.0.1", &host.ip] {
         let url = format!("https://{ip}:{}/v1/kv/a", host.ports[0]);
         assert!(client.put(&url).body("1").send().await.unwrap().status().is_success());
@@ -128,10 +132,10 @@ async fn first_node_listens_only_where_asked_and_requires_certificates() {
         ("/v1/snapshot", 404),
         ("/docs", 404),
     ] {
-        assert_eq!(send(anonymous.get(host.metrics_url(path))).await.0, status, "{path}");
+        assert_eq!(status_of(anonymous.get(host.metrics_url(path))).await, status, "{path}");
     }
     let range = anonymous.post(host.metrics_url("/v3/kv/range")).body(r#"{"key":"YQ=="}"#);
-    assert_eq!(send(range).await.0, 404);
+    assert_eq!(status_of(range).await, 404);
 }
 
 /// kubeadm adds the node as a learner, starts it, and then promotes it.
@@ -139,7 +143,8 @@ async fn first_node_listens_only_where_asked_and_requires_certificates() {
 async fn joining_node_is_added_as_learner_and_promoted() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::new(dir.path());
-    let (first, second) = (Host::new(&pki, 1), Host::new(&pki, 2));
+    let first = Host::new(&pki, 1);
+    let second = Host::new(&pki, 2);
     let _first = first.start(&[&first], &ETCD_3_6).await;
     let client = pki.client(Some("kube-etcd-healthcheck-client"));
     first.call(&client, "/v3/kv/put", json!({ "key": "YQ==", "value": "MQ==" })).await;

@@ -13,7 +13,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::cluster_fixture::{Node, send, start_all};
+use crate::cluster_fixture::{Node, body_of, send, start_all, status_of};
 
 /// Relays peer connections, but closes those of snapshot downloads while `is_blocking`.
 async fn relay(listener: TcpListener, target: SocketAddr, is_blocking: Arc<AtomicBool>) {
@@ -97,16 +97,16 @@ async fn member_that_waits_for_snapshot_rejects_requests_without_applying_them()
     c.start().await;
     let (status, text) = send(Client::new().put(c.url("/v1/kv/rejected")).body("v")).await;
     assert!(status == 503 && text.contains("no-leader"), "{status}: {text}");
-    assert_eq!(send(a.get("/v1/kv/rejected")).await.0, 404);
+    assert_eq!(status_of(a.get("/v1/kv/rejected")).await, 404);
     eventually("the member is not ready because it lags", async || {
-        send(c.get("/readyz/leader")).await.1.contains("catching up with the leader")
+        body_of(c.get("/readyz/leader")).await.contains("catching up with the leader")
     })
     .await;
-    assert_eq!(send(c.get("/v1/kv/rejected")).await.0, 503);
+    assert_eq!(status_of(c.get("/v1/kv/rejected")).await, 503);
     for node in [&*a, &*b, &*c] {
         eventually("the member reports the copy", async || {
             let cluster: Value =
-                serde_json::from_str(&send(node.get("/v1/cluster")).await.1).unwrap();
+                serde_json::from_str(&body_of(node.get("/v1/cluster")).await).unwrap();
             let copy = &cluster["copies"][0];
             copy["node"] == "c" && copy["kind"] == "snapshot"
         })
@@ -115,5 +115,5 @@ async fn member_that_waits_for_snapshot_rejects_requests_without_applying_them()
 
     is_blocking.store(false, Ordering::SeqCst);
     c.put("accepted").await;
-    eventually("the member is ready", async || send(c.get("/readyz")).await.0 == 200).await;
+    eventually("the member is ready", async || status_of(c.get("/readyz")).await == 200).await;
 }

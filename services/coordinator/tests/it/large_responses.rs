@@ -10,7 +10,8 @@ const VALUE_BYTES: usize = 400_000;
 
 /// A server with the keys `k/00` and up, at the revisions 2 and up.
 async fn filled() -> Server {
-    let (server, value) = (Server::start().await, "x".repeat(VALUE_BYTES));
+    let server = Server::start().await;
+    let value = "x".repeat(VALUE_BYTES);
     for key in 0..KEYS {
         assert_eq!(server.put(&format!("/v1/kv/k/{key:02}"), &value).await.status, 201);
     }
@@ -47,7 +48,8 @@ async fn large_revision_reaches_watchers_whole_and_in_order() {
     let events = |message: &Value| message["events"].as_array().unwrap().len();
     for fragment in [false, true] {
         let mut create = range.clone();
-        (create["start_revision"], create["fragment"]) = (json!(revision), json!(fragment));
+        create["start_revision"] = json!(revision);
+        create["fragment"] = json!(fragment);
         let body = json!({ "create_request": create }).to_string();
         let mut watch = StreamReader::open(server.request("POST", "/v3/watch").body(body)).await;
         assert_eq!(watch.message().await["created"], true);

@@ -6,7 +6,7 @@ use chassis::clock::Clock;
 use serde_json::json;
 use testkit::eventually;
 
-use crate::cluster_fixture::{send, three_nodes};
+use crate::cluster_fixture::{send, status_of, three_nodes};
 use crate::server::Server;
 
 /// The time that the only lease has left according to the log, from which a restart continues.
@@ -45,7 +45,7 @@ async fn lease_expires_and_watch_survives_repeated_leader_changes() {
         send(nodes[0].post("/v1/cluster/transfer", &json!({ "to": leaders.next() }))).await;
         // The length of a term.
         tokio::time::sleep(Duration::from_millis(300)).await;
-        send(nodes[0].get(&path)).await.0 == 404
+        status_of(nodes[0].get(&path)).await == 404
     })
     .await;
     assert!(requested.elapsed() >= Duration::from_secs(2), "the lease expired early");

@@ -65,7 +65,8 @@ async fn remaining_ttl_survives_restart_and_excludes_downtime() {
 #[tokio::test]
 async fn leases_are_listed_by_remaining_ttl() {
     let server = Server::start().await;
-    let (long, short) = (grant(&server, 100).await, grant(&server, 50).await);
+    let long = grant(&server, 100).await;
+    let short = grant(&server, 50).await;
     let list = server.get("/v1/leases").await.json();
     assert_eq!((&list["leases"][0]["id"], &list["leases"][1]["id"]), (&json!(short), &json!(long)));
     let chosen = server.post("/v1/leases", json!({ "ttl_seconds": 5, "id": "77" })).await.json();

@@ -114,7 +114,8 @@ async fn waiters_acquire_in_order_with_increasing_tokens() {
         assert_eq!((name, status), (expected, 200), "{response}");
         let next = response["fencing_token"].as_u64().unwrap();
         assert!(token < next, "{token} {next}");
-        (token, acquired) = (next, response);
+        token = next;
+        acquired = response;
     }
 }
 

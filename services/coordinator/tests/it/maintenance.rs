@@ -20,7 +20,8 @@ async fn snapshot_stream_is_backup_followed_by_checksum() {
         server.put(&format!("/v1/kv/key{at}"), &"v".repeat(2000)).await;
     }
     let response = server.post("/v3/maintenance/snapshot", json!({})).await;
-    let (mut file, mut remaining) = (Vec::new(), u64::MAX);
+    let mut file = Vec::new();
+    let mut remaining = u64::MAX;
     let mut blobs = Vec::new();
     for line in response.text().lines() {
         let message: Value = serde_json::from_str(line).unwrap();
@@ -40,7 +41,8 @@ async fn snapshot_stream_is_backup_followed_by_checksum() {
 
 #[tokio::test]
 async fn hashes_match_only_for_equal_stores() {
-    let (one, two) = (Server::start().await, Server::start().await);
+    let one = Server::start().await;
+    let two = Server::start().await;
     for server in [&one, &two] {
         server.put("/v1/kv/a", "1").await;
         server.put("/v1/kv/a", "2").await;

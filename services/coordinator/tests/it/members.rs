@@ -117,11 +117,12 @@ async fn concurrent_adds_of_same_member_succeed_once() {
         server.post("/v1/cluster/members", body)
     };
     let (one, two) = tokio::join!(add(10), add(11));
-    let mut responses = [(one.status, one), (two.status, two)];
-    responses.sort_by_key(|(status, _)| *status);
-    assert_eq!(responses[0].0, 201, "{}", responses[0].1.text());
+    let mut responses = [one, two];
+    responses.sort_by_key(|response| response.status);
+    let [accepted, rejected] = responses;
+    assert_eq!(accepted.status, 201, "{}", accepted.text());
     // Only one member at a time may be added but not yet started.
-    responses[1].1.assert_problem(412, "precondition-failed");
+    rejected.assert_problem(412, "precondition-failed");
 }
 
 #[tokio::test]

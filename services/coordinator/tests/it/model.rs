@@ -306,7 +306,8 @@ proptest! {
 
     #[test]
     fn store_matches_model_at_every_revision(steps in prop::collection::vec(step(), 1..60)) {
-        let (mut store, mut model) = (Store::default(), Model::new());
+        let mut store = Store::default();
+        let mut model = Model::new();
         for step in &steps {
             model.step(step);
             let stamp = Stamp { now_ms: model.now_ms, quota_bytes: u64::MAX };
@@ -323,7 +324,8 @@ proptest! {
     #[test]
     fn replay_from_any_snapshot_yields_same_store(steps in prop::collection::vec(step(), 1..40)) {
         let mut store = Store::default();
-        let (mut log, mut now_ms) = (Vec::new(), 0);
+        let mut log = Vec::new();
+        let mut now_ms = 0;
         let mut snapshots = vec![store.encode()];
         for step in &steps {
             if let Step::Wait { seconds } = step {

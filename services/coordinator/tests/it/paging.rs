@@ -6,7 +6,8 @@ use crate::server::Server;
 
 /// Follows the cursor of `path` one item at a time, and returns the items of the list `field`.
 async fn pages(server: &Server, path: &str, field: &str) -> Vec<Value> {
-    let (mut items, mut cursor) = (Vec::new(), String::new());
+    let mut items = Vec::new();
+    let mut cursor = String::new();
     loop {
         let page = server.get(&format!("{path}limit=1&cursor={cursor}")).await.json();
         let [item] = &page[field].as_array().unwrap()[..] else { panic!("{path}: {page}") };

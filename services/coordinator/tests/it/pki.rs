@@ -30,7 +30,8 @@ fn ca(common_name: &str) -> (CertificateParams, KeyPair) {
 
 impl Pki {
     pub(crate) fn new(dir: &Path) -> Self {
-        let ((root, root_key), (intermediate, key)) = (ca("root CA"), ca("intermediate CA"));
+        let (root, root_key) = ca("root CA");
+        let (intermediate, key) = ca("intermediate CA");
         std::fs::write(dir.join("ca.crt"), root.self_signed(&root_key).unwrap().pem()).unwrap();
         let signed = intermediate.signed_by(&key, &Issuer::new(root, root_key)).unwrap();
         let intermediate = Issuer::new(intermediate, key);

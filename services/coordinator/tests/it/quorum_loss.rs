@@ -8,7 +8,7 @@ use reqwest::RequestBuilder;
 use serde_json::json;
 use testkit::eventually;
 
-use crate::cluster_fixture::{Node, send, three_nodes};
+use crate::cluster_fixture::{Node, body_of, send, status_of, three_nodes};
 use crate::stream::StreamReader;
 
 const ETCD_ERROR: &str = r#""message":"etcdserver: no leader""#;
@@ -36,12 +36,13 @@ async fn node_with_stalled_disk_ends_all_streams_leaves_quorum_and_rejoins() {
         let (status, text) = send(a.get(path)).await;
         assert!(status == 503 && text.contains("fsync hangs"), "{path}: {status} {text}");
     }
-    assert_eq!(send(a.get("/health?serializable=true")).await.0, 200);
-    eventually("the node is isolated", async || send(a.get("/readyz/leader")).await.0 == 503).await;
+    assert_eq!(status_of(a.get("/health?serializable=true")).await, 200);
+    eventually("the node is isolated", async || status_of(a.get("/readyz/leader")).await == 503)
+        .await;
     b.put("k").await;
 
     a.progress().report(Cause::Disk, Ok(()));
-    eventually("the node is ready", async || send(a.get("/readyz")).await.0 == 200).await;
+    eventually("the node is ready", async || status_of(a.get("/readyz")).await == 200).await;
     a.put("k").await;
 }
 
@@ -49,7 +50,7 @@ async fn node_with_stalled_disk_ends_all_streams_leaves_quorum_and_rejoins() {
 async fn streams_and_waits_end_without_leader_unless_etcd_client_omits_hasleader() {
     let [mut a, mut b, mut c] = three_nodes().await;
     let lock = json!({ "lease": a.grant(600).await });
-    eventually("the lock is held", async || send(a.post("/v1/locks/l", &lock)).await.0 == 200)
+    eventually("the lock is held", async || status_of(a.post("/v1/locks/l", &lock)).await == 200)
         .await;
     let watch = json!({ "create_request": { "key": "aw==" } });
     let mut plain = StreamReader::open(a.post("/v3/watch", &watch)).await;
@@ -72,7 +73,7 @@ async fn streams_and_waits_end_without_leader_unless_etcd_client_omits_hasleader
     let tasks = tokio_util::task::TaskTracker::new();
     let waits = waits.map(|(request, expected)| (tasks.spawn(send(request)), expected));
     eventually("two clients are waiting", async || {
-        send(a.get("/metrics")).await.1.contains("places_waiting 2")
+        body_of(a.get("/metrics")).await.contains("places_waiting 2")
     })
     .await;
 
@@ -94,14 +95,14 @@ async fn streams_and_waits_end_without_leader_unless_etcd_client_omits_hasleader
     };
     assert!(error.is_transient(), "{error}");
     let range = || a.post("/v3/kv/range", &json!({ "key": "aw==", "serializable": true }));
-    assert_eq!(send(range()).await.0, 200);
+    assert_eq!(status_of(range()).await, 200);
     let (status, text) = send(has_leader(range())).await;
     assert!(status == 503 && text.contains(ETCD_ERROR), "{status} {text}");
 
     b.start().await;
     a.put("k").await;
     assert_eq!(plain.message().await["events"][0]["kv"]["key"], "aw==");
-    eventually("there is a leader", async || send(has_leader(range())).await.0 == 200).await;
+    eventually("there is a leader", async || status_of(has_leader(range())).await == 200).await;
     while !matches!(typed.next().await.unwrap(), WatchItem::Put(_)) {}
     a.abort().await;
 }
@@ -130,7 +131,7 @@ async fn restarted_survivor_serves_its_keys_and_only_stale_backups() {
         let store = coordinator::backup::read(&response.bytes().await.unwrap()).unwrap();
         assert_eq!(store.mvcc.live_keys(), 2, "{query}");
     }
-    assert_eq!(send(a.post("/v3/maintenance/snapshot?stale=true", &json!({}))).await.0, 200);
+    assert_eq!(status_of(a.post("/v3/maintenance/snapshot?stale=true", &json!({}))).await, 200);
     let (native, etcd) = tokio::join!(
         send(a.get("/v1/snapshot")),
         send(a.post("/v3/maintenance/snapshot", &json!({})))

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::eventually;
 
-use crate::cluster_fixture::{Node, peers, send, start_all};
+use crate::cluster_fixture::{Node, peers, send, start_all, status_of};
 use crate::process;
 use crate::server::Server;
 use crate::stream::StreamReader;
@@ -55,11 +55,11 @@ async fn restored_clusters_never_reuse_lease_id_or_fencing_token() {
         }
         start_all(nodes).await;
         let id = nodes[0].grant(60).await;
-        assert_eq!(send(nodes[size - 1].get(&format!("/v1/leases/{id}"))).await.0, 200);
+        assert_eq!(status_of(nodes[size - 1].get(&format!("/v1/leases/{id}"))).await, 200);
         assert!(ids.insert(id), "restore {attempt}");
         // A client that saw the lost history must read the keys again, before and after a write.
         let lost_watch = format!("/v1/watch?prefix=&from_revision={}", last_token + 1);
-        assert_eq!(send(nodes[0].get(&lost_watch)).await.0, 410);
+        assert_eq!(status_of(nodes[0].get(&lost_watch)).await, 410);
         let etcd_watch = json!({ "create_request": { "key": "AA==", "start_revision": 4 } });
         let mut lines = StreamReader::open(nodes[0].post("/v3/watch", &etcd_watch)).await;
         assert_eq!(lines.message().await["created"], true);
@@ -68,7 +68,7 @@ async fn restored_clusters_never_reuse_lease_id_or_fencing_token() {
         let token =
             serde_json::from_str::<Value>(&lock).unwrap()["fencing_token"].as_u64().unwrap();
         assert!(token > last_token, "restore {attempt}: {token} after {last_token}");
-        assert_eq!(send(nodes[size - 1].get(&lost_watch)).await.0, 410);
+        assert_eq!(status_of(nodes[size - 1].get(&lost_watch)).await, 410);
         assert_eq!(send(nodes[size - 1].get("/v1/kv/key?revision=2")).await, (200, "v".into()));
         last_token = token;
         for node in nodes {
@@ -89,7 +89,7 @@ async fn node_restored_into_empty_volume_accepts_new_member() {
     start_all(&mut nodes[..1]).await;
     let add = json!({ "name": "b", "peer_url": nodes[1].peer_url() });
     eventually("the member is added", async || {
-        send(nodes[0].post("/v1/cluster/members", &add)).await.0 == 201
+        status_of(nodes[0].post("/v1/cluster/members", &add)).await == 201
     })
     .await;
     nodes[1].config.cluster.members.initial_peers = peers(&nodes);
@@ -116,7 +116,8 @@ async fn put(server: &Server) -> u64 {
 async fn repeatedly_restored_node_compacts_on_request_by_count_and_by_age() {
     for (history_revisions, history_seconds) in [(0, 0), (1, 0), (0, 1)] {
         let config = Config { history_revisions, history_seconds, ..Config::default() };
-        let (mut server, mut dirs) = (Server::start_with(config).await, Vec::new());
+        let mut server = Server::start_with(config).await;
+        let mut dirs = Vec::new();
         for _ in 0..2 {
             put(&server).await;
             let backup = server.get("/v1/snapshot").await.body;
@@ -147,7 +148,8 @@ async fn etcd_watch_directly_after_first_write_is_not_canceled() {
     let create = json!({ "create_request": { "key": "a2V5" } }).to_string();
     let mut watch = StreamReader::open(server.request("POST", "/v3/watch").body(create)).await;
     assert_eq!(watch.message().await["created"], true);
-    let (revision, message) = (put(&server).await, watch.message().await);
+    let revision = put(&server).await;
+    let message = watch.message().await;
     assert_eq!(message["events"][0]["kv"]["mod_revision"], revision.to_string(), "{message}");
 }
 

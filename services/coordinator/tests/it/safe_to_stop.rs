@@ -4,7 +4,7 @@ use api::node::SAFE_TO_STOP;
 use chassis::progress::Cause;
 use testkit::eventually;
 
-use crate::cluster_fixture::{Node, send, three_nodes};
+use crate::cluster_fixture::{Node, send, status_of, three_nodes};
 
 async fn until(node: &Node, path: &str, expected: &str) {
     eventually(expected, async || {
@@ -19,7 +19,7 @@ async fn peer_that_has_just_failed_does_not_count() {
     let [a, mut b, mut c] = three_nodes().await;
     until(&a, SAFE_TO_STOP, r#""safe":true"#).await;
     c.progress().report(Cause::Disk, Err("fsync hangs".into()));
-    assert_eq!(send(a.get(SAFE_TO_STOP)).await.0, 409);
+    assert_eq!(status_of(a.get(SAFE_TO_STOP)).await, 409);
     until(&a, SAFE_TO_STOP, "c is unhealthy (fsync hangs)").await;
     // The others do not need the node that is broken.
     until(&c, SAFE_TO_STOP, r#""safe":true"#).await;
@@ -32,5 +32,5 @@ async fn peer_that_has_just_failed_does_not_count() {
     until(&a, "/metrics", "raft_groups_under_replicated 1").await;
     b.abort().await;
     until(&a, "/metrics", "raft_groups_leaderless 1").await;
-    assert_eq!(send(a.get(SAFE_TO_STOP)).await.0, 409);
+    assert_eq!(status_of(a.get(SAFE_TO_STOP)).await, 409);
 }

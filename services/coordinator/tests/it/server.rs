@@ -122,7 +122,8 @@ impl Server {
 
     pub(crate) async fn send(&self, request: RequestBuilder) -> Response {
         let response = request.send().await.unwrap();
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let status = response.status().as_u16();
+        let headers = response.headers().clone();
         Response { status, headers, body: response.bytes().await.unwrap().to_vec() }
     }
 

@@ -184,7 +184,8 @@ async fn client_watch_reports_existing_and_changed_instances_of_one_service() {
     register_tagged(&server, "web/b", &["v2"]).await;
     server.call("DELETE", "/v1/services/web/a", "").await;
     for (name, instance) in [("put", "a"), ("put", "b"), ("delete", "a")] {
-        let next = async || Some(watch.next().await.unwrap()).filter(|it| it.event != "bookmark");
+        let next =
+            async || Some(watch.next().await.unwrap()).filter(|event| event.event != "bookmark");
         let event = testkit::eventually("a change arrives", next).await;
         let data: serde_json::Value = serde_json::from_str(&event.data).unwrap();
         assert_eq!((event.event.as_str(), &data["instance"]), (name, &json!(instance)));
@@ -193,10 +194,11 @@ async fn client_watch_reports_existing_and_changed_instances_of_one_service() {
 
 #[tokio::test]
 async fn instance_from_get_can_be_edited_and_put_back() {
-    let (server, path) = (Server::start().await, "/v1/services/web/w");
+    let server = Server::start().await;
+    let path = "/v1/services/web/w";
     let settings = |instance: &serde_json::Value| {
         ["address", "port", "tags", "meta", "check", "probe", "lease"]
-            .map(|it| instance[it].clone())
+            .map(|field| instance[field].clone())
     };
     let grpc = json!({ "grpc": "/shop.Cart", "grpc_tls": true, "interval_seconds": 60 });
     for check in [json!(null), json!({ "ttl_seconds": 60 }), json!({ "tcp": "" }), grpc] {
@@ -226,7 +228,8 @@ async fn instance_from_get_can_be_edited_and_put_back() {
 
 #[tokio::test]
 async fn unusable_address_is_corrected_or_rejected_with_its_cause() {
-    let (server, path) = (Server::start().await, "/v1/services/web/w");
+    let server = Server::start().await;
+    let path = "/v1/services/web/w";
     for (address, target) in [("h:80", "h:80"), ("[::1]:80", "[::1]:80"), ("::1", "[::1]:80")] {
         server.put(path, &json!({ "address": address, "port": 80 }).to_string()).await;
         assert_eq!(server.get("/v1/targets").await.json()[0]["targets"], json!([target]));

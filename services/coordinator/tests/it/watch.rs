@@ -38,7 +38,8 @@ async fn only_last_event_of_revision_has_id() {
     server.post("/v1/txn", both).await;
     let mut watch =
         StreamReader::open(server.request("GET", "/v1/watch?prefix=&from_revision=1")).await;
-    let (first, second) = (watch.change().await, watch.change().await);
+    let first = watch.change().await;
+    let second = watch.change().await;
     assert_eq!((first.id, &first.data["key"]), (None, &json!("b")));
     assert_eq!((second.id, &second.data["key"]), (Some(2), &json!("a")));
 }
@@ -75,21 +76,20 @@ async fn etcd_stream_multiplexes_watches() {
     assert_eq!(stream.message().await, json!({ "watch_id": "9", "created": true }));
     server.put("/v1/kv/a", "1").await;
     server.put("/v1/kv/b", "2").await;
-    let mut received_events = (Vec::new(), Vec::new());
-    while received_events.0.is_empty() || received_events.1.len() < 2 {
+    let mut first_watch_keys = Vec::new();
+    let mut second_watch_keys = Vec::new();
+    while first_watch_keys.is_empty() || second_watch_keys.len() < 2 {
         let message = stream.message().await;
         let events = message["events"].as_array().unwrap();
         let keys = events.iter().map(|event| event["kv"]["key"].as_str().unwrap().to_owned());
         if message.get("watch_id").is_none() {
-            received_events.0.extend(keys)
+            first_watch_keys.extend(keys)
         } else {
-            received_events.1.extend(keys)
+            second_watch_keys.extend(keys)
         }
     }
-    assert_eq!(
-        received_events,
-        (vec!["YQ==".to_owned()], vec!["YQ==".to_owned(), "Yg==".to_owned()])
-    );
+    assert_eq!(first_watch_keys, ["YQ=="]);
+    assert_eq!(second_watch_keys, ["YQ==", "Yg=="]);
 }
 
 #[tokio::test]
@@ -265,7 +265,9 @@ async fn etcd_streams_with_equal_watches_each_receive_all_events() {
     // One change at even revisions, two at odd ones.
     let expected = |start: u64| -> Vec<u64> {
         let revisions = start.max(2)..=1 + 2 * ROUNDS;
-        revisions.flat_map(|it| vec![it; if it % 2 == 0 { 1 } else { 2 }]).collect()
+        revisions
+            .flat_map(|revision| vec![revision; if revision % 2 == 0 { 1 } else { 2 }])
+            .collect()
     };
     for received_events in received_events {
         assert_eq!(received_events, [expected(1), expected(5), expected(5), expected(9)]);

@@ -64,7 +64,7 @@ async fn unrelated_changes_move_no_index() {
     consul.put("agent/check/pass/service:w1", "").await;
     let indexes = async |queries: &[&str]| {
         let responses =
-            futures_util::future::join_all(queries.iter().map(|it| consul.get(it))).await;
+            futures_util::future::join_all(queries.iter().map(|query| consul.get(query))).await;
         responses.iter().map(index).collect::<Vec<_>>()
     };
     let queries =

@@ -9,7 +9,8 @@ use crate::health_checks::instance;
 /// Registers a check, and waits until it has this status and its output contains `text`.
 async fn expect(consul: &Consul, mut check: Value, status: &str, text: &str) {
     let id = uuid::Uuid::new_v4().to_string();
-    (check["Name"], check["Interval"]) = (json!(id), json!("1s"));
+    check["Name"] = json!(id);
+    check["Interval"] = json!("1s");
     consul.put("agent/check/register", check).await;
     let is_expected = |check: &Value| {
         check["Status"] == status && check["Output"].as_str().unwrap().contains(text)

@@ -34,8 +34,8 @@ impl Consul {
     }
 
     async fn tcp(&self, name: &str, kind: RecordType) -> Message {
-        let (mut stream, query) =
-            (TcpStream::connect(self.dns).await.unwrap(), query(name, kind, None));
+        let mut stream = TcpStream::connect(self.dns).await.unwrap();
+        let query = query(name, kind, None);
         stream.write_u16(query.len().try_into().unwrap()).await.unwrap();
         stream.write_all(&query).await.unwrap();
         let mut response = vec![0; stream.read_u16().await.unwrap().into()];
@@ -68,7 +68,8 @@ async fn names_resolve_to_instances_that_are_not_critical() {
         .server
         .put("/v1/services/db/1", r#"{"address": "quartet.node.consul", "port": 1}"#)
         .await;
-    let (found, absent) = (ResponseCode::NoError, ResponseCode::NXDomain);
+    let found = ResponseCode::NoError;
+    let absent = ResponseCode::NXDomain;
     for (name, kind, code, expected) in [
         ("WEB.service.consul.", RecordType::A, found, &["127.0.0.1", "127.0.1.1"][..]),
         ("web.service.dc1.consul.", RecordType::AAAA, found, &["::1"]),
@@ -84,7 +85,7 @@ async fn names_resolve_to_instances_that_are_not_critical() {
         let response = consul.udp(name, kind, None).await;
         assert_eq!(
             (response.metadata.response_code, data(&response.answers)),
-            (code, expected.iter().map(|it| (*it).to_owned()).collect()),
+            (code, expected.iter().map(|text| (*text).to_owned()).collect()),
             "{name}"
         );
         let is_negative = expected.is_empty() && code != ResponseCode::ServFail;
@@ -99,7 +100,8 @@ async fn names_resolve_to_instances_that_are_not_critical() {
 
 #[tokio::test]
 async fn response_fits_its_transport() {
-    let (consul, name) = (Consul::start().await, "web.service.consul.");
+    let consul = Consul::start().await;
+    let name = "web.service.consul.";
     for at in 1..=30 {
         consul
             .register(
@@ -130,8 +132,14 @@ async fn domain_ttl_and_truncation_follow_settings() {
     for (bytes, answers, is_truncated) in [(None, 3, true), (Some(1232), 4, false)] {
         let response = consul.udp("web.service.corp.example.", RecordType::SRV, bytes).await;
         assert_eq!((response.answers.len(), response.metadata.truncation), (answers, is_truncated));
-        assert!(data(&response.answers).iter().all(|it| it.ends_with(".addr.dc1.corp.example.")));
-        assert!(response.answers.iter().chain(&response.additionals).all(|it| it.ttl == 30));
+        assert!(
+            data(&response.answers)
+                .iter()
+                .all(|target| target.ends_with(".addr.dc1.corp.example."))
+        );
+        assert!(
+            response.answers.iter().chain(&response.additionals).all(|record| record.ttl == 30)
+        );
     }
     let other = consul.udp("web.service.consul.", RecordType::A, None).await;
     assert_eq!(other.metadata.response_code, ResponseCode::ServFail);

@@ -7,8 +7,8 @@ use super::Consul;
 #[tokio::test]
 async fn bad_request_gets_status_and_plain_text() {
     let consul = Consul::start().await;
-    let (large, many) =
-        ("x".repeat((512 << 10) + 1), json!(vec![json!({"KV": {"Verb": "get"}}); 65]).to_string());
+    let large = "x".repeat((512 << 10) + 1);
+    let many = json!(vec![json!({"KV": {"Verb": "get"}}); 65]).to_string();
     for (line, body, status, text) in [
         ("PUT kv/", "", 400, "Missing key name"),
         ("PUT kv/a", &large, 413, "524288"),
@@ -104,7 +104,8 @@ async fn field_that_is_safe_to_ignore_is_accepted() {
 #[tokio::test]
 async fn port_in_use_fails_startup_with_name_of_setting() {
     let taken = tokio::net::UdpSocket::bind(testkit::free_address()).await.unwrap();
-    let (dir, mut config) = (tempfile::tempdir().unwrap(), coordinator::Config::default());
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = coordinator::Config::default();
     config.base.data_dir = dir.path().to_owned();
     let mut options = chassis::testing::Options::of::<coordinator::Config>();
     let settings = json!({"consul": {"dns_listen": [taken.local_addr().unwrap()]}});

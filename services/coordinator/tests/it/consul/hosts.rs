@@ -30,11 +30,13 @@ async fn passing_nodes(consul: &Consul) -> Vec<String> {
 #[tokio::test]
 async fn agent_calls_affect_only_host_of_caller() {
     let mut consul = Consul::start_with(Config::default(), json!({"host_nodes": true})).await;
-    let (service, none) = (json!({"Name": "web", "Port": 80, "Check": {"TTL": "1h"}}), Value::Null);
+    let service = json!({"Name": "web", "Port": 80, "Check": {"TTL": "1h"}});
+    let none = Value::Null;
     for host in [1, 2] {
         call_from(&consul, host, "PUT agent/service/register", &service).await;
     }
-    let (first, second) = ("ip-127-0-2-1", "ip-127-0-2-2");
+    let first = "ip-127-0-2-1";
+    let second = "ip-127-0-2-2";
     for (host, line, expected) in [
         (1, "PUT agent/check/pass/service:web", &[first][..]),
         (2, "PUT agent/check/pass/service:web", &[first, second]),

@@ -21,7 +21,10 @@ async fn consul_instance_is_listed_natively_with_its_health() {
     assert_eq!(consul.get("health/service/web?passing").await.json(), json!([]));
 
     consul.server.clock.advance(Duration::from_secs(10));
-    consul.server.until("/v1/services/web/w1", |it| it.json()["status"] == "failing").await;
+    consul
+        .server
+        .until("/v1/services/web/w1", |response| response.json()["status"] == "failing")
+        .await;
     let output = "TTL expired (last output before timeout follows): slow";
     assert_eq!(each(&consul.get("health/checks/web").await.json(), "/Output"), [output]);
 }

@@ -12,11 +12,13 @@ fn last_contact_ms(response: &Response) -> u64 {
 
 async fn start_three() -> [Consul; 3] {
     let mut configs = ["a", "b", "c"].map(|name| crate::cluster_fixture::Node::new(name).config);
-    let peer = |it: &coordinator::Config| {
-        (it.base.node.clone(), format!("http://{}", it.base.peer_listen))
+    let peer = |config: &coordinator::Config| {
+        (config.base.node.clone(), format!("http://{}", config.base.peer_listen))
     };
     let peers: std::collections::BTreeMap<_, _> = configs.iter().map(peer).collect();
-    configs.iter_mut().for_each(|it| it.cluster.members.initial_peers = peers.clone());
+    for config in &mut configs {
+        config.cluster.members.initial_peers = peers.clone();
+    }
     let [a, b, c] = configs.map(|config| Box::pin(Consul::start_with(config, json!({}))));
     tokio::join!(a, b, c).into()
 }
@@ -24,15 +26,16 @@ async fn start_three() -> [Consul; 3] {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_report_failures_and_staleness() {
     let [a, mut b, mut c] = start_three().await;
-    let health = |it: &Value| (it["Healthy"].as_bool(), it["FailureTolerance"].as_u64());
+    let health =
+        |report: &Value| (report["Healthy"].as_bool(), report["FailureTolerance"].as_u64());
     let autopilot = "operator/autopilot/health";
     a.put("kv/k", "v").await;
-    a.until(autopilot, |it| health(it) == (Some(true), Some(1))).await;
+    a.until(autopilot, |report| health(report) == (Some(true), Some(1))).await;
     let before = index(&a.get("kv/k").await);
 
     c.server.drain().await;
     for member in [&a, &b] {
-        member.until(autopilot, |it| health(it) == (Some(false), Some(0))).await;
+        member.until(autopilot, |report| health(report) == (Some(false), Some(0))).await;
         assert_eq!(member.get(autopilot).await.status, 429);
         let passing = member.get("health/service/consul?passing&stale").await.json();
         assert_eq!(each(&passing, "/Service/ID"), ["a", "b"]);

@@ -18,7 +18,8 @@ pub(super) async fn start(settings: Value) -> (Consul, NamedTempFile) {
             "roles = ['read', 'write']\nprefixes = ['app/', 'quartet/services/web/']",
         ),
     ];
-    let (file, mut config) = (NamedTempFile::new().unwrap(), Config::default());
+    let file = NamedTempFile::new().unwrap();
+    let mut config = Config::default();
     std::fs::write(file.path(), tokens.concat()).unwrap();
     config.auth.tokens_file = file.path().to_str().unwrap().to_owned();
     (Consul::start_with(config, settings).await, file)

@@ -54,7 +54,8 @@ impl Generator {
         if *path == "kv/compaction" {
             self.compactions.extend(request["revision"].as_i64());
         }
-        let (revision, request) = (revision.parse().unwrap(), request.to_string());
+        let revision = revision.parse().unwrap();
+        let request = request.to_string();
         if revision > self.newest
             && request.contains("request_put")
             && request.contains("request_delete_range")
@@ -170,7 +171,8 @@ impl Generator {
         self.may_keep = false;
         let mut ops = vec![json!({ "request_put": self.put() })];
         for _ in 0..self.rng.range(1..3) {
-            let (key, end) = (base64(self.rng.one_of(&["a", "b"])), self.rng.one_of(&["\0", "c"]));
+            let key = base64(self.rng.one_of(&["a", "b"]));
+            let end = self.rng.one_of(&["\0", "c"]);
             let delete = json!({ "key": key, "range_end": base64(end), "prev_kv": true });
             ops.push(json!({ "request_delete_range": delete }));
         }

@@ -72,7 +72,8 @@ async fn random_calls_during_alarms_match_etcd() {
                 _ => generator.data(),
             };
             // etcd treats every nested transaction as a write, which a CORRUPT alarm blocks.
-            let has = |text| call.1.to_string().contains(text);
+            let (_, request) = &call;
+            let has = |text| request.to_string().contains(text);
             if !has("request_txn") || has("request_put") || has("request_delete_range") {
                 pair.call(call).await;
             }
@@ -89,7 +90,8 @@ fn login(name: &str, password: &str) -> Call {
 /// depends on the shape of the tree that holds the user's permissions.
 fn replace_reversed_ranges(request: &mut Value) {
     let bytes = |name| serde_json::from_value::<Blob>(request[name].clone()).unwrap().0;
-    let (key, end) = (bytes("key"), bytes("range_end"));
+    let key = bytes("key");
+    let end = bytes("range_end");
     if !matches!(end[..], [] | [0]) && end <= key {
         request["range_end"] = json!("");
     }
@@ -114,18 +116,18 @@ async fn random_calls_of_users_match_etcd() {
             let generator = &mut pair.generator;
             let users = ["root", "root", "root", "u", "u", "u", "u", "v", ANONYMOUS, UNKNOWN];
             let user = generator.rng.one_of(&users);
-            let mut call = match generator.rng.range(0..12) {
+            let (path, mut request) = match generator.rng.range(0..12) {
                 0 => generator.inspection(),
                 1 => ("watch", json!({ "create_request": generator.watch() })),
                 2..=4 => generator.administration(),
                 _ => generator.data(),
             };
             if user != "root" {
-                replace_reversed_ranges(&mut call.1);
+                replace_reversed_ranges(&mut request);
             }
-            let sets_password = matches!(call.0, "auth/user/add" | "auth/user/changepw");
-            let name = call.1["name"].as_str().map(str::to_owned);
-            let response = pair.call_as(user, call).await;
+            let sets_password = matches!(path, "auth/user/add" | "auth/user/changepw");
+            let name = request["name"].as_str().map(str::to_owned);
+            let response = pair.call_as(user, (path, request)).await;
             if let Some(name) = name.filter(|_| sets_password && response["code"].is_null()) {
                 pair.call_as(&name, ("lease/timetolive", json!({ "ID": 1 }))).await;
                 pair.call(login(&name, "p")).await;
@@ -214,7 +216,8 @@ async fn lock_and_election_permissions_match_etcd() {
 async fn large_revision_is_fragmented_as_in_etcd() {
     let mut pair = Pair::start(0).await;
     let all = |mut request: Value| {
-        (request["key"], request["range_end"]) = (base64("a"), base64("e"));
+        request["key"] = base64("a");
+        request["range_end"] = base64("e");
         request
     };
     for (id, fragment) in [(1, true), (2, false)] {

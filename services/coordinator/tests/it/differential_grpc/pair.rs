@@ -79,7 +79,8 @@ impl Pair {
         let status = send(&sides[0].clients[ANONYMOUS], &("maintenance/status", json!({}))).await;
         let version = status["version"].as_str().unwrap_or_default();
         assert!(version.starts_with("3.7."), "ETCD_3_7 has version {version}");
-        let (generator, differences) = (Generator::new(seed, Release::V3_7), Vec::new());
+        let generator = Generator::new(seed, Release::V3_7);
+        let differences = Vec::new();
         Self { generator, sides, seed, steps: 0, differences, _servers: (etcd, server) }
     }
 
@@ -93,9 +94,11 @@ impl Pair {
         let [etcd, coordinator] = &mut self.sides;
         let outcomes =
             tokio::join!(etcd.call(user, call.clone()), coordinator.call(user, call.clone()));
-        self.compare(&format!("user {user:?}, {} {}", call.0, call.1), &outcomes);
-        self.generator.observe(&call, &outcomes.0);
-        outcomes.0
+        let (path, request) = &call;
+        self.compare(&format!("user {user:?}, {path} {request}"), &outcomes);
+        let (etcd_outcome, _) = outcomes;
+        self.generator.observe(&call, &etcd_outcome);
+        etcd_outcome
     }
 
     /// Replaces the watch stream with one that has the last token of `user`.
@@ -121,7 +124,8 @@ impl Pair {
     pub(super) async fn settle_watches(&mut self) {
         let user = if self.sides[0].clients.contains_key("root") { "root" } else { ANONYMOUS };
         self.call_as(user, ("kv/put", json!({ "key": base64("tick") }))).await;
-        let ([etcd, coordinator], revision) = (&mut self.sides, self.generator.newest);
+        let [etcd, coordinator] = &mut self.sides;
+        let revision = self.generator.newest;
         let outcomes = (
             etcd.watches().await.settle(revision).await,
             coordinator.watches().await.settle(revision).await,
@@ -137,7 +141,9 @@ impl Pair {
     fn compare(&mut self, request: &str, (theirs, ours): &(Value, Value)) {
         self.steps += 1;
         if theirs != ours {
-            let (step, theirs, ours) = (self.steps, theirs.to_string(), ours.to_string());
+            let step = self.steps;
+            let theirs = theirs.to_string();
+            let ours = ours.to_string();
             self.differences.push(format!(
                 "step {step}: {request:.2000}\n  etcd:        {theirs:.2000}\n  coordinator: {ours:.2000}"
             ));
@@ -149,7 +155,8 @@ impl Pair {
 
     /// Fails the test if any outcome has differed.
     pub(super) fn finish(&self) {
-        let (seed, differences) = (self.seed, self.differences.join("\n"));
+        let seed = self.seed;
+        let differences = self.differences.join("\n");
         assert!(differences.is_empty(), "replay with QUARTET_SIM_SEED={seed}\n{differences}");
         println!("seed {seed}: {} equal outcomes", self.steps);
     }

@@ -136,7 +136,8 @@ async fn token_metadata_authenticates_calls_and_watches() {
 async fn gzip_request_is_accepted() {
     use std::io::Read as _;
     let server = Server::start().await;
-    let (plain, mut compressed) = (framed(&put_request("key", [7; 100_000])), Vec::new());
+    let plain = framed(&put_request("key", [7; 100_000]));
+    let mut compressed = Vec::new();
     let mut encoder = flate2::bufread::GzEncoder::new(&plain[5..], flate2::Compression::fast());
     let len = u32::try_from(encoder.read_to_end(&mut compressed).unwrap()).unwrap();
     let body = [&[1][..], &len.to_be_bytes(), &compressed].concat();
@@ -175,9 +176,9 @@ async fn metrics_of_etcd_dashboard_and_alerts_exist() {
         let mut metrics = String::new();
         for node in &nodes {
             put(&connect(&node.url("")), "key", "v").await;
-            metrics += &crate::cluster_fixture::send(node.get("/metrics")).await.1;
+            metrics += &crate::cluster_fixture::body_of(node.get("/metrics")).await;
         }
-        let absent = names.iter().find(|name| !metrics.lines().any(|it| it.starts_with(*name)));
+        let absent = names.iter().find(|name| !metrics.lines().any(|line| line.starts_with(*name)));
         absent.map_or(Ok(()), |name| Err((*name).to_owned()))
     })
     .await;

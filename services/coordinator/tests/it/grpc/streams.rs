@@ -215,7 +215,10 @@ async fn drain_ends_streams_with_unavailable() {
     let health = client.stream(method::HEALTH_WATCH, stream::iter([check("")]));
     let mut health = health.await.unwrap();
     let mut next_status = async || {
-        health.message().await.map(|message| message.map(|it: HealthCheckResponse| it.status))
+        health
+            .message()
+            .await
+            .map(|message| message.map(|response: HealthCheckResponse| response.status))
     };
     assert_eq!(next_status().await.unwrap(), Some(Enum(ServingStatus::Serving)));
     let mut watches = WatchStream::watching(&client, watch_all()).await;

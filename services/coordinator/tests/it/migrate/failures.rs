@@ -22,7 +22,8 @@ async fn assert_fails(dir: &Path, arguments: &str, text: &str) {
 #[tokio::test]
 async fn unusable_file_or_destination_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let (dir, mut corrupt) = (dir.path(), SNAPSHOT.to_vec());
+    let dir = dir.path();
+    let mut corrupt = SNAPSHOT.to_vec();
     corrupt[20_000] ^= 1;
     let raw = &SNAPSHOT[..SNAPSHOT.len() - 32];
     for (name, bytes) in [("db", SNAPSHOT), ("corrupt", &corrupt), ("raw", raw), ("empty", b"")] {
@@ -53,8 +54,10 @@ async fn unusable_file_or_destination_is_rejected() {
 
 #[tokio::test]
 async fn wrong_url_and_incomplete_options_are_explained() {
-    let (dir, coordinator) = (tempfile::tempdir().unwrap(), Server::start().await);
-    let (closed, url) = (testkit::free_address(), coordinator.url(""));
+    let dir = tempfile::tempdir().unwrap();
+    let coordinator = Server::start().await;
+    let closed = testkit::free_address();
+    let url = coordinator.url("");
     for (source, text) in [
         (closed.to_string(), "check that etcd is running"),
         (url.replace("http", "https"), "that it uses TLS"),

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::{SNAPSHOT, command, entries, login, migrate, run, v3};
-use crate::cluster_fixture::{Node, peers, send, start_all};
+use crate::cluster_fixture::{Node, body_of, peers, send, start_all, status_of};
 use crate::stream::StreamReader;
 
 fn b64(bytes: impl AsRef<[u8]>) -> String {
@@ -24,7 +24,8 @@ async fn write_keys(url: &str) {
     }
     for batch in 0..4 {
         let put = |at| {
-            let (key, value) = (b64(format!("app/{at}")), b64(vec![batch; 8000]));
+            let key = b64(format!("app/{at}"));
+            let value = b64(vec![batch; 8000]);
             json!({ "request_put": { "key": key, "value": value } })
         };
         let start = usize::from(batch) * 90;
@@ -58,7 +59,8 @@ pub(super) async fn enable_auth(url: &str) {
 
 /// Reads the state that a migration must preserve.
 async fn state(url: &str) -> Vec<Value> {
-    let (token, mut state) = (login(url, "root").await, Vec::new());
+    let token = login(url, "root").await;
+    let mut state = Vec::new();
     for (path, body) in [
         ("kv/range", json!({ "key": "AA==", "range_end": "AA==" })),
         ("auth/user/list", json!({})),
@@ -89,19 +91,20 @@ async fn migrated_node_has_keys_leases_and_users_of_etcd() {
     let summary = "migrated 363 keys, 2 leases, 3 users and 2 roles from etcd at revision 14";
     assert!(output.contains(summary) && !output.contains("warning"), "{output}");
     start_all(&mut nodes).await;
-    let (node, url) = (&nodes[0], nodes[0].url(""));
+    let node = &nodes[0];
+    let url = nodes[0].url("");
     assert!(state(&url).await == state(&etcd.url()).await);
 
     let alice = login(&url, "alice").await;
-    let put = async |key: &str, token: &str| {
-        let request = node.post("/v3/kv/put", &json!({ "key": b64(key) }));
-        send(request.header("authorization", token)).await
+    let put = |key: &str, token: &str| {
+        node.post("/v3/kv/put", &json!({ "key": b64(key) })).header("authorization", token)
     };
-    assert_eq!((put("other", &alice).await.0, put("app/1", "").await.0), (403, 400));
-    assert!(put("app/1", &alice).await.1.contains(r#""revision":"1000000015""#));
+    assert_eq!(status_of(put("other", &alice)).await, 403);
+    assert_eq!(status_of(put("app/1", "")).await, 400);
+    assert!(body_of(put("app/1", &alice)).await.contains(r#""revision":"1000000015""#));
     for user in ["alice", "cert"] {
         let wrong = json!({ "name": user, "password": "" });
-        assert_eq!(send(node.post("/v3/auth/authenticate", &wrong)).await.0, 400);
+        assert_eq!(status_of(node.post("/v3/auth/authenticate", &wrong)).await, 400);
     }
     // A watcher that resumes where it left etcd must list the keys again.
     let watch = json!({ "create_request": { "key": b64("app/1"), "start_revision": 15 } });
@@ -113,14 +116,16 @@ async fn migrated_node_has_keys_leases_and_users_of_etcd() {
 
 fn cluster_options(nodes: &[Node], member: &Node) -> String {
     let list: Vec<_> = peers(nodes).iter().map(|(name, url)| format!("{name}={url}")).collect();
-    let (name, dir) = (&member.config.base.node, member.config.base.data_dir.display());
+    let name = &member.config.base.node;
+    let dir = member.config.base.data_dir.display();
     format!("--data-dir {dir} --name {name} --initial-cluster {}", list.join(","))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_that_each_migrate_idle_etcd_form_cluster() {
     let Some(etcd) = testkit::Server::etcd().await else { return };
-    let (dir, url) = (tempfile::tempdir().unwrap(), etcd.url());
+    let dir = tempfile::tempdir().unwrap();
+    let url = etcd.url();
     v3(&url, "", "lease/grant", json!({ "ID": 7, "TTL": 5000 })).await;
     v3(&url, "", "kv/put", json!({ "key": b64("a"), "value": b64("1"), "lease": 7 })).await;
     let mut nodes = ["a", "b", "c"].map(Node::new);
@@ -133,13 +138,14 @@ async fn members_that_each_migrate_idle_etcd_form_cluster() {
         assert_eq!(send(node.get("/v1/kv/a")).await, (200, "1".into()));
     }
     v3(&nodes[1].url(""), "", "lease/revoke", json!({ "ID": 7 })).await;
-    assert_eq!(send(nodes[2].get("/v1/kv/a")).await.0, 404);
+    assert_eq!(status_of(nodes[2].get("/v1/kv/a")).await, 404);
 }
 
 #[tokio::test]
 async fn revision_of_etcd_without_keys_is_preserved() {
     let Some(etcd) = testkit::Server::etcd().await else { return };
-    let (dir, url) = (tempfile::tempdir().unwrap(), etcd.url());
+    let dir = tempfile::tempdir().unwrap();
+    let url = etcd.url();
     let revision = async |file: &str| {
         let options = "--bump-revision 1 --require-unchanged --user unused:x";
         migrate(dir.path(), &format!("--from {url} --output {file} {options}")).await.unwrap();

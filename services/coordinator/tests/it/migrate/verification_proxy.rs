@@ -22,7 +22,8 @@ pub(super) async fn start(etcd_url: &str) -> (String, oneshot::Receiver<Resume>)
         let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
         let (mut from_etcd, mut to_etcd) = etcd.into_split();
         tokio::spawn(async move { tokio::io::copy(&mut from_etcd, &mut to_client).await });
-        let (mut held, mut bytes) = (Some(held), Vec::with_capacity(1 << 16));
+        let mut held = Some(held);
+        let mut bytes = Vec::with_capacity(1 << 16);
         while from_client.read_buf(&mut bytes).await? > 0 {
             if let Some(at) = bytes.windows(ALL_KEYS.len()).position(|part| part == ALL_KEYS)
                 && let Some(held) = held.take()
