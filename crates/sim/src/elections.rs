@@ -67,6 +67,15 @@ impl fmt::Display for Fault {
     }
 }
 
+/// A candidate's key in the store.
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    key: &'a str,
+    value: &'a str,
+    /// The revision of the last write to the key.
+    modified: u64,
+}
+
 /// Returns every leader change of an election. A new value from the same leader counts as a change.
 #[must_use]
 pub fn leader_changes(changes: &[Event], election: &str) -> Vec<LeaderState> {
@@ -74,20 +83,25 @@ pub fn leader_changes(changes: &[Event], election: &str) -> Vec<LeaderState> {
     let mut changes: Vec<&Event> =
         changes.iter().filter(|event| event.key.starts_with(&prefix)).collect();
     changes.sort_by_key(|event| event.revision);
-    let mut queue: BTreeMap<u64, (&str, &str, u64)> = BTreeMap::new();
-    let (mut leader_changes, mut last) = (Vec::new(), None);
+    // The candidates by fencing token, which is the revision that created their key.
+    let mut queue: BTreeMap<u64, Candidate<'_>> = BTreeMap::new();
+    let mut leader_changes = Vec::new();
+    let mut last = None;
     for one_revision in changes.chunk_by(|a, b| a.revision == b.revision) {
         let revision = one_revision[0].revision;
         for Event { key, value, .. } in one_revision {
-            let created = queue.iter().find(|(_, (other, ..))| other == key).map(|(at, _)| *at);
+            let existing = queue.iter().find(|(_, candidate)| candidate.key == key);
+            let token = existing.map_or(revision, |(token, _)| *token);
             match value {
                 Some(value) => {
-                    queue.insert(created.unwrap_or(revision), (key, value, revision));
+                    queue.insert(token, Candidate { key, value, modified: revision });
                 }
-                None => queue.retain(|_, (other, ..)| other != key),
+                None => queue.retain(|_, candidate| candidate.key != key),
             }
         }
-        let first = queue.first_key_value().map(|(token, (_, value, at))| (*token, *value, *at));
+        let first = queue
+            .first_key_value()
+            .map(|(token, candidate)| (*token, candidate.value, candidate.modified));
         if last != first {
             last = first;
             let leader = first.map(|(token, value, _)| (token, value.to_owned()));
@@ -109,7 +123,7 @@ pub fn check_observed(leader_changes: &[LeaderState], observed: &Observed) -> Re
         if let Some(last) = last.filter(|last| first.revision < last.revision) {
             return Err(Fault::WentBack(last.clone(), first.clone()));
         }
-        let started = leader_changes.partition_point(|reign| reign.revision <= first.revision);
+        let started = leader_changes.partition_point(|state| state.revision <= first.revision);
         let actual = started.checked_sub(1).and_then(|at| leader_changes[at].leader.clone());
         if actual != first.leader {
             return Err(Fault::NeverLed(first.clone(), actual));
@@ -132,12 +146,14 @@ pub fn check_observed(leader_changes: &[LeaderState], observed: &Observed) -> Re
 ///
 /// The first grant without a matching leader.
 pub fn check_winners(leader_changes: &[LeaderState], grants: &[Grant]) -> Result<(), Fault> {
-    let led = |grant: &&Grant| {
-        let matches_grant = |leader: &Leader| leader.0 == grant.token && leader.1 == grant.owner;
-        leader_changes.iter().any(|reign| reign.leader.as_ref().is_some_and(matches_grant))
-    };
-    let never = grants.iter().find(|grant| !led(grant));
-    never.map_or(Ok(()), |grant| Err(Fault::NeverWon(Box::new(grant.clone()))))
+    for grant in grants {
+        let mut leaders = leader_changes.iter().filter_map(|state| state.leader.as_ref());
+        let has_led = leaders.any(|(token, owner)| *token == grant.token && *owner == grant.owner);
+        if !has_led {
+            return Err(Fault::NeverWon(Box::new(grant.clone())));
+        }
+    }
+    Ok(())
 }
 
 #[allow(deprecated, reason = "keeps the old paths")]

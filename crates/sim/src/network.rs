@@ -253,7 +253,8 @@ impl<M: Clone> Network<M> {
             self.last_arrival[node * self.nodes + other] = 0;
             self.last_arrival[other * self.nodes + node] = 0;
         }
-        let (link_load, nodes) = (&mut self.link_load, self.nodes);
+        let link_load = &mut self.link_load;
+        let nodes = self.nodes;
         self.in_flight.retain(|delivery| {
             let keep = delivery.from != node && delivery.to != node;
             if !keep {
@@ -290,7 +291,9 @@ mod tests {
     fn reliable_network_delivers_in_order() {
         let faults = Faults { max_delay: 50, ..Faults::default() };
         let mut network = Network::new(2, faults, Rng::new(1));
-        (0..500).for_each(|number| network.send(number, 0, 1, number));
+        for number in 0..500 {
+            network.send(number, 0, 1, number);
+        }
         assert_eq!(arrivals(&mut network), (0..500).collect::<Vec<_>>());
     }
 
@@ -298,7 +301,9 @@ mod tests {
     fn faults_occur_and_depend_only_on_seed() {
         let run = |seed| {
             let mut network = Network::new(2, lossy(), Rng::new(seed));
-            (0..500).for_each(|number| network.send(number, 0, 1, number));
+            for number in 0..500 {
+                network.send(number, 0, 1, number);
+            }
             (arrivals(&mut network), network.counts())
         };
         let (order, counts) = run(1);
@@ -336,12 +341,16 @@ mod tests {
     fn full_link_drops_messages_until_drained() {
         let faults = Faults { link_capacity: 3, ..Faults::default() };
         let mut network = Network::new(2, faults, Rng::new(1));
-        (0..5).for_each(|number| network.send(0, 0, 1, number));
+        for number in 0..5 {
+            network.send(0, 0, 1, number);
+        }
         assert_eq!(arrivals(&mut network), [0, 1, 2]);
         network.send(1, 0, 1, 9);
         network.disconnect(1);
         assert!(network.is_empty());
-        (0..3).for_each(|number| network.send(2, 0, 1, number));
+        for number in 0..3 {
+            network.send(2, 0, 1, number);
+        }
         assert_eq!(arrivals(&mut network), [0, 1, 2]);
         assert_eq!(network.counts().overflowed, 2);
     }

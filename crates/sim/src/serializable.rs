@@ -97,10 +97,17 @@ impl fmt::Display for Read {
 pub struct StoreHistory {
     /// The versions of each key, by revision.
     keys: BTreeMap<String, BTreeMap<u64, Option<String>>>,
-    /// For each revision, the most recently requested write up to it: its revision and request
-    /// time.
-    requested: BTreeMap<u64, (u64, u64)>,
+    /// For each revision, the most recently requested write up to it.
+    requested: BTreeMap<u64, RequestedWrite>,
+    /// The highest revision.
     last: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct RequestedWrite {
+    revision: u64,
+    /// The time of the request.
+    call: u64,
 }
 
 impl StoreHistory {
@@ -112,11 +119,11 @@ impl StoreHistory {
         for Event { revision, key, value } in changes {
             keys.entry(key.clone()).or_default().insert(*revision, value.clone());
         }
-        let mut latest = (0, 0);
+        let mut latest = RequestedWrite::default();
         let mut requested = BTreeMap::new();
         for (revision, call) in requested_at {
-            if latest.1 <= *call {
-                latest = (*revision, *call);
+            if *call >= latest.call {
+                latest = RequestedWrite { revision: *revision, call: *call };
             }
             requested.insert(*revision, latest);
         }
@@ -151,8 +158,11 @@ impl StoreHistory {
 pub fn check(store: &StoreHistory, reads: &[Read]) -> Result<(), Fault> {
     for read in reads {
         let requested = store.requested.range(..=read.revision).next_back();
-        if let Some((_, unborn)) = requested.filter(|(_, (_, call))| read.returned < *call) {
-            return Err(Fault::Future { read: Box::new(read.clone()), unborn: *unborn });
+        if let Some((_, write)) = requested
+            && write.call > read.returned
+        {
+            let unborn = (write.revision, write.call);
+            return Err(Fault::Future { read: Box::new(read.clone()), unborn });
         }
         let stored = store.state_at(&read.keys, read.revision);
         if stored != read.found || store.last < read.revision {
@@ -217,7 +227,8 @@ mod tests {
 
     fn read(at: u64, revision: u64, found: Found) -> Read {
         let found = found.iter().map(|(key, value, revision)| {
-            let (key, value) = ((*key).to_owned(), (*value).to_owned());
+            let key = (*key).to_owned();
+            let value = (*value).to_owned();
             (key, (value, *revision))
         });
         Read {
@@ -278,7 +289,8 @@ mod tests {
 
     #[test]
     fn non_monotonic_read_is_detected() {
-        let (new, old) = (read(100, 3, AT_3), read(110, 2, AT_2));
+        let new = read(100, 3, AT_3);
+        let old = read(110, 2, AT_2);
         let fault = check(&store(), &[new.clone(), old.clone()]).unwrap_err();
         assert_eq!(fault, Fault::WentBack(Box::new((new.clone(), old.clone()))));
         // The rule also holds across clients.

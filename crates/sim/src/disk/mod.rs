@@ -241,7 +241,9 @@ impl Disk {
         let linked: BTreeSet<u64> =
             self.names.values().chain(self.durable_names.values()).copied().collect();
         let pending = |number: u64| {
-            self.unsynced.iter().any(|c| matches!(c, NameChange::Link(_, n) if *n == number))
+            self.unsynced
+                .iter()
+                .any(|change| matches!(change, NameChange::Link(_, linked) if *linked == number))
         };
         // An inode is freed once no crash can restore a link to it.
         self.inodes.retain(|number, _| linked.contains(number) || pending(*number));
@@ -497,7 +499,10 @@ mod tests {
 
     #[test]
     fn unsynced_writes_and_names_are_lost_kept_and_torn() {
-        let (mut unnamed, mut lost, mut kept, mut torn) = (0, 0, 0, 0);
+        let mut unnamed = 0;
+        let mut lost = 0;
+        let mut kept = 0;
+        let mut torn = 0;
         for seed in crate::seeds(300) {
             let disk = SimDisk::new(seed);
             let file = written(&disk);

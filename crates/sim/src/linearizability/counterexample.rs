@@ -57,7 +57,8 @@ impl<M: Model> Counterexample<M> {
 
     fn operation(&self, id: usize) -> Option<&Operation<M::Op, M::Ret>> {
         let at = self.prefix.binary_search_by_key(&id, |(other, _)| *other).ok()?;
-        Some(&self.prefix[at].1)
+        let (_, operation) = &self.prefix[at];
+        Some(operation)
     }
 
     /// Returns the operations that were not linearized yet when the culprit returned.
@@ -68,43 +69,50 @@ impl<M: Model> Counterexample<M> {
 
 impl<M: Model> Display for Counterexample<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let culprit = Line(self.culprit, self.culprit());
+        let culprit = Line { id: self.culprit, operation: self.culprit() };
         writeln!(f, "not linearizable: nothing explains")?;
         writeln!(f, "    {culprit}")?;
         let skipped = self.best.len().saturating_sub(SHOWN_BEFORE);
         writeln!(f, "after this order of what came before ({skipped} more not shown)")?;
         for id in self.best.iter().skip(skipped) {
             if let Some(operation) = self.operation(*id) {
-                writeln!(f, "    {}", Line(*id, operation))?;
+                writeln!(f, "    {}", Line { id: *id, operation })?;
             }
         }
         if self.open().next().is_some() {
             writeln!(f, "with these still open")?;
             for (id, operation) in self.open() {
-                writeln!(f, "    {}", Line(*id, operation))?;
+                writeln!(f, "    {}", Line { id: *id, operation })?;
             }
         }
         writeln!(f, "The state could then only be")?;
-        for dead_ends in &self.dead_ends {
-            let last = dead_ends.order.iter().rev().take(6).rev();
+        for dead_end in &self.dead_ends {
+            let last = dead_end.order.iter().rev().take(6).rev();
             let last: Vec<String> = last.map(|id| format!("#{id}")).collect();
-            writeln!(f, "    {:?}    (… {})", dead_ends.state, last.join(" "))?;
+            writeln!(f, "    {:?}    (… {})", dead_end.state, last.join(" "))?;
         }
         Ok(())
     }
 }
 
 /// `#17  process 3  [1200, 1950]  Get("a") -> Value(Some("1"))`
-struct Line<'a, O, R>(usize, &'a Operation<O, R>);
+struct Line<'a, O, R> {
+    id: usize,
+    operation: &'a Operation<O, R>,
+}
 
 impl<O: Debug, R: Debug> Display for Line<'_, O, R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(id, Operation { process, call, returned, op, outcome, at }) = self;
+        let Self { id, operation } = self;
+        let Operation { process, call, returned, op, outcome, at } = operation;
         write!(f, "#{id}  process {process}  [{call}, ")?;
         match (returned, outcome) {
             (Some(at), Outcome::Done(result)) => write!(f, "{at}]  {op:?} -> {result:?}")?,
             _ => write!(f, "…]  {op:?} -> unknown")?,
         }
-        at.map_or(Ok(()), |at| write!(f, "  in state {at}"))
+        if let Some(at) = at {
+            write!(f, "  in state {at}")?;
+        }
+        Ok(())
     }
 }

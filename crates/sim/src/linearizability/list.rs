@@ -93,7 +93,8 @@ impl List {
     }
 
     fn remove(&mut self, node: usize) {
-        let (previous, next) = (self.previous[node], self.next[node]);
+        let previous = self.previous[node];
+        let next = self.next[node];
         self.next[previous] = next;
         if next != END {
             self.previous[next] = previous;
@@ -101,7 +102,8 @@ impl List {
     }
 
     fn restore(&mut self, node: usize) {
-        let (previous, next) = (self.previous[node], self.next[node]);
+        let previous = self.previous[node];
+        let next = self.next[node];
         self.next[previous] = node;
         if next != END {
             self.previous[next] = node;

@@ -189,7 +189,8 @@ mod tests {
         let granted = |token| Outcome::Done(Ret::Granted(token));
         let expire = |token| (Op::Expire { lock: "l".into(), token }, Outcome::Unknown);
         let first = (acquire("a"), granted(1));
-        let (second, third) = ((acquire("b"), granted(2)), (acquire("c"), granted(3)));
+        let second = (acquire("b"), granted(2));
+        let third = (acquire("c"), granted(3));
         assert!(legal(&[first.clone(), expire(Some(1)), second.clone()]));
         assert!(!legal(&[first, expire(Some(1)), second, third]));
     }

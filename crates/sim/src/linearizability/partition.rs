@@ -29,7 +29,9 @@ pub(super) fn split<'a, M: Model>(
         }
     }
     if let Some(first) = everywhere.first() {
-        (0..effective.len()).for_each(|id| union.join(*first, id));
+        for id in 0..effective.len() {
+            union.join(*first, id);
+        }
     }
     let mut groups: BTreeMap<usize, Vec<_>> = BTreeMap::new();
     for (id, operation) in effective.into_iter().enumerate() {
@@ -54,7 +56,8 @@ impl UnionFind {
     }
 
     fn join(&mut self, one: usize, other: usize) {
-        let (one, other) = (self.root(one), self.root(other));
+        let one = self.root(one);
+        let other = self.root(other);
         self.parents[one.max(other)] = one.min(other);
     }
 }

@@ -87,7 +87,8 @@ fn correct(rng: &mut Rng, count: usize, keys: u64, processes: u64) -> Kvs {
     }
     moments.sort_unstable();
     let mut map = Kv.initial();
-    let (mut revision, numbered) = (1, rng.range(0..4) as u32);
+    let mut revision = 1;
+    let numbered = rng.range(0..4) as u32;
     let mut operations = Vec::new();
     for (_, _, process, call, returned) in moments {
         let op = random_op(rng, keys);
@@ -140,7 +141,8 @@ fn permute(operations: &[&Recorded], order: &mut Vec<usize>) -> bool {
 fn is_an_order(operations: &[&Recorded], order: &[usize]) -> bool {
     for (at, later) in order.iter().enumerate() {
         for earlier in &order[..at] {
-            let (earlier, later) = (operations[*earlier], operations[*later]);
+            let earlier = operations[*earlier];
+            let later = operations[*later];
             let over = later.result().and(later.returned);
             if later.at.is_some_and(|later| earlier.at.is_some_and(|earlier| later < earlier)) {
                 return false;
@@ -156,7 +158,8 @@ fn is_an_order(operations: &[&Recorded], order: &[usize]) -> bool {
 
 #[test]
 fn checker_matches_brute_force_on_small_histories() {
-    let (mut legal, mut illegal) = (0, 0);
+    let mut legal = 0;
+    let mut illegal = 0;
     for seed in seeds(4_000) {
         let mut rng = Rng::new(seed);
         let count = 1 + rng.index(5);
@@ -199,7 +202,8 @@ fn correct_history_is_never_rejected() {
 /// without its last return.
 #[test]
 fn counterexample_is_shortest_prefix() {
-    let (mut seen, mut runs) = (0, 0);
+    let mut seen = 0;
+    let mut runs = 0;
     for seed in seeds(1_000) {
         runs += 1;
         let mut rng = Rng::new(seed);
@@ -339,7 +343,9 @@ fn exhausted_budget_is_inconclusive() {
 fn revisions_contradicting_results_are_detected() {
     let mut history = Kvs::default();
     let calls = ["1", "2"].map(|value| history.call(1, 0, put("x", value)));
-    calls.iter().for_each(|call| history.end(*call, 10, Outcome::Done(Ret::Written)));
+    for call in calls.iter() {
+        history.end(*call, 10, Outcome::Done(Ret::Written));
+    }
     let read = history.call(2, 20, get("x"));
     history.end(read, 25, Outcome::Done(value("1")));
     check(&Kv, &history, BUDGET).demand();
@@ -447,8 +453,12 @@ fn rename(op: &mut Op, to: &str) {
             *key = to.to_owned();
         }
         Op::Txn { when, then, otherwise } => {
-            when.iter_mut().for_each(|(key, _)| *key = to.to_owned());
-            then.iter_mut().chain(otherwise).for_each(|op| rename(op, to));
+            for (key, _) in when.iter_mut() {
+                *key = to.to_owned();
+            }
+            for op in then.iter_mut().chain(otherwise) {
+                rename(op, to);
+            }
         }
     }
 }
