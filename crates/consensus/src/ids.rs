@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn renewed_node_counts_as_having_voted_up_to_renewal_term() {
-        let (me, other) = (NodeId(3), Some(NodeId(1)));
+        let me = NodeId(3);
+        let other = Some(NodeId(1));
         let state = HardState { term: Term(5), voted_for: other, ..HardState::default() };
         let by = (Term(7), Index(20));
         let renewed = state.renewed(by, me);

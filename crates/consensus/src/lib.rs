@@ -33,7 +33,8 @@
 //!
 //! let node = NodeId(1);
 //! let state = Restored::bootstrapped(Membership::of([(node, Bytes::new())]));
-//! let (now_ms, seed) = (0, 42);
+//! let now_ms = 0;
+//! let seed = 42;
 //! let mut raft = Raft::new(Config::new(node), state, now_ms, seed);
 //! raft.tick(now_ms);
 //! drive(&mut raft);

@@ -29,8 +29,10 @@ pub(crate) enum Slice {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Log {
-    /// Index and term of the last compacted entry.
-    base: (Index, Term),
+    /// The index of the last compacted entry.
+    base: Index,
+    /// The term of the last compacted entry.
+    base_term: Term,
     runs: VecDeque<TermRun>,
     last: Index,
     durable: Index,
@@ -42,12 +44,21 @@ pub(crate) struct Log {
 impl Log {
     /// Creates the view of a fully durable log, with an empty cache.
     pub(crate) fn new(base: (Index, Term), runs: VecDeque<TermRun>, last: Index) -> Self {
-        Self { base, runs, last, durable: last, recent: VecDeque::new(), recent_bytes: 0 }
+        let (base, base_term) = base;
+        Self {
+            base,
+            base_term,
+            runs,
+            last,
+            durable: last,
+            recent: VecDeque::new(),
+            recent_bytes: 0,
+        }
     }
 
     /// Returns the index of the last compacted entry.
     pub(crate) fn base(&self) -> Index {
-        self.base.0
+        self.base
     }
 
     pub(crate) fn last(&self) -> Index {
@@ -55,7 +66,7 @@ impl Log {
     }
 
     pub(crate) fn last_term(&self) -> Term {
-        self.runs.back().map_or(self.base.1, |run| run.term)
+        self.runs.back().map_or(self.base_term, |run| run.term)
     }
 
     pub(crate) fn durable(&self) -> Index {
@@ -64,10 +75,10 @@ impl Log {
 
     /// Returns the term of an entry, or `None` if `index` is below the base or past the end.
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
-        if index == self.base.0 {
-            return Some(self.base.1);
+        if index == self.base {
+            return Some(self.base_term);
         }
-        if index < self.base.0 || self.last < index {
+        if index < self.base || index > self.last {
             return None;
         }
         let after = self.runs.partition_point(|run| run.first <= index);
@@ -94,8 +105,8 @@ impl Log {
         let at = at.min(self.last);
         let after = self.runs.partition_point(|run| run.first <= at && run.term <= term);
         match self.runs.get(after) {
-            Some(newer) if newer.first <= at => Index(newer.first.0 - 1).max(self.base.0),
-            _ => at.max(self.base.0),
+            Some(newer) if newer.first <= at => Index(newer.first.0 - 1).max(self.base),
+            _ => at.max(self.base),
         }
     }
 
@@ -113,7 +124,7 @@ impl Log {
         while let Some(entry) = self.recent.pop_back_if(|entry| entry.index >= from) {
             self.recent_bytes -= entry.cost();
         }
-        while self.runs.back().is_some_and(|run| from <= run.first) {
+        while self.runs.back().is_some_and(|run| run.first >= from) {
             self.runs.pop_back();
         }
         self.last = Index(from.0 - 1);
@@ -127,10 +138,11 @@ impl Log {
     /// Discards the entries up to `through`, which a snapshot covers.
     pub(crate) fn compact(&mut self, through: Index) {
         let Some(term) = self.term(through) else { return };
-        if through <= self.base.0 {
+        if through <= self.base {
             return;
         }
-        self.base = (through, term);
+        self.base = through;
+        self.base_term = term;
         while self.runs.get(1).is_some_and(|next| next.first <= through.next()) {
             self.runs.pop_front();
         }
@@ -172,10 +184,10 @@ impl Log {
     /// Returns up to `max_bytes` of entries starting at `from`. The first entry may exceed the
     /// limit.
     pub(crate) fn slice(&self, from: Index, max_bytes: usize) -> Slice {
-        if from <= self.base.0 {
+        if from <= self.base {
             return Slice::Compacted;
         }
-        if self.last < from {
+        if from > self.last {
             return Slice::Entries(Vec::new());
         }
         let first = Index(self.last.0 + 1 - self.recent.len() as u64);
@@ -201,7 +213,7 @@ impl Log {
 
     /// Returns the size of the cached entries after `index`.
     pub(crate) fn bytes_after(&self, index: Index) -> usize {
-        self.recent.iter().rev().take_while(|entry| index < entry.index).map(Entry::cost).sum()
+        self.recent.iter().rev().take_while(|entry| entry.index > index).map(Entry::cost).sum()
     }
 }
 

@@ -270,7 +270,8 @@ mod tests {
 
     #[test]
     fn renewed_voter_stays_member_and_becomes_learner() {
-        let (one, three) = (NodeId(1), NodeId(3));
+        let one = NodeId(1);
+        let three = NodeId(3);
         let joint = of(&[1, 2, 3]).change(&[Change::Renew { node: three }]).unwrap();
         assert_eq!((&joint.voters, &joint.outgoing), (&set(&[1, 2]), &set(&[1, 2, 3])));
         assert_eq!(joint.members(), set(&[1, 2, 3]));
@@ -299,7 +300,8 @@ mod tests {
     fn invalid_change_is_rejected() {
         let group = of(&[1]);
         let error_of = |change| group.change(&[change]).unwrap_err();
-        let (one, two) = (NodeId(1), NodeId(2));
+        let one = NodeId(1);
+        let two = NodeId(2);
         assert_eq!(error_of(Change::Remove { node: one }), ChangeError::LastVoter(one));
         assert_eq!(error_of(Change::Remove { node: two }), ChangeError::Unknown(two));
         assert_eq!(error_of(Change::Promote { node: two }), ChangeError::Unknown(two));

@@ -142,18 +142,25 @@ impl<V> NodeMap<V> {
     /// Returns the value for `node`.
     #[must_use]
     pub fn get(&self, node: &NodeId) -> Option<&V> {
-        self.find(*node).ok().map(|at| &self.0[at].1)
+        let at = self.find(*node).ok()?;
+        let (_, value) = &self.0[at];
+        Some(value)
     }
 
     /// Returns the value for `node`, mutably.
     pub fn get_mut(&mut self, node: &NodeId) -> Option<&mut V> {
-        self.find(*node).ok().map(|at| &mut self.0[at].1)
+        let at = self.find(*node).ok()?;
+        let (_, value) = &mut self.0[at];
+        Some(value)
     }
 
     /// Inserts a value and returns the previous one.
     pub fn insert(&mut self, node: NodeId, value: V) -> Option<V> {
         match self.find(node) {
-            Ok(at) => Some(std::mem::replace(&mut self.0[at].1, value)),
+            Ok(at) => {
+                let (_, previous) = &mut self.0[at];
+                Some(std::mem::replace(previous, value))
+            }
             Err(at) => {
                 insert(&mut self.0, at, (node, value));
                 None
@@ -170,7 +177,9 @@ impl<V> NodeMap<V> {
 
     /// Removes and returns the value for `node`.
     pub fn remove(&mut self, node: &NodeId) -> Option<V> {
-        self.find(*node).ok().map(|at| remove(&mut self.0, at).1)
+        let at = self.find(*node).ok()?;
+        let (_, value) = remove(&mut self.0, at);
+        Some(value)
     }
 
     /// Keeps only the entries for which `keep` returns true.
@@ -235,8 +244,10 @@ mod tests {
         /// readable.
         #[test]
         fn set_and_map_match_btree_collections(steps in prop::collection::vec((any::<bool>(), 0u64..6, any::<u8>()), 0..40)) {
-            let (mut set, mut set_model) = (NodeSet::default(), BTreeSet::new());
-            let (mut map, mut map_model) = (NodeMap::default(), BTreeMap::new());
+            let mut set = NodeSet::default();
+            let mut set_model = BTreeSet::new();
+            let mut map = NodeMap::default();
+            let mut map_model = BTreeMap::new();
             for (adds, node, value) in steps {
                 let node = NodeId(node);
                 if adds {

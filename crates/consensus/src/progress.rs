@@ -19,20 +19,28 @@ pub(crate) enum Mode {
 /// Window of unacknowledged appends to one follower.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct InFlight {
-    /// Last index and size of each append.
-    appends: VecDeque<(Index, usize)>,
+    /// Oldest first.
+    appends: VecDeque<SentAppend>,
+    /// The total size of `appends`.
+    bytes: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct SentAppend {
+    /// The index of its last entry.
+    last: Index,
     bytes: usize,
 }
 
 impl InFlight {
     pub(crate) fn push(&mut self, last: Index, bytes: usize) {
-        self.appends.push_back((last, bytes));
+        self.appends.push_back(SentAppend { last, bytes });
         self.bytes += bytes;
     }
 
     pub(crate) fn free_through(&mut self, matched: Index) {
-        while let Some((_, bytes)) = self.appends.pop_front_if(|(last, _)| *last <= matched) {
-            self.bytes -= bytes;
+        while let Some(append) = self.appends.pop_front_if(|append| append.last <= matched) {
+            self.bytes -= append.bytes;
         }
         if self.appends.is_empty() {
             self.appends = VecDeque::new();

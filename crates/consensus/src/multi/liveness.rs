@@ -81,8 +81,13 @@ struct Peer {
 
 impl Liveness {
     pub(super) fn new(config: MultiConfig, now_ms: u64) -> Self {
-        let (peers, pending_replies) = (BTreeMap::new(), BTreeMap::new());
-        Self { config, peers, pending_replies, next_heartbeat_ms: now_ms, now_ms }
+        Self {
+            config,
+            peers: BTreeMap::new(),
+            pending_replies: BTreeMap::new(),
+            next_heartbeat_ms: now_ms,
+            now_ms,
+        }
     }
 
     /// Registers one more group shared with `node`. A new peer is assumed to be up.
@@ -129,7 +134,8 @@ impl Liveness {
     }
 
     pub(super) fn receive(&mut self, from: NodeId, heartbeat: Heartbeat) -> Vec<Change> {
-        let (now_ms, own_epoch) = (self.now_ms, self.config.epoch);
+        let now_ms = self.now_ms;
+        let own_epoch = self.config.epoch;
         let is_reply = heartbeat.sent_ms == 0;
         let Some(peer) = self.peers.get_mut(&from) else {
             // This node may have been added to a group without knowing it yet. Without a reply, the
@@ -172,10 +178,12 @@ impl Liveness {
     pub(super) fn handle_refused(&mut self, node: NodeId) -> Vec<Change> {
         let Some(peer) = self.peers.get_mut(&node) else { return Vec::new() };
         let mut changes = Vec::new();
-        if std::mem::replace(&mut peer.is_heard, false) {
+        if peer.is_heard {
+            peer.is_heard = false;
             changes.push(Change::Silent { node });
         }
-        if std::mem::replace(&mut peer.is_up, false) {
+        if peer.is_up {
+            peer.is_up = false;
             changes.push(Change::Down { node });
         }
         changes

@@ -33,7 +33,8 @@ impl Cluster {
     fn of(size: u64, groups: u64) -> Self {
         let members = Membership::of((1..=size).map(|node| (NodeId(node), Bytes::new())));
         let node = |id| {
-            let (node, epoch) = (NodeId(id), 1000 + id);
+            let node = NodeId(id);
+            let epoch = 1000 + id;
             let config =
                 MultiConfig { node, epoch, heartbeat_ms: HEARTBEAT_MS, election_ms: ELECTION_MS };
             let mut multi = Multi::new(config, 0);
@@ -196,7 +197,8 @@ fn three_voters_elect_replicate_read_and_go_idle() {
     for node in [1, 2, 3] {
         assert_eq!(cluster.read(NodeId(node)), Some(index), "read on {node}");
     }
-    let (term, messages) = (cluster.raft(leader).status().term, cluster.messages);
+    let term = cluster.raft(leader).status().term;
+    let messages = cluster.messages;
     cluster.run(100 * ELECTION_MS);
     assert_eq!(cluster.messages, messages, "an idle group sends nothing");
     assert_eq!(cluster.raft(leader).status().term, term);
@@ -210,19 +212,25 @@ fn expedited_first_election_finishes_within_election_timeout() {
         let raft = cluster.nodes.get_mut(&node).unwrap().touch(GROUP).unwrap();
         raft.expedite_election(node == first);
     };
-    NODES.into_iter().for_each(|node| expedite(&mut cluster, node));
+    for node in NODES {
+        expedite(&mut cluster, node);
+    }
     cluster.run(HEARTBEAT_MS);
     assert_eq!(cluster.leader(), Some(first));
     let term = cluster.raft(first).term();
     // Expediting has no effect once the group has had a leader.
-    NODES.into_iter().for_each(|node| expedite(&mut cluster, node));
+    for node in NODES {
+        expedite(&mut cluster, node);
+    }
     cluster.run(2 * ELECTION_MS);
     assert_eq!((cluster.leader(), cluster.raft(first).term()), (Some(first), term));
 
     // Without the preferred member, the others still elect a leader early.
     let mut cluster = Cluster::of(3, 1);
     cluster.dead.insert(first);
-    NODES.into_iter().filter(|node| *node != first).for_each(|node| expedite(&mut cluster, node));
+    for node in NODES.into_iter().filter(|node| *node != first) {
+        expedite(&mut cluster, node);
+    }
     cluster.run(ELECTION_MS - HEARTBEAT_MS);
     assert!(cluster.leader().is_some());
 }
@@ -236,7 +244,9 @@ fn refused_connection_triggers_fast_and_balanced_failover() {
         let old = cluster.leader().expect("a leader is elected");
         cluster.dead.insert(old);
         cluster.nodes.remove(&old);
-        cluster.nodes.values_mut().for_each(|survivor| survivor.handle_refused(old));
+        for survivor in cluster.nodes.values_mut() {
+            survivor.handle_refused(old);
+        }
         cluster.run(ELECTION_MS / 2);
         let led = |survivor: &Multi| {
             let groups = (0..GROUPS).map(|group| GroupId(GROUP.0 + group));
@@ -344,7 +354,9 @@ fn leader_that_crashes_while_removing_itself_is_replaced() {
     cluster.dead.insert(removed);
     cluster.nodes.remove(&removed);
     cluster.resume_disks();
-    cluster.nodes.values_mut().for_each(|survivor| survivor.handle_refused(removed));
+    for survivor in cluster.nodes.values_mut() {
+        survivor.handle_refused(removed);
+    }
     cluster.run(ELECTION_MS / 2);
     assert!(cluster.leader().is_some());
 }
@@ -375,7 +387,9 @@ fn poisoned_follower_fails_pending_reads() {
     raft.flush(&mut effects);
     raft.read(ReadId(2));
     // An invariant violation: the append conflicts with a committed entry.
-    let (prev_index, prev_term, commit) = (last, Term(term.0 + 7), last);
+    let prev_index = last;
+    let prev_term = Term(term.0 + 7);
+    let commit = last;
     let append = Append { term, prev_index, prev_term, commit, entries: Vec::new() };
     raft.receive(leader, Message::Append(append));
     effects.clear();

@@ -70,7 +70,8 @@ impl Raft {
         self.role = Role::Candidate(Candidate { pre, votes: NodeMap::default() });
         self.arm_election();
         self.back_off_first_election();
-        let (last_index, last_term) = (self.log.last(), self.log.last_term());
+        let last_index = self.log.last();
+        let last_term = self.log.last_term();
         let vote = Vote { term, last_index, last_term, pre, transfer: kind == Campaign::Transfer };
         for to in self.membership().members() {
             if to != me && self.membership().is_voter(to) {
@@ -161,6 +162,7 @@ impl Raft {
     }
 
     pub(super) fn handle_vote_reply(&mut self, from: NodeId, reply: VoteReply) {
+        // A pre-vote is for the next term, which the candidate has not started.
         let requested_term = Term(self.term().0 + u64::from(reply.pre));
         let membership = self.memberships.current().clone();
         let Role::Candidate(candidate) = &mut self.role else { return };
@@ -170,8 +172,11 @@ impl Raft {
         candidate.votes.insert_new(from, reply.granted);
         let pre = candidate.pre;
         let vote = |voter| candidate.votes.get(&voter).copied();
-        let result_without_unreachable = membership
-            .tally(|voter| vote(voter).or(self.unreachable.contains(&voter).then_some(false)));
+        // An unreachable voter that has not replied counts as a rejection.
+        let result_without_unreachable = membership.tally(|voter| match vote(voter) {
+            None if self.unreachable.contains(&voter) => Some(false),
+            received => received,
+        });
         match membership.tally(vote) {
             VoteResult::Won if pre => return self.campaign(Campaign::Election),
             VoteResult::Won => return self.become_leader(),

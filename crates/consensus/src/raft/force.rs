@@ -94,7 +94,9 @@ mod tests {
     fn message_from_earlier_generation_gets_no_reply() {
         let mut raft = forced(&[1, 2, 3], &[], &[]);
         let effects = raft.effects.len();
-        let (term, last_index, last_term) = (Term(9), Index(9), Term(8));
+        let term = Term(9);
+        let last_index = Index(9);
+        let last_term = Term(8);
         let vote = Vote { term, last_index, last_term, pre: true, transfer: false };
         let before = format!("{raft:?}");
         raft.receive(NodeId(2), Message::Vote(vote));

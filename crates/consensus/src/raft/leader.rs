@@ -271,13 +271,15 @@ impl Raft {
 
     /// Resets the progress of a member that has lost acknowledged entries.
     pub(super) fn clear_progress(&mut self, node: NodeId) {
-        let (next, reachable) = (self.log.last().next(), !self.unreachable.contains(&node));
+        let next = self.log.last().next();
+        let reachable = !self.unreachable.contains(&node);
         let Role::Leader(leader) = &mut self.role else { return };
         leader.peers.insert(node, Progress::new(next, reachable));
     }
 
     pub(super) fn sync_peers(&mut self, membership: &Membership) {
-        let (me, next) = (self.node(), self.log.last().next());
+        let me = self.node();
+        let next = self.log.last().next();
         let unreachable = &self.unreachable;
         let Role::Leader(leader) = &mut self.role else { return };
         leader.peers.retain(|node, _| membership.is_member(*node));

@@ -10,61 +10,75 @@ use crate::membership::{Change, ChangeError, Membership};
 use crate::message::{Message, TimeoutNow};
 use crate::mutants::{self, Mutant};
 
-/// The membership at the log's base and all later ones, each with the index of its entry.
+/// A membership with the index of the entry or snapshot that holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Memberships(Vec<(Index, Arc<Membership>)>);
+pub(super) struct LoggedMembership {
+    pub(super) index: Index,
+    pub(super) membership: Arc<Membership>,
+}
+
+/// The membership at the log's base and all later ones.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Memberships {
+    /// Oldest first, and never empty.
+    history: Vec<LoggedMembership>,
+}
 
 impl Memberships {
-    pub(super) fn new(mut history: Vec<(Index, Arc<Membership>)>) -> Self {
+    pub(super) fn new(restored: Vec<(Index, Arc<Membership>)>) -> Self {
+        let mut history: Vec<_> = restored
+            .into_iter()
+            .map(|(index, membership)| LoggedMembership { index, membership })
+            .collect();
         if history.is_empty() {
-            history.push((Index::ZERO, Arc::default()));
+            history.push(LoggedMembership { index: Index::ZERO, membership: Arc::default() });
         }
-        Self(history)
+        Self { history }
     }
 
-    fn newest(&self) -> &(Index, Arc<Membership>) {
-        self.0.last().expect("the membership history is never empty")
+    fn newest(&self) -> &LoggedMembership {
+        self.history.last().expect("the membership history is never empty")
     }
 
     pub(super) fn current(&self) -> &Arc<Membership> {
         if mutants::is(Mutant::MembershipLate) {
-            return &self.0[self.0.len().saturating_sub(2)].1;
+            return &self.history[self.history.len().saturating_sub(2)].membership;
         }
-        &self.newest().1
+        &self.newest().membership
     }
 
     pub(super) fn current_index(&self) -> Index {
-        self.newest().0
+        self.newest().index
     }
 
     /// Iterates over the membership in effect at `index` and all later ones.
     fn since(&self, index: Index) -> impl Iterator<Item = &Arc<Membership>> {
-        self.0[self.position_at(index)..].iter().map(|(_, membership)| membership)
+        self.history[self.position_at(index)..].iter().map(|logged| &logged.membership)
     }
 
-    /// Returns the membership in effect at `index`, with the index of its entry.
-    pub(super) fn at(&self, index: Index) -> &(Index, Arc<Membership>) {
-        &self.0[self.position_at(index)]
+    /// Returns the membership in effect at `index`.
+    pub(super) fn at(&self, index: Index) -> &LoggedMembership {
+        &self.history[self.position_at(index)]
     }
 
     fn position_at(&self, index: Index) -> usize {
-        self.0.partition_point(|(since, _)| *since <= index).saturating_sub(1)
+        self.history.partition_point(|logged| logged.index <= index).saturating_sub(1)
     }
 
     /// Drops the memberships from index `from` on. Returns true if the current one changed.
     fn truncate(&mut self, from: Index) -> bool {
-        let keep = self.0.partition_point(|(since, _)| *since < from).max(1);
-        let changed = keep < self.0.len();
-        self.0.truncate(keep);
+        let keep = self.history.partition_point(|logged| logged.index < from).max(1);
+        let changed = keep < self.history.len();
+        self.history.truncate(keep);
         changed
     }
 
     pub(super) fn compact(&mut self, through: Index) {
-        self.0.drain(..self.position_at(through));
+        self.history.drain(..self.position_at(through));
     }
 
     pub(super) fn reset(&mut self, index: Index, membership: Arc<Membership>) {
-        self.0 = vec![(index, membership)];
+        self.history = vec![LoggedMembership { index, membership }];
     }
 }
 
@@ -175,7 +189,8 @@ impl Raft {
             self.poison("cannot decode a membership entry in the log");
             return false;
         };
-        self.memberships.0.push((entry.index, Arc::new(membership)));
+        let logged = LoggedMembership { index: entry.index, membership: Arc::new(membership) };
+        self.memberships.history.push(logged);
         self.announce_membership();
         true
     }
@@ -211,8 +226,7 @@ impl Raft {
 
     /// Returns true if this node follows a leader that is not a voter in its newest membership.
     pub(super) fn follows_non_voter(&self) -> bool {
-        let leader = self.leader.filter(|_| !self.is_leader());
-        leader.is_some_and(|leader| !self.membership().is_voter(leader))
+        !self.is_leader() && self.leader.is_some_and(|leader| !self.membership().is_voter(leader))
     }
 
     /// Limits the time for which a follower waits for a removed leader to [retire](Self::retire).

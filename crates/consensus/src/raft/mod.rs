@@ -109,7 +109,8 @@ impl Restored {
     /// therefore committed from the start, and later members receive it through normal replication.
     #[must_use]
     pub fn bootstrap_records(members: &Membership) -> (HardState, Entry) {
-        let (term, index) = (Term(1), Index(1));
+        let term = Term(1);
+        let index = Index(1);
         let payload = members.encode();
         let entry = Entry { term, index, kind: EntryKind::Membership, payload };
         (HardState { term, commit: index, ..HardState::default() }, entry)
@@ -335,7 +336,8 @@ impl Raft {
     /// Evicts cached entries. The cache is emptied once all entries are settled and, on a leader,
     /// replicated to every member. A later leader reads them from disk if a member lacks them.
     fn shrink_log(&mut self) {
-        let (last, settled) = (self.log.last(), self.settled());
+        let last = self.log.last();
+        let settled = self.settled();
         let fully_replicated = match &self.role {
             Role::Leader(leader) => leader.peers.values().all(|peer| peer.matched == last),
             Role::Follower | Role::Candidate(_) => true,
@@ -357,7 +359,8 @@ impl Raft {
     }
 
     fn flush_leader(&mut self) {
-        let (term, leader) = (self.term(), self.leader);
+        let term = self.term();
+        let leader = self.leader;
         if self.reported_leader != (term, leader) {
             self.reported_leader = (term, leader);
             self.effects.push(Effect::Leader { term, leader });

@@ -15,15 +15,30 @@ pub(super) struct PendingWrites {
     /// The newest issued ticket, and the newest durable one.
     issued: Ticket,
     durable: Ticket,
-    /// Writes in progress, each with the last index that it makes durable.
-    writes: VecDeque<(Ticket, Index)>,
+    /// Writes in progress, oldest first.
+    writes: VecDeque<PendingWrite>,
     /// Messages that wait for a ticket to become durable, in order.
-    delayed: VecDeque<(Ticket, NodeId, Message)>,
+    delayed: VecDeque<DelayedMessage>,
     /// The next write must include the hard state.
     hard_state_dirty: bool,
     truncate_from: Option<Index>,
     /// The last index submitted to the disk.
     submitted: Index,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct PendingWrite {
+    ticket: Ticket,
+    /// The last index that the write makes durable.
+    last: Index,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct DelayedMessage {
+    /// The write that must be durable before the message is sent.
+    ticket: Ticket,
+    to: NodeId,
+    message: Message,
 }
 
 impl PendingWrites {
@@ -41,7 +56,7 @@ impl PendingWrites {
 
     fn issue(&mut self, last: Index) -> Ticket {
         self.issued = Ticket(self.issued.0 + 1);
-        self.writes.push_back((self.issued, last));
+        self.writes.push_back(PendingWrite { ticket: self.issued, last });
         self.issued
     }
 
@@ -60,19 +75,18 @@ impl PendingWrites {
         let offset = self.durable.0;
         self.issued.0 -= offset;
         self.durable.0 -= offset;
-        for (ticket, _) in &mut self.writes {
-            ticket.0 -= offset;
+        for write in &mut self.writes {
+            write.ticket.0 -= offset;
         }
-        for (ticket, _, _) in &mut self.delayed {
-            ticket.0 -= offset;
-        }
-        let mut delayed: VecDeque<(Ticket, NodeId, Message)> = VecDeque::new();
-        for (ticket, to, message) in std::mem::take(&mut self.delayed) {
-            if !delayed.iter().any(|(_, other, earlier)| (*other, earlier) == (to, &message)) {
-                delayed.push_back((ticket, to, message));
+        for mut delayed in std::mem::take(&mut self.delayed) {
+            delayed.ticket.0 -= offset;
+            let is_same = |earlier: &DelayedMessage| {
+                earlier.to == delayed.to && earlier.message == delayed.message
+            };
+            if !self.delayed.iter().any(is_same) {
+                self.delayed.push_back(delayed);
             }
         }
-        self.delayed = delayed;
         offset
     }
 
@@ -88,8 +102,8 @@ impl PendingWrites {
     /// durable.
     fn truncate(&mut self, from: Index) {
         if !mutants::is(Mutant::OldWritesCount) {
-            for (_, last) in &mut self.writes {
-                *last = (*last).min(Index(from.0 - 1));
+            for write in &mut self.writes {
+                write.last = write.last.min(Index(from.0 - 1));
             }
         }
         if from <= self.submitted {
@@ -107,15 +121,13 @@ impl Raft {
             return;
         }
         self.pending.durable = ticket;
-        while let Some((_, last)) =
-            self.pending.writes.pop_front_if(|(awaited, _)| *awaited <= ticket)
-        {
-            self.log.set_durable(last);
+        while let Some(write) = self.pending.writes.pop_front_if(|write| write.ticket <= ticket) {
+            self.log.set_durable(write.last);
         }
-        while let Some((_, to, message)) =
-            self.pending.delayed.pop_front_if(|(awaited, _, _)| *awaited <= ticket)
+        while let Some(delayed) =
+            self.pending.delayed.pop_front_if(|delayed| delayed.ticket <= ticket)
         {
-            self.release(to, message);
+            self.release(delayed.to, delayed.message);
         }
         self.pending.free_empty_queues();
         if self.is_leader() {
@@ -137,7 +149,7 @@ impl Raft {
         if ticket <= self.pending.durable {
             self.release(to, message);
         } else {
-            self.pending.delayed.push_back((ticket, to, message));
+            self.pending.delayed.push_back(DelayedMessage { ticket, to, message });
         }
     }
 
@@ -202,8 +214,8 @@ impl Raft {
     /// Issues the ticket for a snapshot that replaces the log. Earlier writes no longer advance the
     /// durable index.
     pub(super) fn persist_reset(&mut self, index: Index) -> Ticket {
-        for (_, last) in &mut self.pending.writes {
-            *last = Index::ZERO;
+        for write in &mut self.pending.writes {
+            write.last = Index::ZERO;
         }
         self.pending.truncate_from = None;
         self.pending.submitted = index;

@@ -18,16 +18,29 @@ pub(super) struct Reads {
     /// Reads that wait for the next round.
     waiting: ReadBatch,
     round: u64,
-    /// Read index and reads of round `round`, while it is in flight.
-    in_flight: Option<(Index, ReadBatch)>,
+    /// Round number `round`, until a quorum has confirmed it.
+    in_flight: Option<ConfirmationRound>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct ConfirmationRound {
+    /// The read index: the commit index at the start of the round.
+    index: Index,
+    reads: ReadBatch,
 }
 
 /// The reads that share a confirmation round.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct ReadBatch {
     local: Vec<ReadId>,
-    /// Followers' requests, each with its batch number.
-    remote: Vec<(NodeId, u64)>,
+    remote: Vec<FollowerRequest>,
+}
+
+/// A follower's request for the read index of one of its batches.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct FollowerRequest {
+    follower: NodeId,
+    batch: u64,
 }
 
 impl ReadBatch {
@@ -47,7 +60,14 @@ pub(super) struct RemoteReads {
     waiting: Vec<ReadId>,
     /// The newest batch number. It starts at a random value in each incarnation.
     batch: u64,
-    requested: VecDeque<(u64, Vec<ReadId>)>,
+    requested: VecDeque<RequestedBatch>,
+}
+
+/// The reads of a follower that wait for the leader's reply.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct RequestedBatch {
+    batch: u64,
+    reads: Vec<ReadId>,
 }
 
 impl RemoteReads {
@@ -72,7 +92,8 @@ impl Raft {
         let is_member = self.membership().is_member(from);
         match &mut self.role {
             Role::Leader(leader) if is_member => {
-                leader.reads.waiting.remote.push((from, read.batch));
+                let request = FollowerRequest { follower: from, batch: read.batch };
+                leader.reads.waiting.remote.push(request);
             }
             _ => self.send(from, Message::StepDown(StepDown { term: read.term })),
         }
@@ -90,7 +111,8 @@ impl Raft {
             return;
         }
         reads.round += 1;
-        reads.in_flight = Some((commit, std::mem::take(&mut reads.waiting)));
+        reads.in_flight =
+            Some(ConfirmationRound { index: commit, reads: std::mem::take(&mut reads.waiting) });
         self.send_confirms();
         self.finish_reads();
     }
@@ -142,7 +164,8 @@ impl Raft {
     /// Completes the round in flight if a quorum has confirmed it.
     fn finish_reads(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
-        let (me, round) = (self.node(), leader.reads.round);
+        let me = self.node();
+        let round = leader.reads.round;
         let confirmed_round = self.membership().reached(|voter| match voter == me {
             true => round,
             false => leader.progress(voter).map_or(0, |progress| progress.confirmed_round),
@@ -152,13 +175,15 @@ impl Raft {
             return;
         }
         let Role::Leader(leader) = &mut self.role else { return };
-        let Some((index, batch_reads)) = leader.reads.in_flight.take() else { return };
-        if !batch_reads.local.is_empty() {
-            self.effects.push(Effect::ReadReady { reads: batch_reads.local, index });
+        let Some(ConfirmationRound { index, reads }) = leader.reads.in_flight.take() else {
+            return;
+        };
+        if !reads.local.is_empty() {
+            self.effects.push(Effect::ReadReady { reads: reads.local, index });
         }
         let term = self.term();
-        for (to, batch) in batch_reads.remote {
-            self.send(to, Message::ReadIndexReply(ReadIndexReply { term, batch, index }));
+        for FollowerRequest { follower, batch } in reads.remote {
+            self.send(follower, Message::ReadIndexReply(ReadIndexReply { term, batch, index }));
         }
     }
 
@@ -166,7 +191,9 @@ impl Raft {
     /// the leader.
     pub(super) fn fail_reads(&mut self, reads: Reads) {
         let mut local = reads.waiting.local;
-        local.extend(reads.in_flight.into_iter().flat_map(|(_, batch_reads)| batch_reads.local));
+        if let Some(round) = reads.in_flight {
+            local.extend(round.reads.local);
+        }
         if !local.is_empty() {
             self.effects.push(Effect::ReadFailed { reads: local });
         }
@@ -174,13 +201,17 @@ impl Raft {
 
     /// Requests one read index for all waiting reads, unless a request is in flight.
     pub(super) fn flush_remote_reads(&mut self) {
-        let Some(leader) = self.leader.filter(|_| !self.is_leader()) else { return };
+        if self.is_leader() {
+            return;
+        }
+        let Some(leader) = self.leader else { return };
         let reads = &mut self.remote_reads;
         if reads.waiting.is_empty() || !reads.requested.is_empty() {
             return;
         }
         reads.batch = reads.batch.wrapping_add(1);
-        reads.requested.push_back((reads.batch, std::mem::take(&mut reads.waiting)));
+        let waiting = std::mem::take(&mut reads.waiting);
+        reads.requested.push_back(RequestedBatch { batch: reads.batch, reads: waiting });
         let message = ReadIndex { term: self.hard_state.term, batch: reads.batch };
         self.send(leader, Message::ReadIndex(message));
         self.deadline_ms = Some(self.now_ms + self.config.election_ms);
@@ -188,21 +219,21 @@ impl Raft {
 
     pub(super) fn handle_read_index_reply(&mut self, reply: ReadIndexReply) {
         let reads = &mut self.remote_reads;
-        let Some((_, requested)) = reads.requested.pop_front_if(|(batch, _)| *batch == reply.batch)
+        let Some(requested) = reads.requested.pop_front_if(|oldest| oldest.batch == reply.batch)
         else {
             return;
         };
         if self.leader.is_some() && !self.is_leader() {
             self.deadline_ms = None;
         }
-        self.effects.push(Effect::ReadReady { reads: requested, index: reply.index });
+        self.effects.push(Effect::ReadReady { reads: requested.reads, index: reply.index });
     }
 
     /// Fails a follower's reads after a leader change or a timeout. The caller may retry them.
     pub(super) fn fail_remote_reads(&mut self) {
         let reads = &mut self.remote_reads;
         let mut failed = std::mem::take(&mut reads.waiting);
-        failed.extend(reads.requested.drain(..).flat_map(|(_, requested)| requested));
+        failed.extend(reads.requested.drain(..).flat_map(|requested| requested.reads));
         if !failed.is_empty() {
             self.effects.push(Effect::ReadFailed { reads: failed });
         }

@@ -39,17 +39,20 @@ impl Raft {
 
     /// Sends the next append or snapshot offer, if any. Returns true if there may be more to send.
     fn send_next(&mut self, to: NodeId) -> bool {
-        let (commit, last, config) = (self.commit(), self.log.last(), self.config);
+        let commit = self.commit();
+        let last = self.log.last();
+        let config = self.config;
         let Role::Leader(leader) = &mut self.role else { return false };
         let Some(progress) = leader.peer(to) else { return false };
         if progress.paused {
             return false;
         }
         let prev_index = Index(progress.next.0 - 1);
-        let term_in_log = self.log.term(prev_index);
-        let Some(prev_term) = term_in_log.filter(|_| !matches!(progress.mode, Mode::Snapshot(_)))
-        else {
-            return self.offer_snapshot(to);
+        let awaits_snapshot = matches!(progress.mode, Mode::Snapshot(_));
+        let prev_term = match self.log.term(prev_index) {
+            Some(term) if !awaits_snapshot => term,
+            // The entries that the follower needs next are compacted, or it was offered a snapshot.
+            _ => return self.offer_snapshot(to),
         };
         let has_capacity = progress
             .in_flight
@@ -119,7 +122,8 @@ impl Raft {
     /// Handles the leader's retry timer: retransmits to followers that have not replied since it
     /// last fired.
     pub(super) fn handle_retry_timeout(&mut self) {
-        let (last, commit) = (self.log.last(), self.commit());
+        let last = self.log.last();
+        let commit = self.commit();
         let Role::Leader(leader) = &mut self.role else { return };
         for progress in leader.peers.values_mut() {
             if !progress.recently_active && progress.is_waiting(last, commit) {
@@ -133,17 +137,18 @@ impl Raft {
 
     /// Arms the retry timer while anything is outstanding. An idle leader has no timer.
     pub(super) fn arm_retry(&mut self) {
-        let (last, commit) = (self.log.last(), self.commit());
+        let last = self.log.last();
+        let commit = self.commit();
         let Role::Leader(leader) = &self.role else { return };
         let has_outstanding =
             leader.peers.iter().any(|(_, progress)| progress.is_waiting(last, commit))
                 || leader.reads.is_waiting()
                 || leader.transfer.is_some();
-        self.deadline_ms = match (has_outstanding, self.deadline_ms) {
-            (false, _) => None,
-            (true, None) => Some(self.now_ms + self.config.retry_ms),
-            (true, armed) => armed,
-        };
+        if !has_outstanding {
+            self.deadline_ms = None;
+        } else if self.deadline_ms.is_none() {
+            self.deadline_ms = Some(self.now_ms + self.config.retry_ms);
+        }
     }
 }
 

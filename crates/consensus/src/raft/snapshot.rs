@@ -19,7 +19,11 @@ impl Raft {
     #[must_use]
     pub fn snapshot_meta(&self, index: Index) -> Option<SnapshotMeta> {
         let term = self.log.term(index)?;
-        Some(SnapshotMeta { index, term, membership: self.memberships.at(index).1.clone() })
+        Some(SnapshotMeta {
+            index,
+            term,
+            membership: self.memberships.at(index).membership.clone(),
+        })
     }
 
     /// Returns the last index that the newest snapshot covers.
@@ -108,7 +112,8 @@ impl Raft {
     fn install(&mut self, snapshot: SnapshotMeta) {
         // A pending term or vote change must not be discarded with the entries.
         self.flush_persist();
-        let (index, term) = (snapshot.index, snapshot.term);
+        let index = snapshot.index;
+        let term = snapshot.term;
         let keeps_suffix = mutants::is(Mutant::SuffixKept);
         match keeps_suffix && index < self.log.last() {
             true => self.log.compact(index),

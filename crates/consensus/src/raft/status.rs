@@ -132,6 +132,7 @@ impl Raft {
                 .collect(),
             _ => Vec::new(),
         };
+        let settled = self.memberships.at(self.commit());
         Status {
             role: self.role(),
             term: self.term(),
@@ -142,7 +143,7 @@ impl Raft {
             base: self.log.base(),
             membership: self.membership().clone(),
             membership_index: self.memberships.current_index(),
-            settled: self.memberships.at(self.commit()).clone(),
+            settled: (settled.index, settled.membership.clone()),
             peers,
             poisoned: self.poisoned,
         }

@@ -57,7 +57,8 @@ impl Raft {
     }
 
     fn reject_stale(&mut self, from: NodeId, prev_index: Index) {
-        let (hint_index, hint_term) = (self.log.last(), self.log.last_term());
+        let hint_index = self.log.last();
+        let hint_term = self.log.last_term();
         let outcome = AppendOutcome::Rejected { prev_index, hint_index, hint_term };
         let reply = AppendReply { term: self.term(), outcome, commit: self.commit() };
         self.send_after_term_change(from, Message::AppendReply(reply));

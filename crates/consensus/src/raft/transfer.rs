@@ -45,7 +45,8 @@ impl Raft {
     ///
     /// Fails if this node is not the leader, or `to` is not a reachable voter.
     pub fn transfer(&mut self, to: NodeId) -> Result<(), TransferRefused> {
-        let (me, membership) = (self.node(), self.membership().clone());
+        let me = self.node();
+        let membership = self.membership().clone();
         let deadline_ms = self.now_ms + self.config.election_ms;
         let Role::Leader(leader) = &mut self.role else {
             return Err(TransferRefused::NotLeader { leader: self.leader });
@@ -88,7 +89,8 @@ impl Raft {
     }
 
     pub(super) fn flush_transfer(&mut self) {
-        let (last_index, last_term) = (self.log.last(), self.log.last_term());
+        let last_index = self.log.last();
+        let last_term = self.log.last_term();
         let term = self.term();
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = leader.transfer else { return };
@@ -102,8 +104,10 @@ impl Raft {
     }
 
     pub(super) fn expire_transfer(&mut self) {
-        if let Role::Leader(leader) = &mut self.role {
-            leader.transfer.take_if(|transfer| self.now_ms >= transfer.deadline_ms);
+        if let Role::Leader(leader) = &mut self.role
+            && leader.transfer.is_some_and(|transfer| self.now_ms >= transfer.deadline_ms)
+        {
+            leader.transfer = None;
         }
     }
 

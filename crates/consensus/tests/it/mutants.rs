@@ -87,7 +87,9 @@ planted_bugs! { Mutant with plant;
 /// The reductions must neither hide a violation nor invent one.
 #[test]
 fn reduced_and_unreduced_explorations_detect_same_bugs() {
-    let (mut found, mut absent, mut undecided) = (0, 0, 0);
+    let mut found = 0;
+    let mut absent = 0;
+    let mut undecided = 0;
     for mutant in WITHIN_TWO {
         plant(Some(mutant));
         for Cluster { name, initial: state, order } in smallest() {

@@ -30,7 +30,9 @@ pub(crate) struct Snapshot {
 pub(crate) struct Disk {
     pub(crate) hard_state: HardState,
     /// The last compacted entry. `base_membership` is the membership in effect there.
-    pub(crate) base: (Index, Term),
+    pub(crate) base: Index,
+    /// The term of the entry at `base`.
+    base_term: Term,
     base_membership: Option<(Index, Arc<Membership>)>,
     log: Vec<Entry>,
     pub(crate) snapshot: Option<Snapshot>,
@@ -80,7 +82,7 @@ impl Disk {
     fn write(&mut self, write: Write) {
         match write {
             Write::HardState(hard_state) => self.hard_state = hard_state,
-            Write::Truncate(from) => self.log.truncate((from.0 - self.base.0.0 - 1) as usize),
+            Write::Truncate(from) => self.log.truncate((from.0 - self.base.0 - 1) as usize),
             Write::Entries(entries) => {
                 for entry in entries {
                     assert_eq!(entry.index, self.last().next(), "a log on disk has no gaps");
@@ -90,7 +92,8 @@ impl Disk {
             Write::Install(snapshot) => {
                 let SnapshotMeta { index, term, membership } = snapshot.meta.clone();
                 self.log.clear();
-                self.base = (index, term);
+                self.base = index;
+                self.base_term = term;
                 self.base_membership = Some((index, membership));
                 self.snapshot = Some(snapshot);
             }
@@ -103,25 +106,25 @@ impl Disk {
     }
 
     pub(crate) fn last(&self) -> Index {
-        Index(self.base.0.0 + self.log.len() as u64)
+        Index(self.base.0 + self.log.len() as u64)
     }
 
     pub(crate) fn entry(&self, index: Index) -> Option<&Entry> {
-        let at = index.0.checked_sub(self.base.0.0 + 1)?;
+        let at = index.0.checked_sub(self.base.0 + 1)?;
         self.log.get(at as usize)
     }
 
     /// Returns the term of a durable entry.
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
-        if index == self.base.0 {
-            return Some(self.base.1);
+        if index == self.base {
+            return Some(self.base_term);
         }
         self.entry(index).map(|entry| entry.term)
     }
 
     /// Returns true if the entry is in the durable log or covered by its snapshot.
     pub(crate) fn has(&self, index: Index, term: Term) -> bool {
-        index < self.base.0 || self.term(index) == Some(term)
+        index < self.base || self.term(index) == Some(term)
     }
 
     /// Like [`Self::has`], but includes the entries discarded on leaving the group.
@@ -147,12 +150,13 @@ impl Disk {
 
     /// Discards the entries up to `through`, which a snapshot covers.
     pub(crate) fn compact(&mut self, through: Index) {
-        let Some(count) = through.0.checked_sub(self.base.0.0) else { return };
+        let Some(count) = through.0.checked_sub(self.base.0) else { return };
         let term = self.term(through).expect("only durable entries are compacted");
         let compacted: Vec<Entry> = self.log.drain(..count as usize).collect();
         self.base_membership =
             raft_log::memberships(&compacted).pop().or(self.base_membership.take());
-        self.base = (through, term);
+        self.base = through;
+        self.base_term = term;
     }
 
     /// Returns the membership at the base and every later durable one, with their indexes.
@@ -165,7 +169,7 @@ impl Disk {
         Restored {
             hard_state: self.hard_state,
             snapshot: self.snapshot.as_ref().map(|snapshot| snapshot.meta.clone()),
-            base: self.base,
+            base: (self.base, self.base_term),
             runs: raft_log::term_runs(&self.log),
             last: self.last(),
             memberships: self.memberships(),

@@ -129,7 +129,8 @@ impl Oracle {
     /// Checks that a node votes once per term, across restarts (§5.1, §5.2). Called after each disk
     /// write, because only a durable vote counts.
     pub(crate) fn check_durable(&mut self, store: &Store) -> Check {
-        let (id, HardState { term, voted_for, .. }) = (store.id, store.disk.hard_state);
+        let id = store.id;
+        let HardState { term, voted_for, .. } = store.disk.hard_state;
         let Some(voted_for) = voted_for else {
             let earlier = self.votes.get(&(id, term));
             ensure!(earlier.is_none(), "{id} forgets its vote of term {term}");
@@ -165,7 +166,8 @@ impl Oracle {
     /// No message may depend on state that is not durable yet.
     fn check_send(&self, store: &Store, effect: &Effect, message: &Message) -> Check {
         let Effect::Send { to, .. } = effect else { return Ok(()) };
-        let (id, durable) = (store.id, store.disk.hard_state);
+        let id = store.id;
+        let durable = store.disk.hard_state;
         let is_vote_durable = |term: Term, to: NodeId| {
             term < durable.term || term == durable.term && durable.voted_for == Some(to)
         };
@@ -253,9 +255,9 @@ impl Oracle {
             ensure!(actual == Some(expected), "{id} commits {commit} of {actual:?}, {expected}");
         }
         ensure!(
-            store.disk.base.0 <= store.machine.applied,
+            store.disk.base <= store.machine.applied,
             "{id} has compacted {} and applied {}",
-            store.disk.base.0,
+            store.disk.base,
             store.machine.applied
         );
         Ok(())
@@ -296,7 +298,8 @@ impl Oracle {
             self.committed.push(term);
             self.committed_in.push(raft.hard_state().term);
         }
-        let (id, term) = (store.id, raft.hard_state().term);
+        let id = store.id;
+        let term = raft.hard_state().term;
         let last = *self.committed.last().expect("an entry was just committed");
         ensure!(last == term, "{id} commits {commit} of term {last} in term {term}");
         let holders: NodeSet =
@@ -311,7 +314,8 @@ impl Oracle {
 
     /// State Machine Safety (§5.4.3): all nodes apply the same entries.
     pub(crate) fn check_applied(&mut self, store: &Store) -> Check {
-        let (index, hash) = (store.machine.applied.0 as usize, store.machine.hash);
+        let index = store.machine.applied.0 as usize;
+        let hash = store.machine.hash;
         if self.states.len() < index {
             // A zero marks an index that no node has applied yet.
             self.states.resize(index, 0);

@@ -11,17 +11,20 @@ pub(super) type Map<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<F
 /// A fast hasher with two 64-bit lanes. Hash tables use one, and fingerprints use both. The
 /// probability of a collision among 10 million states is about 10^-25.
 #[derive(Default)]
-pub(crate) struct FastHasher(u64, u64);
+pub(crate) struct FastHasher {
+    first_lane: u64,
+    second_lane: u64,
+}
 
 impl FastHasher {
     pub(crate) fn wide(&self) -> u128 {
-        u128::from(self.finish()) << 64 | u128::from(mix(self.1, 0x1405_7b7e_f767_814f))
+        u128::from(self.finish()) << 64 | u128::from(mix(self.second_lane, 0x1405_7b7e_f767_814f))
     }
 }
 
 impl Hasher for FastHasher {
     fn finish(&self) -> u64 {
-        mix(self.0, 0x5851_f42d_4c95_7f2d)
+        mix(self.first_lane, 0x5851_f42d_4c95_7f2d)
     }
 
     fn write(&mut self, bytes: &[u8]) {
@@ -33,9 +36,9 @@ impl Hasher for FastHasher {
     }
 
     fn write_u64(&mut self, word: u64) {
-        self.0 = mix(self.0.wrapping_add(1), word);
-        let other = (self.1.rotate_left(23) ^ word).wrapping_add(0x2545_f491_4f6c_dd1d);
-        self.1 = (other ^ other >> 32).wrapping_mul(0xff51_afd7_ed55_8ccd);
+        self.first_lane = mix(self.first_lane.wrapping_add(1), word);
+        let other = (self.second_lane.rotate_left(23) ^ word).wrapping_add(0x2545_f491_4f6c_dd1d);
+        self.second_lane = (other ^ other >> 32).wrapping_mul(0xff51_afd7_ed55_8ccd);
     }
 
     fn write_u32(&mut self, word: u32) {

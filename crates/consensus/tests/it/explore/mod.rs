@@ -135,7 +135,9 @@ pub(crate) fn clusters() -> Vec<Cluster> {
 #[expect(clippy::disallowed_methods, reason = "the duration is printed, not asserted")]
 fn no_state_of_a_small_cluster_breaks_an_invariant() {
     let limit = sim::states(STATES);
-    let (mut sum, start) = ((0, 0), std::time::Instant::now());
+    let mut total_states = 0;
+    let mut total_transitions = 0;
+    let start = std::time::Instant::now();
     println!("cluster                             states transitions depth  extent   seconds");
     for Cluster { name, initial, order } in clusters() {
         let cluster_start = std::time::Instant::now();
@@ -145,10 +147,12 @@ fn no_state_of_a_small_cluster_breaks_an_invariant() {
         let seconds = cluster_start.elapsed().as_secs_f64();
         println!("{name:<32} {states:>9} {transitions:>11} {depth:>5}  {extent:<8} {seconds:>7.1}");
         assert!(violation.is_none(), "{name}: {}", violation.unwrap_or_default());
-        sum = (sum.0 + states, sum.1 + transitions);
+        total_states += states;
+        total_transitions += transitions;
     }
-    let (states, transitions, seconds) = (sum.0, sum.1, start.elapsed().as_secs_f64());
-    println!("{:<32} {states:>9} {transitions:>11} {:>24.1}", "together", seconds);
+
+    let seconds = start.elapsed().as_secs_f64();
+    println!("{:<32} {total_states:>9} {total_transitions:>11} {:>24.1}", "together", seconds);
 }
 
 /// Returns the clusters that are small enough for the unreduced search.

@@ -255,10 +255,11 @@ impl Explorer {
     /// Records a state. Returns false if a visited state subsumes it.
     fn insert(&mut self, state: &Compact) -> bool {
         let Self { seen, inboxes, budgets, .. } = self;
-        let within = |less: &Rest, more: &Rest| {
-            let budgets = less.0 == more.0 || budgets.get(less.0).is_within(budgets.get(more.0));
-            budgets
-                && less.1.iter().zip(&more.1).all(|(less, more)| {
+        let within = |(less_budget, less_inboxes): &Rest, (more_budget, more_inboxes): &Rest| {
+            let is_within_budget = less_budget == more_budget
+                || budgets.get(*less_budget).is_within(budgets.get(*more_budget));
+            is_within_budget
+                && less_inboxes.iter().zip(more_inboxes).all(|(less, more)| {
                     less == more || is_subset(inboxes.get(*less), inboxes.get(*more))
                 })
         };
@@ -283,7 +284,8 @@ impl Explorer {
         let mut own = Vec::new();
         let is_first = self.histories.get(state.history).is_first;
         for at in 0..self.count {
-            let (node, budget) = (self.nodes.get(state.nodes[at]), self.budgets.get(state.budget));
+            let node = self.nodes.get(state.nodes[at]);
+            let budget = self.budgets.get(state.budget);
             node.actions(self.count, budget, !is_first || at == 0, &mut own);
         }
         for action in own {

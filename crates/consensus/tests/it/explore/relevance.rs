@@ -38,7 +38,8 @@ impl InFlight {
     pub(super) fn relevance(&self, receiver: &Node, left: Remaining) -> Relevance {
         let Node { raft, store, .. } = receiver;
         let hard_state = if left.crashes { store.disk.hard_state } else { raft.hard_state() };
-        let (term, role) = (hard_state.term, raft.role());
+        let term = hard_state.term;
+        let role = raft.role();
         let is_candidate = role == RoleName::Candidate;
         let dead_if = |is_dead| if is_dead { Relevance::Irrelevant } else { Relevance::Relevant };
         match self.message.as_ref() {
@@ -110,7 +111,9 @@ impl InFlight {
 /// Classifies a request from an older term, whose rejection depends on few of its fields.
 fn stale_relevance(message: &Message) -> Relevance {
     let append = |prev_index| {
-        let (term, prev_term, commit) = (Term(0), Term(0), Index::ZERO);
+        let term = Term(0);
+        let prev_term = Term(0);
+        let commit = Index::ZERO;
         Relevance::EquivalentTo(Message::Append(Append {
             term,
             prev_index,
@@ -123,8 +126,11 @@ fn stale_relevance(message: &Message) -> Relevance {
         Message::Append(stale) => append(stale.prev_index),
         Message::Snapshot(stale) => append(stale.snapshot.index),
         Message::Vote(Vote { pre, .. }) => {
-            let (term, last_index, last_term) = (Term(0), Index::ZERO, Term(0));
-            let (pre, transfer) = (*pre, false);
+            let term = Term(0);
+            let last_index = Index::ZERO;
+            let last_term = Term(0);
+            let pre = *pre;
+            let transfer = false;
             Relevance::EquivalentTo(Message::Vote(Vote {
                 term,
                 last_index,

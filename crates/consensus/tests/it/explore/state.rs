@@ -161,7 +161,8 @@ impl State {
             Arc::new(Node { raft, store, fetch: None, hash })
         };
         let nodes = (1..=voters + others).map(node).collect();
-        let oracle = Oracle::new(&Restored::bootstrap_records(&initial_members).1);
+        let (_, first_entry) = Restored::bootstrap_records(&initial_members);
+        let oracle = Oracle::new(&first_entry);
         Self {
             nodes,
             messages: Vec::new(),
@@ -174,7 +175,9 @@ impl State {
 
     /// Creates a state without messages in flight.
     pub(super) fn of(nodes: Vec<Arc<Node>>, budget: Budget, history: History) -> Self {
-        let (messages, served, network) = (Vec::new(), Vec::new(), Network::Once);
+        let messages = Vec::new();
+        let served = Vec::new();
+        let network = Network::Once;
         Self { nodes, messages, budget, history, served, network }
     }
 
@@ -374,7 +377,8 @@ impl State {
 
     /// Drops irrelevant messages. See [`InFlight::relevance`].
     fn prune_messages(&mut self) {
-        let (nodes, left) = (&self.nodes, Remaining::of(&self.budget));
+        let nodes = &self.nodes;
+        let left = Remaining::of(&self.budget);
         self.messages.retain(|in_flight| {
             in_flight.relevance(&nodes[in_flight.to], left) != Relevance::Irrelevant
         });
@@ -387,7 +391,8 @@ impl State {
         raft.flush(&mut effects);
         let before = self.nodes.iter().map(|node| &node.store);
         self.history.oracle.check_node(store, raft, before)?;
-        let (mut is_changed, mut is_loaded) = (false, false);
+        let mut is_changed = false;
+        let mut is_loaded = false;
         for effect in effects {
             is_changed |= matches!(effect, Effect::Membership { .. } | Effect::Install { .. });
             self.history.oracle.check_effect(store, raft, &effect)?;
@@ -443,7 +448,8 @@ impl Node {
         actions: &mut Vec<Action>,
     ) {
         let Self { raft, store, fetch, .. } = self;
-        let (at, pending) = (store.id.0 as usize - 1, store.disk.pending.len());
+        let at = store.id.0 as usize - 1;
+        let pending = store.disk.pending.len();
         let is_leader = raft.role() == RoleName::Leader;
         let mut add = |enabled: bool, action| {
             if enabled {
@@ -489,7 +495,8 @@ impl State {
             };
             let entries = log.iter().enumerate().skip(1).map(entry).collect();
             let hard_state = Some(HardState { term, ..store.disk.hard_state });
-            let (ticket, truncate_from) = (Ticket(0), None);
+            let ticket = Ticket(0);
+            let truncate_from = None;
             store.disk.submit(Persist { ticket, hard_state, truncate_from, entries });
             store.disk.sync_one();
             *raft = store.start(config(store.id, &state.budget), 0, 0);

@@ -20,7 +20,8 @@ pub(super) fn explore(
     max_states: usize,
 ) -> Option<Result<Visited, String>> {
     let initial = initial.over(network);
-    let (mut seen, mut visited) = (BTreeSet::from([initial.fingerprint()]), Visited::new());
+    let mut seen = BTreeSet::from([initial.fingerprint()]);
+    let mut visited = Visited::new();
     visited.insert(initial.observable());
     let todo = initial.actions();
     let mut path = vec![Level { state: initial, todo }];

@@ -18,7 +18,8 @@ impl Process {
     /// Creates node 1 of a group with this many initial members.
     fn of(initial_members: u64) -> Self {
         let node = NodeId(1);
-        let (heartbeat_ms, election_ms) = (20, ELECTION_MS);
+        let heartbeat_ms = 20;
+        let election_ms = ELECTION_MS;
         let mut multi = Multi::new(MultiConfig { node, epoch: 7, heartbeat_ms, election_ms }, 0);
         let config = Config { election_ms, ..Config::new(node) };
         let restored = Restored::bootstrapped(crate::cluster::initial_members(1..=initial_members));

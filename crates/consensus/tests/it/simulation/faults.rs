@@ -32,7 +32,9 @@ impl World {
                 world.network.bridge(side, bridge);
             }),
             Some(Fault::OneWay) => self.cut(|world, side, other| {
-                side.iter().for_each(|from| world.network.cut(*from, other));
+                for from in side.iter() {
+                    world.network.cut(*from, other);
+                }
             }),
             Some(Fault::Mend) => {
                 self.network.heal();
@@ -242,10 +244,8 @@ impl World {
 
     /// Requests a corrupt node's renewal from the leader, and retries until the node is a learner.
     pub(crate) fn renew(&mut self, node: usize) -> Check {
-        let (id, renewal_entry) = (
-            self.nodes[node].store.id,
-            self.nodes[node].corruption.expect("the disk is corrupt").renewal_entry,
-        );
+        let id = self.nodes[node].store.id;
+        let renewal_entry = self.nodes[node].corruption.expect("the disk is corrupt").renewal_entry;
         self.events.add(self.now + HEARTBEAT_MS, Event::Start { node });
         let status = self.leader().and_then(|leader| self.raft(leader)).map(Raft::status);
         let Some(status) = status else { return Ok(()) };

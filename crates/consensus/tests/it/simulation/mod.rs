@@ -35,7 +35,8 @@ fn run_in(mut world: World, seed: u64) -> Result<(Counts, u64), String> {
     let searched = world.clients.check().map_err(|violation| described(&world, violation))?;
     counts.gave_up = u64::from(searched.is_none());
     counts.elections = world.oracle.terms() as u64;
-    (counts.writes, counts.reads) = (world.clients.writes_done, world.clients.reads_done);
+    counts.writes = world.clients.writes_done;
+    counts.reads = world.clients.reads_done;
     Ok((counts, world.trace))
 }
 

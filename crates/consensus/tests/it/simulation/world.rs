@@ -103,7 +103,7 @@ impl World {
 
     pub(crate) fn with_plan(plan: Plan, mut rng: Rng) -> Self {
         let initial_members = initial_members(1..=plan.initial_members);
-        let first = Restored::bootstrap_records(&initial_members).1;
+        let (_, first) = Restored::bootstrap_records(&initial_members);
         let network = Network::new(MAX_NODES, plan.faults.clone(), rng.fork());
         let mut world = Self {
             plan,
@@ -203,7 +203,8 @@ impl World {
         let Delivery { from, to, message } = delivery;
         let node = &mut self.nodes[to];
         if self.now < node.paused_until {
-            let (until, now) = (node.paused_until, self.now);
+            let until = node.paused_until;
+            let now = self.now;
             if self.rng.chance(1, 2) {
                 self.network.send(until.max(now), from, to, message);
             }
@@ -336,7 +337,8 @@ impl World {
         if self.nodes[node].corruption.is_some() {
             return self.renew(node);
         }
-        let (epoch, seed) = (self.rng.next_u64() | 1, self.rng.next_u64());
+        let epoch = self.rng.next_u64() | 1;
+        let seed = self.rng.next_u64();
         let Plan { max_append_bytes, max_in_flight_appends, recent_bytes, .. } = self.plan;
         let now = self.now;
         let state = &mut self.nodes[node];
@@ -353,7 +355,8 @@ impl World {
         };
         let raft = state.store.start(config, local, seed);
         self.oracle.check_start(&state.store, &raft)?;
-        let (heartbeat_ms, election_ms) = (HEARTBEAT_MS, ELECTION_MS);
+        let heartbeat_ms = HEARTBEAT_MS;
+        let election_ms = ELECTION_MS;
         let mut multi =
             Multi::new(MultiConfig { node: id, epoch, heartbeat_ms, election_ms }, local);
         multi.add(GROUP, raft);
