@@ -35,7 +35,8 @@ fn raw_rate(dir: &Path) -> f64 {
     let file = RealFileSystem.create(&dir.join("raw")).expect("a temporary file");
     file.write_at(&vec![0; SIZE as usize], 0).expect("space");
     file.sync_data().expect("a working disk");
-    let (start, mut syncs) = (now(), 0);
+    let start = now();
+    let mut syncs = 0;
     while start.elapsed() < ROUND {
         file.write_at(&[1; 512], syncs * 512 % SIZE).expect("inside the file");
         file.sync_data().expect("a working disk");
@@ -99,7 +100,8 @@ fn append_rate(runtime: &Runtime, dir: &Path, groups: u64, writers: u64) -> (f64
         let mut durable = shared.wal.durable();
         runtime.block_on(durable.wait_for(|durable| durable.token >= token)).expect("it runs");
     }
-    let (before, start) = (shared.wal.stats().fsyncs, now());
+    let before = shared.wal.stats().fsyncs;
+    let start = now();
     let appended = runtime.block_on(async {
         let mut tasks = JoinSet::new();
         for writer in 0..writers {
@@ -119,22 +121,24 @@ fn median(mut rates: Vec<f64>) -> f64 {
 /// Prints the table of the README.
 fn table(_: &mut Criterion) {
     let runtime = Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
-    let (mut raw, mut cells) = (Vec::new(), vec![(Vec::new(), Vec::new()); CELLS.len()]);
+    let mut raw = Vec::new();
+    let mut cells = vec![(Vec::new(), Vec::new()); CELLS.len()];
     for _ in 0..ROUNDS {
         let dir = tempfile::tempdir().expect("a temporary directory");
         raw.push(raw_rate(dir.path()));
-        for ((groups, writers), cell) in CELLS.iter().zip(&mut cells) {
+        for ((groups, writers), (append_rates, fsync_rates)) in CELLS.iter().zip(&mut cells) {
             let dir = tempfile::tempdir().expect("a temporary directory");
             let (appends, fsyncs) = append_rate(&runtime, dir.path(), *groups, *writers);
-            cell.0.push(appends);
-            cell.1.push(fsyncs);
+            append_rates.push(appends);
+            fsync_rates.push(fsyncs);
         }
     }
     let raw = median(raw);
     println!("raw: {raw:.0} fdatasync/s\n\n| groups | writers | appends/s | fsyncs/s | of raw |");
     println!("|---|---|---|---|---|");
     for ((groups, writers), (appends, fsyncs)) in CELLS.iter().zip(cells) {
-        let (appends, fsyncs) = (median(appends), median(fsyncs));
+        let appends = median(appends);
+        let fsyncs = median(fsyncs);
         let of_raw = 100.0 * fsyncs / raw;
         println!("| {groups} | {writers} | {appends:.0} | {fsyncs:.0} | {of_raw:.0} % |");
     }

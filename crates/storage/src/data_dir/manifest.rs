@@ -88,11 +88,13 @@ impl Manifest {
     pub fn verify(&self, dir: &Path, service: &str, node: &str) -> Result<(), DataDirError> {
         let dir = dir.to_owned();
         if self.service != service {
-            let (recorded, configured) = (self.service.clone(), service.to_owned());
+            let recorded = self.service.clone();
+            let configured = service.to_owned();
             return Err(DataDirError::OtherService { dir, recorded, configured });
         }
         if self.node != node {
-            let (recorded, configured) = (self.node.clone(), node.to_owned());
+            let recorded = self.node.clone();
+            let configured = node.to_owned();
             return Err(DataDirError::OtherNode { dir, recorded, configured });
         }
         for part in &self.parts {

@@ -153,7 +153,8 @@ impl SnapshotStore {
     ) -> Result<u64, SnapshotError> {
         let temporary = self.dir.join(format!("{:016x}{TEMPORARY}", group.0));
         let path = self.path(group);
-        let written = self.write(&temporary, group, through.0, through.1, encode);
+        let (index, term) = through;
+        let written = self.write(&temporary, group, index, term, encode);
         if written.is_err() {
             // Free the space now. If this fails, the next open removes the file.
             let _ = self.file_system.remove(&temporary);
@@ -187,7 +188,8 @@ impl SnapshotStore {
     #[must_use]
     pub fn unfinished_bytes(dir: &Path) -> u64 {
         let files = dir.read_dir().into_iter().flatten().flatten();
-        let unfinished = files.filter(|it| it.file_name().to_string_lossy().ends_with(TEMPORARY));
+        let unfinished =
+            files.filter(|file| file.file_name().to_string_lossy().ends_with(TEMPORARY));
         unfinished.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
     }
 
@@ -466,7 +468,8 @@ mod tests {
     #[test]
     fn streamed_snapshot_round_trips() {
         let dir = tempfile::tempdir().unwrap();
-        let (store, mut bytes) = (store(dir.path()), Vec::new());
+        let store = store(dir.path());
+        let mut bytes = Vec::new();
         encode(&mut bytes).unwrap();
         let len = store.save_with(GROUP, (Index(7), Term(2)), encode).unwrap();
         assert_eq!(len, bytes.len() as u64);

@@ -46,7 +46,8 @@ impl SnapshotOrigin {
     /// Describes the snapshot on `source` that ends at the entry `through`.
     #[must_use]
     pub const fn new(source: NodeId, through: (Index, Term), len: u64, crc: u32) -> Self {
-        Self { source, index: through.0, term: through.1, len, crc }
+        let (index, term) = through;
+        Self { source, index, term, len, crc }
     }
 
     fn encode(&self) -> Vec<u8> {

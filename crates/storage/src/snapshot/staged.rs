@@ -29,7 +29,8 @@ impl SnapshotStore {
     pub fn stage(&self, group: GroupId) -> Result<StagedSnapshot, SnapshotError> {
         let path = self.unique_path(group);
         let file = self.file_system.create(&path).map_err(io_error("create", &path))?;
-        let (store, is_renamed) = (self.clone(), AtomicBool::new(false));
+        let store = self.clone();
+        let is_renamed = AtomicBool::new(false);
         Ok(StagedSnapshot { store, group, path, file, len: 0, crc: 0, is_renamed })
     }
 
@@ -129,7 +130,8 @@ mod tests {
 
     #[test]
     fn staged_snapshot_replaces_current_one_only_on_commit() {
-        let (dir, group) = (tempfile::tempdir().unwrap(), GroupId(1));
+        let dir = tempfile::tempdir().unwrap();
+        let group = GroupId(1);
         let store = SnapshotStore::open(Arc::new(RealFileSystem), dir.path()).unwrap();
         let stage = |index| {
             let mut staged = store.stage(group).unwrap();
@@ -138,7 +140,8 @@ mod tests {
             staged.seal(Index(index), Term(2)).unwrap().verify().unwrap();
             staged
         };
-        let (committed, dropped) = (stage(7), stage(8));
+        let committed = stage(7);
+        let dropped = stage(8);
         assert_eq!(store.load(group).unwrap(), None);
         committed.commit().unwrap();
         drop((committed, dropped));

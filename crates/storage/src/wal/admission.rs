@@ -59,7 +59,9 @@ impl Admission {
             };
             changed.insert(group, check(write, bounds)?);
         }
-        changed.into_iter().for_each(|(group, bounds)| self.set(group, bounds));
+        for (group, bounds) in changed {
+            self.set(group, bounds);
+        }
         Ok(())
     }
 
@@ -110,7 +112,8 @@ fn check(write: &Write, bounds: Option<LogBounds>) -> Result<Option<LogBounds>, 
             if next.0 == 0 {
                 return out_of_order(1, *next);
             }
-            let (base, filling) = (next.0 - 1, *filling);
+            let base = next.0 - 1;
+            let filling = *filling;
             bounds = LogBounds { base, last: base, fault: None, filling };
         }
         Write::Refill { entries, .. } => {
@@ -129,7 +132,7 @@ fn check(write: &Write, bounds: Option<LogBounds>) -> Result<Option<LogBounds>, 
 fn check_refill(bounds: &LogBounds, entries: &[Entry]) -> Result<(), (u64, Index)> {
     let mut min_index = 1;
     for entry in entries {
-        if !bounds.filling || entry.index.0 < min_index || bounds.base < entry.index.0 {
+        if !bounds.filling || entry.index.0 < min_index || entry.index.0 > bounds.base {
             return Err((min_index, entry.index));
         }
         min_index = entry.index.0 + 1;
@@ -166,17 +169,13 @@ pub(crate) enum WriteClass {
 }
 
 impl WriteClass {
-    /// Classifies writes. `freeing` is the caller's declaration that their entries reclaim space.
-    pub(crate) fn of(writes: &[Write], freeing: bool) -> Self {
-        let adds = |write: &Write| match write {
+    /// Classifies writes. `entry_class` is the class that the caller declares for their entries.
+    pub(crate) fn of(writes: &[Write], entry_class: Self) -> Self {
+        let adds_entries = |write: &Write| match write {
             Write::Append { entries, .. } | Write::Refill { entries, .. } => !entries.is_empty(),
             _ => false,
         };
-        match (writes.iter().any(adds), freeing) {
-            (false, _) => Self::Control,
-            (true, false) => Self::Grow,
-            (true, true) => Self::Free,
-        }
+        if writes.iter().any(adds_entries) { entry_class } else { Self::Control }
     }
 }
 

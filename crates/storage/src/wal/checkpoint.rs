@@ -219,14 +219,16 @@ pub(crate) fn decode_op(header: &RecordHeader, payload: &[u8]) -> Option<Op> {
     Some(match header.kind {
         Kind::HardState => {
             let (voted_for, forgotten) = decode_vote(&mut decoder)?;
-            let (term, commit) = (Term(header.term), Index(header.index));
+            let term = Term(header.term);
+            let commit = Index(header.index);
             let hard_state = HardState { term, voted_for, commit, forgotten };
             Op::HardState { group, hard_state }
         }
         Kind::Truncate => Op::Truncate { group, from: header.index },
         Kind::Compact => Op::Compact { group, through: header.index, keep: decoder.ranges()? },
         Kind::Reset => {
-            let (next, term) = (header.index, header.term);
+            let next = header.index;
+            let term = header.term;
             let (keep, filling) = match decoder.is_empty() {
                 true => (Ranges::default(), false),
                 false => (decoder.ranges()?, decoder.flag()?),

@@ -35,7 +35,9 @@ impl Encoder {
     /// Encodes the count and then each item.
     pub(crate) fn list<T>(&mut self, items: &[T], mut each: impl FnMut(&mut Self, &T)) {
         self.number(items.len() as u64);
-        items.iter().for_each(|item| each(self, item));
+        for item in items {
+            each(self, item);
+        }
     }
 
     /// Encodes gaps and lengths, so that nearby ranges take two bytes each.
@@ -65,11 +67,13 @@ impl Encoder {
     }
 
     pub(crate) fn points(&mut self, points: &[Point]) {
-        let (mut index, mut at) = (0, 0);
+        let mut index = 0;
+        let mut at = 0;
         self.list(points, |encoder, point| {
             encoder.number(point.index - index);
             encoder.number(u64::from(point.at - at));
-            (index, at) = (point.index, point.at);
+            index = point.index;
+            at = point.at;
         });
     }
 }
@@ -154,7 +158,8 @@ impl<'a> Decoder<'a> {
     }
 
     pub(crate) fn points(&mut self) -> Option<Vec<Point>> {
-        let (mut index, mut at) = (0u64, 0u32);
+        let mut index = 0u64;
+        let mut at = 0u32;
         self.list(|decoder| {
             index = index.checked_add(decoder.number()?)?;
             at = at.checked_add(u32::try_from(decoder.number()?).ok()?)?;

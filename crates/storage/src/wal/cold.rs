@@ -33,6 +33,15 @@ pub(crate) struct ColdWriter<'a> {
     contents: Contents,
 }
 
+/// A cold segment that is complete and durable.
+pub(crate) struct FinishedSegment {
+    /// The offset of the footer.
+    pub(crate) footer_at: u64,
+    /// The length of the file.
+    pub(crate) size: u64,
+    pub(crate) contents: Contents,
+}
+
 impl<'a> ColdWriter<'a> {
     pub(crate) fn new(file: &'a dyn File, number: u64, salt: u32) -> Self {
         let header = SegmentHeader {
@@ -85,9 +94,8 @@ impl<'a> ColdWriter<'a> {
         self.contents.retain(|(listed, _)| *listed != group);
     }
 
-    /// Writes the footer and syncs the file. Returns the footer's offset, the file size and the
-    /// runs.
-    pub(crate) fn finish(mut self) -> io::Result<(u64, u64, Contents)> {
+    /// Writes the footer and syncs the file.
+    pub(crate) fn finish(mut self) -> io::Result<FinishedSegment> {
         let payload = encode_footer(&self.contents);
         let header = RecordHeader::new(Kind::Footer, 0, 0, self.header.number);
         let at = self.record(header, &payload)?;
@@ -100,7 +108,7 @@ impl<'a> ColdWriter<'a> {
         self.buffer.extend_from_slice(&trailer.encode(self.header.salt));
         self.write_out()?;
         self.file.sync_data()?;
-        Ok((at, self.at, self.contents))
+        Ok(FinishedSegment { footer_at: at, size: self.at, contents: self.contents })
     }
 }
 

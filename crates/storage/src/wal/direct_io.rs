@@ -33,7 +33,8 @@ struct BatchEnd {
 impl BlockWriter {
     /// Writes a batch at the end of the active segment.
     pub(crate) fn write(&mut self, active: &ActiveSegment, batch: &[u8]) -> io::Result<()> {
-        let (file, at) = (&*active.open.file, active.position.at);
+        let file = &*active.open.file;
+        let at = active.position.at;
         let before = (at % BLOCK) as usize;
         let block_start = at - before as u64;
         let len = (before + batch.len()).next_multiple_of(BLOCK_LEN);
@@ -141,11 +142,12 @@ mod tests {
         ) {
             let dir = tempfile::tempdir().unwrap();
             let file = new_file(dir.path());
-            let (mut active, mut blocks) = (segment(&file, 1), BlockWriter::default());
+            let mut active = segment(&file, 1);
+            let mut blocks = BlockWriter::default();
             let mut expected = vec![9; 1_024];
             for (number, (sectors, restart)) in (1..).zip(batches) {
                 let batch = vec![number; sectors * 512];
-                if SIZE < active.position.at + batch.len() as u64 {
+                if active.position.at + batch.len() as u64 > SIZE {
                     break;
                 }
                 if restart {
@@ -165,7 +167,8 @@ mod tests {
 
     #[test]
     fn new_segment_does_not_reuse_buffered_block() {
-        let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let one = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
         let mut blocks = BlockWriter::default();
         blocks.write(&segment(&new_file(one.path()), 1), &[1; 512]).unwrap();
         let file = new_file(other.path());

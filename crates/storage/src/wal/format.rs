@@ -328,20 +328,41 @@ pub(crate) const fn sector_up(bytes: u64) -> u64 {
     bytes.next_multiple_of(SECTOR)
 }
 
-/// Name of the file of a segment.
-pub(crate) fn file_name(number: u64, cold: bool) -> String {
-    format!("{number:016x}.{}", if cold { "cold" } else { "wal" })
+/// Returns the file name of a segment that the writer has appended to.
+pub(crate) fn hot_file_name(number: u64) -> String {
+    format!("{number:016x}.wal")
 }
 
-/// Number and kind of a segment, from the name of its file.
-pub(crate) fn parse_name(name: &str) -> Option<(u64, bool)> {
-    let (number, suffix) = name.split_once('.')?;
+/// Returns the file name of a segment that a rewrite has created.
+pub(crate) fn cold_file_name(number: u64) -> String {
+    format!("{number:016x}.cold")
+}
+
+/// Returns the file name of a segment of either kind.
+pub(crate) fn file_name(number: u64, cold: bool) -> String {
+    if cold { cold_file_name(number) } else { hot_file_name(number) }
+}
+
+/// The parts of a segment's file name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SegmentName {
+    pub(crate) number: u64,
+    pub(crate) cold: bool,
+}
+
+/// Reverses [`file_name`]. Returns `None` for any other file.
+pub(crate) fn parse_name(name: &str) -> Option<SegmentName> {
+    let (digits, suffix) = name.split_once('.')?;
     let cold = match suffix {
         "wal" => false,
         "cold" => true,
         _ => return None,
     };
-    (number.len() == 16).then(|| u64::from_str_radix(number, 16).ok().map(|n| (n, cold)))?
+    if digits.len() != 16 {
+        return None;
+    }
+    let number = u64::from_str_radix(digits, 16).ok()?;
+    Some(SegmentName { number, cold })
 }
 
 #[cfg(test)]
@@ -400,8 +421,11 @@ mod tests {
 
     #[test]
     fn file_names_round_trip() {
-        assert_eq!(parse_name(&file_name(0x1f, true)), Some((0x1f, true)));
-        assert_eq!(parse_name(&file_name(3, false)), Some((3, false)));
+        assert_eq!(
+            parse_name(&cold_file_name(0x1f)),
+            Some(SegmentName { number: 0x1f, cold: true })
+        );
+        assert_eq!(parse_name(&hot_file_name(3)), Some(SegmentName { number: 3, cold: false }));
         assert_eq!(parse_name("1.wal"), None);
         assert_eq!(parse_name("0000000000000001.spare"), None);
     }

@@ -116,12 +116,12 @@ impl Housekeeping {
         let has_headroom = left >= 2 * queue_bytes;
         let spares = self.spares.len();
         let class = if mutants::is(Mutant::NoReserve) { WriteClass::Control } else { class };
-        let grow = spares >= SPARES || (has_headroom && (spares > 0 || !self.full));
+        let can_grow = spares >= SPARES || (has_headroom && (spares > 0 || !self.full));
         // Once the reserve is in use, most of it is left to compactions.
-        let reserve = spares > 0 || left >= 3 * queue_bytes + queue_bytes / 2;
+        let has_reserve = spares > 0 || left >= 3 * queue_bytes + queue_bytes / 2;
         let enough = match class {
-            WriteClass::Grow => grow,
-            WriteClass::Free => grow || (self.full && reserve),
+            WriteClass::Grow => can_grow,
+            WriteClass::Free => can_grow || (self.full && has_reserve),
             WriteClass::Control => has_headroom || spares > 0 || !self.full,
         };
         match (enough, self.full) {
@@ -165,8 +165,13 @@ pub(crate) enum Work {
 
 pub(crate) struct Discard {
     name: String,
-    /// The new name and the size, if the file is recycled as a spare.
-    recycle: Option<(String, u64)>,
+    /// Set if the file is recycled as a spare.
+    recycle: Option<Recycling>,
+}
+
+struct Recycling {
+    spare_name: String,
+    size: u64,
 }
 
 /// The result of a job. Give it to [`Log::finish_job`].
@@ -204,9 +209,11 @@ impl Job {
             Work::Record(recording) => {
                 recording.run(&*self.file_system, &self.dir).map(Outcome::Recorded)
             }
-            Work::Rewrite(rewrite) => rewrite
-                .run(&*self.file_system, &self.dir, cancel)
-                .map(|moved| moved.map_or(Outcome::Cancelled, |m| Outcome::Rewritten(Box::new(m)))),
+            Work::Rewrite(rewrite) => match rewrite.run(&*self.file_system, &self.dir, cancel) {
+                Ok(Some(moved)) => Ok(Outcome::Rewritten(Box::new(moved))),
+                Ok(None) => Ok(Outcome::Cancelled),
+                Err(error) => Err(error),
+            },
         };
         JobDone { result }
     }
@@ -217,8 +224,10 @@ impl Job {
         size: u64,
         write_zeros: Option<&JobControl>,
     ) -> Result<Outcome, WriteError> {
-        let (name, temporary) = (spare_name(number), format!("{number:016x}.new"));
-        let (from, to) = (self.dir.join(&temporary), self.dir.join(&name));
+        let name = spare_name(number);
+        let temporary = format!("{number:016x}.new");
+        let from = self.dir.join(&temporary);
+        let to = self.dir.join(&name);
         let keep_free =
             write_zeros.map_or(0, |control| control.keep_free_bytes.load(Ordering::Relaxed));
         let create = || {
@@ -258,12 +267,17 @@ impl Job {
             let path = self.dir.join(name);
             let failed = |source| WriteError { action: "discard", path: path.clone(), source };
             match recycle {
-                Some((name, size)) => {
-                    let spare_path = self.dir.join(name);
+                Some(Recycling { spare_name, size }) => {
+                    let spare_path = self.dir.join(spare_name);
                     self.file_system.rename(&path, &spare_path).map_err(failed)?;
                     // The handle of a sealed segment is read-only.
                     let file = self.file_system.open(&spare_path).map_err(failed)?;
-                    spares.push(Spare { name: name.clone(), file, size: *size, zeroed: false });
+                    spares.push(Spare {
+                        name: spare_name.clone(),
+                        file,
+                        size: *size,
+                        zeroed: false,
+                    });
                 }
                 None => match self.file_system.remove(&path) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -306,12 +320,13 @@ impl Log {
         }
         let repair = self.repair_work();
         // The requester resumes after `discard_work` has released the segment.
-        let _requester = self.housekeeping.replacing.take_if(|_| repair.is_none());
+        let _requester = if repair.is_none() { self.housekeeping.replacing.take() } else { None };
         let work = repair.or_else(|| self.discard_work()).or_else(|| self.surplus_work());
         let work = work.or_else(|| self.prepare_work()).or_else(|| self.table_work());
         let work = work.or_else(|| self.rewrite_work())?;
         let job = self.job(work);
-        (self.housekeeping.running, self.housekeeping.is_rewriting) = (true, job.is_rewrite());
+        self.housekeeping.running = true;
+        self.housekeeping.is_rewriting = job.is_rewrite();
         Some(job)
     }
 
@@ -373,7 +388,10 @@ impl Log {
             self.housekeeping.sweep.finish();
             return None;
         };
-        self.housekeeping.next_number += u64::from(matches!(work, Work::Rewrite(_)));
+        // An index file creates no segment, so only a rewrite uses up the number.
+        if matches!(work, Work::Rewrite(_)) {
+            self.housekeeping.next_number += 1;
+        }
         Some(work)
     }
 
@@ -452,16 +470,13 @@ impl Log {
                 files.push(Discard { name: index_name(number), recycle: None });
             }
             // A file that a reader has open must not be overwritten, so it is removed instead.
-            let recycle = segment.open.map(|open| open.file).filter(|file| {
-                !segment.cold
-                    && segment.size >= size
-                    && Arc::strong_count(file) == 1
-                    && spares_needed > 0
-            });
-            let recycle = recycle.map(|_| {
+            let is_unshared = segment.open.is_some_and(|open| Arc::strong_count(&open.file) == 1);
+            let mut recycle = None;
+            if is_unshared && !segment.cold && segment.size >= size && spares_needed > 0 {
                 spares_needed -= 1;
-                (spare_name(housekeeping.take_number()), segment.size)
-            });
+                let spare_name = spare_name(housekeeping.take_number());
+                recycle = Some(Recycling { spare_name, size: segment.size });
+            }
             files.push(Discard { name, recycle });
         }
         Some(Work::Discard { files })
@@ -469,7 +484,8 @@ impl Log {
 
     /// Applies the result of a job. Its changes become durable with the next flush.
     pub fn finish_job(&mut self, done: JobDone) -> Result<(), Arc<WriteError>> {
-        (self.housekeeping.running, self.housekeeping.is_rewriting) = (false, false);
+        self.housekeeping.running = false;
+        self.housekeeping.is_rewriting = false;
         self.apply_outcome(done)
     }
 
@@ -508,9 +524,8 @@ impl Log {
     /// Schedules the deletion of all but `spares` spare segments.
     pub(crate) fn release_spares(&mut self, spares: usize) {
         let housekeeping = &mut self.housekeeping;
-        housekeeping
-            .surplus
-            .extend(housekeeping.spares.drain(spares.min(housekeeping.spares.len())..));
+        let kept = spares.min(housekeeping.spares.len());
+        housekeeping.surplus.extend(housekeeping.spares.drain(kept..));
     }
 
     /// Seals the active segment early if entries are rejected for lack of space although most of
@@ -524,7 +539,8 @@ impl Log {
         }
         let used = self.active.position.at - self.active.start;
         self.view.state_mut().recount_segments(&[self.active.number]);
-        let live = self.view.state().segments.get(&self.active.number).map(|it| it.live_bytes);
+        let live =
+            self.view.state().segments.get(&self.active.number).map(|segment| segment.live_bytes);
         if self.staged_bytes() == 0 && live.is_some_and(|live| live <= used / 4) {
             self.rotate().map_err(|error| self.fail(error))?;
         }

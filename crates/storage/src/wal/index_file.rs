@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::cold::{Contents, decode_footer, encode_footer};
-use super::format::{file_name, u32_at};
+use super::format::{hot_file_name, u32_at};
 use super::index::runs::{POINT_BYTES, Run};
 use super::index::state::{Segment, State};
 use super::log::Log;
@@ -58,7 +58,11 @@ fn decode(bytes: &[u8], number: u64, salt: u32) -> Option<Contents> {
     let is_intact = header.starts_with(&MAGIC)
         && u32_at(header, 8) == VERSION
         && u32_at(header, 12) == crc32c::crc32c(checked);
-    decode_footer(checked.strip_prefix(&identity(number, salt)[..]).filter(|_| is_intact)?)
+    if !is_intact {
+        return None;
+    }
+    let footer = checked.strip_prefix(&identity(number, salt)[..])?;
+    decode_footer(footer)
 }
 
 /// Returns the runs that the index of a segment lists, or `None` if it has no valid index.
@@ -68,8 +72,10 @@ pub(crate) fn read(
     number: u64,
     salt: u32,
 ) -> Option<Contents> {
+    // The file is only a cache. After any error, the caller scans the segment instead.
     let file = file_system.open(&dir.join(index_name(number))).ok()?;
-    let mut bytes = vec![0; usize::try_from(file.size().ok()?).ok()?];
+    let size = file.size().ok()?;
+    let mut bytes = vec![0; usize::try_from(size).ok()?];
     file.read_at(&mut bytes, 0).ok()?;
     decode(&bytes, number, salt)
 }
@@ -109,7 +115,7 @@ impl Indexing {
         let path = dir.join(index_name(self.number));
         let write = || -> io::Result<_> {
             file_system.replace_file(&path, &self.bytes)?;
-            file_system.open(&dir.join(file_name(self.number, false)))
+            file_system.open(&dir.join(hot_file_name(self.number)))
         };
         match write() {
             Ok(file) => Ok(Indexed { number: self.number, file }),
@@ -148,7 +154,7 @@ impl Log {
                 && !segment.has_index_file
                 && segment.size >= MIN_PRELIMINARY_BYTES
                 && !self.view.damage.contains(*number);
-            if let Some(open) = segment.open.as_ref().filter(|_| needs_index) {
+            if needs_index && let Some(open) = &segment.open {
                 files.push((*number, encode(*number, open.salt, &contents(&state, *number))));
             }
         }
@@ -170,9 +176,10 @@ impl Log {
             segment.is_indexed = true;
             segment.has_index_file = true;
             // Recycling counts the references to one handle, so a reader's handle must stay in use.
-            if let Some(open) = segment.open.as_mut().filter(|it| Arc::strong_count(&it.file) == 1)
+            if let Some(open) = &mut segment.open
+                && Arc::strong_count(&open.file) == 1
             {
-                open.file = self.handles.adopt(self.dir.join(file_name(number, false)), file);
+                open.file = self.handles.adopt(self.dir.join(hot_file_name(number)), file);
             }
         }
         self.housekeeping.note_change();
@@ -191,7 +198,9 @@ mod tests {
     fn two_groups() -> Contents {
         let run = |term, first: u64, at: u64| {
             let mut run = Run::new(term, 7, first);
-            (0..4).for_each(|n| run.add(first + n, at + n * 40_000, 20_000));
+            for n in 0..4 {
+                run.add(first + n, at + n * 40_000, 20_000);
+            }
             run
         };
         vec![(GroupId(1), vec![run(2, 1, 4096)]), (GroupId(5), vec![run(3, 100, 24_096)])]

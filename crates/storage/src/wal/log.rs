@@ -89,19 +89,20 @@ impl Log {
 
     /// Adds writes to the batch, all or none. They take effect with the next flush.
     pub fn stage(&mut self, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
-        self.stage_for(WriteClass::of(&writes, false), writes)
+        self.stage_for(WriteClass::of(&writes, WriteClass::Grow), writes)
     }
 
     /// Like [`stage`](Self::stage), for space-reclaiming entries.
     pub fn stage_freeing(&mut self, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
-        self.stage_for(WriteClass::of(&writes, true), writes)
+        self.stage_for(WriteClass::of(&writes, WriteClass::Free), writes)
     }
 
     fn stage_for(&mut self, class: WriteClass, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
         if self.failed.is_some() {
             return Err(SubmitError::Failed);
         }
-        let (bytes, max) = (encoded_len(&writes), self.config.queue_bytes);
+        let bytes = encoded_len(&writes);
+        let max = self.config.queue_bytes;
         if bytes > max {
             return Err(SubmitError::TooLarge { bytes, max });
         }
@@ -133,7 +134,8 @@ impl Log {
                 }
                 Write::Reset { group, next, term, keep, filling } => {
                     let keep = Ranges::from_indexes(&keep);
-                    let (next, term) = (next.0, term.0);
+                    let next = next.0;
+                    let term = term.0;
                     self.stage_op(Op::Reset { group, next, term, keep, filling });
                 }
                 Write::Filled { group } => self.stage_op(Op::Filled { group }),
@@ -214,7 +216,7 @@ impl Log {
         let (bytes, next) = self.batch.finish(self.active.open.salt, from);
         let path = || self.dir.join(self.active.file_name());
         let failed = |action, source| WriteError { action, path: path(), source };
-        self.blocks.write(&self.active, bytes).map_err(|e| failed("write", e))?;
+        self.blocks.write(&self.active, bytes).map_err(|error| failed("write", error))?;
         let mut synced = Ok(());
         if !mutants::is(Mutant::AckBeforeSync) {
             synced = self.active.open.file.sync_data();
@@ -222,7 +224,7 @@ impl Log {
         if mutants::is(Mutant::RetriedSync) && synced.is_err() {
             synced = self.active.open.file.sync_data();
         }
-        synced.map_err(|e| failed("sync", e))?;
+        synced.map_err(|error| failed("sync", error))?;
         self.stats.written_bytes += bytes.len() as u64;
         self.active.position = next;
         Ok(from.at)
@@ -239,7 +241,8 @@ impl Log {
                     let mut at = batch_start + u64::from(at);
                     for entry in entries {
                         let bytes = (RECORD_HEADER + entry.payload.len()) as u64;
-                        let (term, index) = (entry.term.0, entry.index.0);
+                        let term = entry.term.0;
+                        let index = entry.index.0;
                         let location = EntryLocation { term, index, at, bytes };
                         state.add_entry(group, segment, location, Some(entry));
                         at += bytes;

@@ -63,6 +63,7 @@ use crate::config::Config;
 use crate::error::{Fault, OpenError, ReadError, SubmitError, WriteError};
 use crate::file_system::FileSystem;
 use crate::types::{Durable, GroupState, IoToken, Write};
+use admission::WriteClass;
 use loss_marker::LossMarker;
 use recovery::OnLoss;
 use writer::{PanicGuard, Shared, Writer, run_jobs};
@@ -149,7 +150,8 @@ impl Wal {
         };
         let worker_shared = Arc::clone(&shared);
         let panic_guard = || PanicGuard { shared: Arc::clone(&shared), dir: dir.to_owned() };
-        let (writer_guard, worker_guard) = (panic_guard(), panic_guard());
+        let writer_guard = panic_guard();
+        let worker_guard = panic_guard();
         let mut threads = Threads { shared, loss, writer: None, worker: None };
         let housekeep = move || {
             let _guard = worker_guard;
@@ -167,7 +169,7 @@ impl Wal {
     /// Atomically queues writes and returns the token that [`durable`](Self::durable) reports once
     /// they are synced. Never waits for the disk. Readers see the writes when they are durable.
     pub fn submit(&self, mut writes: Vec<Write>) -> Result<IoToken, SubmitError> {
-        self.threads.shared.submit(&mut writes, false)
+        self.threads.shared.submit(&mut writes, WriteClass::Grow)
     }
 
     /// Like [`submit`](Self::submit), for space-reclaiming entries such as acks and deletes. They
@@ -179,7 +181,7 @@ impl Wal {
     /// Like [`submit_freeing`](Self::submit_freeing), but leaves rejected writes to the caller for a
     /// retry. `writes` is empty if they are accepted.
     pub fn try_submit_freeing(&self, writes: &mut Vec<Write>) -> Result<IoToken, SubmitError> {
-        self.threads.shared.submit(writes, true)
+        self.threads.shared.submit(writes, WriteClass::Free)
     }
 
     /// Checks that `bytes` of entries would be accepted now, for a caller that must know before it

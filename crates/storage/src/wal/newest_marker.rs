@@ -10,7 +10,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::format::{file_name, parse_name};
+use super::format::{hot_file_name, parse_name};
 use super::log::Log;
 use crate::file_system::{FileSystem as _, RealFileSystem};
 
@@ -75,14 +75,11 @@ impl WalFiles {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             names => names?,
         };
-        let hot = names.iter().filter_map(|name| parse_name(name)).filter(|(_, cold)| !cold);
-        let newest = hot.map(|(number, _)| number).max();
+        let hot = names.iter().filter_map(|name| parse_name(name)).filter(|name| !name.cold);
+        let newest = hot.map(|name| name.number).max();
         let marked = names.iter().filter_map(|name| parse_marker(name)).max();
-        let missing = marked.filter(|_| marked > newest);
-        Ok(Self {
-            has_segments: newest.is_some(),
-            missing_newest: missing.map(|number| file_name(number, false)),
-        })
+        let missing = if marked > newest { marked } else { None };
+        Ok(Self { has_segments: newest.is_some(), missing_newest: missing.map(hot_file_name) })
     }
 }
 

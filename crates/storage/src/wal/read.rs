@@ -120,27 +120,29 @@ impl ReadPlan {
         let mut read_ahead = ReadAhead::new(&self.points, self.at, first, last);
         let mut at = self.at;
         let mut chunk = if into.is_outline { SINGLE_ENTRY_BYTES as usize } else { READ_MIN };
-        for want in self.wanted.iter().flat_map(|span| span.start..=span.end) {
-            at = read_ahead.seek(want, at);
+        for wanted_index in self.wanted.iter().flat_map(|span| span.start..=span.end) {
+            at = read_ahead.seek(wanted_index, at);
             loop {
                 window.chunk = chunk.min(read_ahead.for_header(at));
                 let header = window.header(at)?;
                 let payload_at = at + RECORD_HEADER as u64;
-                let record = at;
+                let record_at = at;
                 chunk = into.read_bytes(header.len as usize);
                 at += header.size();
-                if header.kind != Kind::Entry || header.group != self.group.0 || header.index < want
+                if header.kind != Kind::Entry
+                    || header.group != self.group.0
+                    || header.index < wanted_index
                 {
                     continue;
                 }
-                if header.index > want {
-                    return Err(SegmentReadError::Corrupt(record));
+                if header.index > wanted_index {
+                    return Err(SegmentReadError::Corrupt(record_at));
                 }
                 if !into.has_capacity(header.len as usize) {
-                    return Ok(Some(ResumePoint { at: record, index: want }));
+                    return Ok(Some(ResumePoint { at: record_at, index: wanted_index }));
                 }
                 let term = Term(header.term);
-                let index = Index(want);
+                let index = Index(wanted_index);
                 let kind = header.entry_kind;
                 if into.is_outline && kind == EntryKind::Command {
                     let entry = Entry { term, index, kind, payload: Bytes::new() };
@@ -152,7 +154,7 @@ impl ReadPlan {
                 let intact = crc32c::crc32c(&payload) == header.payload_crc;
                 let skips_check = mutants::is(Mutant::PayloadUnchecked);
                 if !intact && !skips_check {
-                    return Err(SegmentReadError::Corrupt(record));
+                    return Err(SegmentReadError::Corrupt(record_at));
                 }
                 into.push(Entry { term, index, kind, payload });
                 break;

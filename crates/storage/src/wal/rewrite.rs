@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use consensus::GroupId;
 
-use super::cold::{ColdWriter, Contents};
-use super::format::{HEADERS_LEN, file_name};
+use super::cold::{ColdWriter, Contents, FinishedSegment};
+use super::format::{HEADERS_LEN, cold_file_name, file_name};
 use super::housekeeping::Work;
 use super::index::ranges::Span;
 use super::index::state::{Install, Op, OpenFile, Segment, State};
@@ -56,41 +56,46 @@ pub(crate) struct Rewritten {
     size: u64,
     sources: Vec<u64>,
     contents: Contents,
-    /// The group, segment and offset of each corrupt entry that was found.
-    corrupt: Vec<(GroupId, u64, u64)>,
+    corrupt: Vec<CorruptEntry>,
     is_repair: bool,
+}
+
+/// The location of a corrupt entry that a rewrite found.
+struct CorruptEntry {
+    group: GroupId,
+    segment: u64,
+    offset: u64,
+}
+
+/// A sealed segment that may become the source of a rewrite.
+#[derive(Clone, Copy)]
+pub(crate) struct Candidate<'a> {
+    pub(crate) number: u64,
+    pub(crate) segment: &'a Segment,
 }
 
 /// Plans an index file or a rewrite into segment `number`, if either is worthwhile.
 pub(crate) fn choose(log: &Log, number: u64) -> Option<Work> {
     let state = log.view.state();
-    // The segments of a faulty group are preserved for diagnosis and repair.
-    let faulty = state.groups.values().filter(|group| group.fault.is_some());
-    let preserved: BTreeSet<u64> =
-        faulty.flat_map(|group| group.runs.iter().map(|run| run.segment)).collect();
-    let sealed = |(number, segment): &(&u64, &Segment)| {
-        **number != log.active.number
-            && segment.open.is_some()
-            && !preserved.contains(number)
-            && !(log.view.damage.has_session() && log.view.damage.contains(**number))
-    };
-    let sealed: Vec<(&u64, &Segment)> = state.segments.iter().filter(sealed).collect();
-    let sources = match (log.is_full(), excess_hot(&sealed, &log.config)) {
-        (true, _) => choose_cheapest(&sealed, &log.config).into_iter().collect(),
-        (false, excess) if excess.is_empty() => {
-            let garbage = choose_garbage(&sealed, &log.config);
-            match garbage.is_empty() {
-                true => log.housekeeping.sweep.choose(&sealed, log.config.segment_bytes),
-                false => garbage,
+    let candidates = candidates(log, &state);
+    let sources = if log.is_full() {
+        Vec::from_iter(choose_cheapest(&candidates, &log.config))
+    } else {
+        let mut excess = excess_hot(&candidates, &log.config);
+        if let Some(&oldest) = excess.first() {
+            // An index file is much cheaper than a rewrite, so only the other segments are copied.
+            if let Some(indexing) = Indexing::plan(log, &state, oldest) {
+                return Some(Work::Index(indexing));
             }
-        }
-        (false, mut excess) => {
-            let indexing = |number: &u64| Indexing::plan(log, &state, *number);
-            if let Some(oldest) = indexing(&excess[0]) {
-                return Some(Work::Index(oldest));
-            }
-            excess.retain(|number| indexing(number).is_none());
+            excess.retain(|number| Indexing::plan(log, &state, *number).is_none());
             excess
+        } else {
+            let garbage = choose_garbage(&candidates, &log.config);
+            if garbage.is_empty() {
+                log.housekeeping.sweep.choose(&candidates, log.config.segment_bytes)
+            } else {
+                garbage
+            }
         }
     };
     if sources.is_empty() {
@@ -101,11 +106,34 @@ pub(crate) fn choose(log: &Log, number: u64) -> Option<Work> {
     Some(Work::Rewrite(Rewrite { number, salt, sources, plans, copies: None }))
 }
 
+/// Returns the sealed segments that a rewrite may read, oldest first.
+fn candidates<'a>(log: &Log, state: &'a State) -> Vec<Candidate<'a>> {
+    // The segments of a faulty group are preserved for diagnosis and repair.
+    let faulty = state.groups.values().filter(|group| group.fault.is_some());
+    let preserved: BTreeSet<u64> =
+        faulty.flat_map(|group| group.runs.iter().map(|run| run.segment)).collect();
+    let damage = &log.view.damage;
+    let awaits_repair = |number: u64| damage.has_session() && damage.contains(number);
+    let mut candidates = Vec::new();
+    for (&number, segment) in &state.segments {
+        let is_sealed = number != log.active.number;
+        if is_sealed
+            && segment.open.is_some()
+            && !preserved.contains(&number)
+            && !awaits_repair(number)
+        {
+            candidates.push(Candidate { number, segment });
+        }
+    }
+    candidates
+}
+
 impl Rewrite {
     /// Plans the rewrite of the damaged segment `source`, unless it has no entries to move.
     pub(crate) fn repair(log: &Log, number: u64, source: u64, mut copies: Copies) -> Option<Self> {
         copies.retain(|(group, index), copy| log.view.term(*group, *index) == Some(copy.term));
-        let (sources, copies) = (vec![source], Some(copies));
+        let sources = vec![source];
+        let copies = Some(copies);
         let plans = plans(&log.view.state(), &sources);
         let salt = (log.file_system.nonce() >> 32) as u32;
         (!plans.is_empty()).then_some(Self { number, salt, sources, plans, copies })
@@ -126,7 +154,7 @@ impl Rewrite {
         }
         let failed = |source| WriteError { action: "rewrite", path: temporary.clone(), source };
         let Some(moved) = copied.map_err(failed)? else { return Ok(None) };
-        let path = dir.join(file_name(self.number, true));
+        let path = dir.join(cold_file_name(self.number));
         file_system.rename(&temporary, &path).map_err(failed)?;
         file_system.sync_dir(dir).map_err(failed)?;
         Ok(Some(moved))
@@ -140,9 +168,10 @@ impl Rewrite {
     ) -> io::Result<Option<Rewritten>> {
         let file = file_system.create(path)?;
         let mut writer = ColdWriter::new(&*file, self.number, self.salt);
-        let mut corrupt: Vec<(GroupId, u64, u64)> = Vec::new();
+        let mut corrupt: Vec<CorruptEntry> = Vec::new();
         for plan in &self.plans {
-            if corrupt.last().is_some_and(|(group, ..)| *group == plan.group) {
+            // The plans are sorted by group, and a group with a corrupt entry is left out.
+            if corrupt.last().is_some_and(|entry| entry.group == plan.group) {
                 continue;
             }
             let copied = match &self.copies {
@@ -154,14 +183,19 @@ impl Rewrite {
                 Ok(false) => return Ok(None),
                 Err(SegmentReadError::Io(error)) => return Err(error),
                 Err(SegmentReadError::Corrupt(at)) => {
-                    corrupt.push((plan.group, plan.segment, at));
+                    corrupt.push(CorruptEntry {
+                        group: plan.group,
+                        segment: plan.segment,
+                        offset: at,
+                    });
                     writer.drop_group(plan.group);
                 }
             }
         }
-        let (end, size, contents) = writer.finish()?;
+        let FinishedSegment { footer_at: end, size, contents } = writer.finish()?;
         let open = OpenFile { file, salt: self.salt };
-        let (number, sources) = (self.number, self.sources.clone());
+        let number = self.number;
+        let sources = self.sources.clone();
         let is_repair = self.copies.is_some();
         Ok(Some(Rewritten { number, open, end, size, sources, contents, corrupt, is_repair }))
     }
@@ -203,59 +237,71 @@ fn copy_damaged_run(
         writer.push(plan.group, entry)?;
         Ok(!cancel.load(Ordering::Relaxed))
     });
-    match visited.map_err(SegmentReadError::Io)? {
-        false if !cancel.load(Ordering::Relaxed) => Err(SegmentReadError::Corrupt(plan.at)),
-        is_complete => Ok(is_complete),
+    let is_complete = visited.map_err(SegmentReadError::Io)?;
+    // Unless it was cancelled, the visit stopped at an entry that has no copy.
+    if !is_complete && !cancel.load(Ordering::Relaxed) {
+        return Err(SegmentReadError::Corrupt(plan.at));
     }
+    Ok(is_complete)
 }
 
 /// The segment to move on a full disk: the one that needs the least free space, among those that
 /// would return at least 1/8 of a segment.
-fn choose_cheapest(sealed: &[(&u64, &Segment)], config: &Config) -> Option<u64> {
-    let gain = |segment: &Segment| segment.size.saturating_sub(segment.live_bytes);
-    let worthwhile = sealed.iter().filter(|(_, segment)| gain(segment) >= config.segment_bytes / 8);
-    worthwhile.min_by_key(|(_, segment)| segment.live_bytes).map(|(number, _)| **number)
+fn choose_cheapest(candidates: &[Candidate<'_>], config: &Config) -> Option<u64> {
+    let worthwhile = candidates.iter().filter(|Candidate { segment, .. }| {
+        let freed_bytes = segment.size.saturating_sub(segment.live_bytes);
+        freed_bytes >= config.segment_bytes / 8
+    });
+    let cheapest = worthwhile.min_by_key(|candidate| candidate.segment.live_bytes)?;
+    Some(cheapest.number)
 }
 
 /// The oldest hot segments, if there are more than `hot_segments`.
-fn excess_hot(sealed: &[(&u64, &Segment)], config: &Config) -> Vec<u64> {
-    let mut hot: Vec<u64> =
-        sealed.iter().filter(|(_, it)| it.is_hot()).map(|(number, _)| **number).collect();
+fn excess_hot(candidates: &[Candidate<'_>], config: &Config) -> Vec<u64> {
+    let hot = candidates.iter().filter(|candidate| candidate.segment.is_hot());
+    let mut hot: Vec<u64> = hot.map(|candidate| candidate.number).collect();
     // The active segment counts too.
-    let is_over = hot.len() + 1 > config.hot_segments;
-    hot.truncate(if is_over {
-        hot.len().saturating_sub(YOUNG_SEGMENTS).clamp(1, MAX_SOURCES)
-    } else {
-        0
-    });
+    let hot_count = hot.len() + 1;
+    if hot_count <= config.hot_segments {
+        return Vec::new();
+    }
+    let old_count = hot.len().saturating_sub(YOUNG_SEGMENTS);
+    hot.truncate(old_count.clamp(1, MAX_SOURCES));
     hot
 }
 
 /// The segments that are mostly dead, or else the small cold ones if there are many.
-fn choose_garbage(sealed: &[(&u64, &Segment)], config: &Config) -> Vec<u64> {
-    let hot: Vec<_> = sealed.iter().filter(|(_, segment)| segment.is_hot()).collect();
-    let percent = u64::from(config.rewrite_live_percent);
-    let dead = |segment: &Segment, percent: u64| {
-        segment.live_bytes * 100 <= (segment.end - segment.start) * percent
-    };
-    let old = &hot[..hot.len().saturating_sub(YOUNG_SEGMENTS)];
-    let mut sources: Vec<u64> = old
-        .iter()
-        .filter(|(_, segment)| dead(segment, percent))
-        .map(|(number, _)| **number)
-        .collect();
-    let cold = || sealed.iter().filter(|(_, segment)| !segment.is_hot());
-    sources.extend(cold().filter(|(_, s)| dead(s, percent / 2)).map(|(number, _)| **number));
-    sources.truncate(MAX_SOURCES);
-    if sources.is_empty() {
-        let small = |segment: &Segment| segment.size < config.segment_bytes / MERGE_FACTOR as u64;
-        let candidates: Vec<u64> =
-            cold().filter(|(_, s)| small(s)).map(|(number, _)| **number).collect();
-        if candidates.len() >= MERGE_FACTOR {
-            return candidates;
+fn choose_garbage(candidates: &[Candidate<'_>], config: &Config) -> Vec<u64> {
+    let (hot, cold): (Vec<&Candidate<'_>>, Vec<_>) =
+        candidates.iter().partition(|candidate| candidate.segment.is_hot());
+    let old_hot = &hot[..hot.len().saturating_sub(YOUNG_SEGMENTS)];
+    let live_percent = u64::from(config.rewrite_live_percent);
+    let mut sources = Vec::new();
+    for candidate in old_hot {
+        if is_mostly_dead(candidate.segment, live_percent) {
+            sources.push(candidate.number);
         }
     }
-    sources
+    // The lower threshold for cold segments limits write amplification.
+    for candidate in &cold {
+        if is_mostly_dead(candidate.segment, live_percent / 2) {
+            sources.push(candidate.number);
+        }
+    }
+    if !sources.is_empty() {
+        sources.truncate(MAX_SOURCES);
+        return sources;
+    }
+
+    let small_bytes = config.segment_bytes / MERGE_FACTOR as u64;
+    let small = cold.iter().filter(|candidate| candidate.segment.size < small_bytes);
+    let small: Vec<u64> = small.map(|candidate| candidate.number).collect();
+    if small.len() >= MERGE_FACTOR { small } else { Vec::new() }
+}
+
+/// Returns true if at most `live_percent` of the segment's data is live.
+fn is_mostly_dead(segment: &Segment, live_percent: u64) -> bool {
+    segment.live_bytes * 100 <= (segment.end - segment.start) * live_percent
 }
 
 /// Every live entry of the sources, by group, then by index.
@@ -266,9 +312,8 @@ pub(crate) fn plans(state: &State, sources: &[u64]) -> Vec<ReadPlan> {
             let wanted: Vec<Span> = log.live(run.span).collect();
             let segment = &state.segments[&run.segment];
             let first = wanted.first().map_or(0, |span| span.start);
-            let (Some(open), Some(point)) = (segment.open.clone(), run.point_before(first)) else {
-                continue;
-            };
+            let Some(open) = segment.open.clone() else { continue };
+            let Some(point) = run.point_before(first) else { continue };
             plans.push(ReadPlan {
                 group: *group,
                 segment: run.segment,
@@ -286,12 +331,12 @@ pub(crate) fn plans(state: &State, sources: &[u64]) -> Vec<ReadPlan> {
 impl Log {
     /// Stages the record that puts the move into effect.
     pub(crate) fn finish_rewrite(&mut self, moved: Rewritten) {
-        for (group, segment, offset) in moved.corrupt {
+        for CorruptEntry { group, segment, offset } in moved.corrupt {
             self.view.report_damage(segment, offset);
             if moved.is_repair || self.view.damage.has_session() {
                 continue;
             }
-            let cold = self.view.state().segments.get(&segment).is_some_and(|s| s.cold);
+            let cold = self.view.state().segments.get(&segment).is_some_and(|segment| segment.cold);
             let fault = Fault { file: file_name(segment, cold), offset };
             tracing::error!(%group, %fault, "log entry is corrupt on disk");
             if let Some(log) = self.view.state_mut().groups.get_mut(&group) {
@@ -300,7 +345,7 @@ impl Log {
             self.housekeeping.faults.push((group, fault.clone()));
             self.admission.mark(group, fault);
         }
-        let path = self.dir.join(file_name(moved.number, true));
+        let path = self.dir.join(cold_file_name(moved.number));
         let file = self.handles.adopt(path, moved.open.file);
         let segment = Segment {
             cold: true,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::admission::WriteClass;
 use super::batch::{BatchBuffer, Position};
 use super::checkpoint::{self, EncodedCheckpoint};
-use super::format::{HEADERS_LEN, Kind, RecordHeader, SegmentHeader, file_name, sector_up};
+use super::format::{HEADERS_LEN, Kind, RecordHeader, SegmentHeader, hot_file_name, sector_up};
 use super::index::state::{OpenFile, Segment};
 use super::log::Log;
 use crate::error::{SubmitError, WriteError};
@@ -27,7 +27,7 @@ pub(crate) struct ActiveSegment {
 
 impl ActiveSegment {
     pub(crate) fn file_name(&self) -> String {
-        file_name(self.number, false)
+        hot_file_name(self.number)
     }
 
     /// Returns its entry for the index.
@@ -78,8 +78,9 @@ pub(crate) fn activate(
     head: &SegmentHead,
 ) -> Result<ActiveSegment, WriteError> {
     let (bytes, header) = encode_head(file_system, &spare, head);
-    let name = file_name(head.number, false);
-    let (from, to) = (dir.join(&spare.name), dir.join(&name));
+    let name = hot_file_name(head.number);
+    let from = dir.join(&spare.name);
+    let to = dir.join(&name);
     let failed = |action, path: &Path| {
         let path = path.to_owned();
         move |source: io::Error| WriteError { action, path, source }

@@ -8,6 +8,7 @@
 use super::housekeeping::SPARES;
 use super::index::state::Segment;
 use super::log::Log;
+use super::rewrite::Candidate;
 
 /// A sweep leaves at most one dead byte for this many live ones.
 const LIVE_BYTES_PER_DEAD_BYTE: u64 = 2;
@@ -33,25 +34,36 @@ impl Sweep {
 
     /// Returns the sources of the sweep's next rewrite. Their live entries fit into one segment,
     /// unless there is only one source.
-    pub(crate) fn choose(&self, sealed: &[(&u64, &Segment)], segment_bytes: u64) -> Vec<u64> {
+    pub(crate) fn choose(&self, sealed: &[Candidate<'_>], segment_bytes: u64) -> Vec<u64> {
         if !self.is_running {
             return Vec::new();
         }
-        let mut candidates = sealed.to_vec();
-        candidates.retain(|(number, segment)| segment.cold || **number < self.young_from);
-        let live: u64 = candidates.iter().map(|(_, segment)| segment.live_bytes).sum();
-        let mut dead: u64 = candidates.iter().map(|(_, segment)| dead_bytes(segment)).sum();
-        candidates.retain(|(_, segment)| is_wasteful(segment.live_bytes, dead_bytes(segment)));
-        candidates.sort_by_key(|(_, segment)| segment.live_bytes * 1000 / dead_bytes(segment));
+        let mut live = 0;
+        let mut dead = 0;
+        let mut candidates = Vec::new();
+        for &Candidate { number, segment } in sealed {
+            let is_young = !segment.cold && number >= self.young_from;
+            if is_young {
+                continue;
+            }
+            live += segment.live_bytes;
+            dead += dead_bytes(segment);
+            if is_wasteful(segment.live_bytes, dead_bytes(segment)) {
+                candidates.push(Candidate { number, segment });
+            }
+        }
+        // The emptiest segments come first.
+        let live_per_dead = |segment: &Segment| segment.live_bytes * 1000 / dead_bytes(segment);
+        candidates.sort_by_key(|candidate| live_per_dead(candidate.segment));
         let mut sources = Vec::new();
         let mut moved = 0;
-        for (number, segment) in candidates.into_iter().take(MAX_SOURCES) {
+        for Candidate { number, segment } in candidates.into_iter().take(MAX_SOURCES) {
             moved += segment.live_bytes;
             if !is_wasteful(live, dead) || (moved > segment_bytes && !sources.is_empty()) {
                 break;
             }
             dead -= dead_bytes(segment);
-            sources.push(*number);
+            sources.push(number);
         }
         sources
     }

@@ -321,11 +321,11 @@ fn collect_cached(log: &Group, requested: &Ranges, first: u64, into: &mut EntryB
 /// Plans the read of `first` and the following entries of its run.
 fn plan(state: &State, group: GroupId, log: &Group, requested: &Ranges, first: u64) -> Step {
     let Some(run) = log.run_of(first) else { return Step::End };
-    let segment = state.segments.get(&run.segment);
-    let open = segment.and_then(|segment| segment.open.clone());
-    let (Some(segment), Some(open), Some(point)) = (segment, open, run.point_before(first)) else {
-        return Step::Lost(run.segment);
-    };
+    let lost = Step::Lost(run.segment);
+    let Some(segment) = state.segments.get(&run.segment) else { return lost };
+    let Some(open) = segment.open.clone() else { return lost };
+    let Some(point) = run.point_before(first) else { return lost };
+    // The plan ends where the tail cache starts.
     let last = log.tail.first().map_or(run.span.end, |cached| run.span.end.min(cached - 1));
     let wanted =
         wanted(log, requested, Span::new(first, last.max(first))).take(MAX_SPANS).collect();

@@ -65,7 +65,7 @@ pub(crate) struct Shared {
 }
 
 struct Queue {
-    submits: VecDeque<(Vec<Write>, usize)>,
+    submits: VecDeque<Submit>,
     /// The size of `submits` and of the batch being written.
     bytes: usize,
     token: IoToken,
@@ -81,6 +81,13 @@ struct Queue {
     stopping: bool,
     failed: bool,
     stats: Stats,
+}
+
+/// The writes of one call of [`Shared::submit`].
+struct Submit {
+    writes: Vec<Write>,
+    /// Their encoded size.
+    bytes: usize,
 }
 
 /// The cached result of the free-space check for each class of write.
@@ -149,9 +156,10 @@ impl Shared {
     pub(crate) fn submit(
         &self,
         writes: &mut Vec<Write>,
-        freeing: bool,
+        entry_class: WriteClass,
     ) -> Result<IoToken, SubmitError> {
-        let (bytes, max) = (encoded_len(writes), self.config.queue_bytes);
+        let bytes = encoded_len(writes);
+        let max = self.config.queue_bytes;
         if bytes > max {
             return Err(SubmitError::TooLarge { bytes, max });
         }
@@ -162,10 +170,10 @@ impl Shared {
         if queue.bytes + bytes > max {
             return Err(SubmitError::QueueFull);
         }
-        queue.space.for_class(WriteClass::of(writes, freeing))?;
+        queue.space.for_class(WriteClass::of(writes, entry_class))?;
         queue.admission.admit(writes)?;
         queue.bytes += bytes;
-        queue.submits.push_back((std::mem::take(writes), bytes));
+        queue.submits.push_back(Submit { writes: std::mem::take(writes), bytes });
         queue.token = IoToken(queue.token.0 + 1);
         let token = queue.token;
         // A notification is a system call even if no thread waits.
@@ -177,7 +185,8 @@ impl Shared {
     }
 
     pub(crate) fn room_for(&self, bytes: usize, freeing: bool) -> Result<(), SubmitError> {
-        let (queue, max) = (self.queue(), self.config.queue_bytes);
+        let queue = self.queue();
+        let max = self.config.queue_bytes;
         if queue.failed || queue.stopping {
             return Err(SubmitError::Failed);
         }
@@ -326,9 +335,9 @@ impl Writer {
         let mut is_idle = false;
         let mut queue = self.shared.queue();
         loop {
-            let idle = queue.submits.is_empty() && queue.done.is_none() && !queue.stopping;
+            let has_input = !queue.submits.is_empty() || queue.done.is_some() || queue.stopping;
             let has_request = queue.shrink_to.is_some() || queue.replacement.is_some();
-            if !idle || has_request || self.log.staged_bytes() > 0 {
+            if has_input || has_request || self.log.staged_bytes() > 0 {
                 break;
             }
             queue.is_writer_waiting = true;
@@ -356,7 +365,7 @@ impl Writer {
             is_idle,
         };
         while input.bytes < self.shared.config.batch_bytes
-            && let Some((writes, bytes)) = queue.submits.pop_front()
+            && let Some(Submit { writes, bytes }) = queue.submits.pop_front()
         {
             input.bytes += bytes;
             input.submits.push_back(writes);

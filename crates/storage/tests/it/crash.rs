@@ -43,7 +43,9 @@ pub(crate) fn survive(mut world: World, seed: u64) -> Result<World, String> {
 
 #[test]
 pub(crate) fn power_loss_keeps_acknowledged_writes() {
-    let (mut rewritten, mut flushes, mut runs) = (0, 0, 0);
+    let mut rewritten = 0;
+    let mut flushes = 0;
+    let mut runs = 0;
     for seed in sim::costly_seeds(150) {
         let world = World::new(seed, tiny());
         let mut world = survive(world, seed).unwrap_or_else(|e| panic!("seed {seed}: {e}"));

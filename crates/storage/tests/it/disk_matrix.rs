@@ -18,8 +18,17 @@ struct Recorded {
     disk: SimDisk,
     config: Config,
     model: Model,
-    /// For each flush: the newest segment, its used length, and the acknowledged state.
-    steps: Vec<(PathBuf, u64, Model)>,
+    /// One step for each flush.
+    steps: Vec<RecordedStep>,
+}
+
+struct RecordedStep {
+    /// The newest segment.
+    file: PathBuf,
+    /// The bytes of that segment that are in use.
+    used: u64,
+    /// The acknowledged state.
+    model: Model,
 }
 
 /// Records a run until `enough` returns true.
@@ -35,7 +44,7 @@ fn record(seed: u64, config: Config, mut enough: impl FnMut(&World) -> bool) -> 
         let newest = newest(&world.disk);
         let bytes = world.disk.contents(&newest).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1);
-        steps.push((newest, used, world.acked.clone()));
+        steps.push(RecordedStep { file: newest, used, model: world.acked.clone() });
     }
     let model = world.acked.clone();
     let config = world.config.clone();
@@ -114,7 +123,7 @@ fn read_group(view: &LogView, group: GroupId) -> Result<Vec<storage::Entry>, Rea
 fn check_cut(recorded: &Recorded, path: &Path, len: u64, log: &Log, recovery: &Recovery) {
     assert!(recovery.faulty.is_empty() && recovery.damage.is_empty(), "len {len}: {recovery:?}");
     let mut expected = None;
-    for (file, used, model) in &recorded.steps {
+    for RecordedStep { file, used, model } in &recorded.steps {
         if file.as_path() < path || (file == path && *used <= len) {
             expected = Some(model);
         }
@@ -131,7 +140,7 @@ pub(crate) fn truncation_at_any_byte_keeps_complete_batches() {
     let recorded = small_run();
     let path = newest(&recorded.disk);
     let bytes = recorded.disk.contents(&path).unwrap();
-    let end = recorded.steps.last().unwrap().1;
+    let end = recorded.steps.last().unwrap().used;
     // The headers and checkpoints are durable before the file is renamed, so start after them.
     let head = 1024 + 2 * 512;
     for len in head..=end {
@@ -161,7 +170,7 @@ fn small_run() -> Recorded {
 pub(crate) fn bit_flip_in_newest_segment_is_detected() {
     let recorded = small_run();
     let path = newest(&recorded.disk);
-    let end = recorded.steps.last().unwrap().1;
+    let end = recorded.steps.last().unwrap().used;
     let every = if sim::seeds(1).end > 1 { 1 } else { 7 };
     for bit in (0..end * 8).step_by(every) {
         let disk = recorded.disk.fork(bit);
@@ -263,7 +272,8 @@ fn long_run() -> Recorded {
 #[test]
 pub(crate) fn bit_flip_in_old_segment_affects_only_its_groups() {
     let recorded = long_run();
-    let (mut spared, mut hit) = (0, 0);
+    let mut spared = 0;
+    let mut hit = 0;
     for path in recorded.disk.files() {
         if path == newest(&recorded.disk) || path.extension().is_none_or(|e| e == "spare") {
             continue;
@@ -323,7 +333,7 @@ pub(crate) fn zeroed_middle_sector_is_corruption() {
     let path = newest(&recorded.disk);
     let bytes = recorded.disk.contents(&path).unwrap();
     // Skip the last batch: only a batch with a successor is known to be acknowledged.
-    let last = recorded.steps[recorded.steps.len() - 2].1;
+    let last = recorded.steps[recorded.steps.len() - 2].used;
     for sector in (1024 + 2 * 512) / 512..last / 512 {
         let at = usize::try_from(sector * 512).unwrap();
         let mut bad = bytes.clone();
@@ -344,10 +354,11 @@ pub(crate) fn misdirected_batch_is_detected() {
     let path = newest(&recorded.disk);
     let bytes = recorded.disk.contents(&path).unwrap();
     let ends: Vec<usize> =
-        recorded.steps.iter().map(|(_, end, _)| usize::try_from(*end).unwrap()).collect();
+        recorded.steps.iter().map(|step| usize::try_from(step.used).unwrap()).collect();
     let mut swapped = 0;
     for (a, b) in (1..ends.len()).flat_map(|b| (1..b).map(move |a| (a, b))) {
-        let (first, second) = (ends[a - 1]..ends[a], ends[b - 1]..ends[b]);
+        let first = ends[a - 1]..ends[a];
+        let second = ends[b - 1]..ends[b];
         if first.len() != second.len() || first.is_empty() {
             continue;
         }

@@ -168,7 +168,8 @@ pub(crate) fn failed_write_stops_log() {
 pub(crate) fn log_failure_notifies_all_waiters() {
     let disk = SimDisk::new(1);
     let (wal, _) = Wal::open(Arc::new(disk.clone()), Path::new(DIR), tiny()).unwrap();
-    let (mut durable, failure) = (wal.durable(), wal.failure());
+    let mut durable = wal.durable();
+    let failure = wal.failure();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let token = wal.submit(vec![append(1)]).unwrap();
     runtime.block_on(durable.wait_for(|durable| durable.token >= token)).unwrap();

@@ -58,9 +58,14 @@ impl Fixture {
         append(&wal, LAST).await;
         drop(wal);
         let files = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
-        let newest = files.filter(|path| path.extension().is_some_and(|it| it == "wal")).max();
+        let newest =
+            files.filter(|path| path.extension().is_some_and(|extension| extension == "wal")).max();
         let newest = newest.unwrap();
-        let at = fs::read(&newest).unwrap().windows(LAST.len()).position(|it| it == LAST).unwrap();
+        let at = fs::read(&newest)
+            .unwrap()
+            .windows(LAST.len())
+            .position(|window| window == LAST)
+            .unwrap();
         Self { dir, newest, batch: at / SECTOR * SECTOR, earlier_mark }
     }
 
@@ -91,7 +96,8 @@ async fn lost_writes_are_reported_until_cleared() {
             println!("fault {number} after {earlier_entries} entries");
             let log = Fixture::new(earlier_entries).await;
             fault(&log);
-            let (dir, before) = (log.dir.path(), fs::read(&log.newest).ok());
+            let dir = log.dir.path();
+            let before = fs::read(&log.newest).ok();
             let error = open(dir).err().expect("the loss is detected");
             assert!(matches!(&error, OpenError::Corrupt { file, .. } if *file == log.newest));
             assert!(fs::read(&log.newest).ok() == before, "a rejected log is unchanged");

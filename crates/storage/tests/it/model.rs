@@ -43,7 +43,8 @@ impl Model {
                 for entry in entries {
                     let payload = entry.payload.clone();
                     group.entries.insert(entry.index.0, (entry.term.0, payload));
-                    (group.last, group.last_term) = (entry.index.0, entry.term.0);
+                    group.last = entry.index.0;
+                    group.last_term = entry.term.0;
                 }
             }
             Write::HardState { hard_state, .. } => group.hard_state = *hard_state,
@@ -61,8 +62,10 @@ impl Model {
                 group.entries.retain(|index, _| *index > through.0 || kept(*index));
             }
             Write::Reset { next, term, keep, filling, .. } => {
-                (group.base, group.base_term) = (next.0 - 1, term.0);
-                (group.last, group.last_term) = (group.base, group.base_term);
+                group.base = next.0 - 1;
+                group.base_term = term.0;
+                group.last = group.base;
+                group.last_term = group.base_term;
                 let kept = |index: u64| keep.iter().any(|range| range.contains(&Index(index)));
                 group.entries.retain(|index, _| *index < next.0 && kept(*index));
                 group.filling = *filling;
@@ -120,7 +123,8 @@ impl ModelGroup {
             && state.filling == self.filling
             && state.faulty.is_none();
         if !same {
-            let (base, last) = (self.base, self.last);
+            let base = self.base;
+            let last = self.last;
             return Err(format!("is {state:?}, should have base {base} and last {last}"));
         }
         self.compare_missing(id, view, rng)?;
@@ -229,8 +233,10 @@ impl Workload {
             }
             26 => {
                 let next = log.last + self.rng.range(1..50);
-                let (filling, keep) = (self.rng.chance(3, 4), self.keep(log.last.max(1)));
-                let (next, term) = (Index(next), Term(log.last_term + 1));
+                let filling = self.rng.chance(3, 4);
+                let keep = self.keep(log.last.max(1));
+                let next = Index(next);
+                let term = Term(log.last_term + 1);
                 Write::Reset { group, next, term, keep, filling }
             }
             27..=29 if log.filling => Write::Filled { group },
@@ -281,7 +287,8 @@ impl Workload {
 
     fn hard_state(&mut self) -> HardState {
         let voted_for = self.rng.chance(1, 2).then(|| NodeId(self.rng.range(0..5)));
-        let (term, commit) = (self.rng.range(0..1_000), self.rng.range(0..1_000));
+        let term = self.rng.range(0..1_000);
+        let commit = self.rng.range(0..1_000);
         let forgotten = (Term(self.rng.range(0..3)), Index(self.rng.range(0..3)));
         HardState { term: Term(term), voted_for, commit: Index(commit), forgotten }
     }

@@ -26,7 +26,8 @@ fn entry(group: GroupId, index: u64) -> Entry {
 }
 
 fn open(dir: &Path) -> Wal {
-    let (segment_bytes, queue_bytes) = (64 << 10, 4 << 10);
+    let segment_bytes = 64 << 10;
+    let queue_bytes = 4 << 10;
     let config = Config { segment_bytes, queue_bytes, cache_bytes: 0, ..Config::default() };
     let (wal, recovery) = Wal::open(Arc::new(RealFileSystem), dir, config).unwrap();
     assert_eq!(recovery.damage, []);
@@ -50,9 +51,9 @@ async fn make_cold(wal: &Wal) {
 
 fn damage(dir: &Path, extension: &str, change: Damage) -> PathBuf {
     let mut files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
-    let path = files.find(|path| path.extension().is_some_and(|it| it == extension)).unwrap();
+    let path = files.find(|path| path.extension().is_some_and(|found| found == extension)).unwrap();
     let mut bytes = fs::read(&path).unwrap();
-    let at = bytes.windows(9).position(|it| it == b"entry 1/3").unwrap();
+    let at = bytes.windows(9).position(|window| window == b"entry 1/3").unwrap();
     change(&mut bytes, at);
     fs::write(&path, bytes).unwrap();
     path
@@ -84,7 +85,7 @@ async fn scrubbed_damage_is_repaired_only_with_matching_copies() {
         }
         assert_eq!(copies.iter().filter(|(group, _)| *group == GROUPS[0]).count(), lost);
         let foreign =
-            copies.iter().cloned().map(|(group, it)| (group, Entry { term: Term(2), ..it }));
+            copies.iter().cloned().map(|(group, entry)| (group, Entry { term: Term(2), ..entry }));
         assert_eq!(wal.replace_segment(fault, foreign.collect()).await, lost == 0);
         assert!(wal.replace_segment(fault, copies).await);
         assert_eq!((wal.damaged_segments(), wal.damage_found()), (Vec::new(), 1));

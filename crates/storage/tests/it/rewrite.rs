@@ -39,7 +39,8 @@ fn start_rewrite(world: &mut World, last: &mut u64) -> Job {
 fn appends_continue_during_rewrite_until_hot_segments_double() {
     let mut world = World::new(1, tiny());
     world.try_open().unwrap();
-    let (mut last, control) = (0, JobControl::default());
+    let mut last = 0;
+    let control = JobControl::default();
     let rewrite = start_rewrite(&mut world, &mut last);
     let rejection = loop {
         world.log().replenish_spares(&control).unwrap();
@@ -69,7 +70,8 @@ fn run_jobs(world: &mut World) {
 
 /// Fills a log with the live entries of two groups, and returns it with their number.
 fn indexed_log() -> (World, u64) {
-    let (mut world, mut last) = (World::new(1, tiny()), 0);
+    let mut world = World::new(1, tiny());
+    let mut last = 0;
     world.try_open().unwrap();
     while world.log().stats().cold_segments < 5 {
         append(&mut world, 2, &mut last).unwrap();

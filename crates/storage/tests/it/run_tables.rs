@@ -51,7 +51,9 @@ fn checkpoint_does_not_grow_with_runs_of_older_segments() {
     assert!(large <= small + 1024, "{small} and {large} bytes");
     assert!(segments(&log.disk, "runs").len() <= 12, "tables are merged");
     let mut log = log.restart();
-    (1..=GROUPS).for_each(|group| log.assert_complete(group, LEN));
+    for group in 1..=GROUPS {
+        log.assert_complete(group, LEN);
+    }
 
     log.log.allow_run_tables(true);
     log.write((1..=GROUPS).map(|group| Write::Remove { group: GroupId(group) }).collect());

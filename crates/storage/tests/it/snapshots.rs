@@ -31,7 +31,8 @@ fn save(disk: &SimDisk, index: u64) -> Result<u64, SnapshotError> {
 
 #[test]
 fn power_loss_leaves_old_or_new_snapshot() {
-    let (mut old, mut new) = (0, 0);
+    let mut old = 0;
+    let mut new = 0;
     for seed in sim::seeds(300) {
         let mut rng = Rng::new(seed);
         let disk = SimDisk::new(rng.next_u64());

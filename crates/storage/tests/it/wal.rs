@@ -124,13 +124,14 @@ fn compaction_frees_space_and_retains_kept_ranges() {
 #[test]
 fn truncate_reset_and_remove_survive_reopening() {
     let dir = tempfile::tempdir().unwrap();
-    let (reset, removed) = (GroupId(2), GroupId(3));
+    let reset = GroupId(2);
+    let removed = GroupId(3);
     {
         let wal = open(dir.path());
         for group in [GROUP, reset, removed] {
-            (1..=50).for_each(|index| {
+            for index in 1..=50 {
                 append(&wal, group, index, 20);
-            });
+            }
         }
         let replaced = Entry::command(Term(6), Index(31), Bytes::from("new"));
         let writes = vec![

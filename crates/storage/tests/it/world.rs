@@ -45,7 +45,8 @@ impl World {
         let disk = SimDisk::new(rng.next_u64());
         let groups = rng.range(1..9);
         let workload = Workload::new(rng.fork(), groups);
-        let (acked, staged) = (Model::default(), Model::default());
+        let acked = Model::default();
+        let staged = Model::default();
         Self {
             disk,
             config,

@@ -11,7 +11,7 @@ use consensus::{GroupId, Index};
 
 use super::ranges::{Ranges, Span};
 use super::runs::Run;
-use super::state::{EntryLocation, Group, Segment, State};
+use super::state::{EntryLocation, Group, State};
 use crate::mutants::{self, Mutant};
 
 impl Group {
@@ -26,7 +26,9 @@ impl Group {
         }
         let mut position = self.runs.partition_point(|run| run.span.start < index);
         let before = position.checked_sub(1);
-        if let Some(before) = before.filter(|before| index < self.runs[*before].span.end)
+        // An entry that falls into a hole of the preceding run splits that run.
+        if let Some(before) = before
+            && index < self.runs[before].span.end
             && !mutants::is(Mutant::RefillNoSplit)
         {
             // Clip both halves to their live entries, because the adjacent holes may be filled
@@ -38,6 +40,7 @@ impl Group {
             let right = run.clipped(Span::new(next, run.span.end));
             self.runs.splice(before..=before, [left, right]);
         }
+        // The entry extends the preceding run only if it directly follows that run's last record.
         let follows = |run: &Run| {
             let is_next = self.filled_to == Some(run.span.end);
             is_next && run.segment == segment && run.term == term
@@ -91,19 +94,17 @@ impl Group {
 impl State {
     /// Returns the groups with uncompacted entries in the oldest sealed hot segments, oldest first.
     pub(crate) fn pinning(&self, segments: usize) -> Vec<GroupId> {
-        let sealed = |(number, segment): &(&u64, &Segment)| {
-            segment.is_hot()
-                && self.segments.last_key_value().is_some_and(|(last, _)| last != *number)
-        };
-        let oldest: BTreeSet<u64> =
-            self.segments.iter().filter(sealed).take(segments).map(|(number, _)| *number).collect();
+        let active = self.segments.last_key_value().map(|(number, _)| *number);
+        let hot = self.segments.iter().filter(|(_, segment)| segment.is_hot());
+        let sealed = hot.map(|(number, _)| *number).filter(|number| Some(*number) != active);
+        let oldest: BTreeSet<u64> = sealed.take(segments).collect();
         let mut pinning: BTreeMap<u64, Vec<GroupId>> = BTreeMap::new();
         for (group, log) in &self.groups {
             // A new snapshot releases only entries above `base`.
             let uncompacted = log.runs.iter().filter(|run| log.base < run.span.end);
-            if let Some(first) =
-                uncompacted.map(|run| run.segment).filter(|n| oldest.contains(n)).min()
-            {
+            let pinned =
+                uncompacted.map(|run| run.segment).filter(|number| oldest.contains(number));
+            if let Some(first) = pinned.min() {
                 pinning.entry(first).or_default().push(*group);
             }
         }

@@ -99,8 +99,8 @@ mod tests {
             let naive = |spans: &[Span]| -> BTreeSet<u64> {
                 spans.iter().flat_map(|span| span.start..=span.end).collect()
             };
-            let (ranges_a, ranges_b) =
-                (Ranges::from_spans(a.clone()), Ranges::from_spans(b.clone()));
+            let ranges_a = Ranges::from_spans(a.clone());
+            let ranges_b = Ranges::from_spans(b.clone());
             prop_assert_eq!(set(&ranges_a), naive(&a));
             let both = ranges_a.intersect(&ranges_b);
             prop_assert_eq!(set(&both), &naive(&a) & &naive(&b));
@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn empty_and_unbounded_spans_are_handled() {
-        let (unbounded, empty) = (Span::new(5, u64::MAX), Span::new(3, 2));
+        let unbounded = Span::new(5, u64::MAX);
+        let empty = Span::new(3, 2);
         let ranges = Ranges::from_spans([unbounded, empty, Span::new(u64::MAX, u64::MAX)]);
         assert!(ranges.within(Span::new(0, u64::MAX)).eq([unbounded]));
         assert_eq!((ranges.count(Span::new(9, 8)), ranges.last_before(0)), (0, None));

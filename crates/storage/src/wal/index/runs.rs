@@ -121,8 +121,11 @@ pub(crate) fn relocate(runs: &mut Vec<Run>, sources: &[u64], moved: &[Run]) {
             continue;
         }
         // Clip to `run`, so that entries truncated during the rewrite do not reappear.
-        let same = moved.iter().filter(|new| new.term == run.term);
-        relocated.extend(same.filter_map(|new| Some(new.clipped(new.span.intersect(run.span)?))));
+        for copy in moved.iter().filter(|copy| copy.term == run.term) {
+            if let Some(overlap) = copy.span.intersect(run.span) {
+                relocated.push(copy.clipped(overlap));
+            }
+        }
     }
     *runs = relocated;
 }

@@ -417,7 +417,9 @@ impl State {
 
     /// Recomputes the live bytes of every segment. Needed after recovery.
     pub(crate) fn recount(&mut self) {
-        self.segments.values_mut().for_each(|segment| segment.live_bytes = 0);
+        for segment in self.segments.values_mut() {
+            segment.live_bytes = 0;
+        }
         for log in self.groups.values() {
             account(&mut self.segments, log, u64::saturating_add);
         }
@@ -445,15 +447,15 @@ impl State {
     /// until their group is repaired.
     pub(crate) fn dead_segments(&self, active: u64) -> Vec<u64> {
         // The `live_bytes` estimate usually avoids the exact check.
-        let idle =
-            |(number, segment): &(&u64, &Segment)| **number != active && segment.live_bytes == 0;
-        let idle: Vec<u64> = self.segments.iter().filter(idle).map(|(number, _)| *number).collect();
+        let empty = self.segments.iter().filter(|(_, segment)| segment.live_bytes == 0);
+        let idle: Vec<u64> =
+            empty.map(|(number, _)| *number).filter(|number| *number != active).collect();
         if idle.is_empty() {
             return idle;
         }
         let runs = self.groups.values().flat_map(|log| log.runs.iter().map(|run| run.segment));
         let faults = self.groups.values().filter_map(|log| log.fault.as_ref());
-        let corrupt = faults.filter_map(|fault| parse_name(&fault.file).map(|(number, _)| number));
+        let corrupt = faults.filter_map(|fault| parse_name(&fault.file).map(|name| name.number));
         let used: BTreeSet<u64> = runs.chain(corrupt).collect();
         idle.into_iter().filter(|number| !used.contains(number)).collect()
     }

@@ -28,7 +28,8 @@ impl Tail {
     pub(crate) fn from(&self, index: u64) -> Option<impl Iterator<Item = &Entry>> {
         let first = self.first()?;
         let skip = usize::try_from(index.checked_sub(first)?).ok()?;
-        (skip < self.entries.len()).then(|| self.entries.iter().skip(skip).map(|c| &c.entry))
+        (skip < self.entries.len())
+            .then(|| self.entries.iter().skip(skip).map(|cached| &cached.entry))
     }
 
     pub(crate) fn first(&self) -> Option<u64> {
@@ -43,6 +44,7 @@ pub(crate) struct TailCache {
     bytes: usize,
     count: usize,
     stamp: u64,
+    /// The group and stamp of each entry, oldest first. May include entries that are gone.
     order: VecDeque<(GroupId, u64)>,
 }
 

@@ -7,7 +7,10 @@ use std::sync::Arc;
 
 use crate::error::OpenError;
 use crate::file_system::{File, FileSystem};
-use crate::wal::format::{BadHeader, HEADERS_LEN, SegmentHeader, VERSION, file_name, parse_name};
+use crate::wal::format::{
+    BadHeader, HEADERS_LEN, SegmentHeader, SegmentName, VERSION, cold_file_name, hot_file_name,
+    parse_name,
+};
 use crate::wal::index_file::index_name;
 use crate::wal::newest_marker::parse_marker;
 use crate::wal::run_table::file::parse_table_name;
@@ -35,13 +38,16 @@ impl Files {
         for name in file_system.list(dir).map_err(io_error("list", dir))? {
             let number = name.get(..16).and_then(|digits| u64::from_str_radix(digits, 16).ok());
             match (parse_name(&name), number) {
-                (Some((number, cold)), _) => {
-                    if cold { &mut files.cold } else { &mut files.hot }.push(number);
-                }
+                (Some(segment), _) if segment.cold => files.cold.push(segment.number),
+                (Some(segment), _) => files.hot.push(segment.number),
                 (None, Some(number)) if name == index_name(number) => files.indexes.push(number),
                 (None, Some(_)) if name.ends_with(".spare") => files.spares.push(name),
                 (None, Some(_)) if name.ends_with(".new") => files.unfinished.push(name),
-                _ if parse_table_name(&name).is_some() => files.run_tables.extend(number),
+                _ if parse_table_name(&name).is_some() => {
+                    if let Some(number) = number {
+                        files.run_tables.insert(number);
+                    }
+                }
                 _ if parse_marker(&name).is_some() => files.marked = files.marked.max(number),
                 _ => continue,
             }
@@ -59,15 +65,23 @@ impl Files {
         file_system: &dyn FileSystem,
         dir: &Path,
         spare_size: u64,
-        is_referenced: impl Fn(u64, bool) -> bool,
+        is_referenced: impl Fn(SegmentName) -> bool,
         is_indexed: impl Fn(u64) -> bool,
     ) -> Result<Vec<Spare>, OpenError> {
         let mut remove = self.unfinished.clone();
-        remove.extend(self.indexes.iter().copied().filter(|it| !is_indexed(*it)).map(index_name));
-        let segments = self.hot.iter().map(|n| (*n, false));
-        for (number, cold) in segments.chain(self.cold.iter().map(|n| (*n, true))) {
-            if !is_referenced(number, cold) {
-                remove.push(file_name(number, cold));
+        for &number in &self.indexes {
+            if !is_indexed(number) {
+                remove.push(index_name(number));
+            }
+        }
+        for &number in &self.hot {
+            if !is_referenced(SegmentName { number, cold: false }) {
+                remove.push(hot_file_name(number));
+            }
+        }
+        for &number in &self.cold {
+            if !is_referenced(SegmentName { number, cold: true }) {
+                remove.push(cold_file_name(number));
             }
         }
         let mut spares = Vec::new();

@@ -13,7 +13,7 @@ use super::scan::{ScannedRecord, scan};
 use crate::error::{Fault, OpenError};
 use crate::wal::batch::Position;
 use crate::wal::cold::{Contents, read_entries, read_footer};
-use crate::wal::format::{Kind, SegmentHeader, file_name};
+use crate::wal::format::{Kind, SegmentHeader, cold_file_name, file_name, hot_file_name};
 use crate::wal::index::ranges::{Ranges, Span};
 use crate::wal::index::runs::Run;
 use crate::wal::index::state::{OpenFile, State};
@@ -79,7 +79,8 @@ impl<'a> Locator<'a> {
 
     fn locate_segment(&mut self, number: u64) -> Result<(), OpenError> {
         let segment = &self.recoverer.state.segments[&number];
-        let (cold, end) = (segment.cold, segment.end);
+        let cold = segment.cold;
+        let end = segment.end;
         let name = file_name(number, cold);
         let path = self.recoverer.dir.join(&name);
         let opened = OpenedSegment::new(&*self.recoverer.file_system, &path, number)?;
@@ -148,14 +149,15 @@ impl<'a> Locator<'a> {
         };
         let scanned = scan(&mut source, &header, from, Some(end), &mut visit)?;
         for corruption in scanned.corruption {
-            self.recoverer.report_corruption(&file_name(header.number, false), corruption.at);
+            self.recoverer.report_corruption(&hot_file_name(header.number), corruption.at);
             self.corruption.entry(header.number).or_insert(corruption.at);
         }
         Ok(())
     }
 
     fn note_entry(&mut self, segment: u64, found: &ScannedRecord) {
-        let (group, index) = (GroupId(found.header.group), found.header.index);
+        let group = GroupId(found.header.group);
+        let index = found.header.index;
         let Some(log) = self.recoverer.state.groups.get_mut(&group) else { return };
         let at = log.runs.partition_point(|run| run.span.end < index);
         let Some(run) = log.runs.get_mut(at) else { return };
@@ -180,7 +182,7 @@ impl<'a> Locator<'a> {
         let contents = match read_footer(&mut source, &header)? {
             Some(contents) => contents,
             None => {
-                let name = file_name(header.number, true);
+                let name = cold_file_name(header.number);
                 self.recoverer.report_corruption(&name, end);
                 let (contents, corrupt_at) = read_entries(&mut source, &header, end)?;
                 if let Some(at) = corrupt_at {
@@ -220,6 +222,7 @@ impl<'a> Locator<'a> {
                 continue;
             }
             let mut covered = 0;
+            // The first segment that lacks a live entry.
             let mut missing = None;
             for run in &log.runs {
                 let live: u64 = log.live_count(run.span);
@@ -228,14 +231,17 @@ impl<'a> Locator<'a> {
                     Some(found) => log.live(run.span).map(|span| found.count(span)).sum(),
                     None => 0,
                 };
-                if run.segment != newest && intact < live {
-                    missing = missing.or(Some(run.segment));
+                if missing.is_none() && run.segment != newest && intact < live {
+                    missing = Some(run.segment);
                 }
             }
             let all = log.live_count(Span::new(1, u64::MAX - 1));
-            let missing = missing.or((covered < all).then_some(newest));
+            // Live entries that no run covers were lost from the newest segment.
+            if missing.is_none() && covered < all {
+                missing = Some(newest);
+            }
             log.fault = missing.map(|number| Fault {
-                file: file_name(number, segments.get(&number).is_some_and(|s| s.cold)),
+                file: file_name(number, segments.get(&number).is_some_and(|segment| segment.cold)),
                 offset: corruption.get(&number).copied().unwrap_or(0),
             });
         }

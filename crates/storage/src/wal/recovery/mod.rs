@@ -27,7 +27,7 @@ use super::batch::{BatchBuffer, Position};
 use super::checkpoint::{self, Checkpoint};
 use super::direct_io::BlockWriter;
 use super::durable_mark::DurableMark;
-use super::format::{HEADERS_LEN, Kind, SegmentHeader, file_name};
+use super::format::{HEADERS_LEN, Kind, SegmentHeader, SegmentName, cold_file_name, hot_file_name};
 use super::handles::HandleCache;
 use super::housekeeping::Housekeeping;
 use super::index::state::{EntryLocation, OpenFile, Segment, State};
@@ -133,12 +133,12 @@ impl Recoverer {
             self.report_loss(file, offset)?;
         }
         if let Some(marked) = files.marked.filter(|marked| Some(marked) > files.hot.last()) {
-            self.report_loss(file_name(marked, false), 0)?;
+            self.report_loss(hot_file_name(marked), 0)?;
         }
         for number in files.hot.iter().rev() {
             match self.recover(*number, files) {
                 Err(OpenError::Corrupt { offset, .. }) if self.on_loss == OnLoss::Record => {
-                    self.report_loss(file_name(*number, false), offset)?;
+                    self.report_loss(hot_file_name(*number), offset)?;
                 }
                 recovered => return recovered,
             }
@@ -161,7 +161,7 @@ impl Recoverer {
     fn create(&mut self, files: &Files) -> Result<ActiveSegment, OpenError> {
         if let Some(cold) = files.cold.first() {
             // The hot segments, whose checkpoints describe the cold ones, have been deleted.
-            let name = file_name(*cold, true);
+            let name = cold_file_name(*cold);
             if self.on_loss != OnLoss::Record {
                 return Err(OpenError::Corrupt { file: self.dir.join(name), offset: 0 });
             }
@@ -185,7 +185,7 @@ impl Recoverer {
     }
 
     fn recover(&mut self, newest: u64, files: &Files) -> Result<ActiveSegment, OpenError> {
-        let name = file_name(newest, false);
+        let name = hot_file_name(newest);
         let path = self.dir.join(&name);
         let corrupt = |offset| OpenError::Corrupt { file: path.clone(), offset };
         let opened =
@@ -203,6 +203,7 @@ impl Recoverer {
         let open = OpenFile { file: Arc::clone(&file), salt: header.salt };
         let start = header.data_start();
         let size = file.size().map_err(io_error("read", &path))?;
+        // The two copies of the checkpoint take the first two LSNs.
         let position = Position { at: start, lsn: header.first_lsn + 2, chain: header.chain };
         let mut active = ActiveSegment { number: newest, open, position, start, size };
         self.state.segments.insert(newest, active.segment());
@@ -276,7 +277,9 @@ impl Recoverer {
                 _ => None,
             };
             match checkpoint {
-                Some(checkpoint) => intact = intact.or(Some(checkpoint)),
+                Some(checkpoint) if intact.is_none() => intact = Some(checkpoint),
+                // The second copy is read only to report its corruption.
+                Some(_) => {}
                 None => self.report_corruption(name, at),
             }
         }
@@ -323,9 +326,11 @@ impl Recoverer {
                     group.fault.get_or_insert(fault);
                 }
                 Affected::NoGroup => (),
-                Affected::AnyGroup => self.state.groups.values_mut().for_each(|group| {
-                    group.fault.get_or_insert(fault.clone());
-                }),
+                Affected::AnyGroup => {
+                    for group in self.state.groups.values_mut() {
+                        group.fault.get_or_insert(fault.clone());
+                    }
+                }
             }
         }
     }
@@ -382,7 +387,7 @@ impl Recoverer {
         self.state.recount();
         // The lost writes may have referred to any segment, so all are kept until the repair.
         let keeps_all = self.loss.get().is_some();
-        let is_referenced = |number: u64, cold: bool| {
+        let is_referenced = |SegmentName { number, cold }| {
             keeps_all
                 || self.state.segments.get(&number).is_some_and(|segment| segment.cold == cold)
         };

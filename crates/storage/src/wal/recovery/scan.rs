@@ -69,7 +69,9 @@ pub(crate) fn scan(
         let batch_read = match read_batch(source, header.salt, from.at)? {
             BatchRead::Intact(batch) if batch.follows(from) => {
                 scanned.end = batch.next();
-                batch.records.into_iter().for_each(&mut *visit);
+                for record in batch.records {
+                    visit(record);
+                }
                 continue;
             }
             invalid => invalid,
@@ -79,20 +81,28 @@ pub(crate) fn scan(
         let torn = truncates_corruption
             || (!lookahead.has_later_batch && batch_read.is_torn(source, header, &lookahead)?);
         if sealed.is_none() && torn {
+            // A recycled segment has old bytes after its end, so only a header or a trailer of the
+            // batch shows that a write was started there.
             let was_started = lookahead.expected_end.is_some() || batch_read.failed_at() > from.at;
-            let visible = if header.zeroed { lookahead.data_end > from.at } else { was_started };
-            scanned.torn_until = visible.then_some(lookahead.data_end);
+            let has_remains =
+                if header.zeroed { lookahead.data_end > from.at } else { was_started };
+            scanned.torn_until = has_remains.then_some(lookahead.data_end);
             return Ok(scanned);
         }
         let mut corruption = batch_read.corruption();
         if lookahead.expected_is_empty || batch_read.is_empty_batch(from.at) {
-            corruption.iter_mut().for_each(|found| found.affects = Affected::NoGroup);
+            for found in &mut corruption {
+                found.affects = Affected::NoGroup;
+            }
         }
         scanned.corruption.extend(corruption);
+        // Continue after the corruption, so that the other groups keep their entries.
         match batch_read {
             BatchRead::Corrupt(batch, _) if batch.follows(from) => {
                 scanned.end = batch.next();
-                batch.records.into_iter().for_each(&mut *visit);
+                for record in batch.records {
+                    visit(record);
+                }
             }
             _ => match lookahead.next {
                 Some(next) => scanned.end = next,
@@ -103,8 +113,11 @@ pub(crate) fn scan(
             },
         }
     }
-    if let (Some(end), true) = (sealed, header.zeroed) {
-        scanned.corruption.extend(find_non_zero(source, sector_up(end))?);
+    if header.zeroed
+        && let Some(end) = sealed
+        && let Some(corruption) = find_non_zero(source, sector_up(end))?
+    {
+        scanned.corruption.push(corruption);
     }
     Ok(scanned)
 }
@@ -141,14 +154,23 @@ impl Batch {
     }
 }
 
+/// A record with an intact header and a corrupt payload.
+#[derive(Debug)]
+pub(crate) struct CorruptRecord {
+    at: u64,
+    /// The offset after the record.
+    end: u64,
+    affects: Affected,
+}
+
 /// The result of reading one batch.
 #[derive(Debug)]
 pub(crate) enum BatchRead {
     /// A batch whose checksums all match.
     Intact(Batch),
-    /// A batch with corrupt payloads, each given with its end offset. The record headers are
-    /// intact, so the affected groups are known. `records` has only the intact records.
-    Corrupt(Batch, Vec<(Corruption, u64)>),
+    /// A batch with corrupt payloads. The record headers are intact, so the affected groups are
+    /// known. `records` has only the intact records.
+    Corrupt(Batch, Vec<CorruptRecord>),
     /// The bytes in `at..end` are not a valid record.
     Broken { at: u64, end: u64 },
 }
@@ -157,7 +179,7 @@ impl BatchRead {
     fn failed_at(&self) -> u64 {
         match self {
             Self::Intact(batch) => batch.end,
-            Self::Corrupt(_, corruption) => corruption[0].0.at,
+            Self::Corrupt(_, records) => records[0].at,
             Self::Broken { at, .. } => *at,
         }
     }
@@ -168,9 +190,10 @@ impl BatchRead {
                 let at = batch.end - u64::from(batch.trailer.bytes);
                 vec![Corruption { at, affects: Affected::AnyGroup }]
             }
-            Self::Corrupt(_, corruption) => {
-                corruption.iter().map(|(corruption, _)| corruption.clone()).collect()
-            }
+            Self::Corrupt(_, records) => records
+                .iter()
+                .map(|record| Corruption { at: record.at, affects: record.affects })
+                .collect(),
             Self::Broken { at, .. } => vec![Corruption { at: *at, affects: Affected::AnyGroup }],
         }
     }
@@ -194,8 +217,8 @@ impl BatchRead {
         let failed = match self {
             // An intact batch that belongs elsewhere is not the result of a torn write.
             Self::Intact(_) => return Ok(false),
-            Self::Corrupt(_, corruption) => {
-                corruption.iter().map(|(found, end)| (found.at, *end)).collect()
+            Self::Corrupt(_, records) => {
+                records.iter().map(|record| (record.at, record.end)).collect()
             }
             Self::Broken { at, end } => vec![(*at, *end)],
         };
@@ -244,7 +267,7 @@ pub(crate) fn read_batch(source: &mut impl Source, salt: u32, from: u64) -> io::
                 return Ok(BatchRead::Broken { at, end });
             }
             if crc32c::crc32c(payload) != header.payload_crc {
-                corruption.push((Corruption { at, affects: Affected::NoGroup }, end));
+                corruption.push(CorruptRecord { at, end, affects: Affected::NoGroup });
             }
             let batch = Batch { records, trailer, end };
             return Ok(if corruption.is_empty() {
@@ -266,7 +289,7 @@ pub(crate) fn read_batch(source: &mut impl Source, salt: u32, from: u64) -> io::
                 Kind::Checkpoint | Kind::Install => Affected::AnyGroup,
                 _ => Affected::Group(header.group),
             };
-            corruption.push((Corruption { at, affects }, end));
+            corruption.push(CorruptRecord { at, end, affects });
         }
         at = end;
     }
@@ -367,6 +390,8 @@ impl Lookahead {
         } else {
             Position { at: end, lsn: lsn + 1, chain }
         };
-        self.next = self.next.or(Some(next));
+        if self.next.is_none() {
+            self.next = Some(next);
+        }
     }
 }

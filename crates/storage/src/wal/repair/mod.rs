@@ -73,7 +73,7 @@ impl Wal {
         &self,
         fault: &Fault,
     ) -> io::Result<BTreeMap<GroupId, Vec<RangeInclusive<Index>>>> {
-        let segment = parse_name(&fault.file).map(|(number, _)| number);
+        let segment = parse_name(&fault.file).map(|name| name.number);
         let plans = plans(&self.threads.shared.view.state(), segment.as_slice());
         let mut unreadable: BTreeMap<_, Vec<RangeInclusive<Index>>> = BTreeMap::new();
         for plan in plans {
@@ -96,9 +96,10 @@ impl Wal {
     /// Returns false if the segment remains, because the disk is full or a group still has an
     /// unreadable entry in it. The other groups are moved nevertheless.
     pub async fn replace_segment(&self, fault: &Fault, copies: Vec<(GroupId, Entry)>) -> bool {
-        let segment = parse_name(&fault.file).map(|(number, _)| number);
+        let segment = parse_name(&fault.file).map(|name| name.number);
         let Some(segment) = segment.or_else(|| parse_table_name(&fault.file)) else { return false };
-        let copies = copies.into_iter().map(|(group, it)| ((group, it.index), it)).collect();
+        let copies =
+            copies.into_iter().map(|(group, entry)| ((group, entry.index), entry)).collect();
         let (done, ended) = oneshot::channel();
         self.threads.shared.replace(Replacement { segment, copies, done });
         let _dropped = ended.await;

@@ -17,7 +17,8 @@ use crate::error::{Fault, OpenError};
 use crate::file_system::{File, FileSystem as _, ReadOnlyFileSystem};
 use crate::types::GroupState;
 use crate::wal::format::{
-    HEADERS_LEN, Kind, RECORD_HEADER, RecordHeader, SegmentHeader, Trailer, file_name,
+    HEADERS_LEN, Kind, RECORD_HEADER, RecordHeader, SegmentHeader, Trailer, cold_file_name,
+    hot_file_name,
 };
 use crate::wal::index::state::OpenFile;
 use crate::wal::log::Log;
@@ -103,10 +104,11 @@ impl OfflineLog {
     /// Finds the entries of all groups, which may include removed groups.
     pub fn groups(&mut self) -> io::Result<BTreeMap<GroupId, OfflineGroup>> {
         let mut groups: BTreeMap<GroupId, OfflineGroup> = BTreeMap::new();
-        let newest = self.files.hot.last().map(|number| file_name(*number, false));
-        let is_newest_damaged = self.damage.iter().any(|it| Some(&it.file) == newest.as_ref());
-        let cold = self.files.cold.iter().map(|number| file_name(*number, true));
-        for name in cold.chain(self.files.hot.iter().map(|number| file_name(*number, false))) {
+        let newest = self.files.hot.last().map(|number| hot_file_name(*number));
+        let is_newest_damaged =
+            self.damage.iter().any(|fault| Some(&fault.file) == newest.as_ref());
+        let cold = self.files.cold.iter().map(|number| cold_file_name(*number));
+        for name in cold.chain(self.files.hot.iter().map(|number| hot_file_name(*number))) {
             let has_gaps = self.scan(&name, &mut groups)?;
             self.has_lost_writes |= has_gaps && is_newest_damaged && Some(name) == newest;
         }
@@ -121,7 +123,8 @@ impl OfflineLog {
             let mut term = states.get(id).map_or(Term(0), |state| state.last_term);
             for (index, record) in later {
                 if (is_newest_damaged || self.has_lost_writes) && record.term >= term {
-                    (group.last, term) = (index, record.term);
+                    group.last = index;
+                    term = record.term;
                     group.records.insert(index, record);
                 }
             }
@@ -137,19 +140,26 @@ impl OfflineLog {
         let Some(salt) = find_salt(&file)? else { return Ok(true) };
         let open = OpenFile { file, salt };
         let mut records = Records::new(&open, HEADERS_LEN, u64::MAX)?;
-        let (mut expected, mut has_gaps) = (HEADERS_LEN, false);
+        let mut expected = HEADERS_LEN;
+        let mut has_gaps = false;
         while let Some((header, at)) = records.next_header()? {
-            has_gaps |= at != std::mem::replace(&mut expected, records.at);
+            has_gaps |= at != expected;
+            expected = records.at;
             let RecordHeader { len, payload_crc: crc, entry_kind: kind, .. } = header;
-            let (group, index, term) =
-                (GroupId(header.group), Index(header.index), Term(header.term));
+            let group = GroupId(header.group);
+            let index = Index(header.index);
+            let term = Term(header.term);
             let was_replaced = self.log.view.term(group, index).is_some_and(|live| live > term);
             if header.kind != Kind::Entry || was_replaced {
                 continue;
             }
             let is_intact = records.payload(&header, at)?.is_some();
             let known = &mut groups.entry(group).or_default().records;
-            if known.get(&index).is_none_or(|it| (term, is_intact) >= (it.term, it.is_intact)) {
+            // A higher term wins, then an intact copy, then the later record.
+            if known
+                .get(&index)
+                .is_none_or(|earlier| (term, is_intact) >= (earlier.term, earlier.is_intact))
+            {
                 let file = Arc::clone(&open.file);
                 known.insert(index, EntryRecord { file, at, len, crc, term, kind, is_intact });
             }

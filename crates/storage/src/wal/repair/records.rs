@@ -40,18 +40,16 @@ impl Records {
             if bytes.len() < RECORD_HEADER {
                 break;
             }
-            let mut windows = bytes.windows(RECORD_HEADER).zip(self.at..self.limit);
-            // The record type is not zero and the padding is, which saves most checksums.
-            let decode = |(bytes, at): (&[u8], u64)| match bytes[12] != 0 && bytes[14] == 0 {
-                true => Some((RecordHeader::decode(bytes, salt)?, at)),
-                false => None,
-            };
-            if bytes != [0; SEARCH_BYTES]
-                && let Some((header, at)) = windows.find_map(decode)
-            {
-                self.at = at + header.size();
-                return Ok(Some((header, at)));
+            // Unused space is skipped without a search.
+            if bytes != [0; SEARCH_BYTES] {
+                for (window, at) in bytes.windows(RECORD_HEADER).zip(self.at..self.limit) {
+                    if let Some(header) = decode_candidate(window, salt) {
+                        self.at = at + header.size();
+                        return Ok(Some((header, at)));
+                    }
+                }
             }
+            // The next step overlaps this one, because a header may straddle them.
             self.at += (bytes.len() - RECORD_HEADER + 1) as u64;
         }
         Ok(None)
@@ -65,6 +63,17 @@ impl Records {
     }
 }
 
+/// Decodes the record header in `window`, if there is one.
+fn decode_candidate(window: &[u8], salt: u32) -> Option<RecordHeader> {
+    // The record type is not zero and the padding is, which saves most checksums.
+    let record_type = window[12];
+    let padding = window[14];
+    if record_type == 0 || padding != 0 {
+        return None;
+    }
+    RecordHeader::decode(window, salt)
+}
+
 impl ReadPlan {
     /// Calls `visit` with each wanted index and its entry, or `None` if that is unreadable. Stops
     /// and returns false when `visit` does.
@@ -74,14 +83,17 @@ impl ReadPlan {
     ) -> io::Result<bool> {
         let mut records = Records::new(&self.open, self.at, self.limit)?;
         let mut next = records.next_header()?;
-        for want in self.wanted.iter().flat_map(|span| span.start..=span.end) {
+        for wanted_index in self.wanted.iter().flat_map(|span| span.start..=span.end) {
+            // Skip the records of other groups and of earlier entries.
             while next.is_some_and(|(header, _)| {
-                header.kind != Kind::Entry || header.group != self.group.0 || header.index < want
+                header.kind != Kind::Entry
+                    || header.group != self.group.0
+                    || header.index < wanted_index
             }) {
                 next = records.next_header()?;
             }
-            let index = Index(want);
-            let entry = match next.filter(|(header, _)| header.index == want) {
+            let index = Index(wanted_index);
+            let entry = match next.filter(|(header, _)| header.index == wanted_index) {
                 Some((header, at)) => records.payload(&header, at)?.map(|payload| {
                     let payload = Bytes::copy_from_slice(payload);
                     Entry { term: Term(header.term), index, kind: header.entry_kind, payload }

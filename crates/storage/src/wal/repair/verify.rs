@@ -33,7 +33,9 @@ pub(super) fn scrub(
 ) -> io::Result<()> {
     let numbers: Vec<u64> = view.state().segments.keys().copied().collect();
     for number in numbers {
-        let Some(end) = view.state().segments.get(&number).map(|it| it.end) else { continue };
+        let Some(end) = view.state().segments.get(&number).map(|segment| segment.end) else {
+            continue;
+        };
         // Opened by name, because the log's own handle can still read a deleted file.
         let verdict = match OpenedSegment::new(file_system, &view.path(number), number) {
             Ok(Some(OpenedSegment { bad_copy: Some(at), .. })) => Verdict::DamagedAt(at),

@@ -29,8 +29,10 @@ pub(crate) fn table_names(number: u64) -> [String; 2] {
 /// Returns the number of the table that a file is a copy of.
 pub(crate) fn parse_table_name(name: &str) -> Option<u64> {
     let (digits, extension) = name.split_once('.')?;
-    let is_table = digits.len() == 16 && EXTENSIONS.contains(&extension);
-    u64::from_str_radix(digits, 16).ok().filter(|_| is_table)
+    if digits.len() != 16 || !EXTENSIONS.contains(&extension) {
+        return None;
+    }
+    u64::from_str_radix(digits, 16).ok()
 }
 
 fn header(number: u64) -> Vec<u8> {
