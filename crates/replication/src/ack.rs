@@ -53,7 +53,7 @@ impl Reached {
         durable.sort_unstable();
         // A majority of n members is n/2 + 1: the primary and n/2 replicas.
         let others = replicas.len().div_ceil(2);
-        let quorum = others.checked_sub(1).map_or(own, |nth| durable[durable.len() - 1 - nth]);
+        let quorum = if others == 0 { own } else { durable[durable.len() - others] };
         let all = durable.first().copied().unwrap_or(own);
         if mutants::is(Mutant::QuorumWithoutPrimary) {
             return Self([own, received.min(own), quorum, all.min(own)]);
@@ -105,9 +105,9 @@ impl AckWaiters {
         for level in AckLevel::ALL {
             let waiting = &mut self.levels[level as usize];
             let ignores_level = mutants::is(Mutant::AnswersAlone);
-            let reached = reached.up_to(if ignores_level { AckLevel::Async } else { level });
-            let reached = waiting.partition_point(|(index, _)| *index <= reached);
-            done.extend(waiting.drain(..reached).map(|(index, ticket)| (level, index, ticket)));
+            let reached_index = reached.up_to(if ignores_level { AckLevel::Async } else { level });
+            let count = waiting.partition_point(|(index, _)| *index <= reached_index);
+            done.extend(waiting.drain(..count).map(|(index, ticket)| (level, index, ticket)));
         }
         done
     }

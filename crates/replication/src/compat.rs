@@ -55,7 +55,8 @@ impl Primary {
     #[doc(hidden)]
     #[must_use]
     pub fn demote(self, me: (String, String), birth: Option<Hash>, base: Index) -> Replica {
-        Replica::from_primary(self, me.0, me.1, birth, base)
+        let (group, member) = me;
+        Replica::from_primary(self, group, member, birth, base)
     }
 }
 
@@ -70,7 +71,8 @@ impl Replica {
         birth: Option<Hash>,
         base: Index,
     ) -> Self {
-        Self::recover(me.0, me.1, recovered, birth, base)
+        let (group, member) = me;
+        Self::recover(group, member, recovered, birth, base)
     }
 
     #[deprecated(note = "use `promise_reply`")]

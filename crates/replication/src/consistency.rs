@@ -51,10 +51,26 @@ const PENDING_MAX: usize = 1024;
 /// stale.
 #[derive(Clone, Debug, Default)]
 pub struct LagClock {
-    /// The smallest observed clock difference, and the local time of that observation.
-    offset: Option<(i64, u64)>,
+    /// The smallest observed clock difference.
+    offset: Option<ClockOffset>,
     fresh_as_of_ms: Option<u64>,
-    pending: VecDeque<(Index, u64)>,
+    /// The stamps whose entries are not visible yet, oldest first.
+    pending: VecDeque<Stamp>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ClockOffset {
+    /// The local time minus the primary's time.
+    difference_ms: i64,
+    /// The local time of the observation.
+    observed_ms: u64,
+}
+
+/// The end of the primary's log at a time of its clock.
+#[derive(Clone, Copy, Debug)]
+struct Stamp {
+    last: Index,
+    stamp_ms: u64,
 }
 
 /// Tolerated clock drift: 1 ms in this many. Without it, steady drift would eventually count as
@@ -70,11 +86,13 @@ impl LagClock {
 
     /// Updates the clock offset from a recent reading of the primary's clock.
     pub fn observe_clock(&mut self, primary_ms: u64, now_ms: u64) {
-        let offset = now_ms.cast_signed().wrapping_sub(primary_ms.cast_signed());
-        let (min_offset, at_ms) = self.offset.unwrap_or((offset, now_ms));
-        let drifted = min_offset + (now_ms.saturating_sub(at_ms) / DRIFT_ONE_IN).cast_signed();
-        if offset <= drifted {
-            self.offset = Some((offset, now_ms));
+        let difference_ms = now_ms.cast_signed().wrapping_sub(primary_ms.cast_signed());
+        let is_smallest = self.offset.is_none_or(|smallest| {
+            let drift_ms = now_ms.saturating_sub(smallest.observed_ms) / DRIFT_ONE_IN;
+            difference_ms <= smallest.difference_ms + drift_ms.cast_signed()
+        });
+        if is_smallest {
+            self.offset = Some(ClockOffset { difference_ms, observed_ms: now_ms });
         }
     }
 
@@ -85,18 +103,18 @@ impl LagClock {
             // it.
             self.pending.pop_back();
         }
-        self.pending.push_back((last, stamp_ms));
+        self.pending.push_back(Stamp { last, stamp_ms });
     }
 
     /// Returns the estimated offset of the local clock from the primary's.
     #[must_use]
     pub fn offset_ms(&self) -> Option<i64> {
-        self.offset.map(|(offset, _)| offset)
+        self.offset.map(|offset| offset.difference_ms)
     }
 
     /// Records that entries up to `visible` are visible to readers.
     pub fn visible(&mut self, visible: Index) {
-        while let Some(&(last, stamp_ms)) = self.pending.front()
+        while let Some(&Stamp { last, stamp_ms }) = self.pending.front()
             && (last <= visible || mutants::is(Mutant::ContactIsFreshness))
         {
             self.pending.pop_front();
@@ -152,7 +170,9 @@ mod tests {
 
     fn history() -> Epochs {
         let mut epochs = Epochs::default();
-        [at(1, 1), at(1, 4), at(3, 5), at(3, 8)].into_iter().for_each(|p| epochs.push(p));
+        for position in [at(1, 1), at(1, 4), at(3, 5), at(3, 8)] {
+            epochs.push(position);
+        }
         epochs
     }
 

@@ -12,17 +12,24 @@ pub(crate) struct Counters {
     pub(crate) sessions: u64,
 }
 
-/// Log writes in progress, each with the last index that it makes durable.
+/// The log writes in progress, and the last token that was issued.
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
     last: IoToken,
-    pending: VecDeque<(IoToken, Index)>,
+    pending: VecDeque<PendingWrite>,
+}
+
+#[derive(Debug)]
+struct PendingWrite {
+    token: IoToken,
+    /// The last index that the write makes durable.
+    head: Index,
 }
 
 impl Tokens {
     pub(crate) fn next(&mut self, head: Index) -> IoToken {
         self.last = IoToken(self.last.0 + 1);
-        self.pending.push_back((self.last, head));
+        self.pending.push_back(PendingWrite { token: self.last, head });
         self.last
     }
 
@@ -30,8 +37,8 @@ impl Tokens {
     /// pending.
     pub(crate) fn durable(&mut self, token: IoToken) -> Option<Index> {
         let mut durable = None;
-        while let Some((_, head)) = self.pending.pop_front_if(|(pending, _)| *pending <= token) {
-            durable = Some(head);
+        while let Some(write) = self.pending.pop_front_if(|write| write.token <= token) {
+            durable = Some(write.head);
         }
         durable
     }
@@ -41,8 +48,8 @@ impl Tokens {
         if mutants::is(Mutant::OldWritesCount) {
             return;
         }
-        for (_, head) in &mut self.pending {
-            *head = last.min(*head);
+        for write in &mut self.pending {
+            write.head = write.head.min(last);
         }
     }
 
@@ -53,6 +60,6 @@ impl Tokens {
 
     /// Drops the writes past `last`, which the log rejected.
     pub(crate) fn roll_back(&mut self, last: Index) {
-        self.pending.retain(|(_, head)| *head <= last);
+        self.pending.retain(|write| write.head <= last);
     }
 }

@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn digest_is_order_independent_and_reversible() {
-        let (one, two) = (record(1, "1"), record(2, "2"));
+        let one = record(1, "1");
+        let two = record(2, "2");
         let mut forward = Digest::default();
         forward.replace(b"a", None, Some(&one));
         forward.replace(b"b", None, Some(&two));

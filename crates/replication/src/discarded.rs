@@ -69,7 +69,9 @@ mod tests {
     fn snapshot_epochs_identify_discarded_entries() {
         let at = |epoch, index| Position { epoch: Epoch(epoch), index: Index(index) };
         let mut epochs = Epochs::default();
-        [at(1, 1), at(3, 4)].into_iter().for_each(|position| epochs.push(position));
+        for position in [at(1, 1), at(3, 4)] {
+            epochs.push(position);
+        }
         let is_discarded = |position| is_discarded(position, &epochs, Index(6));
         assert!(!is_discarded(at(1, 3)) && !is_discarded(at(3, 5)));
         assert!(is_discarded(at(1, 4)) && is_discarded(at(2, 6)) && is_discarded(at(1, 7)));

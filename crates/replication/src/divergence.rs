@@ -56,8 +56,10 @@ pub fn assess(
         |digest: &&Sum| votes.iter().filter(|vote| vote == digest).count() > members / 2;
     let majority = votes.iter().find(has_majority).copied();
     if !own.is_credible() {
-        let agree = theirs.windows(2).all(|pair| pair[0] == pair[1]);
-        let truth = majority.or_else(|| theirs.first().copied().filter(|_| agree));
+        // Without a majority, the other members decide if they are unanimous.
+        let is_unanimous = theirs.windows(2).all(|pair| pair[0] == pair[1]);
+        let unanimous = if is_unanimous { theirs.first().copied() } else { None };
+        let truth = majority.or(unanimous);
         return Finding::Wrong { truth };
     }
     match majority {

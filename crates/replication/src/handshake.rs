@@ -89,10 +89,14 @@ pub enum Refusal {
 pub struct Join {
     theirs: Head,
     head: Head,
+    /// The oldest index whose hash both sides still know.
     floor: Index,
+    /// The index whose hashes were requested last.
     compare: Index,
-    /// The highest index known to match, and the lowest known to differ.
-    bounds: Option<(Option<Index>, Index)>,
+    /// The highest index at which the logs are known to match.
+    last_match: Option<Index>,
+    /// The lowest index at which the logs are known to differ.
+    first_mismatch: Option<Index>,
 }
 
 /// The next step of a handshake.
@@ -120,7 +124,14 @@ impl Join {
         }
         let compare = hello.head.index().min(local.head.index());
         let floor = hello.base.max(local.base);
-        let join = Self { theirs: hello.head, head: local.head, floor, compare, bounds: None };
+        let join = Self {
+            theirs: hello.head,
+            head: local.head,
+            floor,
+            compare,
+            last_match: None,
+            first_mismatch: None,
+        };
         let step =
             if compare < floor { Step::Done(Plan::Snapshot) } else { Step::Compare(compare) };
         Ok((join, step))
@@ -133,19 +144,27 @@ impl Join {
             return Step::Done(Plan::Snapshot);
         };
         let equal = ours == theirs || mutants::is(Mutant::HashesIgnored);
-        let bounds = match (self.bounds, equal) {
-            (None, true) => return Step::Done(self.agree_on(self.compare)),
-            (None, false) => (None, self.compare),
-            (Some((_, differs)), true) => (Some(self.compare), differs),
-            (Some((same, _)), false) => (same, self.compare),
+        let first_mismatch = match self.first_mismatch {
+            // The first comparison is at the end of the shorter log, which is thus a prefix.
+            None if equal => return Step::Done(self.agree_on(self.compare)),
+            Some(first_mismatch) if equal => {
+                self.last_match = Some(self.compare);
+                first_mismatch
+            }
+            _ => {
+                self.first_mismatch = Some(self.compare);
+                self.compare
+            }
         };
-        self.bounds = Some(bounds);
-        match bounds {
-            (Some(same), differs) if same.next() == differs => Step::Done(self.agree_on(same)),
-            (Some(same), differs) => self.compare_at(Index(same.0.midpoint(differs.0))),
+        match self.last_match {
+            Some(last_match) if last_match.next() == first_mismatch => {
+                Step::Done(self.agree_on(last_match))
+            }
+            Some(last_match) => self.compare_at(Index(last_match.0.midpoint(first_mismatch.0))),
             // The logs differ at the oldest index that both still have.
-            (None, differs) if differs == self.floor => Step::Done(Plan::Snapshot),
-            (None, _) => self.compare_at(self.floor),
+            None if first_mismatch == self.floor => Step::Done(Plan::Snapshot),
+            // The binary search needs a match as its lower bound.
+            None => self.compare_at(self.floor),
         }
     }
 
@@ -244,7 +263,8 @@ mod tests {
         let primary = history(10, 0, 1);
         assert_eq!(join(&primary[..5], 0, &primary, 6).0, Plan::Snapshot);
         assert_eq!(join(&primary[..7], 0, &primary, 6).0, Plan::Log);
-        let (ours, theirs) = (history(3, 9, 2), history(3, 5, 3));
+        let ours = history(3, 9, 2);
+        let theirs = history(3, 5, 3);
         assert_eq!(
             join(&theirs, 0, &ours, 5).0,
             Plan::Snapshot,
@@ -285,7 +305,8 @@ mod tests {
             common in 1u64..60, ours in 0u64..60, theirs in 0u64..60,
             our_base in 0u64..60, their_base in 0u64..60,
         ) {
-            let (primary, replica) = (history(common, ours, 2), history(common, theirs, 3));
+            let primary = history(common, ours, 2);
+            let replica = history(common, theirs, 3);
             let our_base = our_base.min(primary.len() as u64 - 1);
             let their_base = their_base.min(replica.len() as u64 - 1);
             let (plan, steps) = join(&replica, their_base, &primary, our_base);

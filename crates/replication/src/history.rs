@@ -143,7 +143,38 @@ impl Entry {
 ///
 /// The list is bounded: the oldest epochs are dropped first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Epochs(Vec<(Epoch, Index)>);
+pub struct Epochs(Vec<EpochStart>);
+
+/// An epoch and the index of its first entry. It is stored and sent as a pair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(Epoch, Index)", into = "(Epoch, Index)")]
+struct EpochStart {
+    epoch: Epoch,
+    first: Index,
+}
+
+impl EpochStart {
+    const fn at(position: Position) -> Self {
+        Self { epoch: position.epoch, first: position.index }
+    }
+
+    /// The start of the indexes that a restore skipped after `snapshot`.
+    fn gap_after(snapshot: Position) -> Self {
+        Self { epoch: SKIPPED, first: snapshot.index.next() }
+    }
+}
+
+impl From<(Epoch, Index)> for EpochStart {
+    fn from((epoch, first): (Epoch, Index)) -> Self {
+        Self { epoch, first }
+    }
+}
+
+impl From<EpochStart> for (Epoch, Index) {
+    fn from(start: EpochStart) -> Self {
+        (start.epoch, start.first)
+    }
+}
 
 /// Maximum number of epochs kept. Each start of a primary adds one.
 const EPOCHS_MAX: usize = 4096;
@@ -156,31 +187,41 @@ impl Epochs {
     /// `first`. The indexes in between belong to no epoch.
     #[must_use]
     pub fn restored(snapshot: Position, first: Position) -> Self {
-        let skipped = (SKIPPED, snapshot.index.next());
-        Self(vec![(snapshot.epoch, snapshot.index), skipped, (first.epoch, first.index)])
+        Self(vec![EpochStart::at(snapshot), EpochStart::gap_after(snapshot), EpochStart::at(first)])
     }
 
     /// Like [`Self::restored`], but keeps these epochs of the snapshot's history, so that positions
     /// which an earlier recovery lost stay lost. Returns `None` unless they lead up to `snapshot`.
     #[must_use]
     pub fn continued(&self, snapshot: Position, first: Position) -> Option<Self> {
-        let (epoch, index) = *self.0.last()?;
-        let is_sorted = self.0.is_sorted_by_key(|(_, first)| *first);
-        (is_sorted && epoch == snapshot.epoch && index <= snapshot.index).then(|| {
-            let mut epochs = self.newest(EPOCHS_MAX - 2);
-            epochs.0.extend([(SKIPPED, snapshot.index.next()), (first.epoch, first.index)]);
-            epochs
-        })
+        let newest = self.0.last()?;
+        let is_sorted = self.0.is_sorted_by_key(|start| start.first);
+        let leads_to_snapshot = newest.epoch == snapshot.epoch && newest.first <= snapshot.index;
+        if !is_sorted || !leads_to_snapshot {
+            return None;
+        }
+        let mut epochs = self.newest(EPOCHS_MAX - 2);
+        epochs.0.push(EpochStart::gap_after(snapshot));
+        epochs.0.push(EpochStart::at(first));
+        Some(epochs)
     }
 
     /// Returns the number of entries after `after` up to `last`, without the indexes that a
     /// restore skipped.
     #[must_use]
     pub fn entries_between(&self, after: Index, last: Index) -> u64 {
-        let (start, end) = (after.next(), last.next());
-        let gaps = self.0.windows(2).filter(|pair| pair[0].0 == SKIPPED);
-        let skipped = gaps.map(|gap| gap[1].1.min(end).0.saturating_sub(gap[0].1.max(start).0));
-        last.0.saturating_sub(after.0) - skipped.sum::<u64>()
+        let start = after.next();
+        let end = last.next();
+        let mut skipped = 0;
+        for (gap, following) in self.0.iter().zip(self.0.iter().skip(1)) {
+            if gap.epoch == SKIPPED {
+                // Only the part of the gap within the range counts.
+                let gap_start = gap.first.max(start);
+                let gap_end = following.first.min(end);
+                skipped += gap_end.0.saturating_sub(gap_start.0);
+            }
+        }
+        last.0.saturating_sub(after.0) - skipped
     }
 
     /// Returns true if `position` is on this history, given that the history has reached its index.
@@ -188,23 +229,23 @@ impl Epochs {
     pub(crate) fn contains(&self, position: Position) -> bool {
         match self.at(position.index) {
             Some(epoch) => epoch == position.epoch,
-            None => self.0.first().is_none_or(|(oldest, _)| position.epoch <= *oldest),
+            None => self.0.first().is_none_or(|oldest| position.epoch <= oldest.epoch),
         }
     }
 
     /// Records the position of the next entry.
     pub fn push(&mut self, position: Position) {
-        if self.0.last().is_none_or(|(epoch, _)| *epoch < position.epoch) {
+        if self.0.last().is_none_or(|newest| position.epoch > newest.epoch) {
             if self.0.len() == EPOCHS_MAX {
                 self.0.remove(0);
             }
-            self.0.push((position.epoch, position.index));
+            self.0.push(EpochStart::at(position));
         }
     }
 
     /// Drops the epochs that start after `last`.
     pub fn truncate(&mut self, last: Index) {
-        self.0.retain(|(_, first)| *first <= last);
+        self.0.retain(|start| start.first <= last);
     }
 
     /// Returns the newest `count` epochs.
@@ -216,14 +257,14 @@ impl Epochs {
     /// Returns the last epoch with entries before `epoch`, if one is known.
     #[must_use]
     pub fn before(&self, epoch: Epoch) -> Option<Epoch> {
-        self.0.iter().rev().map(|(known, _)| *known).find(|known| *known < epoch)
+        self.0.iter().rev().map(|start| start.epoch).find(|known| *known < epoch)
     }
 
     /// Returns the epoch of the entry at `index`, or `None` if it precedes the oldest known epoch.
     #[must_use]
     pub fn at(&self, index: Index) -> Option<Epoch> {
-        let after = self.0.partition_point(|(_, first)| *first <= index);
-        Some(self.0[after.checked_sub(1)?].0)
+        let after = self.0.partition_point(|start| start.first <= index);
+        Some(self.0[after.checked_sub(1)?].epoch)
     }
 
     /// Returns the last position that this history can share with a history that contains `lost`, a
@@ -233,10 +274,14 @@ impl Epochs {
     /// same in both.
     #[must_use]
     pub fn common(&self, lost: Position) -> Position {
-        let later = self.0.iter().find(|(epoch, _)| *epoch > lost.epoch);
-        let mut end = later.map_or(lost.index, |(_, first)| lost.index.min(*first));
-        if let Some(&(SKIPPED, skipped)) = self.0.iter().rfind(|(_, first)| *first < end) {
-            end = skipped;
+        // The shared entries end before `lost`, and before the first entry of a later epoch.
+        let later = self.0.iter().find(|start| start.epoch > lost.epoch);
+        let mut end = later.map_or(lost.index, |later| lost.index.min(later.first));
+        // Skipped indexes have no entries, so the shared ones end before such a gap.
+        if let Some(previous) = self.0.iter().rfind(|start| start.first < end)
+            && previous.epoch == SKIPPED
+        {
+            end = previous.first;
         }
         let index = Index(end.0.saturating_sub(1));
         Position { epoch: self.at(index).unwrap_or_default(), index }

@@ -18,7 +18,14 @@ pub(crate) struct Rounds {
     started: u64,
     /// The newest round that a majority has confirmed.
     confirmed: u64,
-    waiting: VecDeque<(u64, Ticket)>,
+    waiting: VecDeque<WaitingRequest>,
+}
+
+#[derive(Debug)]
+struct WaitingRequest {
+    /// The round that a majority must confirm for this request.
+    round: u64,
+    ticket: Ticket,
 }
 
 impl Rounds {
@@ -36,7 +43,7 @@ impl Rounds {
         if mutants::is(Mutant::OldAnswersCount) {
             round = self.started.max(1);
         }
-        self.waiting.push_back((round, ticket));
+        self.waiting.push_back(WaitingRequest { round, ticket });
     }
 
     /// Takes each replica's newest confirmed round, and returns the requests that a majority has
@@ -48,12 +55,13 @@ impl Rounds {
         let needed = needed.saturating_sub(usize::from(mutants::is(Mutant::LeadsAlone)));
         let mut ready = Vec::new();
         loop {
-            let reached = needed.checked_sub(1).map_or(self.started, |nth| replicas[nth]);
+            // The replicas are sorted, so the first `needed` of them have all reached this round.
+            let reached = if needed == 0 { self.started } else { replicas[needed - 1] };
             self.confirmed = self.confirmed.max(reached);
-            while let Some((_, ticket)) =
-                self.waiting.pop_front_if(|(round, _)| *round <= self.confirmed)
+            while let Some(request) =
+                self.waiting.pop_front_if(|request| request.round <= self.confirmed)
             {
-                ready.push(ticket);
+                ready.push(request.ticket);
             }
             if self.waiting.is_empty() || self.confirmed < self.started {
                 return ready;
@@ -63,7 +71,7 @@ impl Rounds {
     }
 
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Ticket> {
-        std::mem::take(&mut self.waiting).into_iter().map(|(_, ticket)| ticket)
+        std::mem::take(&mut self.waiting).into_iter().map(|request| request.ticket)
     }
 }
 

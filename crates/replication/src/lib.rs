@@ -18,7 +18,8 @@
 //!     epochs: Epochs::default(),
 //!     is_filling: false,
 //! };
-//! let (replicas, nonce) = (2, 42);
+//! let replicas = 2;
+//! let nonce = 42;
 //! let mut primary = Primary::start(replicas, empty, nonce);
 //! let index = primary.append("an encoded command".into())?.index;
 //! primary.wait(Ticket(1), index, AckLevel::Quorum);

@@ -131,12 +131,12 @@ impl Candidacy {
         });
         let support: Vec<PromiseReply> = supports.chain([self.own]).collect();
         // A member that may have lost entries counts towards unanimity, but not towards a majority.
-        let count = support.iter().filter(|promise| promise.has_complete_log()).count();
-        if majority <= count || members == support.len() {
+        let complete = support.iter().filter(|promise| promise.has_complete_log()).count();
+        if complete >= majority || support.len() == members {
             return Verdict::Won(QuorumGrant { epoch: self.epoch });
         }
         let outstanding = self.others.saturating_sub(self.replies.len());
-        if majority <= count + outstanding || members <= support.len() + outstanding {
+        if complete + outstanding >= majority || support.len() + outstanding >= members {
             return Verdict::Open;
         }
         let ahead = self.replies.iter().filter_map(|(member, reply)| match reply {
@@ -167,9 +167,9 @@ pub fn recover_epoch(others: usize, epochs: &[Epoch]) -> Option<Epoch> {
 /// Returns true if a log that ends at `position` may have entries that a log ending at `own` lacks.
 fn is_ahead(position: Position, own: Position) -> bool {
     if mutants::is(Mutant::LongerLogWins) {
-        return own.index < position.index;
+        return position.index > own.index;
     }
-    own < position
+    position > own
 }
 
 #[allow(deprecated, reason = "keeps the old paths")]

@@ -483,14 +483,16 @@ mod tests {
     /// Returns a replica that has received three entries from a primary of `epoch`.
     fn streaming(epoch: u64, commit: u64) -> (Replica, Vec<Entry>) {
         let head = Head::genesis("g");
-        let (epochs, is_filling) = (Epochs::default(), true);
+        let epochs = Epochs::default();
+        let is_filling = true;
         let recovered =
             Recovered { epoch: Epoch(0), head, commit: Index::ZERO, epochs, is_filling };
         let mut replica = Replica::recover("g".into(), "r".into(), recovered, None, Index::ZERO);
         let _ = replica.hello();
         replica.handle(FromPrimary::Welcome { epoch: Epoch(epoch), plan: Plan::Log, at: head });
         let entries = entries(head, epoch, 3);
-        let (epoch, commit) = (Epoch(epoch), Index(commit));
+        let epoch = Epoch(epoch);
+        let commit = Index(commit);
         let append = FromPrimary::Entries { epoch, entries: entries.clone(), commit, stamp: STAMP };
         replica.handle(append);
         (replica, entries)
@@ -546,7 +548,8 @@ mod tests {
         let beyond = self::entries(entries[2].head(), 1, 2).split_off(1);
         let foreign = self::entries(entries[1].head(), 1, 1);
         for entries in [beyond, foreign] {
-            let (epoch, commit) = (Epoch(1), Index::ZERO);
+            let epoch = Epoch(1);
+            let commit = Index::ZERO;
             replica.handle(FromPrimary::Entries { epoch, entries, commit, stamp: STAMP });
             assert_eq!(replica.take_effects(), [Effect::Leave]);
         }
@@ -560,7 +563,8 @@ mod tests {
         assert_eq!(replica.promise(Epoch(7)), Ok(()));
         let head = entries[2].head();
         let late = self::entries(head, 5, 1);
-        let (epoch, commit) = (Epoch(5), Index(4));
+        let epoch = Epoch(5);
+        let commit = Index(4);
         replica.handle(FromPrimary::Entries { epoch, entries: late, commit, stamp: STAMP });
         assert_eq!((replica.head(), replica.confirmed()), (head, None));
         let word = PromiseReply { last: head.position, is_filling: true };
@@ -577,7 +581,8 @@ mod tests {
         assert!(!sync(&mut replica).contains(&Effect::Filled));
         let more = self::entries(entries[2].head(), 1, 6);
         let stamp = Stamp { last: Index(50), now_ms: 0 };
-        let (epoch, commit) = (Epoch(1), Index(9));
+        let epoch = Epoch(1);
+        let commit = Index(9);
         replica.handle(FromPrimary::Entries { epoch, entries: more, commit, stamp });
         assert!(replica.promise_reply().is_filling, "they are not on the disk yet");
         assert!(sync(&mut replica).contains(&Effect::Filled));
@@ -590,7 +595,8 @@ mod tests {
         let (mut replica, entries) = streaming(1, 3);
         sync(&mut replica);
         let _ = replica.hello();
-        let (epoch, at) = (Epoch(2), entries[2].head());
+        let epoch = Epoch(2);
+        let at = entries[2].head();
         replica.handle(FromPrimary::Welcome { epoch, plan: Plan::Log, at });
         let heartbeat = |last| {
             let stamp = Stamp { last: Index(last), now_ms: 0 };

@@ -294,7 +294,7 @@ impl Primary {
     ) -> bool {
         let head = self.head.index();
         let Some(progress) = self.session_progress(member, session) else { return false };
-        if head < confirmed.received || confirmed.received < confirmed.durable {
+        if confirmed.received > head || confirmed.durable > confirmed.received {
             return false;
         }
         progress.confirmed = Some(confirmed);
@@ -374,7 +374,11 @@ impl Primary {
             let token = self.tokens.next(self.head.index());
             // The append goes first, so that no writer gets a response before the log write is
             // submitted.
-            let at = usize::from(matches!(self.effects.first(), Some(Effect::KeepEpoch { .. })));
+            let at = match self.effects.first() {
+                // Only the record of a new epoch must precede its entries.
+                Some(Effect::KeepEpoch { .. }) => 1,
+                _ => 0,
+            };
             self.effects.insert(at, Effect::Append { token, entries });
         }
         std::mem::take(&mut self.effects)
@@ -427,8 +431,8 @@ impl Primary {
     pub fn may_hand_over(&self, to: MemberId) -> bool {
         let head = self.head.index();
         let confirmed = self.replicas.get(&to).and_then(|progress| progress.confirmed);
-        let has_all = confirmed.is_some_and(|confirmed| head <= confirmed.durable);
-        has_all && head <= self.durable && head <= self.commit
+        let has_all = confirmed.is_some_and(|confirmed| confirmed.durable >= head);
+        has_all && self.durable >= head && self.commit >= head
     }
 
     /// Returns the epoch boundaries of the log.

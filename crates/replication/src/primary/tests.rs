@@ -178,7 +178,8 @@ fn demotion_carries_over_pending_log_writes() {
     primary.wait(Ticket(1), index, AckLevel::Quorum);
     let appended = primary.take_effects();
     let [Effect::Append { token, .. }] = appended[..] else { panic!("{appended:?}") };
-    let (epoch, head) = (primary.epoch(), primary.head());
+    let epoch = primary.epoch();
+    let head = primary.head();
     let mut replica =
         crate::Replica::from_primary(primary, "g".into(), "a".into(), None, Index::ZERO);
     assert_eq!(replica.take_effects(), [Effect::Lost { ticket: Ticket(1) }]);

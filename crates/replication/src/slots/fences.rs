@@ -66,8 +66,11 @@ impl Fences {
     /// Removes and returns a valid fence, in order to hand its slots over.
     pub fn take(&mut self, token: u64, epoch: Epoch, now_ms: u64) -> Result<Fence, Refused> {
         let found = self.0.iter().position(|fence| fence.token == token);
-        let found = found.filter(|at| self.0[*at].is_valid(epoch, now_ms));
-        found.map(|at| self.0.remove(at)).ok_or(Refused::NotFenced)
+        let position = found.ok_or(Refused::NotFenced)?;
+        if !self.0[position].is_valid(epoch, now_ms) {
+            return Err(Refused::NotFenced);
+        }
+        Ok(self.0.remove(position))
     }
 }
 
@@ -85,7 +88,8 @@ mod tests {
     use super::*;
 
     fn fence(token: u64, to: &str, slots: &str) -> Fence {
-        let (to, slots) = (to.to_owned(), slots.parse().unwrap());
+        let to = to.to_owned();
+        let slots = slots.parse().unwrap();
         Fence { token, to, slots, until_ms: 100, epoch: Epoch(1) }
     }
 

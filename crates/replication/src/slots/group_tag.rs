@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn tagged_version_round_trips_through_another_group() {
-        let (a, b) = (GroupTag::of("a"), GroupTag::of("b"));
+        let a = GroupTag::of("a");
+        let b = GroupTag::of("b");
         let version = Position { epoch: Epoch(3), index: Index(7) };
         let tagged = a.put(version);
         assert!(is_foreign(tagged) && !is_foreign(version));

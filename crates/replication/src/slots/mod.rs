@@ -70,7 +70,10 @@ impl Slot {
         if *space == Space::User as u8 {
             return Some(Self::of(name));
         }
-        let request = value.filter(|_| *space == Space::Request as u8)?;
+        if *space != Space::Request as u8 {
+            return None;
+        }
+        let request = value?;
         // Further fields may follow the slot.
         let slot = request.get(FINGERPRINT_BYTES..)?.first_chunk()?;
         Self::new(u16::from_le_bytes(*slot))

@@ -20,7 +20,8 @@ pub fn balance(holdings: &[Holding]) -> Vec<(String, String, SlotSet)> {
     // The largest groups keep the remainder.
     let mut order: Vec<&Holding> = holdings.iter().collect();
     order.sort_by_key(|holding| std::cmp::Reverse(holding.slots.len()));
-    let (mut sources, mut destinations) = (Vec::new(), Vec::new());
+    let mut sources = Vec::new();
+    let mut destinations = Vec::new();
     for holding in order {
         let target = share + u32::from(remainder > 0);
         remainder = remainder.saturating_sub(1);

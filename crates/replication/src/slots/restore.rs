@@ -50,6 +50,11 @@ impl Ownership {
         Self { group, table, claim }
     }
 
+    /// Returns true if the group has completed a slot migration from `source`.
+    fn has_imported_from(&self, source: &str) -> bool {
+        self.table.seen().any(|(group, _)| group == source)
+    }
+
     fn claimed(&self) -> SlotSet {
         self.claim.as_ref().map(|claim| claim.slots).unwrap_or_default()
     }
@@ -79,7 +84,9 @@ pub fn check_coverage(groups: &[(&str, SlotSet)]) -> Result<(), CoverageError> {
 fn disjoint_union(groups: &[(&str, SlotSet)]) -> Result<SlotSet, CoverageError> {
     let mut all = SlotSet::default();
     for (index, (group, slots)) in groups.iter().enumerate() {
-        let overlapping = groups[..index].iter().find(|(_, it)| !it.intersection(slots).is_empty());
+        let mut earlier = groups[..index].iter();
+        let overlapping =
+            earlier.find(|(_, other_slots)| !other_slots.intersection(slots).is_empty());
         if let Some((other, _)) = overlapping {
             return Err(CoverageError::Overlap((*other).to_owned(), (*group).to_owned()));
         }
@@ -92,33 +99,42 @@ fn disjoint_union(groups: &[(&str, SlotSet)]) -> Result<SlotSet, CoverageError> 
 /// consistent view of every group, in the configured order.
 pub fn initial_table(me: &str, all: &[Ownership]) -> Result<Table, CoverageError> {
     check_same_backup(all)?;
-    let claims: Vec<_> = all.iter().map(|it| (&*it.group, it.claimed())).collect();
+    let claims: Vec<_> =
+        all.iter().map(|ownership| (&*ownership.group, ownership.claimed())).collect();
     let claimed = disjoint_union(&claims)?;
-    let own = all.iter().find(|it| it.group == me).map(Ownership::claimed).unwrap_or_default();
-    let others = || all.iter().filter(|it| it.group != me);
+    let own = all.iter().find(|ownership| ownership.group == me);
+    let own_claim = own.map(Ownership::claimed).unwrap_or_default();
+    let others: Vec<&Ownership> = all.iter().filter(|ownership| ownership.group != me).collect();
+
     // A running group keeps the slots that moved to it after the snapshot. Only the first group can
     // have taken slots without their keys.
+    let has_handed_over = others.iter().any(|other| other.has_imported_from(me));
     if let Some(first) = all.first()
-        && !first.table.mine().intersection(&own).is_empty()
-        && !others().any(|it| it.table.seen().any(|(source, _)| source == me))
+        && !first.table.mine().intersection(&own_claim).is_empty()
+        && !has_handed_over
     {
         return Err(CoverageError::Overlap(first.group.clone(), me.to_owned()));
     }
-    let tables: Vec<_> = others().map(|it| it.table.clone()).collect();
+
+    let tables: Vec<_> = others.iter().map(|other| other.table.clone()).collect();
     let free = *Table::bootstrap(me, &tables).mine();
-    let (mut owned, unclaimed) = (own.intersection(&free), free.without(&claimed));
+    let mut owned = own_claim.intersection(&free);
+    let unclaimed = free.without(&claimed);
     if !unclaimed.is_empty() {
         let owner = default_owner(all).ok_or(CoverageError::Missing(unclaimed.len()))?;
         if owner.group == me {
             owned = owned.union(&unclaimed);
         }
     }
-    let elsewhere = others().map(|it| (&*it.group, it.table.mine().union(&it.claimed())));
-    Ok(Table::owning(&owned, &tables).with_other_owners(elsewhere, &own))
+    let elsewhere =
+        others.iter().map(|other| (&*other.group, other.table.mine().union(&other.claimed())));
+    Ok(Table::owning(&owned, &tables).with_other_owners(elsewhere, &own_claim))
 }
 
 fn check_same_backup(all: &[Ownership]) -> Result<(), CoverageError> {
-    let mut backups = all.iter().filter_map(|it| Some((&it.group, it.claim.as_ref()?.backup?)));
+    let mut backups = all
+        .iter()
+        .filter_map(|ownership| Some((&ownership.group, ownership.claim.as_ref()?.backup?)));
     let Some((group, backup)) = backups.next() else { return Ok(()) };
     match backups.find(|(_, other)| *other != backup) {
         Some((other, _)) => Err(CoverageError::MixedBackups(group.clone(), other.clone())),
@@ -129,15 +145,15 @@ fn check_same_backup(all: &[Ownership]) -> Result<(), CoverageError> {
 /// Returns the group that gets the unclaimed slots, or `None` if a snapshot that was not restored
 /// may have keys in them.
 fn default_owner(all: &[Ownership]) -> Option<&Ownership> {
-    let mut claims = all.iter().filter_map(|it| it.claim.as_ref());
+    let mut claims = all.iter().filter_map(|ownership| ownership.claim.as_ref());
     let is_empty = claims.all(|claim| claim.is_inferred && claim.slots.is_empty());
     if is_empty && all.first()?.table.is_new() {
         return all.first();
     }
-    if all.iter().any(|it| it.claim.is_none() && it.table.is_new()) {
+    if all.iter().any(|ownership| ownership.claim.is_none() && ownership.table.is_new()) {
         return None;
     }
-    all.iter().find(|it| it.claim.as_ref().is_some_and(|claim| claim.is_inferred))
+    all.iter().find(|ownership| ownership.claim.as_ref().is_some_and(|claim| claim.is_inferred))
 }
 
 #[cfg(test)]
@@ -159,7 +175,8 @@ mod tests {
     }
 
     fn groups(a: Option<Claim>, b: Option<Claim>) -> [Ownership; 2] {
-        [("a", a), ("b", b)].map(|(name, it)| Ownership::new(name.into(), Table::default(), it))
+        [("a", a), ("b", b)]
+            .map(|(name, claim)| Ownership::new(name.into(), Table::default(), claim))
     }
 
     #[test]
@@ -179,7 +196,8 @@ mod tests {
                     let table = initial_table(&all[index].group, &all).unwrap();
                     assert!(!table.is_new());
                     assert_eq!(*table.mine(), set(expected[index]));
-                    (all[index].table, all[index].claim) = (table, None);
+                    all[index].table = table;
+                    all[index].claim = None;
                 }
             }
         }

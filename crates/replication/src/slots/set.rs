@@ -91,7 +91,9 @@ impl SlotSet {
 impl FromIterator<Slot> for SlotSet {
     fn from_iter<I: IntoIterator<Item = Slot>>(slots: I) -> Self {
         let mut set = Self::default();
-        slots.into_iter().for_each(|slot| set.insert(slot));
+        for slot in slots {
+            set.insert(slot);
+        }
         set
     }
 }
@@ -128,16 +130,26 @@ impl FromStr for SlotSet {
         let slot = |number: &str| {
             let number = number.trim();
             let is_plain = number.bytes().all(|byte| byte.is_ascii_digit());
-            number.parse().ok().filter(|_| is_plain).and_then(Slot::new).ok_or(InvalidSlots)
+            // `parse` alone would accept a sign.
+            if !is_plain {
+                return Err(InvalidSlots);
+            }
+            number.parse().ok().and_then(Slot::new).ok_or(InvalidSlots)
         };
         let mut set = Self::default();
-        for part in text.split(',').filter(|_| !text.is_empty()) {
+        if text.is_empty() {
+            return Ok(set);
+        }
+        for part in text.split(',') {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let (first, last) = (slot(first)?, slot(last)?);
+            let first = slot(first)?;
+            let last = slot(last)?;
             if last < first {
                 return Err(InvalidSlots);
             }
-            (first.0..=last.0).for_each(|number| set.insert(Slot(number)));
+            for number in first.0..=last.0 {
+                set.insert(Slot(number));
+            }
         }
         Ok(set)
     }
@@ -162,7 +174,8 @@ mod tests {
     #[test]
     fn union_intersection_and_difference_are_correct() {
         let set = |text: &str| text.parse::<SlotSet>().unwrap();
-        let (left, right) = (set("0-99"), set("50-149"));
+        let left = set("0-99");
+        let right = set("50-149");
         assert_eq!(left.union(&right), set("0-149"));
         assert_eq!(left.intersection(&right), set("50-99"));
         assert_eq!(left.without(&right), set("0-49"));

@@ -112,7 +112,10 @@ impl Table {
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidTable> {
         let [FORMAT, rest @ ..] = bytes else { return Err(InvalidTable(None)) };
         let table: Self = postcard::from_bytes(rest).map_err(|error| InvalidTable(Some(error)))?;
-        (table.epochs.len() == usize::from(SLOTS)).then_some(table).ok_or(InvalidTable(None))
+        if table.epochs.len() != usize::from(SLOTS) {
+            return Err(InvalidTable(None));
+        }
+        Ok(table)
     }
 
     /// Returns true if the group has never owned or expected a slot.
@@ -147,9 +150,11 @@ impl Table {
     /// Returns the slot's last known owner and ownership epoch. `me` is this group's name.
     #[must_use]
     pub fn holder<'a>(&'a self, me: &'a str, slot: Slot) -> Option<(&'a str, u64)> {
-        let transferred = || self.transferred.iter().find(|(_, slots)| slots.contains(slot));
-        let holder = if self.owns(slot) { Some(me) } else { transferred().map(|(to, _)| &**to) };
-        holder.map(|holder| (holder, self.epoch(slot)))
+        if self.owns(slot) {
+            return Some((me, self.epoch(slot)));
+        }
+        let (destination, _) = self.transferred.iter().find(|(_, slots)| slots.contains(slot))?;
+        Some((destination.as_str(), self.epoch(slot)))
     }
 
     /// Returns the queued migrations to this group. The first one is in progress.
@@ -162,9 +167,13 @@ impl Table {
     #[must_use]
     #[doc(alias = "slots_to_clean_up")]
     pub fn litter(&self) -> SlotSet {
-        self.arrivals
-            .iter()
-            .fold(self.pending_cleanup, |slots, arrival| slots.without(&arrival.slots))
+        // The records of a slot that is being imported again must stay.
+        self.pending_cleanup.without(&self.expected_slots())
+    }
+
+    /// Returns the slots of all queued migrations to this group.
+    fn expected_slots(&self) -> SlotSet {
+        self.arrivals.iter().fold(SlotSet::default(), |slots, arrival| slots.union(&arrival.slots))
     }
 
     /// Returns, for each source group, a position at or after its last handover. A client that has
@@ -179,10 +188,16 @@ impl Table {
     /// losing its log.
     #[must_use]
     pub fn bootstrap(me: &str, others: &[Self]) -> Self {
-        let theirs = others.iter().fold(SlotSet::default(), |all, other| {
-            let expected = other.arrivals.iter().filter(|arrival| arrival.from != me);
-            expected.fold(all.union(&other.owned), |all, arrival| all.union(&arrival.slots))
-        });
+        let mut theirs = SlotSet::default();
+        for other in others {
+            theirs = theirs.union(&other.owned);
+            for arrival in &other.arrivals {
+                // Slots that another group expects from `me` belong to `me` until the handover.
+                if arrival.from != me {
+                    theirs = theirs.union(&arrival.slots);
+                }
+            }
+        }
         Self::owning(&SlotSet::ALL.without(&theirs), others)
     }
 
@@ -211,10 +226,11 @@ impl Table {
     /// must be a consistent snapshot of every group's table.
     #[must_use]
     pub fn lost(all: &[Self]) -> SlotSet {
-        all.iter().fold(SlotSet::ALL, |lost, table| {
-            let expected = table.arrivals.iter().map(|arrival| arrival.slots);
-            expected.fold(lost.without(&table.owned), |lost, slots| lost.without(&slots))
-        })
+        let mut lost = SlotSet::ALL;
+        for table in all {
+            lost = lost.without(&table.owned).without(&table.expected_slots());
+        }
+        lost
     }
 
     /// Takes ownership of all [lost](Self::lost) slots. Only one designated group may do this: two
@@ -241,9 +257,9 @@ impl Table {
     }
 
     fn forget_transferred(&mut self, slots: &SlotSet) {
-        self.transferred
-            .values_mut()
-            .for_each(|transferred| *transferred = transferred.without(slots));
+        for transferred in self.transferred.values_mut() {
+            *transferred = transferred.without(slots);
+        }
         self.transferred.retain(|_, transferred| !transferred.is_empty());
     }
 
@@ -252,8 +268,7 @@ impl Table {
     pub fn expect(&self, arrivals: Vec<Arrival>) -> Result<Self, Refused> {
         let mut table = self.clone();
         for arrival in arrivals {
-            let expected = table.arrivals.iter().map(|queued| queued.slots);
-            let taken = expected.fold(table.owned, |all, slots| all.union(&slots));
+            let taken = table.owned.union(&table.expected_slots());
             if !taken.intersection(&arrival.slots).is_empty() || arrival.slots.is_empty() {
                 return Err(Refused::Mine);
             }
@@ -269,7 +284,9 @@ impl Table {
     #[must_use]
     pub fn cancel_arrivals(&self) -> Self {
         let mut table = self.clone();
-        table.arrivals.iter_mut().for_each(|arrival| arrival.unwanted = true);
+        for arrival in &mut table.arrivals {
+            arrival.unwanted = true;
+        }
         table
     }
 
@@ -284,7 +301,9 @@ impl Table {
         table.pending_cleanup = self.pending_cleanup.union(slots);
         let transferred = table.transferred.entry(to.to_owned()).or_default();
         *transferred = transferred.union(slots);
-        slots.iter().for_each(|slot| table.epochs[usize::from(slot.number())] += 1);
+        for slot in slots.iter() {
+            table.epochs[usize::from(slot.number())] += 1;
+        }
         Ok(table)
     }
 
@@ -333,7 +352,8 @@ impl Table {
 
     fn remove_arrival(&mut self, id: u64) -> Result<Arrival, Refused> {
         let found = self.arrivals.iter().position(|arrival| arrival.id == id);
-        found.map(|at| self.arrivals.remove(at)).ok_or(Refused::NoMove)
+        let position = found.ok_or(Refused::NoMove)?;
+        Ok(self.arrivals.remove(position))
     }
 
     /// Records that the leftover records of `slots` are deleted.
@@ -362,7 +382,8 @@ mod tests {
     fn each_handover_increments_slot_epoch() {
         let a = Table::bootstrap("a", &[Table::default()]);
         let b = Table::default().expect(vec![arrival(1, "a", "0-9")]).unwrap();
-        let (slot, moving) = (Slot::new(5).unwrap(), slots("0-9"));
+        let slot = Slot::new(5).unwrap();
+        let moving = slots("0-9");
         assert_eq!(a.handover_state("b", &moving, &b), HandoverState::Here);
         let a = a.give("b", &moving).unwrap();
         assert_eq!(a.give("c", &moving), Err(Refused::NotMine));

@@ -71,7 +71,9 @@ impl Clock {
     /// Resets the lag estimator if the primary has changed.
     pub(crate) fn follows(&mut self, epoch: Epoch) {
         if self.epoch != epoch {
-            (self.epoch, self.lag, self.min_delay_ms) = (epoch, LagClock::default(), u64::MAX);
+            self.epoch = epoch;
+            self.lag = LagClock::default();
+            self.min_delay_ms = u64::MAX;
         }
     }
 

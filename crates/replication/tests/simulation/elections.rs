@@ -325,7 +325,8 @@ impl Cluster {
             self.disconnect_all(node);
             self.elections.won += 1;
             if self.highest < grant.epoch() {
-                (self.highest, self.primary) = (grant.epoch(), node);
+                self.highest = grant.epoch();
+                self.primary = node;
             }
             self.settle(node);
         }

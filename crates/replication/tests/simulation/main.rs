@@ -54,7 +54,8 @@ fn manual_failover_never_forks_history_or_loses_quorum_writes() {
 
 #[test]
 fn elected_primary_has_all_quorum_acknowledged_writes() {
-    let (mut won, mut strong_reads) = (0, 0);
+    let mut won = 0;
+    let mut strong_reads = 0;
     for seed in sim::costly_seeds(60) {
         for nodes in [1, 2, 3, 5] {
             let stats = run(nodes, Failover::Members, seed, None)
@@ -81,7 +82,9 @@ fn injected_host_bugs_are_detected() {
 fn same_seed_yields_same_final_state() {
     let end = |seed| {
         let mut cluster = Cluster::new(3, Failover::Members, seed, None);
-        (0..STEPS).for_each(|_| cluster.step());
+        for _ in 0..STEPS {
+            cluster.step();
+        }
         cluster.fingerprint()
     };
     for seed in 0..5 {

@@ -141,7 +141,9 @@ impl Node {
         let mut epochs = self.engine.epochs.clone();
         let newer =
             self.log.iter().filter(|entry| self.engine.applied.index() < entry.position.index);
-        newer.for_each(|entry| epochs.push(entry.position));
+        for entry in newer {
+            epochs.push(entry.position);
+        }
         Recovered {
             epoch: self.epoch,
             head: self.head(),
@@ -206,7 +208,8 @@ impl Node {
     }
 
     pub(crate) fn start_replica(&mut self, name: String) {
-        let (birth, base) = (self.birth(), self.oldest_known_index());
+        let birth = self.birth();
+        let base = self.oldest_known_index();
         let replica = Replica::recover(GROUP.to_owned(), name, self.recovered(), birth, base);
         self.core = Some(Core::Replica(replica));
     }
@@ -275,7 +278,8 @@ impl Node {
             let count = (through.0 - self.base.0) as usize;
             self.log.drain(..count);
             self.disk.drain(..count);
-            (self.base, self.disk_base) = (through, through);
+            self.base = through;
+            self.disk_base = through;
         }
     }
 
@@ -300,7 +304,8 @@ impl Node {
         self.engine = engine;
         self.log.clear();
         self.disk.clear();
-        (self.base, self.disk_base) = (at.index(), at.index());
+        self.base = at.index();
+        self.disk_base = at.index();
         if let Some(Core::Replica(replica)) = &mut self.core {
             replica.installed(at, self.engine.birth, self.engine.epochs.clone());
         }

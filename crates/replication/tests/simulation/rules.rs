@@ -16,7 +16,9 @@ pub(crate) fn replica_halts_instead_of_truncating_committed_entries() {
     let second = first.head().extend(Epoch(1), Bytes::from_static(b"b"));
     let mut epochs = Epochs::default();
     epochs.push(first.position);
-    let (head, commit, is_filling) = (second.head(), Index(2), false);
+    let head = second.head();
+    let commit = Index(2);
+    let is_filling = false;
     let recovered = Recovered { epoch: Epoch(1), head, commit, epochs, is_filling };
     let mut replica =
         Replica::recover("g".into(), "a".into(), recovered, Some(first.hash), Index::ZERO);
@@ -41,7 +43,9 @@ pub(crate) fn write_of_older_epoch_is_not_committed_by_counting() {
     let old = Head::genesis("g").extend(Epoch(1), Bytes::from_static(b"a"));
     let mut epochs = Epochs::default();
     epochs.push(old.position);
-    let (head, commit, is_filling) = (old.head(), Index::ZERO, false);
+    let head = old.head();
+    let commit = Index::ZERO;
+    let is_filling = false;
     let recovered = Recovered { epoch: Epoch(1), head, commit, epochs, is_filling };
     let mut primary = Primary::start(2, recovered, 0);
     primary.take_effects();

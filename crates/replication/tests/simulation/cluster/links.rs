@@ -27,7 +27,9 @@ impl Cluster {
     pub(super) fn pump(&mut self, node: usize) {
         let to = self.connections.get(&node).map_or(self.primary, |connection| connection.to);
         let Some(primary) = self.leading(to) else { return };
-        let (epoch, commit, last) = (primary.epoch(), primary.commit(), primary.head().index());
+        let epoch = primary.epoch();
+        let commit = primary.commit();
+        let last = primary.head().index();
         let round = primary.leadership_round();
         let now_ms = self.time.now_ms;
         let stamp = Stamp { last, now_ms: self.clocks[to].read(now_ms) };
@@ -108,7 +110,8 @@ impl Cluster {
         }
         let open = |primary: &&mut Primary| primary.is_open();
         let Some(primary) = self.leading(to).filter(open) else { return };
-        let (epoch, head) = (primary.epoch(), primary.head());
+        let epoch = primary.epoch();
+        let head = primary.head();
         let base = self.nodes[node].oldest_known_index();
         let Some(Core::Replica(replica)) = &mut self.nodes[node].core else { return };
         if replica.halted().is_some() {

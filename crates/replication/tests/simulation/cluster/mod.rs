@@ -114,7 +114,9 @@ impl Cluster {
             strong_reads: 0,
             stale_read: None,
         };
-        (0..count).for_each(|node| cluster.start(node));
+        for node in 0..count {
+            cluster.start(node);
+        }
         // Bootstrap needs all members, and most bugs show only after it.
         if failover == Failover::Members && cluster.rng.chance(7, 8) {
             cluster.run_without_faults(40);
@@ -190,9 +192,13 @@ impl Cluster {
             self.start(node);
             self.connect(node);
             self.pump(node);
-            (0..4).for_each(|_| self.deliver(node));
+            for _ in 0..4 {
+                self.deliver(node);
+            }
             self.nodes[node].is_slow = false;
-            (0..2).for_each(|_| self.sync(node));
+            for _ in 0..2 {
+                self.sync(node);
+            }
             self.apply(node);
         }
         self.advance_time();
@@ -421,7 +427,9 @@ impl Cluster {
         let best = compared.into_iter().max_by_key(|node| self.nodes[*node].head().position);
         self.primary = best.expect("a majority is not empty");
         self.epoch_started = false;
-        (0..count).for_each(|node| self.start(node));
+        for node in 0..count {
+            self.start(node);
+        }
     }
 
     /// Returns the final state, to compare two runs.

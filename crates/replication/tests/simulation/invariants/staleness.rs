@@ -18,7 +18,8 @@ pub(crate) fn check(cluster: &Cluster) -> Result<(), String> {
         };
         let reported_lag_ms = freshness.lag_ms(clock.read(now_ms));
         let at_ms = now_ms.saturating_sub(reported_lag_ms + clock.min_delay_ms + SLACK_MS);
-        let (had, has) = (cluster.time.length(clock.epoch, at_ms), replica.durable());
+        let had = cluster.time.length(clock.epoch, at_ms);
+        let has = replica.durable();
         if has < had {
             return Err(format!(
                 "node {node} reports a lag of {reported_lag_ms} ms and has {has}; the primary had {had} then"

@@ -82,7 +82,8 @@ pub(crate) struct Mover {
 
 impl Mover {
     pub(crate) fn fail(&mut self) {
-        (self.request_id, self.copying) = (None, None);
+        self.request_id = None;
+        self.copying = None;
         self.migration.failed();
     }
 }
@@ -115,7 +116,9 @@ impl Group {
 
     /// Commits entries and returns their waiters.
     pub(crate) fn commit(&mut self, through: usize) -> Vec<(usize, Wait)> {
-        self.log[self.committed..through].iter().for_each(|op| self.stable.apply(op));
+        for op in &self.log[self.committed..through] {
+            self.stable.apply(op);
+        }
         self.committed = through;
         let waiting = std::mem::take(&mut self.waiting);
         let (done, waiting) = waiting.into_iter().partition(|(index, _)| *index <= through);
@@ -126,11 +129,15 @@ impl Group {
     pub(crate) fn change_primary(&mut self, kept: usize) {
         self.log.truncate(kept);
         self.newest = self.stable.clone();
-        self.log[self.committed..].iter().for_each(|op| self.newest.apply(op));
+        for op in &self.log[self.committed..] {
+            self.newest.apply(op);
+        }
         self.epoch = self.epoch.next();
         self.waiting.clear();
         std::mem::swap(&mut self.fences, &mut self.others_fences);
-        self.movers.iter_mut().for_each(|mover| mover.is_former = true);
+        for mover in &mut self.movers {
+            mover.is_former = true;
+        }
         let forgotten = self.movers.len().saturating_sub(FORMER_MAX);
         self.movers.drain(..forgotten);
     }
@@ -141,7 +148,9 @@ impl Group {
         let has_mover = self.movers.iter().any(|mover| !mover.is_former);
         if let Some(arrival) = expected.filter(|_| !has_mover) {
             let migration = Migration::new(name, arrival.clone());
-            let (copying, token, request_id) = (None, 0, None);
+            let copying = None;
+            let token = 0;
+            let request_id = None;
             self.movers.push(Mover { id, migration, copying, token, request_id, is_former: false });
         }
     }

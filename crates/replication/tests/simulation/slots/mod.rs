@@ -112,7 +112,8 @@ impl World {
     fn write(&mut self, to: usize) {
         let key = self.rng.index(KEYS);
         let value = self.number();
-        let (group, now_ms) = (&mut self.groups[to], self.now_ms);
+        let group = &mut self.groups[to];
+        let now_ms = self.now_ms;
         let waits = group.fences.holds(slot(key), group.epoch, now_ms);
         if group.newest.table.owns(slot(key)) && !waits {
             let index = group.append(Op::Put(key, value));
@@ -244,7 +245,8 @@ impl World {
     fn copy(&mut self, to: usize, mover_index: usize, through: Option<Position>) {
         let arrival = self.groups[to].movers[mover_index].migration.arrival().clone();
         let from = (0..GROUPS).find(|group| name(*group) == arrival.from).unwrap_or_default();
-        let (source, slots) = (&self.groups[from], arrival.slots);
+        let source = &self.groups[from];
+        let slots = arrival.slots;
         let progress = self.groups[to].newest.progress.filter(|(id, _)| *id == arrival.id);
         let copying = self.groups[to].movers[mover_index].copying;
         let resumes = progress.filter(|_| self.rng.chance(1, 2)).map(|(_, read)| read);
@@ -301,7 +303,8 @@ impl World {
 
     /// Handles a request on the source's primary.
     fn handle_request(&mut self, mut message: Message) {
-        let (group, now_ms) = (&mut self.groups[message.to], self.now_ms);
+        let group = &mut self.groups[message.to];
+        let now_ms = self.now_ms;
         let to = name(message.from);
         let epoch = group.epoch;
         let done = match &message.payload {
@@ -310,14 +313,17 @@ impl World {
                 Ok(group.append(Op::Barrier))
             }
             Payload::Fence { token, slots } if group.newest.table.mine().has_all(slots) => {
-                let (token, slots, until_ms) = (*token, *slots, now_ms + FENCE_MS);
+                let token = *token;
+                let slots = *slots;
+                let until_ms = now_ms + FENCE_MS;
                 let raised =
                     group.fences.raise(Fence { token, to, slots, until_ms, epoch }, now_ms);
                 raised.map(|()| group.log.len())
             }
             Payload::Transfer { token } => {
                 let fence = group.fences.take(*token, epoch, now_ms);
-                let table = fence.and_then(|it| group.newest.table.give(&it.to, &it.slots));
+                let table =
+                    fence.and_then(|fence| group.newest.table.give(&fence.to, &fence.slots));
                 table.map(|table| group.append(Op::Table(Box::new(table))))
             }
             _ => Err(replication::slots::Refused::NotMine),
@@ -342,7 +348,9 @@ impl World {
                 let end = self.groups[group].log.len();
                 self.commit_to(group, end);
             }
-            (0..8).for_each(|_| self.deliver());
+            for _ in 0..8 {
+                self.deliver();
+            }
             self.now_ms += 1;
         }
     }
