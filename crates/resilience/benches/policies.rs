@@ -40,7 +40,8 @@ fn retry(c: &mut Criterion) {
 
 fn budget(c: &mut Criterion) {
     let start = sim::start();
-    let (mut calls, budget) = (0_u32, Budget::new(budget::Config::default(), start));
+    let mut calls = 0_u32;
+    let budget = Budget::new(budget::Config::default(), start);
     // Simulates 1,000,000 calls per second.
     let mut now = || {
         calls += 1;

@@ -51,7 +51,8 @@ mod tests {
 
     #[test]
     fn concurrent_transfers_share_rate_and_idle_time_earns_no_credit() {
-        let (mut throttle, start) = (BandwidthThrottle::new(1_000), now());
+        let mut throttle = BandwidthThrottle::new(1_000);
+        let start = now();
         let after = |ms: u64| start + Duration::from_millis(ms);
         let starts = [100, 200, 100].map(|bytes| throttle.reserve(bytes, start).start);
         assert_eq!(starts, [after(0), after(100), after(300)]);
@@ -62,14 +63,16 @@ mod tests {
 
     #[test]
     fn sequential_chunks_run_at_configured_rate() {
-        let (mut throttle, start) = (BandwidthThrottle::new(64 << 20), now());
+        let mut throttle = BandwidthThrottle::new(64 << 20);
+        let start = now();
         let end = (0..64).fold(start, |now, _| throttle.reserve(MIB, now).end);
         assert_eq!(end - start, Duration::from_secs(1));
     }
 
     #[test]
     fn large_chunk_waits_at_most_max_delay() {
-        let (max_delay, now) = (Duration::from_millis(500), now());
+        let max_delay = Duration::from_millis(500);
+        let now = now();
         let mut throttle = BandwidthThrottle::new(1 << 20).with_max_delay(max_delay);
         assert_eq!(throttle.reserve(8 * MIB, now).end, now + max_delay);
     }

@@ -26,7 +26,8 @@ pub fn divide(demands: &[f64]) -> Vec<f64> {
     let mut order: Vec<usize> = (0..demands.len()).collect();
     order.sort_by(|a, b| demands[*a].total_cmp(&demands[*b]));
     let mut shares = vec![0.0; demands.len()];
-    let (mut unallocated, mut remaining_instances) = (1.0, count);
+    let mut unallocated = 1.0;
+    let mut remaining_instances = count;
     for index in order {
         shares[index] =
             demands[index].max(MIN_SHARE / count).min(unallocated / remaining_instances);

@@ -75,7 +75,9 @@ impl<const SLOTS: usize> Window<SLOTS> {
     }
 
     pub(crate) fn clear(&self) {
-        self.slots.iter().for_each(|slot| slot.store(0, SeqCst));
+        for slot in self.slots.iter() {
+            slot.store(0, SeqCst);
+        }
     }
 
     /// Returns the ring entry and the epoch of slot `number`. Epochs start at 1, so that a zero
@@ -142,7 +144,8 @@ mod tests {
         ) {
             let start = sim::start();
             let window = Window::<10>::new(SECOND, start);
-            let (mut history, mut ms) = (Vec::new(), 0);
+            let mut history = Vec::new();
+            let mut ms = 0;
             for (gap, mark) in steps {
                 ms += gap;
                 let number = window.number(start + Duration::from_millis(ms));

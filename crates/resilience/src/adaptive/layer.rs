@@ -184,7 +184,8 @@ where
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let priority = request.extensions().get().copied().unwrap_or_default();
-        let (inner, ticket) = (self.inner.clone(), self.handle.try_begin(priority));
+        let inner = self.inner.clone();
+        let ticket = self.handle.try_begin(priority);
         Box::pin(async move {
             let ticket = ticket?;
             let result = inner.oneshot(request).await;

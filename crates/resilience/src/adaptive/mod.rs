@@ -204,7 +204,8 @@ impl AdaptiveLimit {
     fn close_window(&self) {
         let samples = self.samples.swap(0, AcqRel);
         let peak = self.peak.swap(self.in_flight(), AcqRel);
-        let (sum, count) = (samples >> COUNT_BITS, samples & COUNT_MASK);
+        let sum = samples >> COUNT_BITS;
+        let count = samples & COUNT_MASK;
         if count == 0 {
             return;
         }
@@ -232,8 +233,8 @@ impl Gradient {
         let headroom = if gradient < 1.0 { QUEUE_SIZE } else { self.limit.sqrt() };
         let next = gradient * self.limit + headroom;
         let weight = if next < self.limit { SMOOTHING } else { 1.0 };
-        let (min, max) =
-            (f64::from(config.min.max(1)), f64::from(config.max.max(config.min).max(1)));
+        let min = f64::from(config.min.max(1));
+        let max = f64::from(config.max.max(config.min).max(1));
         self.limit = (self.limit + (next - self.limit) * weight).clamp(min, max);
     }
 }

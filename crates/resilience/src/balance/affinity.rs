@@ -38,20 +38,31 @@ pub(super) fn pick<T>(
     key: u64,
     candidates: impl Iterator<Item = (T, Candidate)> + Clone,
 ) -> Option<T> {
-    let (pending, weight) =
-        candidates.clone().fold((1.0, 0.0), |(pending, weight), (_, endpoint)| {
-            (pending + f64::from(endpoint.pending), weight + f64::from(endpoint.weight))
-        });
-    let has_capacity = |endpoint: &Candidate| {
-        f64::from(endpoint.pending)
-            < (MAX_LOAD_FACTOR * pending * f64::from(endpoint.weight) / weight).ceil()
-    };
-    let scored =
-        |(id, candidate): (T, Candidate)| (score(key, candidate), has_capacity(&candidate), id);
+    // The total includes the call that is being placed.
+    let mut total_pending = 1.0;
+    let mut total_weight = 0.0;
+    for (_, candidate) in candidates.clone() {
+        total_pending += f64::from(candidate.pending);
+        total_weight += f64::from(candidate.weight);
+    }
+    let ranked = candidates.map(|(id, candidate)| {
+        let max_pending =
+            MAX_LOAD_FACTOR * total_pending * f64::from(candidate.weight) / total_weight;
+        let has_capacity = f64::from(candidate.pending) < max_pending.ceil();
+        RankedCandidate { id, has_capacity, score: score(key, candidate) }
+    });
     // Pick the highest score among the candidates with capacity. There always is one, because some
     // candidate is below the average load.
-    let best = candidates.map(scored).max_by(|a, b| a.1.cmp(&b.1).then(a.0.total_cmp(&b.0)));
-    best.map(|(.., id)| id)
+    let best = ranked.max_by(|left, right| {
+        left.has_capacity.cmp(&right.has_capacity).then(left.score.total_cmp(&right.score))
+    })?;
+    Some(best.id)
+}
+
+struct RankedCandidate<T> {
+    id: T,
+    has_capacity: bool,
+    score: f64,
 }
 
 fn score(key: u64, candidate: Candidate) -> f64 {
@@ -102,7 +113,8 @@ mod tests {
 
     #[test]
     fn removing_endpoint_moves_only_its_keys() {
-        let (five, four) = (endpoints(&[1; 5]), endpoints(&[1; 4]));
+        let five = endpoints(&[1; 5]);
+        let four = endpoints(&[1; 4]);
         for key in (0..1_000).map(mix) {
             let before = pick(key, all(&five)).unwrap();
             let after = pick(key, all(&four)).unwrap();

@@ -46,7 +46,7 @@ pub fn least_latency(
     } else {
         let usable = (0..count).filter(|index| eligible(*index)).count();
         let (one, other) = sample_two(random, usable)?;
-        let nth = |n| (0..count).filter(|index| eligible(*index)).nth(n);
+        let nth = |rank| (0..count).filter(|index| eligible(*index)).nth(rank);
         // Eligibility may have changed since the count, so fall back to the first eligible index.
         let first = nth(one).or_else(|| nth(0))?;
         (first, nth(other).unwrap_or(first))

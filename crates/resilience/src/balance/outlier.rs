@@ -67,7 +67,7 @@ pub(super) struct OutlierStats {
 
 impl OutlierStats {
     pub(super) fn count(&self, failed: bool) {
-        self.counts.fetch_add(1 << 32 | u64::from(failed), Relaxed);
+        self.counts.fetch_add((1 << 32) | u64::from(failed), Relaxed);
     }
 }
 
@@ -85,7 +85,10 @@ impl OutlierDetector {
 
     /// Returns the remaining ejection time, or `None` if the endpoint is not ejected.
     pub(super) fn ejected_for(&self, stats: &OutlierStats, now: Instant) -> Option<Duration> {
-        let until = Some(stats.ejected_until.load(Acquire)).filter(|until| *until > 0)?;
+        let until = stats.ejected_until.load(Acquire);
+        if until == 0 {
+            return None;
+        }
         let remaining_ms = until.checked_sub(self.millis(now))?;
         (remaining_ms > 0).then(|| Duration::from_millis(remaining_ms))
     }
@@ -99,10 +102,13 @@ impl OutlierDetector {
     ) {
         let now_ms = self.millis(now);
         let next_sweep_ms = self.next_sweep_ms.load(Acquire);
+        if now_ms < next_sweep_ms {
+            return;
+        }
         let following_ms = now_ms + millis(self.config.interval);
-        let claim =
-            || self.next_sweep_ms.compare_exchange(next_sweep_ms, following_ms, AcqRel, Acquire);
-        if now_ms >= next_sweep_ms && claim().is_ok() {
+        let claimed =
+            self.next_sweep_ms.compare_exchange(next_sweep_ms, following_ms, AcqRel, Acquire);
+        if claimed.is_ok() {
             self.eject_outliers(all_stats, now_ms);
         }
     }
@@ -115,14 +121,15 @@ impl OutlierDetector {
         let mut rates = Vec::new();
         for stats in all_stats.clone() {
             let counts = stats.counts.swap(0, AcqRel);
-            let (calls, failed) = (counts >> 32, counts & u64::from(u32::MAX));
+            let calls = counts >> 32;
+            let failed = counts & u64::from(u32::MAX);
             if calls >= u64::from(self.config.min_calls) {
                 rates.push((stats, 1.0 - failed as f64 / calls as f64));
             }
         }
         let threshold = self.threshold(rates.iter().map(|(_, rate)| *rate));
         // Worst first, because the ejection limit may not allow all of them.
-        rates.sort_by(|(_, a), (_, b)| a.total_cmp(b));
+        rates.sort_by(|(_, left), (_, right)| left.total_cmp(right));
         let total = all_stats.clone().count();
         let ejected = all_stats.filter(|stats| now_ms < stats.ejected_until.load(Acquire)).count();
         let max_ejected = total * self.config.ejected_max_permille as usize / 1000;
@@ -199,7 +206,9 @@ mod tests {
         /// Simulates one interval with 100 calls per endpoint, of which `failures` fail.
         fn interval(&mut self, failures: &[u32]) {
             for (stats, failures) in self.records.iter().zip(failures) {
-                (0..100).for_each(|call| stats.count(call < *failures));
+                for call in 0..100 {
+                    stats.count(call < *failures);
+                }
             }
             self.now += 10 * SECOND;
             self.outliers.sweep(self.records.iter(), self.now);

@@ -80,7 +80,8 @@ impl Load {
     #[must_use]
     pub fn new(config: LoadConfig, now: Instant) -> Self {
         let estimate = Padded(AtomicU64::new(pack(config.seed.as_secs_f32(), 0)));
-        let (consecutive_rejections, pending) = Default::default();
+        let consecutive_rejections = Default::default();
+        let pending = Padded::default();
         Self { config, start: now, consecutive_rejections, estimate, pending }
     }
 

@@ -23,7 +23,9 @@ impl RoundRobin {
         let total: i64 = weights.iter().sum();
         let mut credits = vec![0; weights.len()];
         let next_entry = |_| {
-            credits.iter_mut().zip(&weights).for_each(|(credit, weight)| *credit += weight);
+            for (credit, weight) in credits.iter_mut().zip(&weights) {
+                *credit += weight;
+            }
             // `max_by_key` returns the last maximum, so reverse to break ties by the lowest index.
             let (index, credit) =
                 credits.iter_mut().enumerate().rev().max_by_key(|(_, credit)| **credit)?;

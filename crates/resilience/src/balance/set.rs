@@ -322,10 +322,12 @@ impl<'a, K: Ord + Clone, V, C: Clock> Picker<'a, K, V, C> {
     fn choose_sticky(&self, sticky: Sticky, is_usable: &dyn Fn(usize) -> bool) -> Option<usize> {
         let mut usable = self.endpoints.all.iter().enumerate().filter(|(at, _)| is_usable(*at));
         match sticky {
-            Sticky::Endpoint(seed) => usable.find(|(_, it)| it.seed == seed).map(|(at, _)| at),
+            Sticky::Endpoint(seed) => {
+                usable.find(|(_, entry)| entry.seed == seed).map(|(at, _)| at)
+            }
             Sticky::Key(key) => {
-                let idle = |(at, it): (usize, &Entry<K, V, C>)| {
-                    (at, Candidate { seed: it.seed, weight: it.weight, pending: 0 })
+                let idle = |(at, entry): (usize, &Entry<K, V, C>)| {
+                    (at, Candidate { seed: entry.seed, weight: entry.weight, pending: 0 })
                 };
                 affinity::pick(key, usable.map(idle).collect::<Vec<_>>().into_iter())
             }
@@ -483,7 +485,9 @@ mod tests {
         let set = set(Config::default(), (1..=4).map(Member::from).collect());
         let called = |unhealthy_count: usize| {
             let endpoints = set.snapshot();
-            endpoints.iter().take(unhealthy_count).for_each(|endpoint| endpoint.set_healthy(false));
+            for endpoint in endpoints.iter().take(unhealthy_count) {
+                endpoint.set_healthy(false);
+            }
             counts(&set, Strategy::RoundRobin).into_iter().collect::<Vec<_>>()
         };
         assert!(matches!(called(2)[..], [(3, _), (4, _)]));
@@ -503,7 +507,9 @@ mod tests {
             let failure = Report::Failed { retry_after: None };
             picked.report(if failed { failure } else { Report::Answered });
         }
-        endpoints.iter().skip(1).take(2).for_each(|endpoint| endpoint.set_healthy(false));
+        for endpoint in endpoints.iter().skip(1).take(2) {
+            endpoint.set_healthy(false);
+        }
         let called = counts(&set, Strategy::RoundRobin);
         assert_eq!(called.into_keys().collect::<Vec<_>>(), [2, 3, 4]);
     }
@@ -531,11 +537,15 @@ mod tests {
         assert_eq!(picked_keys(&set, cookie, 2), [2, 2]);
 
         let endpoints = set.snapshot();
-        endpoints.iter().skip(1).for_each(|added| added.set_healthy(false));
+        for added in endpoints.iter().skip(1) {
+            added.set_healthy(false);
+        }
         assert_eq!(picked_keys(&set, None, 8), [0; 8]);
         assert_eq!(picked_keys(&set, cookie, 2), [0, 0]);
 
-        endpoints.iter().for_each(|endpoint| endpoint.set_healthy(false));
+        for endpoint in endpoints.iter() {
+            endpoint.set_healthy(false);
+        }
         let mut keys = picked_keys(&set, None, 4);
         keys.sort_unstable();
         assert_eq!(keys, [0, 1, 2, 3]);

@@ -179,7 +179,8 @@ where
     }
 
     fn call(&mut self, request: Req) -> Self::Future {
-        let (inner, classify) = (self.inner.clone(), self.classify);
+        let inner = self.inner.clone();
+        let classify = self.classify;
         let guard = self.handle.try_admit();
         Box::pin(async move {
             let guard = guard?;

@@ -21,7 +21,9 @@ impl Fixture {
 
     fn tripped() -> Self {
         let mut fixture = Self::new();
-        (0..5).for_each(|_| fixture.call(Outcome::Failure).unwrap());
+        for _ in 0..5 {
+            fixture.call(Outcome::Failure).unwrap();
+        }
         fixture
     }
 
@@ -122,8 +124,12 @@ fn cancelled_probe_is_replaced_immediately() {
 #[test]
 fn cancelled_calls_do_not_affect_failure_count() {
     let mut fixture = Fixture::new();
-    (0..100).for_each(|_| fixture.call(Outcome::Cancelled).unwrap());
-    (0..4).for_each(|_| fixture.call(Outcome::Failure).unwrap());
+    for _ in 0..100 {
+        fixture.call(Outcome::Cancelled).unwrap();
+    }
+    for _ in 0..4 {
+        fixture.call(Outcome::Failure).unwrap();
+    }
     fixture.call(Outcome::Cancelled).unwrap();
     assert_eq!(fixture.state(), State::Closed);
     fixture.call(Outcome::Failure).unwrap();
@@ -134,7 +140,9 @@ fn cancelled_calls_do_not_affect_failure_count() {
 fn outcome_from_before_trip_is_ignored() {
     let mut fixture = Fixture::new();
     let slow = fixture.breaker.try_admit(fixture.now).unwrap();
-    (0..5).for_each(|_| fixture.call(Outcome::Failure).unwrap());
+    for _ in 0..5 {
+        fixture.call(Outcome::Failure).unwrap();
+    }
     fixture.breaker.record(slow, Outcome::Success, fixture.now, NO_JITTER);
     assert_eq!(fixture.state(), State::Open);
 }
@@ -153,7 +161,9 @@ fn open_duration_doubles_until_ramp_completes() {
     fixture.advance(10 * SECOND);
     fixture.call(Outcome::Success).unwrap();
     assert_eq!(fixture.state(), State::Closed);
-    (0..5).for_each(|_| fixture.call(Outcome::Failure).unwrap());
+    for _ in 0..5 {
+        fixture.call(Outcome::Failure).unwrap();
+    }
     assert_eq!(fixture.breaker.retry_after(fixture.now), Some(SECOND));
 }
 
@@ -219,7 +229,8 @@ fn concurrent_threads_get_one_probe() {
     for _ in 0..200 {
         let mut fixture = Fixture::tripped();
         fixture.advance(SECOND);
-        let (breaker, now) = (&fixture.breaker, fixture.now);
+        let breaker = &fixture.breaker;
+        let now = fixture.now;
         let admitted = std::thread::scope(|scope| {
             let threads: Vec<_> =
                 (0..4).map(|_| scope.spawn(|| breaker.try_admit(now).is_ok())).collect();

@@ -117,7 +117,9 @@ mod tests {
     fn budget_grants_exactly_configured_share() {
         for permille in [100, 150, 300, 400, 600, 1000] {
             let (budget, now) = budget(permille, 0);
-            (0..1000).for_each(|_| budget.record_request(now));
+            for _ in 0..1000 {
+                budget.record_request(now);
+            }
             assert_eq!(take_all(&budget, now), permille);
         }
     }
@@ -133,7 +135,9 @@ mod tests {
     #[test]
     fn requests_expire_after_10_seconds() {
         let (budget, now) = budget(100, 0);
-        (0..100).for_each(|_| budget.record_request(now));
+        for _ in 0..100 {
+            budget.record_request(now);
+        }
         assert_eq!(budget.left(now + Duration::from_secs(9)), 10);
         assert_eq!(budget.left(now + Duration::from_secs(10)), 0);
         assert!(!budget.try_take(now + Duration::from_secs(10)));
@@ -142,8 +146,12 @@ mod tests {
     #[test]
     fn denied_retry_consumes_no_budget() {
         let (budget, now) = budget(100, 0);
-        (0..100).for_each(|_| assert!(!budget.try_take(now)));
-        (0..10).for_each(|_| budget.record_request(now));
+        for _ in 0..100 {
+            assert!(!budget.try_take(now));
+        }
+        for _ in 0..10 {
+            budget.record_request(now);
+        }
         assert!(budget.try_take(now));
     }
 

@@ -100,7 +100,7 @@ pub fn parse_grpc(value: &str) -> Result<Duration, ParseDeadlineError> {
     let value = value.trim();
     let unit_at = value.len().saturating_sub(1);
     let (digits, unit) = value.split_at_checked(unit_at).ok_or(ParseDeadlineError)?;
-    if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {
+    if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(ParseDeadlineError);
     }
     let count: u64 = digits.parse().map_err(|_| ParseDeadlineError)?;

@@ -93,16 +93,21 @@ impl Latencies {
     /// Recomputes the delay and clears the histogram for period `current`. Concurrent samples may
     /// be lost, which has a negligible effect on the percentile.
     fn start_period(&self, current: u64, elapsed: u64) {
-        let [new, old] = [current % 2, (current + 1) % 2].map(|index| &self.counts[index as usize]);
+        // The current period reuses the histogram of the period before the previous one.
+        let reused = &self.counts[(current % 2) as usize];
+        let previous = &self.counts[((current + 1) % 2) as usize];
         if elapsed > 1 {
             // A whole period had no calls, so the samples before it are too old.
-            old.iter().for_each(|count| count.store(0, Relaxed));
+            for count in previous {
+                count.store(0, Relaxed);
+            }
         }
-        let counts: Vec<u64> = old
-            .iter()
-            .zip(new)
-            .map(|(old, older)| u64::from(old.load(Relaxed)) + u64::from(older.swap(0, Relaxed)))
-            .collect();
+        let mut counts: Vec<u64> = Vec::with_capacity(BUCKETS);
+        for (newer, older) in previous.iter().zip(reused) {
+            let newer_count = newer.load(Relaxed);
+            let older_count = older.swap(0, Relaxed);
+            counts.push(u64::from(newer_count) + u64::from(older_count));
+        }
         let total: u64 = counts.iter().sum();
         if total < u64::from(self.config.min_samples) {
             self.delay.store(0, Release);
@@ -135,7 +140,8 @@ const fn upper_bound(bucket: usize) -> u64 {
     if bucket < 8 {
         return bucket as u64 + 1;
     }
-    let (power, eighth) = (bucket / 8 + 2, bucket as u64 % 8);
+    let power = bucket / 8 + 2;
+    let eighth = bucket as u64 % 8;
     (8 + eighth + 1) << (power - 3)
 }
 
@@ -163,7 +169,9 @@ mod tests {
         period(&latencies, &mut now, 100 * MS);
         let delay = latencies.delay().unwrap();
         assert!((100 * MS..=113 * MS).contains(&delay), "{delay:?}");
-        (0..3).for_each(|_| period(&latencies, &mut now, 10 * MS));
+        for _ in 0..3 {
+            period(&latencies, &mut now, 10 * MS);
+        }
         let delay = latencies.delay().unwrap();
         assert!((10 * MS..=12 * MS).contains(&delay), "{delay:?}");
         now += 1_000_000 * MS;

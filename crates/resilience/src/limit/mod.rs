@@ -88,7 +88,8 @@ mod tests {
     #[test]
     fn counter_issues_at_most_max_permits() {
         let counter = PermitCounter::new(2);
-        let (one, two) = (counter.try_enter(), counter.try_enter());
+        let one = counter.try_enter();
+        let two = counter.try_enter();
         assert!(one.is_some() && two.is_some());
         assert!(counter.try_enter().is_none());
         drop(one);

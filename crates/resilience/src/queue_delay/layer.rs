@@ -101,13 +101,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn sustained_overload_keeps_delay_at_target_and_window_full() {
         let handle = handle();
-        let (measured_from, end) = (Instant::now() + INTERVAL * 2, Instant::now() + INTERVAL * 12);
+        let measured_from = Instant::now() + INTERVAL * 2;
+        let end = Instant::now() + INTERVAL * 12;
         let client = async || {
             let mut results = Vec::new();
             while Instant::now() < end {
                 let is_measured = Instant::now() >= measured_from;
                 let result = request(&handle, 100).await;
-                results.extend(is_measured.then_some(result));
+                if is_measured {
+                    results.push(result);
+                }
             }
             results
         };

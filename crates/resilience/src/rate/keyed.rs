@@ -26,6 +26,16 @@ const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 #[repr(align(64))]
 struct Bucket([AtomicU64; WAYS]);
 
+/// Builds the word of a cell. The time wraps around.
+const fn pack(tag: u64, tat: u64) -> u64 {
+    (tag << TIME_BITS) | (tat & TIME_MASK)
+}
+
+/// Returns the hash tag in the word of a cell.
+const fn tag_of(word: u64) -> u64 {
+    word >> TIME_BITS
+}
+
 /// A rate limiter that gives each key the same quota.
 #[derive(Debug)]
 pub struct KeyedLimit<S = RandomState> {
@@ -71,8 +81,8 @@ impl<S: BuildHasher> KeyedLimit<S> {
             let tat = now + self.debt(word, now);
             let next = self.gcra.next(tat, now, permits)?;
             // A shared cell keeps its tag, so that the original key still finds its debt.
-            let cell_tag = if tat == now { tag } else { word >> TIME_BITS };
-            let changed = cell_tag << TIME_BITS | next & TIME_MASK;
+            let cell_tag = if tat == now { tag } else { tag_of(word) };
+            let changed = pack(cell_tag, next);
             if cell.compare_exchange(word, changed, AcqRel, Acquire).is_ok() {
                 return Ok(self.gcra.allowed(next, now));
             }
@@ -104,17 +114,18 @@ impl<S: BuildHasher> KeyedLimit<S> {
         loop {
             let (cell, word) = self.find(bucket, tag, now);
             let debt = self.debt(word, now);
-            if word >> TIME_BITS != tag || debt == 0 {
+            if tag_of(word) != tag || debt == 0 {
                 return;
             }
             let tat = now + debt.saturating_sub(STEPS_PER_PERMIT * u64::from(permits));
-            let changed = tag << TIME_BITS | tat & TIME_MASK;
+            let changed = pack(tag, tat);
             if cell.compare_exchange(word, changed, AcqRel, Acquire).is_ok() {
                 return;
             }
         }
     }
 
+    /// Returns the bucket and the hash tag of a key.
     fn locate<K: Hash + ?Sized>(&self, key: &K) -> (&[AtomicU64; WAYS], u64) {
         let hash = self.hasher.hash_one(key);
         let bucket = &self.buckets[hash as usize & (self.buckets.len() - 1)].0;
@@ -125,7 +136,7 @@ impl<S: BuildHasher> KeyedLimit<S> {
     /// Returns the key's own cell, or else the cell that expires first, with its current value.
     fn find<'a>(&self, bucket: &'a [AtomicU64; WAYS], tag: u64, now: u64) -> (&'a AtomicU64, u64) {
         let cells = bucket.iter().map(|cell| (cell, cell.load(Acquire)));
-        let rank = |(_, word): &(_, u64)| match word >> TIME_BITS == tag {
+        let rank = |(_, word): &(_, u64)| match tag_of(*word) == tag {
             true => 0,
             false => 1 + self.debt(*word, now),
         };

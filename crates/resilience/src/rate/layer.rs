@@ -87,7 +87,8 @@ where
     }
 
     fn call(&mut self, request: Req) -> Self::Future {
-        let (inner, allowed) = (self.inner.clone(), self.handle.try_take(1));
+        let inner = self.inner.clone();
+        let allowed = self.handle.try_take(1);
         Box::pin(async move {
             allowed?;
             inner.oneshot(request).await.map_err(RateError::Inner)

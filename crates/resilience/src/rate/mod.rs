@@ -249,7 +249,8 @@ mod tests {
         ) {
             let start = sim::start();
             let limit = RateLimit::new(Quota { permits, per: SECOND, burst }, start);
-            let (mut micros, mut taken) = (0, Vec::new());
+            let mut micros = 0;
+            let mut taken = Vec::new();
             for gap in gaps {
                 micros += gap;
                 if limit.try_take(1, start + Duration::from_micros(micros)).is_ok() {

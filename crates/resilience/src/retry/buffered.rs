@@ -45,10 +45,12 @@ where
     }
 
     fn call(&mut self, Buffered { request, plan }: Buffered<R>) -> Self::Future {
-        let (inner, retrier) = (self.inner.clone(), self.retrier.clone());
+        let inner = self.inner.clone();
+        let retrier = self.retrier.clone();
         Box::pin(async move {
             let attempt = move |retries| {
-                let (request, number) = (request.clone(), AttemptNumber(retries));
+                let request = request.clone();
+                let number = AttemptNumber(retries);
                 inner.clone().oneshot(BufferedAttempt { request, number })
             };
             retrier.run(plan, || BodyState::Complete, attempt).await.map_err(|last| last.error)

@@ -191,7 +191,8 @@ where
             let deadline = parts.extensions.get().copied().unwrap_or_else(default_deadline);
             let repeat = Repeat::of(&parts.method, &parts.headers);
             let plan = Plan { repeat, deadline, typical: Duration::ZERO };
-            let (bodies, inner) = (replay.clone(), retry.inner);
+            let bodies = replay.clone();
+            let inner = retry.inner;
             let attempt = move |number| {
                 let body = bodies.attempt().expect("a truncated body is not retried");
                 let mut request = Request::from_parts(parts.clone(), body);

@@ -89,7 +89,8 @@ pub struct Throttle<S, T, E, C = SystemClock> {
 
 impl<S: Clone, T, E, C: Clone> Clone for Throttle<S, T, E, C> {
     fn clone(&self) -> Self {
-        let (inner, handle) = (self.inner.clone(), self.handle.clone());
+        let inner = self.inner.clone();
+        let handle = self.handle.clone();
         Self { inner, handle, is_accepted: self.is_accepted }
     }
 }

@@ -80,7 +80,8 @@ impl ClientThrottle {
     #[must_use]
     pub fn reject_probability(&self, now: Instant) -> f64 {
         let counts = self.window.sum(self.window.number(now));
-        let (calls, accepted) = (counts.calls as f64, counts.marked as f64);
+        let calls = counts.calls as f64;
+        let accepted = counts.marked as f64;
         ((calls - self.ratio * accepted) / (calls + 1.0)).clamp(0.0, MAX_REJECT_PROBABILITY)
     }
 }
@@ -117,7 +118,8 @@ mod tests {
 
     #[test]
     fn healthy_service_is_not_throttled() {
-        let (mut now, mut rng) = (sim::start(), sim::Rng::new(1));
+        let mut now = sim::start();
+        let mut rng = sim::Rng::new(1);
         let throttle = ClientThrottle::new(Config::default(), now);
         assert_eq!(simulate(&throttle, &mut now, &mut rng, 200, 1000), 1000);
         // K = 2 tolerates a rejection rate of 50%.
@@ -126,7 +128,8 @@ mod tests {
 
     #[test]
     fn overloaded_service_gets_twice_its_capacity_until_recovery() {
-        let (mut now, mut rng) = (sim::start(), sim::Rng::new(2));
+        let mut now = sim::start();
+        let mut rng = sim::Rng::new(2);
         let throttle = ClientThrottle::new(Config::default(), now);
         simulate(&throttle, &mut now, &mut rng, 300, 100);
         let sent = simulate(&throttle, &mut now, &mut rng, 60, 100);
@@ -137,7 +140,8 @@ mod tests {
 
     #[test]
     fn unavailable_service_still_gets_probe_traffic() {
-        let (mut now, mut rng) = (sim::start(), sim::Rng::new(3));
+        let mut now = sim::start();
+        let mut rng = sim::Rng::new(3);
         let throttle = ClientThrottle::new(Config::default(), now);
         simulate(&throttle, &mut now, &mut rng, 300, 0);
         let sent = simulate(&throttle, &mut now, &mut rng, 60, 0);

@@ -138,7 +138,9 @@ impl Fleet {
         let set = EndpointSet::with(Config::default(), SimClock(clock.clone()), random);
         set.replace(0..ENDPOINTS, |_| ());
         let budget = Budget::new(budget, clock.now());
-        let (events, busy_until, stats) = (Events::default(), [0; ENDPOINTS], Stats::new());
+        let events = Events::default();
+        let busy_until = [0; ENDPOINTS];
+        let stats = Stats::new();
         let mut fleet = Self { clock, set, budget, events, busy_until, case, stats };
         fleet.events.add(0, Event::Arrival);
         while let Some((at_ms, event)) = fleet.events.pop() {

@@ -69,8 +69,9 @@ impl Service {
         // The service cannot tell that a client has timed out, so it also processes late requests.
         let (served, late): (Vec<_>, Vec<_>) =
             work.into_iter().partition(|attempt| tick < attempt.deadline);
-        late.into_iter()
-            .for_each(|attempt| self.handle_failure(attempt, Failure::NoResponse, tick));
+        for attempt in late {
+            self.handle_failure(attempt, Failure::NoResponse, tick);
+        }
         served.len()
     }
 

@@ -47,9 +47,11 @@ where
     B: http_body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
 {
     let attempts = AttemptLog::default();
-    let (steps, log) = (Arc::new(script.to_vec()), Arc::clone(&attempts));
+    let steps = Arc::new(script.to_vec());
+    let log = Arc::clone(&attempts);
     let service = service_fn(move |request: Request<ReplayBody<B>>| {
-        let (steps, log) = (Arc::clone(&steps), Arc::clone(&log));
+        let steps = Arc::clone(&steps);
+        let log = Arc::clone(&log);
         async move {
             let AttemptNumber(number) = *request.extensions().get().unwrap();
             let step = steps[(number as usize).min(steps.len() - 1)];
