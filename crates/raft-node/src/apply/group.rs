@@ -60,7 +60,8 @@ impl GroupApplier {
         let RestoredMachine { machine, applied, term, membership, installing } = restored;
         let published = if installing.is_some() { Index::ZERO } else { applied };
         // The log was already reset, so it holds only entries that the snapshot retains.
-        let (trusted, is_incomplete) = (applied, true);
+        let trusted = applied;
+        let is_incomplete = true;
         let installing = installing.map(|ticket| Installing {
             ticket,
             trusted,
@@ -181,7 +182,9 @@ impl GroupApplier {
                 break;
             }
             assert_eq!(entry.index, self.applied.next(), "entries are applied in order");
-            replies.extend(self.apply_one(&entry));
+            if let Some(reply) = self.apply_one(&entry) {
+                replies.push(reply);
+            }
         }
         self.published.send_replace(self.applied);
         for (waiter, applied) in replies {
@@ -240,9 +243,12 @@ impl GroupApplier {
         if self.is_incomplete() {
             return;
         }
-        while let Some(first) = self.callbacks.first_entry().filter(|it| *it.key() <= self.applied)
+        while let Some(first) = self.callbacks.first_entry()
+            && *first.key() <= self.applied
         {
-            first.remove().into_iter().for_each(|callback| callback());
+            for callback in first.remove() {
+                callback();
+            }
         }
     }
 
@@ -411,7 +417,9 @@ mod tests {
     fn counting(applied: u64) -> GroupApplier {
         let machine = Arc::new(Mutex::new(Counter::default()));
         let membership = Arc::default();
-        let (applied, term, installing) = (Index(applied), Term(1), None);
+        let applied = Index(applied);
+        let term = Term(1);
+        let installing = None;
         let restored = RestoredMachine { machine, applied, term, membership, installing };
         GroupApplier::new(restored, false)
     }
@@ -428,7 +436,8 @@ mod tests {
         let mut add_waiter = |index: u64, term: u64| {
             let (reply, receiver) = oneshot::channel();
             let since = tokio::time::Instant::now();
-            let (index, term) = (Index(index), Term(term));
+            let index = Index(index);
+            let term = Term(term);
             applier.wait(vec![Waiter { index, term, since, reply, trace: None }]);
             receiver
         };

@@ -369,7 +369,9 @@ impl ApplyTask {
             self.groups.get(group).is_some_and(GroupApplier::has_changed_in_proportion)
         };
         let changed: Vec<GroupId> = pinning.filter(changed).take(PIN_MAX).collect();
-        changed.into_iter().for_each(|group| self.snapshot(group));
+        for group in changed {
+            self.snapshot(group);
+        }
     }
 
     /// Starts a snapshot, or queues the group. A group that is already being snapshotted is checked
@@ -404,7 +406,8 @@ impl ApplyTask {
                 break;
             }
         }
-        let (bytes, entries) = (self.snapshot_bytes, self.snapshot_entries);
+        let bytes = self.snapshot_bytes;
+        let entries = self.snapshot_entries;
         if self.groups.get(&group).is_some_and(|applier| applier.is_due(bytes, entries)) {
             self.snapshot(group);
         }

@@ -54,14 +54,18 @@ impl Snapshotter {
         let Ok(permit) = self.permits.clone().try_acquire_owned() else {
             return false;
         };
-        let (encode, keep) = (machine.snapshot(), machine.retained());
-        let (store, apply, driver) = (self.store.clone(), self.apply.clone(), self.driver.clone());
+        let encode = machine.snapshot();
+        let keep = machine.retained();
+        let store = self.store.clone();
+        let apply = self.apply.clone();
+        let driver = self.driver.clone();
         // After an unreported panic the group would never be snapshotted again, and its log would
         // grow without limit.
         let guard = self.alarm.arm("snapshot");
         let work = move || {
             let _guard = guard;
-            let (index, term) = (snapshot.index, snapshot.term);
+            let index = snapshot.index;
+            let term = snapshot.term;
             let saved = store.save_with(group, (index, term), |file| {
                 SnapshotFile::write_header(&snapshot.membership, file)?;
                 encode(file)
@@ -96,12 +100,17 @@ impl Snapshotter {
     /// Saves a fetched snapshot. The group is blocked until then, so this retries indefinitely.
     pub(crate) fn save_fetched(&self, group: GroupId, file: UnsavedSnapshot) {
         let UnsavedSnapshot { ticket, snapshot, body } = file;
-        let (store, apply, alarm) = (self.store.clone(), self.apply.clone(), self.alarm.clone());
-        let (index, term) = (snapshot.index, snapshot.term);
+        let store = self.store.clone();
+        let apply = self.apply.clone();
+        let alarm = self.alarm.clone();
+        let index = snapshot.index;
+        let term = snapshot.term;
         let driver = self.driver.clone();
         self.tasks.spawn(async move {
             loop {
-                let (to, body, guard) = (store.clone(), body.clone(), alarm.arm("snapshot"));
+                let to = store.clone();
+                let body = body.clone();
+                let guard = alarm.arm("snapshot");
                 let saved = tokio::task::spawn_blocking(move || {
                     let _guard = guard;
                     body.save(&to, group, index, term)

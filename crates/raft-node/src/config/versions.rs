@@ -39,9 +39,15 @@ impl fmt::Debug for Commands {
 #[derive(Debug, Default)]
 pub(crate) struct Versions {
     commands: Commands,
-    /// The lowest version among the other members, and a member that has it. `None` before the
-    /// first update.
-    lowest: Mutex<Option<(u32, NodeId)>>,
+    /// The other member with the lowest version. `None` before the first update.
+    lowest: Mutex<Option<MemberVersion>>,
+}
+
+/// The newest command version that a member supports. Values sort by version first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct MemberVersion {
+    version: u32,
+    member: NodeId,
 }
 
 impl Versions {
@@ -57,10 +63,12 @@ impl Versions {
     /// Recomputes the lowest version. Members that have not joined yet are ignored.
     pub(crate) fn update(&self, me: NodeId, membership: &Membership) {
         let others = membership.members().into_iter().filter(|node| *node != me);
-        let others = others.map(|node| (info_of(membership, node), node));
-        let lowest =
-            others.filter(|(info, _)| !info.is_awaited).map(|(info, node)| (info.commands, node));
-        let lowest = lowest.min().unwrap_or((self.commands.newest, me));
+        let versions = others.filter_map(|member| {
+            let info = info_of(membership, member);
+            (!info.is_awaited).then_some(MemberVersion { version: info.commands, member })
+        });
+        let own = MemberVersion { version: self.commands.newest, member: me };
+        let lowest = versions.min().unwrap_or(own);
         *self.lowest.lock().unwrap_or_else(PoisonError::into_inner) = Some(lowest);
     }
 
@@ -77,7 +85,9 @@ impl Versions {
             return Ok(());
         }
         match *self.lowest.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some((lowest, member)) if lowest < needed => Err(ProposeError::Outdated { member }),
+            Some(MemberVersion { version, member }) if version < needed => {
+                Err(ProposeError::Outdated { member })
+            }
             Some(_) => Ok(()),
             // The node has just started. This error makes the caller retry.
             None => Err(ProposeError::NotLeader { leader: None }),

@@ -40,7 +40,8 @@ impl Damage {
         let lost = groups.wal().lost_writes();
         // A corrupt record of unknown origin makes every known group faulty, but it may also have
         // been the only trace of a new group.
-        let main = groups.wal().group(dir.owner.group).filter(|_| dir.owner.has_data_groups);
+        let main =
+            if dir.owner.has_data_groups { groups.wal().group(dir.owner.group) } else { None };
         let fault = lost.clone().or(main.and_then(|state| state.faulty));
         let damage = Self {
             cause: fault.map(|fault| format!("the write-ahead log is corrupt in {WAL}/{fault}")),
@@ -92,7 +93,8 @@ impl Damage {
 impl DataDirGuard {
     /// Removes the record of lost writes and the operator's consent, which applies only once.
     pub(super) async fn clear_damage(&self) -> Result<(), DirectoryError> {
-        let (wal, dir) = (self.shared.groups.wal().clone(), self.path());
+        let wal = self.shared.groups.wal().clone();
+        let dir = self.path();
         let clear = move || {
             wal.clear_lost_writes().map_err(io_error("write to", &dir.join(WAL)))?;
             let consent = dir.join(ACCEPT_DATA_LOSS);

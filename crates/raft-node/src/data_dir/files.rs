@@ -77,9 +77,14 @@ impl MembershipRecord {
 
     /// The recorded identity, if the member list confirms it for `name` and has other members.
     pub(super) fn identity_of(&self, name: &str) -> Option<Identity> {
-        let identity = self.identity.filter(|_| self.members.len() > 1)?;
+        if self.members.len() <= 1 {
+            return None;
+        }
+        let identity = self.identity?;
         let mut members = self.members.iter();
-        members.any(|it| it.node == identity.node && it.name == name).then_some(identity)
+        members
+            .any(|member| member.node == identity.node && member.name == name)
+            .then_some(identity)
     }
 
     /// Replaces the file atomically and durably.

@@ -24,7 +24,12 @@ impl DataDir {
                 tracing::warn!(file = %path.display(), "ignoring a corrupt metadata file");
                 self.manifest = Some(manifest);
             }
-            (manifest, record) => (self.manifest, self.record) = (manifest?, record?),
+            (manifest, record) => {
+                let manifest = manifest?;
+                let record = record?;
+                self.manifest = manifest;
+                self.record = record;
+            }
         }
         self.lost_identity = self.find_lost_identity();
         if let (Some(manifest), Some(_)) = (&mut self.manifest, self.lost_identity) {
@@ -37,7 +42,8 @@ impl DataDir {
     fn find_lost_identity(&self) -> Option<Identity> {
         let recorded = self.record.as_ref()?.identity_of(&self.name)?;
         let stored = std::fs::read(self.path.join(NODE_ID)).unwrap_or_default();
-        let is_intact = identity::parse(&stored).is_some_and(|it| it.node == recorded.node);
+        let is_intact =
+            identity::parse(&stored).is_some_and(|identity| identity.node == recorded.node);
         (!is_intact).then_some(recorded)
     }
 

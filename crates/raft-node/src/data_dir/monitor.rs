@@ -95,7 +95,8 @@ impl DataDirGuard {
     }
 
     pub(crate) async fn store_record(&self) -> Result<(), DirectoryError> {
-        let (record, dir) = (self.state().record.clone(), self.path());
+        let record = self.state().record.clone();
+        let dir = self.path();
         blocking(move || record.store(&dir)).await
     }
 }
@@ -103,7 +104,8 @@ impl DataDirGuard {
 impl Monitor {
     /// Copies the group's membership and leader into the state.
     async fn refresh(&self) -> Option<Status> {
-        let (guard, dir) = (&self.guard, &self.guard.shared.dir);
+        let guard = &self.guard;
+        let dir = &self.guard.shared.dir;
         let status = guard.shared.groups.members(dir.owner.group).status().await.ok()?;
         guard.update(|state| {
             state.leader = status.leader;
@@ -171,7 +173,8 @@ impl Monitor {
         if leader != self.guard.node() && !survey.outdated.contains(&url) {
             return None;
         }
-        let of_peers = || survey.reports.values().find_map(|it| it.summary.cluster_id.clone());
+        let of_peers =
+            || survey.reports.values().find_map(|report| report.summary.cluster_id.clone());
         let has_members = !status.membership.members().is_empty();
         let derived = || has_members.then(|| derive_cluster_id(&status.membership));
         self.guard.cluster_id().or_else(of_peers).or_else(derived)
@@ -190,14 +193,16 @@ impl Monitor {
     }
 
     async fn try_store(&mut self) -> Result<(), DirectoryError> {
-        let (dir, state) = (&self.guard.shared.dir, self.guard.state().clone());
+        let dir = &self.guard.shared.dir;
+        let state = self.guard.state().clone();
         let mut manifest = Manifest::new(dir.owner.service, &dir.name);
         manifest.cluster = state.cluster_id;
         manifest.members = state.record.member_names();
         manifest.members.insert(dir.name.clone());
         manifest.parts = [NODE_ID, WAL].map(str::to_owned).into();
         if self.manifest.as_ref() != Some(&manifest) {
-            let (changed, path) = (manifest.clone(), dir.path.clone());
+            let changed = manifest.clone();
+            let path = dir.path.clone();
             blocking(move || Ok(changed.store(&path)?)).await?;
             self.manifest = Some(manifest);
         }
@@ -213,12 +218,14 @@ impl Monitor {
             let transport = self.guard.shared.groups.transport();
             let mut peers = transport.watermarks().peers();
             // A node that is catching up may not know yet that a connected peer is a member.
-            let is_member = |node: &NodeId| state.record.members.iter().any(|it| it.node == *node);
+            let is_member =
+                |node: &NodeId| state.record.members.iter().any(|member| member.node == *node);
             peers.retain(|node, _| is_member(node) || transport.has_inbound_stream(*node));
             peers.clone()
         };
         if watermarks != self.watermarks {
-            let (changed, path) = (watermarks.clone(), dir.path.clone());
+            let changed = watermarks.clone();
+            let path = dir.path.clone();
             blocking(move || store_watermarks(&path, &changed)).await?;
             self.watermarks = watermarks;
         }

@@ -43,11 +43,13 @@ impl OfflineNode {
         }
         for (group, state) in log.states() {
             let Ok(snapshot) = snapshots.reader(group) else { continue };
-            if snapshot.map_or(Index::ZERO, |it| it.index()).next() < state.first {
+            let covered = snapshot.map_or(Index::ZERO, |reader| reader.index());
+            if state.first > covered.next() {
                 damage.push(format!("{} is missing or outdated", name(&snapshots.path(group))));
             }
         }
-        if std::fs::read(dir.join("node.json")).is_ok_and(|it| identity::parse(&it).is_none()) {
+        if std::fs::read(dir.join("node.json")).is_ok_and(|bytes| identity::parse(&bytes).is_none())
+        {
             damage.push("node.json".to_owned());
         }
         if MembershipRecord::load(dir).is_err() {

@@ -68,7 +68,8 @@ impl DataDir {
         } else {
             return Ok(());
         };
-        let (recorded, configured) = (recorded.to_owned(), self.owner.service.to_owned());
+        let recorded = recorded.to_owned();
+        let configured = self.owner.service.to_owned();
         Err(DataDirError::OtherService { dir: self.path.clone(), recorded, configured }.into())
     }
 
@@ -97,7 +98,8 @@ impl DataDir {
     ) -> DirectoryError {
         let list = |names: &BTreeSet<String>| names.iter().cloned().collect::<Vec<_>>().join(", ");
         members.insert(self.name.clone());
-        let (members, unknown) = (list(&members), list(unknown));
+        let members = list(&members);
+        let unknown = list(unknown);
         DirectoryError::OtherMembers { dir: self.path.clone(), members, unknown }
     }
 }

@@ -30,7 +30,9 @@ pub(super) struct Survey {
 impl Survey {
     /// The peer URL of a member that has seen this node further ahead than `start`.
     pub(super) fn witness(&self, start: &Watermark) -> Option<&String> {
-        let is_ahead = |report: &Report| report.watermark.is_some_and(|it| it.is_ahead_of(start));
+        let is_ahead = |report: &Report| {
+            report.watermark.is_some_and(|watermark| watermark.is_ahead_of(start))
+        };
         self.reports.iter().find(|(_, report)| is_ahead(report)).map(|(url, _)| url)
     }
 }
@@ -45,13 +47,13 @@ impl DataDirGuard {
         let timeout = if query.is_rolled_back { POSITIONS_TIMEOUT } else { TIMEOUT };
         let conflicts: Vec<&Conflict> = conflicts.iter().chain(&record.contested_by).collect();
         // This node's recorded URL is included, because the original of a copy listens there.
-        let recorded = record.members.iter().map(|member| &member.peer_url);
-        let urls: BTreeSet<&String> = recorded
-            .filter(|_| record.members.len() > 1)
-            .chain(self.shared.dir.initial_peers.values())
-            .chain(conflicts.iter().map(|conflict| &conflict.url))
-            .filter(|url| !url.is_empty())
-            .collect();
+        let mut urls: BTreeSet<&String> = BTreeSet::new();
+        if record.members.len() > 1 {
+            urls.extend(record.members.iter().map(|member| &member.peer_url));
+        }
+        urls.extend(self.shared.dir.initial_peers.values());
+        urls.extend(conflicts.iter().map(|conflict| &conflict.url));
+        urls.retain(|url| !url.is_empty());
         let transport = self.shared.groups.transport();
         let responses = join_all(urls.iter().map(|url| transport.history(url, query, timeout)));
         let responses = responses.await;
@@ -95,7 +97,8 @@ impl DataDirGuard {
         if report.summary.epoch == self.state().start.epoch {
             return Ok(());
         }
-        let (url, name) = (url.to_owned(), self.shared.dir.name.clone());
+        let url = url.to_owned();
+        let name = self.shared.dir.name.clone();
         Err(DirectoryError::Duplicate { dir: self.path(), url, name })
     }
 
@@ -106,13 +109,15 @@ impl DataDirGuard {
         conflict: Conflict,
         report: &Report,
     ) -> Result<(), DirectoryError> {
-        let (name, own) = (&self.shared.dir.name, address(&self.shared.own.peer_url).ok());
+        let name = &self.shared.dir.name;
+        let own = address(&self.shared.own.peer_url).ok();
         let is_here = |member: &RecordedMember| {
             conflict.expected == Some(member.node)
-                || own.is_some() && address(&member.peer_url).ok() == own
+                || (own.is_some() && address(&member.peer_url).ok() == own)
         };
         let mut members = report.summary.members.iter();
-        let is_contested = members.any(|it| it.name == *name && !it.is_awaited && is_here(it));
+        let is_contested =
+            members.any(|member| member.name == *name && !member.is_awaited && is_here(member));
         if !report.summary.has_leader || !is_contested {
             return Ok(());
         }

@@ -23,7 +23,7 @@ use super::damage::{ACCEPT_DATA_LOSS, Damage};
 use super::report::Survey;
 use super::{DataDirGuard, DirectoryError};
 use crate::error::StartError;
-use crate::transport::history::{GroupPosition, Report};
+use crate::transport::history::{GroupPosition, RecordedMember, Report};
 
 /// Pause between two rounds of queries, or two attempts to write.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -51,13 +51,19 @@ impl Fence {
     /// True if every quorum of the group includes one of the `trusted` nodes.
     fn is_covered(&self, node: NodeId, trusted: &BTreeSet<NodeId>) -> bool {
         let Some(membership) = &self.membership else {
-            return self.last.1 == Index::ZERO && self.corrupt.is_empty();
+            return !self.has_entries() && self.corrupt.is_empty();
         };
         let trusted = trusted - &self.corrupt;
         membership.voter_sets.iter().all(|voters| {
             let unknown = voters.iter().filter(|voter| !trusted.contains(voter)).count();
             unknown < majority(voters.len()) || *voters == [node]
         })
+    }
+
+    /// True if some peer with an intact replica has a log entry.
+    fn has_entries(&self) -> bool {
+        let (_, index) = self.last;
+        index > Index::ZERO
     }
 
     fn is_sole_voter(&self, node: NodeId) -> bool {
@@ -100,6 +106,7 @@ fn fences(node: NodeId, reports: &BTreeMap<String, Report>) -> BTreeMap<GroupId,
             }
         }
     }
+    // A group that does not list this node is dropped, unless a longer log may have added it.
     fences.retain(|_, fence| {
         fence.is_member || fence.membership.as_ref().is_none_or(|current| current.last < fence.last)
     });
@@ -126,7 +133,9 @@ impl DataDirGuard {
         self.update(|state| {
             state.record.is_rolled_back = true;
             // The record is newer than a log that has lost its end.
-            if let (Some((_, membership)), None) = (stored.memberships.last(), &damage.cause) {
+            if damage.cause.is_none()
+                && let Some((_, membership)) = stored.memberships.last()
+            {
                 state.record.set_members(membership);
             }
         });
@@ -188,8 +197,9 @@ impl DataDirGuard {
         if damage.is_accepted || self.shared.groups.wal().lost_writes().is_none() {
             return Ok(());
         }
-        let is_superseded =
-            |group: &GroupId| fences.get(group).is_some_and(|it| self.is_superseded(*group, it));
+        let is_superseded = |group: &GroupId| {
+            fences.get(group).is_some_and(|fence| self.is_superseded(*group, fence))
+        };
         let marks = survey.reports.values().filter_map(|report| report.watermark);
         let newest = marks.max_by_key(|mark| (mark.generation, mark.lsn));
         if newest.is_some_and(|mark| mark.is_sole_voter)
@@ -222,13 +232,16 @@ impl DataDirGuard {
 
     /// The names of the members that have not responded.
     fn missing_members(&self, survey: &Survey) -> Vec<String> {
-        let responded: BTreeSet<NodeId> = survey.reports.values().map(|it| it.node).collect();
+        let responded: BTreeSet<NodeId> =
+            survey.reports.values().map(|report| report.node).collect();
         let members = self.state().record.members.clone();
         if members.is_empty() {
             return self.shared.dir.expected_peers();
         }
-        let others = members.into_iter().filter(|it| it.node != self.node() && !it.is_awaited);
-        others.filter(|it| !responded.contains(&it.node)).map(|it| it.name).collect()
+        let is_missing = |member: &RecordedMember| {
+            member.node != self.node() && !member.is_awaited && !responded.contains(&member.node)
+        };
+        members.into_iter().filter(is_missing).map(|member| member.name).collect()
     }
 
     /// Describes what the recovery is waiting for. `None` if the responses suffice.
@@ -257,25 +270,27 @@ impl DataDirGuard {
                 missing.join(", ")
             ));
         }
-        let lacks_quorum = |it: &Fence| it.is_member && !it.corrupt.is_empty() && !is_covered(it);
+        let lacks_quorum =
+            |fence: &Fence| fence.is_member && !fence.corrupt.is_empty() && !is_covered(fence);
         let is_in_doubt = survey.reports.values().any(|report| !report.summary.is_verified)
             || fences.values().any(lacks_quorum);
         let damage = self.state().damage.clone();
-        (is_in_doubt && damage.cause.is_some() && !damage.is_accepted).then(|| {
-            format!(
-                "a majority with intact data: {cause}, and another member is starting or is \
-                 corrupt too. To continue from the longest intact log, which may lack \
-                 acknowledged writes, create the file {} and restart this node",
-                self.path().join(ACCEPT_DATA_LOSS).display()
-            )
-        })
+        if !is_in_doubt || damage.cause.is_none() || damage.is_accepted {
+            return None;
+        }
+        Some(format!(
+            "a majority with intact data: {cause}, and another member is starting or is \
+             corrupt too. To continue from the longest intact log, which may lack \
+             acknowledged writes, create the file {} and restart this node",
+            self.path().join(ACCEPT_DATA_LOSS).display()
+        ))
     }
 
     /// True if the local replica is unusable and a peer can replace it. Without the operator's
     /// consent, the peer must prove that by running the group.
     fn is_replaced(&self, group: GroupId, fence: &Fence, damage: &Damage) -> bool {
         if damage.corrupt.contains(&group) {
-            return fence.last.1 > Index::ZERO && (fence.is_member || damage.is_accepted);
+            return fence.has_entries() && (fence.is_member || damage.is_accepted);
         }
         // The service would take this node for a standalone one, and expect it to elect itself.
         damage.sole_voter.contains(&group) && self.is_superseded(group, fence)
@@ -289,7 +304,8 @@ impl DataDirGuard {
         fences: &BTreeMap<GroupId, Fence>,
         damage: &Damage,
     ) -> Result<(), StartError> {
-        let (groups, wal) = (&self.shared.groups, self.shared.groups.wal());
+        let groups = &self.shared.groups;
+        let wal = self.shared.groups.wal();
         let abandons_lost = damage.is_accepted && self.missing_members(survey).is_empty();
         let mut writes = Vec::new();
         for (&group, fence) in fences {
@@ -333,7 +349,8 @@ impl DataDirGuard {
             state.start.generation = state.record.generation;
         });
         self.store_record().await?;
-        let (groups, start) = (&self.shared.groups, self.state().start);
+        let groups = &self.shared.groups;
+        let start = self.state().start;
         groups.transport().watermarks().announce(start, groups.wal().durable_lsn());
         Ok(())
     }

@@ -35,8 +35,11 @@ impl DataDirGuard {
             {
                 self.recover(on_wait).await?;
             }
-            let peer_id = survey.reports.values().find_map(|it| it.summary.cluster_id.as_ref());
-            if let (None, Some(id)) = (self.cluster_id(), peer_id) {
+            let peer_id =
+                survey.reports.values().find_map(|report| report.summary.cluster_id.as_ref());
+            if self.cluster_id().is_none()
+                && let Some(id) = peer_id
+            {
                 self.set_cluster_id(id);
             }
         }
@@ -50,7 +53,8 @@ impl DataDirGuard {
     /// Reads the memberships from the log. `None` if the log is corrupt, which the start of the
     /// group reports or repairs.
     pub(super) async fn load_log(&self) -> Result<Option<Restored>, DirectoryError> {
-        let (groups, group) = (self.shared.groups.clone(), self.shared.dir.owner.group);
+        let groups = self.shared.groups.clone();
+        let group = self.shared.dir.owner.group;
         let load =
             move || load::load(groups.wal(), groups.snapshots(), group, &Membership::default());
         match tokio::task::spawn_blocking(load).await.unwrap_or(Err(StartError::Stopped)) {
@@ -99,7 +103,8 @@ impl DataDirGuard {
             return Err(DirectoryError::OtherService { dir: self.path(), service });
         }
         if !info.name.is_empty() && info.name != dir.name {
-            let (recorded, configured) = (info.name, dir.name.clone());
+            let recorded = info.name;
+            let configured = dir.name.clone();
             return Err(DataDirError::OtherNode { dir: self.path(), recorded, configured }.into());
         }
         Ok(())
@@ -107,10 +112,13 @@ impl DataDirGuard {
 
     /// Fails if the log or the snapshots refer to a file that is gone, and no peer can rebuild it.
     pub(super) fn check_references(&self) -> Result<(), DirectoryError> {
-        let (dir, groups) = (&self.shared.dir, &self.shared.groups);
-        let (wal, record) = (groups.wal(), self.state().record.clone());
+        let dir = &self.shared.dir;
+        let groups = &self.shared.groups;
+        let wal = groups.wal();
+        let record = self.state().record.clone();
         let members = record.members.len();
-        if members > 1 || members == 0 && !dir.configured_peers().is_empty() {
+        let has_peers = members > 1 || (members == 0 && !dir.configured_peers().is_empty());
+        if has_peers {
             return Ok(());
         }
         if let Some(fault) = wal.group(dir.owner.group).and_then(|state| state.faulty)

@@ -82,7 +82,7 @@ impl AddressBook {
 
     fn is_known(&self, node: NodeId) -> bool {
         self.configured.contains_key(&node)
-            || self.by_group.values().any(|all| all.contains_key(&node))
+            || self.by_group.values().any(|urls| urls.contains_key(&node))
     }
 }
 
@@ -102,19 +102,20 @@ impl Driver {
             let before = self.addresses.by_group.remove(&group).unwrap_or_default();
             return self.retire_addresses(before);
         }
-        let names = membership.info.iter().filter_map(|(node, info)| {
-            Some((*node, MemberInfo::decode(info)?.name)).filter(|(_, name)| !name.is_empty())
-        });
-        self.spans.set_names(names.collect());
         let me = self.multi.node();
-        let addresses: BTreeMap<NodeId, String> = membership
-            .info
-            .iter()
-            .filter(|(node, _)| *node != me)
-            .filter_map(|(node, info)| Some((*node, MemberInfo::decode(info)?.peer_url)))
+        let mut names = BTreeMap::new();
+        let mut addresses = BTreeMap::new();
+        for (node, encoded) in &membership.info {
+            let Some(info) = MemberInfo::decode(encoded) else { continue };
+            if !info.name.is_empty() {
+                names.insert(*node, info.name);
+            }
             // A restored snapshot has no URL, which must not hide the one that the node reports.
-            .filter(|(_, url)| !url.is_empty())
-            .collect();
+            if *node != me && !info.peer_url.is_empty() {
+                addresses.insert(*node, info.peer_url);
+            }
+        }
+        self.spans.set_names(names);
         let before = self.addresses.by_group.insert(group, addresses).unwrap_or_default();
         self.retire_addresses(before);
         self.addresses.is_dirty = true;
@@ -122,6 +123,8 @@ impl Driver {
         self.transport.set_identity(self.descriptor.to_json());
     }
 
+    /// Keeps the addresses in `before` that are no longer known as those of former members, and
+    /// forgets the non-members that have become known.
     fn retire_addresses(&mut self, before: BTreeMap<NodeId, String>) {
         for (node, url) in before {
             if !self.addresses.is_known(node) {

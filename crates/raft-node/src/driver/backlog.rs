@@ -67,7 +67,8 @@ mod tests {
     use crate::state_machine::FetchedSnapshot;
 
     fn commit(group: u64, through: u64) -> ApplyInput {
-        let (group, through) = (GroupId(group), Index(through));
+        let group = GroupId(group);
+        let through = Index(through);
         ApplyInput::Commit { group, through, waiters: Vec::new() }
     }
 
@@ -105,7 +106,9 @@ mod tests {
     fn commits_of_one_group_merge_across_other_inputs() {
         let mut backlog = Backlog::default();
         for through in 1..=100 {
-            (1..=3).for_each(|group| backlog.push(commit(group, through)));
+            for group in 1..=3 {
+                backlog.push(commit(group, through));
+            }
         }
         backlog.push(callback(1));
         backlog.push(commit(1, 101));
@@ -117,9 +120,11 @@ mod tests {
     #[test]
     fn commit_does_not_overtake_snapshot() {
         let mut backlog = Backlog::default();
-        [commit(1, 5), install(1), commit(2, 1), commit(1, 10), commit(1, 11), commit(2, 2)]
-            .into_iter()
-            .for_each(|input| backlog.push(input));
+        for input in
+            [commit(1, 5), install(1), commit(2, 1), commit(1, 10), commit(1, 11), commit(2, 2)]
+        {
+            backlog.push(input);
+        }
         let expected = [(1, "commit", 5), (1, "other", 0), (2, "commit", 2), (1, "commit", 11)];
         assert_eq!(all(&mut backlog), expected);
     }

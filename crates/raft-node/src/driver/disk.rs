@@ -18,13 +18,15 @@ use crate::error::{ProposeError, RemoveError};
 
 /// Maximum bytes per submission, which must fit into the WAL queue.
 const WRITE_BYTES: usize = 4 << 20;
+/// The assumed size of a write without entries.
+const CONTROL_WRITE_BYTES: usize = 64;
 
 pub(super) struct Disk {
     wal: Wal,
     /// Write latency.
     seconds: Histogram,
-    /// Submitted chunks in order, with their submission times.
-    in_flight: VecDeque<(IoToken, Instant, Completions)>,
+    /// Submitted chunks that are not durable yet, in order.
+    in_flight: VecDeque<SubmittedChunk>,
     /// Chunks from this flush, and earlier ones that the WAL rejected.
     waiting: VecDeque<Chunk>,
     /// Groups whose writes are blocked by a snapshot installation.
@@ -61,6 +63,19 @@ struct Chunk {
     done: Completions,
 }
 
+struct SubmittedChunk {
+    token: IoToken,
+    submitted_at: Instant,
+    done: Completions,
+}
+
+/// The permission of a write to use the WAL's disk reserve.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reserve {
+    Allowed,
+    Forbidden,
+}
+
 /// The notifications to send when a chunk is durable.
 #[derive(Default)]
 pub(super) struct Completions {
@@ -87,7 +102,7 @@ impl Disk {
 
     /// Returns the submission time of the oldest write that is not durable yet.
     pub(super) fn oldest(&self) -> Option<Instant> {
-        self.in_flight.front().map(|(_, since, _)| *since)
+        self.in_flight.front().map(|chunk| chunk.submitted_at)
     }
 
     pub(super) fn is_writing(&self) -> bool {
@@ -96,12 +111,12 @@ impl Disk {
 
     /// Returns the token of the newest write in flight.
     pub(super) fn newest(&self) -> Option<IoToken> {
-        self.in_flight.back().map(|(token, _, _)| *token)
+        self.in_flight.back().map(|chunk| chunk.token)
     }
 
     /// Returns true if `token` is not durable yet.
     pub(super) fn awaits(&self, token: IoToken) -> bool {
-        self.in_flight.front().is_some_and(|(oldest, _, _)| *oldest <= token)
+        self.in_flight.front().is_some_and(|oldest| oldest.token <= token)
     }
 
     /// Returns true if rejected writes must be retried before new ones are admitted.
@@ -111,7 +126,7 @@ impl Disk {
 
     /// Returns true if the WAL temporarily has no capacity for `bytes`.
     pub(super) fn is_congested(&self, bytes: usize) -> bool {
-        matches!(self.check_capacity(bytes, false), Err(ProposeError::Overloaded))
+        matches!(self.check_capacity(bytes, Reserve::Forbidden), Err(ProposeError::Overloaded))
     }
 
     /// Splits commands into those that the WAL has capacity for and those that are rejected.
@@ -119,29 +134,32 @@ impl Disk {
         &self,
         commands: Vec<PendingCommand>,
     ) -> (Vec<PendingCommand>, Vec<(PendingCommand, ProposeError)>) {
-        if self.check_capacity(commands.iter().map(PendingCommand::cost).sum(), false).is_ok() {
+        let total_bytes = commands.iter().map(PendingCommand::cost).sum();
+        if self.check_capacity(total_bytes, Reserve::Forbidden).is_ok() {
             return (commands, Vec::new());
         }
-        let (mut admitted, mut rejected) = (Vec::with_capacity(commands.len()), Vec::new());
+        let mut admitted = Vec::with_capacity(commands.len());
+        let mut rejected = Vec::new();
         let mut bytes = 0;
-        for item in commands {
-            let total = bytes + item.cost();
-            match self.check_capacity(total, item.is_freeing()) {
+        for command in commands {
+            let total = bytes + command.cost();
+            let reserve = if command.is_freeing() { Reserve::Allowed } else { Reserve::Forbidden };
+            match self.check_capacity(total, reserve) {
                 Ok(()) => {
                     bytes = total;
-                    admitted.push(item);
+                    admitted.push(command);
                 }
-                Err(error) => rejected.push((item, error)),
+                Err(error) => rejected.push((command, error)),
             }
         }
         (admitted, rejected)
     }
 
-    fn check_capacity(&self, bytes: usize, freeing: bool) -> Result<(), ProposeError> {
+    fn check_capacity(&self, bytes: usize, reserve: Reserve) -> Result<(), ProposeError> {
         if self.has_rejected_writes() {
             return Err(ProposeError::Overloaded);
         }
-        self.wal.room_for(bytes, freeing).map_err(|error| match error {
+        self.wal.room_for(bytes, reserve == Reserve::Allowed).map_err(|error| match error {
             SubmitError::DiskFull => ProposeError::DiskFull,
             SubmitError::Failed => ProposeError::Stopped,
             _ => ProposeError::Overloaded,
@@ -153,7 +171,7 @@ impl Disk {
         match message {
             Message::Append(append) if !append.entries.is_empty() => {
                 let bytes = append.entries.iter().map(Entry::cost).sum();
-                self.check_capacity(bytes, true).is_ok()
+                self.check_capacity(bytes, Reserve::Allowed).is_ok()
             }
             _ => true,
         }
@@ -165,10 +183,10 @@ impl Disk {
         }
         let Persist { ticket, hard_state, truncate_from, entries } = persist;
         if let Some(hard_state) = hard_state {
-            self.queue_write(Write::HardState { group, hard_state }, 64);
+            self.queue_write(Write::HardState { group, hard_state }, CONTROL_WRITE_BYTES);
         }
         if let Some(from) = truncate_from {
-            self.queue_write(Write::Truncate { group, from }, 64);
+            self.queue_write(Write::Truncate { group, from }, CONTROL_WRITE_BYTES);
         }
         for (entries, bytes) in split(entries) {
             self.queue_write(Write::Append { group, entries }, bytes);
@@ -216,9 +234,10 @@ impl Disk {
         let blocked = self.installing.get_mut(&group).filter(|blocked| blocked.ticket == ticket);
         let Some(blocked) = blocked else { return false };
         if let Some(hard_state) = blocked.hard_state.take() {
-            self.queue_write(Write::HardState { group, hard_state }, 64);
+            self.queue_write(Write::HardState { group, hard_state }, CONTROL_WRITE_BYTES);
         }
-        let (bytes, filling) = (64 + 20 * keep.len(), !is_complete);
+        let bytes = CONTROL_WRITE_BYTES + 20 * keep.len();
+        let filling = !is_complete;
         self.queue_write(Write::Reset { group, next, term, keep, filling }, bytes);
         if is_complete {
             self.unblock(group, ticket);
@@ -231,7 +250,7 @@ impl Disk {
         if self.installing.get(&group).is_none_or(|blocked| blocked.ticket != ticket) {
             return false;
         }
-        self.queue_write(Write::Filled { group }, 64);
+        self.queue_write(Write::Filled { group }, CONTROL_WRITE_BYTES);
         self.unblock(group, ticket);
         true
     }
@@ -241,7 +260,9 @@ impl Disk {
         self.chunk().done.tickets.push((group, ticket));
         let blocked = self.installing.remove(&group);
         let writes = blocked.map(|blocked| blocked.writes).unwrap_or_default();
-        writes.into_iter().for_each(|persist| self.persist(group, persist));
+        for persist in writes {
+            self.persist(group, persist);
+        }
     }
 
     /// Deletes a group's log and hard state.
@@ -251,7 +272,7 @@ impl Disk {
         done: oneshot::Sender<Result<(), RemoveError>>,
     ) {
         self.installing.remove(&group);
-        self.queue_write(Write::Remove { group }, 64);
+        self.queue_write(Write::Remove { group }, CONTROL_WRITE_BYTES);
         self.chunk().done.removed.push(done);
     }
 
@@ -275,8 +296,8 @@ impl Disk {
         // A replica that is rebuilt may have voted, even if none of its state survives.
         if let Some(left) = left.or_else(|| (term != Term(0)).then(HardState::default)) {
             let hard_state = left.renewed((term, index), node);
-            self.queue_write(Write::reset(group, Index(1), Term(0)), 64);
-            self.queue_write(Write::HardState { group, hard_state }, 64);
+            self.queue_write(Write::reset(group, Index(1), Term(0)), CONTROL_WRITE_BYTES);
+            self.queue_write(Write::HardState { group, hard_state }, CONTROL_WRITE_BYTES);
         }
         self.chunk().done.removed.push(done);
     }
@@ -286,11 +307,17 @@ impl Disk {
         self.has_rejected = false;
         while let Some(mut chunk) = self.waiting.pop_front() {
             if chunk.writes.is_empty() {
-                chunk.done.removed.into_iter().for_each(|done| drop(done.send(Ok(()))));
+                for done in chunk.done.removed {
+                    drop(done.send(Ok(())));
+                }
                 continue;
             }
             match self.wal.try_submit_freeing(&mut chunk.writes) {
-                Ok(token) => self.in_flight.push_back((token, Instant::now(), chunk.done)),
+                Ok(token) => self.in_flight.push_back(SubmittedChunk {
+                    token,
+                    submitted_at: Instant::now(),
+                    done: chunk.done,
+                }),
                 Err(SubmitError::Faulty { group, fault }) => {
                     tracing::error!(%group, %fault, "Raft group stopped: log is corrupt");
                     self.poison(group);
@@ -340,10 +367,10 @@ impl Disk {
     /// Completes all chunks up to `token`, since writes become durable in order.
     pub(super) fn finished(&mut self, token: IoToken) -> Vec<(GroupId, Ticket)> {
         let mut tickets = Vec::new();
-        while let Some((_, since, done)) =
-            self.in_flight.pop_front_if(|(submitted, _, _)| *submitted <= token)
+        while let Some(SubmittedChunk { submitted_at, done, .. }) =
+            self.in_flight.pop_front_if(|chunk| chunk.token <= token)
         {
-            self.seconds.observe(since.elapsed().as_secs_f64());
+            self.seconds.observe(submitted_at.elapsed().as_secs_f64());
             tickets.extend(done.tickets);
             for removed in done.removed {
                 let _ = removed.send(Ok(()));
@@ -356,7 +383,7 @@ impl Disk {
 impl Chunk {
     fn without(mut self, group: GroupId) -> Self {
         self.writes.retain(|write| write.group() != group);
-        self.done.tickets.retain(|(of, _)| *of != group);
+        self.done.tickets.retain(|(owner, _)| *owner != group);
         self
     }
 }
@@ -441,7 +468,7 @@ mod tests {
     /// Submits all writes and returns their tickets once they are durable.
     async fn flush(disk: &mut Disk) -> Vec<Ticket> {
         disk.submit();
-        let Some(last) = disk.in_flight.back().map(|(token, _, _)| *token) else {
+        let Some(last) = disk.in_flight.back().map(|chunk| chunk.token) else {
             return Vec::new();
         };
         let now = disk.wal().durable().wait_for(|now| last <= now.token).await.unwrap().token;

@@ -25,7 +25,14 @@ const IN_FLIGHT_MAX: usize = 16 << 10;
 pub(super) struct Forwards {
     /// The newest ID. It starts at a random value in each incarnation.
     last_id: u64,
-    in_flight: BTreeMap<u64, (NodeId, Proposal)>,
+    /// The forwards that have no reply yet, by ID.
+    in_flight: BTreeMap<u64, PendingForward>,
+}
+
+struct PendingForward {
+    /// The node to which the proposal was sent.
+    leader: NodeId,
+    proposal: Proposal,
 }
 
 impl Forwards {
@@ -48,7 +55,7 @@ impl Driver {
     pub(super) fn forward(&mut self, leader: NodeId, proposal: Proposal) {
         if self.forwards.in_flight.len() >= IN_FLIGHT_MAX {
             // Evict proposals whose callers were cancelled.
-            self.forwards.in_flight.retain(|_, (_, proposal)| !proposal.reply.is_closed());
+            self.forwards.in_flight.retain(|_, pending| !pending.proposal.reply.is_closed());
         }
         if self.forwards.in_flight.len() >= IN_FLIGHT_MAX {
             return proposal.fail(ProposeError::Overloaded);
@@ -63,11 +70,11 @@ impl Driver {
             trace: trace.map_or_else(Bytes::new, Bytes::from),
         };
         self.frame_for(leader).forwards.push(forward);
-        self.forwards.in_flight.insert(id, (leader, proposal));
+        self.forwards.in_flight.insert(id, PendingForward { leader, proposal });
     }
 
     pub(super) fn fail_forward(&mut self, id: u64, error: ProposeError) {
-        if let Some((_, proposal)) = self.forwards.in_flight.remove(&id) {
+        if let Some(PendingForward { proposal, .. }) = self.forwards.in_flight.remove(&id) {
             proposal.fail(error);
         }
     }
@@ -75,21 +82,26 @@ impl Driver {
     /// Handles a proposal from a follower.
     pub(super) fn handle_forward(&mut self, from: NodeId, forward: Forward) {
         self.notify_if_stopped(from, forward.group);
-        let (len, max) = (forward.command.len(), self.max_command_bytes);
-        let (group, item) = (forward.group, PendingCommand::Forwarded { from, forward });
+        let len = forward.command.len();
+        let max = self.max_command_bytes;
+        let group = forward.group;
+        let command = PendingCommand::Forwarded { from, forward };
         if len > max {
             // The follower has a higher size limit.
-            self.reject(item, &ProposeError::TooLarge { len, max });
+            self.reject(command, &ProposeError::TooLarge { len, max });
         } else if self.may_need_snapshot(group, from) {
             // Followers of every release retry after this reply.
-            self.reject(item, &ProposeError::NotLeader { leader: Some(self.multi.node()) });
+            self.reject(command, &ProposeError::NotLeader { leader: Some(self.multi.node()) });
         } else {
-            self.buffer_command(group, item);
+            self.buffer_command(group, command);
         }
     }
 
     pub(super) fn handle_forward_reply(&mut self, reply: ForwardReply) {
-        let Some((_, proposal)) = self.forwards.in_flight.remove(&reply.id) else { return };
+        let Some(PendingForward { proposal, .. }) = self.forwards.in_flight.remove(&reply.id)
+        else {
+            return;
+        };
         let error = match reply.outcome {
             // The group has stopped on this node, so the entry will not be applied here.
             ForwardOutcome::Placed { .. } if self.multi.group(proposal.group).is_none() => {
@@ -114,16 +126,21 @@ impl Driver {
 
     /// Fails the proposals in flight to `node`, which may or may not have received them.
     pub(super) fn fail_forwards_to(&mut self, node: NodeId) {
-        let lost = self.forwards.in_flight.extract_if(.., |_, (to, _)| *to == node);
-        lost.for_each(|(_, (_, proposal))| proposal.fail(ProposeError::Indeterminate));
+        let lost = self.forwards.in_flight.extract_if(.., |_, pending| pending.leader == node);
+        for (_, pending) in lost {
+            pending.proposal.fail(ProposeError::Indeterminate);
+        }
     }
 
     /// Fails the proposals in flight to a former leader, which may have appended them.
     pub(super) fn fail_forwards_to_old_leader(&mut self, group: GroupId, leader: Option<NodeId>) {
         let in_flight = &mut self.forwards.in_flight;
-        let lost = in_flight
-            .extract_if(.., |_, (to, proposal)| proposal.group == group && Some(*to) != leader);
-        lost.for_each(|(_, (_, proposal))| proposal.fail(ProposeError::Indeterminate));
+        let lost = in_flight.extract_if(.., |_, pending| {
+            pending.proposal.group == group && Some(pending.leader) != leader
+        });
+        for (_, pending) in lost {
+            pending.proposal.fail(ProposeError::Indeterminate);
+        }
     }
 }
 

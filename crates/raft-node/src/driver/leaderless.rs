@@ -72,7 +72,9 @@ mod tests {
 
     #[test]
     fn group_expires_only_if_its_leader_does_not_hear_this_node() {
-        let (node, leader, group) = (NodeId(1), NodeId(2), GroupId(1));
+        let node = NodeId(1);
+        let leader = NodeId(2);
+        let group = GroupId(1);
         for (echo_epoch, expected) in [(1, vec![]), (0, vec![group])] {
             let config = MultiConfig { node, epoch: 1, heartbeat_ms: 100, election_ms: 1_000 };
             let mut multi = Multi::new(config, 0);

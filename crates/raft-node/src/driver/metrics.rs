@@ -126,7 +126,8 @@ impl Driver {
         let node = self.multi.node();
         let is_sole_voter = self.multi.groups().any(|(_, raft)| is_sole_voter(raft, node));
         self.transport.watermarks().set_sole_voter(is_sole_voter);
-        let (mut led, mut lags) = (0, Lags::new());
+        let mut led = 0;
+        let mut lags = Lags::new();
         for group in self.leadership.keys() {
             let Some(raft) = self.multi.group(*group).filter(|raft| raft.is_leader()) else {
                 continue;

@@ -195,10 +195,12 @@ impl Driver {
         let mut frames = Vec::with_capacity(BATCH_MAX);
         // These futures outlive an iteration, so that they are registered once. Registering a timer can
         // also wake another thread.
-        let (mut stopped, mut apply_closed) = (pin!(stop.cancelled()), pin!(apply.closed()));
+        let mut stopped = pin!(stop.cancelled());
+        let mut apply_closed = pin!(apply.closed());
         let mut timer = pin!(tokio::time::sleep_until(self.wake_at()));
         loop {
-            let (wake, is_apply_full) = (self.wake_at(), !self.apply_backlog.is_empty());
+            let wake = self.wake_at();
+            let is_apply_full = !self.apply_backlog.is_empty();
             timer.as_mut().reset(wake);
             let mut synced = None;
             tokio::select! {
@@ -241,8 +243,12 @@ impl Driver {
                 frames.push(frame);
             }
             self.multi.tick(self.now_ms());
-            synced.into_iter().for_each(|token| self.handle_durable(token));
-            frames.drain(..).for_each(|frame| self.handle_incoming(frame));
+            if let Some(token) = synced {
+                self.handle_durable(token);
+            }
+            for frame in frames.drain(..) {
+                self.handle_incoming(frame);
+            }
             self.handle_inputs(inputs.drain(..));
             self.dispatch_pending();
             self.step_down_if_needed();
@@ -289,12 +295,16 @@ impl Driver {
             Incoming::Frame { from, mut frame } => {
                 self.filter_if_isolated(&mut frame);
                 // Replies come first: a proposer must be registered before its entry commits.
-                frame.replies.into_iter().for_each(|reply| self.handle_forward_reply(reply));
+                for reply in frame.replies {
+                    self.handle_forward_reply(reply);
+                }
                 if let Some(heartbeat) = frame.heartbeat {
                     self.note_epoch(from, heartbeat.epoch);
                     self.multi.receive_heartbeat(from, heartbeat);
                 }
-                frame.marks.iter().for_each(|mark| self.spans.start_persist(mark));
+                for mark in &frame.marks {
+                    self.spans.start_persist(mark);
+                }
                 for (group, message) in frame.messages {
                     self.driver_metrics.note_received(from, group, &message);
                     self.spans.note_received(from, group, &message);
@@ -304,7 +314,9 @@ impl Driver {
                         self.update_lag(group, from, &leader);
                     }
                 }
-                frame.forwards.into_iter().for_each(|forward| self.handle_forward(from, forward));
+                for forward in frame.forwards {
+                    self.handle_forward(from, forward);
+                }
             }
             Incoming::Advertised { node, url } => self.addresses.note_advertised(node, url),
             Incoming::Refused { node } => self.multi.handle_refused(node),
@@ -396,7 +408,9 @@ impl Driver {
             }
         }
         self.propose_all(proposals);
-        reads.into_iter().for_each(|(group, reads)| self.handle_reads(group, reads));
+        for (group, reads) in reads {
+            self.handle_reads(group, reads);
+        }
     }
 
     fn introduce(&mut self, info: MemberInfo, backup_digest: Option<String>) {
@@ -437,7 +451,9 @@ impl Driver {
         self.output = output;
         let poisoned = self.disk.take_poisoned();
         if !poisoned.is_empty() {
-            poisoned.into_iter().for_each(|group| self.stop_group(group));
+            for group in poisoned {
+                self.stop_group(group);
+            }
             self.send_frames();
         }
     }

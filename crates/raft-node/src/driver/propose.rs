@@ -109,17 +109,17 @@ impl Driver {
         }
     }
 
-    pub(super) fn buffer_command(&mut self, group: GroupId, item: PendingCommand) {
+    pub(super) fn buffer_command(&mut self, group: GroupId, command: PendingCommand) {
         if self.pending.count >= BUFFER_MAX || self.pending.bytes >= BUFFER_BYTES {
-            return self.reject(item, &ProposeError::Overloaded);
+            return self.reject(command, &ProposeError::Overloaded);
         }
         if self.pending.count == 0 {
             self.pending.awaited_write = self.disk.newest();
             self.pending.since = Some(Instant::now());
         }
         self.pending.count += 1;
-        self.pending.bytes += item.cost();
-        self.pending.by_group.entry(group).or_default().push(item);
+        self.pending.bytes += command.cost();
+        self.pending.by_group.entry(group).or_default().push(command);
     }
 
     /// Dispatches the buffered commands, unless they must wait for the previous batch or for
@@ -181,14 +181,17 @@ impl Driver {
     }
 
     fn dispatch_batch(&mut self) {
-        let (previous_start, was_single) = (Some(Instant::now()), self.pending.count == 1);
+        let previous_start = Some(Instant::now());
+        let was_single = self.pending.count == 1;
         let pending = std::mem::replace(
             &mut self.pending,
             PendingProposals { previous_start, was_single, ..PendingProposals::default() },
         );
         if !self.apply_backlog.is_empty() {
-            let all = pending.by_group.into_values().flatten();
-            return all.for_each(|item| self.reject(item, &ProposeError::Overloaded));
+            for command in pending.by_group.into_values().flatten() {
+                self.reject(command, &ProposeError::Overloaded);
+            }
+            return;
         }
         for (group, batch) in pending.by_group {
             match self.multi.group(group).map(Raft::leader) {
@@ -201,13 +204,13 @@ impl Driver {
     }
 
     fn forward_batch(&mut self, leader: NodeId, batch: Vec<PendingCommand>) {
-        for item in batch {
-            match item {
+        for command in batch {
+            match command {
                 // A command is forwarded at most once, since its sender soon learns the new leader.
                 // A term-bound command is never forwarded.
                 PendingCommand::Forwarded { .. }
                 | PendingCommand::Own(Proposal { leading: Some(_), .. }) => {
-                    self.reject(item, &ProposeError::NotLeader { leader: Some(leader) });
+                    self.reject(command, &ProposeError::NotLeader { leader: Some(leader) });
                 }
                 PendingCommand::Own(proposal) => self.forward(leader, proposal),
             }
@@ -216,28 +219,28 @@ impl Driver {
 
     /// Appends commands to the log of a group that this node leads.
     fn append_batch(&mut self, group: GroupId, mut batch: Vec<PendingCommand>) {
-        let stale = |item: &mut PendingCommand| match item {
+        let is_stale = |command: &mut PendingCommand| match command {
             PendingCommand::Own(proposal) => self.check_term(proposal).is_err(),
             PendingCommand::Forwarded { .. } => false,
         };
         // These commands are bound to an earlier term.
-        let stale: Vec<PendingCommand> = batch.extract_if(.., stale).collect();
-        for item in stale {
-            self.reject(item, &ProposeError::NotLeader { leader: None });
+        let stale: Vec<PendingCommand> = batch.extract_if(.., is_stale).collect();
+        for command in stale {
+            self.reject(command, &ProposeError::NotLeader { leader: None });
         }
         let (admitted, rejected) = self.disk.admit(batch);
-        for (item, error) in rejected {
+        for (command, error) in rejected {
             self.step_down.note_rejection(&error);
-            self.reject(item, &error);
+            self.reject(command, &error);
         }
         if admitted.is_empty() {
             return;
         }
-        let command = |item: &PendingCommand| match item {
+        let payload_of = |command: &PendingCommand| match command {
             PendingCommand::Own(proposal) => proposal.command.clone(),
             PendingCommand::Forwarded { forward, .. } => self.adopt.adopt(forward.command.clone()),
         };
-        let commands = admitted.iter().map(command).collect();
+        let commands = admitted.iter().map(payload_of).collect();
         let appended = match self.multi.touch(group) {
             Some(raft) => raft.propose(commands).map_err(ProposeError::from),
             None => Err(ProposeError::Stopped),
@@ -246,16 +249,20 @@ impl Driver {
             Ok(appended) => {
                 let last = Index(appended.first.0 + admitted.len() as u64 - 1);
                 self.pending.previous_ends.push((group, last));
-                for (item, index) in admitted.into_iter().zip(appended.first.0..) {
-                    self.note_appended(item, appended.term, Index(index));
+                for (command, index) in admitted.into_iter().zip(appended.first.0..) {
+                    self.note_appended(command, appended.term, Index(index));
                 }
             }
-            Err(error) => admitted.into_iter().for_each(|item| self.reject(item, &error)),
+            Err(error) => {
+                for command in admitted {
+                    self.reject(command, &error);
+                }
+            }
         }
     }
 
-    fn note_appended(&mut self, item: PendingCommand, term: consensus::Term, index: Index) {
-        match item {
+    fn note_appended(&mut self, command: PendingCommand, term: consensus::Term, index: Index) {
+        match command {
             PendingCommand::Own(Proposal { group, reply, trace, since, .. }) => {
                 if let Some(trace) = trace {
                     self.trace_entry(group, index, trace);
@@ -274,8 +281,8 @@ impl Driver {
     }
 
     /// Rejects a command that was not appended.
-    pub(super) fn reject(&mut self, item: PendingCommand, error: &ProposeError) {
-        match item {
+    pub(super) fn reject(&mut self, command: PendingCommand, error: &ProposeError) {
+        match command {
             PendingCommand::Own(proposal) => proposal.fail(error.clone()),
             PendingCommand::Forwarded { from, forward } => {
                 let outcome = super::forward::rejection(error);

@@ -61,7 +61,8 @@ impl Driver {
         entries: RangeInclusive<Index>,
         max_bytes: usize,
     ) {
-        let (wal, inbox) = (self.disk.wal().clone(), self.inputs.clone());
+        let wal = self.disk.wal().clone();
+        let inbox = self.inputs.clone();
         let from = *entries.start();
         // Voters must catch up from the log at full speed, so only reads for learners are throttled.
         let is_for_learner = self.multi.group(group).is_some_and(|raft| {
@@ -103,7 +104,8 @@ impl Driver {
         }
         let Some(raft) = self.multi.group(group) else { return };
         let offer = Offer { group, from, snapshot, commit: raft.commit() };
-        let (transport, inbox) = (self.transport.clone(), self.inputs.clone());
+        let transport = self.transport.clone();
+        let inbox = self.inputs.clone();
         let fetch = self.tasks.spawn(async move {
             match download(&transport, offer).await {
                 Ok((snapshot, body)) => {

@@ -146,7 +146,9 @@ impl EntrySpans {
             now > append.started + TIMEOUT
         });
         // The write may well have succeeded without this follower, so its span does not fail.
-        while let Some(mut persist) = self.persists.pop_front_if(|it| now > it.started + TIMEOUT) {
+        while let Some(mut persist) =
+            self.persists.pop_front_if(|persist| now > persist.started + TIMEOUT)
+        {
             persist.span.set("quartet.replication.confirmed", false);
         }
     }
@@ -166,19 +168,22 @@ impl Driver {
     /// Starts the span of an entry that this leader has appended, and marks it for the followers.
     pub(super) fn trace_entry(&mut self, group: GroupId, index: Index, parent: TraceContext) {
         let Some(raft) = self.multi.group(group) else { return };
-        let (term, members) = (raft.term(), raft.membership().members());
+        let term = raft.term();
+        let members = raft.membership().members();
         if members.len() < 2 || self.spans.appends.len() >= MAX_OPEN {
             return;
         }
         let span = Span::internal("append").parent(parent);
         let span = with_position(span, group, index).attr("quartet.term", term.0).start();
-        let (me, mark) = (self.multi.node(), Mark { group, index, trace: span.context() });
+        let me = self.multi.node();
+        let mark = Mark { group, index, trace: span.context() };
         let pending: Vec<_> = members.iter().copied().collect();
         for follower in pending.iter().filter(|node| **node != me) {
             self.frame_for(*follower).marks.push(mark);
         }
         if span.is_recorded() {
-            let (started, acknowledged) = (Instant::now(), Vec::new());
+            let started = Instant::now();
+            let acknowledged = Vec::new();
             let append = AppendSpan { group, index, term, started, acknowledged, pending, span };
             self.spans.appends.push_back(append);
         }
@@ -192,7 +197,9 @@ impl Driver {
         }
         let Some(last) = self.disk.wal().group(group).map(|state| state.last) else { return };
         persists.retain(|persist| persist.group != group || persist.index > last);
-        for append in appends.iter_mut().filter(|it| it.group == group && it.index <= last) {
+        for append in
+            appends.iter_mut().filter(|append| append.group == group && append.index <= last)
+        {
             append.acknowledge(self.multi.node(), names);
         }
     }
@@ -208,12 +215,17 @@ mod tests {
 
     #[tokio::test]
     async fn append_span_survives_leadership_transfer_unless_entry_is_replaced() {
-        let (recorder, group) = (telemetry::testing::record(), GroupId(1));
+        let recorder = telemetry::testing::record();
+        let group = GroupId(1);
         for (committed_term, fails) in [(Term(1), false), (Term(2), true)] {
             let span = Span::internal("append").start();
-            let (trace, mut spans) = (span.context().trace_id, EntrySpans::default());
-            let (index, term, started) = (Index(5), Term(1), Instant::now());
-            let (acknowledged, pending) = (Vec::new(), Vec::new());
+            let trace = span.context().trace_id;
+            let mut spans = EntrySpans::default();
+            let index = Index(5);
+            let term = Term(1);
+            let started = Instant::now();
+            let acknowledged = Vec::new();
+            let pending = Vec::new();
             let append = AppendSpan { group, index, term, started, acknowledged, pending, span };
             spans.appends.push_back(append);
             spans.note_step_down(group, Some(Term(2)));

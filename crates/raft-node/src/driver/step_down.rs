@@ -50,9 +50,12 @@ impl StepDownPolicy {
             self.awaited = None;
             return false;
         };
-        self.awaited.take_if(|awaited| is_durable(*awaited));
+        if self.awaited.is_some_and(is_durable) {
+            self.awaited = None;
+        }
         if self.awaited.is_none() && now - self.sampled_at > SAMPLE_INTERVAL {
-            (self.awaited, self.sampled_at) = (find_awaited(), now);
+            self.awaited = find_awaited();
+            self.sampled_at = now;
         }
         self.awaited.is_some() && now - self.sampled_at.max(oldest) > self.max_lag
     }
@@ -60,7 +63,8 @@ impl StepDownPolicy {
 
 impl Driver {
     pub(super) fn step_down_if_needed(&mut self) {
-        let (now, multi) = (Instant::now(), &self.multi);
+        let now = Instant::now();
+        let multi = &self.multi;
         let is_full = std::mem::take(&mut self.step_down.is_full);
         let is_durable = |(group, index): (GroupId, Index)| {
             multi.group(group).is_none_or(|raft| raft.status().durable >= index)
@@ -71,7 +75,7 @@ impl Driver {
         };
         let trails = self.step_down.trails(now, self.disk.oldest(), is_durable, find_awaited);
         let is_too_soon = self.step_down.last.is_some_and(|last| now < last + STEP_DOWN_INTERVAL);
-        if is_too_soon || !trails && !is_full {
+        if is_too_soon || (!trails && !is_full) {
             return;
         }
         // The groups share the disk, so all of them move.

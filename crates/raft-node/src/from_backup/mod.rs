@@ -112,7 +112,8 @@ pub fn stage_restore(
     initial_peers: BTreeMap<String, String>,
     snapshot: Bytes,
 ) -> Result<(), ImportError> {
-    let (dir, (index, term)) = (data_dir.join(STAGING_DIR), FIRST);
+    let dir = data_dir.join(STAGING_DIR);
+    let (index, term) = FIRST;
     let path = dir.join(MANIFEST);
     let failed = |source| ImportError::Founders { path: path.clone(), source };
     RealFileSystem.create_dir_all(data_dir).map_err(failed)?;

@@ -191,7 +191,8 @@ fn add_member(
 ) -> Result<(), BootstrapError> {
     let found = descriptor.info.name.clone();
     if found != name {
-        let (url, expected) = (url.to_owned(), name.to_owned());
+        let url = url.to_owned();
+        let expected = name.to_owned();
         return Err(BootstrapError::OtherName { url, expected, found });
     }
     let node = descriptor.node().unwrap_or_default();

@@ -159,7 +159,8 @@ impl<M: StateMachine> Group<M> {
     }
 
     fn check_len(&self, command: &Bytes) -> Result<(), ProposeError> {
-        let (len, max) = (command.len(), self.shared.config.max_command_bytes);
+        let len = command.len();
+        let max = self.shared.config.max_command_bytes;
         if len > max { Err(ProposeError::TooLarge { len, max }) } else { Ok(()) }
     }
 
@@ -216,7 +217,7 @@ impl<M: StateMachine> Group<M> {
             since: Instant::now(),
             freeing,
             leading,
-            trace: trace::is_recorded().then(trace::current).flatten(),
+            trace: if trace::is_recorded() { trace::current() } else { None },
         });
         self.shared.driver.try_send(input).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
@@ -244,9 +245,12 @@ impl<M: StateMachine> Group<M> {
         if Instant::now() >= deadline {
             return None;
         }
-        let elected = leadership.wait_for(|now| now.leader.is_some());
-        tokio::time::timeout_at(deadline, elected).await.ok()?.ok()?;
-        Some(())
+        let elected = leadership.wait_for(|current| current.leader.is_some());
+        match tokio::time::timeout_at(deadline, elected).await {
+            Ok(Ok(_)) => Some(()),
+            // The group has stopped, or the deadline has passed.
+            Ok(Err(_)) | Err(_) => None,
+        }
     }
 
     /// Read barrier (ReadIndex). Waits until this node has applied every write that any member
@@ -319,7 +323,8 @@ impl<M: StateMachine> Group<M> {
     /// Resolves when the group stops on this node, because it was removed or because its log or
     /// state machine is unusable. Never resolves during a graceful shutdown.
     pub fn ended(&self) -> impl Future<Output = Failure> + Send + 'static {
-        let (id, mut leadership) = (self.id, self.leadership.clone());
+        let id = self.id;
+        let mut leadership = self.leadership.clone();
         let driver = self.shared.driver.downgrade();
         async move {
             while leadership.changed().await.is_ok() {}
@@ -452,7 +457,8 @@ impl<M: StateMachine> Group<M> {
                 _ => ranges.push(index..=index),
             }
         }
-        let (wal, group) = (self.shared.wal.clone(), self.id);
+        let wal = self.shared.wal.clone();
+        let group = self.id;
         let read = move || wal.read_ranges(group, &ranges, usize::MAX);
         let mut entries = tokio::task::spawn_blocking(read)
             .await
@@ -486,7 +492,8 @@ impl<M: StateMachine> Group<M> {
         if let Some(entries) = self.shared.wal.cached(self.id, from, max_bytes) {
             return Ok(entries);
         }
-        let (wal, group) = (self.shared.wal.clone(), self.id);
+        let wal = self.shared.wal.clone();
+        let group = self.id;
         tokio::task::spawn_blocking(move || wal.read(group, from, max_bytes))
             .await
             .expect("the read task neither panics nor outlives the runtime")

@@ -75,22 +75,21 @@ impl Maintenance {
         let node = self.node();
         self.members.shared.versions.update(node, &status.membership);
         self.gate_run_tables(&status);
-        let (_, settled) = &status.settled;
-        if !settled.members().is_empty()
-            && !settled.is_member(node)
-            && !status.membership.is_member(node)
-            && self.members.shared.joined < Some(status.settled.0)
-        {
+        let (settled_index, settled) = &status.settled;
+        // A node that has just joined also replays memberships from before its admission.
+        let is_after_join = self.members.shared.joined.is_none_or(|joined| *settled_index > joined);
+        let is_member = settled.is_member(node) || status.membership.is_member(node);
+        if !settled.members().is_empty() && !is_member && is_after_join {
             return Ok(Some(Removed { node }));
         }
         if status.leader.is_none() {
             self.leaderless += 1;
             // Elections are short, so a lasting lack of a leader may mean that this node was
             // removed.
-            return Ok(match self.leaderless.is_multiple_of(2) {
-                true => self.was_removed(&status).await.then_some(Removed { node }),
-                false => None,
-            });
+            if self.leaderless.is_multiple_of(2) && self.was_removed(&status).await {
+                return Ok(Some(Removed { node }));
+            }
+            return Ok(None);
         }
         self.leaderless = 0;
         if settled.is_member(node) && self.announce_at <= Instant::now() {
@@ -111,9 +110,11 @@ impl Maintenance {
     }
 
     async fn announce(&mut self, status: &Status) {
-        let (node, info) = (self.node(), self.own.clone());
+        let node = self.node();
+        let info = self.own.clone();
         let request = MemberRequest::Announce { node, info };
-        if request.is_done(status, &status.settled.1) {
+        let (_, settled) = &status.settled;
+        if request.is_done(status, settled) {
             return;
         }
         if let Err(error) = self.members.change(&request).await {
@@ -126,21 +127,24 @@ impl Maintenance {
 
     /// Promotes the learners that were added as voters and have caught up.
     async fn promote(&self, status: &Status) {
-        for node in status.settled.1.learners.iter().copied() {
-            if !info_of(&status.settled.1, node).is_to_vote {
+        let (settled_index, settled) = &status.settled;
+        // As in etcd, a learner is ready at 90% of the leader's log.
+        let min_matched = status.commit.0 / 10 * 9;
+        for node in settled.learners.iter().copied() {
+            if !info_of(settled, node).is_to_vote {
                 continue;
             }
             let peer = status.peers.iter().find(|peer| peer.node == node);
-            let has_caught_up = peer
-                .is_some_and(|peer| peer.reachable && status.commit.0 / 10 * 9 <= peer.matched.0);
+            let has_caught_up =
+                peer.is_some_and(|peer| peer.reachable && peer.matched.0 >= min_matched);
             if !has_caught_up {
                 continue;
             }
-            let name = info_of(&status.settled.1, node).name;
+            let name = info_of(settled, node).name;
             match self.members.change(&MemberRequest::Promote { node }).await {
                 Ok(_) => tracing::info!(member = name, "promoted a learner to voter"),
                 Err(error) => {
-                    let members = MemberList::of(status.settled.0, &status.settled.1);
+                    let members = MemberList::of(*settled_index, settled);
                     let error = error.describe(&members);
                     tracing::info!(member = name, error, "cannot promote the learner yet");
                 }
@@ -153,7 +157,8 @@ impl Maintenance {
     /// another cluster may now run at an old address.
     async fn was_removed(&self, status: &Status) -> bool {
         let node = self.node();
-        let since = self.members.shared.joined.unwrap_or_default().max(status.settled.0);
+        let (settled_index, _) = status.settled;
+        let since = self.members.shared.joined.unwrap_or_default().max(settled_index);
         let urls = other_peer_urls(&status.membership, node)
             .into_iter()
             .chain(self.peer_urls.iter().cloned());
@@ -173,7 +178,7 @@ impl Maintenance {
             }
             let is_ours =
                 members.is_empty() || members.iter().any(|other| list.member(*other).is_some());
-            if is_ours && since < list.since && list.member(node).is_none() {
+            if is_ours && list.since > since && list.member(node).is_none() {
                 return true;
             }
         }

@@ -51,7 +51,8 @@ impl Members {
     /// Waits while this node is a learner that is due for promotion, as after a rebuild. Until then
     /// the group tolerates one failure less. Gives up after 5 s, because the leader may refuse.
     pub async fn await_own_promotion(&self) {
-        let (node, deadline) = (self.shared.node, Instant::now() + RETRY_TIMEOUT);
+        let node = self.shared.node;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         let is_pending = |Status { settled: (_, membership), .. }| {
             membership.is_joint()
                 || !membership.is_voter(node) && info_of(&membership, node).is_to_vote
@@ -113,7 +114,8 @@ impl Members {
             let (since, membership) = &status.settled;
             let is_settled = is_current.is_ok_and(|read| read.is_ok()) && !membership.is_joint();
             if is_settled && request.is_done(&status, membership) {
-                let (node, term) = (request.subject(membership), status.term);
+                let node = request.subject(membership);
+                let term = status.term;
                 return Ok(Changed { node, list: MemberList::of(*since, membership), term });
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -176,12 +176,12 @@ impl Groups {
             snapshot_interval: config.snapshot_interval,
             metrics: raft_metrics.clone(),
             lags: lag_sender,
-            disk_stall_timeout: DISK_STALL_TIMEOUT
-                .max(Duration::from_millis(3 * config.election_ms)),
+            disk_stall_timeout: disk_stall_timeout(&config),
             started,
         });
         let alarm = PanicAlarm::new();
-        let (to_apply, to_driver) = (apply_sender.downgrade(), driver_sender.downgrade());
+        let to_apply = apply_sender.downgrade();
+        let to_driver = driver_sender.downgrade();
         let snapshotter =
             Snapshotter::new(snapshots.clone(), to_apply, to_driver, tasks.clone(), alarm.clone());
         let latency = raft_metrics.proposal_seconds;
@@ -238,7 +238,8 @@ impl Groups {
     /// Returns the HTTP service to mount on the peer listener.
     #[must_use]
     pub fn peer_service(&self) -> PeerService {
-        let (wal, applied) = (self.shared.wal.clone(), self.shared.applied.clone());
+        let wal = self.shared.wal.clone();
+        let applied = self.shared.applied.clone();
         let mut service = self.shared.transport.service();
         service.entries = Some(Source { wal, applied });
         service.history = Some(peer_api::history_handler(self.shared.clone()));
@@ -409,7 +410,13 @@ fn multi_config(config: &Config, node: NodeId, epoch: u64) -> MultiConfig {
     MultiConfig { node, epoch, heartbeat_ms, election_ms }
 }
 
+/// Returns the time by which the leader's disk may trail the majority before it steps down.
+fn disk_stall_timeout(config: &Config) -> Duration {
+    DISK_STALL_TIMEOUT.max(Duration::from_millis(3 * config.election_ms))
+}
+
 /// Returns a random number, for process epochs and election jitter.
 fn random_u64() -> u64 {
-    uuid::Uuid::new_v4().as_u64_pair().1
+    let (_, low_bits) = uuid::Uuid::new_v4().as_u64_pair();
+    low_bits
 }

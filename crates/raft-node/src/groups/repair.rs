@@ -49,7 +49,8 @@ impl Groups {
     }
 
     async fn repair_segments(&self, session: &RepairSession) {
-        let (mut changes, mut delay) = (session.changes(), MIN_RETRY_DELAY);
+        let mut changes = session.changes();
+        let mut delay = MIN_RETRY_DELAY;
         let mut attempted = BTreeSet::new();
         loop {
             let round = async {
@@ -73,7 +74,8 @@ impl Groups {
 
     /// Returns true if the segment is gone. The copies in memory are bounded by its size.
     async fn repair_segment(&self, fault: &Fault, is_retry: bool) -> io::Result<bool> {
-        let (wal, segment) = (self.wal().clone(), fault.clone());
+        let wal = self.wal().clone();
+        let segment = fault.clone();
         let unreadable = tokio::task::spawn_blocking(move || wal.unreadable(&segment)).await??;
         // The first attempt moves the unaffected groups out of the segment.
         let mut can_progress = !is_retry || unreadable.is_empty();
@@ -134,6 +136,7 @@ impl Groups {
     /// Takes a snapshot, and returns true if the log then no longer needs the entries in `ranges`.
     async fn compact_away(&self, group: GroupId, ranges: &[RangeInclusive<Index>]) -> bool {
         let applied = self.shared.applied_indexes().get(&group).map(|applied| *applied.borrow());
+        // A snapshot can only replace entries that the group has applied.
         if applied >= ranges.last().map(|range| *range.end()) {
             let compacted = async {
                 while self.wal().group(group).is_some_and(|log| Some(log.first) <= applied) {
@@ -185,7 +188,9 @@ impl Groups {
 
     fn running(&self) -> Vec<GroupId> {
         let applied = self.shared.applied_indexes();
-        applied.iter().filter(|(_, it)| it.has_changed().is_ok()).map(|(group, _)| *group).collect()
+        // `has_changed` fails once the group has stopped and dropped its sender.
+        let running = applied.iter().filter(|(_, receiver)| receiver.has_changed().is_ok());
+        running.map(|(group, _)| *group).collect()
     }
 }
 
@@ -193,8 +198,10 @@ impl Groups {
 fn lacking(copies: &Copies) -> Vec<RangeInclusive<Index>> {
     let mut ranges: Vec<RangeInclusive<Index>> = Vec::new();
     for (&index, _) in copies.iter().filter(|(_, copy)| copy.is_none()) {
-        let adjacent = ranges.pop_if(|last| last.end().next() == index);
-        ranges.push(adjacent.map_or(index, |last| *last.start())..=index);
+        match ranges.last_mut() {
+            Some(last) if last.end().next() == index => *last = *last.start()..=index,
+            _ => ranges.push(index..=index),
+        }
     }
     ranges
 }

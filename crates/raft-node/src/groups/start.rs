@@ -93,7 +93,8 @@ impl Groups {
             return Err(StartError::NotFounder { group });
         }
         let is_first_leader = first.map(|first| first == self.node());
-        let (wal, store) = (self.shared.wal.clone(), self.shared.snapshots.clone());
+        let wal = self.shared.wal.clone();
+        let store = self.shared.snapshots.clone();
         let loaded = tokio::task::spawn_blocking(move || {
             let LoadedGroup { raft, machine: state, mut durable, trusted } =
                 load::load(&wal, &store, group, &membership)?;
@@ -108,9 +109,8 @@ impl Groups {
                     RetainedEntries::of(&wal, group, machine.retained(), snapshot.index, trusted);
                 let members = raft.memberships.last().map(|(_, newest)| newest.members());
                 // No other member could supply the missing entries.
-                if let Some(first) =
-                    retention.missing.first().filter(|_| members.is_some_and(|all| all.len() < 2))
-                {
+                let is_only_member = members.is_some_and(|members| members.len() < 2);
+                if is_only_member && let Some(first) = retention.missing.first() {
                     let detail = format!(
                         "entry {}, which the snapshot refers to, is missing",
                         first.start()
@@ -129,7 +129,7 @@ impl Groups {
             self.shared.wal.wait_durable(token).await.map_err(|_| StartError::Stopped)?;
         }
         // The process may have stopped before it compacted the log up to the snapshot.
-        let snapshot = raft.snapshot.as_ref().filter(|_| missing.is_empty());
+        let snapshot = if missing.is_empty() { raft.snapshot.as_ref() } else { None };
         let compaction = snapshot
             .map(|snapshot| Compaction::new(group, snapshot.index, machine.retained()))
             .filter(|compaction| compaction.has_effect(&self.shared.wal));
@@ -151,13 +151,15 @@ impl Groups {
         is_first_leader: Option<bool>,
     ) -> Result<Group<M>, StartError> {
         let snapshot = restored.snapshot.as_ref();
-        let (applied, term) =
-            snapshot.map_or((Index::ZERO, Term(0)), |snapshot| (snapshot.index, snapshot.term));
+        let applied = snapshot.map_or(Index::ZERO, |snapshot| snapshot.index);
+        let term = snapshot.map_or(Term(0), |snapshot| snapshot.term);
         let membership = snapshot.map(|snapshot| snapshot.membership.clone()).unwrap_or_default();
         let now_ms = u64::try_from(self.shared.started.elapsed().as_millis()).unwrap_or(0);
         let mut raft = Raft::new(self.raft_config(group), restored, now_ms, random_u64());
-        is_first_leader.into_iter().for_each(|first| raft.expedite_election(first));
-        let installing = (!missing.is_empty()).then(|| raft.resume_install());
+        if let Some(first) = is_first_leader {
+            raft.expedite_election(first);
+        }
+        let installing = if missing.is_empty() { None } else { Some(raft.resume_install()) };
 
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
         let (catch_up_sender, catch_up) = watch::channel(None);

@@ -226,7 +226,7 @@ impl MemberError {
             Self::NoLeader | Self::InFlight => true,
             // etcd considers a learner ready at 90% of the leader's log.
             Self::Behind { matched, needed, reachable, .. } => {
-                *reachable && needed.0 / 10 * 9 <= matched.0
+                *reachable && matched.0 >= needed.0 / 10 * 9
             }
             _ => false,
         }

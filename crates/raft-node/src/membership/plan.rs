@@ -161,7 +161,8 @@ impl Plan<'_> {
             return Err(MemberError::Claimed { node, url });
         }
         if !current.name.is_empty() && current.name != announcement.name {
-            let (expected, found) = (current.name, announcement.name.clone());
+            let expected = current.name;
+            let found = announcement.name.clone();
             return Err(MemberError::OtherName { url, expected, found });
         }
         self.check_name(node, &announcement.name)?;
@@ -208,11 +209,11 @@ impl Plan<'_> {
     /// Checks that the reachable `voters` form a quorum.
     fn check_healthy(&self, voters: &NodeSet) -> Result<(), MemberError> {
         let healthy = voters.iter().filter(|voter| self.is_reachable(**voter)).count();
-        let (voters, needed) = (voters.len(), majority(voters.len()));
-        match needed <= healthy {
-            true => Ok(()),
-            false => Err(MemberError::Unhealthy { healthy, voters, needed }),
+        let needed = majority(voters.len());
+        if healthy < needed {
+            return Err(MemberError::Unhealthy { healthy, voters: voters.len(), needed });
         }
+        Ok(())
     }
 
     /// Checks that a quorum of voters has started, like etcd's strict reconfiguration check. This
@@ -224,10 +225,12 @@ impl Plan<'_> {
         let started = all.iter().filter(|node| !self.info(**node).is_awaited).count();
         let voters = all.len() + 1;
         let needed = majority(voters);
-        match needed <= started || started == 1 && voters == 2 {
-            true => Ok(()),
-            false => Err(MemberError::NotStarted { started, voters, needed }),
+        // A cluster of one could never grow without this exception.
+        let is_second_voter = started == 1 && voters == 2;
+        if started < needed && !is_second_voter {
+            return Err(MemberError::NotStarted { started, voters, needed });
         }
+        Ok(())
     }
 
     fn check_urls(&self, node: NodeId, urls: &[String]) -> Result<(), MemberError> {
@@ -249,8 +252,11 @@ impl Plan<'_> {
     }
 
     fn check_name(&self, node: NodeId, name: &str) -> Result<(), MemberError> {
+        if name.is_empty() {
+            return Ok(());
+        }
         let is_taken = |other: &NodeId| *other != node && self.info(*other).name == name;
-        match self.membership.members().into_iter().find(is_taken).filter(|_| !name.is_empty()) {
+        match self.membership.members().into_iter().find(is_taken) {
             Some(owner) => Err(MemberError::NameTaken { name: name.to_owned(), owner }),
             None => Ok(()),
         }
@@ -262,7 +268,8 @@ pub(crate) fn address(url: &str) -> Result<(String, u16), MemberError> {
     let bad = || MemberError::BadUrl { url: url.to_owned() };
     let uri: Uri = url.parse().map_err(|_| bad())?;
     let is_bare = matches!(uri.path(), "" | "/") && uri.query().is_none();
-    let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(0));
+    let host = uri.host().unwrap_or_default();
+    let port = uri.port_u16().unwrap_or(0);
     if !is_bare || port == 0 || api::address::check_url(url).is_err() {
         return Err(bad());
     }
@@ -281,7 +288,8 @@ mod tests {
     /// Returns a status with voters 1 to `voters` and leader 1.
     fn status(voters: u64, unreachable: &[u64]) -> Status {
         let info = |node: u64| {
-            let (name, peer_url) = (format!("n{node}"), format!("http://10.0.0.{node}:2380"));
+            let name = format!("n{node}");
+            let peer_url = format!("http://10.0.0.{node}:2380");
             MemberInfo { name, peer_url, ..MemberInfo::default() }.encode()
         };
         let members = Membership::of((1..=voters).map(|node| (NodeId(node), info(node))));

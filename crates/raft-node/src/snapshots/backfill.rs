@@ -23,7 +23,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::Duration;
 
 use super::remaining::RemainingBytes;
-use crate::transport::{EntriesError, EntriesRequest, Priority, RANGES_MAX, Transport};
+use crate::transport::{Entries, EntriesError, EntriesRequest, Priority, RANGES_MAX, Transport};
 
 /// Maximum number of groups that are backfilled concurrently. As many again may run while their
 /// quorums wait for them.
@@ -144,6 +144,41 @@ struct RunningJob<'a> {
     last_write: Option<IoToken>,
 }
 
+/// Consecutive entries of a response.
+struct Chunk {
+    entries: Vec<Entry>,
+    bytes: usize,
+    end: ChunkEnd,
+}
+
+/// The reason why a chunk has no further entries.
+enum ChunkEnd {
+    /// It has reached [`CHUNK_BYTES`].
+    Full,
+    EndOfResponse,
+    /// The response failed. The entries before the failure are valid.
+    Failed(EntriesError),
+}
+
+async fn read_chunk(response: &mut Entries) -> Chunk {
+    let mut entries = Vec::new();
+    let mut bytes = 0;
+    let end = loop {
+        match response.next().await {
+            Ok(Some(entry)) => {
+                bytes += entry.cost();
+                entries.push(entry);
+                if bytes >= CHUNK_BYTES {
+                    break ChunkEnd::Full;
+                }
+            }
+            Ok(None) => break ChunkEnd::EndOfResponse,
+            Err(error) => break ChunkEnd::Failed(error),
+        }
+    };
+    Chunk { entries, bytes, end }
+}
+
 impl RunningJob<'_> {
     /// Returns `None` if the WAL rejects the entries because the log was reset again or removed.
     async fn run(&mut self) -> Option<()> {
@@ -201,21 +236,7 @@ impl RunningJob<'_> {
             Err(error) => return Some(Err(error)),
         };
         loop {
-            let mut chunk: Vec<Entry> = Vec::new();
-            let mut bytes = 0;
-            let has_ended = loop {
-                match response.next().await {
-                    Ok(Some(entry)) => {
-                        bytes += entry.cost();
-                        chunk.push(entry);
-                        if bytes >= CHUNK_BYTES {
-                            break Ok(false);
-                        }
-                    }
-                    Ok(None) => break Ok(true),
-                    Err(error) => break Err(error),
-                }
-            };
+            let Chunk { entries: chunk, bytes, end } = read_chunk(&mut response).await;
             if let Some(newest) = chunk.last().map(|entry| entry.index) {
                 if !response.is_urgent {
                     self.pace(bytes).await;
@@ -229,14 +250,14 @@ impl RunningJob<'_> {
                 self.copied_bytes += bytes as u64;
                 self.remaining.advance(&self.job.missing, chunk.len() as u64, bytes as u64);
             }
-            match has_ended {
-                Ok(false) => {}
+            match end {
+                ChunkEnd::Full => {}
                 // The source no longer retains the entries that it did not send.
-                Ok(true) => {
+                ChunkEnd::EndOfResponse => {
                     self.drop_through(last);
                     return Some(Ok(()));
                 }
-                Err(error) => return Some(Err(error)),
+                ChunkEnd::Failed(error) => return Some(Err(error)),
             }
         }
     }

@@ -51,19 +51,19 @@ pub(crate) fn load(
         (Some(state), Some((snapshot, machine))) => {
             let is_in_log = state.first <= snapshot.index.next()
                 && wal.term(group, snapshot.index) == Some(snapshot.term);
-            let below = Index(state.first.0 - 1);
-            let trusted = below.max(state.hard_state.commit.min(state.last));
-            match is_in_log {
-                true if state.filling => {
-                    Ok(interrupted_install(state.hard_state, snapshot, machine, trusted))
-                }
-                true => scan(wal, group, &state, Some((snapshot, machine))),
-                // The process crashed after it saved the snapshot, before it reset the log.
-                false if state.last < snapshot.index || state.first <= snapshot.index => {
-                    Ok(interrupted_install(state.hard_state, snapshot, machine, trusted))
-                }
-                false => Err(missing(group, snapshot.index.next())),
+            if is_in_log && !state.filling {
+                return scan(wal, group, &state, Some((snapshot, machine)));
             }
+            let starts_after_snapshot =
+                state.first > snapshot.index && state.last >= snapshot.index;
+            if !is_in_log && starts_after_snapshot {
+                return Err(missing(group, snapshot.index.next()));
+            }
+            // The process stopped during the backfill, or after it saved the snapshot and before it
+            // reset the log.
+            let last_compacted = Index(state.first.0 - 1);
+            let trusted = last_compacted.max(state.hard_state.commit.min(state.last));
+            Ok(interrupted_install(state.hard_state, snapshot, machine, trusted))
         }
     }
 }
@@ -107,8 +107,10 @@ pub(crate) fn reset_log(
     snapshot: &SnapshotMeta,
     retention: &RetainedEntries,
 ) -> Result<IoToken, StartError> {
-    let (keep, filling) = (retention.keep.clone(), !retention.missing.is_empty());
-    let (next, term) = (snapshot.index.next(), snapshot.term);
+    let keep = retention.keep.clone();
+    let filling = !retention.missing.is_empty();
+    let next = snapshot.index.next();
+    let term = snapshot.term;
     submit(wal, vec![Write::Reset { group, next, term, keep, filling }])
 }
 
@@ -120,7 +122,8 @@ fn interrupted_install(
     machine: SnapshotData,
     trusted: Index,
 ) -> LoadedGroup {
-    let (index, term) = (snapshot.index, snapshot.term);
+    let index = snapshot.index;
+    let term = snapshot.term;
     let trusted = Some(trusted.min(index));
     let raft = Restored {
         hard_state,
@@ -140,24 +143,26 @@ fn scan(
     snapshot: Option<(SnapshotMeta, SnapshotData)>,
 ) -> Result<LoadedGroup, StartError> {
     let (snapshot, machine) = snapshot.unzip();
-    let base = (Index(state.first.0 - 1), state.compacted_term);
+    let last_compacted = Index(state.first.0 - 1);
     let covered = snapshot.as_ref().map_or(Index::ZERO, |snapshot| snapshot.index);
-    if snapshot.is_none() && base.0 > Index::ZERO {
+    if snapshot.is_none() && last_compacted > Index::ZERO {
         let detail = format!("the snapshot file of group {group} is missing from snapshots/");
         return Err(StartError::Damaged { group, detail });
     }
-    if covered < base.0 {
+    if covered < last_compacted {
         return Err(missing(group, covered.next()));
     }
     let mut raft = Restored {
         hard_state: state.hard_state,
-        base,
+        base: (last_compacted, state.compacted_term),
         runs: VecDeque::new(),
-        last: base.0,
+        last: last_compacted,
         memberships: Vec::new(),
         snapshot: snapshot.clone(),
     };
-    raft.memberships.extend(snapshot.map(|snapshot| (snapshot.index, snapshot.membership)));
+    if let Some(snapshot) = snapshot {
+        raft.memberships.push((snapshot.index, snapshot.membership));
+    }
     record_covered_terms(wal, group, &mut raft, covered)?;
     while raft.last < state.last {
         let from = raft.last.next();
@@ -172,7 +177,7 @@ fn scan(
                 return Err(missing(group, raft.last.next()));
             }
             record_term(&mut raft, entry.index, entry.term);
-            if entry.kind == EntryKind::Membership && covered < entry.index {
+            if entry.kind == EntryKind::Membership && entry.index > covered {
                 let membership = Membership::decode(&entry.payload).ok_or_else(|| {
                     let detail = format!("cannot decode the membership in entry {}", entry.index);
                     StartError::Damaged { group, detail }

@@ -46,7 +46,10 @@ impl SnapshotFile {
         let mut prefix = data.take(size_of::<u32>()).map_err(RestoreError::unreadable)?;
         let len = prefix.try_get_u32_le().map_err(|_| malformed())? as usize;
         let encoded = data.take(len).map_err(RestoreError::unreadable)?;
-        let membership = Membership::decode(&encoded).filter(|_| encoded.len() == len);
-        Ok(Self { membership: Arc::new(membership.ok_or_else(malformed)?), machine: data })
+        if encoded.len() != len {
+            return Err(malformed());
+        }
+        let membership = Membership::decode(&encoded).ok_or_else(malformed)?;
+        Ok(Self { membership: Arc::new(membership), machine: data })
     }
 }

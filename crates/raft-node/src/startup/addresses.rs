@@ -61,7 +61,8 @@ impl Startup {
     where
         R: Fn(Result<(), String>) + Send + 'static,
     {
-        let (startup, groups) = (self.clone(), groups.clone());
+        let startup = self.clone();
+        let groups = groups.clone();
         let members = groups.members(self.group);
         let mut monitor =
             AddressMonitor { startup, groups, has_moved: None, last_error: String::new() };
@@ -111,7 +112,8 @@ impl AddressMonitor {
     /// Tries the other known URLs of every member to which this node has no connection.
     async fn locate_members(&self, membership: &Membership) {
         let transport = self.groups.transport();
-        let unconnected = membership.members().into_iter().filter(|n| !transport.is_connected(*n));
+        let unconnected =
+            membership.members().into_iter().filter(|node| !transport.is_connected(*node));
         let searches = unconnected.map(|node| async move {
             let Some(dialed) = transport.dialed_url(node) else { return };
             let info = info_of(membership, node);
@@ -151,13 +153,16 @@ impl AddressMonitor {
         let is_explicit = !self.startup.cluster.initial_peers.is_empty();
         let own = mismatches.iter().find(|mismatch| mismatch.node == node);
         let has_moved = *self.has_moved.get_or_insert(is_explicit && own.is_some());
-        let Some(own) = own.filter(|_| has_moved && status.leader.is_some()) else {
+        let Some(own) = own else {
             // An update that is not committed can still be lost in an election.
-            if own.is_none() && status.membership_index <= status.commit {
+            if status.membership_index <= status.commit {
                 self.has_moved = Some(false);
             }
             return;
         };
+        if !has_moved || status.leader.is_none() {
+            return;
+        }
         if self.reaches(&own.stored, node).await {
             self.has_moved = Some(false);
         } else if self.reaches(&own.configured, node).await {
@@ -183,7 +188,8 @@ fn is_same_url(left: &str, right: &str) -> bool {
 }
 
 fn log_changes(before: &[Mismatch], after: &[Mismatch]) {
-    for Mismatch { name, stored, configured, .. } in after.iter().filter(|m| !before.contains(m)) {
+    let new = after.iter().filter(|mismatch| !before.contains(mismatch));
+    for Mismatch { name, stored, configured, .. } in new {
         tracing::warn!(member = name, stored, configured, "peer URL differs from the membership");
     }
     if after.is_empty() {

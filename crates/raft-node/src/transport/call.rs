@@ -122,7 +122,8 @@ fn undecodable(url: &str) -> CallError {
 impl Transport {
     fn caller(&self) -> Caller<'_> {
         let config = &self.shared.config;
-        let (cluster, connect_timeout) = (config.cluster, config.connect_timeout);
+        let cluster = config.cluster;
+        let connect_timeout = config.connect_timeout;
         Caller { tasks: &self.shared.tasks, cluster, connect_timeout, trust: &config.trust }
     }
 
@@ -150,7 +151,8 @@ impl Transport {
 
     /// Fetches the identity of the node at `url`.
     pub(crate) async fn identify(&self, url: &str) -> Result<NodeDescriptor, CallError> {
-        let (caller, limit) = (self.caller(), self.shared.config.connect_timeout);
+        let caller = self.caller();
+        let limit = self.shared.config.connect_timeout;
         let body = caller.call(url, None, Method::GET, IDENTITY, Bytes::new(), limit).await?;
         serde_json::from_slice(&body).map_err(|_| undecodable(url))
     }
@@ -212,7 +214,8 @@ impl Transport {
         path: &str,
         limit: Duration,
     ) -> Option<Result<Bytes, CallError>> {
-        let (url, caller) = (self.dialed_url(node)?, self.caller());
+        let url = self.dialed_url(node)?;
+        let caller = self.caller();
         let call = caller.call(&url, Some(node), Method::POST, path, Bytes::new(), limit);
         pause_tolerant_timeout(limit, Box::pin(call)).await
     }

@@ -56,7 +56,8 @@ pub(crate) enum LinkError {
 /// Keeps the stream to `peer` open until the peer is removed or the process stops.
 pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>) {
     let mut link = Link { shared, peer, backoff: Backoff::default(), reported: None };
-    let (stopping, removed) = (link.shared.stop.clone(), link.peer.stop.clone());
+    let stopping = link.shared.stop.clone();
+    let removed = link.peer.stop.clone();
     tokio::select! {
         () = stopping.cancelled() => {}
         () = removed.cancelled() => {}
@@ -187,8 +188,10 @@ impl Link {
             url: self.shared.own_url.load().to_string(),
             origin: self.shared.watermarks.origin(),
         };
-        let (keepalive, frame_bytes) = (config.keepalive, config.frame_bytes);
-        let (peer, watermarks) = (self.peer.clone(), self.shared.watermarks.clone());
+        let keepalive = config.keepalive;
+        let frame_bytes = config.frame_bytes;
+        let peer = self.peer.clone();
+        let watermarks = self.shared.watermarks.clone();
         let frames = stream::once(accepted).flat_map(move |connection| {
             let state = (peer.clone(), watermarks.clone(), connection.ok());
             stream::unfold(state, move |(peer, watermarks, connection)| async move {

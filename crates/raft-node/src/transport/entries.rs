@@ -164,7 +164,8 @@ pub(super) fn serve(
 fn decode_ranges(mut bytes: Bytes, through: Index) -> Option<Vec<RangeInclusive<Index>>> {
     let mut ranges: Vec<RangeInclusive<Index>> = Vec::with_capacity(bytes.len() / RANGE_BYTES);
     while bytes.has_remaining() {
-        let (first, last) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
+        let first = bytes.try_get_u64_le().ok()?;
+        let last = bytes.try_get_u64_le().ok()?;
         let after = ranges.last().map_or(0, |range| range.end().0);
         if first <= after || last < first || through.0 < last {
             return None;
@@ -288,7 +289,8 @@ impl Entries {
 /// Decodes one entry. Returns `None` if more bytes are needed.
 fn decode(bytes: &mut BytesMut) -> Result<Option<Entry>, EntriesError> {
     let Some(mut head) = bytes.get(..HEADER_BYTES) else { return Ok(None) };
-    let (index, term) = (Index(head.get_u64_le()), Term(head.get_u64_le()));
+    let index = Index(head.get_u64_le());
+    let term = Term(head.get_u64_le());
     let len = head.get_u32_le() as usize;
     let kind = EntryKind::from_number(head.get_u8()).ok_or(EntriesError::Corrupt)?;
     let crc = head.get_u32_le();
@@ -389,7 +391,9 @@ mod tests {
             Entry::command(Term(4), Index(9), Bytes::new()),
         ];
         let mut bytes = BytesMut::new();
-        entries.iter().for_each(|entry| encode(entry, &mut bytes));
+        for entry in entries.iter() {
+            encode(entry, &mut bytes);
+        }
         for len in 0..HEADER_BYTES + 4 {
             assert!(decode(&mut BytesMut::from(&bytes[..len])).unwrap().is_none(), "{len}");
         }

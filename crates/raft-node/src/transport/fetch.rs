@@ -207,7 +207,9 @@ impl Fetch<'_> {
         let mut request = Request::get(snapshots::path(self.group, self.index))
             .header(snapshots::FROM, format!("{:016x}", shared.config.node.0))
             .header(QUORUM_WAITS, priority::header_value(is_urgent));
-        if let Some(origin) = self.origin.filter(|_| self.received() > 0) {
+        if let Some(origin) = self.origin
+            && self.received() > 0
+        {
             request = request
                 .header(header::RANGE, format!("bytes={}-", self.received()))
                 .header(header::IF_MATCH, snapshots::etag(origin.index, origin.term, origin.crc));

@@ -81,7 +81,8 @@ impl GroupPosition {
 
     pub(crate) fn of_stored(group: GroupId, wal: &Wal) -> Option<Self> {
         let state = wal.group(group)?;
-        let (term, last) = (state.hard_state.term, (state.last_term, state.last));
+        let term = state.hard_state.term;
+        let last = (state.last_term, state.last);
         Some(Self { group, term, last, ..Self::default() })
     }
 }

@@ -107,7 +107,7 @@ fn check(shared: &Shared, hello: &Hello) -> Result<(), String> {
         let conflict = Conflict { url: hello.url.clone(), expected: Some(hello.to) };
         shared.watermarks.note_conflict(conflict);
         if let Some(detail) =
-            hello.origin.as_ref().and_then(|it| shared.watermarks.other_cluster(it))
+            hello.origin.as_ref().and_then(|origin| shared.watermarks.other_cluster(origin))
         {
             return Err(detail);
         }
@@ -136,7 +136,8 @@ fn check(shared: &Shared, hello: &Hello) -> Result<(), String> {
 /// Rejects a sender that has lost writes since an earlier stream.
 fn check_watermark(shared: &Shared, hello: &Hello) -> Result<(), String> {
     let Some(origin) = &hello.origin else { return Ok(()) };
-    let (generation, lsn) = (origin.generation, origin.start_lsn);
+    let generation = origin.generation;
+    let lsn = origin.start_lsn;
     let start = Watermark { epoch: hello.epoch, generation, lsn, is_sole_voter: false };
     if shared.watermarks.admit(hello.from, start) {
         return Ok(());

@@ -55,7 +55,9 @@ use tokio_util::task::TaskTracker;
 
 pub(crate) use call::{CallError, Caller};
 pub(crate) use config::TransportConfig;
-pub(crate) use entries::{AppliedIndexes, EntriesError, EntriesRequest, RANGES_MAX, Source};
+pub(crate) use entries::{
+    AppliedIndexes, Entries, EntriesError, EntriesRequest, RANGES_MAX, Source,
+};
 pub(crate) use fetch::FetchError;
 pub(crate) use frame::{Forward, ForwardOutcome, ForwardReply, Incoming, Mark, PeerFrame};
 pub(crate) use priority::{CopyPriorities, Priority};
@@ -105,7 +107,8 @@ impl Transport {
     /// bounds the memory of unread frames, each about [`TransportConfig::frame_bytes`] or one
     /// larger message.
     pub(crate) fn new(config: TransportConfig, inbox: mpsc::Sender<Incoming>, host: &Host) -> Self {
-        let (permits, per_second) = (config.max_snapshot_streams, config.copy_bytes_per_second);
+        let permits = config.max_snapshot_streams;
+        let per_second = config.copy_bytes_per_second;
         let priorities = CopyPriorities::new(config.max_throttled_quorum_wait);
         let shared = Shared {
             config,
@@ -145,7 +148,7 @@ impl Transport {
             let matches =
                 |peer: &Arc<Peer>| host(&peer.url.borrow()).is_some_and(|host| predicate(&host));
             let any_peer =
-                || shared.upgrade().is_some_and(|it| it.peers.load().values().any(matches));
+                || shared.upgrade().is_some_and(|shared| shared.peers.load().values().any(matches));
             initial.iter().any(|host| predicate(host)) || any_peer()
         }
     }

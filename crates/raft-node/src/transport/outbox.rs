@@ -360,14 +360,16 @@ mod tests {
         let connection = outbox.connect();
         let _ = outbox.put(forward(1, 3 * FRAME));
         let _ = outbox.put(append(1, 3 * FRAME));
-        let mut received = (0, 0);
+        let mut messages = 0;
+        let mut forwards = 0;
         for _ in 0..4 {
             let _ = outbox.put(append(2, 900));
             let _ = outbox.put(forward(2, 900));
             let frame = take(&outbox, connection).unwrap();
-            received = (received.0 + frame.messages.len(), received.1 + frame.forwards.len());
+            messages += frame.messages.len();
+            forwards += frame.forwards.len();
         }
-        assert!(received.0 >= 2 && received.1 >= 2, "{received:?}");
+        assert!(messages >= 2 && forwards >= 2, "{messages} messages, {forwards} forwards");
     }
 
     #[test]

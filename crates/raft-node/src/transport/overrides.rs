@@ -59,7 +59,9 @@ impl Shared {
     /// The body of `GET /peer/v1/identity`.
     pub(super) fn identity_json(&self) -> Value {
         let mut descriptor = Value::clone(&self.identity.load());
-        if let Some(fields) = descriptor.as_object_mut().filter(|_| self.overrides().is_forcing) {
+        if let Some(fields) = descriptor.as_object_mut()
+            && self.overrides().is_forcing
+        {
             fields.insert("forcing".to_owned(), Value::Bool(true));
         }
         descriptor

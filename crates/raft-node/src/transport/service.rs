@@ -86,8 +86,9 @@ impl PeerService {
             (COPIES, &self.copies),
         ];
         if let Some((_, handler)) = handlers.into_iter().find(|(route, _)| *route == path) {
-            let Some(handler) = handler.clone().filter(|_| head.method == Method::POST) else {
-                return not_allowed("POST");
+            let handler = match handler {
+                Some(handler) if head.method == Method::POST => handler.clone(),
+                _ => return not_allowed("POST"),
             };
             return match Limited::new(body, REQUEST_MAX).collect().await {
                 Ok(body) => handler(body.to_bytes()).await,
@@ -97,8 +98,9 @@ impl PeerService {
             };
         }
         if entries::is_path(path) {
-            let Some(source) = self.entries.clone().filter(|_| head.method == Method::POST) else {
-                return not_allowed("POST");
+            let source = match &self.entries {
+                Some(source) if head.method == Method::POST => source.clone(),
+                _ => return not_allowed("POST"),
             };
             let Some((group, through)) = entries::parse(path, head.uri.query()) else {
                 return problem(Code::InvalidRequest, "the group and `through` are required");

@@ -59,7 +59,7 @@ pub(super) async fn serve(
         let permit = Arc::clone(&permit);
         tokio::task::spawn_blocking(move || (store.scrub(group, &mut |_| true), permit));
     }
-    let still_open = shared.open_snapshots.get(group, index).filter(|_| is_resumed);
+    let still_open = if is_resumed { shared.open_snapshots.get(group, index) } else { None };
     let reader = match still_open {
         Some(reader) => reader,
         None => match open(shared, group, index, source).await {
@@ -85,7 +85,8 @@ pub(super) async fn serve(
         }
     };
     let sent = sent_counter(shared, headers);
-    let (term, crc) = (reader.term(), reader.crc());
+    let term = reader.term();
+    let crc = reader.crc();
     let mut response = Response::new(());
     pacer.announce(response.headers_mut());
     let transfer = Transfer { reader, range: from..end, pacer, sent, _permit: permit };

@@ -112,7 +112,8 @@ impl Watermarks {
 
     /// Explains the mismatch if both nodes know their cluster IDs and these differ.
     pub(super) fn other_cluster(&self, origin: &schema::Origin) -> Option<String> {
-        let (own, other) = (self.cluster_id.load_full()?, &origin.cluster_id);
+        let own = self.cluster_id.load_full()?;
+        let other = &origin.cluster_id;
         (!other.is_empty() && *own != *other).then(|| {
             format!(
                 "the nodes belong to different clusters: the receiver to {own}, the sender to \
@@ -150,7 +151,8 @@ mod tests {
 
     #[test]
     fn process_starting_below_watermark_is_rejected_until_next_generation() {
-        let (marks, node) = (Watermarks::default(), NodeId(1));
+        let marks = Watermarks::default();
+        let node = NodeId(1);
         let start =
             |epoch, generation, lsn| Watermark { epoch, generation, lsn, is_sole_voter: false };
         assert!(marks.admit(node, start(1, 0, 10)));

@@ -151,7 +151,8 @@ impl Cluster {
         others: usize,
         configure: fn(Config) -> Config,
     ) -> (Self, Vec<Group<PayloadIndex>>) {
-        let (mut slots, mut running) = (Vec::new(), Vec::new());
+        let mut slots = Vec::new();
+        let mut running = Vec::new();
         for _ in 0..3 + others {
             let (slot, node) = NodeSlot::new(configure).await;
             slots.push(slot);
@@ -390,7 +391,8 @@ async fn interrupted_backfill_resumes_after_restart() {
 pub(crate) async fn killed() {
     let (mut cluster, groups, expected) = left_behind(80, 64 << 10).await;
     let newest = *expected.0.keys().last().unwrap();
-    let (mut previous, mut interrupted) = (0, 0);
+    let mut previous = 0;
+    let mut interrupted = 0;
     for restart in 0..6 {
         let third = cluster.open(2, throttled).await;
         let groups = cluster.groups(2).clone();

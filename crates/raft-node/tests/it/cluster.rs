@@ -125,10 +125,13 @@ impl Node {
 
 /// Bootstraps a cluster of 3 nodes, led by the first.
 pub(crate) async fn trio(configure: impl Fn(Config) -> Config) -> (Vec<Node>, Vec<TempDir>) {
-    let (mut nodes, mut dirs, mut initial) = (Vec::new(), Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut dirs = Vec::new();
+    let mut initial = Vec::new();
     for _ in 0..3 {
         let resources = NodeResources::new().await;
-        let (info, config) = (resources.info(), configure(resources.config()));
+        let info = resources.info();
+        let config = configure(resources.config());
         let (node, dir) = Node::open(resources, config).await;
         initial.push((node.node(), info.encode()));
         nodes.push(node);
@@ -160,7 +163,9 @@ async fn isolated_leader_is_replaced_fails_its_proposals_and_rejoins() {
 /// The node's ID changes between the polls of two other members.
 #[tokio::test(flavor = "multi_thread")]
 async fn bootstrap_agrees_when_member_loses_disk_midway() {
-    let (mut nodes, mut dirs, mut infos) = (Vec::new(), Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut dirs = Vec::new();
+    let mut infos = Vec::new();
     for _ in 0..3 {
         let resources = NodeResources::new().await;
         infos.push(resources.info());
@@ -210,7 +215,8 @@ async fn left_behind() -> (Vec<Node>, Vec<TempDir>, NodeResources) {
     for n in 0..10 {
         nodes[0].write(&format!("early {n}")).await;
     }
-    let (late, dir) = (nodes.pop().unwrap(), dirs.pop().unwrap());
+    let late = nodes.pop().unwrap();
+    let dir = dirs.pop().unwrap();
     let expected = nodes[0].lines().await;
     until("the third member has caught up", async || late.lines().await == expected).await;
     let address = late.stop().await;
@@ -323,7 +329,8 @@ async fn leader_with_corrupt_log_steps_down() {
     let leads = |node: &Node| node.group.as_ref().unwrap().leadership().borrow().is_here;
     until("a leader is elected", async || nodes.iter().any(leads)).await;
     let position = nodes.iter().position(leads).unwrap();
-    let (leader, other) = (&nodes[position], &nodes[(position + 1) % 3]);
+    let leader = &nodes[position];
+    let other = &nodes[(position + 1) % 3];
     corrupt(&dirs[position].path().join("wal"), b"needle");
     let group = leader.group.as_ref().unwrap();
     let ended = group.ended();
@@ -403,7 +410,8 @@ async fn member_slot_belongs_to_first_claimant() {
     };
     let node = Members::new_id();
     let info = resources.info();
-    let (name, peer_urls) = (info.name.clone(), vec![info.peer_url.clone()]);
+    let name = info.name.clone();
+    let peer_urls = vec![info.peer_url.clone()];
     let request = MemberRequest::Add { node, name, peer_urls, votes: false };
     // Any member accepts the request, and it is idempotent.
     for member in &nodes {
@@ -451,7 +459,8 @@ async fn member_slot_belongs_to_first_claimant() {
 async fn initial_member_configured_to_join_keeps_its_data() {
     let (mut nodes, mut dirs) = trio(|config| config).await;
     nodes[0].write("first").await;
-    let (member, dir) = (nodes.pop().unwrap(), dirs.pop().unwrap());
+    let member = nodes.pop().unwrap();
+    let dir = dirs.pop().unwrap();
     let node = member.node();
     let address = member.stop().await;
 
@@ -482,14 +491,16 @@ async fn initial_member_configured_to_join_keeps_its_data() {
 async fn member_removed_while_offline_detects_removal() {
     let (mut nodes, mut dirs) = trio(|config| config).await;
     nodes[0].write("first").await;
-    let (away, dir) = (nodes.pop().unwrap(), dirs.pop().unwrap());
+    let away = nodes.pop().unwrap();
+    let dir = dirs.pop().unwrap();
     let node = away.node();
     let address = away.stop().await;
     let remove = MemberRequest::Remove { node, force: false };
     until("the removal succeeds", async || nodes[0].members().change(&remove).await.is_ok()).await;
 
     let resources = NodeResources { dir, socket: TcpListener::bind(address).await.unwrap() };
-    let (info, config) = (resources.info(), resources.config());
+    let info = resources.info();
+    let config = resources.config();
     let (mut back, _dir) = Node::open(resources, config).await;
     back.start(Journal::default(), Membership::default()).await;
     let maintenance = back.members().maintain(info, BTreeSet::new());
@@ -550,7 +561,7 @@ async fn traced_command_shows_quorum_and_followers_from_any_member() {
         let committed = |span: &RecordedSpan| span.name == "append" && !span.failed;
         until("both followers are in the trace", async || {
             let spans = recorder.trace(trace_id);
-            let parent = spans.iter().find(|span| committed(span)).map(|it| it.context.span_id);
+            let parent = spans.iter().find(|span| committed(span)).map(|span| span.context.span_id);
             let persisted = |span: &&RecordedSpan| span.name == "persist" && span.parent == parent;
             parent.is_some() && spans.iter().filter(persisted).count() == 2
         })
@@ -616,7 +627,8 @@ async fn new_command_is_rejected_until_last_member_is_upgraded() {
     let (mut nodes, mut dirs) =
         trio(|config| Config { commands: release(newest()), ..config }).await;
     let maintain = |node: &Node| {
-        let (name, peer_url) = (node.address.to_string(), format!("http://{}", node.address));
+        let name = node.address.to_string();
+        let peer_url = format!("http://{}", node.address);
         let info = MemberInfo { name, peer_url, ..MemberInfo::default() };
         node.members().maintain(info, BTreeSet::new())
     };
@@ -639,7 +651,8 @@ async fn new_command_is_rejected_until_last_member_is_upgraded() {
         () = rejected => (),
     }
 
-    let (older, dir) = (nodes.pop().unwrap(), dirs.pop().unwrap());
+    let older = nodes.pop().unwrap();
+    let dir = dirs.pop().unwrap();
     let socket = TcpListener::bind(older.stop().await).await.unwrap();
     let resources = NodeResources { dir, socket };
     let config = Config { commands: release(2), ..resources.config() };

@@ -118,7 +118,8 @@ pub(crate) fn serve(
     tasks: TaskTracker,
 ) -> CancellationToken {
     let stop = CancellationToken::new();
-    let (ended, connections) = (stop.clone(), tasks.clone());
+    let ended = stop.clone();
+    let connections = tasks.clone();
     tasks.spawn(stop.clone().run_until_cancelled_owned(async move {
         loop {
             let Ok((stream, _)) = socket.accept().await else { return };

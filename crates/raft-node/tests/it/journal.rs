@@ -72,10 +72,13 @@ impl StateMachine for Journal {
     }
 
     fn snapshot(&self) -> Encode {
-        let (first, lines) = (self.first.unwrap_or_default(), self.lines.clone());
+        let first = self.first.unwrap_or_default();
+        let lines = self.lines.clone();
         let gate = self.gate.clone();
         Box::new(move |file| {
-            gate.inspect(|gate| gate.pass());
+            if let Some(gate) = gate {
+                gate.pass();
+            }
             assert!(lines.iter().all(|line| line != LATE_FAULT), "injected panic");
             write!(file, "{first}\n{}", lines.join("\n"))
         })

@@ -61,7 +61,8 @@ impl Host {
     }
 
     fn try_open(config: Config) -> Result<Self, OpenError> {
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         let metrics = Registry::default();
         let groups = Groups::open(
             config,
@@ -155,7 +156,8 @@ async fn read_returns_only_commands() {
     let host = Host::open(config(&dir));
     let group = host.journal().await;
     for max_bytes in [1, 1 << 20] {
-        let (mut from, mut texts) = (Index(1), Vec::new());
+        let mut from = Index(1);
+        let mut texts = Vec::new();
         loop {
             let entries = group.read(from, max_bytes).await.unwrap().entries;
             let Some(last) = entries.last() else { break };
@@ -185,8 +187,10 @@ async fn proposals_wait_while_apply_task_is_backlogged() {
     const VISITS: usize = 5_000;
     let dir = tempfile::tempdir().unwrap();
     let host = Host::open(config(&dir));
-    let (group, gate) = (host.journal().await, Gate::closed());
-    let (busy, closed) = (group.clone(), gate.clone());
+    let group = host.journal().await;
+    let gate = Gate::closed();
+    let busy = group.clone();
+    let closed = gate.clone();
     let busy = host.tasks.spawn(async move { busy.local(move |_| closed.pass()).await });
     until("the state machine is locked", async || gate.is_waited_for()).await;
     let mut visits: Vec<_> = (0..VISITS).map(|_| Box::pin(group.local(|_| ()))).collect();
@@ -443,7 +447,8 @@ async fn burst_waits_for_next_segment_instead_of_failing() {
     let directory = TempDir::new().expect("a temporary directory");
     let mut config = Config::new(directory.path().to_owned());
     // Each batch fills much of a segment, so segments roll over constantly.
-    (config.wal.segment_bytes, config.wal.queue_bytes) = (512 << 10, 128 << 10);
+    config.wal.segment_bytes = 512 << 10;
+    config.wal.queue_bytes = 128 << 10;
     config.max_command_bytes = 16 << 10;
     let host = Host::open(config);
     let group = host.journal().await;

@@ -26,7 +26,8 @@ const OBSERVATION_INTERVAL: Duration = Duration::from_millis(500);
 /// They run on [`VirtualTime`], so that neither a stall nor a backlog of work causes elections.
 async fn three_nodes() -> (Vec<NodeSlot>, Vec<RunningNode>) {
     VirtualTime::enable();
-    let (mut slots, mut nodes) = (Vec::new(), Vec::new());
+    let mut slots = Vec::new();
+    let mut nodes = Vec::new();
     for _ in 0..3 {
         let (slot, node) = NodeSlot::new(|config| config).await;
         slots.push(slot);
@@ -44,7 +45,8 @@ async fn three_nodes() -> (Vec<NodeSlot>, Vec<RunningNode>) {
 async fn new_group_elects_preferred_leader() {
     const STREAK: u64 = 9;
     let (_slots, nodes) = three_nodes().await;
-    let (mut id, mut streak) = (100, 0);
+    let mut id = 100;
+    let mut streak = 0;
     while streak < STREAK {
         id += 1;
         assert!(id < 300, "the preferred member never won {STREAK} elections in a row");

@@ -18,7 +18,8 @@ fn is_found(mutant: Mutant, test: impl Future<Output = ()>) -> bool {
 
 #[test]
 fn mutants_are_found() {
-    let (early, resumed) = (Mutant::TicketBeforeFilled, Mutant::ResumedAsWhole);
+    let early = Mutant::TicketBeforeFilled;
+    let resumed = Mutant::ResumedAsWhole;
     assert!(is_found(early, backfill::lagging()), "{early:?} lives");
     assert!(is_found(resumed, backfill::killed()), "{resumed:?} lives");
 }

@@ -31,8 +31,10 @@ async fn rebuilt(subdir: &str) {
     for n in 0..60 {
         nodes[0].write(&format!("line {n}")).await;
     }
-    let (late, dir) = (nodes.pop().unwrap(), dirs.pop().unwrap());
-    let (expected, node) = (nodes[0].lines().await, late.node());
+    let late = nodes.pop().unwrap();
+    let dir = dirs.pop().unwrap();
+    let expected = nodes[0].lines().await;
+    let node = late.node();
     until("the third member has caught up", async || late.lines().await == expected).await;
     crate::until_snapshot_exists(&dir).await;
     let address = late.stop().await;
@@ -77,7 +79,8 @@ async fn rebuilt(subdir: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn sole_member_with_corrupt_log_fails_to_start() {
     let resources = NodeResources::new().await;
-    let (config, own) = (resources.config(), resources.info());
+    let config = resources.config();
+    let own = resources.info();
     let (mut node, dir) = Node::open(resources, config.clone()).await;
     node.start(Journal::default(), Membership::of([(node.node(), own.encode())])).await;
     node.write("line").await;
@@ -97,7 +100,7 @@ async fn sole_member_with_corrupt_log_fails_to_start() {
 fn flip(dir: &Path) -> String {
     let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let is_used = |path: &std::path::PathBuf| {
-        path.extension().is_some_and(|it| it == "wal" || it == "snapshot")
+        path.extension().is_some_and(|extension| extension == "wal" || extension == "snapshot")
     };
     let file = names.filter(is_used).max().unwrap();
     let mut bytes = std::fs::read(&file).unwrap();

@@ -36,9 +36,10 @@ fn repair(cluster: &Cluster, count: usize) -> JoinSet<()> {
 fn corrupt_entry(cluster: &Cluster, at: usize, number: usize) {
     let path = cluster.slots[at].dir.path().join(format!("wal/{:016x}.wal", 1));
     let file = fs::File::options().read(true).write(true).open(path).unwrap();
-    let (mut bytes, text) = (vec![0; 1 << 20], format!("body {number} "));
+    let mut bytes = vec![0; 1 << 20];
+    let text = format!("body {number} ");
     file.read_exact_at(&mut bytes, 0).unwrap();
-    let offset = bytes.windows(text.len()).position(|it| it == text.as_bytes()).unwrap();
+    let offset = bytes.windows(text.len()).position(|window| window == text.as_bytes()).unwrap();
     file.write_all_at(b"?", offset as u64).unwrap();
 }
 
@@ -46,7 +47,9 @@ fn corrupt_entry(cluster: &Cluster, at: usize, number: usize) {
 async fn reads_succeed_when_every_member_has_another_corrupt_entry() {
     let (cluster, groups, mut expected) = filled().await;
     let mut repairs = repair(&cluster, 3);
-    (0..3).for_each(|at| corrupt_entry(&cluster, at, at));
+    for at in 0..3 {
+        corrupt_entry(&cluster, at, at);
+    }
     for (at, group) in groups.iter().enumerate() {
         expected.check(group).await;
         cluster.groups(at).scrub(&mut |_| true).unwrap();
@@ -62,7 +65,9 @@ async fn reads_succeed_when_every_member_has_another_corrupt_entry() {
 async fn entry_without_intact_copy_stops_only_idle_member_that_reads_it() {
     let (cluster, groups, mut expected) = filled().await;
     let mut repairs = repair(&cluster, 3);
-    (0..3).for_each(|at| corrupt_entry(&cluster, at, 4));
+    for at in 0..3 {
+        corrupt_entry(&cluster, at, 4);
+    }
     let read = groups[2].read(consensus::Index(1), usize::MAX).await;
     assert!(matches!(read, Err(ReadError::Corrupt { .. })));
     groups[2].ended().await;

@@ -79,27 +79,48 @@ pub(super) fn blockers(
     reports: &Reports,
     commits: &BTreeMap<GroupId, Index>,
 ) -> Vec<StopBlocker> {
-    let check = |(&group, &commit): (&GroupId, &Index)| {
+    let mut blockers = Vec::new();
+    for (&group, &commit) in commits {
+        let Some(local) = own.replicas.get(&group) else { continue };
         // The local membership is outdated if this node lags.
-        let current = most_recent(group, own.replicas.get(&group)?, reports);
-        current.voters().find(|voter| *voter == me)?;
-        let others = current.voters().filter(|voter| *voter != me);
-        let fault_of = |node| Some((node, fault(reports.get(&node), group, commit)?));
-        let faults: BTreeMap<_, _> = others.filter_map(fault_of).collect();
-        let counts = |node: &NodeId| *node != me && !faults.contains_key(node);
-        let reaches = |from: NodeId, to: NodeId| !reports[&from].unreachable.contains(&to);
-        let can_lead = |leader: NodeId| {
-            current.voter_sets.iter().all(|set| {
-                let healthy = set.iter().copied().filter(counts);
-                let votes = healthy.filter(|node| reaches(leader, *node) && reaches(*node, leader));
-                votes.count() > set.len() / 2
-            })
-        };
-        let survives = current.voters().filter(counts).any(can_lead);
-        let voters = current.voter_sets.iter().map(Vec::len).min()?;
-        (!survives).then_some(StopBlocker { group, voters, faults })
+        let current = most_recent(group, local, reports);
+        if !current.voters().any(|voter| voter == me) {
+            continue;
+        }
+        let mut faults = BTreeMap::new();
+        let mut healthy = Vec::new();
+        for voter in current.voters().filter(|voter| *voter != me) {
+            match fault(reports.get(&voter), group, commit) {
+                Some(fault) => {
+                    faults.insert(voter, fault);
+                }
+                None => healthy.push(voter),
+            }
+        }
+        let survives =
+            healthy.iter().any(|candidate| can_be_elected(*candidate, current, &healthy, reports));
+        if !survives && let Some(voters) = current.voter_sets.iter().map(Vec::len).min() {
+            blockers.push(StopBlocker { group, voters, faults });
+        }
+    }
+    blockers
+}
+
+/// Returns true if `candidate` and a majority of each voter set, all `healthy`, reach each other.
+fn can_be_elected(
+    candidate: NodeId,
+    replica: &ReplicaReport,
+    healthy: &[NodeId],
+    reports: &Reports,
+) -> bool {
+    let reaches = |from: NodeId, to: NodeId| !reports[&from].unreachable.contains(&to);
+    let can_vote = |voter: &NodeId| {
+        healthy.contains(voter) && reaches(candidate, *voter) && reaches(*voter, candidate)
     };
-    commits.iter().filter_map(check).collect()
+    replica.voter_sets.iter().all(|voters| {
+        let votes = voters.iter().copied().filter(can_vote).count();
+        votes > voters.len() / 2
+    })
 }
 
 fn fault(report: Option<&NodeReport>, group: GroupId, commit: Index) -> Option<VoterFault> {
@@ -147,12 +168,12 @@ mod tests {
             assert!(found.contains(expected), "{found}");
             assert_eq!(reason(&[&[1, 2, 3, 4, 5]], change), None);
         };
-        check(|it| it.impairment = Some("disk".into()), "n3 is unhealthy (disk)");
-        check(|it| it.replicas.clear(), "under repair");
-        check(|it| replica(it).leader = None, "n3 has no contact");
-        check(|it| it.unreachable.extend([NodeId(1)]), "n3 has no contact");
-        check(|it| it.unreachable.extend([NodeId(2)]), "cannot reach each other");
-        check(|it| replica(it).applied = Index(8), "n3 is catching up");
+        check(|report| report.impairment = Some("disk".into()), "n3 is unhealthy (disk)");
+        check(|report| report.replicas.clear(), "under repair");
+        check(|report| replica(report).leader = None, "n3 has no contact");
+        check(|report| report.unreachable.extend([NodeId(1)]), "n3 has no contact");
+        check(|report| report.unreachable.extend([NodeId(2)]), "cannot reach each other");
+        check(|report| replica(report).applied = Index(8), "n3 is catching up");
     }
 
     #[test]
@@ -167,9 +188,9 @@ mod tests {
 
     #[test]
     fn voters_are_compared_with_highest_commit_index_of_any_node() {
-        let ahead = |it: &mut NodeReport| {
-            replica(it).commit = Index(20);
-            replica(it).applied = Index(20);
+        let ahead = |report: &mut NodeReport| {
+            replica(report).commit = Index(20);
+            replica(report).applied = Index(20);
         };
         assert_eq!(reason(&[&[1, 2, 3]], ahead).unwrap(), "n2 is catching up");
     }

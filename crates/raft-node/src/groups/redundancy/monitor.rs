@@ -40,8 +40,12 @@ impl ReplicaMonitor {
     /// Creates a monitor. It detects lag only if it is sampled regularly.
     #[must_use]
     pub fn new(groups: Groups) -> Self {
-        let (due, recorded) = Default::default();
-        Self { groups, due, recorded, recorded_at: Instant::now() }
+        Self {
+            groups,
+            due: BTreeMap::new(),
+            recorded: BTreeMap::new(),
+            recorded_at: Instant::now(),
+        }
     }
 
     /// Returns the current states.
@@ -69,7 +73,8 @@ impl ReplicaMonitor {
         let stored = shared.wal.groups().into_iter();
         for group in stored.filter(|group| !report.replicas.contains_key(group)) {
             let Some(log) = shared.wal.group(group) else { continue };
-            if log.faulty.is_some() || log.last != Index::ZERO && summary.corrupt.contains(&group) {
+            let is_known_corrupt = log.last != Index::ZERO && summary.corrupt.contains(&group);
+            if log.faulty.is_some() || is_known_corrupt {
                 states.insert(group, ReplicaState::Corrupt);
             }
         }

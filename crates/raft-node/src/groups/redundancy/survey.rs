@@ -83,7 +83,7 @@ impl Groups {
             // The peer reports no commit index. The end of a leader's log is an upper bound, and a
             // follower's log may end in entries that it cannot apply yet.
             let is_leader = local.leader == Some(node);
-            let mut applied = position.last.1;
+            let (_, mut applied) = position.last;
             if !is_leader {
                 let through = local.commit.min(applied);
                 if !transport.has_applied(node, group, through, RESPONSE_TIMEOUT).await? {

@@ -52,7 +52,8 @@ impl Fenced {
 impl Startup {
     /// Resolves when this node finds that it is fenced. The process must then stop.
     pub fn fenced(&self, groups: &Groups) -> impl Future<Output = Fenced> + Send + use<> {
-        let (groups, group) = (groups.clone(), self.group);
+        let groups = groups.clone();
+        let group = self.group;
         async move {
             let survivor = loop {
                 if let Some(survivor) = find_survivor(&groups, group).await {

@@ -196,7 +196,8 @@ impl Startup {
         let old = group.membership();
         guard::check(self, groups, &old).await?;
         let term = group.term().next_generation(0);
-        let removed: Vec<_> = old.members().into_iter().filter(|n| *n != groups.node()).collect();
+        let removed: Vec<_> =
+            old.members().into_iter().filter(|node| *node != groups.node()).collect();
         log_loss(&group, &old, &removed);
         // Adoption would mistake a half-rewritten log for one that has lost its newest segment.
         data_dir.store_record().await?;

@@ -67,7 +67,9 @@ impl StoredGroup {
         mut machine: M,
         amend: impl FnOnce(&mut M) + Send + 'static,
     ) -> Result<(), ForceError> {
-        let (wal, group, index) = (self.groups.wal().clone(), self.id, self.last_index().next());
+        let wal = self.groups.wal().clone();
+        let group = self.id;
+        let index = self.last_index().next();
         let save = tokio::task::spawn_blocking(move || {
             self.replay(&mut machine).map_err(ForceError::Unreadable)?;
             amend(&mut machine);

@@ -132,7 +132,8 @@ async fn timeout_and_dns_failure_are_not_reported_refused() {
 
 #[tokio::test]
 async fn peer_that_starts_late_is_refused_then_connected() {
-    let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
+    let mut one = Node::start(1).await;
+    let mut two = Node::start(2).await;
     two.kill_listener().await;
     one.set_peers(&[(two.id, two.address)]);
     assert_eq!(one.next().await, Incoming::Refused { node: two.id });
@@ -145,7 +146,8 @@ async fn stream_failure_in_one_direction_leaves_other_working() {
     // Only the idle timeout detects a black hole.
     let mut settings = config(1);
     settings.idle_timeout = Duration::from_secs(4);
-    let (mut one, mut two) = (Node::start_with(settings, 64).await, Node::start(2).await);
+    let mut one = Node::start_with(settings, 64).await;
+    let mut two = Node::start(2).await;
     let proxy = Proxy::to(two.address).await;
     one.set_peers(&[(two.id, proxy.address)]);
     two.set_peers(&[(one.id, one.address)]);
@@ -167,7 +169,8 @@ async fn stream_failure_in_one_direction_leaves_other_working() {
 
 #[tokio::test]
 async fn peers_can_be_moved_removed_and_added_at_runtime() {
-    let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
+    let mut one = Node::start(1).await;
+    let mut two = Node::start(2).await;
     one.set_peers(&[(two.id, two.address)]);
     one.until_connected(two.id).await;
 

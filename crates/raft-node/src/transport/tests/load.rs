@@ -82,7 +82,8 @@ async fn full_queues_in_both_directions_do_not_deadlock() {
         two.until_connected(one.id).await;
         let payload = Bytes::from(vec![7; 1000]);
         one.send(two.id, of(append(1, payload.clone())));
-        let (near, far) = (one.id, two.id);
+        let near = one.id;
+        let far = two.id;
         let echoes = async |node: &mut Node, peer: NodeId| {
             let mut received = 0;
             while received < 5000 {

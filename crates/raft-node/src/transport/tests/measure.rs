@@ -25,8 +25,10 @@ async fn measure(name: &str, len: usize, count: u64, burst: u64, window: u64) {
     let (one, mut two) = pair().await;
     let payload = Bytes::from(vec![7; len]);
     let message = append(1, payload);
-    let (started, cpu) = (now(), cpu_us());
-    let (mut sent, mut received) = (0, 0);
+    let started = now();
+    let cpu = cpu_us();
+    let mut sent = 0;
+    let mut received = 0;
     while received < count {
         while sent < count && sent - received < window {
             let frame = PeerFrame {

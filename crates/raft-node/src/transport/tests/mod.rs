@@ -72,7 +72,8 @@ impl Node {
     }
 
     async fn start_with(config: TransportConfig, inbox_max: usize) -> Self {
-        let (id, stop) = (config.node, CancellationToken::new());
+        let id = config.node;
+        let stop = CancellationToken::new();
         let dir = tempfile::tempdir().unwrap();
         let snapshots = SnapshotStore::open(Arc::new(RealFileSystem), dir.path()).unwrap();
         let (sender, inbox) = mpsc::channel(inbox_max);
@@ -155,7 +156,8 @@ impl Node {
 
 /// Returns two nodes that are connected in both directions.
 async fn pair() -> (Node, Node) {
-    let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
+    let mut one = Node::start(1).await;
+    let mut two = Node::start(2).await;
     one.set_peers(&[(two.id, two.address)]);
     two.set_peers(&[(one.id, one.address)]);
     one.until_connected(two.id).await;

@@ -36,9 +36,11 @@ impl Proxy {
     pub(super) async fn to(target: SocketAddr) -> Self {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
-        let (state, stop) = (Arc::new(State::default()), CancellationToken::new());
+        let state = Arc::new(State::default());
+        let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
-        let (shared, ended) = (state.clone(), stop.clone());
+        let shared = state.clone();
+        let ended = stop.clone();
         tasks.clone().spawn(stop.clone().run_until_cancelled_owned(async move {
             loop {
                 let (near, _) = socket.accept().await.unwrap();
@@ -65,7 +67,8 @@ impl Proxy {
 
 async fn relay(near: TcpStream, target: SocketAddr, state: Arc<State>) {
     let Ok(far) = TcpStream::connect(target).await else { return };
-    let ((near_read, near_write), (far_read, far_write)) = (near.into_split(), far.into_split());
+    let (near_read, near_write) = near.into_split();
+    let (far_read, far_write) = far.into_split();
     // When either direction ends, both sockets are closed.
     tokio::select! {
         () = copy(near_read, far_write, &state, false) => {}

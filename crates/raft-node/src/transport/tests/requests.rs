@@ -44,7 +44,8 @@ async fn send(
 }
 
 fn hello(from: u64, to: u64, version: u32) -> Bytes {
-    let (from, to) = (NodeId(from), NodeId(to));
+    let from = NodeId(from);
+    let to = NodeId(to);
     wire::Hello { version, cluster: CLUSTER, from, to, epoch: 1, url: String::new(), origin: None }
         .encode()
 }
@@ -116,7 +117,8 @@ async fn unknown_path_or_method_returns_problem() {
 #[tokio::test]
 async fn request_addressed_to_other_node_returns_409() {
     let node = Node::start(2).await;
-    let (right, wrong) = (format!("{:016x}", 2), format!("{:016x}", 3));
+    let right = format!("{:016x}", 2);
+    let wrong = format!("{:016x}", 3);
     let send =
         async |to: &str| get(node.address, "/peer/v1/identity", &[("x-quartet-to", to)]).await.0;
     assert_eq!((send(&right).await, send(&wrong).await), (200, 409));

@@ -25,7 +25,8 @@ async fn fetch(node: &Node, from: NodeId, index: u64) -> Result<FetchedSnapshot,
 
 /// Two nodes, the first reaching the second through a proxy.
 async fn through_proxy() -> (Node, Node, Proxy) {
-    let (mut one, two) = (Node::start(1).await, Node::start(2).await);
+    let mut one = Node::start(1).await;
+    let two = Node::start(2).await;
     let proxy = Proxy::to(two.address).await;
     one.set_peers(&[(two.id, proxy.address)]);
     one.until_connected(two.id).await;
@@ -40,7 +41,8 @@ async fn snapshot_is_fetched_intact() {
         let fetched = fetch(&one, two.id, 7).await.unwrap();
         assert!(fetched.data().read(usize::MAX).unwrap() == saved.bytes, "{len}");
     }
-    let (received, sent) = (one.peer_metrics(two.id), two.peer_metrics(one.id));
+    let received = one.peer_metrics(two.id);
+    let sent = two.peer_metrics(one.id);
     assert_eq!(received.snapshot_received_bytes.get(), 1 + 256 * 1024 + 3_000_001);
     assert_eq!(sent.snapshot_sent_bytes.get(), 0, "the second node has no peers");
 }

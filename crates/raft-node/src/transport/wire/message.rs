@@ -41,11 +41,15 @@ pub(super) fn encode(group: GroupId, message: &Message) -> schema::Envelope {
             Body::ReadIndex(schema::ReadIndex { term: term.0, batch: *batch })
         }
         Message::ReadIndexReply(ReadIndexReply { term, batch, index }) => {
-            let (term, batch, index) = (term.0, *batch, index.0);
+            let term = term.0;
+            let batch = *batch;
+            let index = index.0;
             Body::ReadIndexReply(schema::ReadIndexReply { term, batch, index })
         }
         Message::TimeoutNow(TimeoutNow { term, last_index, last_term }) => {
-            let (term, last_index, last_term) = (term.0, last_index.0, last_term.0);
+            let term = term.0;
+            let last_index = last_index.0;
+            let last_term = last_term.0;
             Body::TimeoutNow(schema::TimeoutNow { term, last_index, last_term })
         }
         Message::StepDown(StepDown { term }) => Body::StepDown(schema::StepDown { term: term.0 }),
@@ -136,11 +140,14 @@ pub(super) fn decode(
             Message::ReadIndex(ReadIndex { term: Term(term), batch })
         }
         Body::ReadIndexReply(schema::ReadIndexReply { term, batch, index }) => {
-            let (term, index) = (Term(term), Index(index));
+            let term = Term(term);
+            let index = Index(index);
             Message::ReadIndexReply(ReadIndexReply { term, batch, index })
         }
         Body::TimeoutNow(schema::TimeoutNow { term, last_index, last_term }) => {
-            let (term, last_index, last_term) = (Term(term), Index(last_index), Term(last_term));
+            let term = Term(term);
+            let last_index = Index(last_index);
+            let last_term = Term(last_term);
             Message::TimeoutNow(TimeoutNow { term, last_index, last_term })
         }
         Body::StepDown(schema::StepDown { term }) => {
@@ -202,7 +209,8 @@ fn decode_append(
 ) -> Result<Result<Append, Unknown>, DecodeError> {
     let mut entries = Vec::with_capacity(append.entries.len());
     for entry in append.entries {
-        let (term, index) = (Term(entry.term), Index(entry.index));
+        let term = Term(entry.term);
+        let index = Index(entry.index);
         if crc32c::crc32c(&entry.payload) != entry.crc {
             return Err(DecodeError::Entry { group, term, index });
         }

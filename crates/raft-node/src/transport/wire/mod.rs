@@ -198,7 +198,9 @@ fn decode(body: Bytes) -> Result<Received, DecodeError> {
     frame.messages.reserve_exact(wire.envelopes.len());
     for mut envelope in wire.envelopes {
         if let Some(schema::Body::Append(append)) = &mut envelope.body {
-            append.entries.iter_mut().for_each(|entry| message::detach(&mut entry.payload, len));
+            for entry in &mut append.entries {
+                message::detach(&mut entry.payload, len);
+            }
         }
         match message::decode(envelope)? {
             Ok(message) => frame.messages.push(message),

@@ -158,7 +158,9 @@ fn marks_round_trip_and_unknown_trace_format_is_skipped() {
 
 #[test]
 fn hello_matches_golden_bytes() {
-    let (from, to, url) = (NodeId(1), NodeId(2), "http://a:1".to_owned());
+    let from = NodeId(1);
+    let to = NodeId(2);
+    let url = "http://a:1".to_owned();
     let hello = Hello { version: 1, cluster: 0xc1, from, to, epoch: 0xe0, url, origin: None };
     let bytes = hello.clone().encode();
     assert_eq!(
@@ -235,7 +237,9 @@ fn corrupt_entry_error_names_its_position() {
 fn invalid_positions_end_stream() {
     let entry = |index| Entry::command(TERM, Index(index), Bytes::new());
     let append = |prev: u64, entries: &[u64]| {
-        let (prev_index, prev_term, commit) = (Index(prev), TERM, Index::ZERO);
+        let prev_index = Index(prev);
+        let prev_term = TERM;
+        let commit = Index::ZERO;
         let entries = entries.iter().copied().map(entry).collect();
         Message::Append(Append { term: TERM, prev_index, prev_term, commit, entries })
     };
@@ -370,7 +374,9 @@ fn message() -> impl Strategy<Value = Message> {
         (term(), index(), term(), index(), vec(entry(), 0..5)).prop_map(
             |(term, prev_index, prev_term, commit, mut entries)| {
                 let indexes = (prev_index.0 + 1..).map(Index);
-                entries.iter_mut().zip(indexes).for_each(|(entry, index)| entry.index = index);
+                for (entry, index) in entries.iter_mut().zip(indexes) {
+                    entry.index = index;
+                }
                 Message::Append(Append { term, prev_index, prev_term, commit, entries })
             }
         ),
@@ -451,7 +457,9 @@ proptest! {
         chunk in 1..400usize,
     ) {
         let mut bytes = BytesMut::new();
-        frames.iter().for_each(|frame| encode(frame, &mut bytes));
+for frame in frames.iter() {
+encode(frame, &mut bytes);
+}
         let mut decoder = Decoder::new(FRAME_MAX);
         let mut received = Vec::new();
         for chunk in bytes.chunks(chunk) {
