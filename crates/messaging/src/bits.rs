@@ -11,41 +11,52 @@ use std::ops::RangeInclusive;
 pub struct Bits {
     /// Non-zero words, keyed by `number / 64`.
     words: BTreeMap<u64, u64>,
-    /// The key and value of the highest word, which may be 0. Numbers grow and are soon removed, so
-    /// most sets fit in this word and do not allocate.
-    last: (u64, u64),
+    /// The highest word, which may be empty. Numbers grow and are soon removed, so most sets fit in
+    /// this word and do not allocate.
+    last: Word,
+}
+
+/// The members of a set among 64 consecutive numbers.
+#[derive(Clone, Copy, Debug, Default)]
+struct Word {
+    /// The first of the numbers, divided by 64.
+    key: u64,
+    bits: u64,
 }
 
 impl Bits {
     /// Adds a number. Returns false if it was already present.
     pub fn insert(&mut self, number: u64) -> bool {
-        let (at, bit) = split(number);
-        if self.last.0 < at {
-            let (at, word) = std::mem::replace(&mut self.last, (at, 0));
-            if word != 0 {
-                self.words.insert(at, word);
+        let (key, bit) = key_and_bit(number);
+        if key > self.last.key {
+            let previous = std::mem::replace(&mut self.last, Word { key, bits: 0 });
+            if previous.bits != 0 {
+                self.words.insert(previous.key, previous.bits);
             }
         }
-        let word =
-            if self.last.0 == at { &mut self.last.1 } else { self.words.entry(at).or_default() };
-        let new = *word & bit == 0;
+        let word = if key == self.last.key {
+            &mut self.last.bits
+        } else {
+            self.words.entry(key).or_default()
+        };
+        let is_new = *word & bit == 0;
         *word |= bit;
-        new
+        is_new
     }
 
     /// Removes a number. Returns false if it was absent.
     pub fn remove(&mut self, number: u64) -> bool {
-        let (at, bit) = split(number);
-        if self.last.0 == at {
-            let was_present = self.last.1 & bit != 0;
-            self.last.1 &= !bit;
+        let (key, bit) = key_and_bit(number);
+        if key == self.last.key {
+            let was_present = self.last.bits & bit != 0;
+            self.last.bits &= !bit;
             return was_present;
         }
-        let Some(word) = self.words.get_mut(&at) else { return false };
+        let Some(word) = self.words.get_mut(&key) else { return false };
         let was_present = *word & bit != 0;
         *word &= !bit;
         if *word == 0 {
-            self.words.remove(&at);
+            self.words.remove(&key);
         }
         was_present
     }
@@ -53,72 +64,91 @@ impl Bits {
     /// Returns true if the set contains `number`.
     #[must_use]
     pub fn contains(&self, number: u64) -> bool {
-        let (at, bit) = split(number);
-        let word = if self.last.0 == at { Some(&self.last.1) } else { self.words.get(&at) };
+        let (key, bit) = key_and_bit(number);
+        let word = if key == self.last.key { Some(&self.last.bits) } else { self.words.get(&key) };
         word.is_some_and(|word| word & bit != 0)
     }
 
     /// Returns the lowest number.
     #[must_use]
     pub fn first(&self) -> Option<u64> {
-        let (at, word) = self.words.first_key_value().map_or(self.last, |(at, word)| (*at, *word));
-        (word != 0).then(|| at * 64 + u64::from(word.trailing_zeros()))
+        let lowest = match self.words.first_key_value() {
+            Some((&key, &bits)) => Word { key, bits },
+            None => self.last,
+        };
+        lowest.numbers().next()
     }
 
     /// Returns true if the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.words.is_empty() && self.last.1 == 0
+        self.words.is_empty() && self.last.bits == 0
     }
 
     /// Iterates over the numbers in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u64> + '_ {
-        self.words().flat_map(|(at, word)| ones(at * 64, word))
+        self.words().flat_map(Word::numbers)
     }
 
     /// Returns the numbers as ascending, non-adjacent ranges.
     #[must_use]
     pub fn ranges(&self) -> Vec<RangeInclusive<u64>> {
         let mut ranges: Vec<RangeInclusive<u64>> = Vec::new();
-        for (at, word) in self.words() {
-            for (first, last) in runs(at * 64, word) {
-                match ranges.last_mut() {
-                    Some(range) if *range.end() + 1 == first => *range = *range.start()..=last,
-                    _ => ranges.push(first..=last),
+        for run in self.words().flat_map(Word::runs) {
+            match ranges.last_mut() {
+                // The run continues one at the end of the previous word.
+                Some(range) if *range.end() + 1 == *run.start() => {
+                    *range = *range.start()..=*run.end()
                 }
+                _ => ranges.push(run),
             }
         }
         ranges
     }
 
-    fn words(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        self.words.iter().map(|(at, word)| (*at, *word)).chain([self.last])
+    fn words(&self) -> impl Iterator<Item = Word> + '_ {
+        self.words.iter().map(|(&key, &bits)| Word { key, bits }).chain([self.last])
     }
 }
 
-const fn split(number: u64) -> (u64, u64) {
+/// Returns the key of the word that holds `number`, and the mask of its bit in that word.
+const fn key_and_bit(number: u64) -> (u64, u64) {
     (number / 64, 1 << (number % 64))
 }
 
-/// Iterates over the numbers whose bits are set in `word`.
-fn ones(base: u64, mut word: u64) -> impl Iterator<Item = u64> {
-    std::iter::from_fn(move || {
-        let bit = (word != 0).then(|| word.trailing_zeros())?;
-        word &= word - 1;
-        Some(base + u64::from(bit))
-    })
-}
+impl Word {
+    /// Iterates over the numbers whose bits are set.
+    fn numbers(self) -> impl Iterator<Item = u64> {
+        let mut remaining = self.bits;
+        std::iter::from_fn(move || {
+            if remaining == 0 {
+                return None;
+            }
+            let position = remaining.trailing_zeros();
+            // Clears the lowest set bit.
+            remaining &= remaining - 1;
+            Some(self.number_at(position))
+        })
+    }
 
-/// Iterates over the first and last number of each run of set bits.
-fn runs(base: u64, word: u64) -> impl Iterator<Item = (u64, u64)> {
-    let mut at = 0;
-    std::iter::from_fn(move || {
-        let rest = word.checked_shr(at)?;
-        let first = (rest != 0).then(|| at + rest.trailing_zeros())?;
-        let len = (!(word >> first)).trailing_zeros().min(64 - first);
-        at = first + len;
-        Some((base + u64::from(first), base + u64::from(at) - 1))
-    })
+    /// Iterates over the runs of consecutive numbers.
+    fn runs(self) -> impl Iterator<Item = RangeInclusive<u64>> {
+        let mut position = 0;
+        std::iter::from_fn(move || {
+            let remaining = self.bits.checked_shr(position)?;
+            if remaining == 0 {
+                return None;
+            }
+            let first = position + remaining.trailing_zeros();
+            let len = (self.bits >> first).trailing_ones();
+            position = first + len;
+            Some(self.number_at(first)..=self.number_at(position - 1))
+        })
+    }
+
+    fn number_at(self, position: u32) -> u64 {
+        self.key * 64 + u64::from(position)
+    }
 }
 
 #[cfg(test)]
@@ -134,7 +164,8 @@ mod tests {
         fn bitset_matches_btree_set(
             steps in proptest::collection::vec((any::<bool>(), 0_u64..300), 0..400),
         ) {
-            let (mut bits, mut model) = (Bits::default(), BTreeSet::new());
+            let mut bits = Bits::default();
+            let mut model = BTreeSet::new();
             for (add, number) in steps {
                 if add {
                     prop_assert_eq!(bits.insert(number), model.insert(number));

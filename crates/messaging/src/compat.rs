@@ -88,6 +88,7 @@ impl Source {
     #[doc(hidden)]
     #[must_use]
     pub const fn of_subscription(group: u64, of: (SubscriptionId, u32), message: u64) -> Self {
-        Self::from_subscription(group, of.0, of.1, message)
+        let (subscription, generation) = of;
+        Self::from_subscription(group, subscription, generation, message)
     }
 }

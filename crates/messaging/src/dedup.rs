@@ -17,10 +17,27 @@ use crate::ids::Millis;
 #[serde(bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de> + Clone"))]
 pub struct Window<V: Clone> {
     max: usize,
-    results: OrdMap<Arc<str>, (u64, V)>,
-    /// `(expiry, sequence, key)`, oldest first. The sequence distinguishes insertions of one key.
-    order: Vector<(Millis, u64, Arc<str>)>,
+    results: OrdMap<Arc<str>, StoredResult<V>>,
+    /// The insertions, oldest first. An insertion stays here after its key is inserted again.
+    order: Vector<Insertion>,
+    /// The sequence number of the latest insertion.
     sequence: u64,
+}
+
+/// The latest result of a key. The order of the fields is part of the snapshot format.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct StoredResult<V> {
+    /// Identifies the [`Insertion`] that stored the value.
+    sequence: u64,
+    value: V,
+}
+
+/// One call of [`Window::insert`]. The order of the fields is part of the snapshot format.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Insertion {
+    expires_ms: Millis,
+    sequence: u64,
+    key: Arc<str>,
 }
 
 impl<V: Clone> Window<V> {
@@ -33,7 +50,7 @@ impl<V: Clone> Window<V> {
 
     /// Returns the result stored under `key`.
     pub fn get(&self, key: &str) -> Option<&V> {
-        self.results.get(key).map(|(_, value)| value)
+        self.results.get(key).map(|stored| &stored.value)
     }
 
     /// Stores a result that expires at `until`, replacing any earlier one for `key`.
@@ -43,14 +60,14 @@ impl<V: Clone> Window<V> {
         }
         self.sequence += 1;
         let key: Arc<str> = key.into();
-        self.results.insert(key.clone(), (self.sequence, value));
-        self.order.push_back((until, self.sequence, key));
+        self.results.insert(key.clone(), StoredResult { sequence: self.sequence, value });
+        self.order.push_back(Insertion { expires_ms: until, sequence: self.sequence, key });
     }
 
     /// Removes expired results in insertion order. After the window duration is shortened, an older
     /// entry can therefore delay the removal of newer ones.
     pub fn expire(&mut self, now: Millis) {
-        while self.order.front().is_some_and(|(until, ..)| *until <= now) {
+        while self.order.front().is_some_and(|oldest| oldest.expires_ms <= now) {
             self.forget_oldest();
         }
     }
@@ -68,12 +85,20 @@ impl<V: Clone> Window<V> {
     }
 
     fn forget_oldest(&mut self) {
-        if let Some((_, sequence, key)) = self.order.pop_front()
-            && self.results.get(&key).is_some_and(|(latest, _)| *latest == sequence)
-        {
-            self.results.remove(&key);
+        let Some(oldest) = self.order.pop_front() else { return };
+        // If the key was inserted again, its result belongs to that later insertion.
+        let stored = self.results.get(&oldest.key);
+        if stored.is_some_and(|stored| stored.sequence == oldest.sequence) {
+            self.results.remove(&oldest.key);
         }
     }
+}
+
+/// The `Idempotency-Key` of a publish or a send.
+pub(crate) struct IdempotencyKey {
+    pub(crate) key: String,
+    /// The [digest](frame::digest) of the messages, which tells a retry from a reuse of the key.
+    pub(crate) digest: u64,
 }
 
 /// The result stored under an `Idempotency-Key`, with a digest of the request.
@@ -101,15 +126,15 @@ impl<R> IdempotentResult<R> {
 
 impl<R: Clone> Window<IdempotentResult<R>> {
     pub(crate) fn digests(&self) -> Digests {
-        Digests(self.results.values().map(|(_, result)| result.digest).collect())
+        Digests(self.results.values().map(|stored| stored.value.digest).collect())
     }
 
     /// Adds the digests that [`Self::digests`] returned for the same window.
     pub(crate) fn restore_digests(&mut self, digests: Digests) {
         let keys: Vec<_> = self.results.keys().cloned().collect();
         for (key, digest) in keys.iter().zip(digests.0) {
-            if let Some((_, result)) = self.results.get_mut(key) {
-                result.digest = digest;
+            if let Some(stored) = self.results.get_mut(key) {
+                stored.value.digest = digest;
             }
         }
     }

@@ -76,7 +76,9 @@ mod tests {
     #[test]
     fn full_set_stops_growing_and_contains_every_name() {
         let mut names = DeletedNames::default();
-        (0..=MAX_NAMES).for_each(|number| names.insert(&number.to_string()));
+        for number in 0..=MAX_NAMES {
+            names.insert(&number.to_string());
+        }
         assert_eq!(names.0.len(), MAX_NAMES);
         assert!(names.may_contain(&MAX_NAMES.to_string()));
     }

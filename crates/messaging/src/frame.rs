@@ -160,7 +160,8 @@ impl Records {
         self.push(envelope, &[]);
         self.bytes.extend([PADDED, 0]);
         if let Some(size) = self.sizes.last_mut() {
-            (size.envelope, size.body) = (size.envelope + 1, 1);
+            size.envelope += 1;
+            size.body = 1;
         }
     }
 

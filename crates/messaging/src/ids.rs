@@ -53,7 +53,7 @@ impl Name {
     /// topic with another name needs entry version 9.
     #[must_use]
     pub fn is_plain(&self) -> bool {
-        self.0.len() <= 64 && !self.0.bytes().any(|c| c.is_ascii_uppercase())
+        self.0.len() <= 64 && !self.0.bytes().any(|byte| byte.is_ascii_uppercase())
     }
 }
 

@@ -14,7 +14,8 @@
 //! use messaging::ids::Epoch;
 //! use messaging::queue::{Outgoing, Queue, QueueCommand, SettleReason};
 //!
-//! let (now, no_records) = (1_000, Records::default());
+//! let now = 1_000;
+//! let no_records = Records::default();
 //! let mut queue = Queue::new();
 //! let configure = QueueCommand::Configure { version: 1, config: QueueConfig::default() };
 //! queue.apply(Index(1), &frame::encode(now, &configure, &no_records));

@@ -128,7 +128,8 @@ mod tests {
             cut in 0_u64..70,
             (hole, wide) in (0_u64..70, 0_u64..20),
         ) {
-            let (mut ranges, mut model) = (Ranges::default(), BTreeSet::new());
+            let mut ranges = Ranges::default();
+            let mut model = BTreeSet::new();
             for (first, more) in inserts {
                 let fresh = (first..=first + more).filter(|n| model.insert(*n)).count();
                 prop_assert_eq!(ranges.insert(first, first + more), fresh as u64);

@@ -95,10 +95,14 @@ impl RequestResults {
         self.insert(request, &value, now);
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.order.is_empty()
+    }
+
     /// Puts the results in front of the rest of a snapshot. Without results, the snapshot keeps its
     /// version, unless that is also 10.
     pub(crate) fn prepend_to(&self, rest: Vec<u8>) -> Vec<u8> {
-        if self.order.is_empty() && rest.first() != Some(&WITH_REQUESTS) {
+        if self.is_empty() && rest.first() != Some(&WITH_REQUESTS) {
             return rest;
         }
         let mut bytes = snapshot::encode(WITH_REQUESTS, self);
@@ -107,11 +111,9 @@ impl RequestResults {
     }
 
     /// Reverses [`Self::prepend_to`].
-    pub(crate) fn split_from(snapshot: &[u8]) -> Result<(Self, &[u8]), SnapshotError> {
-        let Some(bytes) = snapshot.strip_prefix(&[WITH_REQUESTS]) else {
-            return Ok((Self::default(), snapshot));
-        };
-        postcard::take_from_bytes(bytes).map_err(|source| SnapshotError::Malformed { source })
+    pub(crate) fn split_from(mut snapshot: &[u8]) -> Result<(Self, &[u8]), SnapshotError> {
+        let results = snapshot::take_section(&mut snapshot, WITH_REQUESTS)?.unwrap_or_default();
+        Ok((results, snapshot))
     }
 }
 

@@ -67,7 +67,8 @@ pub fn group(
     log: &dyn DamagedLog,
     now: Millis,
 ) -> Result<SalvagedGroup, SnapshotError> {
-    let (is_lost, read) = (|index| log.is_lost(index), |index| log.read(index));
+    let is_lost = |index| log.is_lost(index);
+    let read = |index| log.read(index);
     let mut lost = Vec::new();
     let export = match kind {
         Kind::Partition { .. } => {
@@ -101,7 +102,8 @@ pub fn group(
 ///
 /// Fails if the snapshot comes from a newer release.
 pub fn catalog(log: &dyn DamagedLog) -> Result<(Catalog, bool), SnapshotError> {
-    let (mut catalog, mut applied) = (Catalog::default(), Index::ZERO);
+    let mut catalog = Catalog::default();
+    let mut applied = Index::ZERO;
     if let Some((index, snapshot)) = log.snapshot() {
         catalog.restore(snapshot)?;
         applied = index;
@@ -116,18 +118,27 @@ pub fn catalog(log: &dyn DamagedLog) -> Result<(Catalog, bool), SnapshotError> {
 /// Adds a group that `catalog` lacks as a topic or queue with the name `salvaged-ID`, if its content
 /// shows that it is a partition or a queue.
 pub fn adopt(catalog: &mut Catalog, id: GroupId, log: &dyn DamagedLog) {
+    /// Replays the log as an `M`, if one of its intact entries holds messages of that kind.
     fn identify<M: Machine>(log: &dyn DamagedLog) -> Option<M> {
         let has_messages = |payload: Bytes| match Relocate::decode(&payload) {
             Some(relocation) => M::owns(&relocation.command.messages),
             None => M::send(&payload).is_some(),
         };
         let is_send = |index| !log.is_lost(index) && has_messages(log.read(index));
-        stored(log).any(is_send).then(|| replay(log, 0, &mut Vec::new()).ok())?
+        if !stored(log).any(is_send) {
+            return None;
+        }
+        replay(log, 0, &mut Vec::new()).ok()
     }
     if let Some(queue) = identify::<Queue>(log) {
         catalog.adopt_queue(id, queue.version(), queue.config());
-    } else if let Some(it) = identify::<Partition>(log) {
-        catalog.adopt_partition(id, it.version(), it.retention(), it.keyed().is_some());
+    } else if let Some(partition) = identify::<Partition>(log) {
+        catalog.adopt_partition(
+            id,
+            partition.version(),
+            partition.retention(),
+            partition.keyed().is_some(),
+        );
     }
 }
 
@@ -137,10 +148,12 @@ pub fn any_stream(log: &dyn DamagedLog) -> Option<StreamPath> {
     replay::<Streams>(log, 0, &mut Vec::new()).ok()?.paths().next().cloned()
 }
 
+/// Iterates over the indexes that have an entry, intact or not.
 fn stored(log: &dyn DamagedLog) -> impl Iterator<Item = Index> {
     std::iter::successors(log.next_stored(Index::ZERO), move |index| log.next_stored(*index))
 }
 
+/// Merges ranges of ids and describes each, as in "offsets 3 to 7".
 fn describe(noun: &str, ids: Vec<Range<u64>>) -> Vec<String> {
     let mut merged = Ranges::default();
     for range in ids {
@@ -177,11 +190,13 @@ impl SendCommand {
     }
 }
 
+/// The operations that a salvage needs from a partition, a queue or a stream group.
 trait Machine: Default {
     fn load(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError>;
     fn step(&mut self, index: Index, payload: &Bytes, step: Step);
     /// Names the next offset or id, if the group has a single one.
     fn position(&self) -> Option<String>;
+    /// Decodes a command that stores messages, or returns `None` for any other entry.
     fn send(payload: &Bytes) -> Option<SendCommand>;
 
     /// Returns true if the relocated messages are those of this kind of group.
@@ -196,12 +211,15 @@ trait Machine: Default {
     fn skip_relocation(&mut self) {}
 }
 
+/// Rebuilds a state machine from the snapshot and the log. If the message count of a lost entry is
+/// unknown, it skips ids there, and describes the loss in `lost`.
 fn replay<M: Machine>(
     log: &dyn DamagedLog,
     now: Millis,
     lost: &mut Vec<String>,
 ) -> Result<M, SnapshotError> {
-    let (mut machine, mut applied) = (M::default(), Index::ZERO);
+    let mut machine = M::default();
+    let mut applied = Index::ZERO;
     if let Some((index, snapshot)) = log.snapshot() {
         machine.load(snapshot)?;
         applied = index;
@@ -233,7 +251,8 @@ fn replay<M: Machine>(
                  and are delivered again even if they were acknowledged"
             )
         });
-        let count = log.last().0 - applied.0 - replay_after_loss(&mut machine, log, applied);
+        let intact = replay_after_loss(&mut machine, log, applied);
+        let count = log.last().0 - applied.0 - intact;
         lost.push(format!("up to {count} of the requests{}", renumbering.unwrap_or_default()));
     }
     Ok(machine)
@@ -244,6 +263,8 @@ fn replay<M: Machine>(
 /// A relocation takes the place of the entry that first held its messages, which keeps them in order. If
 /// that entry is at or below `applied`, the state has these messages at their earlier locations.
 fn replay_after_loss<M: Machine>(machine: &mut M, log: &dyn DamagedLog, applied: Index) -> u64 {
+    // Pairs of the position at which an entry is applied and its index. A relocation can occur
+    // twice: at its own index and at its origin.
     let mut order = Vec::new();
     let mut intact = 0;
     for index in stored(log).filter(|index| *index > applied && !log.is_lost(*index)) {
@@ -336,7 +357,8 @@ impl Machine for Queue {
         let Decoded { command, records, .. } = frame::decode(payload).ok()?;
         let QueueCommand::Send { messages, .. } = command else { return None };
         let sizes: Vec<_> = messages.iter().map(|message| message.size).collect();
-        let is_numbered = messages.iter().any(|it| it.dedup_id.is_some() || it.source.is_some());
+        let is_numbered =
+            messages.iter().any(|message| message.dedup_id.is_some() || message.source.is_some());
         SendCommand::new(payload.slice(records..), &sizes, is_numbered)
     }
 

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 pub(crate) const VERSION: u8 = 4;
 /// The base state followed by compaction data. It is written only if there is such data, so older
 /// releases can read all other snapshots.
-pub(crate) const WITH_MORE: u8 = VERSION + 1;
+pub(crate) const WITH_COMPACTION: u8 = VERSION + 1;
 /// A partition or stream group that has applied a [`SkipIds`](crate::skip::SkipIds). Earlier
 /// releases would take its offsets for contiguous.
 pub(crate) const WITH_GAPS: u8 = 6;
@@ -26,6 +26,26 @@ pub(crate) const RELOCATED: u8 = WITH_REQUESTS;
 
 pub(crate) fn encode(version: u8, state: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(state, vec![version]).expect("encoding state into a Vec cannot fail")
+}
+
+/// Appends `tag` and then `content` to a snapshot.
+pub(crate) fn append_section(snapshot: &mut Vec<u8>, tag: u8, content: &impl Serialize) {
+    snapshot.push(tag);
+    *snapshot = postcard::to_extend(content, std::mem::take(snapshot))
+        .expect("encoding state into a Vec cannot fail");
+}
+
+/// Decodes the section at the start of `snapshot` and advances past it. Returns `None` if the
+/// snapshot does not start with `tag`.
+pub(crate) fn take_section<S: DeserializeOwned>(
+    snapshot: &mut &[u8],
+    tag: u8,
+) -> Result<Option<S>, SnapshotError> {
+    let Some(bytes) = snapshot.strip_prefix(&[tag]) else { return Ok(None) };
+    let (content, rest) =
+        postcard::take_from_bytes(bytes).map_err(|source| SnapshotError::Malformed { source })?;
+    *snapshot = rest;
+    Ok(Some(content))
 }
 
 /// Decodes a snapshot of exactly `version`, or returns `None` if it has another.

@@ -60,7 +60,7 @@ impl FromStr for Pattern {
             return Err(InvalidPattern::Length);
         }
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-*>".contains(c);
-        if let Some(other) = text.chars().find(|c| !is_allowed(*c)) {
+        if let Some(other) = text.chars().find(|character| !is_allowed(*character)) {
             return Err(InvalidPattern::Character(other));
         }
         let mut tokens = text.split('.').peekable();
@@ -108,7 +108,9 @@ mod tests {
             subject in proptest::collection::vec("[ab]{0,2}", 1..6),
         ) {
             let mut pattern: Vec<&str> = pattern.iter().map(String::as_str).collect();
-            pattern.extend(rest.then_some(">"));
+            if rest {
+                pattern.push(">");
+            }
             let subject: Vec<&str> = subject.iter().map(String::as_str).collect();
             prop_assume!(pattern != [""]);
             let parsed: Pattern = pattern.join(".").parse().expect("the pattern is valid");
@@ -129,7 +131,10 @@ mod tests {
             assert_eq!(text.parse::<Pattern>(), Err(reason), "{text:?}");
         }
         for text in [">", "*", "*.*", "orders.*.created", "a.b.>"] {
-            assert_eq!(text.parse::<Pattern>().map(|it| it.to_string()), Ok(text.to_owned()));
+            assert_eq!(
+                text.parse::<Pattern>().map(|pattern| pattern.to_string()),
+                Ok(text.to_owned())
+            );
         }
     }
 }

@@ -20,7 +20,8 @@ fn publish(partition: &mut Partition, from: u64, now: u64, mut key: impl FnMut(u
         bytes[..8].copy_from_slice(&spread.to_be_bytes());
         let size = RecordSize { envelope: 50, body: 50 };
         let records = vec![KeyedRecord { key: Key(bytes), size }];
-        let (idempotency_key, producer) = (None, None);
+        let idempotency_key = None;
+        let producer = None;
         let command = PartitionCommand::PublishKeyed { idempotency_key, producer, records };
         let payload = frame::encode(now, &command, &Records::default());
         partition.apply(Index(from + number), &payload);

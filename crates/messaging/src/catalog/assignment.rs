@@ -13,7 +13,13 @@ use crate::catalog::{BrokerEntry, Brokers, Kind, Load, Placement, Replica};
 #[must_use]
 pub fn target(wanted: u8, brokers: usize) -> usize {
     let wanted = usize::from(wanted);
-    if wanted <= brokers { wanted } else { brokers.saturating_sub(1 - brokers % 2) }
+    if wanted <= brokers {
+        wanted
+    } else if brokers % 2 == 1 {
+        brokers
+    } else {
+        brokers.saturating_sub(1)
+    }
 }
 
 /// Assigns the replicas of a new group. Returns `None` if no broker is eligible.
@@ -24,14 +30,18 @@ pub fn target(wanted: u8, brokers: usize) -> usize {
 pub fn place(brokers: &Brokers, load: &Load, wanted: u8, kind: Kind) -> Option<Placement> {
     let eligible: Vec<_> = brokers.iter().filter(|(_, broker)| !broker.draining).collect();
     let up = eligible.iter().filter(|(_, broker)| broker.up).count();
-    let count = target(wanted, eligible.len().min((2 * up).saturating_sub(1)));
+    // The largest group in which the brokers that are up form a majority.
+    let max_with_quorum = (2 * up).saturating_sub(1);
+    let count = target(wanted, eligible.len().min(max_with_quorum));
     let mut initial_members = Vec::with_capacity(count);
     for _ in 0..count {
-        initial_members
-            .extend(choose(brokers, load, &initial_members, |_, broker| !broker.draining));
+        if let Some(node) = choose(brokers, load, &initial_members, |_, broker| !broker.draining) {
+            initial_members.push(node);
+        }
     }
-    let candidates = initial_members.iter().filter(|node| brokers.get(*node).is_some_and(|b| b.up));
-    let preferred = *candidates.min_by_key(|node| (load.of(**node).preferred, **node))?;
+    let is_up = |node: &NodeId| brokers.get(node).is_some_and(|broker| broker.up);
+    let candidates = initial_members.iter().copied().filter(is_up);
+    let preferred = candidates.min_by_key(|node| (load.of(*node).preferred, *node))?;
     let replicas =
         initial_members.iter().map(|node| Replica { node: *node, since: 0, damaged: false });
     Some(Placement {

@@ -8,11 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::{Catalog, CatalogReply, Changed};
 use crate::frame::{self, Decoded, Records};
 use crate::ids::Millis;
-use crate::snapshot::{self, SnapshotError};
 
 /// Takes the place of the variant index in an entry, so that no other command decodes from it. It
 /// also precedes the limit in a snapshot.
-const TAG: u8 = 112;
+pub(super) const TAG: u8 = 112;
 
 /// The command that sets or removes the limit.
 #[derive(Serialize, Deserialize)]
@@ -54,19 +53,6 @@ impl Catalog {
         let previous = std::mem::replace(&mut self.copy_limit, mib_per_second);
         Some(Ok(if previous == mib_per_second { Changed::Unchanged } else { Changed::Updated }))
     }
-}
-
-/// Encodes the section of a snapshot that has the limit. It is empty without one.
-pub(super) fn encode(mib_per_second: Option<u64>) -> Vec<u8> {
-    mib_per_second.map(|limit| snapshot::encode(TAG, &limit)).unwrap_or_default()
-}
-
-/// Reverses [`encode`], and returns the rest of the snapshot.
-pub(super) fn split_from(snapshot: &[u8]) -> Result<(Option<u64>, &[u8]), SnapshotError> {
-    let Some(bytes) = snapshot.strip_prefix(&[TAG]) else { return Ok((None, snapshot)) };
-    let (limit, rest) =
-        postcard::take_from_bytes(bytes).map_err(|source| SnapshotError::Malformed { source })?;
-    Ok((Some(limit), rest))
 }
 
 #[cfg(test)]

@@ -135,13 +135,25 @@ impl Placement {
     }
 
     /// Returns the way in which `node` starts its replica, or `None` if it is assigned none.
+    ///
+    /// A replica that the group has had since its creation bootstraps the group. Any other joins
+    /// it, including the target of a move in progress.
     #[must_use]
-    pub fn duty(&self, node: NodeId) -> Option<ReplicaStart> {
+    pub fn start_mode(&self, node: NodeId) -> Option<ReplicaStart> {
         match self.replica(node) {
             Some(Replica { since: 0, .. }) => Some(ReplicaStart::Found),
             Some(_) => Some(ReplicaStart::Join),
-            None => (self.move_?.add == Some(node)).then_some(ReplicaStart::Join),
+            None => {
+                let is_move_target = self.move_.is_some_and(|moving| moving.add == Some(node));
+                is_move_target.then_some(ReplicaStart::Join)
+            }
         }
+    }
+
+    /// An alias of [`Self::start_mode`].
+    #[must_use]
+    pub fn duty(&self, node: NodeId) -> Option<ReplicaStart> {
+        self.start_mode(node)
     }
 
     /// Returns true if `node` is within the [cooldown](COMEBACK_MS) after removing a replica.

@@ -55,8 +55,12 @@ pub enum KafkaCommand {
     },
 }
 
+/// A command as the log stores it, after [`TAG`].
 #[derive(Serialize, Deserialize)]
-struct Tagged<C>(u8, C);
+struct Tagged<C> {
+    tag: u8,
+    command: C,
+}
 
 impl frame::Command for Tagged<&KafkaCommand> {
     fn since(&self) -> u8 {
@@ -72,7 +76,7 @@ impl KafkaCommand {
     /// Encodes the log entry.
     #[must_use]
     pub fn payload(&self, stamp: Millis) -> Bytes {
-        frame::encode(stamp, &Tagged(TAG, self), &Records::default())
+        frame::encode(stamp, &Tagged { tag: TAG, command: self }, &Records::default())
     }
 }
 
@@ -100,7 +104,8 @@ impl Catalog {
 
     /// Applies an entry that is not a [`CatalogCommand`](super::CatalogCommand).
     pub(super) fn apply_kafka(&mut self, payload: &[u8]) -> CatalogReply {
-        let Ok(Decoded { stamp, command: Tagged(TAG, command), .. }) = frame::decode(payload)
+        let Ok(Decoded { stamp, command: Tagged { tag: TAG, command }, .. }) =
+            frame::decode(payload)
         else {
             return Err(CatalogRejection::NotUnderstood);
         };
@@ -119,7 +124,9 @@ impl Catalog {
                 key_hash,
             } => {
                 self.put_topic(name.clone(), Some(partitions), retention, Some(compacted), copies)?;
-                self.kafka.murmur2_topics.extend((key_hash == KeyHash::Murmur2).then_some(name));
+                if key_hash == KeyHash::Murmur2 {
+                    self.kafka.murmur2_topics.insert(name);
+                }
                 Ok(Changed::Created)
             }
         }
@@ -133,10 +140,10 @@ impl Catalog {
             return Err(CatalogRejection::NoBroker(node));
         }
         self.assign_kafka_ids();
-        let Some(broker) = self.kafka.brokers.get_mut(&node).filter(|it| it.address != address)
-        else {
+        let Some(broker) = self.kafka.brokers.get_mut(&node) else { return Ok(Changed::Unchanged) };
+        if broker.address == address {
             return Ok(Changed::Unchanged);
-        };
+        }
         broker.address = address;
         self.touch(ChangedItem::Broker(node));
         Ok(Changed::Updated)
@@ -144,10 +151,15 @@ impl Catalog {
 
     /// Gives each broker without an ID the next one, in the order of their names.
     pub(super) fn assign_kafka_ids(&mut self) {
-        let new = self.state.brokers.iter().filter(|(node, _)| self.kafka_broker(**node).is_none());
-        let mut new: Vec<_> = new.map(|(node, it)| (&it.announced.name, *node)).collect();
-        new.sort_unstable();
-        for (_, node) in new {
+        let mut without_id = Vec::new();
+        for (node, broker) in &self.state.brokers {
+            if self.kafka_broker(*node).is_none() {
+                without_id.push((&broker.announced.name, *node));
+            }
+        }
+        // IDs follow the order of the broker names.
+        without_id.sort_unstable();
+        for (_, node) in without_id {
             self.kafka.last_id += 1;
             self.kafka.brokers.insert(node, KafkaBroker { id: self.kafka.last_id, address: None });
         }
@@ -161,8 +173,11 @@ mod tests {
     use super::*;
 
     fn commands() -> [KafkaCommand; 2] {
-        let (retention, copies) = (Retention::default(), ReplicationFactor::default());
-        let (partitions, compacted, key_hash) = (2, true, KeyHash::Murmur2);
+        let retention = Retention::default();
+        let copies = ReplicationFactor::default();
+        let partitions = 2;
+        let compacted = true;
+        let key_hash = KeyHash::Murmur2;
         [
             KafkaCommand::Advertise { node: NodeId(2), address: Some(("host".into(), 9092)) },
             KafkaCommand::CreateTopic {
@@ -179,7 +194,8 @@ mod tests {
     /// Existing logs and snapshots contain the bytes of these fixtures.
     #[test]
     fn entry_version_9_and_its_snapshot_are_stable() {
-        let (mut catalog, entries) = (with_brokers(2), commands().map(|it| it.payload(5)));
+        let mut catalog = with_brokers(2);
+        let entries = commands().map(|command| command.payload(5));
         assert!(entries.iter().all(|entry| catalog.apply(entry).is_ok()));
         assert_eq!(entries.concat(), include_bytes!("../../tests/fixtures/catalog-entries-v9.bin"));
         let mut restored = Catalog::default();
@@ -192,11 +208,12 @@ mod tests {
     fn broker_ids_and_key_hash_are_not_inherited() {
         let mut catalog = with_brokers(3);
         assert_eq!(catalog.snapshot()()[0], 4, "a catalog without Kafka keeps its version");
-        let [advertise, create] = commands().map(|it| it.payload(5));
+        let [advertise, create] = commands().map(|command| command.payload(5));
         catalog.apply(&advertise).unwrap();
         apply(&mut catalog, &CatalogCommand::Forget { node: NodeId(3) }).unwrap();
         apply(&mut catalog, &announce(4)).unwrap();
-        let ids = [1, 2, 3, 4].map(|node| catalog.kafka_broker(NodeId(node)).map(|it| it.id));
+        let ids =
+            [1, 2, 3, 4].map(|node| catalog.kafka_broker(NodeId(node)).map(|broker| broker.id));
         assert_eq!(ids, [Some(1), Some(2), None, Some(4)]);
 
         catalog.apply(&create).unwrap();

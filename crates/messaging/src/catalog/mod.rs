@@ -25,6 +25,7 @@ mod kafka;
 mod requests;
 mod salvage;
 mod settings;
+mod snapshot;
 mod storage_limits;
 mod webhook;
 
@@ -38,7 +39,6 @@ use serde::{Deserialize, Serialize};
 use crate::deleted_names::DeletedNames;
 use crate::ids::{Millis, Name, SubscriptionId};
 use crate::request_results::RequestResults;
-use crate::snapshot;
 use changes::Changes;
 
 pub use apply::{CatalogRejection, CatalogReply, Changed};
@@ -73,7 +73,7 @@ pub const MAX_NOTES: usize = 64 * 1024;
 /// Maximum number of groups in one [`CatalogCommand::SetPreferred`].
 pub const MAX_PREFERRED: usize = 1_024;
 
-/// The replicated state, as stored in a snapshot.
+/// The replicated state that every snapshot stores. The order of the fields is part of the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct State {
     next_group: u64,
@@ -117,11 +117,16 @@ impl Default for State {
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     state: State,
-    /// Derived from `state`, as is `moving`.
+    /// The replica and leader counts of each broker, derived from `state`.
     load: Load,
+    /// The groups with a reassignment in progress, derived from `state`.
     moving: OrdSet<GroupId>,
+    /// The recently changed items. A snapshot does not store them.
     changes: Changes,
-    /// In MiB/s.
+
+    // The remaining fields are replicated too. They are outside of `State` because its encoding is
+    // fixed; the `snapshot` module stores them around it.
+    /// The bandwidth limit for replica copies, in MiB/s.
     copy_limit: Option<u64>,
     deleted_topics: DeletedNames,
     kafka: kafka::KafkaState,
@@ -196,9 +201,11 @@ impl Catalog {
     /// a restart, from a catalog state that predates the replica's removal.
     #[must_use]
     pub fn has_no_copy(&self, group: GroupId, node: NodeId) -> bool {
-        let is_leaving = self.state.leaving.get(&group).is_some_and(|all| all.contains_key(&node));
+        let leaving = self.state.leaving.get(&group);
+        let is_leaving = leaving.is_some_and(|nodes| nodes.contains_key(&node));
         let placement = self.state.groups.get(&group);
-        !is_leaving && placement.is_none_or(|placement| placement.duty(node).is_none())
+        let is_assigned = placement.is_some_and(|placement| placement.start_mode(node).is_some());
+        !is_leaving && !is_assigned
     }
 
     /// The replica and leader counts of each broker.
@@ -235,78 +242,15 @@ impl Catalog {
     /// reach back that far and the caller must resynchronize everything.
     #[must_use]
     pub fn since(&self, revision: u64) -> Option<Vec<ChangedItem>> {
-        self.changes.last(self.state.revision.checked_sub(revision)?)
+        // Each change has its own revision, so the difference is the number of changes.
+        let count = self.state.revision.checked_sub(revision)?;
+        self.changes.last(count)
     }
 
-    /// Captures the state and returns a closure that encodes it, for use on another thread.
-    pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
-        let (state, deleted) = (self.state.clone(), self.deleted_topics.clone());
-        let kafka = Some(self.kafka.clone()).filter(|kafka| *kafka != kafka::KafkaState::default());
-        let requests = self.requests.clone();
-        let storage_limits = self.storage_limits.clone();
-        let copy_limit = copy_limit::encode(self.copy_limit);
-        move || {
-            let compacted = state.topics.iter().filter(|(_, topic)| topic.compacted);
-            let compacted: Vec<&Name> = compacted.map(|(name, _)| name).collect();
-            let rest = match compacted.is_empty() {
-                true => snapshot::encode(snapshot::VERSION, &(&state, deleted)),
-                false => snapshot::encode(snapshot::WITH_MORE, &(&state, compacted, deleted)),
-            };
-            let rest = match kafka {
-                Some(kafka) => [snapshot::encode(snapshot::WITH_KAFKA, &kafka), rest].concat(),
-                None => rest,
-            };
-            if storage_limits.is_empty() && copy_limit.is_empty() {
-                return requests.prepend_to(rest);
-            }
-            // Both kinds of limits belong to version 10, which starts with the request results.
-            let results = snapshot::encode(snapshot::WITH_REQUESTS, &requests);
-            [results, storage_limits.prepend_to([copy_limit, rest].concat())].concat()
-        }
-    }
-
-    /// Replaces the state with a snapshot.
-    pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
-        let (requests, snapshot) = RequestResults::split_from(snapshot)?;
-        let (storage_limits, snapshot) = StorageLimits::split_from(snapshot)?;
-        let (copy_limit, snapshot) = copy_limit::split_from(snapshot)?;
-        let (kafka, snapshot) = match snapshot.strip_prefix(&[snapshot::WITH_KAFKA]) {
-            Some(bytes) => postcard::take_from_bytes(bytes)
-                .map_err(|source| snapshot::SnapshotError::Malformed { source })?,
-            None => (kafka::KafkaState::default(), snapshot),
-        };
-        let (mut state, compacted, deleted_topics): (State, Vec<Name>, _) =
-            match snapshot::decode_version(snapshot::WITH_MORE, snapshot)? {
-                Some(with_compacted) => with_compacted,
-                None => snapshot::decode(snapshot)
-                    .map(|(state, deleted)| (state, Vec::new(), deleted))?,
-            };
-        for name in compacted {
-            if let Some(topic) = state.topics.get_mut(&name) {
-                Arc::make_mut(topic).compacted = true;
-            }
-        }
-        let mut load = Load::default();
-        state.groups.values().for_each(|placement| load.add(placement));
-        let moving = state.groups.iter().filter(|(_, placement)| placement.move_.is_some());
-        let moving = moving.map(|(group, _)| *group).collect();
-        *self = Self {
-            state,
-            load,
-            moving,
-            changes: Changes::default(),
-            copy_limit,
-            deleted_topics,
-            kafka,
-            requests,
-            storage_limits,
-        };
-        Ok(())
-    }
-
-    fn touch(&mut self, touched: ChangedItem) {
+    /// Records a change of `item` under a new revision, for [`Self::since`].
+    fn touch(&mut self, item: ChangedItem) {
         self.state.revision += 1;
-        self.changes.push(touched);
+        self.changes.push(item);
     }
 }
 
@@ -320,7 +264,8 @@ mod tests {
 
     #[test]
     fn snapshot_keeps_names_of_deleted_topics() {
-        let (mut catalog, name) = (with_brokers(1), "t".parse::<Name>().unwrap());
+        let mut catalog = with_brokers(1);
+        let name = "t".parse::<Name>().unwrap();
         apply(&mut catalog, &put_topic("t", None)).unwrap();
         assert!(!catalog.was_topic_deleted(&name));
         apply(&mut catalog, &CatalogCommand::DeleteTopic { name: name.clone() }).unwrap();
@@ -354,8 +299,11 @@ mod tests {
         };
         let placement = catalog.groups()[&group].clone();
         let none = has_no_copy(&catalog);
-        let (added, removed) = (none[0], placement.replicas[0].node);
-        let (expect, add, remove) = (placement.generation, Some(added), Some(removed));
+        let added = none[0];
+        let removed = placement.replicas[0].node;
+        let expect = placement.generation;
+        let add = Some(added);
+        let remove = Some(removed);
         apply(&mut catalog, &CatalogCommand::BeginMove { group, expect, add, remove }).unwrap();
         assert_eq!(has_no_copy(&catalog), none[1..], "one joins, the other is still a member");
         let generation = catalog.groups()[&group].generation;

@@ -24,8 +24,9 @@ impl Catalog {
         compacted: bool,
     ) {
         let name = self.adopt(group, |topic| Kind::Partition { topic, number: 0 });
-        let (partitions, subscriptions, created_ms) =
-            (vec![group], BTreeMap::new(), self.state.now);
+        let partitions = vec![group];
+        let subscriptions = BTreeMap::new();
+        let created_ms = self.state.now;
         let topic = Topic {
             version,
             partitions,
@@ -41,7 +42,8 @@ impl Catalog {
     pub(crate) fn adopt_queue(&mut self, group: GroupId, version: u64, config: &QueueConfig) {
         let name = self.adopt(group, |name| Kind::Queue { name });
         let config = QueueConfig { dead_letter: None, ..config.clone() };
-        let (notes, created_ms) = (Arc::default(), self.state.now);
+        let notes = Arc::default();
+        let created_ms = self.state.now;
         let queue = QueueEntry { group, version, replicas: 1, config, notes, created_ms };
         self.state.queues.insert(name, Arc::new(queue));
     }

@@ -9,11 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::{CATALOG, Catalog, CatalogRejection, CatalogReply, Changed, ChangedItem};
 use crate::frame::{self, Decoded, Records};
 use crate::ids::Millis;
-use crate::snapshot::{self, SnapshotError};
 
 /// Takes the place of the variant index in an entry, so that no other command decodes from it. It
 /// also marks the limits in a snapshot.
-const TAG: u8 = 121;
+pub(super) const TAG: u8 = 121;
 
 /// Maximum number of storage limits.
 pub const MAX_STORAGE_LIMITS: usize = 1_000;
@@ -58,24 +57,6 @@ impl StorageLimits {
             }
         })
     }
-
-    /// Puts the limits, if there are any, in front of the rest of a snapshot.
-    pub(super) fn prepend_to(&self, rest: Vec<u8>) -> Vec<u8> {
-        if self.is_empty() {
-            return rest;
-        }
-        let mut bytes = snapshot::encode(TAG, self);
-        bytes.extend(rest);
-        bytes
-    }
-
-    /// Reverses [`Self::prepend_to`].
-    pub(super) fn split_from(snapshot: &[u8]) -> Result<(Self, &[u8]), SnapshotError> {
-        let Some(bytes) = snapshot.strip_prefix(&[TAG]) else {
-            return Ok((Self::default(), snapshot));
-        };
-        postcard::take_from_bytes(bytes).map_err(|source| SnapshotError::Malformed { source })
-    }
 }
 
 fn common_prefix<'a>(text: &'a str, other: &str) -> &'a str {
@@ -95,8 +76,12 @@ pub enum StorageLimitCommand {
     Delete { prefix: String },
 }
 
+/// A command as the log stores it, after [`TAG`].
 #[derive(Serialize, Deserialize)]
-struct Tagged<C>(u8, C);
+struct Tagged<C> {
+    tag: u8,
+    command: C,
+}
 
 impl frame::Command for Tagged<&StorageLimitCommand> {
     fn since(&self) -> u8 {
@@ -111,7 +96,7 @@ impl StorageLimitCommand {
     /// Encodes the log entry.
     #[must_use]
     pub fn payload(&self, stamp: Millis) -> Bytes {
-        frame::encode(stamp, &Tagged(TAG, self), &Records::default())
+        frame::encode(stamp, &Tagged { tag: TAG, command: self }, &Records::default())
     }
 }
 
@@ -124,7 +109,8 @@ impl Catalog {
 
     /// Applies a [`StorageLimitCommand`]. Returns `None` for any other entry.
     pub(super) fn apply_storage_limit(&mut self, payload: &[u8]) -> Option<CatalogReply> {
-        let Ok(Decoded { stamp, command: Tagged(TAG, command), .. }) = frame::decode(payload)
+        let Ok(Decoded { stamp, command: Tagged { tag: TAG, command }, .. }) =
+            frame::decode(payload)
         else {
             return None;
         };

@@ -141,7 +141,8 @@ mod tests {
         let mut push = Push::updated(None, new("u", 1, true));
         assert!(push.rotate(Secret(vec![2]), 100));
         assert!(!push.rotate(Secret(vec![2]), 200), "that is no rotation");
-        let (new_, old) = (Secret(vec![2]), Secret(vec![1]));
+        let new_ = Secret(vec![2]);
+        let old = Secret(vec![1]);
         assert!(push.secrets(99).eq([&new_, &old]));
         assert!(push.secrets(100).eq([&new_]));
     }

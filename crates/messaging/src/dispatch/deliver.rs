@@ -33,6 +33,13 @@ pub enum PerGroup {
     One,
 }
 
+/// A deliverable message. Candidates sort in delivery order: highest priority first, then by id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    priority: Reverse<usize>,
+    id: u64,
+}
+
 impl Dispatcher {
     /// Leases up to `max` messages with the deadline `until`. Call [`Self::advance`] first.
     pub fn take(
@@ -54,8 +61,11 @@ impl Dispatcher {
                 PerGroup::Many => self.unblock_successor(id),
                 PerGroup::One => None,
             };
-            successors.extend(successor);
+            if let Some(id) = successor {
+                successors.push(id);
+            }
         }
+        // The successors that did not fit into the batch must wait for their predecessors again.
         for id in successors {
             if self.tracked[&id].state == State::Ready {
                 self.enter(id, State::Blocked);
@@ -67,23 +77,32 @@ impl Dispatcher {
     /// Iterates over the messages in the order in which a single unlimited batch would contain
     /// them.
     pub fn upcoming(&self) -> impl Iterator<Item = u64> + '_ {
-        let mut ready = self.ready.iter().map(|(priority, id)| (Reverse(priority), id)).peekable();
+        let ready =
+            self.ready.iter().map(|(priority, id)| Candidate { priority: Reverse(priority), id });
+        let mut ready = ready.peekable();
         // Messages that are unblocked by a predecessor in that batch.
         let mut successors = BTreeSet::new();
-        let mut successor: Option<(Reverse<usize>, u64)> = None;
+        // The successor of the message that was returned last.
+        let mut successor: Option<Candidate> = None;
         std::iter::from_fn(move || {
-            let firsts = ready.peek().into_iter().chain(successors.first());
-            let first = firsts.min().copied()?;
-            let next = successor.filter(|(priority, _)| *priority == first.0).unwrap_or(first);
-            if !successors.remove(&next) {
+            let first = ready.peek().into_iter().chain(successors.first()).min().copied()?;
+            // As in `next_after`, the batch continues a group unless a higher priority is ready.
+            let next = match successor {
+                Some(successor) if successor.priority == first.priority => successor,
+                _ => first,
+            };
+            let was_successor = successors.remove(&next);
+            if !was_successor {
                 ready.next();
             }
-            successor = self.due_successor(next.1).map(|id| {
+            successor = self.due_successor(next.id).map(|id| {
                 let priority = usize::from(self.tracked[&id].spec.priority);
-                (Reverse(priority), id)
+                Candidate { priority: Reverse(priority), id }
             });
-            successors.extend(successor);
-            Some(next.1)
+            if let Some(successor) = successor {
+                successors.insert(successor);
+            }
+            Some(next.id)
         })
     }
 

@@ -17,10 +17,11 @@ pub(super) struct Insertion {
 impl Groups {
     pub(super) fn insert(&mut self, group: u64, id: u64) -> Insertion {
         let ids = self.0.entry(group).or_default();
-        let before = ids.first().copied();
+        let previous_head = ids.first().copied();
         ids.insert(id);
-        let first = before.is_none_or(|before| id < before);
-        Insertion { first, overtaken: before.filter(|_| first) }
+        let first = previous_head.is_none_or(|previous_head| id < previous_head);
+        let overtaken = if first { previous_head } else { None };
+        Insertion { first, overtaken }
     }
 
     pub(super) fn is_first(&self, group: u64, id: u64) -> bool {
@@ -50,6 +51,6 @@ impl Groups {
         if first.is_none() {
             self.0.remove(&group);
         }
-        first.filter(|_| was_first)
+        if was_first { first } else { None }
     }
 }

@@ -184,7 +184,9 @@ pub struct Dispatcher {
     /// The number of messages, including plain ones.
     len: usize,
     ready: ready::Ready,
+    /// The time and message id of each delay and lease deadline.
     timers: BTreeSet<(Millis, u64)>,
+    /// The expiry time and id of each message that has a TTL.
     expiries: BTreeSet<(Millis, u64)>,
     groups: group::Groups,
     doomed: BTreeMap<u64, Reason>,
@@ -490,6 +492,7 @@ impl Dispatcher {
         }
     }
 
+    /// Removes a message from the index of its current state.
     fn leave(&mut self, id: u64, message: &Tracked) {
         match message.state {
             State::Ready => self.ready.remove(message.spec.priority, id),

@@ -14,8 +14,13 @@ fn policy(max_deliveries: Option<u32>, initial_ms: u64) -> Policy {
 }
 
 fn held(attempts: u32, epoch: Epoch) -> Progress {
-    let (failed, until, held) = (0, 100, true);
-    let (first_ms, since_ms, reason, group) = (0, 0, None, None);
+    let failed = 0;
+    let until = 100;
+    let held = true;
+    let first_ms = 0;
+    let since_ms = 0;
+    let reason = None;
+    let group = None;
     Progress { attempts, failed, epoch, until, held, first_ms, since_ms, reason, group }
 }
 
@@ -34,7 +39,8 @@ fn delivery_is_by_priority_then_fifo() {
 
 #[test]
 fn resumed_delivery_is_in_flight_again_and_fails_only_once() {
-    let (mut dispatcher, policy) = (grouped(&[None, Some(1)]), policy(Some(2), 0));
+    let mut dispatcher = grouped(&[None, Some(1)]);
+    let policy = policy(Some(2), 0);
     assert_eq!(take(&mut dispatcher, 2, 100), [1, 2]);
     assert!(!dispatcher.resume(1, 1, EPOCH, 200), "the lease has not ended");
     dispatcher.advance(100, &policy, EPOCH);
@@ -164,7 +170,8 @@ fn timed_out_message_backs_off_until_max_deliveries() {
     dispatcher.advance(150, &policy, EPOCH);
     assert_eq!(take(&mut dispatcher, 1, 300), [1]);
     dispatcher.advance(300, &policy, EPOCH);
-    let (reason, failure) = (Reason::MaxDeliveries, None);
+    let reason = Reason::MaxDeliveries;
+    let failure = None;
     let doomed = PendingDeadLetter { id: 1, reason, attempts: 2, failure };
     assert_eq!(dispatcher.doomed(9), [doomed]);
     assert_eq!(dispatcher.next_due(), None);
@@ -244,7 +251,7 @@ fn rolled_back_delivery_keeps_reported_number() {
     let mut dispatcher = Dispatcher::default();
     dispatcher.add(1, Spec { expires: 50, ..Spec::default() });
     let taken = dispatcher.take(1, PerGroup::Many, 100, EPOCH);
-    let reported = dispatcher.take_progress(1, EPOCH).remove(0).1;
+    let (_, reported) = dispatcher.take_progress(1, EPOCH).remove(0);
     dispatcher.untake(&taken);
     assert_eq!(dispatcher.attempts(1), reported.attempts);
     dispatcher.advance(50, &policy(None, 0), EPOCH);
@@ -302,7 +309,7 @@ fn free_release_does_not_count_toward_max_deliveries() {
         dispatcher.release(1, Release::Failed { delay_ms: None, reason: None }, &policy);
     }
     assert_eq!(dispatcher.doomed(1)[0].reason, Reason::MaxDeliveries);
-    let progress = &dispatcher.take_progress(1, EPOCH)[0].1;
+    let (_, progress) = &dispatcher.take_progress(1, EPOCH)[0];
     assert_eq!((progress.attempts, progress.failed, progress.first_ms), (11, 2, 1));
 }
 
@@ -340,7 +347,7 @@ fn lease_extension_is_capped() {
     }
     let held = ActiveLease { since: 1_000, until: 1_000 + MAX_HOLD_MS, delivery: 1 };
     assert_eq!(dispatcher.held(1), Some(held));
-    let progress = dispatcher.take_progress(1, EPOCH).remove(0).1;
+    let (_, progress) = dispatcher.take_progress(1, EPOCH).remove(0);
     let mut next = Dispatcher::default();
     next.restore(1, Spec::default(), &progress);
     next.extend(1, MAX_HOLD_MS * 2);

@@ -100,21 +100,32 @@ pub struct Keyed {
     messages: Messages,
     // The remaining fields are derived from `messages`.
     bytes: u64,
+    /// The offset of the latest message of each key.
     newest: BTreeMap<Key, u64>,
-    /// The time of supersession and the offset of superseded messages. May include removed ones.
-    superseded: VecDeque<(Millis, u64)>,
-    /// The publish time and offset of tombstones. May include removed ones.
-    tombstones: VecDeque<(Millis, u64)>,
+    /// The superseded messages, oldest first. May include removed ones.
+    superseded: VecDeque<PendingRemoval>,
+    /// The tombstones, oldest first. May include removed ones.
+    tombstones: VecDeque<PendingRemoval>,
     /// The log entries that hold a message.
     live: Bits,
     blocks: Blocks,
+}
+
+/// A message that compaction removes after a delay.
+#[derive(Clone, Copy, Debug)]
+struct PendingRemoval {
+    /// The time at which the message was superseded, or at which the tombstone was published.
+    since: Millis,
+    offset: u64,
 }
 
 impl From<Messages> for Keyed {
     fn from(messages: Messages) -> Self {
         let mut keyed = Self { messages, ..Self::default() };
         let by_offset = keyed.messages.by_offset.clone();
-        by_offset.iter().for_each(|(offset, record)| keyed.track(*offset, record));
+        for (offset, record) in &by_offset {
+            keyed.track(*offset, record);
+        }
         keyed
     }
 }
@@ -164,7 +175,8 @@ impl Keyed {
     /// Returns the offset of the first message published at or after `time`.
     #[must_use]
     pub fn since(&self, time: Millis) -> Offset {
-        let (mut low, mut high) = (0, self.messages.next);
+        let mut low = 0;
+        let mut high = self.messages.next;
         while low < high {
             let middle = low + (high - low) / 2;
             match self.messages.by_offset.get_next(&middle) {
@@ -267,8 +279,10 @@ impl Keyed {
     /// Removes a bounded number of the messages below `offset`, oldest first. Returns their offsets.
     pub(crate) fn take_before(&mut self, offset: Offset) -> Vec<u64> {
         let below = self.messages.by_offset.range(..offset.0).map(|(offset, _)| *offset);
-        let mut removed: Vec<_> = below.take(MAX_REMOVALS_PER_ENTRY).collect();
-        removed.retain(|offset| self.remove(*offset));
+        let removed: Vec<_> = below.take(MAX_REMOVALS_PER_ENTRY).collect();
+        for offset in &removed {
+            self.remove(*offset);
+        }
         removed
     }
 
@@ -277,11 +291,11 @@ impl Keyed {
         if retention.bytes.is_some_and(|max| self.bytes > max) {
             return Some(0);
         }
-        let is_retained = |(_, offset): &&(Millis, u64)| self.get(Offset(*offset)).is_some();
+        let is_retained = |removal: &&PendingRemoval| self.get(Offset(removal.offset)).is_some();
         let superseded = self.superseded.iter().find(is_retained);
-        let superseded = superseded.map(|(since, _)| since + SUPERSEDED_MS);
+        let superseded = superseded.map(|removal| removal.since + SUPERSEDED_MS);
         let tombstone = self.tombstones.iter().find(is_retained);
-        let tombstone = tombstone.map(|(since, _)| since + TOMBSTONE_MS);
+        let tombstone = tombstone.map(|removal| removal.since + TOMBSTONE_MS);
         let oldest = self.messages.by_offset.get_min().map(|(_, record)| record.at_ms);
         let expires = oldest.zip(retention.age_ms).map(|(at, age)| at.saturating_add(age));
         let due = [superseded, tombstone, expires].into_iter().flatten().min()?;
@@ -291,18 +305,20 @@ impl Keyed {
     /// Adds a message to the derived fields.
     fn track(&mut self, offset: u64, record: &RetainedRecord) {
         if let Some(older) = self.newest.insert(record.key, offset) {
-            self.superseded.push_back((record.at_ms, older));
+            self.superseded.push_back(PendingRemoval { since: record.at_ms, offset: older });
         }
         if record.size.body == 0 {
-            self.tombstones.push_back((record.at_ms, offset));
+            self.tombstones.push_back(PendingRemoval { since: record.at_ms, offset });
         }
         self.bytes += record.size.total();
         self.live.insert(record.index.0);
         self.blocks.push(offset);
     }
 
+    /// Removes the next due message: a superseded one, an old tombstone, or else the oldest one if
+    /// it exceeds the retention limits.
     fn take_one(&mut self, now: Millis, retention: Retention) -> Option<(u64, Removal)> {
-        while let Some(&(since, offset)) = self.superseded.front() {
+        while let Some(&PendingRemoval { since, offset }) = self.superseded.front() {
             // Every message is either the latest of its key or in `superseded`.
             let is_full = self.len() - self.newest.len() > MAX_SUPERSEDED;
             if self.get(Offset(offset)).is_some() && !is_full && now < since + SUPERSEDED_MS {
@@ -314,7 +330,7 @@ impl Keyed {
             }
         }
         // The messages that a tombstone superseded are already removed, so none reappears.
-        while let Some(&(since, offset)) = self.tombstones.front() {
+        while let Some(&PendingRemoval { since, offset }) = self.tombstones.front() {
             if self.get(Offset(offset)).is_some() && now < since + TOMBSTONE_MS {
                 break;
             }
@@ -328,7 +344,11 @@ impl Keyed {
         let is_over_limit = retention.bytes.is_some_and(|max| self.bytes > max);
         let is_newest = self.newest.get(&record.key) == Some(&oldest);
         let reason = if is_newest { Removal::Retention } else { Removal::Compaction };
-        ((is_old || is_over_limit) && self.remove(oldest)).then_some((oldest, reason))
+        if !is_old && !is_over_limit {
+            return None;
+        }
+        let was_retained = self.remove(oldest);
+        was_retained.then_some((oldest, reason))
     }
 
     /// Removes a message. Returns false if it was already removed.
@@ -336,8 +356,11 @@ impl Keyed {
         let by_offset = &mut self.messages.by_offset;
         let Some(record) = by_offset.remove(&offset) else { return false };
         // Messages of the same entry have neighboring offsets.
-        let (before, after) = (by_offset.get_prev(&offset), by_offset.get_next(&offset));
-        if [before, after].into_iter().flatten().any(|(_, other)| other.index == record.index) {
+        let before = by_offset.get_prev(&offset);
+        let after = by_offset.get_next(&offset);
+        let mut neighbors = [before, after].into_iter().flatten();
+        let is_entry_in_use = neighbors.any(|(_, neighbor)| neighbor.index == record.index);
+        if is_entry_in_use {
             self.messages.dead_bytes.add(record.index, offset, record.size.total());
         } else {
             self.live.remove(record.index.0);

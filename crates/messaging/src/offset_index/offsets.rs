@@ -44,6 +44,7 @@ impl<'a> Offsets<'a> {
     /// Returns the offset that follows `count` messages from `offset`, or the end offset.
     pub(crate) fn advance(self, offset: u64, count: u64) -> u64 {
         let Some(keyed) = self.keyed else {
+            // Each gap within the range moves its end by the gap's length.
             let mut end = offset.saturating_add(count);
             for gap in self.skipped {
                 let start = gap.start.max(offset);
@@ -54,15 +55,20 @@ impl<'a> Offsets<'a> {
             return end.min(self.next);
         };
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        let last = keyed.from(Offset(offset)).take(count).last();
-        last.map_or(if count == 0 { offset } else { self.next }, |(last, _)| last.0 + 1)
+        match keyed.from(Offset(offset)).take(count).last() {
+            Some((last, _)) => last.0 + 1,
+            None if count == 0 => offset,
+            None => self.next,
+        }
     }
 
     /// Widens `first..=last` by the adjacent compaction gaps, which count as settled.
     pub(crate) fn with_gaps(self, first: u64, last: u64) -> (u64, u64) {
         let Some(keyed) = self.keyed else { return (first, last) };
-        let before = keyed.before(first).map_or(0, |before| before + 1);
-        (before, last.max(keyed.at_or_after(last + 1).saturating_sub(1)))
+        let widened_first = keyed.before(first).map_or(0, |previous| previous + 1);
+        let following = keyed.at_or_after(last + 1);
+        let widened_last = last.max(following.saturating_sub(1));
+        (widened_first, widened_last)
     }
 
     /// Returns true if some offsets may have no message.

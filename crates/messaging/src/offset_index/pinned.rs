@@ -25,8 +25,10 @@ impl Spans {
             let entries = self.spans.iter().map(|span| span.first_index..=span.last_index);
             return ranges::merged(entries.collect());
         }
-        let ends = self.spans.front().zip(self.spans.back());
-        ends.map(|(first, last)| first.first_index..=last.last_index).into_iter().collect()
+        match (self.spans.front(), self.spans.back()) {
+            (Some(oldest), Some(newest)) => vec![oldest.first_index..=newest.last_index],
+            _ => Vec::new(),
+        }
     }
 
     /// Like [`Self::entries`], plus the later entries that the last span may grow to cover.

@@ -274,10 +274,10 @@ impl Spans {
         self.gaps = between.filter(|gap| !gap.is_empty()).collect();
     }
 
-    /// Removes the oldest span while `drop` returns true for it and the total size in bytes.
-    pub(crate) fn trim(&mut self, mut drop: impl FnMut(&Span, u64) -> bool) {
+    /// Removes the oldest span while `is_removed` holds for it and the total size in bytes.
+    pub(crate) fn trim(&mut self, mut is_removed: impl FnMut(&Span, u64) -> bool) {
         while let Some(span) = self.spans.front()
-            && drop(span, self.bytes())
+            && is_removed(span, self.bytes())
         {
             self.bytes -= span.bytes;
             self.dead_bytes.release(span.first_index);

@@ -1,4 +1,11 @@
 //! Applies commands to a partition.
+//!
+//! An entry passes three steps. [`Partition::apply`] accounts for the log space that it pins,
+//! `apply_once` recognizes a retry by its request ID, and `apply_command` decodes and executes it.
+//!
+//! **Invariant:** every publish within a span was appended, because a reader finds a message by
+//! counting the records of the span's entries. A duplicate or fenced publish therefore closes the
+//! open span.
 
 use bytes::Bytes;
 use consensus::Index;
@@ -10,12 +17,14 @@ use super::{
     RecordSequence, State,
 };
 use crate::config::{Retention, SubscriptionConfig};
-use crate::dedup::IdempotentResult;
+use crate::dedup::{IdempotencyKey, IdempotentResult};
+use crate::extension::ExtensionCommand;
 use crate::frame::{self, Decoded, RecordSize};
 use crate::ids::{Name, Offset, SubscriptionId};
 use crate::mutants::{self, Mutant};
 use crate::offset_index::keyed::Removal;
 use crate::offset_index::spans::{self, Entry, SpanLimits};
+use crate::sparse::Relocate;
 use crate::subscription::{Position, SettleReply, Subscription};
 
 /// The messages that a publish appended.
@@ -53,22 +62,30 @@ pub enum PartitionReply {
     Fenced(Fenced),
     /// Nothing was appended: the partition would exceed [`MAX_KEYS`](super::keyed::MAX_KEYS).
     TooManyKeys,
-    /// Nothing was appended: the `Idempotency-Key` was used with different messages.
+    /// Nothing was appended: an earlier publish used the same `Idempotency-Key` for other messages,
+    /// so this one is not a retry of it.
+    #[doc(alias = "IdempotencyMismatch")]
     OtherMessages,
 }
 
+/// The messages of one publish.
 #[derive(Clone, Copy, Debug)]
 enum Batch<'a> {
+    /// Records for a regular partition.
     Plain(&'a [RecordSize]),
-    /// Records for a compacted partition, and the byte offset at which they start.
-    Keyed(&'a [KeyedRecord], usize),
+    /// Records for a compacted partition.
+    Keyed {
+        records: &'a [KeyedRecord],
+        /// The byte offset of the first record in the log entry.
+        records_at: usize,
+    },
 }
 
 impl Batch<'_> {
     const fn count(self) -> u64 {
         match self {
             Self::Plain(sizes) => sizes.len() as u64,
-            Self::Keyed(records, _) => records.len() as u64,
+            Self::Keyed { records, .. } => records.len() as u64,
         }
     }
 }
@@ -77,9 +94,10 @@ impl Partition {
     /// Applies one log entry, deterministically.
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> PartitionReply {
         self.sole_changed_subscription = None;
-        let next = self.state.spans.next();
+        let next_before = self.state.spans.next();
         let reply = self.apply_once(index, payload);
-        if self.state.spans.next() == next {
+        // The log retains the entries between two publishes, although they hold no message.
+        if self.state.spans.next() == next_before {
             self.state.spans.count_other_entry(payload.len());
         }
         reply
@@ -104,30 +122,31 @@ impl Partition {
     }
 
     fn apply_command(&mut self, index: Index, payload: &Bytes) -> PartitionReply {
-        let Ok(Decoded { stamp, command, records: at }) = frame::decode(payload) else {
-            return self.apply_other(index, payload);
+        let Ok(Decoded { stamp, command, records: records_at }) = frame::decode(payload) else {
+            return self.apply_tagged_command(index, payload);
         };
         self.state.now = self.state.now.max(stamp);
         match command {
             PartitionCommand::Publish { idempotency_key, sizes } => {
-                let key = idempotency_key
-                    .map(|key| (key, frame::digest(payload, at, sizes.iter().copied())));
+                let key = idempotency_key.map(|key| {
+                    let digest = frame::digest(payload, records_at, sizes.iter().copied());
+                    IdempotencyKey { key, digest }
+                });
                 self.publish(index, key, Batch::Plain(&sizes))
             }
             PartitionCommand::PublishAs { producer, sizes } => {
                 self.publish_as(index, payload, &producer, Batch::Plain(&sizes))
             }
             PartitionCommand::PublishKeyed { idempotency_key, producer, records } => {
-                let batch = Batch::Keyed(&records, at);
-                match producer {
-                    Some(producer) => self.publish_as(index, payload, &producer, batch),
-                    None => {
-                        let sizes = records.iter().map(|record| record.size);
-                        let key =
-                            idempotency_key.map(|key| (key, frame::digest(payload, at, sizes)));
-                        self.publish(index, key, batch)
-                    }
+                let batch = Batch::Keyed { records: &records, records_at };
+                if let Some(producer) = producer {
+                    return self.publish_as(index, payload, &producer, batch);
                 }
+                let key = idempotency_key.map(|key| {
+                    let sizes = records.iter().map(|record| record.size);
+                    IdempotencyKey { key, digest: frame::digest(payload, records_at, sizes) }
+                });
+                self.publish(index, key, batch)
             }
             PartitionCommand::Configure { version, retention } => {
                 self.configure(version, retention)
@@ -163,33 +182,57 @@ impl Partition {
         }
     }
 
-    fn seek(&mut self, id: SubscriptionId, to: Position) -> PartitionReply {
+    /// Applies a relocation, an extension command or a skip.
+    ///
+    /// These cannot be variants of [`PartitionCommand`], which is a released enum. Their entries
+    /// have a tag in place of the variant index, so at most one decoder accepts an entry.
+    #[cold]
+    fn apply_tagged_command(&mut self, index: Index, payload: &[u8]) -> PartitionReply {
+        if let Some(relocation) = Relocate::decode(payload) {
+            self.relocate(index, &relocation);
+            return PartitionReply::Done;
+        }
+        if let Some(entry) = ExtensionCommand::decode(payload) {
+            return self.apply_extension(index, entry);
+        }
+        self.skip_ids(payload)
+    }
+
+    /// Moves a subscription to `position`, and counts the unsettled messages that it skips.
+    fn seek(&mut self, id: SubscriptionId, position: Position) -> PartitionReply {
+        // The snapshot of a partition that is not upgraded has no field for these counters.
         let counts_drops = self.is_upgraded();
         self.with_subscription(id, |subscription, offsets| {
-            let to = resolve(to, offsets);
+            let target = resolve(position, offsets);
             if counts_drops {
-                let skipped = subscription.unsettled_in(0..to, |from, to| offsets.count(from, to));
+                let skipped =
+                    subscription.unsettled_in(0..target, |from, to| offsets.count(from, to));
                 subscription.extension.drops.seek += skipped;
             }
-            subscription.seek(to);
-            PartitionReply::Sought(Offset(to))
+            subscription.seek(target);
+            PartitionReply::Sought(Offset(target))
         })
     }
 
-    /// Appends a batch unless it is a retry. `key` is the idempotency key and the batch's digest.
+    /// Appends a batch, unless an earlier publish has used its idempotency key.
     fn publish(
         &mut self,
         index: Index,
-        key: Option<(String, u64)>,
+        key: Option<IdempotencyKey>,
         batch: Batch<'_>,
     ) -> PartitionReply {
         let state = &mut self.state;
         state.results.expire(state.now);
-        if let Some((key, digest)) = &key
-            && let Some(first) = state.results.get(key)
+        if let Some(IdempotencyKey { key, digest }) = &key
+            && let Some(earlier) = state.results.get(key)
         {
-            let repeated = first.repeated(*digest).copied();
-            let reply = repeated.map_or(PartitionReply::OtherMessages, PartitionReply::Published);
+            let reply = match earlier.repeated(*digest) {
+                // A retry gets the result of the first attempt.
+                Some(published) => PartitionReply::Published(*published),
+                // The client has reused the key for different messages.
+                None => PartitionReply::OtherMessages,
+            };
+            // The entry has records that were not appended, so no span may cover it.
             if !mutants::is(Mutant::RepeatInSpan) {
                 state.spans.close();
             }
@@ -200,7 +243,7 @@ impl Partition {
             Err(rejection) => return rejection,
         };
         let state = &mut self.state;
-        if let Some((key, digest)) = key {
+        if let Some(IdempotencyKey { key, digest }) = key {
             let until = state.now.saturating_add(IDEMPOTENCY_WINDOW_MS);
             state.results.insert(&key, IdempotentResult::new(published, digest), until);
         }
@@ -208,6 +251,7 @@ impl Partition {
         PartitionReply::Published(published)
     }
 
+    /// Appends the batch of an idempotent producer, if it has the expected sequence number.
     fn publish_as(
         &mut self,
         index: Index,
@@ -215,7 +259,9 @@ impl Partition {
         producer: &Producer,
         batch: Batch<'_>,
     ) -> PartitionReply {
-        let (state, sequence) = (&mut self.state, RecordSequence::of(producer, payload));
+        let state = &mut self.state;
+        // A Kafka producer numbers its records. Any other numbers its requests.
+        let sequence = RecordSequence::of(producer, payload);
         let check = match sequence {
             Some(sequence) => state.producers.check_records(sequence, batch.count()),
             None => state.producers.check(producer, state.now),
@@ -247,27 +293,44 @@ impl Partition {
 
     /// Appends a batch. Compaction is fixed at creation, so a batch of the wrong kind is rejected.
     fn append(&mut self, index: Index, batch: Batch<'_>) -> Result<Published, PartitionReply> {
-        let (records, at) = match batch {
-            Batch::Plain(sizes) if self.keyed.is_none() => {
-                let count = sizes.len() as u64;
-                let bytes = sizes.iter().map(|size| size.total()).sum();
-                if let Some(max) = self.state.retention.bytes.filter(|_| self.is_upgraded()) {
-                    self.state.spans.close_before_exceeding(bytes, max);
-                }
-                let state = &mut self.state;
-                let entry = Entry { index, count, bytes, now: state.now };
-                let first = state.spans.append(entry, span_limits(state.retention));
-                return Ok(Published { first, count });
+        match batch {
+            Batch::Plain(sizes) if self.keyed.is_none() => Ok(self.append_plain(index, sizes)),
+            Batch::Keyed { records, records_at } if self.accepts_keyed() => {
+                self.append_keyed(index, records, records_at)
             }
-            Batch::Keyed(records, at) if self.accepts_keyed() => (records, at),
-            Batch::Plain(_) | Batch::Keyed(..) => return Err(PartitionReply::NotUnderstood),
-        };
+            Batch::Plain(_) | Batch::Keyed { .. } => Err(PartitionReply::NotUnderstood),
+        }
+    }
+
+    /// Appends to a regular partition.
+    fn append_plain(&mut self, index: Index, sizes: &[RecordSize]) -> Published {
+        let count = sizes.len() as u64;
+        let bytes = sizes.iter().map(|size| size.total()).sum();
+        // All replicas must form the same spans, and older releases do not have this rule.
+        if self.is_upgraded()
+            && let Some(max_bytes) = self.state.retention.bytes
+        {
+            self.state.spans.close_before_exceeding(bytes, max_bytes);
+        }
+        let state = &mut self.state;
+        let entry = Entry { index, count, bytes, now: state.now };
+        let first = state.spans.append(entry, span_limits(state.retention));
+        Published { first, count }
+    }
+
+    /// Appends to a compacted partition. The records start at byte `records_at` of the entry.
+    fn append_keyed(
+        &mut self,
+        index: Index,
+        records: &[KeyedRecord],
+        records_at: usize,
+    ) -> Result<Published, PartitionReply> {
         let now = self.state.now;
         let keyed = self.make_compacted();
         if !keyed.is_within_key_limit(records) {
             return Err(PartitionReply::TooManyKeys);
         }
-        let first = keyed.append(index, at, records, now);
+        let first = keyed.append(index, records_at, records, now);
         Ok(Published { first, count: records.len() as u64 })
     }
 
@@ -323,25 +386,41 @@ impl Partition {
     /// Applies retention and compaction. Each subscription counts the removed messages that it had
     /// not settled, and then treats them as settled.
     fn trim(&mut self) {
+        if self.keyed.is_some() {
+            self.trim_keyed();
+        } else {
+            self.trim_spans();
+        }
+    }
+
+    /// Removes single messages from a compacted partition.
+    fn trim_keyed(&mut self) {
         let counts_drops = self.is_upgraded();
         let State { retention, now, spans, subscriptions, .. } = &mut self.state;
-        if let Some(keyed) = &mut self.keyed {
-            let removed = keyed.take_due(*now, *retention);
-            let offsets = Offsets::new(spans, Some(keyed));
-            for subscription in subscriptions.values_mut() {
-                // Counted first, because dropping one message also settles the gap around it.
-                if counts_drops {
-                    count_removals(subscription, &removed);
-                }
-                removed.iter().for_each(|(offset, _)| subscription.drop_one(*offset, offsets));
+        let Some(keyed) = &mut self.keyed else { return };
+        let removed = keyed.take_due(*now, *retention);
+        let offsets = Offsets::new(spans, Some(keyed));
+        for subscription in subscriptions.values_mut() {
+            // Counted first, because dropping one message also settles the gap around it.
+            if counts_drops {
+                count_removals(subscription, &removed);
             }
-            return;
+            for (offset, _) in &removed {
+                subscription.drop_one(*offset, offsets);
+            }
         }
-        let oldest = retention.age_ms.map(|age| now.saturating_sub(age));
+    }
+
+    /// Removes whole spans from the start of a regular partition.
+    fn trim_spans(&mut self) {
+        let counts_drops = self.is_upgraded();
+        let State { retention, now, spans, subscriptions, .. } = &mut self.state;
+        let cutoff_ms = retention.age_ms.map(|age| now.saturating_sub(age));
         let surplus = if mutants::is(Mutant::TrimsTooMuch) { 40 } else { 0 };
-        spans.trim(|span, bytes| {
-            let is_removed = oldest.is_some_and(|oldest| span.last_ms < oldest)
-                || retention.bytes.is_some_and(|max| bytes + surplus > max);
+        spans.trim(|span, total_bytes| {
+            let is_expired = cutoff_ms.is_some_and(|cutoff_ms| span.last_ms < cutoff_ms);
+            let is_over_limit = retention.bytes.is_some_and(|max| total_bytes + surplus > max);
+            let is_removed = is_expired || is_over_limit;
             if is_removed && counts_drops {
                 for subscription in subscriptions.values_mut() {
                     let lost =
@@ -357,14 +436,17 @@ impl Partition {
         }
     }
 
+    /// Runs `operation` on a subscription, or replies that it does not exist.
     fn with_subscription(
         &mut self,
         id: SubscriptionId,
-        act: impl FnOnce(&mut Subscription, Offsets<'_>) -> PartitionReply,
+        operation: impl FnOnce(&mut Subscription, Offsets<'_>) -> PartitionReply,
     ) -> PartitionReply {
         let State { subscriptions, spans, .. } = &mut self.state;
         match subscriptions.get_mut(&id) {
-            Some(subscription) => act(subscription, Offsets::new(spans, self.keyed.as_deref())),
+            Some(subscription) => {
+                operation(subscription, Offsets::new(spans, self.keyed.as_deref()))
+            }
             None => PartitionReply::NoSubscription,
         }
     }

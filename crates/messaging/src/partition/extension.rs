@@ -13,7 +13,6 @@ use crate::frame::Decoded;
 use crate::ids::{Offset, SubscriptionId};
 use crate::queue::SOURCE_WINDOW_MS;
 use crate::ranges;
-use crate::sparse::Relocate;
 use crate::subscription::{FIRST_REDRIVEN_ID, MAX_REDRIVEN, RedrivenMessage, Subscription};
 
 /// Number of redriven dead letters that a partition remembers for deduplication. A retry repeats
@@ -36,16 +35,13 @@ impl Partition {
         self.extension.is_some()
     }
 
-    /// Applies an entry that is not a [`PartitionCommand`](super::PartitionCommand).
-    #[cold]
-    pub(super) fn apply_other(&mut self, index: Index, payload: &[u8]) -> PartitionReply {
-        if let Some(relocation) = Relocate::decode(payload) {
-            self.relocate(index, &relocation);
-            return PartitionReply::Done;
-        }
-        let Some(Decoded { stamp, command, records }) = ExtensionCommand::decode(payload) else {
-            return self.skip_ids(payload);
-        };
+    /// Applies an [`ExtensionCommand`]. The first one upgrades the partition.
+    pub(super) fn apply_extension(
+        &mut self,
+        index: Index,
+        entry: Decoded<ExtensionCommand>,
+    ) -> PartitionReply {
+        let Decoded { stamp, command, records } = entry;
         let state = &mut self.state;
         state.now = state.now.max(stamp);
         // Readers decode every entry within a span as a `PartitionCommand`.

@@ -421,8 +421,9 @@ mod tests {
         publish(&mut partition, 3);
         let trim = frame::encode(1, &PartitionCommand::Trim, &Records::default());
         partition.apply(Index(4), &trim);
-        let is_retained =
-            |partition: &Partition, at| partition.retained().iter().any(|it| it.contains(&at));
+        let is_retained = |partition: &Partition, at| {
+            partition.retained().iter().any(|range| range.contains(&at))
+        };
         assert!(!is_retained(&partition, Index(2)));
         // A snapshot taken here must keep entry 4, because the next publish extends the span.
         assert!(is_retained(&partition, Index(4)));

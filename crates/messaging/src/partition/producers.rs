@@ -118,11 +118,13 @@ impl Producers {
     pub(super) fn check(&self, producer: &Producer, now: Millis) -> SequenceCheck {
         let Producer { id, epoch, seq } = producer;
         let Some(state) = self.by_id.get(id.as_str()) else {
-            return match (self.has_capacity(now), seq) {
-                (false, _) => SequenceCheck::Fenced(Fenced::TooMany),
-                (true, 0) => SequenceCheck::Append,
-                (true, _) => SequenceCheck::Fenced(Fenced::Gap { expected: 0 }),
-            };
+            if !self.has_capacity(now) {
+                return SequenceCheck::Fenced(Fenced::TooMany);
+            }
+            if *seq != 0 {
+                return SequenceCheck::Fenced(Fenced::Gap { expected: 0 });
+            }
+            return SequenceCheck::Append;
         };
         if *epoch < state.epoch {
             return SequenceCheck::Fenced(Fenced::Stale { known: state.epoch });
@@ -167,7 +169,8 @@ impl Producers {
     /// Such a producer can start at any sequence number. A duplicate without a result is therefore
     /// not proof that the batch was stored.
     pub(super) fn check_records(&self, sequence: RecordSequence, count: u64) -> SequenceCheck {
-        let (epoch, first) = (u64::from(sequence.epoch), u64::from(sequence.first));
+        let epoch = u64::from(sequence.epoch);
+        let first = u64::from(sequence.first);
         let gap = |expected| SequenceCheck::Fenced(Fenced::Gap { expected });
         let state = match self.by_id.get(sequence.id().as_str()) {
             Some(state) if epoch < state.epoch => {
@@ -175,13 +178,17 @@ impl Producers {
             }
             Some(state) if epoch == state.epoch => state,
             None if sequence.may_start => return SequenceCheck::Append,
-            _ => return if first == 0 { SequenceCheck::Append } else { gap(0) },
+            // A new epoch, or a new producer, starts at 0.
+            _ if first == 0 => return SequenceCheck::Append,
+            _ => return gap(0),
         };
         let expected = (state.seq + 1) % MODULUS;
         let behind = (expected + MODULUS - first) % MODULUS;
         if behind == 0 {
             return SequenceCheck::Append;
         }
+        // A batch that overlaps the expected number is no duplicate. Sequence numbers wrap, so a
+        // batch that is more than half of their range behind is ahead.
         if behind < count || behind > MODULUS / 2 {
             return gap(expected);
         }
@@ -252,7 +259,8 @@ mod tests {
         fn sequence_numbers_are_accepted_once_and_in_order(
             steps in proptest::collection::vec((0_u64..3, 0_u64..4, 0_u64..9), 1..200)
         ) {
-            let (mut producers, mut next) = (Producers::default(), 0);
+            let mut producers = Producers::default();
+            let mut next = 0;
             let mut accepted: Vec<(u64, u64, u64, u64)> = Vec::new();
             for (id, epoch, seq) in steps {
                 let of = |epoch| {
@@ -260,7 +268,8 @@ mod tests {
                     own.map(|(_, _, seq, offset)| (*seq, *offset)).collect::<Vec<_>>()
                 };
                 let newest = accepted.iter().filter(|(of, ..)| *of == id).map(|(_, at, ..)| *at).max();
-                let (mine, offset) = (of(epoch), next);
+                let mine = of(epoch);
+                let offset = next;
                 let check = publish(&mut producers, &producer(&id.to_string(), epoch, seq), &mut next, 0);
                 let expected = match newest {
                     Some(state) if epoch < state => SequenceCheck::Fenced(Fenced::Stale { known: state }),
@@ -284,7 +293,8 @@ mod tests {
 
     #[test]
     fn eviction_is_lru_and_spares_producers_within_window() {
-        let (mut producers, mut next) = (Producers::default(), 0);
+        let mut producers = Producers::default();
+        let mut next = 0;
         for n in 0..MAX_PRODUCERS {
             let by = producer(&n.to_string(), 0, 0);
             assert_eq!(publish(&mut producers, &by, &mut next, n as u64), SequenceCheck::Append);

@@ -17,7 +17,8 @@ impl Partition {
                 end_ms: purge.at_ms,
             });
         }
-        let (first, count) = (self.earliest(), messages - self.messages());
+        let first = self.earliest();
+        let count = messages - self.messages();
         PartitionReply::Published(Published { first, count })
     }
 

@@ -50,7 +50,9 @@ impl Partition {
         if let PartitionReply::Fenced(Fenced::Gap { .. }) = self.apply(index, payload)
             && let Some((_, Some(producer))) = publish_of(payload)
         {
-            let (nothing, now) = (Published { first: self.next(), count: 0 }, self.state.now);
+            // An empty result stands in for the lost request, so that the entry comes next.
+            let nothing = Published { first: self.next(), count: 0 };
+            let now = self.state.now;
             if let Some(sequence) = RecordSequence::of(&producer, payload) {
                 self.state.producers.record_records(sequence, nothing, now);
             } else {
@@ -102,17 +104,23 @@ impl Partition {
         let mut lost = Vec::new();
         if let Some(keyed) = self.keyed.as_deref_mut() {
             let unreadable = keyed.from(Offset(0)).filter(|(_, record)| is_lost(record.index));
-            lost.extend(unreadable.map(|(offset, _)| offset.0..offset.0 + 1));
-            lost.retain(|offsets| keyed.remove(offsets.start));
+            let offsets: Vec<u64> = unreadable.map(|(offset, _)| offset.0).collect();
+            for offset in offsets {
+                keyed.remove(offset);
+                lost.push(offset..offset + 1);
+            }
         }
         self.state.spans.split_each(|span| {
             let (parts, between) = split(span, is_lost, read);
-            lost.extend(between);
+            if let Some(offsets) = between {
+                lost.push(offsets);
+            }
             parts
         });
         for subscription in self.state.subscriptions.values_mut() {
-            let offsets = subscription.remove_redriven(is_lost).into_iter();
-            lost.extend(offsets.map(|offset| offset.0..offset.0 + 1));
+            for offset in subscription.remove_redriven(is_lost) {
+                lost.push(offset.0..offset.0 + 1);
+            }
         }
         if !lost.is_empty() {
             self.has_skipped = true;
@@ -148,10 +156,12 @@ fn split(
         }
         part
     };
+    // The lost entries held no messages.
     if measure(all.clone()).count == span.count {
         return (vec![span], None);
     }
-    let (before, mut after) = (measure(all.start..first_lost), measure(last_lost + 1..all.end));
+    let before = measure(all.start..first_lost);
+    let mut after = measure(last_lost + 1..all.end);
     after.first = Offset(span.end() - after.count);
     let parts = [before, after].into_iter().filter(|part| part.count > 0).collect();
     (parts, Some(before.end()..after.first.0))

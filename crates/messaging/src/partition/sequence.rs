@@ -56,8 +56,12 @@ impl RecordSequence {
 
     /// Returns `None` for a producer whose sequence numbers count requests.
     pub(super) fn of(producer: &Producer, payload: &[u8]) -> Option<Self> {
-        let id =
-            producer.id.strip_prefix(ID_PREFIX).filter(|_| payload[0] >= KafkaCommand::VERSION)?;
+        let id = producer.id.strip_prefix(ID_PREFIX)?;
+        // In an entry of an earlier version, the prefix is part of an ordinary producer ID.
+        let entry_version = payload[0];
+        if entry_version < KafkaCommand::VERSION {
+            return None;
+        }
         Some(Self {
             producer_id: u64::from_str_radix(id, 16).ok()?,
             epoch: producer.epoch.try_into().ok()?,
@@ -111,7 +115,9 @@ mod tests {
 
     fn entry(sequence: RecordSequence, count: usize) -> Bytes {
         let mut records = Records::default();
-        (0..count).for_each(|_| records.push(&Envelope::default(), b"x"));
+        for _ in 0..count {
+            records.push(&Envelope::default(), b"x");
+        }
         let sizes = records.sizes.clone();
         sequence.payload(NOW, |producer| PartitionCommand::PublishAs { producer, sizes }, &records)
     }

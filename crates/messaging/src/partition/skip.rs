@@ -54,7 +54,8 @@ mod tests {
 
     impl Group {
         fn subscribed(config: SubscriptionConfig) -> Self {
-            let (name, start) = ("s".parse().unwrap(), Position::Earliest);
+            let name = "s".parse().unwrap();
+            let start = Position::Earliest;
             let mut group = Self::default();
             group.run(&PartitionCommand::PutSubscription {
                 id: ID,
@@ -93,7 +94,8 @@ mod tests {
         fn publish(&mut self) -> u64 {
             let mut records = Records::default();
             records.push(&Envelope::default(), b"body");
-            let (size, key) = (records.sizes[0], Key(u128::from(self.index).to_be_bytes()));
+            let size = records.sizes[0];
+            let key = Key(u128::from(self.index).to_be_bytes());
             let command = match self.is_compacted {
                 true => PartitionCommand::PublishKeyed {
                     idempotency_key: None,

@@ -1,4 +1,14 @@
 //! The snapshot of a partition, in the oldest version that can represent its state.
+//!
+//! | Version | Fields after the version byte | Written for a partition if |
+//! | --- | --- | --- |
+//! | [`EXTENDED`] | state, compaction index, `has_skipped`, extensions | it is upgraded |
+//! | [`WITH_GAPS`] | state, optional compaction index | it has skipped offsets |
+//! | [`WITH_COMPACTION`] | state, compaction index | it is compacted |
+//! | [`VERSION`] | state | none of these holds |
+//!
+//! The [`Digests`] follow in every version. A [`RELOCATED`] marker and a [`PURGED`] section may
+//! come first, in this order.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +19,7 @@ use crate::dedup::Digests;
 use crate::ids::SubscriptionId;
 use crate::offset_index::keyed::Messages;
 use crate::snapshot::{
-    self, EXTENDED, PURGED, RELOCATED, SnapshotError, VERSION, WITH_GAPS, WITH_MORE,
+    self, EXTENDED, PURGED, RELOCATED, SnapshotError, VERSION, WITH_COMPACTION, WITH_GAPS,
 };
 use crate::sparse::{DeadBytes, trailer};
 use crate::subscription::SubscriptionExtension;
@@ -88,7 +98,7 @@ impl Serialize for Unmarked<'_> {
                 }
             }
             (None, _) if *has_skipped => (WITH_GAPS, state, keyed, digests).serialize(serializer),
-            (None, Some(keyed)) => (WITH_MORE, state, keyed, digests).serialize(serializer),
+            (None, Some(keyed)) => (WITH_COMPACTION, state, keyed, digests).serialize(serializer),
             (None, None) => (VERSION, state, digests).serialize(serializer),
         }
     }
@@ -120,18 +130,13 @@ impl PartitionSnapshot {
         Ok(snapshot)
     }
 
-    fn decode_unmarked(bytes: &[u8]) -> Result<Self, SnapshotError> {
-        let Some(bytes) = bytes.strip_prefix(&[PURGED]) else { return Self::decode_state(bytes) };
-        let (prefix, bytes) = postcard::take_from_bytes(bytes)
-            .map_err(|source| SnapshotError::Malformed { source })?;
-        let mut snapshot = Self::decode_state(bytes)?;
-        snapshot.state.spans.purge(prefix);
-        Ok(snapshot)
-    }
-
-    fn decode_state(bytes: &[u8]) -> Result<Self, SnapshotError> {
+    fn decode_unmarked(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
+        let purged_prefix = snapshot::take_section(&mut bytes, PURGED)?;
         let (mut snapshot, digests) = Self::decode_with_digests(bytes)?;
         snapshot.state.results.restore_digests(digests);
+        if let Some(prefix) = purged_prefix {
+            snapshot.state.spans.purge(prefix);
+        }
         Ok(snapshot)
     }
 
@@ -149,7 +154,7 @@ impl PartitionSnapshot {
         if let Some((state, keyed, digests)) = snapshot::decode_version(WITH_GAPS, bytes)? {
             return Ok((Self { state, keyed, has_skipped: true, extension: None }, digests));
         }
-        let (state, keyed, digests) = match snapshot::decode_version(WITH_MORE, bytes)? {
+        let (state, keyed, digests) = match snapshot::decode_version(WITH_COMPACTION, bytes)? {
             Some((state, keyed, digests)) => (state, Some(keyed), digests),
             None => snapshot::decode(bytes).map(|(state, digests)| (state, None, digests))?,
         };

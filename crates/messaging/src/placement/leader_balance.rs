@@ -37,6 +37,7 @@ pub(super) fn balance(plan: &mut Plan<'_>, is_stable: bool) {
 /// second.
 struct TransferGraph<'a> {
     groups: BTreeMap<(NodeId, NodeId), Vec<(GroupId, &'a Placement)>>,
+    /// The new preferred leader of each group that was transferred.
     changed: BTreeMap<GroupId, NodeId>,
 }
 
@@ -45,10 +46,13 @@ impl<'a> TransferGraph<'a> {
         let leads = |node: &NodeId| plan.load.of(*node).preferred;
         let (eligible, ineligible): (Vec<_>, Vec<_>) =
             plan.brokers().keys().copied().partition(|node| plan.may_lead(*node));
-        let uneven =
-            eligible.iter().map(leads).max() >= eligible.iter().map(|node| leads(node) + 2).min();
-        (is_stable && uneven && !eligible.is_empty())
-            || ineligible.iter().any(|node| !plan.is_in_service(*node) && leads(node) > 0)
+        let most = eligible.iter().map(leads).max();
+        let fewest = eligible.iter().map(leads).min();
+        // With a difference of one, a transfer would only swap the roles of two brokers.
+        let is_uneven = most.zip(fewest).is_some_and(|(most, fewest)| most >= fewest + 2);
+        let needs_evacuation =
+            ineligible.iter().any(|node| !plan.is_in_service(*node) && leads(node) > 0);
+        (is_stable && is_uneven) || needs_evacuation
     }
 
     /// Builds the graph. Each edge lists at most as many groups as one plan can change.
@@ -91,23 +95,25 @@ impl<'a> TransferGraph<'a> {
 
     /// Returns the shortest chain from `from` to the reachable broker that leads the least.
     fn path(&mut self, plan: &Plan<'a>, from: NodeId) -> Option<Vec<NodeId>> {
-        let mut before: BTreeMap<NodeId, NodeId> = BTreeMap::new();
+        // A breadth-first search, which records the broker from which it reached each other one.
+        let mut predecessors: BTreeMap<NodeId, NodeId> = BTreeMap::new();
         let mut visited = BTreeSet::from([from]);
         let mut queue = VecDeque::from([from]);
         while let Some(node) = queue.pop_front() {
             for next in plan.brokers().keys().copied() {
                 if !visited.contains(&next) && self.has_edge(plan, node, next) {
                     visited.insert(next);
-                    before.insert(next, node);
+                    predecessors.insert(next, node);
                     queue.push_back(next);
                 }
             }
         }
         let leads = |node: NodeId| plan.load.of(node).preferred;
         let helps = |node: &NodeId| !plan.may_lead(from) || leads(*node) + 2 <= leads(from);
-        let to = before.keys().copied().filter(helps).min_by_key(|node| (leads(*node), *node))?;
+        let to =
+            predecessors.keys().copied().filter(helps).min_by_key(|node| (leads(*node), *node))?;
         let mut path = vec![to];
-        while let Some(node) = before.get(path.last()?) {
+        while let Some(node) = predecessors.get(path.last()?) {
             path.push(*node);
         }
         path.reverse();

@@ -95,8 +95,10 @@ impl<'a> Plan<'a> {
             commands: Vec::new(),
         };
         for (_, placement) in plan.moving() {
-            let moving = placement.move_.into_iter().flat_map(|moving| [moving.add, moving.remove]);
-            moving.flatten().for_each(|node| *plan.busy.entry(node).or_default() += 1);
+            let Some(moving) = placement.move_ else { continue };
+            for node in [moving.add, moving.remove].into_iter().flatten() {
+                *plan.busy.entry(node).or_default() += 1;
+            }
         }
         plan
     }
@@ -128,7 +130,8 @@ impl<'a> Plan<'a> {
 
     /// Returns true if no broker came up recently, so missing brokers are unlikely to be starting.
     fn is_stable_for(&self, duration_ms: u64) -> bool {
-        let latest = self.brokers().values().filter(|broker| broker.up).map(|b| b.since_ms).max();
+        let latest =
+            self.brokers().values().filter(|broker| broker.up).map(|broker| broker.since_ms).max();
         let latest = latest.unwrap_or(0).max(self.clock.leading_since_ms);
         latest.saturating_add(duration_ms) <= self.clock.now_ms
     }
@@ -205,7 +208,9 @@ impl<'a> Plan<'a> {
         if !has_move_capacity || !keeps_quorum || self.is_planned(group) {
             return;
         }
-        nodes.for_each(|node| *self.busy.entry(node).or_default() += 1);
+        for node in nodes {
+            *self.busy.entry(node).or_default() += 1;
+        }
         self.moves += 1;
         self.planned.insert(group);
         self.load.move_replica(add, remove);
@@ -215,19 +220,21 @@ impl<'a> Plan<'a> {
 
     /// Cancels moves to brokers that are down or draining, which would block other moves.
     fn cancel_stuck_moves(&mut self) {
-        let commands = self.moving().filter_map(|(group, placement)| {
-            let moving = placement.move_.filter(|moving| !moving.cancelled)?;
-            let broker = self.brokers().get(&moving.add?);
-            let is_stuck = broker.is_none_or(|broker| {
-                let down_ms = self.downtime(broker);
-                broker.draining
-                    || down_ms.is_some_and(|down_ms| down_ms >= self.limits.cancel_after_ms)
-            });
-            let generation = placement.generation;
-            is_stuck.then_some(CatalogCommand::CancelMove { group, generation })
-        });
-        let commands: Vec<_> = commands.collect();
-        self.commands.extend(commands);
+        for (group, placement) in self.moving() {
+            let Some(moving) = placement.move_ else { continue };
+            let Some(target) = moving.add else { continue };
+            if !moving.cancelled && self.is_unusable_target(target) {
+                let generation = placement.generation;
+                self.commands.push(CatalogCommand::CancelMove { group, generation });
+            }
+        }
+    }
+
+    /// Returns true if the target of a move was removed, is draining or has been down for too long.
+    fn is_unusable_target(&self, node: NodeId) -> bool {
+        let Some(broker) = self.brokers().get(&node) else { return true };
+        let down_ms = self.downtime(broker);
+        broker.draining || down_ms.is_some_and(|down_ms| down_ms >= self.limits.cancel_after_ms)
     }
 
     /// Moves replicas that are corrupt or on a draining or lost broker.
@@ -236,17 +243,20 @@ impl<'a> Plan<'a> {
             if self.is_full() {
                 return;
             }
-            let bad = placement.replicas.iter();
-            let bad = bad.filter(|replica| replica.damaged || !self.is_in_service(replica.node));
+            let unhealthy = placement
+                .replicas
+                .iter()
+                .filter(|replica| replica.damaged || !self.is_in_service(replica.node));
             // Unavailable replicas go first.
-            let bad = bad.min_by_key(|replica| (self.is_up(placement, replica.node), replica.node));
-            let Some(bad) = bad else { continue };
-            let add = self.spare(group, placement, Some(bad.node));
-            let draining = self.brokers().get(&bad.node).is_some_and(|broker| broker.draining);
+            let worst =
+                unhealthy.min_by_key(|replica| (self.is_up(placement, replica.node), replica.node));
+            let Some(worst) = worst else { continue };
+            let add = self.spare(group, placement, Some(worst.node));
+            let draining = self.brokers().get(&worst.node).is_some_and(|broker| broker.draining);
             // Without a spare broker, a corrupt replica is removed and later rebuilt in place. A
             // replica on a lost broker is kept, because the broker may still return.
-            if add.is_some() || ((draining || bad.damaged) && placement.replicas.len() > 1) {
-                self.start_move(group, placement, add, Some(bad.node));
+            if add.is_some() || ((draining || worst.damaged) && placement.replicas.len() > 1) {
+                self.start_move(group, placement, add, Some(worst.node));
             }
         }
     }
@@ -276,13 +286,14 @@ impl<'a> Plan<'a> {
             if self.is_full() {
                 return;
             }
-            let (has, wanted) = (placement.replicas.len(), usize::from(placement.wanted));
-            if has < target(placement.wanted, brokers) {
+            let current = placement.replicas.len();
+            let wanted = usize::from(placement.wanted);
+            if current < target(placement.wanted, brokers) {
                 let add = self.spare(group, placement, None);
                 if add.is_some() {
                     self.start_move(group, placement, add, None);
                 }
-            } else if wanted < has {
+            } else if current > wanted {
                 self.start_move(group, placement, None, self.least_useful_replica(placement));
             }
         }
@@ -292,15 +303,16 @@ impl<'a> Plan<'a> {
     fn least_useful_replica(&self, placement: &Placement) -> Option<NodeId> {
         let nodes: Vec<_> = placement.nodes().collect();
         nodes.iter().copied().max_by_key(|node| {
-            let bad = !self.is_up(placement, *node) || !self.is_in_service(*node);
+            let is_unhealthy = !self.is_up(placement, *node) || !self.is_in_service(*node);
             let same_zone = zone_peers(self.brokers(), &nodes, *node);
             let share = self.load.of(*node);
-            (bad, same_zone, share.replicas, *node != placement.preferred, *node)
+            (is_unhealthy, same_zone, share.replicas, *node != placement.preferred, *node)
         })
     }
 
     /// Moves replicas from a group's fullest zone to one that has at least two fewer.
     fn spread_over_zones(&mut self) {
+        // There is nothing to spread if all brokers are in one zone.
         let first = self.brokers().values().next().map(|broker| &broker.announced.zone);
         if self.brokers().values().all(|broker| Some(&broker.announced.zone) == first) {
             return;

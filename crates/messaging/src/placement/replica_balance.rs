@@ -18,7 +18,8 @@ pub(super) fn balance(plan: &mut Plan<'_>) {
     let replicas: u32 = brokers_in_service.iter().map(|node| plan.load.of(*node).replicas).sum();
     let brokers = u32::try_from(brokers_in_service.len()).unwrap_or(u32::MAX).max(1);
     // Moving from above the average to below it needs the fewest moves, so try that first.
-    let (low, high) = (replicas / brokers, replicas.div_ceil(brokers));
+    let low = replicas / brokers;
+    let high = replicas.div_ceil(brokers);
     let moves = plan.commands.len();
     pass(plan, &brokers_in_service, |from, to| {
         (from > high && to <= low) || (from >= high && to < low)
@@ -28,6 +29,7 @@ pub(super) fn balance(plan: &mut Plan<'_>) {
     }
 }
 
+/// Plans the moves for which `helps` holds, given the replica counts of the source and the target.
 fn pass(plan: &mut Plan<'_>, brokers_in_service: &[NodeId], helps: impl Fn(u32, u32) -> bool) {
     let mut possible = can_help(plan, brokers_in_service, &helps);
     for (group, placement) in plan.idle_groups() {
@@ -54,7 +56,8 @@ fn can_help(
 ) -> bool {
     let available = brokers_in_service.iter().filter(|node| plan.has_move_capacity(**node));
     let counts = available.map(|node| plan.load.of(*node).replicas);
-    let (least, most) = (counts.clone().min(), counts.max());
+    let least = counts.clone().min();
+    let most = counts.max();
     matches!((least, most), (Some(least), Some(most)) if least + 2 <= most && helps(most, least))
 }
 
@@ -72,10 +75,12 @@ fn choose_move(
         .iter()
         .filter(|node| brokers_in_service.contains(node) && plan.has_move_capacity(**node));
     let from = available.copied().max_by_key(load)?;
-    let fuller = plan.load.of(from).replicas;
+    let source_count = plan.load.of(from).replicas;
     let emptier = brokers_in_service.iter().copied().filter(|node| {
-        let emptier = plan.load.of(*node).replicas;
-        emptier + 2 <= fuller && helps(fuller, emptier) && plan.can_host(group, placement, *node)
+        let target_count = plan.load.of(*node).replicas;
+        target_count + 2 <= source_count
+            && helps(source_count, target_count)
+            && plan.can_host(group, placement, *node)
     });
     let remaining: Vec<_> = nodes.iter().copied().filter(|node| *node != from).collect();
     let peers = |node| zone_peers(plan.brokers(), &remaining, node);

@@ -59,6 +59,7 @@ pub fn step(placement: &Placement, here: NodeId, view: &GroupView) -> Step {
     }
 }
 
+/// Continues a move: adds the target as a learner, and promotes it once it has caught up.
 fn advance(Move { add, remove, .. }: Move, here: NodeId, view: &GroupView) -> Step {
     let remove = remove.filter(|node| view.voters.contains(node));
     match add.filter(|node| !view.voters.contains(node)) {
@@ -94,6 +95,7 @@ fn finish(promote: Option<NodeId>, remove: Option<NodeId>, here: NodeId, view: &
     if 2 * reachable > after.len() { Step::Finish { promote, remove } } else { Step::Wait }
 }
 
+/// Without a move, removes stray learners and returns leadership to the preferred leader.
 fn maintain(placement: &Placement, here: NodeId, view: &GroupView) -> Step {
     let stray = view.learners.iter().find(|node| placement.replica(**node).is_none());
     if let Some(node) = stray {

@@ -16,7 +16,7 @@ use super::{
 use super::{QueuedMessage, SettleReason};
 use crate::bits::Bits;
 use crate::config::QueueConfig;
-use crate::dedup::IdempotentResult;
+use crate::dedup::{IdempotencyKey, IdempotentResult};
 use crate::dispatch::{Progress, Spec, is_superseded};
 use crate::extension::ExtensionCommand;
 use crate::frame::{self, Decoded};
@@ -88,7 +88,9 @@ pub enum QueueReply {
     Done,
     /// The entry is not a command of this version; nothing was done.
     NotUnderstood,
-    /// Nothing was stored: the `Idempotency-Key` was used with different messages.
+    /// Nothing was stored: an earlier send used the same `Idempotency-Key` for other messages, so
+    /// this one is not a retry of it.
+    #[doc(alias = "IdempotencyMismatch")]
     OtherMessages,
 }
 
@@ -111,7 +113,7 @@ impl Queue {
 
     fn apply_command(&mut self, index: Index, payload: &Bytes) -> QueueReply {
         let Ok(Decoded { stamp, command, records }) = frame::decode(payload) else {
-            return self.apply_other(index, payload);
+            return self.apply_tagged_command(index, payload);
         };
         self.state.now = self.state.now.max(stamp);
         self.new_replies.clear();
@@ -119,7 +121,10 @@ impl Queue {
             QueueCommand::Send { idempotency_key, messages } => {
                 let location = RecordLocation { index, at: records };
                 let sizes = messages.iter().map(|message| message.size);
-                let key = idempotency_key.map(|key| (key, frame::digest(payload, records, sizes)));
+                let key = idempotency_key.map(|key| IdempotencyKey {
+                    key,
+                    digest: frame::digest(payload, records, sizes),
+                });
                 self.send(location, key, &messages)
             }
             QueueCommand::Configure { version, config } => self.configure(version, config),
@@ -132,9 +137,10 @@ impl Queue {
         }
     }
 
-    /// Applies an entry that is not a [`QueueCommand`].
+    /// Applies a relocation, an upgrade or a skip. Their entries have a tag in place of the variant
+    /// index of a [`QueueCommand`].
     #[cold]
-    fn apply_other(&mut self, index: Index, payload: &[u8]) -> QueueReply {
+    fn apply_tagged_command(&mut self, index: Index, payload: &[u8]) -> QueueReply {
         if let Some(relocation) = Relocate::decode(payload) {
             self.relocate(index, &relocation);
             return QueueReply::Done;
@@ -155,21 +161,22 @@ impl Queue {
         QueueReply::Done
     }
 
-    /// Stores a send unless it is a retry. `key` is the idempotency key and the messages' digest.
+    /// Stores a send, unless an earlier one has used its idempotency key.
     fn send(
         &mut self,
         location: RecordLocation,
-        key: Option<(String, u64)>,
+        key: Option<IdempotencyKey>,
         messages: &[Outgoing],
     ) -> QueueReply {
         let now = self.state.now;
         self.state.dedup.expire(now);
         self.state.results.expire(now);
-        if let Some((key, digest)) = &key
-            && let Some(first) = self.state.results.get(key)
+        if let Some(IdempotencyKey { key, digest }) = &key
+            && let Some(earlier) = self.state.results.get(key)
         {
-            return match first.repeated(*digest) {
+            return match earlier.repeated(*digest) {
                 Some(runs) => QueueReply::Sent(runs.iter().flat_map(Run::replies).collect()),
+                // The client has reused the key for different messages.
                 None => QueueReply::OtherMessages,
             };
         }
@@ -179,7 +186,7 @@ impl Queue {
             return QueueReply::Refused(error);
         }
         let replies = self.store(location, messages, &dedup);
-        if let Some((key, digest)) = key {
+        if let Some(IdempotencyKey { key, digest }) = key {
             let until = now.saturating_add(IDEMPOTENCY_WINDOW_MS);
             self.state.results.insert(&key, IdempotentResult::new(runs(&replies), digest), until);
         }
@@ -207,7 +214,9 @@ impl Queue {
             return Err(SendRejection::Unconfigured);
         }
         let max = self.state.config.max_priority;
-        if let Some(Outgoing { priority, .. }) = messages.iter().find(|it| it.priority > max) {
+        if let Some(Outgoing { priority, .. }) =
+            messages.iter().find(|message| message.priority > max)
+        {
             return Err(SendRejection::Priority { priority: *priority, max });
         }
         let new = messages.iter().zip(dedup).filter(|(_, dedup)| matches!(dedup, DedupStatus::New));
@@ -247,13 +256,15 @@ impl Queue {
 
     pub(super) fn store_one(&mut self, location: RecordLocation, message: &Outgoing) -> MessageId {
         let Self { state, dispatcher, eviction, live, new_replies, .. } = self;
-        let (id, now) = (state.next, state.now);
+        let id = state.next;
+        let now = state.now;
         // The queue's delay does not apply to dead-lettered or redriven messages.
         let delay = if message.source.is_some() { 0 } else { state.config.delay_ms };
         let delay = message.delay_ms.unwrap_or(delay);
-        let (own, of_queue) = (expiry(now, message.ttl_ms), expiry(now, state.config.ttl_ms));
+        let message_expiry = expiry(now, message.ttl_ms);
+        let queue_expiry = expiry(now, state.config.ttl_ms);
         if let Some(masked) = &mut state.masked_expiries {
-            masked.insert(id.0, own, of_queue);
+            masked.insert(id.0, message_expiry, queue_expiry);
         }
         let stored = QueuedMessage {
             index: location.index,
@@ -262,9 +273,10 @@ impl Queue {
             priority: message.priority,
             sent_ms: now,
             due_ms: if delay == 0 { 0 } else { now.saturating_add(delay) },
-            expires_ms: earlier(own, of_queue),
+            expires_ms: earlier(message_expiry, queue_expiry),
+            // In a FIFO queue, the messages without a group form one group.
             group: message.group.or(state.config.fifo.then_some(0)),
-            source: message.source.filter(|_| message.dead_lettered),
+            source: if message.dead_lettered { message.source } else { None },
         };
         if let Some(eviction) = eviction {
             eviction.insert(id.0, stored.priority, stored.size);
@@ -317,25 +329,31 @@ impl Queue {
     }
 
     pub(super) fn settle(&mut self, why: SettleReason, items: &[(u64, u32)]) -> Vec<SettleReply> {
-        let replies = items.iter().map(|(id, delivery)| {
-            let Some(slot) = self.state.table.get(*id) else { return SettleReply::Unknown };
-            let attempts = slot.attempts();
-            if is_superseded(*delivery, attempts) {
-                return SettleReply::Late;
-            }
-            let counters = &mut self.state.counters;
-            counters.redelivered += redeliveries(attempts, *delivery);
-            match why {
-                SettleReason::Acked => counters.acked += 1,
-                SettleReason::DeadLettered => counters.dead_lettered += 1,
-                SettleReason::Expired => counters.expired += 1,
-                SettleReason::Discarded => counters.discarded += 1,
-                SettleReason::Redriven => counters.redriven += 1,
-            }
-            self.remove(MessageId(*id));
-            SettleReply::Settled
-        });
-        replies.collect()
+        let mut replies = Vec::with_capacity(items.len());
+        for (id, delivery) in items {
+            replies.push(self.settle_one(why, MessageId(*id), *delivery));
+        }
+        replies
+    }
+
+    /// Removes and counts a message, unless it was delivered again after `delivery`.
+    fn settle_one(&mut self, reason: SettleReason, id: MessageId, delivery: u32) -> SettleReply {
+        let Some(slot) = self.state.table.get(id.0) else { return SettleReply::Unknown };
+        let attempts = slot.attempts();
+        if is_superseded(delivery, attempts) {
+            return SettleReply::Late;
+        }
+        let counters = &mut self.state.counters;
+        counters.redelivered += redeliveries(attempts, delivery);
+        match reason {
+            SettleReason::Acked => counters.acked += 1,
+            SettleReason::DeadLettered => counters.dead_lettered += 1,
+            SettleReason::Expired => counters.expired += 1,
+            SettleReason::Discarded => counters.discarded += 1,
+            SettleReason::Redriven => counters.redriven += 1,
+        }
+        self.remove(id);
+        SettleReply::Settled
     }
 
     /// Removes a message from the table and all indexes.

@@ -22,6 +22,13 @@ struct Level {
     bytes: u64,
 }
 
+/// The number and total size of some messages.
+#[derive(Clone, Copy, Default)]
+struct Usage {
+    len: u64,
+    bytes: u64,
+}
+
 impl EvictionIndex {
     /// Builds the index, or returns `None` if the queue does not evict.
     pub(super) fn of(config: &QueueConfig, table: &Table) -> Option<Self> {
@@ -55,9 +62,13 @@ impl EvictionIndex {
     }
 
     /// Returns the count and size of the messages with at most this priority.
-    fn up_to(&self, priority: u8) -> (u64, u64) {
-        let levels = self.levels[..=usize::from(priority)].iter();
-        levels.fold((0, 0), |(len, bytes), level| (len + level.len, bytes + level.bytes))
+    fn up_to(&self, priority: u8) -> Usage {
+        let mut usage = Usage::default();
+        for level in &self.levels[..=usize::from(priority)] {
+            usage.len += level.len;
+            usage.bytes += level.bytes;
+        }
+        usage
     }
 }
 
@@ -68,30 +79,34 @@ impl Queue {
         &mut self,
         new: impl Iterator<Item = &'a Outgoing>,
     ) -> Result<(), SendRejection> {
-        let max = self.state.config.max_priority;
-        let (mut len, mut bytes, mut lowest) = (0, 0_u64, u8::MAX);
+        let mut added = Usage::default();
+        let mut lowest_priority = u8::MAX;
         for message in new {
-            len += 1;
-            bytes = bytes.saturating_add(message.size.total());
-            lowest = lowest.min(message.priority);
+            added.len += 1;
+            added.bytes = added.bytes.saturating_add(message.size.total());
+            lowest_priority = lowest_priority.min(message.priority);
         }
         if mutants::is(Mutant::RoomForOne) {
-            len = len.min(1);
+            added.len = added.len.min(1);
         }
-        if len == 0 || self.fits(len, bytes).is_ok() {
+        if added.len == 0 {
             return Ok(());
         }
+        // A rejection reports the actual usage, not the usage after eviction.
+        let Err(rejection) = self.check_fit(self.usage(), added) else { return Ok(()) };
+        let Some(eviction) = &self.eviction else { return Err(rejection) };
+
         // The queue can still hold messages above a `max_priority` that was lowered.
-        let lowest = lowest.min(max);
-        let (evictable, evictable_bytes) =
-            self.eviction.as_ref().map_or((0, 0), |eviction| eviction.up_to(lowest));
-        let (used, used_bytes) = (self.len() - evictable, self.state.bytes - evictable_bytes);
-        self.fits_beside(used, used_bytes, len, bytes).map_err(|error| {
-            // Report the actual usage, not the usage after eviction.
-            self.fits(len, bytes).err().unwrap_or(error)
-        })?;
-        while self.fits(len, bytes).is_err() {
-            let oldest = self.eviction.as_ref().and_then(|eviction| eviction.oldest(lowest));
+        let lowest_priority = lowest_priority.min(self.state.config.max_priority);
+        let evictable = eviction.up_to(lowest_priority);
+        let remaining =
+            Usage { len: self.len() - evictable.len, bytes: self.state.bytes - evictable.bytes };
+        if self.check_fit(remaining, added).is_err() {
+            return Err(rejection);
+        }
+        while self.check_fit(self.usage(), added).is_err() {
+            let oldest =
+                self.eviction.as_ref().and_then(|eviction| eviction.oldest(lowest_priority));
             let oldest = oldest.expect("dropping these messages frees enough capacity");
             self.remove(MessageId(oldest));
             self.state.counters.dropped += 1;
@@ -99,24 +114,18 @@ impl Queue {
         Ok(())
     }
 
-    fn fits(&self, len: u64, bytes: u64) -> Result<(), SendRejection> {
-        self.fits_beside(self.len(), self.state.bytes, len, bytes)
+    fn usage(&self) -> Usage {
+        Usage { len: self.len(), bytes: self.state.bytes }
     }
 
-    fn fits_beside(
-        &self,
-        used: u64,
-        used_bytes: u64,
-        len: u64,
-        bytes: u64,
-    ) -> Result<(), SendRejection> {
+    /// Checks that `used` and `added` together are within the queue's limits.
+    fn check_fit(&self, used: Usage, added: Usage) -> Result<(), SendRejection> {
         let config = &self.state.config;
-
-        if used.saturating_add(len) > config.max_messages {
-            return Err(SendRejection::TooMany { len: used, max: config.max_messages });
+        if used.len.saturating_add(added.len) > config.max_messages {
+            return Err(SendRejection::TooMany { len: used.len, max: config.max_messages });
         }
-        if used_bytes.saturating_add(bytes) > config.max_bytes {
-            return Err(SendRejection::TooBig { bytes: used_bytes, max: config.max_bytes });
+        if used.bytes.saturating_add(added.bytes) > config.max_bytes {
+            return Err(SendRejection::TooBig { bytes: used.bytes, max: config.max_bytes });
         }
         Ok(())
     }

@@ -61,7 +61,8 @@ impl Queue {
             let first_ms = self.dispatcher.first_ms(taken.id);
             Receipt { taken, stored: slot.stored(), first_ms }
         });
-        let (receipts, next_due) = (receipts.collect(), self.dispatcher.next_due());
+        let receipts = receipts.collect();
+        let next_due = self.dispatcher.next_due();
         Ok(Received { epoch, receipts, next_due, capped })
     }
 
@@ -158,7 +159,9 @@ impl Queue {
         let skipped = self.dispatcher.upcoming().position(|id| id == last.0).map(|at| at + 1);
         let upcoming = self.dispatcher.upcoming().skip(skipped.unwrap_or(0));
         let is_earlier = |(id, _, stored): &(MessageId, u32, QueuedMessage)| {
-            skipped.is_none() && (priority, id.0) < (stored.priority, last.0)
+            let has_higher_priority = stored.priority > priority;
+            let is_older = stored.priority == priority && id.0 < last.0;
+            skipped.is_none() && (has_higher_priority || is_older)
         };
         upcoming.filter_map(|id| self.peek_at(id)).skip_while(is_earlier).take(max).collect()
     }
@@ -186,7 +189,7 @@ impl Queue {
         let mut reserved = Vec::new();
         for (id, slot) in state.table.iter() {
             let is_selected =
-                group.is_none_or(|group| slot.source().is_some_and(|it| it.matches(group)));
+                group.is_none_or(|group| slot.source().is_some_and(|source| source.matches(group)));
             if is_selected && dispatcher.reserve(id, now.saturating_add(RESERVATION_TIMEOUT_MS)) {
                 reserved.push((MessageId(id), dispatcher.attempts(id), slot.stored()));
                 if reserved.len() >= max {

@@ -81,7 +81,8 @@ impl Queue {
         if let Some(running) = self.task() {
             return QueueReply::Moving(running.clone());
         }
-        let (tasks, next) = (&mut self.state.tasks, self.state.next);
+        let tasks = &mut self.state.tasks;
+        let next = self.state.next;
         let task = MoveTask {
             id: tasks.last().map_or(1, |last| last.id + 1),
             order,
@@ -146,9 +147,12 @@ impl Queue {
         if now < self.move_due {
             return NextMove::Wait(self.move_due);
         }
-        let (id, to, only, rate) =
-            (task.id, task.order.to.clone(), task.order.only, task.order.rate);
-        let (next, last) = (task.next, task.last);
+        let id = task.id;
+        let to = task.order.to.clone();
+        let only = task.order.only;
+        let rate = task.order.rate;
+        let next = task.next;
+        let last = task.last;
         // Limit a batch to 100 ms of the rate, so that a slow task runs smoothly.
         let rate_limit = rate.map_or(usize::MAX, |rate| (rate / 10).max(1) as usize);
         let max = max.min(rate_limit).min(usize::try_from(task.remaining()).unwrap_or(usize::MAX));

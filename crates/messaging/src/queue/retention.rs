@@ -20,7 +20,10 @@ pub(super) struct MaskedExpiries(OrdMap<u64, Millis>);
 impl MaskedExpiries {
     /// Records the own expiry of a message if the queue's expiry masks it.
     pub(super) fn insert(&mut self, id: u64, own: Option<Millis>, of_queue: Option<Millis>) {
-        if let Some(own) = own.filter(|own| of_queue.is_some_and(|of_queue| *own >= of_queue)) {
+        if let Some(own) = own
+            && let Some(of_queue) = of_queue
+            && own >= of_queue
+        {
             self.0.insert(id, own);
         }
     }
@@ -55,14 +58,19 @@ impl Queue {
     pub(super) fn apply_ttl_to_backlog(&mut self, previous_ttl_ms: Option<u64>) {
         let Self { state, dispatcher, .. } = self;
         let ttl_ms = state.config.ttl_ms;
-        let Some(masked) = state.masked_expiries.as_mut().filter(|_| ttl_ms != previous_ttl_ms)
-        else {
+        if ttl_ms == previous_ttl_ms {
             return;
-        };
+        }
+        let Some(masked) = &mut state.masked_expiries else { return };
         state.table.for_each_mut(|id, slot| {
-            let current = Some(slot.spec().expires).filter(|expires| *expires != 0);
-            let previous = expiry(slot.sent_ms, previous_ttl_ms);
-            let own = masked.remove(id).or(current.filter(|_| current != previous));
+            let stored = Some(slot.spec().expires).filter(|expires| *expires != 0);
+            let previous_of_queue = expiry(slot.sent_ms, previous_ttl_ms);
+            let own = match masked.remove(id) {
+                Some(own) => Some(own),
+                // The stored time came from the queue's TTL, so the message has none of its own.
+                None if stored == previous_of_queue => None,
+                None => stored,
+            };
             let of_queue = expiry(slot.sent_ms, ttl_ms);
             masked.insert(id, own, of_queue);
             let expires = earlier(own, of_queue);

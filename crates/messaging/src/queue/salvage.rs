@@ -23,17 +23,18 @@ impl Queue {
             frame::decode(payload),
             Ok(Decoded { command: QueueCommand::Send { .. }, .. })
         );
-        let original = is_send.then(|| self.state.config.clone());
-        if is_send {
-            self.state.version = self.state.version.max(1);
-            let config = &mut self.state.config;
-            (config.max_messages, config.max_bytes) = (u64::MAX, u64::MAX);
-            config.max_priority = LEVELS as u8 - 1;
+        if !is_send {
+            self.apply(index, payload);
+            return;
         }
+        let original = self.state.config.clone();
+        self.state.version = self.state.version.max(1);
+        let config = &mut self.state.config;
+        config.max_messages = u64::MAX;
+        config.max_bytes = u64::MAX;
+        config.max_priority = LEVELS as u8 - 1;
         self.apply(index, payload);
-        if let Some(config) = original {
-            self.state.config = config;
-        }
+        self.state.config = original;
     }
 
     /// Stores the messages of a relocation as new ones, if the entries that held them are gone.
@@ -77,7 +78,9 @@ impl Queue {
     pub(crate) fn remove_lost(&mut self, is_lost: &dyn Fn(Index) -> bool) -> Vec<u64> {
         let unreadable = self.state.table.iter().filter(|(_, slot)| is_lost(slot.index));
         let ids: Vec<u64> = unreadable.map(|(id, _)| id).collect();
-        ids.iter().for_each(|id| self.remove(MessageId(*id)));
+        for id in &ids {
+            self.remove(MessageId(*id));
+        }
         if !ids.is_empty() {
             // A client must be able to send a lost message again.
             self.state.results = Window::new(MAX_IDEMPOTENCY_KEYS);

@@ -68,7 +68,9 @@ impl Slot {
     pub(super) fn set_expiry(&mut self, expires_ms: Millis) {
         if self.spec().expires != expires_ms {
             self.extras.get_or_insert_default().expires_ms = expires_ms;
-            self.extras.take_if(|extras| **extras == Extras::default());
+            if self.extras.as_deref() == Some(&Extras::default()) {
+                self.extras = None;
+            }
         }
     }
 
@@ -162,9 +164,10 @@ impl Table {
             // A few long-lived messages must not pin the memory of a full chunk.
             chunk.shrink_to(chunk.len() * 2);
         }
-        let shared = Some(slot.index) == before.or_else(|| self.last_before(key))
+        // At either end of a chunk, the neighbor is in the adjacent chunk.
+        let shares_entry = Some(slot.index) == before.or_else(|| self.last_before(key))
             || Some(slot.index) == after.or_else(|| self.first_after(key));
-        Some(Removed { slot, alone: !shared })
+        Some(Removed { slot, alone: !shares_entry })
     }
 
     /// All messages, by id.

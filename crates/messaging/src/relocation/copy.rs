@@ -86,9 +86,11 @@ impl Relocation {
     /// Copies the live records of the next source.
     pub fn copy(&mut self, index: Index, payload: &[u8]) {
         let Self { plan, origin, records, copied, .. } = self;
-        origin.get_or_insert_with(|| {
-            Relocate::decode(payload).map_or(index, |earlier| earlier.command.origin)
-        });
+        if origin.is_none() {
+            // The origin stays the entry that first held the messages, even if they move again.
+            let earlier = Relocate::decode(payload);
+            *origin = Some(earlier.map_or(index, |earlier| earlier.command.origin));
+        }
         match plan {
             Plan::Single { messages, positions, .. } => {
                 while let Some(message) = messages.get(*copied).filter(|next| next.from == index)

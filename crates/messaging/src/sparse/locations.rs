@@ -77,6 +77,7 @@ pub(crate) trait MessageLocations {
             at += message.size.total();
         }
         destinations.released.dedup();
+        // An entry cannot be released if it also holds a live message before or after the run.
         let mut neighbors = self.locations_before(first.id).take(1).chain(live.take(1));
         if neighbors.any(|neighbor| destinations.released.contains(&neighbor.index)) {
             return Destinations::default();
@@ -140,14 +141,16 @@ impl Survivors {
     fn estimate(&self, command_bytes: u64, follows_gap: bool, missing_after: u64) -> u64 {
         let start = u64::from(self.first.at);
         let end = u64::from(self.last.at) + self.last.size.total();
-        let between = end.saturating_sub(start + self.bytes);
+        let dead_between = end.saturating_sub(start + self.bytes);
+        // The bytes before the first survivor that the commands of the survivors do not explain.
         let unexplained = start.saturating_sub(MIN_HEADER_BYTES + self.count * command_bytes);
         let max_removed = unexplained / command_bytes;
-        let before = if follows_gap && max_removed > 0 { unexplained } else { 0 };
-        if before + between >= self.bytes.max(CONCLUSIVE_BYTES) {
-            return before + between;
+        let dead_before = if follows_gap && max_removed > 0 { unexplained } else { 0 };
+        if dead_before + dead_between >= self.bytes.max(CONCLUSIVE_BYTES) {
+            return dead_before + dead_between;
         }
-        let after = missing_after.min(max_removed).saturating_mul(self.bytes / self.count);
-        between + before.max(after.min(MAX_GUESSED_BYTES))
+        let average_bytes = self.bytes / self.count;
+        let guessed_after = missing_after.min(max_removed).saturating_mul(average_bytes);
+        dead_between + dead_before.max(guessed_after.min(MAX_GUESSED_BYTES))
     }
 }

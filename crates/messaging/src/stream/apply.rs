@@ -239,7 +239,8 @@ impl Streams {
         if append.close {
             stream.closed = Some(Closed { by: append.producer });
         }
-        let (tail, closed) = (stream.tail, stream.is_closed());
+        let tail = stream.tail;
+        let closed = stream.is_closed();
         self.touched.push(path.clone());
         self.timers.set(path, expiry::at(lifetime, now));
         Ok(StreamDone::Appended { tail, closed })
@@ -304,7 +305,10 @@ fn check(stream: &Stream, append: &Append) -> Result<Option<StreamDone>, StreamR
     if let Some(closed) = &stream.closed {
         return on_closed(stream, closed, append).map(Some);
     }
-    let is_same_type = append.content_type.as_ref().is_none_or(|it| has_media_type(stream, it));
+    let is_same_type = append
+        .content_type
+        .as_ref()
+        .is_none_or(|content_type| has_media_type(stream, content_type));
     if append.bytes != 0 && !is_same_type {
         return Err(StreamRejection::ContentType { stream: stream.config.content_type.clone() });
     }

@@ -206,14 +206,15 @@ impl Stream {
     #[must_use]
     pub fn from(&self, from: Position, bytes: u64) -> Vec<Piece> {
         let mut found: Vec<Piece> = Vec::new();
-        if self.tail.appends <= from.appends {
+        if from.appends >= self.tail.appends {
             return found;
         }
         // Find the last piece that starts at or before `from`.
-        let mut at = match self.pieces.binary_search_by_key(&from.appends, |it| it.start.appends) {
-            Ok(at) => at,
-            Err(after) => after.saturating_sub(1),
-        };
+        let mut at =
+            match self.pieces.binary_search_by_key(&from.appends, |piece| piece.start.appends) {
+                Ok(at) => at,
+                Err(after) => after.saturating_sub(1),
+            };
         while let Some(piece) = self.pieces.get(at)
             && (found.is_empty() || piece.start.bytes.saturating_sub(from.bytes) < bytes)
         {
@@ -328,7 +329,8 @@ impl Streams {
     /// Captures the replicated state and returns a closure that encodes it, for use on another
     /// thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
-        let (state, first_append) = (self.state.clone(), self.first_append);
+        let state = self.state.clone();
+        let first_append = self.first_append;
         let deleted = self.deleted.clone();
         let requests = self.requests.clone();
         move || {
@@ -342,7 +344,8 @@ impl Streams {
     /// The current state, for a backup.
     #[must_use]
     pub fn export(&self) -> Export {
-        let (state, first_append) = (self.state.clone(), self.first_append);
+        let state = self.state.clone();
+        let first_append = self.first_append;
         Export::new(self.retained(), move |writer| match first_append {
             0 => writer.serialize(&(snapshot::VERSION, state)),
             _ => writer.serialize(&(snapshot::WITH_GAPS, state, first_append)),
@@ -352,11 +355,17 @@ impl Streams {
     /// Replaces the state with a snapshot.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
         let (requests, snapshot) = RequestResults::split_from(snapshot)?;
-        (self.state, self.first_append, self.deleted) =
+        let (state, first_append, deleted) =
             match snapshot::decode_version(snapshot::WITH_GAPS, snapshot)? {
                 Some(with_gaps) => with_gaps,
-                None => snapshot::decode(snapshot).map(|(state, deleted)| (state, 0, deleted))?,
+                None => {
+                    let (state, deleted) = snapshot::decode(snapshot)?;
+                    (state, 0, deleted)
+                }
             };
+        self.state = state;
+        self.first_append = first_append;
+        self.deleted = deleted;
         self.requests = requests;
         self.live = Ranges::default();
         self.timers = ExpiryTimers::default();

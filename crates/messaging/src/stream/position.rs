@@ -31,13 +31,15 @@ impl std::str::FromStr for Position {
     type Err = InvalidPosition;
 
     fn from_str(text: &str) -> Result<Self, InvalidPosition> {
-        let half = |text: &str| {
+        let parse_number = |text: &str| {
             let is_number = text.len() == DIGITS && text.bytes().all(|byte| byte.is_ascii_digit());
-            is_number.then(|| text.parse().ok()).flatten()
+            if !is_number {
+                return Err(InvalidPosition);
+            }
+            text.parse::<u64>().map_err(|_| InvalidPosition)
         };
         let (appends, bytes) = text.split_once('_').ok_or(InvalidPosition)?;
-        let (appends, bytes) = half(appends).zip(half(bytes)).ok_or(InvalidPosition)?;
-        Ok(Self { appends, bytes })
+        Ok(Self { appends: parse_number(appends)?, bytes: parse_number(bytes)? })
     }
 }
 
@@ -54,7 +56,8 @@ mod tests {
             b in (0_u64..9_999_999_999_999_999, 0_u64..9_999_999_999_999_999),
         ) {
             let position = |(appends, bytes)| Position { appends, bytes };
-            let (a, b) = (position(a), position(b));
+            let a = position(a);
+            let b = position(b);
             prop_assert_eq!(a.to_string().parse(), Ok(a));
             prop_assert_eq!(a.to_string().cmp(&b.to_string()), a.cmp(&b));
         }

@@ -32,7 +32,9 @@ impl Streams {
             let create = StreamCommand::Create { path: path.clone(), config, closed: false };
             let _exists = self.apply(index, &frame::encode_with(0, &create, &[]));
         }
-        if let Some((stream, producer)) = self.state.streams.get_mut(&path).zip(producer)
+        // Record the producer's previous request, so that this one has the expected number.
+        if let Some(stream) = self.state.streams.get_mut(&path)
+            && let Some(producer) = producer
             && let Some(seq) = producer.seq.checked_sub(1)
         {
             Arc::make_mut(stream).producers.record(&Producer { seq, ..producer });

@@ -25,9 +25,9 @@ impl Streams {
             return false;
         }
         let has_expired = self.state.streams.contains_key(path);
-        has_expired
-            || self.deleted.may_contain(path.as_str())
-            || self.first_append == 0 && Catalog::follows_lost_history(group)
+        let may_have_been_deleted = self.deleted.may_contain(path.as_str());
+        let may_have_been_lost = self.first_append == 0 && Catalog::follows_lost_history(group);
+        has_expired || may_have_been_deleted || may_have_been_lost
     }
 
     /// Applies an entry that is not a [`StreamCommand`](super::StreamCommand).
@@ -60,11 +60,15 @@ impl Stream {
         if position.appends >= self.tail.appends {
             return position;
         }
-        let found = self.pieces.binary_search_by_key(&position.appends, |it| it.start.appends);
+        let found =
+            self.pieces.binary_search_by_key(&position.appends, |piece| piece.start.appends);
         let Err(after) = found else { return position };
-        let before = after.checked_sub(1).map(|before| &self.pieces[before]);
-        if before.is_some_and(|it| position.appends < it.start.appends + u64::from(it.count)) {
-            return position;
+        if after > 0 {
+            let previous = &self.pieces[after - 1];
+            let previous_end = previous.start.appends + u64::from(previous.count);
+            if position.appends < previous_end {
+                return position;
+            }
         }
         self.pieces.get(after).map_or(self.tail, |piece| piece.start)
     }

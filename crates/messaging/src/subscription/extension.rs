@@ -146,7 +146,9 @@ impl Subscription {
     /// Removes the redriven messages of lost entries before an export, and returns their offsets.
     pub(crate) fn remove_redriven(&mut self, is_lost: &dyn Fn(Index) -> bool) -> Vec<Offset> {
         let mut offsets = Vec::new();
-        for (id, message) in self.extension.redriven.extract_if(.., |_, it| is_lost(it.index)) {
+        for (id, message) in
+            self.extension.redriven.extract_if(.., |_, message| is_lost(message.index))
+        {
             self.progress.remove(&id);
             self.extension.dead_bytes.release(message.index);
             offsets.push(message.offset);
@@ -191,6 +193,7 @@ impl Subscription {
 
 impl RedrivenMessage {
     pub(super) fn spec(&self, ordered_by_key: bool) -> Spec {
-        Spec { group: self.key_hash.filter(|_| ordered_by_key), ..Spec::default() }
+        let group = if ordered_by_key { self.key_hash } else { None };
+        Spec { group, ..Spec::default() }
     }
 }

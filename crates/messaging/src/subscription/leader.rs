@@ -77,7 +77,9 @@ impl SubscriptionLeader<'_> {
         let mut taken = self.subscription.local.dispatcher.take(max, per_group, until, epoch);
         let mut feed = None;
         if needs_scan {
-            feed = (taken.len() < max).then(|| self.next_scan()).flatten();
+            if taken.len() < max {
+                feed = self.next_scan();
+            }
         } else {
             while taken.len() < max
                 && let Some(offset) = self.next_fresh()
@@ -98,9 +100,10 @@ impl SubscriptionLeader<'_> {
         if self.epoch.is_none() || scan < scanned.start {
             return;
         }
-        let mut full = BTreeSet::new();
+        // The keys of which this scan could not track every message.
+        let mut blocked_keys = BTreeSet::new();
         for message in found {
-            let is_new = scan <= message.offset;
+            let is_new = message.offset >= scan;
             if self.subscription.is_settled(message.offset) {
                 continue;
             }
@@ -114,7 +117,7 @@ impl SubscriptionLeader<'_> {
             let dispatcher = &mut self.subscription.local.dispatcher;
             match message.group {
                 _ if dispatcher.knows(message.offset) => (),
-                Some(key) => self.track_keyed(key, message.offset, &scanned, &mut full),
+                Some(key) => self.track_keyed(key, message.offset, &scanned, &mut blocked_keys),
                 None if is_new => dispatcher.add(message.offset, Spec::default()),
                 None => (),
             }
@@ -122,31 +125,39 @@ impl SubscriptionLeader<'_> {
         let earliest = self.offsets.earliest;
         let LocalState { scan, deferred, .. } = &mut self.subscription.local;
         *scan = (*scan).max(scanned.end);
-        deferred.retain(|key, first| {
-            if !full.contains(key) && scanned.contains(&earliest.max(*first)) {
-                *first = scanned.end;
+        for (key, first_deferred) in deferred.iter_mut() {
+            // The scan has tracked all deferred messages of this key in its range.
+            if !blocked_keys.contains(key) && scanned.contains(&earliest.max(*first_deferred)) {
+                *first_deferred = scanned.end;
             }
-            *first < *scan
-        });
+        }
+        // A key that has caught up with the scan position has no deferred messages left.
+        deferred.retain(|_, first_deferred| *first_deferred < *scan);
     }
 
-    /// Tracks a keyed message, or defers it and adds the key to `full` if the key is at its quota
-    /// or has an earlier deferred message.
+    /// Tracks a keyed message, or defers it and adds the key to `blocked_keys` if the key is at its
+    /// quota or has an earlier deferred message.
     fn track_keyed(
         &mut self,
         key: u64,
         offset: u64,
         scanned: &Range<u64>,
-        full: &mut BTreeSet<u64>,
+        blocked_keys: &mut BTreeSet<u64>,
     ) {
         let key_quota =
             if self.subscription.has_redriven_with_key(key) { 0 } else { self.key_quota() };
         let LocalState { dispatcher, deferred, scan, .. } = &mut self.subscription.local;
-        let first = deferred.get(&key).map(|first| self.offsets.earliest.max(*first));
-        let comes_next = first.map_or(*scan <= offset, |first| scanned.start <= first);
+        // The messages of a key are tracked in order, so this one must not overtake a deferred one.
+        let comes_next = match deferred.get(&key) {
+            Some(first_deferred) => scanned.start <= self.offsets.earliest.max(*first_deferred),
+            None => offset >= *scan,
+        };
         if comes_next && dispatcher.len_of(key) < key_quota {
             dispatcher.add(offset, Spec { group: Some(key), ..Spec::default() });
-        } else if full.insert(key) && comes_next {
+            return;
+        }
+        let is_newly_blocked = blocked_keys.insert(key);
+        if is_newly_blocked && comes_next {
             deferred.insert(key, offset);
         }
     }
@@ -275,7 +286,7 @@ impl SubscriptionLeader<'_> {
                 true => from,
                 false => self.subscription.unsettled(from, self.offsets),
             };
-            if self.offsets.next <= offset {
+            if offset >= self.offsets.next {
                 self.subscription.local.scan = scan.max(self.offsets.next);
                 return None;
             }

@@ -244,7 +244,7 @@ impl Subscription {
     pub(crate) fn apply_delivered(
         &mut self,
         delivered: &Delivered,
-        own: Option<Epoch>,
+        own_epoch: Option<Epoch>,
         offsets: Offsets<'_>,
     ) {
         if delivered.generation != self.generation {
@@ -254,7 +254,8 @@ impl Subscription {
             if self.is_pending(*offset, offsets) {
                 self.count_redelivery(*offset, progress.attempts);
                 let progress = progress.following(self.progress.get(offset));
-                if Some(progress.epoch) != own {
+                // The leader that wrote the report already has this progress in its dispatcher.
+                if Some(progress.epoch) != own_epoch {
                     self.local.restore(*offset, &progress);
                 }
                 self.progress.insert(*offset, progress);
@@ -274,35 +275,49 @@ impl Subscription {
         settle: &Settle,
         offsets: Offsets<'_>,
     ) -> Vec<SettleReply> {
-        let replies = settle.items.iter().map(|(offset, delivery)| {
-            let ignores_seeks = mutants::is(Mutant::SeekIgnored);
-            if settle.generation != self.generation && !ignores_seeks {
-                return SettleReply::Late;
-            }
-            if !self.is_pending(*offset, offsets) {
-                return SettleReply::Unknown;
-            }
-            if is_superseded(*delivery, self.attempts(*offset)) {
-                return SettleReply::Late;
-            }
-            self.count_redelivery(*offset, *delivery);
-            self.progress.remove(offset);
-            self.local.dispatcher.forget(*offset);
-            if *offset >= FIRST_REDRIVEN_ID {
-                self.extension.remove_redriven(*offset);
+        let ignores_seeks = mutants::is(Mutant::SeekIgnored);
+        let precedes_seek = settle.generation != self.generation && !ignores_seeks;
+        let mut replies = Vec::with_capacity(settle.items.len());
+        for (offset, delivery) in &settle.items {
+            let reply = if precedes_seek {
+                SettleReply::Late
             } else {
-                self.settle_all(*offset, *offset, offsets);
-            }
-            match settle.why {
-                SettleReason::Acked => self.counters.acked += 1,
-                SettleReason::DeadLettered => self.counters.dead_lettered += 1,
-                SettleReason::Discarded => self.counters.discarded += 1,
-            }
-            SettleReply::Settled
-        });
-        let replies = replies.collect();
+                self.settle_one(settle.why, *offset, *delivery, offsets)
+            };
+            replies.push(reply);
+        }
         self.raise_floor(self.floor, offsets);
         replies
+    }
+
+    /// Settles and counts a message, unless it was delivered again after `delivery`.
+    fn settle_one(
+        &mut self,
+        reason: SettleReason,
+        offset: u64,
+        delivery: u32,
+        offsets: Offsets<'_>,
+    ) -> SettleReply {
+        if !self.is_pending(offset, offsets) {
+            return SettleReply::Unknown;
+        }
+        if is_superseded(delivery, self.attempts(offset)) {
+            return SettleReply::Late;
+        }
+        self.count_redelivery(offset, delivery);
+        self.progress.remove(&offset);
+        self.local.dispatcher.forget(offset);
+        if offset >= FIRST_REDRIVEN_ID {
+            self.extension.remove_redriven(offset);
+        } else {
+            self.settle_all(offset, offset, offsets);
+        }
+        match reason {
+            SettleReason::Acked => self.counters.acked += 1,
+            SettleReason::DeadLettered => self.counters.dead_lettered += 1,
+            SettleReason::Discarded => self.counters.discarded += 1,
+        }
+        SettleReply::Settled
     }
 
     pub(crate) fn seek(&mut self, to: u64) {

@@ -62,7 +62,10 @@ impl History {
         *self.tried.entry(id).or_default() += 1;
         let earlier = group.and_then(|group| self.groups.get(&group));
         let earlier = earlier.into_iter().flat_map(|ids| ids.range(..id));
-        match earlier.copied().find(|it| !self.settled.contains(it) && !others.contains(it)) {
+        match earlier
+            .copied()
+            .find(|other| !self.settled.contains(other) && !others.contains(other))
+        {
             Some(other) => Err(format!("message {id} overtook {other} of its group")),
             None => Ok(()),
         }

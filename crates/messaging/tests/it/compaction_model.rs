@@ -34,7 +34,9 @@ impl PartitionHost {
             .iter()
             .zip(sizes)
             .map(|((number, _), size)| KeyedRecord { key: key(*number), size: *size });
-        let (idempotency_key, producer, keyed) = (None, None, keyed.collect());
+        let idempotency_key = None;
+        let producer = None;
+        let keyed = keyed.collect();
         let command = PartitionCommand::PublishKeyed { idempotency_key, producer, records: keyed };
         self.append(frame::encode(self.now, &command, &records))
     }
@@ -109,7 +111,8 @@ impl Model {
             self.messages[at].is_removed |= is_superseded || is_expired || message.at_ms < oldest;
         }
         let live = |message: &&mut Message| !message.is_removed;
-        let mut bytes: u64 = self.messages.iter_mut().filter(live).map(|it| it.bytes).sum();
+        let mut bytes: u64 =
+            self.messages.iter_mut().filter(live).map(|message| message.bytes).sum();
         for message in self.messages.iter_mut().filter(live) {
             if self.retention.bytes.is_none_or(|max| bytes <= max) {
                 break;
@@ -145,7 +148,10 @@ impl Model {
         let first = self.live().next().map_or(next, |(offset, _)| offset);
         prop_assert_eq!((partition.earliest().0, partition.next().0), (first, next));
         prop_assert_eq!(partition.messages(), self.live().count() as u64);
-        prop_assert_eq!(partition.bytes(), self.live().map(|(_, it)| it.bytes).sum::<u64>());
+        prop_assert_eq!(
+            partition.bytes(),
+            self.live().map(|(_, message)| message.bytes).sum::<u64>()
+        );
         // A log entry is retained as long as any of its messages is live.
         let mut entries: Vec<u64> = self.live().map(|(_, message)| message.index).collect();
         entries.dedup();
@@ -153,14 +159,18 @@ impl Model {
         let pinned = relocation::record_bytes(&host.log, &entries);
         prop_assert_eq!(MessageStore::Partition(partition).pinned_bytes(), pinned);
         let retained = partition.retained().into_iter();
-        let retained: Vec<u64> = retained.flat_map(|it| it.start().0..=it.end().0).collect();
+        let retained: Vec<u64> =
+            retained.flat_map(|range| range.start().0..=range.end().0).collect();
         prop_assert_eq!(retained, entries);
         self.check_subscription(partition, next)
     }
 
     fn check_subscription(&self, partition: &Partition, next: u64) -> Result<(), TestCaseError> {
-        let unsettled: Vec<u64> =
-            self.live().filter(|(_, it)| !it.is_settled).map(|(offset, _)| offset).collect();
+        let unsettled: Vec<u64> = self
+            .live()
+            .filter(|(_, message)| !message.is_settled)
+            .map(|(offset, _)| offset)
+            .collect();
         prop_assert_eq!(partition.lag(SUBSCRIPTION), Some(unsettled.len() as u64));
         let subscription = partition.subscription(SUBSCRIPTION).unwrap();
         let floor = unsettled.first().copied().unwrap_or(next);
@@ -233,7 +243,8 @@ proptest! {
                     model.trim(host.now);
                 }
                 Step::Pull(max) => {
-                    let free = model.live().filter(|(_, it)| !it.is_settled && !it.is_in_flight);
+                    let unsettled = model.live().filter(|(_, message)| !message.is_settled);
+                    let free = unsettled.filter(|(_, message)| !message.is_in_flight);
                     let free: Vec<u64> = free.map(|(offset, _)| offset).take(max).collect();
                     let pulled = host.pull(max, |_| unreachable!("nothing is filtered"));
                     let pulled: Vec<u64> = pulled.into_iter().map(|(offset, _)| offset).collect();
@@ -243,7 +254,8 @@ proptest! {
                     }
                 }
                 Step::Ack(pick) => {
-                    let in_flight = (0..).zip(&mut model.messages).filter(|(_, it)| it.is_in_flight);
+                    let messages = (0..).zip(&mut model.messages);
+                    let in_flight = messages.filter(|(_, message)| message.is_in_flight);
                     let mut in_flight: Vec<(u64, &mut Message)> = in_flight.collect();
                     if in_flight.is_empty() {
                         continue;
@@ -253,7 +265,8 @@ proptest! {
                     let is_live = !message.is_removed;
                     let settled = if is_live { SettleReply::Settled } else { SettleReply::Unknown };
                     prop_assert_eq!(host.ack(*offset, 1), settled);
-                    (message.is_in_flight, message.is_settled) = (false, true);
+                    message.is_in_flight = false;
+                    message.is_settled = true;
                 }
                 Step::Seek(to) => {
                     let to = to.index(model.messages.len() + 1) as u64;
@@ -263,7 +276,8 @@ proptest! {
                     let reached = live.map_or(next, |(offset, _)| offset);
                     prop_assert_eq!(host.propose(&seek), PartitionReply::Sought(Offset(reached)));
                     for (offset, message) in (0..).zip(&mut model.messages) {
-                        (message.is_in_flight, message.is_settled) = (false, offset < to);
+                        message.is_in_flight = false;
+                        message.is_settled = offset < to;
                     }
                 }
                 Step::Relocate => {
@@ -273,7 +287,9 @@ proptest! {
                 }
                 Step::Restore => {
                     host.restore();
-                    model.messages.iter_mut().for_each(|message| message.is_in_flight = false);
+for message in &mut model.messages {
+message.is_in_flight = false;
+}
                 }
             }
             model.check(&host)?;
@@ -295,7 +311,9 @@ proptest! {
         steps in proptest::collection::vec((0_u32..5, 0..2 * SUPERSEDED_MS, 0_usize..3), 1..200),
     ) {
         let mut host = PartitionHost::new();
-        let (mut newest, mut seen, mut position) = (BTreeMap::new(), BTreeMap::new(), 0);
+        let mut newest = BTreeMap::new();
+        let mut seen = BTreeMap::new();
+        let mut position = 0;
         let mut keys = Vec::new();
         let mut read = |host: &PartitionHost, keys: &[u32], max: usize| {
             let live = host.live().into_iter().filter(|(offset, _)| position <= *offset);

@@ -53,7 +53,8 @@ pub(crate) fn stale_report_does_not_lower_delivery_count() {
     host.receive(1);
     let mut progress = host.queue.take_progress(1);
     host.propose(&QueueCommand::Delivered { progress: progress.clone() });
-    progress[0].1.attempts = 1;
+    let (_, reported) = &mut progress[0];
+    reported.attempts = 1;
     host.propose(&QueueCommand::Delivered { progress });
     host.restart();
     host.now += 10_000_000;

@@ -144,8 +144,9 @@ impl PartitionHost {
             match pulled.feed {
                 Some(range) if pulled.taken.is_empty() => {
                     let keyed = self.partition.keyed();
-                    let is_live =
-                        |offset: &u64| keyed.is_none_or(|it| it.get(Offset(*offset)).is_some());
+                    let is_live = |offset: &u64| {
+                        keyed.is_none_or(|keyed| keyed.get(Offset(*offset)).is_some())
+                    };
                     let found: Vec<_> = range.clone().filter(is_live).map(&classify).collect();
                     let mut leading = self.partition.subscription_mut(SUBSCRIPTION).unwrap();
                     leading.feed(range, &found);
@@ -215,7 +216,9 @@ fn check_offsets(steps: Vec<Step>, retention: Retention) -> TestCaseResult {
                 host.published.extend(first..first + count as u64);
                 appended.extend(host.sizes().into_iter().map(|bytes| (bytes, host.now)));
                 let payload = host.log.last().expect("it was published").clone();
-                results.extend(key.map(|key| (key, (published, payload))));
+                if let Some(key) = key {
+                    results.insert(key, (published, payload));
+                }
             }
             Step::Wait(ms) => host.now += ms,
             Step::Trim => {
@@ -226,7 +229,8 @@ fn check_offsets(steps: Vec<Step>, retention: Retention) -> TestCaseResult {
                 host.propose(&PartitionCommand::DeleteSubscription { id: SUBSCRIPTION });
             }
         }
-        let (earliest, next) = (host.partition.earliest().0, host.partition.next().0);
+        let earliest = host.partition.earliest().0;
+        let next = host.partition.next().0;
         prop_assert_eq!(next, host.published.len() as u64);
         for offset in earliest..next {
             prop_assert_eq!(host.read(offset), Some(offset));

@@ -23,7 +23,9 @@ impl Cluster {
     fn new(brokers: u64, zones: u64) -> Self {
         let catalog = Catalog::default();
         let mut cluster = Self { catalog, now: 1_000_000, zones, moves: 0 };
-        (1..=brokers).for_each(|node| cluster.announce(node));
+        for node in 1..=brokers {
+            cluster.announce(node);
+        }
         cluster
     }
 
@@ -146,7 +148,7 @@ impl Cluster {
             let all: BTreeSet<_> = active_brokers.iter().map(|node| node.0 % self.zones).collect();
             prop_assert_eq!(zones.len(), nodes.len().min(all.len()), "{:?}", nodes);
             let in_zone_of = |node: &NodeId| {
-                nodes.iter().filter(|it| it.0 % self.zones == node.0 % self.zones).count()
+                nodes.iter().filter(|other| other.0 % self.zones == node.0 % self.zones).count()
             };
             let fullest = nodes.iter().map(in_zone_of).max().unwrap();
             let mut spare = active_brokers.iter().filter(|node| !nodes.contains(node));

@@ -193,7 +193,9 @@ impl Model {
     fn expected_ack(&mut self, id: u64, delivery: u32) -> SettleReply {
         match self.get(id) {
             None => SettleReply::Unknown,
-            Some(it) if it.in_flight_until.is_some() && it.deliveries == delivery => {
+            Some(message)
+                if message.in_flight_until.is_some() && message.deliveries == delivery =>
+            {
                 SettleReply::Settled
             }
             Some(_) => SettleReply::Late,
@@ -247,15 +249,20 @@ impl Harness {
         self.host.queue.advance(now);
         match step {
             Step::Send { priority, group, delay_ms, ttl_ms, count } => {
-                let (priority, group, delay_ms, ttl_ms) = (*priority, *group, *delay_ms, *ttl_ms);
+                let priority = *priority;
+                let group = *group;
+                let delay_ms = *delay_ms;
+                let ttl_ms = *ttl_ms;
                 let outgoing =
                     Outgoing { priority, group, delay_ms, ttl_ms, ..Outgoing::default() };
                 self.send(&outgoing, *count);
             }
             Step::Receive { max } => {
                 let receipts = self.host.receive(*max);
-                let taken: Vec<_> =
-                    receipts.iter().map(|it| (it.taken.id, it.taken.delivery)).collect();
+                let taken: Vec<_> = receipts
+                    .iter()
+                    .map(|receipt| (receipt.taken.id, receipt.taken.delivery))
+                    .collect();
                 assert_eq!(taken, self.model.receive(*max));
                 for receipt in &receipts {
                     assert_eq!(self.host.body(receipt), receipt.taken.id);
@@ -360,7 +367,8 @@ impl Harness {
             |message: &ModelMessage| self.host.queue.get(MessageId(message.id)).unwrap().index.0;
         let live: BTreeSet<u64> = self.model.messages.iter().map(index).collect();
         let retained = self.host.queue.retained().into_iter();
-        let retained: Vec<u64> = retained.flat_map(|it| it.start().0..=it.end().0).collect();
+        let retained: Vec<u64> =
+            retained.flat_map(|range| range.start().0..=range.end().0).collect();
         assert_eq!(retained, Vec::from_iter(live));
         for message in &self.model.messages {
             let stored = self.host.queue.get(MessageId(message.id)).unwrap();
@@ -389,7 +397,9 @@ pub(crate) fn check() {
     let cases = (settings(), proptest::collection::vec(step(), 1..60));
     crate::mutants::model(&cases, |(settings, steps)| {
         let mut harness = Harness::new(settings);
-        steps.iter().for_each(|step| harness.run(step));
+        for step in steps.iter() {
+            harness.run(step);
+        }
         Ok(())
     });
 }

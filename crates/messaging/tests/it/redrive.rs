@@ -37,8 +37,10 @@ struct Run {
 
 impl Run {
     fn new(seed: u64, bug: Bug) -> Self {
-        let (dead, target) = (QueueHost::new(), QueueHost::new());
-        let (sent, acked) = (BTreeMap::new(), BTreeSet::new());
+        let dead = QueueHost::new();
+        let target = QueueHost::new();
+        let sent = BTreeMap::new();
+        let acked = BTreeSet::new();
         Self { rng: Rng::new(seed), dead, target, sent, acked, bug }
     }
 
@@ -71,7 +73,8 @@ impl Run {
     /// Consumes some dead letters manually.
     fn consume(&mut self) {
         for receipt in self.dead.receive(3) {
-            let (body, id) = (self.dead.body(&receipt), self.dead.ack_id(&receipt));
+            let body = self.dead.body(&receipt);
+            let id = self.dead.ack_id(&receipt);
             if self.rng.chance(1, 2) && self.dead.ack(&id) == SettleReply::Settled {
                 self.acked.insert(body);
             }
@@ -242,7 +245,9 @@ fn redrive_respects_rate_and_maximum_and_can_be_cancelled() {
         };
         let moved: Vec<_> = batch.messages.iter().map(|(id, n, _)| (id.0, *n)).collect();
         let through = batch.through;
-        let (left, reason, failed) = (0, None, false);
+        let left = 0;
+        let reason = None;
+        let failed = false;
         let step = MoveStep { task: batch.task, moved, left, reason, through, failed };
         host.propose(&QueueCommand::AdvanceMove(step));
         let elapsed = host.now - start;

@@ -119,7 +119,8 @@ pub(crate) fn partition_state_depends_only_on_log() {
         let mut rng = Rng::new(seed);
         let mut host = PartitionHost::new();
         host.subscribe(SubscriptionConfig::default(), Position::Earliest);
-        let (mut in_flight, mut seq) = (Vec::new(), 0);
+        let mut in_flight = Vec::new();
+        let mut seq = 0;
         for _ in 0..120 {
             host.now += rng.range(0..3_000);
             match rng.range(0..6) {

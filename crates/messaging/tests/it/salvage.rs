@@ -61,7 +61,8 @@ impl Log {
     }
 
     fn salvage(&self, kind: &Kind) -> (Vec<u8>, Vec<String>) {
-        let (salvaged, mut snapshot) = (salvage::group(kind, self, NOW).unwrap(), Vec::new());
+        let salvaged = salvage::group(kind, self, NOW).unwrap();
+        let mut snapshot = Vec::new();
         let mut write = |part: messaging::export::StatePart| {
             snapshot.extend(part.into_bytes());
             Ok(())
@@ -77,13 +78,14 @@ impl Log {
         let mut partition = Partition::new();
         partition.restore(&snapshot).unwrap();
         let spans = partition.spans().from(Offset(0), 9);
-        (spans.iter().map(|it| (it.first.0, it.count, it.first_index.0)).collect(), lost)
+        (spans.iter().map(|span| (span.first.0, span.count, span.first_index.0)).collect(), lost)
     }
 }
 
 #[test]
 fn publish_lost_below_snapshot_leaves_exact_gap() {
-    let (mut log, mut partition) = (Log::of_publishes(), Partition::new());
+    let mut log = Log::of_publishes();
+    let mut partition = Partition::new();
     for (index, payload) in &log.entries {
         partition.apply(*index, payload);
     }
@@ -103,7 +105,9 @@ fn append_lost_below_snapshot_keeps_positions_of_others() {
     let path = || "s".parse().unwrap();
     let mut log = Log::new(|number| {
         let config = StreamConfig { content_type: "a/b".into(), lifetime: Lifetime::Unbounded };
-        let (content_type, seq, producer) = (None, None, None);
+        let content_type = None;
+        let seq = None;
+        let producer = None;
         let command = match number {
             0 => StreamCommand::Create { path: path(), config, closed: false },
             _ => StreamCommand::Append { path: path(), content_type, seq, producer, close: false },

@@ -64,7 +64,8 @@ impl Run {
         host.propose(&QueueCommand::Configure { version: 1, config });
         let mut rng = Rng::new(seed);
         let turbulence = if rng.chance(1, 2) { 20 } else { 24 };
-        let (history, in_flight) = (History::default(), Vec::new());
+        let history = History::default();
+        let in_flight = Vec::new();
         Self { rng, host, history, in_flight, next_body: 1, turbulence, bug }
     }
 

@@ -201,7 +201,9 @@ impl World {
                 self.machine = restored;
                 self.machine.lead(Epoch(2));
                 self.machine.overdue(now, 0);
-                self.model.values_mut().for_each(|model| model.touch(now));
+                for model in self.model.values_mut() {
+                    model.touch(now);
+                }
             }
         }
         self.check()
@@ -223,7 +225,9 @@ impl World {
         }
         let appends = if body.is_empty() { Vec::new() } else { vec![body.to_vec()] };
         let closed = closed.then_some(None);
-        let (seq, accepted, due) = (None, Vec::new(), None);
+        let seq = None;
+        let accepted = Vec::new();
+        let due = None;
         let mut model = ModelStream { text, lifetime, appends, closed, seq, accepted, due };
         model.touch(self.now);
         let tail = model.tail();
@@ -296,7 +300,8 @@ impl World {
     /// Reads every stream from every position, using only retained entries.
     fn check(&self) -> Result<(), TestCaseError> {
         let retained = self.machine.retained();
-        let (mut live, mut seen) = (0, 0);
+        let mut live = 0;
+        let mut seen = 0;
         for at in 0..3 {
             let stream = self.machine.get(&path(at), self.now);
             let model = self

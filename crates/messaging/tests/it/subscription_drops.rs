@@ -28,7 +28,9 @@ struct Group {
 
 fn records(count: usize) -> Records {
     let mut records = Records::default();
-    (0..count).for_each(|_| records.push(&Envelope::default(), b"body"));
+    for _ in 0..count {
+        records.push(&Envelope::default(), b"body");
+    }
     records
 }
 
@@ -36,7 +38,9 @@ impl Group {
     fn subscribed(config: &SubscriptionConfig) -> Self {
         let mut group = Self::default();
         for id in [ID, OTHER] {
-            let (name, config, start) = ("s".parse().unwrap(), config.clone(), Position::Earliest);
+            let name = "s".parse().unwrap();
+            let config = config.clone();
+            let start = Position::Earliest;
             group.run(&PartitionCommand::PutSubscription { id, name, version: 1, config, start });
         }
         group.partition.lead(Epoch(1));
@@ -79,7 +83,9 @@ impl Group {
     /// Redrives the dead letters with these ids, all from offset 0. Returns how many were accepted.
     fn redrive(&mut self, ids: Range<u64>) -> u64 {
         let records = records(ids.clone().count());
-        let (offset, key_hash, size) = (Offset(0), KEY_HASH, records.sizes[0]);
+        let offset = Offset(0);
+        let key_hash = KEY_HASH;
+        let size = records.sizes[0];
         let letters = ids.map(|id| DeadLetter { id: MessageId(id), offset, key_hash, size });
         let redrive = Redrive { subscription: ID, queue_group: 9, letters: letters.collect() };
         match self.apply(&ExtensionCommand::Redrive(redrive).payload(self.now, &records)) {
@@ -157,7 +163,9 @@ fn retention_counts_unsettled_messages_of_each_subscription_across_restart() {
     let mut group = Group::upgraded();
     group.publish(5);
     group.pull(ID);
-    [0, 3].into_iter().for_each(|offset| group.settle(SettleReason::Acked, offset));
+    for offset in [0, 3] {
+        group.settle(SettleReason::Acked, offset);
+    }
     group.limit_bytes(1);
     group.restart();
     assert_eq!((group.drops(ID).retention, group.drops(OTHER).retention), (3, 5));
@@ -178,7 +186,9 @@ fn compacted_partition_counts_compaction_and_retention_separately() {
     let stored = records(5);
     let keyed =
         [1, 1, 1, 1, 2].map(|key| KeyedRecord { key: Key([key; 16]), size: stored.sizes[0] });
-    let (idempotency_key, producer, records) = (None, None, keyed.to_vec());
+    let idempotency_key = None;
+    let producer = None;
+    let records = keyed.to_vec();
     let publish = PartitionCommand::PublishKeyed { idempotency_key, producer, records };
     group.apply(&frame::encode(0, &publish, &stored));
     group.settle(SettleReason::Acked, 1);
@@ -239,7 +249,8 @@ fn redriven_message_in_flight_blocks_newer_messages_of_its_key() {
 
 #[test]
 fn redrive_beyond_limit_accepts_only_leading_dead_letters() {
-    let (mut group, max) = (Group::upgraded(), MAX_REDRIVEN as u64);
+    let mut group = Group::upgraded();
+    let max = MAX_REDRIVEN as u64;
     assert_eq!(group.redrive(0..max + 5), max);
     assert_eq!(group.partition.lag(ID), Some(max));
 }
@@ -268,7 +279,8 @@ fn export_keeps_message_that_was_redriven_and_dead_lettered_during_backup() {
 #[test]
 fn purge_entry_has_stable_encoding_and_needs_version_8() {
     let mut purge = Purge::before(Offset(3));
-    (purge.span_bytes, purge.at_ms) = (4, 5);
+    purge.span_bytes = 4;
+    purge.at_ms = 5;
     let payload = ExtensionCommand::Purge(purge).payload(2, &Records::default());
     assert_eq!(payload[..], [8, 2, 0, 0, 0, 0, 0, 0, 0, 126, 2, 3, 4, 5]);
     assert_eq!(frame::needed(&payload), 8);

@@ -47,7 +47,8 @@ impl Catalog {
         if self.state.forgotten.contains(&node) {
             return Err(CatalogRejection::Forgotten(node));
         }
-        let (version, min) = (*version, self.state.min_version);
+        let version = *version;
+        let min = self.state.min_version;
         if version < min {
             return Err(CatalogRejection::TooOld { version, min });
         }
@@ -63,8 +64,8 @@ impl Catalog {
     /// Raises the cluster version to the newest one that all brokers support. It never decreases,
     /// because commands of that version may already be in the log.
     fn raise_version(&mut self) {
-        let all = self.state.brokers.values().map(|broker| broker.announced.version).min();
-        self.state.min_version = self.state.min_version.max(all.unwrap_or(0));
+        let lowest = self.state.brokers.values().map(|broker| broker.announced.version).min();
+        self.state.min_version = self.state.min_version.max(lowest.unwrap_or(0));
     }
 
     pub(super) fn set_up(&mut self, node: NodeId, up: bool) -> CatalogReply {
@@ -72,16 +73,22 @@ impl Catalog {
         self.change_broker(node, |broker| {
             let differs = broker.up != up;
             if differs {
-                (broker.up, broker.since_ms) = (up, now);
+                broker.up = up;
+                broker.since_ms = now;
             }
             differs
         })
     }
 
-    pub(super) fn set_draining(&mut self, node: NodeId, on: bool) -> CatalogReply {
-        self.change_broker(node, |broker| std::mem::replace(&mut broker.draining, on) != on)
+    pub(super) fn set_draining(&mut self, node: NodeId, draining: bool) -> CatalogReply {
+        self.change_broker(node, |broker| {
+            let differs = broker.draining != draining;
+            broker.draining = draining;
+            differs
+        })
     }
 
+    /// Modifies a broker. `change` returns true if it changed anything.
     fn change_broker(
         &mut self,
         node: NodeId,
@@ -176,7 +183,8 @@ mod tests {
     #[test]
     fn broker_is_removed_only_without_replicas_and_cannot_rejoin() {
         let mut catalog = with_brokers(1);
-        let (node, forget) = (NodeId(1), CatalogCommand::Forget { node: NodeId(1) });
+        let node = NodeId(1);
+        let forget = CatalogCommand::Forget { node };
         apply(&mut catalog, &put_queue("q", None)).unwrap();
         let rejected = apply(&mut catalog, &forget);
         assert_eq!(rejected, Err(CatalogRejection::StillNeeded { node, copies: 1 }));

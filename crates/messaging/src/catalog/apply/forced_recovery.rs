@@ -56,11 +56,16 @@ impl Catalog {
     }
 }
 
+/// Reduces a placement to the survivor's replica, or removes that replica if the group is lost.
 fn shrink(placement: &mut Placement, survivor: NodeId, is_usable: bool) {
     let continues = placement
         .replica(survivor)
         .is_some_and(|replica| placement.replicas.len() == 1 || (is_usable && !replica.damaged));
-    placement.replicas.retain(|replica| (replica.node == survivor) == continues);
+    if continues {
+        placement.replicas.retain(|replica| replica.node == survivor);
+    } else {
+        placement.replicas.retain(|replica| replica.node != survivor);
+    }
     placement.preferred = placement.replicas[0].node;
     placement.move_ = None;
     placement.left.clear();
@@ -74,7 +79,8 @@ mod tests {
 
     #[test]
     fn survivor_keeps_usable_groups_and_others_stay_on_removed_brokers() {
-        let (mut catalog, survivor) = (with_brokers(3), NodeId(1));
+        let mut catalog = with_brokers(3);
+        let survivor = NodeId(1);
         for name in ["kept", "lost"] {
             apply(&mut catalog, &put_queue(name, None)).unwrap();
         }
@@ -85,7 +91,7 @@ mod tests {
         assert!(catalog.groups()[&kept].nodes().eq([survivor]));
         assert_eq!(catalog.groups()[&kept].wanted, 3);
         assert_eq!(catalog.groups()[&lost].replicas.len(), 2);
-        assert_eq!(catalog.groups()[&lost].duty(survivor), None);
+        assert_eq!(catalog.groups()[&lost].start_mode(survivor), None);
         apply(&mut catalog, &put_queue("new", None)).unwrap();
         assert_eq!(catalog.queues()["new"].group.0, lost.0 + 1 + ID_GAP);
     }

@@ -96,16 +96,20 @@ impl Catalog {
 
     /// Lists the other queues and the subscriptions whose dead-letter queue is `queue`.
     fn dead_letter_users(&self, queue: &Name) -> Vec<String> {
-        let queues = self.state.queues.iter().filter(|(name, entry)| {
-            *name != queue && entry.config.dead_letter.as_ref() == Some(queue)
-        });
-        let subscriptions = self.state.topics.iter().flat_map(|(topic, entry)| {
-            entry.subscriptions.iter().map(move |(name, subscription)| (topic, name, subscription))
-        });
-        let subscriptions = subscriptions
-            .filter(|(.., entry)| entry.config.dead_letter.as_ref() == Some(queue))
-            .map(|(topic, name, _)| format!("topic/{topic}/subscription/{name}"));
-        queues.map(|(name, _)| format!("queue/{name}")).chain(subscriptions).collect()
+        let mut users = Vec::new();
+        for (name, entry) in &self.state.queues {
+            if name != queue && entry.config.dead_letter.as_ref() == Some(queue) {
+                users.push(format!("queue/{name}"));
+            }
+        }
+        for (topic, entry) in &self.state.topics {
+            for (name, subscription) in &entry.subscriptions {
+                if subscription.config.dead_letter.as_ref() == Some(queue) {
+                    users.push(format!("topic/{topic}/subscription/{name}"));
+                }
+            }
+        }
+        users
     }
 }
 
@@ -126,7 +130,7 @@ mod tests {
         assert!(catalog.leaving().is_empty());
         apply(&mut catalog, &put_queue("q", None)).unwrap();
         let second = catalog.queues()["q"].group;
-        assert!(CATALOG < first && first < second);
+        assert!(first > CATALOG && second > first);
     }
 
     #[test]

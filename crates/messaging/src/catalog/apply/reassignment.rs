@@ -73,16 +73,15 @@ impl Catalog {
         if !done && !moving.cancelled {
             return Err(CatalogRejection::NotCancelled(group));
         }
+        // A completed move leaves the source's replica behind, and a cancelled one the target's.
         let surplus = if done { moving.remove } else { moving.add };
         let generation = generation + 1;
         let mut replicas = placement.replicas.clone();
         if done {
             replicas.retain(|replica| Some(replica.node) != moving.remove);
-            replicas.extend(moving.add.map(|node| Replica {
-                node,
-                since: generation,
-                damaged: false,
-            }));
+            if let Some(node) = moving.add {
+                replicas.push(Replica { node, since: generation, damaged: false });
+            }
         }
         let preferred = self.preferred_among(&placement, &replicas);
         if let Some(node) = surplus {
@@ -178,14 +177,14 @@ mod tests {
         for reply in [Changed::Updated, Changed::Unchanged] {
             assert_eq!(apply(&mut catalog, &begin(group, 0, 2, 1)), Ok(reply));
         }
-        assert_eq!(catalog.groups()[&group].duty(NodeId(2)), Some(ReplicaStart::Join));
+        assert_eq!(catalog.groups()[&group].start_mode(NodeId(2)), Some(ReplicaStart::Join));
         assert_eq!(catalog.load().of(NodeId(2)).replicas, 1);
         assert_eq!(apply(&mut catalog, &end(group, 0, true)), Ok(Changed::Unchanged));
         for reply in [Changed::Updated, Changed::Unchanged] {
             assert_eq!(apply(&mut catalog, &end(group, 1, true)), Ok(reply));
         }
         let placement = &catalog.groups()[&group];
-        assert_eq!((placement.preferred, placement.duty(NodeId(1))), (NodeId(2), None));
+        assert_eq!((placement.preferred, placement.start_mode(NodeId(1))), (NodeId(2), None));
         assert!(catalog.leaving()[&group].contains_key(&NodeId(1)) && catalog.moving().is_empty());
     }
 
@@ -217,7 +216,7 @@ mod tests {
         assert!(matches!(rejected, Err(CatalogRejection::NoMove { .. })));
         let started = apply_at(&mut catalog, COMEBACK_MS + 1, &begin(group, 2, 1, 0));
         assert_eq!(started, Ok(Changed::Updated));
-        assert_eq!(catalog.groups()[&group].duty(NodeId(1)), Some(ReplicaStart::Join));
+        assert_eq!(catalog.groups()[&group].start_mode(NodeId(1)), Some(ReplicaStart::Join));
     }
 
     #[test]

@@ -50,7 +50,8 @@ pub(in crate::catalog) fn put_queue(text: &str, dead_letter: Option<&str>) -> Ca
 }
 
 pub(in crate::catalog) fn put_topic(text: &str, partitions: Option<u32>) -> CatalogCommand {
-    let (retention, copies) = (Retention::default(), ReplicationFactor::default());
+    let retention = Retention::default();
+    let copies = ReplicationFactor::default();
     CatalogCommand::PutTopic { name: name(text), partitions, retention, copies }
 }
 

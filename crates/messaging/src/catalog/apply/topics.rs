@@ -21,29 +21,29 @@ impl Catalog {
         copies: ReplicationFactor,
     ) -> CatalogReply {
         let existing = self.state.topics.get(&name).map(Arc::clone);
-        let has = existing.as_ref().map_or(0, |topic| topic.partition_count());
+        let current = existing.as_ref().map_or(0, |topic| topic.partition_count());
         let is_compacted = existing.as_ref().map(|topic| topic.compacted);
         if is_compacted.zip(compacted).is_some_and(|(current, requested)| current != requested) {
             return Err(CatalogRejection::Compaction(name));
         }
-        let wanted = partitions.unwrap_or(has.max(1));
+        let wanted = partitions.unwrap_or(current.max(1));
         if !(1..=MAX_PARTITIONS).contains(&wanted) {
             return Err(CatalogRejection::Partitions);
         }
-        if wanted < has {
-            return Err(CatalogRejection::FewerPartitions { name, has });
+        if wanted < current {
+            return Err(CatalogRejection::FewerPartitions { name, has: current });
         }
-        if is_compacted == Some(true) && has < wanted {
-            return Err(CatalogRejection::KeysWouldMove { name, has });
+        if is_compacted == Some(true) && wanted > current {
+            return Err(CatalogRejection::KeysWouldMove { name, has: current });
         }
         if existing.is_none() && self.state.topics.len() >= MAX_TOPICS {
             return Err(CatalogRejection::Limit { what: "topics", max: MAX_TOPICS });
         }
         let replicas =
             self.replication_factor(copies, existing.as_ref().map(|topic| topic.replicas))?;
-        self.check_groups((wanted - has) as usize)?;
+        self.check_groups((wanted - current) as usize)?;
         let differs = existing.as_ref().is_some_and(|topic| {
-            has != wanted || topic.retention != retention || topic.replicas != replicas
+            wanted != current || topic.retention != retention || topic.replicas != replicas
         });
         let changed = effect(existing.is_none(), differs);
         if changed == Changed::Unchanged {
@@ -60,9 +60,11 @@ impl Catalog {
         };
         let mut topic = existing.map_or_else(new, Arc::unwrap_or_clone);
         if topic.replicas != replicas {
-            topic.partitions.iter().for_each(|group| self.set_replication_factor(*group, replicas));
+            for group in &topic.partitions {
+                self.set_replication_factor(*group, replicas);
+            }
         }
-        for number in has..wanted {
+        for number in current..wanted {
             let kind = Kind::Partition { topic: name.clone(), number };
             topic.partitions.push(self.create_group(kind, replicas));
         }
@@ -78,7 +80,9 @@ impl Catalog {
         let Some(topic) = self.state.topics.remove(&name) else {
             return Err(CatalogRejection::NoTopic(name));
         };
-        topic.partitions.iter().for_each(|group| self.delete_group(*group));
+        for group in &topic.partitions {
+            self.delete_group(*group);
+        }
         self.deleted_topics.insert(name.as_str());
         self.kafka.murmur2_topics.remove(&name);
         self.touch(ChangedItem::Topic(name));
@@ -199,7 +203,8 @@ mod tests {
     #[test]
     fn compacted_topic_keeps_setting_and_partition_count() {
         let put = |text: &str, partitions, compacted| {
-            let (retention, copies) = (Retention::default(), ReplicationFactor::default());
+            let retention = Retention::default();
+            let copies = ReplicationFactor::default();
             CatalogCommand::PutTopicAs {
                 name: name(text),
                 partitions,

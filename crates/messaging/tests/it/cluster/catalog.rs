@@ -68,8 +68,8 @@ impl World {
             let leaving = catalog.leaving().get(group).is_some_and(|all| all.contains_key(&id));
             let runs =
                 self.nodes[node].up.as_ref().is_some_and(|up| up.replicas.contains_key(group));
-            if let Some(duty) = placement.duty(id).filter(|_| !leaving && !runs) {
-                self.start_replica(node, *group, placement, duty);
+            if let Some(start_mode) = placement.start_mode(id).filter(|_| !leaving && !runs) {
+                self.start_replica(node, *group, placement, start_mode);
             }
         }
         let leaving = catalog.leaving().iter();
@@ -96,13 +96,13 @@ impl World {
         node: usize,
         group: GroupId,
         placement: &Placement,
-        duty: ReplicaStart,
+        start_mode: ReplicaStart,
     ) {
         let at = &mut self.nodes[node];
         let is_new = !at.disks.contains_key(&group);
         if is_new {
             // After a restart, the replayed catalog may be older than the local state.
-            let disk = match (duty, at.left.get(&group).copied()) {
+            let disk = match (start_mode, at.left.get(&group).copied()) {
                 (_, Some(hard_state)) => Disk { hard_state, ..Disk::default() },
                 (ReplicaStart::Found, None) => {
                     Disk::bootstrapped(&membership_of(placement.founders.iter().copied()))
@@ -111,19 +111,22 @@ impl World {
             };
             at.disks.insert(group, disk);
         }
-        let first = (is_new && duty == ReplicaStart::Found).then_some(placement.preferred == at.id);
+        let first =
+            (is_new && start_mode == ReplicaStart::Found).then_some(placement.preferred == at.id);
         self.load(node, group, machine_for(&placement.kind), first);
     }
 
     /// On the catalog's leader, updates broker liveness and plans moves.
     pub(super) fn plan(&mut self, node: usize) -> Check {
         self.schedule(node, 300, NodeEvent::Plan);
-        let (now, wall) = (self.now, self.wall(node));
+        let now = self.now;
+        let wall = self.wall(node);
         let Some(term) = self.led(node, CATALOG) else { return Ok(()) };
         let Some(catalog) = self.catalog(node).cloned() else { return Ok(()) };
         let status = self.raft(node, CATALOG).expect("the node leads the group").status();
         let at = &mut self.nodes[node];
-        let (me, up) = (at.id, at.up.as_mut().expect("the node is running"));
+        let me = at.id;
+        let up = at.up.as_mut().expect("the node is running");
         let planner = up.planner.take().filter(|planner| planner.term == term);
         let new = || Planner { term, since_ms: wall, last_contact: BTreeMap::new() };
         let mut planner = planner.unwrap_or_else(new);
@@ -175,10 +178,10 @@ impl World {
             let asked = match membership.learners.iter().next() {
                 None => status.commit,
                 Some(learner) => {
-                    let recorded = up
-                        .promotion_targets
-                        .get(group)
-                        .filter(|at| (at.0, at.1) == (*learner, term));
+                    let recorded =
+                        up.promotion_targets.get(group).filter(|(node, recorded_term, _)| {
+                            node == learner && *recorded_term == term
+                        });
                     let asked = recorded.map_or(status.commit, |(.., commit)| *commit);
                     up.promotion_targets.insert(*group, (*learner, term, asked));
                     asked

@@ -82,7 +82,8 @@ impl Oracle {
         let of = self.groups.entry(group).or_default();
         let mut text = format!("{} {:?} {reply:?}", entry.term, entry.kind).into_bytes();
         text.extend_from_slice(&entry.payload);
-        let (hash, at) = (stable_hash(&text), entry.index.0 as usize - 1);
+        let hash = stable_hash(&text);
+        let at = entry.index.0 as usize - 1;
         if let Some(recorded) = of.hashes.get(at) {
             ensure!(*recorded == hash, "{group}/{} is applied differently", entry.index);
             return Ok(());
@@ -118,19 +119,24 @@ impl Oracle {
                         self.store(group, reply.id.0, body, order, message.dead_lettered, clients)?;
                     }
                 }
-                let backlog = self.backlogs.entry((group, 0)).or_default();
+                let backlog = self.backlogs.entry(Backlog::of_queue(group)).or_default();
                 let len = self.groups[&group].stored.len() - backlog.settled.len();
                 let is_full = self.small == Some(group) && len as u64 > CAPACITY;
                 ensure!(!is_full, "{group} holds {len}, beyond its capacity");
             }
             (QueueCommand::Delivered { progress }, _) => {
-                self.record_reports((group, 0), entry.index, &progress);
+                self.record_reports(Backlog::of_queue(group), entry.index, &progress);
             }
             (QueueCommand::Settle { why, items }, QueueReply::Settled(replies)) => {
                 for ((id, _), _) in
                     items.iter().zip(replies).filter(|(_, reply)| **reply == SettleReply::Settled)
                 {
-                    self.settle((group, 0), *id, why == SettleReason::Acked, clients)?;
+                    self.settle(
+                        Backlog::of_queue(group),
+                        *id,
+                        why == SettleReason::Acked,
+                        clients,
+                    )?;
                 }
             }
             _ => (),
@@ -162,7 +168,8 @@ impl Oracle {
                 };
                 let is_next = of.epoch <= producer.epoch && producer.seq == expected;
                 ensure!(is_next, "{group} takes {producer:?}, expected was {expected}");
-                (of.epoch, of.seq) = (producer.epoch, Some(producer.seq));
+                of.epoch = producer.epoch;
+                of.seq = Some(producer.seq);
                 self.append(group, published.first.0, entry, records, &sizes, clients)?;
             }
             (PartitionCommand::Delivered { id, delivered }, _) => {
@@ -230,7 +237,9 @@ impl Oracle {
         ensure!(is_new, "{body} is stored twice in {group}");
         let is_free = of.stored.insert(id, body).is_none();
         ensure!(is_free, "id {id} is assigned twice in {group}");
-        of.orders.extend(order.map(|order| (id, order)));
+        if let Some(order) = order {
+            of.orders.insert(id, order);
+        }
         Ok(())
     }
 
@@ -242,7 +251,7 @@ impl Oracle {
     }
 
     fn settle(&mut self, backlog: Backlog, id: u64, is_ack: bool, clients: &Clients) -> Check {
-        let body = self.groups[&backlog.0].stored.get(&id).copied();
+        let body = self.groups[&backlog.group].stored.get(&id).copied();
         let tries = self.backlogs.entry(backlog).or_default().tries.get(&id).copied().unwrap_or(0);
         if is_ack {
             let requested = clients.acked.contains(&(backlog, id));
@@ -310,8 +319,9 @@ impl Oracle {
         clients: &Clients,
     ) -> Check {
         let ReceivedMessage { backlog, taken, epoch, body, order, wall, applied, .. } = delivered;
-        let (name, id) = (format!("{backlog:?}/{}", taken.id), taken.id);
-        let of = self.groups.get(&backlog.0);
+        let name = format!("{backlog:?}/{}", taken.id);
+        let id = taken.id;
+        let of = self.groups.get(&backlog.group);
         let recorded = of.and_then(|of| of.stored.get(&id));
         ensure!(recorded == Some(body), "{name} is delivered with {body}, stored is {recorded:?}");
         ensure!(clients.tried.contains_key(body), "{name} holds {body}, which no client sent");
@@ -339,7 +349,7 @@ impl Oracle {
         }
         holders.push(Holder { epoch: epoch.0, delivery: taken.delivery, until: taken.until });
         if let Some(order) = order {
-            let of = &self.groups[&backlog.0];
+            let of = &self.groups[&backlog.group];
             let in_batch =
                 |other: &u64| others.iter().any(|delivered| delivered.taken.id == *other);
             let earlier = of.orders.range(..id).find(|(other, its)| {
@@ -357,7 +367,8 @@ impl Oracle {
         }
         let holders =
             self.backlogs.entry(delivered.backlog).or_default().holders.entry(delivered.taken.id);
-        let (epoch, delivery) = (delivered.epoch.0, delivered.taken.delivery);
+        let epoch = delivered.epoch.0;
+        let delivery = delivered.taken.delivery;
         holders.or_default().retain(|other| (other.epoch, other.delivery) != (epoch, delivery));
     }
 
@@ -388,8 +399,10 @@ impl Oracle {
     pub(super) fn unsettled(&self, subscriptions: &[u64]) -> Vec<(Backlog, u64)> {
         let mut left = Vec::new();
         for (group, of) in &self.groups {
-            let is_topic =
-                self.backlogs.keys().any(|backlog| backlog.0 == *group && backlog.1 != 0);
+            let is_topic = self
+                .backlogs
+                .keys()
+                .any(|backlog| backlog.group == *group && backlog.subscription != 0);
             let backlogs = if is_topic { subscriptions } else { &[0][..] };
             for id in backlogs.iter().map(|backlog| SubscriptionId(*backlog)) {
                 let generation = self.generations.get(&(*group, id)).copied().unwrap_or_default();

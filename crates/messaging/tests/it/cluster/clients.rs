@@ -28,10 +28,22 @@ const REQUEST_TIMEOUT_MS: u64 = 3_000;
 
 /// A queue, or one generation of a subscription in one partition, identified as in a dead letter's
 /// source.
-pub(super) type Backlog = (GroupId, u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Backlog {
+    pub(super) group: GroupId,
+    /// The subscription and its generation, or 0 for a queue.
+    pub(super) subscription: u64,
+}
+
+impl Backlog {
+    pub(super) const fn of_queue(group: GroupId) -> Self {
+        Self { group, subscription: 0 }
+    }
+}
 
 pub(super) const fn backlog(group: GroupId, id: SubscriptionId, generation: u32) -> Backlog {
-    (group, Source::from_subscription(group.0, id, generation, 0).subscription)
+    let subscription = Source::from_subscription(group.0, id, generation, 0).subscription;
+    Backlog { group, subscription }
 }
 
 /// A delivered message, as held by its consumer.
@@ -51,7 +63,7 @@ pub(super) struct ReceivedMessage {
 
 impl ReceivedMessage {
     const fn subscription(&self) -> SubscriptionId {
-        SubscriptionId(self.backlog.1 & u32::MAX as u64)
+        SubscriptionId(self.backlog.subscription & u32::MAX as u64)
     }
 }
 
@@ -164,8 +176,8 @@ impl World {
             .flat_map(|topic| topic.subscriptions.values().map(|item| item.id.0))
             .collect();
         if groups.len() < 5 || subscriptions.len() < 2 {
-            let (enough, commands) =
-                (catalog.brokers().len() == self.nodes.len(), setup_commands());
+            let enough = catalog.brokers().len() == self.nodes.len();
+            let commands = setup_commands();
             let command = &commands[self.rng.index(commands.len())];
             if !enough {
                 return Ok(());
@@ -334,7 +346,8 @@ impl World {
         node: usize,
         group: GroupId,
     ) -> Result<Vec<ReceivedMessage>, String> {
-        let (wall, max) = (self.wall(node), 1 + self.rng.index(3));
+        let wall = self.wall(node);
+        let max = 1 + self.rng.index(3);
         let at = &mut self.nodes[node];
         let replica = at
             .up
@@ -351,7 +364,7 @@ impl World {
                 format!("{} lacks message {} of {group}", at.id, receipt.taken.id)
             })?;
             Ok(ReceivedMessage {
-                backlog: (group, 0),
+                backlog: Backlog::of_queue(group),
                 generation: 0,
                 taken: receipt.taken,
                 epoch,
@@ -370,9 +383,11 @@ impl World {
         group: GroupId,
         id: SubscriptionId,
     ) -> Result<Vec<ReceivedMessage>, String> {
-        let (wall, max) = (self.wall(node), 1 + self.rng.index(3));
+        let wall = self.wall(node);
+        let max = 1 + self.rng.index(3);
         let at = &mut self.nodes[node];
-        let (disk, name) = (&at.disks[&group], at.id);
+        let disk = &at.disks[&group];
+        let name = at.id;
         let replica = at
             .up
             .as_mut()
@@ -404,8 +419,8 @@ impl World {
             pulled.taken.extend(more.taken);
         }
         let subscription = partition.subscription(id).expect("the subscription exists");
-        let (generation, ordered) =
-            (subscription.generation(), subscription.config().ordered_by_key);
+        let generation = subscription.generation();
+        let ordered = subscription.config().ordered_by_key;
         let deliveries = pulled.taken.into_iter().map(|taken| {
             let record = read(partition, taken.id)?;
             Ok(ReceivedMessage {
@@ -501,7 +516,7 @@ impl World {
             10 => Settlement::Extend,
             _ => return Ok(()),
         };
-        let (group, _) = message.backlog;
+        let group = message.backlog.group;
         let Some((node, term)) = self.leader_for(group) else { return Ok(()) };
         let op = self
             .clients
@@ -577,7 +592,7 @@ fn validate_settlement(
 
 fn acked(wall: u64, message: &ReceivedMessage) -> Bytes {
     let items = vec![(message.taken.id, message.taken.delivery)];
-    match message.backlog.1 {
+    match message.backlog.subscription {
         0 => {
             let command = QueueCommand::Settle { why: SettleReason::Acked, items };
             frame::encode(wall, &command, &Records::default())

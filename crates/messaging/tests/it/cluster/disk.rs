@@ -42,7 +42,9 @@ pub(super) enum Write {
 pub(super) struct Disk {
     pub(super) hard_state: HardState,
     /// The last compacted entry.
-    pub(super) base: (Index, Term),
+    pub(super) base: Index,
+    /// The term of the entry at `base`.
+    pub(super) base_term: Term,
     pub(super) base_membership: Option<(Index, Arc<Membership>)>,
     /// The entries after the base, and the earlier ones that the state machine retains.
     pub(super) log: BTreeMap<Index, Entry>,
@@ -58,12 +60,12 @@ impl Disk {
     }
 
     pub(super) fn last(&self) -> Index {
-        self.log.last_key_value().map_or(self.base.0, |(last, _)| self.base.0.max(*last))
+        self.log.last_key_value().map_or(self.base, |(last, _)| self.base.max(*last))
     }
 
     pub(super) fn term(&self, index: Index) -> Option<Term> {
-        match index == self.base.0 {
-            true => Some(self.base.1),
+        match index == self.base {
+            true => Some(self.base_term),
             false => self.log.get(&index).map(|entry| entry.term),
         }
     }
@@ -100,20 +102,23 @@ impl Disk {
             self.snapshot.as_ref().expect("the snapshot is saved before the reset").meta.clone();
         let keeps = bug != Bug::ResetDropsKept;
         self.log.retain(|at, _| keeps && *at <= trusted && is_in(wanted, *at));
-        (self.base, self.base_membership) = ((index, term), Some((index, membership)));
+        self.base = index;
+        self.base_term = term;
+        self.base_membership = Some((index, membership));
         self.filling = keeps && !self.missing(wanted).is_empty();
     }
 
     fn compact(&mut self, through: Index, keep: &Ranges) {
-        if through <= self.base.0 {
+        if through <= self.base {
             return;
         }
         let term = self.term(through).expect("only durable entries are compacted");
-        let compacted = self.log.range(self.base.0.next()..=through).map(|(_, entry)| entry);
+        let compacted = self.log.range(self.base.next()..=through).map(|(_, entry)| entry);
         self.base_membership =
             raft_log::memberships(compacted).pop().or(self.base_membership.take());
         self.log.retain(|index, _| through < *index || is_in(keep, *index));
-        self.base = (through, term);
+        self.base = through;
+        self.base_term = term;
     }
 
     /// Returns the state from which the core restarts. If a snapshot installation is incomplete,
@@ -121,9 +126,9 @@ impl Disk {
     pub(super) fn restored(&self) -> (Restored, Option<Index>) {
         let hard_state = self.hard_state;
         if let Some(Snapshot { meta, .. }) = &self.snapshot {
-            let is_in_log = self.base.0 <= meta.index && self.term(meta.index) == Some(meta.term);
+            let is_in_log = self.base <= meta.index && self.term(meta.index) == Some(meta.term);
             if self.filling || !is_in_log {
-                let trusted = self.base.0.max(hard_state.commit.min(self.last())).min(meta.index);
+                let trusted = self.base.max(hard_state.commit.min(self.last())).min(meta.index);
                 let restored = Restored {
                     hard_state,
                     base: (meta.index, meta.term),
@@ -135,12 +140,13 @@ impl Disk {
                 return (restored, Some(trusted));
             }
         }
-        let entries = self.log.range(self.base.0.next()..).map(|(_, entry)| entry);
+        let entries = self.log.range(self.base.next()..).map(|(_, entry)| entry);
         let runs = raft_log::term_runs(entries.clone());
         let memberships =
             self.base_membership.iter().cloned().chain(raft_log::memberships(entries)).collect();
         let snapshot = self.snapshot.as_ref().map(|snapshot| snapshot.meta.clone());
-        let (base, last) = (self.base, self.last());
+        let base = (self.base, self.base_term);
+        let last = self.last();
         (Restored { hard_state, snapshot, base, runs, last, memberships }, None)
     }
 

@@ -108,7 +108,8 @@ impl World {
 
     pub(super) fn notice(&mut self, node: usize, group: GroupId) -> Check {
         let leads = self.leads(node, group);
-        let (bug, now) = (self.bug, self.now);
+        let bug = self.bug;
+        let now = self.now;
         let Some(replica) = self.replica(node, group) else { return Ok(()) };
         replica.is_noticed = false;
         if let Some(led) = replica.led

@@ -85,7 +85,8 @@ impl World {
         let Machine::Queue(queue) = &mut replica.machine else { return Ok(()) };
         let mut commands = Vec::new();
         if queue.version() < entry.version {
-            let (version, config) = (entry.version, entry.config.clone());
+            let version = entry.version;
+            let config = entry.config.clone();
             commands.push((QueueCommand::Configure { version, config }, Waiter::Ignore));
         }
         queue.advance(wall);
@@ -138,7 +139,8 @@ impl World {
         let Machine::Partition(partition) = &mut replica.machine else { return Ok(()) };
         let mut commands = Vec::new();
         if partition.version() < entry.version {
-            let (version, retention) = (entry.version, entry.retention);
+            let version = entry.version;
+            let retention = entry.retention;
             commands.push((PartitionCommand::Configure { version, retention }, Waiter::Ignore));
         }
         let mut dead_letters = None;
@@ -164,7 +166,8 @@ impl World {
                 let command = PartitionCommand::Delivered { id, delivered };
                 commands.push((command, Waiter::Progress(group, term, report)));
             }
-            let (pending, generation) = (leading.doomed(64), leading.get().generation());
+            let pending = leading.doomed(64);
+            let generation = leading.get().generation();
             let led = replica.led.as_mut().expect("the node leads the group");
             if pending.is_empty() || now <= led.busy_until {
                 continue;
@@ -222,16 +225,18 @@ impl World {
             }
         };
         let generation = if self.bug == Bug::DeadLettersOnce { 0 } else { generation };
-        let subscription = (messaging::ids::SubscriptionId(subscription), generation);
+        let subscription = messaging::ids::SubscriptionId(subscription);
         let mut records = frame::Records::default();
-        dead_letters.iter().for_each(|(.., record)| records.push(&record.envelope, &record.body));
+        for (.., record) in dead_letters.iter() {
+            records.push(&record.envelope, &record.body);
+        }
         let messages =
             dead_letters.iter().zip(&records.sizes).map(|((pending, ..), size)| Outgoing {
                 size: *size,
                 source: Some(Source::from_subscription(
                     group.0,
-                    subscription.0,
-                    subscription.1,
+                    subscription,
+                    generation,
                     pending.id,
                 )),
                 dead_lettered: true,

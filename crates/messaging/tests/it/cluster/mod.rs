@@ -71,7 +71,8 @@ fn run(seed: u64, bug: Bug) -> Result<(Counts, ClientStats), String> {
 fn guarantees_hold_under_faults() {
     let seeds = sim::costly_seeds(12);
     let is_full_run = seeds.start == 0 && seeds.end >= 12;
-    let (mut sum, mut done) = (Counts::default(), ClientStats::default());
+    let mut sum = Counts::default();
+    let mut done = ClientStats::default();
     for seed in seeds {
         let (counts, stats) =
             run(seed, Bug::None).unwrap_or_else(|violation| panic!("{violation}"));
@@ -102,7 +103,8 @@ fn unconfigured_queue_does_not_exceed_capacity() {
 
 #[test]
 fn same_seed_yields_same_result() {
-    let (one, other) = (run(1, Bug::None).unwrap(), run(1, Bug::None).unwrap());
+    let one = run(1, Bug::None).unwrap();
+    let other = run(1, Bug::None).unwrap();
     assert_eq!(format!("{one:?}"), format!("{other:?}"));
 }
 

@@ -390,7 +390,8 @@ impl World {
             return Ok(());
         }
         let epoch = self.rng.next_u64() | 1;
-        let (heartbeat_ms, election_ms) = (HEARTBEAT_MS, ELECTION_MS);
+        let heartbeat_ms = HEARTBEAT_MS;
+        let election_ms = ELECTION_MS;
         let id = self.nodes[node].id;
         let config = MultiConfig { node: id, epoch, heartbeat_ms, election_ms };
         let multi = Multi::new(config, self.nodes[node].clock.local(self.now));

@@ -97,7 +97,9 @@ impl World {
                 self.catch_up(group);
             }
             for node in &nodes {
-                (0..3).for_each(|_| self.advance_move(*node, group));
+                for _ in 0..3 {
+                    self.advance_move(*node, group);
+                }
             }
         }
         self.plan();

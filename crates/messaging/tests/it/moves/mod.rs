@@ -109,8 +109,12 @@ impl World {
 /// Runs one seed, and returns the number of committed membership changes.
 fn run(seed: u64, bug: Bug) -> Result<u64, String> {
     let mut world = World::new(seed, bug);
-    (1..=3).for_each(|node| world.announce(NodeId(node)));
-    (0..3).for_each(|name| world.put(name, 1 + 2 * u8::from(name == 0)));
+    for node in 1..=3 {
+        world.announce(NodeId(node));
+    }
+    for name in 0..3 {
+        world.put(name, 1 + 2 * u8::from(name == 0));
+    }
     for step in 0..1_500 {
         let checked = if step % 100 == 0 { world.check_counts() } else { Ok(()) };
         let checked = checked.and_then(|()| world.chaos());

@@ -144,24 +144,24 @@ impl World {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.up) else { return Ok(()) };
         let seen = node.catalog.clone();
         for (group, placement) in seen.groups() {
-            let Some(mut duty) = placement.duty(id) else { continue };
+            let Some(mut start_mode) = placement.start_mode(id) else { continue };
             if bug == Bug::BootstrapsAgain && placement.founders.contains(&id) {
-                duty = ReplicaStart::Found;
+                start_mode = ReplicaStart::Found;
             }
             if node.copies.contains_key(group) {
                 continue;
             }
-            if duty == ReplicaStart::Found && node.had.contains(group) {
+            if start_mode == ReplicaStart::Found && node.had.contains(group) {
                 return Err(format!("node {id} bootstraps group {group} a second time"));
             }
             let initial_members = &placement.founders;
             self.groups.entry(*group).or_insert_with(|| RaftModel::bootstrapped(initial_members));
-            node.copies.insert(*group, u64::from(duty == ReplicaStart::Found));
+            node.copies.insert(*group, u64::from(start_mode == ReplicaStart::Found));
             node.had.insert(*group);
         }
         if bug == Bug::NoEvidence {
             let unknown = |group: &GroupId| {
-                seen.groups().get(group).is_none_or(|placement| placement.duty(id).is_none())
+                seen.groups().get(group).is_none_or(|placement| placement.start_mode(id).is_none())
             };
             node.copies.retain(|group, _| !unknown(group));
         }
@@ -340,7 +340,8 @@ impl World {
                 None
             }
             Step::Transfer(node) if leads => {
-                (raft.leader, raft.term) = (Some(node), raft.term + 1);
+                raft.leader = Some(node);
+                raft.term += 1;
                 raft.matched.clear();
                 None
             }

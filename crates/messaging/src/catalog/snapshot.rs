@@ -1,0 +1,156 @@
+//! The snapshot format of the catalog.
+//!
+//! A snapshot is a sequence of optional sections and then a body. Each starts with a tag byte.
+//!
+//! | Order | Tag | Content | Written if |
+//! | --- | --- | --- | --- |
+//! | 1 | [`WITH_REQUESTS`] | Request results | there are results, or section 2 or 3 follows |
+//! | 2 | [`storage_limits::TAG`] | Storage limits | a limit is set |
+//! | 3 | [`copy_limit::TAG`] | Copy limit | the limit is set |
+//! | 4 | [`WITH_KAFKA`] | Kafka state | the cluster has served Kafka |
+//! | Body | [`WITH_COMPACTION`] | State, compacted topics, deleted topics | a topic is compacted |
+//! | Body | [`VERSION`] | State, deleted topics | no topic is compacted |
+//!
+//! A release takes the first byte for the version of the whole snapshot, and rejects a version that
+//! it does not know. Leaving out empty sections therefore keeps the snapshot readable by older
+//! releases until the cluster uses a newer feature.
+
+use std::sync::Arc;
+
+use imbl::OrdSet;
+
+use super::changes::Changes;
+use super::kafka::KafkaState;
+use super::{Catalog, Load, State, StorageLimits, copy_limit, storage_limits};
+use crate::deleted_names::DeletedNames;
+use crate::ids::Name;
+use crate::request_results::RequestResults;
+use crate::snapshot::{
+    self, SnapshotError, VERSION, WITH_COMPACTION, WITH_KAFKA, WITH_REQUESTS, append_section,
+    take_section,
+};
+
+impl Catalog {
+    /// Captures the state and returns a closure that encodes it, for use on another thread.
+    pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
+        let captured = CatalogSnapshot {
+            requests: self.requests.clone(),
+            storage_limits: self.storage_limits.clone(),
+            copy_limit: self.copy_limit,
+            kafka: self.kafka.clone(),
+            body: Body { state: self.state.clone(), deleted_topics: self.deleted_topics.clone() },
+        };
+        move || captured.encode()
+    }
+
+    /// Replaces the state with a snapshot.
+    pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
+        let CatalogSnapshot { requests, storage_limits, copy_limit, kafka, body } =
+            CatalogSnapshot::decode(snapshot)?;
+        let Body { state, deleted_topics } = body;
+
+        // The snapshot does not store the fields that follow from the placements.
+        let mut load = Load::default();
+        let mut moving = OrdSet::new();
+        for (group, placement) in &state.groups {
+            load.add(placement);
+            if placement.move_.is_some() {
+                moving.insert(*group);
+            }
+        }
+        *self = Self {
+            state,
+            load,
+            moving,
+            changes: Changes::default(),
+            copy_limit,
+            deleted_topics,
+            kafka,
+            requests,
+            storage_limits,
+        };
+        Ok(())
+    }
+}
+
+/// The content of a snapshot, in the stored order.
+struct CatalogSnapshot {
+    requests: RequestResults,
+    storage_limits: StorageLimits,
+    copy_limit: Option<u64>,
+    kafka: KafkaState,
+    body: Body,
+}
+
+impl CatalogSnapshot {
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        // The tags of the limits are not versions. Both limits belong to version 10, so the
+        // request results must come first, even if there are none.
+        let has_limits = !self.storage_limits.is_empty() || self.copy_limit.is_some();
+        if has_limits || !self.requests.is_empty() {
+            append_section(&mut bytes, WITH_REQUESTS, &self.requests);
+        }
+        if !self.storage_limits.is_empty() {
+            append_section(&mut bytes, storage_limits::TAG, &self.storage_limits);
+        }
+        if let Some(mib_per_second) = self.copy_limit {
+            append_section(&mut bytes, copy_limit::TAG, &mib_per_second);
+        }
+        if self.kafka != KafkaState::default() {
+            append_section(&mut bytes, WITH_KAFKA, &self.kafka);
+        }
+        self.body.append_to(&mut bytes);
+        bytes
+    }
+
+    fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
+        let requests = take_section(&mut bytes, WITH_REQUESTS)?.unwrap_or_default();
+        let storage_limits = take_section(&mut bytes, storage_limits::TAG)?.unwrap_or_default();
+        let copy_limit = take_section(&mut bytes, copy_limit::TAG)?;
+        let kafka = take_section(&mut bytes, WITH_KAFKA)?.unwrap_or_default();
+        let body = Body::decode(bytes)?;
+        Ok(Self { requests, storage_limits, copy_limit, kafka, body })
+    }
+}
+
+/// The part that every snapshot has.
+///
+/// The encoding of a topic has no field for [`compacted`](super::Topic::compacted), so the names of
+/// the compacted topics follow the state.
+struct Body {
+    state: State,
+    deleted_topics: DeletedNames,
+}
+
+impl Body {
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        let Self { state, deleted_topics } = self;
+        let mut compacted_topics: Vec<&Name> = Vec::new();
+        for (name, topic) in &state.topics {
+            if topic.compacted {
+                compacted_topics.push(name);
+            }
+        }
+        if compacted_topics.is_empty() {
+            append_section(bytes, VERSION, &(state, deleted_topics));
+        } else {
+            append_section(bytes, WITH_COMPACTION, &(state, compacted_topics, deleted_topics));
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, SnapshotError> {
+        let with_compaction: Option<(State, Vec<Name>, DeletedNames)> =
+            snapshot::decode_version(WITH_COMPACTION, bytes)?;
+        let Some((mut state, compacted_topics, deleted_topics)) = with_compaction else {
+            let (state, deleted_topics) = snapshot::decode(bytes)?;
+            return Ok(Self { state, deleted_topics });
+        };
+        for name in compacted_topics {
+            if let Some(topic) = state.topics.get_mut(&name) {
+                Arc::make_mut(topic).compacted = true;
+            }
+        }
+        Ok(Self { state, deleted_topics })
+    }
+}
