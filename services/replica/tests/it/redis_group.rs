@@ -121,7 +121,7 @@ async fn switchover_is_announced_on_each_listener_and_keeps_writes() {
     // The subscribers' node must know the addresses of both the old and the new primary.
     let known = ["host-0", "host-1", "host-2"].map(str::to_owned);
     expect_hosts(&cluster, 2, HOST_LISTENER, "SENTINEL replicas main", &known).await;
-expect_hosts(&cluster, 2, HOST_LISTENER, "SENTINEL master main", &known[..1]).await;
+    expect_hosts(&cluster, 2, HOST_LISTENER, "SENTINEL master main", &known[..1]).await;
     let mut in_container = RedisClient::of_listener(&cluster, 2, DEFAULT_LISTENER).await;
     let mut on_host = RedisClient::of_listener(&cluster, 2, HOST_LISTENER).await;
     for subscriber in [&mut in_container, &mut on_host] {
