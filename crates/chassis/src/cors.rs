@@ -75,13 +75,15 @@ impl Policy {
         if methods.is_empty() || headers.is_empty() {
             preflight = preflight.vary(Vary::list(preflight_request_headers()));
         }
-        preflight = preflight.allow_methods(match methods.is_empty() {
-            true => AllowMethods::mirror_request(),
-            false => AllowMethods::list(methods),
+        preflight = preflight.allow_methods(if methods.is_empty() {
+            AllowMethods::mirror_request()
+        } else {
+            AllowMethods::list(methods)
         });
-        preflight = preflight.allow_headers(match headers.is_empty() {
-            true => AllowHeaders::mirror_request(),
-            false => AllowHeaders::list(headers),
+        preflight = preflight.allow_headers(if headers.is_empty() {
+            AllowHeaders::mirror_request()
+        } else {
+            AllowHeaders::list(headers)
         });
         if let Some(max_age) = max_age {
             preflight = preflight.max_age(max_age);

@@ -91,9 +91,12 @@ pub fn without_timer<F: Future + Unpin>(
     deadline: Instant,
     mut future: F,
 ) -> impl Future<Output = Option<F::Output>> {
-    poll_fn(move |cx| match is_polled_by(deadline, cx) {
-        true => Pin::new(&mut future).poll(cx).map(Some),
-        false => Poll::Ready(None),
+    poll_fn(move |cx| {
+        if is_polled_by(deadline, cx) {
+            Pin::new(&mut future).poll(cx).map(Some)
+        } else {
+            Poll::Ready(None)
+        }
     })
 }
 

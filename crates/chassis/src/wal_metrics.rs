@@ -9,9 +9,12 @@ use crate::health::Health;
 /// service then rejects new entries, but still serves reads, acknowledgements and deletes.
 pub fn observe(wal: &Wal, metrics: &Registry, health: &Health) {
     let log = wal.clone();
-    health.probe("disk", move || match log.stats().disk_full {
-        false => Ok(()),
-        true => Err("the disk is full; writes are rejected until space is freed".into()),
+    health.probe("disk", move || {
+        if log.stats().disk_full {
+            Err("the disk is full; writes are rejected until space is freed".into())
+        } else {
+            Ok(())
+        }
     });
     let fsyncs = metrics.counter("storage_fsyncs", "WAL fsync calls that a write waited for.");
     let batches = metrics.counter("storage_batches", "Write batches made durable in the WAL.");

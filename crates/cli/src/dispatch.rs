@@ -29,9 +29,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let Args { global, certificate, command } = args;
     let GlobalArgs { output, endpoint, token, ca_file, port_offset } = global;
     let http = || Http::new(token.as_deref(), ca_file.as_deref(), &certificate);
-    let endpoints = match calls_service(&command) {
-        true => connect(&http()?, endpoint, &command).await?,
-        false => Endpoints::unprobed(split(endpoint.as_deref())),
+    let endpoints = if calls_service(&command) {
+        connect(&http()?, endpoint, &command).await?
+    } else {
+        Endpoints::unprobed(split(endpoint.as_deref()))
     };
     let session = || Session::new(http()?, output, endpoints, port_offset);
     match command {

@@ -176,9 +176,8 @@ fn service_named(name: &str) -> Option<Service> {
 /// healthiest of all are used as they are.
 fn select(endpoints: &[Endpoint], service: Service) -> Vec<String> {
     let has_offer = endpoints.iter().any(|endpoint| endpoint.base_url(service).is_some());
-    let url_of = |endpoint: &Endpoint| match has_offer {
-        true => endpoint.base_url(service),
-        false => Some(endpoint.url.clone()),
+    let url_of = |endpoint: &Endpoint| {
+        if has_offer { endpoint.base_url(service) } else { Some(endpoint.url.clone()) }
     };
     let candidates = endpoints.iter().filter(|endpoint| url_of(endpoint).is_some());
     let best_health = candidates.map(|endpoint| endpoint.health).min();

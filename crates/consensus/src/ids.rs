@@ -100,9 +100,10 @@ impl HardState {
     #[must_use]
     pub fn renewed(self, by: (Term, Index), node: NodeId) -> Self {
         let forgotten = self.forgotten.max(by);
-        match self.term <= by.0 && by.0 != Term(0) {
-            true => Self { term: by.0, voted_for: Some(node), forgotten, ..self },
-            false => Self { forgotten, ..self },
+        if self.term <= by.0 && by.0 != Term(0) {
+            Self { term: by.0, voted_for: Some(node), forgotten, ..self }
+        } else {
+            Self { forgotten, ..self }
         }
     }
 }

@@ -167,9 +167,10 @@ impl Gateway {
         let Shared { metrics, mirrors, upstreams, .. } = &*self.shared;
         let Call { upstream, plan, .. } = &*prepared;
         let timer = metrics.time_call(upstream.name(), &upstream.calls, plan.timeouts.start);
-        let result = match plan.is_long_poll {
-            false => call(&prepared, metrics).await,
-            true => Box::pin(self.long_poll(&prepared)).await,
+        let result = if plan.is_long_poll {
+            Box::pin(self.long_poll(&prepared)).await
+        } else {
+            call(&prepared, metrics).await
         };
         timer.ended(result.as_ref().ok().map(Response::status));
         if let Some(mirrored) = mirrored {
@@ -197,9 +198,10 @@ impl Gateway {
     ) -> Timeouts {
         let client =
             outbound.deadline.map(|at| Deadline::after(now, at.saturating_duration_since(now)));
-        let route_timeout = match outbound.is_untimed_grpc {
-            true => outbound.policy.idle_timeout.unwrap_or(self.shared.idle_timeout),
-            false => outbound.policy.timeout.min(self.shared.max_timeout),
+        let route_timeout = if outbound.is_untimed_grpc {
+            outbound.policy.idle_timeout.unwrap_or(self.shared.idle_timeout)
+        } else {
+            outbound.policy.timeout.min(self.shared.max_timeout)
         };
         // The deadline of a gRPC client replaces the gateway's timeout, even if it is longer.
         let grpc_deadline = if outbound.is_untimed_grpc { client } else { None };

@@ -110,9 +110,12 @@ impl FromStr for Position {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         // `u64::from_str` accepts a leading `+`, which is invalid here.
-        let number = |part: &str| match part.bytes().all(|c| c.is_ascii_digit()) {
-            true => part.parse().map_err(|_| InvalidPosition),
-            false => Err(InvalidPosition),
+        let number = |part: &str| {
+            if part.bytes().all(|c| c.is_ascii_digit()) {
+                part.parse().map_err(|_| InvalidPosition)
+            } else {
+                Err(InvalidPosition)
+            }
         };
         let (epoch, index) = text.split_once(':').ok_or(InvalidPosition)?;
         Ok(Self { epoch: number(epoch)?, index: number(index)? })

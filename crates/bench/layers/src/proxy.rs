@@ -62,9 +62,10 @@ impl Proxy {
         async move {
             let attempt =
                 (self.layer >= Layer::Telemetry).then(|| self.metrics.begin(request.method()));
-            let response = match self.layer >= Layer::Policies {
-                true => self.send_with_policies(request).await?,
-                false => self.send(request).await?,
+            let response = if self.layer >= Layer::Policies {
+                self.send_with_policies(request).await?
+            } else {
+                self.send(request).await?
             };
             if let Some(attempt) = attempt {
                 attempt.answered(response.status().as_u16());

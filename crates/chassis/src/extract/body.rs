@@ -69,9 +69,8 @@ pub(crate) async fn read_body(
     mut body: axum::body::Body,
     max_bytes: u64,
 ) -> Result<Bytes, Problem> {
-    let check = |len: usize| match len as u64 > max_bytes {
-        true => Err(too_large(MaxBody(max_bytes))),
-        false => Ok(()),
+    let check = |len: usize| {
+        if len as u64 > max_bytes { Err(too_large(MaxBody(max_bytes))) } else { Ok(()) }
     };
     // Most bodies arrive in one frame, which needs no copy.
     let first = match body.frame().await {

@@ -77,9 +77,12 @@ impl BodyLimit {
         });
         let max = self.max;
         let response = RequestBodyLimit::new(service, self.max_bytes()).call(request);
-        Box::pin(response.map(move |Ok(response)| match is_accepted {
-            true => response.map(axum::body::Body::new),
-            false => too_large(max).into_response(),
+        Box::pin(response.map(move |Ok(response)| {
+            if is_accepted {
+                response.map(axum::body::Body::new)
+            } else {
+                too_large(max).into_response()
+            }
         }))
     }
 

@@ -163,9 +163,10 @@ pub(crate) fn spawn(
     settings: Settings,
     shutdown: Shutdown,
 ) {
-    let socket_options = match settings.is_proxy {
-        true => SocketOptions::for_proxy(&settings.limits),
-        false => SocketOptions::new(&settings.limits),
+    let socket_options = if settings.is_proxy {
+        SocketOptions::for_proxy(&settings.limits)
+    } else {
+        SocketOptions::new(&settings.limits)
     };
     let acceptor = Acceptor {
         limit: ConnectionLimit::new(&settings.limits, purpose),

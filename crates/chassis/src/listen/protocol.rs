@@ -98,9 +98,10 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
             match &mut self.protocol {
                 Protocol::Http1(connection) => {
                     let mut poll = |cx: &mut Context<'_>| Pin::new(&mut **connection).poll(cx);
-                    let polled = match self.is_closing {
-                        true => poll(cx),
-                        false => with_next_poll(next_tick, cx, poll),
+                    let polled = if self.is_closing {
+                        poll(cx)
+                    } else {
+                        with_next_poll(next_tick, cx, poll)
                     };
                     if polled.is_ready() || !self.may_park || !self.state.is_idle() {
                         return polled.map_err(Into::into);
@@ -108,10 +109,13 @@ impl<'a, S: HttpService> HttpConnection<'a, S> {
                     self.park();
                 }
                 Protocol::Http2(connection) => return connection.poll(&mut self.may_park, cx),
-                Protocol::Parked(socket, _) => match ready!(socket.poll_input(cx))? {
-                    true => self.unpark(),
-                    false => self.close(),
-                },
+                Protocol::Parked(socket, _) => {
+                    if ready!(socket.poll_input(cx))? {
+                        self.unpark()
+                    } else {
+                        self.close()
+                    }
+                }
                 Protocol::Closing(socket) => {
                     return Pin::new(socket).poll_shutdown(cx).map_err(Into::into);
                 }

@@ -123,9 +123,10 @@ impl UnreadBody {
                 options.insert(name);
             }
         }
-        match options.is_empty() {
-            true => Ok(()),
-            false => Err(reject(&self.operation.title, "it reads no request body", options)),
+        if options.is_empty() {
+            Ok(())
+        } else {
+            Err(reject(&self.operation.title, "it reads no request body", options))
         }
     }
 }

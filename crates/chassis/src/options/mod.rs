@@ -153,9 +153,10 @@ fn move_parameters(
             kept.push(pair);
         }
     }
-    let target = match kept.is_empty() {
-        true => uri.path().to_owned(),
-        false => format!("{}?{}", uri.path(), kept.join("&")),
+    let target = if kept.is_empty() {
+        uri.path().to_owned()
+    } else {
+        format!("{}?{}", uri.path(), kept.join("&"))
     };
     let target = PathAndQuery::try_from(target);
     let mut parts = uri.into_parts();

@@ -218,9 +218,10 @@ impl Operation {
         names.extend(self.headers.iter().map(HeaderName::as_str));
         names.sort_unstable();
         names.dedup();
-        match names.is_empty() {
-            true => "it has no options".to_owned(),
-            false => format!("its options are {}", names.join(", ")),
+        if names.is_empty() {
+            "it has no options".to_owned()
+        } else {
+            format!("its options are {}", names.join(", "))
         }
     }
 }

@@ -63,11 +63,10 @@ impl Probe {
         let stream = TcpStream::connect_timeout(&self.address, TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
-        match self.is_tls {
-            true => {
-                exchange(over_tls(self.address, stream, self.certificate.as_ref())?, self.address)
-            }
-            false => exchange(stream, self.address),
+        if self.is_tls {
+            exchange(over_tls(self.address, stream, self.certificate.as_ref())?, self.address)
+        } else {
+            exchange(stream, self.address)
         }
     }
 
@@ -75,9 +74,10 @@ impl Probe {
     pub(super) fn explain(&self, error: &io::Error) -> String {
         use io::ErrorKind::{ConnectionRefused, TimedOut, WouldBlock};
         let is_unreachable = matches!(error.kind(), ConnectionRefused | TimedOut | WouldBlock);
-        let remedy = match self.is_tls && !is_unreachable {
-            true => "if it requires a client certificate, pass a valid --cert-file and --key-file",
-            false => "is the service running?",
+        let remedy = if self.is_tls && !is_unreachable {
+            "if it requires a client certificate, pass a valid --cert-file and --key-file"
+        } else {
+            "is the service running?"
         };
         format!("cannot query {}/readyz: {error}; {remedy}", self.address)
     }

@@ -56,9 +56,10 @@ pub(crate) fn register(context: &Context<ServiceInfo>) -> Result<Option<Registra
     let config = RegistrationConfig::new(context.config.service, &context.node, value);
     let tasks = &context.tasks;
     let stop = context.draining.clone();
-    let registration = match context.config.is_stateful {
-        true => Registration::start_member(etcd, config, context.members.cluster_id(), tasks, stop),
-        false => Registration::start(etcd, config, tasks, stop),
+    let registration = if context.config.is_stateful {
+        Registration::start_member(etcd, config, context.members.cluster_id(), tasks, stop)
+    } else {
+        Registration::start(etcd, config, tasks, stop)
     };
     report_rejection(&registration, context);
     let withdraw = withdraw_while_stalled(registration.clone(), context.progress().clone());

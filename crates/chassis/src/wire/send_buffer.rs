@@ -122,29 +122,30 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+            #![proptest_config(ProptestConfig::with_cases(64))]
 
-        #[test]
-        fn partial_writes_between_appends_keep_every_byte_in_order(
-            steps in prop::collection::vec((0..20_000_usize, any::<bool>(), 0..20_000_usize), 1..20),
-        ) {
-            let mut buffer = SendBuffer::default();
-            let mut sent = Vec::new();
-            let mut received = Vec::new();
-            for (index, (len, is_part, written)) in steps.into_iter().enumerate() {
-                let bytes = vec![index as u8; len];
-                sent.extend_from_slice(&bytes);
-                buffer.append(match is_part {
-                    true => Encoded::Parts(vec![bytes.into()]),
-                    false => Encoded::Contiguous(bytes),
-                });
-                write(&mut buffer, &mut received, written);
+            #[test]
+            fn partial_writes_between_appends_keep_every_byte_in_order(
+                steps in prop::collection::vec((0..20_000_usize, any::<bool>(), 0..20_000_usize), 1..20),
+            ) {
+                let mut buffer = SendBuffer::default();
+                let mut sent = Vec::new();
+                let mut received = Vec::new();
+                for (index, (len, is_part, written)) in steps.into_iter().enumerate() {
+                    let bytes = vec![index as u8; len];
+                    sent.extend_from_slice(&bytes);
+                    buffer.append(if is_part {
+    Encoded::Parts(vec![bytes.into()])
+    } else {
+    Encoded::Contiguous(bytes)
+    });
+                    write(&mut buffer, &mut received, written);
+                }
+                while buffer.len() > 0 {
+                    write(&mut buffer, &mut received, 30_000);
+                }
+                prop_assert!(received == sent);
+                prop_assert_eq!(buffer.tail.capacity() + buffer.parts.capacity(), 0);
             }
-            while buffer.len() > 0 {
-                write(&mut buffer, &mut received, 30_000);
-            }
-            prop_assert!(received == sent);
-            prop_assert_eq!(buffer.tail.capacity() + buffer.parts.capacity(), 0);
         }
-    }
 }

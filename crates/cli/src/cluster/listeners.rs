@@ -88,13 +88,14 @@ pub(crate) fn select(cluster: &Cluster, nodes: &[Node]) -> Vec<Listener> {
     for &node in nodes {
         let is_running = process::running(&cluster.files(node)).is_some();
         for &api in Api::of(node.service) {
-            let address = match is_running {
-                true => configured_address(cluster, node, api).ok_or_else(|| {
+            let address = if is_running {
+                configured_address(cluster, node, api).ok_or_else(|| {
                     "the node is already running without it; restart it with `quartet down` and \
                      `quartet up`"
                         .to_owned()
-                }),
-                false => free_address(api.port(cluster, node), api),
+                })
+            } else {
+                free_address(api.port(cluster, node), api)
             };
             match address {
                 Ok(address) => listeners.push(Listener { node, api, address }),

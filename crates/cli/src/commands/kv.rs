@@ -210,9 +210,10 @@ pub(crate) async fn run(session: &Session, args: KvArgs) -> anyhow::Result<()> {
         }
         KvCommand::Del { key, prefix, if_match, write_options } => {
             let coordinator = session.coordinator()?.requests();
-            let request = match prefix {
-                true => coordinator.delete_prefix(key_bytes(&key)?),
-                false => coordinator.delete(key_bytes(&key)?).if_match(if_match.as_deref()),
+            let request = if prefix {
+                coordinator.delete_prefix(key_bytes(&key)?)
+            } else {
+                coordinator.delete(key_bytes(&key)?).if_match(if_match.as_deref())
             };
             match session.call(write_options.add_to(request)).await?.map(|reply| reply.deleted) {
                 Some(keys) if prefix => say!("deleted {} with prefix {key}", count(keys, "key")),
@@ -230,9 +231,10 @@ pub(crate) async fn run(session: &Session, args: KvArgs) -> anyhow::Result<()> {
         }
         KvCommand::Watch { key, prefix, from, max } => {
             let coordinator = session.coordinator()?;
-            let opened = match prefix {
-                true => coordinator.watch_prefix(key.as_bytes(), from).await,
-                false => coordinator.watch(key.as_bytes(), from).await,
+            let opened = if prefix {
+                coordinator.watch_prefix(key.as_bytes(), from).await
+            } else {
+                coordinator.watch(key.as_bytes(), from).await
             };
             watch(session, opened.map_err(HttpError::from)?, max).await
         }
@@ -248,9 +250,10 @@ async fn put(session: &Session, store: Store, args: &PutArgs) -> anyhow::Result<
         let request = session.coordinator()?.requests().put(key, value);
         return session.execute(args.add_to(request), &done).await;
     }
-    let request = match value.is_empty() {
-        true => session.replica()?.put_empty(key),
-        false => session.replica()?.put(key, content_type(&value), value),
+    let request = if value.is_empty() {
+        session.replica()?.put_empty(key)
+    } else {
+        session.replica()?.put(key, content_type(&value), value)
     };
     write_replica(session, args.add_to(request), &done).await
 }

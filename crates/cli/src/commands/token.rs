@@ -140,16 +140,15 @@ fn list(file: &TokenFile, output: Output) -> anyhow::Result<()> {
         *limit = limit.or(file.rate_limits.default);
     }
     let has_limits = limits.values().any(|limit| limit.is_limited());
-    let mut table = match has_limits {
-        true => Table::new(["NAME", "ROLES", "PREFIXES", "EXPIRES", "REQUESTS/S", "BYTES/S"]),
-        false => Table::new(["NAME", "ROLES", "PREFIXES", "EXPIRES"]),
+    let mut table = if has_limits {
+        Table::new(["NAME", "ROLES", "PREFIXES", "EXPIRES", "REQUESTS/S", "BYTES/S"])
+    } else {
+        Table::new(["NAME", "ROLES", "PREFIXES", "EXPIRES"])
     };
     for token in &file.tokens {
         let roles: Vec<_> = token.roles.iter().map(|role| role.as_str()).collect();
-        let prefixes = match token.prefixes.is_empty() {
-            true => "(all)".to_owned(),
-            false => token.prefixes.join(" "),
-        };
+        let prefixes =
+            if token.prefixes.is_empty() { "(all)".to_owned() } else { token.prefixes.join(" ") };
         let expires = token.expires.clone().unwrap_or_else(|| "never".to_owned());
         let name = token.name.clone();
         if has_limits {

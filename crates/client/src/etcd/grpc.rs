@@ -76,9 +76,10 @@ impl GrpcClient {
             async move {
                 let stream = Priority::External.connect(&address).await?;
                 stream.set_nodelay(true)?;
-                let stream = match is_secure {
-                    true => Either::Left(tls.secure(&host, Some(b"h2"), stream).await?),
-                    false => Either::Right(stream),
+                let stream = if is_secure {
+                    Either::Left(tls.secure(&host, Some(b"h2"), stream).await?)
+                } else {
+                    Either::Right(stream)
                 };
                 Ok::<_, std::io::Error>(TokioIo::new(stream))
             }

@@ -66,9 +66,10 @@ impl Registrar<'_> {
     async fn read(&self) -> Result<Keys, Error> {
         let clusters = RangeRequest::prefix(record_key(&self.node.service).as_bytes());
         let clusters = self.etcd.range(&clusters).await?.kvs;
-        let registrations = match identity(self.node).is_published() {
-            true => RangeRequest::prefix(self.prefix().as_bytes()),
-            false => RangeRequest::key(self.node.key()),
+        let registrations = if identity(self.node).is_published() {
+            RangeRequest::prefix(self.prefix().as_bytes())
+        } else {
+            RangeRequest::key(self.node.key())
         };
         let registrations = self.etcd.range(&registrations).await?.kvs;
         let decoded = ClusterKeys::read(&self.node.service, &clusters);

@@ -107,9 +107,10 @@ impl Caller {
             Some(Host::Ipv6(address)) => IpAddr::V6(address),
             _ => return Ok(()),
         };
-        match self.address_policy.allows(address) {
-            true => Ok(()),
-            false => Err(Forbidden { host: address.to_string(), address }),
+        if self.address_policy.allows(address) {
+            Ok(())
+        } else {
+            Err(Forbidden { host: address.to_string(), address })
         }
     }
 

@@ -270,9 +270,10 @@ impl Multi {
             if mutants::is(Mutant::UnreachableKept) {
                 continue;
             }
-            match self.liveness.is_up(*node) {
-                true => hosted.raft.handle_node_up(*node, false),
-                false => hosted.raft.handle_node_down(*node),
+            if self.liveness.is_up(*node) {
+                hosted.raft.handle_node_up(*node, false)
+            } else {
+                hosted.raft.handle_node_down(*node)
             }
             self.touched.insert(group);
         }

@@ -159,9 +159,12 @@ impl Raft {
         if mutants::is(Mutant::LeaderCountsEarly) {
             own = self.log.last();
         }
-        let reached = self.membership().reached(|voter| match voter == self.node() {
-            true => own.0,
-            false => leader.progress(voter).map_or(0, |progress| progress.matched.0),
+        let reached = self.membership().reached(|voter| {
+            if voter == self.node() {
+                own.0
+            } else {
+                leader.progress(voter).map_or(0, |progress| progress.matched.0)
+            }
         });
         Index(reached).min(self.log.last())
     }
@@ -213,9 +216,10 @@ impl Raft {
                     // A hint below the base means that the follower needs compacted entries.
                     // Probing there makes the leader offer its snapshot.
                     let ignores_base = mutants::is(Mutant::ProbesForever);
-                    let possible_match = match hint_index < self.log.base() && !ignores_base {
-                        true => hint_index,
-                        false => self.log.last_possible_match(hint_index, hint_term),
+                    let possible_match = if hint_index < self.log.base() && !ignores_base {
+                        hint_index
+                    } else {
+                        self.log.last_possible_match(hint_index, hint_term)
                     };
                     progress.probe_from(possible_match.next());
                 }

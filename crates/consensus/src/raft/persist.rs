@@ -92,10 +92,7 @@ impl PendingWrites {
 
     /// Returns the ticket whose completion makes the current hard state durable.
     fn next_durable(&self) -> Ticket {
-        match self.hard_state_dirty {
-            true => Ticket(self.issued.0 + 1),
-            false => self.issued,
-        }
+        if self.hard_state_dirty { Ticket(self.issued.0 + 1) } else { self.issued }
     }
 
     /// Records a truncation at `from`. Writes in progress no longer make any entry from there on
@@ -156,9 +153,10 @@ impl Raft {
     /// Sends a message immediately, unless a term or vote change has yet to be submitted to the
     /// disk. In that case the message waits until the change is durable.
     pub(super) fn send_after_term_change(&mut self, to: NodeId, message: Message) {
-        match self.pending.hard_state_dirty {
-            true => self.send_durably(to, message),
-            false => self.send(to, message),
+        if self.pending.hard_state_dirty {
+            self.send_durably(to, message)
+        } else {
+            self.send(to, message)
         }
     }
 

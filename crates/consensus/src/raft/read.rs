@@ -166,9 +166,12 @@ impl Raft {
         let Role::Leader(leader) = &self.role else { return };
         let me = self.node();
         let round = leader.reads.round;
-        let confirmed_round = self.membership().reached(|voter| match voter == me {
-            true => round,
-            false => leader.progress(voter).map_or(0, |progress| progress.confirmed_round),
+        let confirmed_round = self.membership().reached(|voter| {
+            if voter == me {
+                round
+            } else {
+                leader.progress(voter).map_or(0, |progress| progress.confirmed_round)
+            }
         });
         let skips_quorum = mutants::is(Mutant::ReadsUnconfirmed);
         if confirmed_round < round && !skips_quorum {

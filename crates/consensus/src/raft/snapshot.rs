@@ -115,9 +115,10 @@ impl Raft {
         let index = snapshot.index;
         let term = snapshot.term;
         let keeps_suffix = mutants::is(Mutant::SuffixKept);
-        match keeps_suffix && index < self.log.last() {
-            true => self.log.compact(index),
-            false => self.log.reset(index, term),
+        if keeps_suffix && index < self.log.last() {
+            self.log.compact(index)
+        } else {
+            self.log.reset(index, term)
         }
         self.memberships.reset(index, snapshot.membership.clone());
         self.hard_state.commit = index;

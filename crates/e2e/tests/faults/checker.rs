@@ -176,9 +176,10 @@ type Counts = (usize, usize);
 /// search treats it as failed. If a client read its value anyway, the search reports a violation.
 /// An indeterminate write that is present is pinned to its revision.
 fn registers(record: &Record, final_history: &[Event]) -> Result<(Counts, u64), String> {
-    let kv = match record.is_split {
-        true => record.kv.operations().iter().cloned().map(without_revision).collect(),
-        false => record.kv.clone(),
+    let kv = if record.is_split {
+        record.kv.operations().iter().cloned().map(without_revision).collect()
+    } else {
+        record.kv.clone()
     };
     linearizability::check_numbers(&kv)
         .map_err(|(earlier, later)| format!("{later:?} went back behind {earlier:?}"))?;
@@ -226,9 +227,12 @@ pub(crate) fn resolve_unknown<O: Clone, R: Clone>(
     let has_no_effect = |operation: &Operation<O, R>| {
         matches!(operation.outcome, Outcome::Unknown) && !may_have_effect(&operation.op)
     };
-    let settle = |operation: &Operation<O, R>| match has_no_effect(operation) {
-        true => Operation { outcome: Outcome::Failed, ..operation.clone() },
-        false => operation.clone(),
+    let settle = |operation: &Operation<O, R>| {
+        if has_no_effect(operation) {
+            Operation { outcome: Outcome::Failed, ..operation.clone() }
+        } else {
+            operation.clone()
+        }
     };
     history.operations().iter().map(settle).collect()
 }

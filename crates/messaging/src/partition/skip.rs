@@ -96,13 +96,14 @@ mod tests {
             records.push(&Envelope::default(), b"body");
             let size = records.sizes[0];
             let key = Key(u128::from(self.index).to_be_bytes());
-            let command = match self.is_compacted {
-                true => PartitionCommand::PublishKeyed {
+            let command = if self.is_compacted {
+                PartitionCommand::PublishKeyed {
                     idempotency_key: None,
                     producer: None,
                     records: vec![KeyedRecord { key, size }],
-                },
-                false => PartitionCommand::Publish { idempotency_key: None, sizes: vec![size] },
+                }
+            } else {
+                PartitionCommand::Publish { idempotency_key: None, sizes: vec![size] }
             };
             match self.apply(&frame::encode(1, &command, &records)) {
                 PartitionReply::Published(published) => published.first.0,

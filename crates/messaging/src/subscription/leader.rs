@@ -282,9 +282,10 @@ impl SubscriptionLeader<'_> {
         loop {
             let scan = self.subscription.local.scan;
             let from = scan.max(self.offsets.earliest);
-            let offset = match mutants::is(Mutant::SettledAgain) {
-                true => from,
-                false => self.subscription.unsettled(from, self.offsets),
+            let offset = if mutants::is(Mutant::SettledAgain) {
+                from
+            } else {
+                self.subscription.unsettled(from, self.offsets)
             };
             if offset >= self.offsets.next {
                 self.subscription.local.scan = scan.max(self.offsets.next);

@@ -33,12 +33,11 @@ impl History {
         if let Some(group) = group {
             self.groups.entry(group).or_default().insert(id);
         }
-        match self.sent.values().any(|other| *other == id) {
-            true => Err(format!("id {id} was assigned twice")),
-            false => {
-                self.sent.insert(body, id);
-                Ok(())
-            }
+        if self.sent.values().any(|other| *other == id) {
+            Err(format!("id {id} was assigned twice"))
+        } else {
+            self.sent.insert(body, id);
+            Ok(())
         }
     }
 
@@ -72,9 +71,10 @@ impl History {
     }
 
     pub(crate) fn settled(&mut self, id: u64) -> Result<(), String> {
-        match self.settled.insert(id) {
-            true => Ok(()),
-            false => Err(format!("message {id} was settled twice")),
+        if self.settled.insert(id) {
+            Ok(())
+        } else {
+            Err(format!("message {id} was settled twice"))
         }
     }
 

@@ -49,9 +49,12 @@ impl ApplyTask {
         let is_full = self.wal.stats().disk_full;
         let free = storage::free_bytes(&state.data_dir).unwrap_or(u64::MAX);
         let should_retry = state.checks.is_multiple_of(RETRY_CHECKS);
-        let is_due = |applier: &GroupApplier| match is_full {
-            true => applier.has_grown() || (should_retry && applier.has_changed()),
-            false => applier.is_low_on_space(self.snapshot_bytes, free),
+        let is_due = |applier: &GroupApplier| {
+            if is_full {
+                applier.has_grown() || (should_retry && applier.has_changed())
+            } else {
+                applier.is_low_on_space(self.snapshot_bytes, free)
+            }
         };
         let due = self.groups.iter().filter(|(_, applier)| is_due(applier));
         let due: Vec<GroupId> = due.map(|(group, _)| *group).collect();

@@ -120,9 +120,10 @@ impl DataDirGuard {
         mut on_wait: impl FnMut(&str),
     ) -> Result<(), DirectoryError> {
         let damage = self.state().damage.clone();
-        let cause = damage.cause.as_deref().unwrap_or(match damage.corrupt.is_empty() {
-            true => "the data directory is an older copy",
-            false => "a replica is corrupt",
+        let cause = damage.cause.as_deref().unwrap_or(if damage.corrupt.is_empty() {
+            "the data directory is an older copy"
+        } else {
+            "a replica is corrupt"
         });
         tracing::error!(
             data_dir = %self.path().display(),

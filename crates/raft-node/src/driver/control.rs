@@ -16,9 +16,10 @@ impl Driver {
             Control::Status(done) => drop(done.send(raft.status())),
             Control::Change(term, changes, done) => {
                 // A change that was decided in another term may be outdated.
-                let outcome = match raft.term() == term {
-                    true => raft.change(&changes),
-                    false => Err(ChangeRefused::NotLeader { leader: raft.leader() }),
+                let outcome = if raft.term() == term {
+                    raft.change(&changes)
+                } else {
+                    Err(ChangeRefused::NotLeader { leader: raft.leader() })
                 };
                 // The caller may have been cancelled.
                 let _ = done.send(outcome);

@@ -123,9 +123,10 @@ impl Driver {
             self.filter_if_isolated(&mut frame);
             // Raft tolerates lost messages, but unsent forwards must be failed.
             let unsent = self.transport.send(to, frame);
-            let error = match unsent.is_unconnected {
-                true => ProposeError::NotLeader { leader: None },
-                false => ProposeError::Overloaded,
+            let error = if unsent.is_unconnected {
+                ProposeError::NotLeader { leader: None }
+            } else {
+                ProposeError::Overloaded
             };
             for id in unsent.forwards {
                 self.fail_forward(id, error.clone());

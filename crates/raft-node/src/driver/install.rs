@@ -24,9 +24,10 @@ impl Driver {
             return;
         }
         self.set_install_blocked(group, false);
-        match is_complete {
-            true => self.send_to_apply(ApplyInput::InstallComplete { group, ticket }),
-            false => self.start_backfill(group, Resume { ticket, next, term, missing }),
+        if is_complete {
+            self.send_to_apply(ApplyInput::InstallComplete { group, ticket })
+        } else {
+            self.start_backfill(group, Resume { ticket, next, term, missing })
         }
     }
 

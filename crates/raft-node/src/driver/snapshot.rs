@@ -37,9 +37,10 @@ impl Driver {
         }
         let is_alone = raft.membership().members().len() == 1;
         let is_full = self.disk.wal().stats().disk_full;
-        let through = match is_alone || is_full || is_damaged {
-            true => snapshot.index,
-            false => self.keep_log_for_catch_up(group, previous, bytes),
+        let through = if is_alone || is_full || is_damaged {
+            snapshot.index
+        } else {
+            self.keep_log_for_catch_up(group, previous, bytes)
         };
         let Some(raft) = self.multi.touch(group) else { return };
         raft.handle_snapshotted(snapshot, through);

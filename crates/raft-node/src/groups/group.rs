@@ -140,9 +140,10 @@ impl<M: StateMachine> Group<M> {
                 Err(ProposeError::NotLeader { leader }) => {
                     // Boxed to keep the rarely used timers out of this future.
                     if Box::pin(self.wait_for_leader(deadline)).await.is_none() {
-                        return Err(match self.has_stopped() {
-                            true => ProposeError::Stopped,
-                            false => ProposeError::NotLeader { leader },
+                        return Err(if self.has_stopped() {
+                            ProposeError::Stopped
+                        } else {
+                            ProposeError::NotLeader { leader }
                         });
                     }
                     if on_lag == OnLag::Fail && self.lag().is_some() {

@@ -183,9 +183,10 @@ impl Plan<'_> {
     }
 
     fn update(&self, node: NodeId, info: &MemberInfo) -> Vec<Change> {
-        match self.info(node) == *info {
-            true => Vec::new(),
-            false => vec![Change::Update { node, info: info.encode() }],
+        if self.info(node) == *info {
+            Vec::new()
+        } else {
+            vec![Change::Update { node, info: info.encode() }]
         }
     }
 
@@ -194,9 +195,10 @@ impl Plan<'_> {
     }
 
     fn require_member(&self, node: NodeId) -> Result<MemberInfo, MemberError> {
-        match self.membership.is_member(node) {
-            true => Ok(self.info(node)),
-            false => Err(MemberError::Unknown { node }),
+        if self.membership.is_member(node) {
+            Ok(self.info(node))
+        } else {
+            Err(MemberError::Unknown { node })
         }
     }
 

@@ -204,10 +204,7 @@ fn record_covered_terms(
         let mut after = covered.next();
         while raft.last.next() < after {
             let middle = Index(raft.last.0.midpoint(after.0));
-            match wal.term(group, middle) == Some(term) {
-                true => raft.last = middle,
-                false => after = middle,
-            }
+            if wal.term(group, middle) == Some(term) { raft.last = middle } else { after = middle }
         }
     }
     Ok(())

@@ -215,9 +215,10 @@ impl Transfer {
         })?;
         // The receiver skips the entries that the read did not return. That is wrong if they are
         // missing because this replica was removed or reset meanwhile.
-        let is_intact = match was_applied {
-            true => self.required.is_applied(&self.source),
-            false => self.required.is_in_log(&self.source),
+        let is_intact = if was_applied {
+            self.required.is_applied(&self.source)
+        } else {
+            self.required.is_in_log(&self.source)
         };
         if !is_intact {
             return Err("the replica no longer has the requested entries".into());

@@ -67,10 +67,8 @@ impl CopyPriorities {
         is_needed: impl Fn(GroupId, Option<NodeId>) -> bool,
     ) {
         self.lock().retain(|&(group, receiver), state| {
-            state.needed_since = match is_needed(group, receiver) {
-                true => state.needed_since.or(Some(now)),
-                false => None,
-            };
+            state.needed_since =
+                if is_needed(group, receiver) { state.needed_since.or(Some(now)) } else { None };
             let is_urgent = state.needed_since.is_some_and(|since| now >= since + self.min_wait);
             if is_urgent != *state.is_urgent.borrow() {
                 state.is_urgent.send_replace(is_urgent);

@@ -320,9 +320,10 @@ impl Table {
         let transferred =
             self.transferred.get(to).is_some_and(|transferred| transferred.has_all(slots));
         let is_newer = |slot: Slot| theirs.epoch(slot) < self.epoch(slot);
-        match transferred && slots.iter().all(is_newer) {
-            true => HandoverState::Given,
-            false => HandoverState::Gone,
+        if transferred && slots.iter().all(is_newer) {
+            HandoverState::Given
+        } else {
+            HandoverState::Gone
         }
     }
 

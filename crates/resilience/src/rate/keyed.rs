@@ -136,10 +136,8 @@ impl<S: BuildHasher> KeyedLimit<S> {
     /// Returns the key's own cell, or else the cell that expires first, with its current value.
     fn find<'a>(&self, bucket: &'a [AtomicU64; WAYS], tag: u64, now: u64) -> (&'a AtomicU64, u64) {
         let cells = bucket.iter().map(|cell| (cell, cell.load(Acquire)));
-        let rank = |(_, word): &(_, u64)| match tag_of(*word) == tag {
-            true => 0,
-            false => 1 + self.debt(*word, now),
-        };
+        let rank =
+            |(_, word): &(_, u64)| if tag_of(*word) == tag { 0 } else { 1 + self.debt(*word, now) };
         cells.min_by_key(rank).expect("a bucket has at least one cell")
     }
 

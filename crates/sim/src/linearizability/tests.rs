@@ -47,10 +47,13 @@ fn random_ret(rng: &mut Rng, op: &Op) -> Ret {
         Op::Put { .. } => Ret::Written,
         Op::Delete { .. } => Ret::Deleted(rng.chance(1, 2)),
         Op::Cas { .. } => Ret::Swapped(rng.chance(1, 2)),
-        Op::Txn { .. } => match rng.chance(1, 2) {
-            true => Ret::Txn { succeeded: true, results: vec![Ret::Written, value("t")] },
-            false => Ret::Txn { succeeded: false, results: vec![Ret::Deleted(rng.chance(1, 2))] },
-        },
+        Op::Txn { .. } => {
+            if rng.chance(1, 2) {
+                Ret::Txn { succeeded: true, results: vec![Ret::Written, value("t")] }
+            } else {
+                Ret::Txn { succeeded: false, results: vec![Ret::Deleted(rng.chance(1, 2))] }
+            }
+        }
     }
 }
 

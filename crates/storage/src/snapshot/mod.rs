@@ -285,9 +285,10 @@ impl Write for BodyWriter<'_> {
         if self.buffer.len() + bytes.len() >= CHUNK_BYTES {
             self.flush()?;
         }
-        match bytes.len() >= CHUNK_BYTES {
-            true => self.append(bytes)?,
-            false => self.buffer.extend_from_slice(bytes),
+        if bytes.len() >= CHUNK_BYTES {
+            self.append(bytes)?
+        } else {
+            self.buffer.extend_from_slice(bytes)
         }
         Ok(bytes.len())
     }

@@ -53,9 +53,10 @@ pub(crate) fn encode(state: &State) -> EncodedCheckpoint {
     encoder.list(&groups, |encoder, (id, group)| {
         encoder.number(id.0);
         encode_group(encoder, group);
-        let runs: Vec<&Run> = match uses_run_tables {
-            true => group.runs_in(&unrecorded).collect(),
-            false => group.runs.iter().collect(),
+        let runs: Vec<&Run> = if uses_run_tables {
+            group.runs_in(&unrecorded).collect()
+        } else {
+            group.runs.iter().collect()
         };
         encoder.list(&runs, |encoder, run| encoder.run(run));
     });
@@ -229,9 +230,10 @@ pub(crate) fn decode_op(header: &RecordHeader, payload: &[u8]) -> Option<Op> {
         Kind::Reset => {
             let next = header.index;
             let term = header.term;
-            let (keep, filling) = match decoder.is_empty() {
-                true => (Ranges::default(), false),
-                false => (decoder.ranges()?, decoder.flag()?),
+            let (keep, filling) = if decoder.is_empty() {
+                (Ranges::default(), false)
+            } else {
+                (decoder.ranges()?, decoder.flag()?)
             };
             Op::Reset { group, next, term, keep, filling }
         }

@@ -67,9 +67,10 @@ impl Source for FileSource {
             self.buffer.resize(len.max(READ_AHEAD).min(left), 0);
             self.start = at;
             let rest = &mut self.buffer[kept..];
-            let read = match self.is_tolerant {
-                true => read_tolerant(&*self.file, rest, at + kept as u64)?,
-                false => self.file.read_at(rest, at + kept as u64)?,
+            let read = if self.is_tolerant {
+                read_tolerant(&*self.file, rest, at + kept as u64)?
+            } else {
+                self.file.read_at(rest, at + kept as u64)?
             };
             self.buffer.truncate(kept + read);
         }

@@ -31,18 +31,20 @@ pub(crate) fn register(
     });
     let wal = groups.wal().clone();
     let handle = coordinator.clone();
-    health.probe("disk", move || match wal.stats().disk_full || !handle.has_disk_space() {
-        false => Ok(()),
-        true => {
+    health.probe("disk", move || {
+        if wal.stats().disk_full || !handle.has_disk_space() {
             Err("the disk is full: writes are rejected; reads, deletes and compaction still work"
                 .into())
+        } else {
+            Ok(())
         }
     });
     let handle = coordinator.clone();
-    health.probe("data", move || match handle.recent_blocking().has_alarm(AlarmKind::Corrupt) {
-        false => Ok(()),
-        true => {
+    health.probe("data", move || {
+        if handle.recent_blocking().has_alarm(AlarmKind::Corrupt) {
             Err("the CORRUPT alarm is active: writes are rejected until it is deactivated".into())
+        } else {
+            Ok(())
         }
     });
     let maintenance = health.check("upkeep", "starting");

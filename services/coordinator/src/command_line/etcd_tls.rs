@@ -110,9 +110,10 @@ impl Settings<'_> {
     }
 
     fn require(&self, flag: &'static str, required: &'static str) -> Result<(), FlagError> {
-        match self.has(flag) && !self.has(required) {
-            true => Err(FlagError::Requires { flag, required }),
-            false => Ok(()),
+        if self.has(flag) && !self.has(required) {
+            Err(FlagError::Requires { flag, required })
+        } else {
+            Ok(())
         }
     }
 

@@ -119,9 +119,8 @@ impl Settings<'_> {
         let Some((first, others)) = urls.split_first() else { return };
         self.flag(flag, first.address.to_string());
         // An address without a scheme follows the main one, also if native settings give that TLS.
-        let text = |url: &ListenUrl| match url.is_tls == first.is_tls {
-            true => url.address.to_string(),
-            false => url.to_string(),
+        let text = |url: &ListenUrl| {
+            if url.is_tls == first.is_tls { url.address.to_string() } else { url.to_string() }
         };
         if !others.is_empty() {
             self.set_list(extra_key, &others.iter().map(text).collect::<Vec<_>>());

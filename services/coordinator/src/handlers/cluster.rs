@@ -290,9 +290,10 @@ fn member(app: &App, status: &Status, node: NodeId, info: MemberInfo, is_voter: 
     };
     let peer = status.peers.iter().find(|peer| peer.node == node);
     let applied = is_local.then(|| app.coordinator().applied_index());
-    let matched = match is_local {
-        true => Some(status.commit.0),
-        false => peer.map(|peer| peer.matched.0.min(status.commit.0)),
+    let matched = if is_local {
+        Some(status.commit.0)
+    } else {
+        peer.map(|peer| peer.matched.0.min(status.commit.0))
     };
     Member {
         id: node.0.to_string(),

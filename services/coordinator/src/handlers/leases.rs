@@ -71,9 +71,10 @@ pub(super) async fn list(
     };
     let store = app.read(params.is_serializable()?).await?;
     let now_ms = app.coordinator().now_ms();
-    let leases: Box<dyn Iterator<Item = store::Lease> + Send> = match page.is_whole_list() {
-        true => Box::new(store.leases.to_iter_by_deadline()),
-        false => Box::new(store.leases.to_iter_from(LeaseId(start))),
+    let leases: Box<dyn Iterator<Item = store::Lease> + Send> = if page.is_whole_list() {
+        Box::new(store.leases.to_iter_by_deadline())
+    } else {
+        Box::new(store.leases.to_iter_from(LeaseId(start)))
     };
     let position = |lease: &store::Lease| lease.id.0.to_be_bytes().to_vec();
     let head = LeaseList { leases: Vec::new() };

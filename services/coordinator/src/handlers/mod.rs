@@ -270,9 +270,10 @@ impl App {
     /// Returns a snapshot of the store: the local one if `serializable`, otherwise a linearizable
     /// one.
     async fn read(&self, serializable: bool) -> Result<Snapshot, Failure> {
-        match serializable {
-            true => Ok(self.coordinator().recent().await),
-            false => self.coordinator().snapshot().await,
+        if serializable {
+            Ok(self.coordinator().recent().await)
+        } else {
+            self.coordinator().snapshot().await
         }
     }
 }

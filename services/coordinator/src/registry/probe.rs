@@ -59,9 +59,10 @@ fn host(RegisterRequest { address, .. }: &RegisterRequest) -> String {
 
 /// `http` is a path on the instance or a complete URL.
 fn url(request: &RegisterRequest, http: &str) -> Result<String, String> {
-    let url = match http.starts_with('/') {
-        true => format!("http://{}:{}{http}", host(request), request.port),
-        false => http.to_owned(),
+    let url = if http.starts_with('/') {
+        format!("http://{}:{}{http}", host(request), request.port)
+    } else {
+        http.to_owned()
     };
     let is_valid = url.parse().is_ok_and(|uri: Uri| {
         matches!(uri.scheme_str(), Some("http" | "https"))

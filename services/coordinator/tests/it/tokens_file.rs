@@ -150,11 +150,10 @@ async fn every_route_rejects_anonymous_client_with_and_without_users() {
                 // The native API would first reject these fields as unsupported options.
                 let body = if path.starts_with("/v1/") { &json!({}) } else { &body };
                 let response = send(&server, "", &line, body).await;
-                let is_rejected = match path.starts_with("/v3/") {
-                    true => {
-                        response.status == 400 && response.text().contains("user name is empty")
-                    }
-                    false => response.status == 401,
+                let is_rejected = if path.starts_with("/v3/") {
+                    response.status == 400 && response.text().contains("user name is empty")
+                } else {
+                    response.status == 401
                 };
                 assert!(is_rejected, "{line}, users: {has_users}: {}", response.text());
             }

@@ -376,9 +376,10 @@ fn unprocessed_reason(error: &h2::Error) -> Option<Reason> {
 /// Returns true if a request may be sent on a newer connection within the same attempt. One that the
 /// endpoint may have received is resent only once, and only if it is safe to repeat.
 fn may_resend(call: &Call, unsent: bool, freshness: Freshness) -> bool {
-    match unsent {
-        true => call.body.state() != BodyState::Truncated,
-        false => freshness == Freshness::Any && may_replay(call),
+    if unsent {
+        call.body.state() != BodyState::Truncated
+    } else {
+        freshness == Freshness::Any && may_replay(call)
     }
 }
 

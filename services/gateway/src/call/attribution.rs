@@ -107,10 +107,13 @@ impl Attribution {
             }
             AttemptError::Timeout { .. } => Self::CutShort,
             // Servers close the connection of an upload that is too slow or too large.
-            AttemptError::Lost { .. } if upload.is_incomplete => match upload.is_slow(start) {
-                true => Self::Unrelated,
-                false => Self::Penalize { retry_after: None },
-            },
+            AttemptError::Lost { .. } if upload.is_incomplete => {
+                if upload.is_slow(start) {
+                    Self::Unrelated
+                } else {
+                    Self::Penalize { retry_after: None }
+                }
+            }
             AttemptError::Lost { .. }
                 if call.plan.timeouts.is_client_deadline_due(SystemClock.now()) =>
             {

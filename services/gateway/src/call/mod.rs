@@ -178,13 +178,14 @@ pub(crate) type AttemptResult = Result<Response<BoxBody>, AttemptError>;
 pub(crate) async fn call(call: &Call, metrics: &Metrics) -> Result<Response<BoxBody>, CallError> {
     // Bulkhead: a hanging upstream must not use up the capacity of the others. Long polls are
     // exempt, because they are slow by design.
-    let _permit = match call.plan.is_long_poll {
-        true => None,
-        false => Some(call.upstream.try_acquire().ok_or_else(|| {
+    let _permit = if call.plan.is_long_poll {
+        None
+    } else {
+        Some(call.upstream.try_acquire().ok_or_else(|| {
             not_attempted(call.upstream.name(), Skipped::ConcurrencyLimit);
             let service = call.upstream.name().to_owned();
             CallError::Full { service }
-        })?),
+        })?)
     };
     call.upstream.budget().record_request();
     let mut kind = AttemptKind::First;

@@ -94,9 +94,10 @@ async fn delete_document<T: Document>(
     name: &Name,
     missing: fn(&Name) -> Problem,
 ) -> Result<StatusCode, Problem> {
-    match registry.delete(name.as_str()).await? {
-        true => Ok(StatusCode::NO_CONTENT),
-        false => Err(missing(name)),
+    if registry.delete(name.as_str()).await? {
+        Ok(StatusCode::NO_CONTENT)
+    } else {
+        Err(missing(name))
     }
 }
 

@@ -172,9 +172,10 @@ pub(super) async fn answer(
     client: chassis::Caller,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let state = match is_id(&id) {
-        true => async_calls.state(&id, &Requester::new(client, &headers)).await?,
-        false => CallState::NotFound,
+    let state = if is_id(&id) {
+        async_calls.state(&id, &Requester::new(client, &headers)).await?
+    } else {
+        CallState::NotFound
     };
     match state {
         CallState::Completed(envelope) => Ok(Json(envelope).into_response()),

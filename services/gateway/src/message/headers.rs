@@ -240,9 +240,10 @@ pub(crate) fn to_upstream(
         join_cookies(headers);
     }
     // The outbound body determines its own framing, and the gateway has already handled `Expect`.
-    match client.is_proxy {
-        true => remove_all(headers, is_managed_behind_proxy),
-        false => remove_all(headers, is_gateway_managed),
+    if client.is_proxy {
+        remove_all(headers, is_managed_behind_proxy)
+    } else {
+        remove_all(headers, is_gateway_managed)
     }
     // Any remaining `X-Forwarded-*` header comes from a trusted proxy and takes precedence.
     if let Some(address) = client.address {

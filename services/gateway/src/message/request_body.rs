@@ -44,9 +44,10 @@ impl RequestBody {
 
     /// Wraps the body of a client's request, which it may still be sending.
     pub(crate) fn of_request(head: &Parts, body: impl SendBody) -> Self {
-        match body.is_end_stream() || chassis::is_body_received(&head.extensions) {
-            true => Self::new(body),
-            false => Self::with(body, Some(UploadTracker::new()), head.version == Version::HTTP_2),
+        if body.is_end_stream() || chassis::is_body_received(&head.extensions) {
+            Self::new(body)
+        } else {
+            Self::with(body, Some(UploadTracker::new()), head.version == Version::HTTP_2)
         }
     }
 

@@ -81,9 +81,12 @@ fn route_request(
     let destination = destination.ok_or_else(|| route_not_found(gateway, head.uri.path()))?;
     let route = &destination.route;
     record_route(&head, route);
-    telemetry::found_route(&head.method, || match route.spec().exact_path {
-        true => head.uri.path().to_owned(),
-        false => format!("{}/{{*path}}", route.prefix()),
+    telemetry::found_route(&head.method, || {
+        if route.spec().exact_path {
+            head.uri.path().to_owned()
+        } else {
+            format!("{}/{{*path}}", route.prefix())
+        }
     });
     telemetry::trace::annotate_request("quartet.route", route.name());
     reject_loop(gateway, &head)?;
@@ -166,9 +169,10 @@ impl Lookup<'_> {
         let table = self.table;
         let route = &destination.route;
         let path = self.head.uri.path();
-        match route.spec().lenient_paths {
-            true => target::check_lenient_path(path)?,
-            false => target::check_request_path(path)?,
+        if route.spec().lenient_paths {
+            target::check_lenient_path(path)?
+        } else {
+            target::check_request_path(path)?
         }
         if table.has_protected_routes() {
             self.with_query(|query| table.check_spelling(destination, query))?;

@@ -30,9 +30,8 @@ pub(crate) fn handle(gateway: &Gateway, request: Request<Body>) -> ResponseFutur
     if is_grpc_call {
         spans::grpc::record_request(&head);
     }
-    let finish = move |result: ProxyResult| match is_grpc_call {
-        true => respond(Ok(grpc_call::response(result))),
-        false => respond(result),
+    let finish = move |result: ProxyResult| {
+        if is_grpc_call { respond(Ok(grpc_call::response(result))) } else { respond(result) }
     };
     match route_request(gateway, Box::new(head), body) {
         Ok(Dispatch::Service { call, prefix }) => {

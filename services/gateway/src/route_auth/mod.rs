@@ -158,9 +158,10 @@ impl Checks {
             let is_in = |list: &[IpNet]| list.iter().any(|network| network.contains(&client));
             !is_in(&self.deny) && (self.allow.is_empty() || is_in(&self.allow))
         };
-        match client.is_some_and(is_admitted) {
-            true => Ok(()),
-            false => Err(Problem::new(Code::Forbidden, "the route does not admit this IP address")),
+        if client.is_some_and(is_admitted) {
+            Ok(())
+        } else {
+            Err(Problem::new(Code::Forbidden, "the route does not admit this IP address"))
         }
     }
 

@@ -136,9 +136,10 @@ impl Protected {
 
     /// Returns true if the route would match if the request had the folded `path`.
     fn would_match(&self, path: &str, request: &RouteQuery) -> bool {
-        let has_path = match self.route.spec().exact_path {
-            true => path == self.folded_prefix,
-            false => is_below(path, &self.folded_prefix),
+        let has_path = if self.route.spec().exact_path {
+            path == self.folded_prefix
+        } else {
+            is_below(path, &self.folded_prefix)
         };
         let overrides = METHOD_OVERRIDES.iter().flat_map(|name| request.headers.get_all(*name));
         let mut methods =

@@ -156,9 +156,10 @@ fn check_addresses(spec: &RouteSpec) -> Result<(), InvalidRoute> {
         [("dns", spec.dns.as_ref()), ("rewrite.host", rewritten), ("redirect.host", redirected)];
     for (field, text) in endpoints.chain(others) {
         let Some(text) = text else { continue };
-        let checked = match text.contains("://") {
-            true => address::check_url(text),
-            false => address::split(text).map(drop),
+        let checked = if text.contains("://") {
+            address::check_url(text)
+        } else {
+            address::split(text).map(drop)
         };
         checked.map_err(|cause| InvalidRoute::Address { field, text: text.clone(), cause })?;
     }

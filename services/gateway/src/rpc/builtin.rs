@@ -153,9 +153,10 @@ fn invalid_data(method: Builtin, cause: &str) -> DataError {
 /// Returns the path of a named resource. An empty name is rejected, because it would address the
 /// collection.
 fn path_of(prefix: &str, field: &'static str, name: &str) -> Result<String, DataError> {
-    match name.is_empty() {
-        true => Err(DataError::NoName(field)),
-        false => Ok(format!("{prefix}{}", encode(name))),
+    if name.is_empty() {
+        Err(DataError::NoName(field))
+    } else {
+        Ok(format!("{prefix}{}", encode(name)))
     }
 }
 

@@ -89,9 +89,12 @@ async fn endpoint_that_always_returns_500_is_ejected() {
 #[tokio::test]
 async fn mostly_unhealthy_upstream_spreads_load_over_all_endpoints() {
     let unhealthy = || {
-        Backend::start(|received| match received.request_line().contains("/healthz") {
-            true => Reply::status("503 Service Unavailable", ""),
-            false => Reply::ok(""),
+        Backend::start(|received| {
+            if received.request_line().contains("/healthz") {
+                Reply::status("503 Service Unavailable", "")
+            } else {
+                Reply::ok("")
+            }
         })
     };
     let healthy = Backend::always("").await;

@@ -90,9 +90,12 @@ async fn listed(gateway: &Running<Config>, name: &str, count: usize) -> Upstream
 async fn breakable() -> (Backend, Arc<AtomicBool>) {
     let is_broken = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_broken);
-    let backend = Backend::start(move |_| match flag.load(Relaxed) {
-        true => Reply::status("503 Service Unavailable", "broken"),
-        false => Reply::ok("local"),
+    let backend = Backend::start(move |_| {
+        if flag.load(Relaxed) {
+            Reply::status("503 Service Unavailable", "broken")
+        } else {
+            Reply::ok("local")
+        }
     });
     (backend.await, is_broken)
 }

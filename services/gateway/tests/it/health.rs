@@ -21,9 +21,10 @@ async fn endpoint_failing_health_check_is_ejected_until_it_recovers() {
     let is_healthy = Arc::new(AtomicBool::new(false));
     let health = Arc::clone(&is_healthy);
     let one = Backend::start(move |received| {
-        match received.request_line().contains("/healthz") && !health.load(SeqCst) {
-            true => Reply::status("503 Service Unavailable", ""),
-            false => Reply::ok("one"),
+        if received.request_line().contains("/healthz") && !health.load(SeqCst) {
+            Reply::status("503 Service Unavailable", "")
+        } else {
+            Reply::ok("one")
         }
     })
     .await;

@@ -235,9 +235,10 @@ impl AsyncRead for TlsStream {
         }
         let len = self.plaintext.len().min(buffer.remaining());
         buffer.put_slice(&self.plaintext[..len]);
-        match len == self.plaintext.len() {
-            true => self.plaintext = BytesMut::new(),
-            false => self.plaintext.advance(len),
+        if len == self.plaintext.len() {
+            self.plaintext = BytesMut::new()
+        } else {
+            self.plaintext.advance(len)
         }
         Poll::Ready(Ok(()))
     }

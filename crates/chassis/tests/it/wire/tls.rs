@@ -114,9 +114,10 @@ async fn serve_raw_passes_stream_with_and_without_tls() {
         let running = testing::start(config.clone(), start).await;
         let address = running.context.listeners().addresses(LISTENER)[0];
         let mut plain = Peer::new(TcpStream::connect(address).await.unwrap());
-        let line = match config.base.tls.certificate_file.is_empty() {
-            true => plain.line().await,
-            false => plain.start_tls(&config).await.unwrap().line().await,
+        let line = if config.base.tls.certificate_file.is_empty() {
+            plain.line().await
+        } else {
+            plain.start_tls(&config).await.unwrap().line().await
         };
         assert_eq!(line, "127.0.0.1");
     }

@@ -98,9 +98,10 @@ impl Description {
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
         let is_stdin = path == Path::new("-");
         let source = if is_stdin { "stdin".to_owned() } else { path.display().to_string() };
-        let bytes = match is_stdin {
-            true => read_limited(std::io::stdin()),
-            false => File::open(path).and_then(read_limited),
+        let bytes = if is_stdin {
+            read_limited(std::io::stdin())
+        } else {
+            File::open(path).and_then(read_limited)
         };
         let bytes = bytes.with_context(|| format!("cannot read {source}"))?;
         Self::parse(&bytes).with_context(|| format!("{source} is not a valid cluster description"))
@@ -111,9 +112,10 @@ impl Description {
         let text = str::from_utf8(bytes).context("it must be saved as UTF-8")?;
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         // No TOML document starts with a brace.
-        let description: Self = match text.trim_start().starts_with('{') {
-            true => serde_json::from_str(text)?,
-            false => toml::from_str(text)?,
+        let description: Self = if text.trim_start().starts_with('{') {
+            serde_json::from_str(text)?
+        } else {
+            toml::from_str(text)?
         };
         description.validate()?;
         Ok(description)

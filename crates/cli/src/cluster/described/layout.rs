@@ -84,9 +84,10 @@ fn probe_url(
     let address = ["metrics_listen", "admin_listen"].into_iter().find_map(|listener| {
         addresses.get(listener).map(String::as_str).or_else(|| setting(group, listener))
     })?;
-    match address.contains("://") {
-        true => Some(address.to_owned()),
-        false => Some(format!("{scheme}://{address}")),
+    if address.contains("://") {
+        Some(address.to_owned())
+    } else {
+        Some(format!("{scheme}://{address}"))
     }
 }
 

@@ -73,9 +73,12 @@ impl Document {
         let broker = session.broker()?;
         let brokers = http::fetch(broker.cluster()).await?.cluster.brokers.len() as u64;
         // The default number of replicas may exceed the number of brokers, but an explicit one not.
-        let portable = |settings: Value| match settings["replicas"].as_u64() > Some(brokers) {
-            true => except(settings, &["replicas"]),
-            false => settings,
+        let portable = |settings: Value| {
+            if settings["replicas"].as_u64() > Some(brokers) {
+                except(settings, &["replicas"])
+            } else {
+                settings
+            }
         };
         for queue in list(broker.queues(), &Kind::QUEUE).await? {
             let name = name_of(&queue);

@@ -45,9 +45,10 @@ async fn run_in_group(
     };
     let Some(limit) = session.call(request).await? else { return Ok(()) };
     let label = group.map(|group| format!("group {group}: ")).unwrap_or_default();
-    let origin = match limit.overridden {
-        true => format!("overrides the configured {} MiB/s", limit.configured_mib_per_second),
-        false => "replication.copy_mib_per_second".to_owned(),
+    let origin = if limit.overridden {
+        format!("overrides the configured {} MiB/s", limit.configured_mib_per_second)
+    } else {
+        "replication.copy_mib_per_second".to_owned()
     };
     say!("{label}copy limit: {} MiB/s ({origin})", limit.mib_per_second);
     Ok(())

@@ -361,9 +361,10 @@ async fn migrate(session: &Session, request: &MoveSlots, wait: WaitArgs) -> anyh
 async fn start_migration(session: &Session, request: &MoveSlots) -> anyhow::Result<()> {
     let request = session.replica()?.move_slots(request);
     let Some(response) = session.call(request).await? else { return Ok(()) };
-    match response.moves.is_empty() {
-        true => say!("no slots need to move"),
-        false => print_moves(response.moves),
+    if response.moves.is_empty() {
+        say!("no slots need to move")
+    } else {
+        print_moves(response.moves)
     }
     Ok(())
 }

@@ -227,9 +227,10 @@ impl Attempt<'_> {
         let is_in_place = occupied * 2 > nodes.len();
         let is_barred = self.record.is_barred(&self.identity);
         if !is_in_place && (is_barred || !self.is_overdue) {
-            let condition = match is_barred {
-                true => format!("only if the key {} is deleted", record_key(&self.node.service)),
-                false => format!("unless that returns within {:?}", grace(self.node)),
+            let condition = if is_barred {
+                format!("only if the key {} is deleted", record_key(&self.node.service))
+            } else {
+                format!("unless that returns within {:?}", grace(self.node))
             };
             let detail = format!(
                 "{} belongs to {}, but the service belongs to {recorded}, which has no registered \

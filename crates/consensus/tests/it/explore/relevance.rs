@@ -56,9 +56,10 @@ impl InFlight {
             }
             // Only a node that campaigned in a term can lead it.
             Message::AppendReply(AppendReply { term: of, .. }) if *of <= term => {
-                match *of == term && (is_candidate || role == RoleName::Leader) {
-                    true => self.reply_relevance(receiver),
-                    false => Relevance::Irrelevant,
+                if *of == term && (is_candidate || role == RoleName::Leader) {
+                    self.reply_relevance(receiver)
+                } else {
+                    Relevance::Irrelevant
                 }
             }
             Message::ConfirmReply(confirm) => {

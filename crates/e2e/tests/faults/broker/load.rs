@@ -265,12 +265,11 @@ impl Shared {
 
     /// Receives messages and acks 95% of them.
     async fn consume(self: Arc<Self>, is_queue: bool, mut rng: Rng) {
-        let (receive, ack) = match is_queue {
-            true => (format!("{QUEUE}/receive"), format!("{QUEUE}/ack")),
-            false => {
-                let all = format!("{TOPIC}/subscriptions/all");
-                (format!("{all}/pull"), format!("{all}/ack"))
-            }
+        let (receive, ack) = if is_queue {
+            (format!("{QUEUE}/receive"), format!("{QUEUE}/ack"))
+        } else {
+            let all = format!("{TOPIC}/subscriptions/all");
+            (format!("{all}/pull"), format!("{all}/ack"))
         };
         while self.consumes.load(Ordering::Relaxed) {
             let started = self.started.elapsed();

@@ -39,9 +39,10 @@ impl Reader {
         while !self.shared.is_over() {
             let generation = self.shared.invoked() / GENERATION;
             let endpoint = self.shared.any_endpoint(&mut self.rng).clone();
-            let keys = match self.rng.chance(1, 3) {
-                true => Keys::One(format!("r/{generation}/{}", self.rng.range(0..REGISTERS))),
-                false => Keys::Prefix(format!("r/{generation}/")),
+            let keys = if self.rng.chance(1, 3) {
+                Keys::One(format!("r/{generation}/{}", self.rng.range(0..REGISTERS)))
+            } else {
+                Keys::Prefix(format!("r/{generation}/"))
             };
             self.read(&endpoint, keys).await;
             sleep(self.shared.intensity.pause(THINK_DELAY)).await;

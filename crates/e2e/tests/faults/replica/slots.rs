@@ -53,12 +53,13 @@ impl Shared {
     async fn move_keys(self: Arc<Self>, mut rng: Rng) {
         while !self.is_over() {
             sleep(Duration::from_millis(rng.range(MOVE_INTERVAL_MS))).await;
-            let key = match rng.chance(1, 2) {
-                true => format!("w/{}", rng.pick(&LEVELS).expect("the list is not empty")),
-                false => match self.recorder.record().kv.operations().last() {
+            let key = if rng.chance(1, 2) {
+                format!("w/{}", rng.pick(&LEVELS).expect("the list is not empty"))
+            } else {
+                match self.recorder.record().kv.operations().last() {
                     Some(operation) => Kv.keys(&operation.op).swap_remove(0),
                     None => continue,
-                },
+                }
             };
             let endpoint = self.any_endpoint(&mut rng);
             let Some((owner, slot)) = slot(endpoint, &key).await else { continue };
@@ -81,9 +82,10 @@ impl Run {
     async fn draw_among_groups(&mut self) -> (Fault, usize) {
         let group = self.rng.index(GROUPS);
         let primary = self.primary(group).await;
-        let one = match self.rng.chance(1, 2) {
-            true => primary,
-            false => members(group).start + self.rng.index(members(group).len()),
+        let one = if self.rng.chance(1, 2) {
+            primary
+        } else {
+            members(group).start + self.rng.index(members(group).len())
         };
         let all = || links(GROUPS * members(0).len());
         let touches = |link: &Link| link.from == one || link.to == one;

@@ -64,9 +64,12 @@ impl Soak {
             Fault::Pause => self.survive(nemesis::Fault::Pause(node), service, node).await,
             Fault::OneWayCut => {
                 let is_inbound = self.rng.chance(1, 2);
-                let links = service.peers_of(node).map(|peer| match is_inbound {
-                    true => Link { from: peer, to: node },
-                    false => Link { from: node, to: peer },
+                let links = service.peers_of(node).map(|peer| {
+                    if is_inbound {
+                        Link { from: peer, to: node }
+                    } else {
+                        Link { from: node, to: peer }
+                    }
                 });
                 let cut = || links.for_each(|link| self.cluster.network.cut(link));
                 self.require_withdrawal(service, node, cut).await;

@@ -85,9 +85,10 @@ impl World {
                 at.left.insert(*group, disk.left());
             }
         }
-        match copies.is_empty() {
-            true => Ok(()),
-            false => self.propose_to_catalog(node, &CatalogCommand::Left { node: id, copies }),
+        if copies.is_empty() {
+            Ok(())
+        } else {
+            self.propose_to_catalog(node, &CatalogCommand::Left { node: id, copies })
         }
     }
 

@@ -162,10 +162,8 @@ impl Oracle {
                 PartitionReply::Published(published),
             ) => {
                 let of = self.groups.get_mut(&group).expect("the group is recorded");
-                let expected = match of.epoch == producer.epoch {
-                    true => of.seq.map_or(0, |seq| seq + 1),
-                    false => 0,
-                };
+                let expected =
+                    if of.epoch == producer.epoch { of.seq.map_or(0, |seq| seq + 1) } else { 0 };
                 let is_next = of.epoch <= producer.epoch && producer.seq == expected;
                 ensure!(is_next, "{group} takes {producer:?}, expected was {expected}");
                 of.epoch = producer.epoch;

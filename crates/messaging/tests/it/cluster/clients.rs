@@ -329,14 +329,15 @@ impl World {
             self.log.attempted(item);
         }
         let action = AfterRead::Deliver { op, term, deliveries };
-        match self.bug == super::Bug::NoBarrier {
-            true => match action {
+        if self.bug == super::Bug::NoBarrier {
+            match action {
                 AfterRead::Deliver { deliveries, .. } => {
                     self.deliver_to_consumer(node, group, op, deliveries)?
                 }
                 _ => unreachable!("the variant was just constructed"),
-            },
-            false => self.read(node, group, action),
+            }
+        } else {
+            self.read(node, group, action)
         }
         self.settle(node)
     }
@@ -504,9 +505,10 @@ impl World {
         }
         let at = self.rng.index(self.clients.in_flight.len());
         // Some consumers settle twice, and some late.
-        let message = match self.rng.chance(1, 6) && !self.faults_stopped {
-            true => self.clients.in_flight[at].clone(),
-            false => self.clients.in_flight.swap_remove(at),
+        let message = if self.rng.chance(1, 6) && !self.faults_stopped {
+            self.clients.in_flight[at].clone()
+        } else {
+            self.clients.in_flight.swap_remove(at)
         };
         let act = match self.rng.range(0..12) {
             _ if self.clients.is_draining => Settlement::Ack,

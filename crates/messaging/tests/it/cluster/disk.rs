@@ -64,9 +64,10 @@ impl Disk {
     }
 
     pub(super) fn term(&self, index: Index) -> Option<Term> {
-        match index == self.base {
-            true => Some(self.base_term),
-            false => self.log.get(&index).map(|entry| entry.term),
+        if index == self.base {
+            Some(self.base_term)
+        } else {
+            self.log.get(&index).map(|entry| entry.term)
         }
     }
 

@@ -239,9 +239,10 @@ impl World {
         if self.bug == Bug::Forwards {
             return self.propose(node, group, payload, tag);
         }
-        match self.leads(node, group) == Some(term) {
-            true => self.propose(node, group, payload, tag),
-            false => self.finish(node, tag, Outcome::NotDone),
+        if self.leads(node, group) == Some(term) {
+            self.propose(node, group, payload, tag)
+        } else {
+            self.finish(node, tag, Outcome::NotDone)
         }
     }
 
@@ -356,9 +357,10 @@ impl World {
             Wire::Call { group, token, payload } if up.seen_tokens.insert(token) => {
                 let payload = frame::restamp(payload, wall);
                 let tag = Waiter::Remote { node: from, token };
-                return match up.replicas.contains_key(&group) {
-                    true => self.propose(to, group, payload, tag),
-                    false => self.finish(to, tag, Outcome::NotDone),
+                return if up.replicas.contains_key(&group) {
+                    self.propose(to, group, payload, tag)
+                } else {
+                    self.finish(to, tag, Outcome::NotDone)
                 };
             }
             Wire::CallReply { token, reply } => {
@@ -385,10 +387,8 @@ impl World {
         up.waiters = rest;
         up.recent.insert((group, entry.index), (entry.term, reply.clone()));
         for (_, term, _, tag) in here {
-            let outcome = match term == entry.term {
-                true => Outcome::Reply(reply.clone()),
-                false => Outcome::NotDone,
-            };
+            let outcome =
+                if term == entry.term { Outcome::Reply(reply.clone()) } else { Outcome::NotDone };
             self.finish(node, tag, outcome)?;
         }
         Ok(())

@@ -152,9 +152,10 @@ impl World {
         let entries: Vec<Entry> =
             wanted.iter().filter_map(|index| from.log.get(index)).take(max).cloned().collect();
         self.counts.refills += entries.len() as u64;
-        match entries.is_empty() {
-            false => self.submit(node, group, None, Write::Refill(entries)),
-            true => self.submit(node, group, Some(ticket), Write::Filled),
+        if entries.is_empty() {
+            self.submit(node, group, Some(ticket), Write::Filled)
+        } else {
+            self.submit(node, group, None, Write::Refill(entries))
         }
     }
 

@@ -39,10 +39,9 @@ impl World {
             Some(Kind::Streams { .. }) | None => Ok(()),
         };
         // A deposed leader may lack the messages to dead-letter: see `World::consume`.
-        result.or_else(|violation| match self.leads(node, group) == Some(term) {
-            true => Err(violation),
-            false => Ok(()),
-        })
+        result.or_else(
+            |violation| if self.leads(node, group) == Some(term) { Err(violation) } else { Ok(()) },
+        )
     }
 
     /// Proposes a relocation pass. Its entries reach the log late and in any order.
@@ -112,9 +111,10 @@ impl World {
             let payload = frame::encode(wall, &command, &Default::default());
             self.propose_later(node, group, term, payload, tag);
         }
-        match dead_letters.is_empty() {
-            true => Ok(()),
-            false => self.dead_letter(node, group, term, 0, 0, dead_letters),
+        if dead_letters.is_empty() {
+            Ok(())
+        } else {
+            self.dead_letter(node, group, term, 0, 0, dead_letters)
         }
     }
 

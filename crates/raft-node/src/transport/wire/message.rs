@@ -154,9 +154,10 @@ pub(super) fn decode(
             Message::StepDown(StepDown { term: Term(term) })
         }
     };
-    match has_valid_positions(&message) {
-        true => Ok(Ok((group, message))),
-        false => Err(DecodeError::Position { group }),
+    if has_valid_positions(&message) {
+        Ok(Ok((group, message)))
+    } else {
+        Err(DecodeError::Position { group })
     }
 }
 

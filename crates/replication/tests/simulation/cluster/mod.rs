@@ -230,14 +230,15 @@ impl Cluster {
     pub(crate) fn write(&mut self, node: usize) {
         let node = self.believed_primary(node);
         let key = Space::User.key(&[self.rng.index(8) as u8]);
-        let change = match self.rng.chance(1, 4) {
-            true => Change::Delete { key },
-            false => Change::Put {
+        let change = if self.rng.chance(1, 4) {
+            Change::Delete { key }
+        } else {
+            Change::Put {
                 key,
                 value: Bytes::from(self.rng.next_u64().to_le_bytes().to_vec()),
                 content_type: None,
                 expires_at_ms: None,
-            },
+            }
         };
         let command = Command::Write { changes: vec![change] }.encode();
         let level = AckLevel::ALL[self.rng.index(4)];

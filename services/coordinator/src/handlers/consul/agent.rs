@@ -150,9 +150,10 @@ fn health_response(
     let accepts_text = headers
         .get(header::ACCEPT)
         .is_some_and(|accept| accept.as_bytes().starts_with(b"text/plain"));
-    match call.params.get("format").map_or(accepts_text, |format| format == "text") {
-        true => (status, text).into_response(),
-        false => (status, call.json(body)).into_response(),
+    if call.params.get("format").map_or(accepts_text, |format| format == "text") {
+        (status, text).into_response()
+    } else {
+        (status, call.json(body)).into_response()
     }
 }
 
@@ -167,9 +168,10 @@ pub(super) async fn deregister_service(call: Call) -> Result<(), Problem> {
 
 pub(super) async fn deregister_check(call: Call) -> Result<(), Problem> {
     let id = call.name("check ID")?;
-    match id != SERF_HEALTH && remove(&call, Removal::Check(id.clone())).await? {
-        true => Ok(()),
-        false => Err(Problem::new(Code::NotFound, ConsulError::UnknownCheck(id))),
+    if id != SERF_HEALTH && remove(&call, Removal::Check(id.clone())).await? {
+        Ok(())
+    } else {
+        Err(Problem::new(Code::NotFound, ConsulError::UnknownCheck(id)))
     }
 }
 
@@ -218,9 +220,10 @@ pub(super) async fn service_maintenance(call: Call) -> Result<(), Problem> {
 }
 
 pub(super) async fn node_maintenance(call: Call) -> Result<(), Problem> {
-    match enables_maintenance(&call)? {
-        true => start_maintenance(&call, String::new(), NODE_MAINTENANCE.to_owned()).await,
-        false => remove(&call, Removal::Check(NODE_MAINTENANCE.to_owned())).await.map(drop),
+    if enables_maintenance(&call)? {
+        start_maintenance(&call, String::new(), NODE_MAINTENANCE.to_owned()).await
+    } else {
+        remove(&call, Removal::Check(NODE_MAINTENANCE.to_owned())).await.map(drop)
     }
 }
 
@@ -238,9 +241,10 @@ async fn start_maintenance(
     service_id: String,
     check_id: String,
 ) -> Result<(), Problem> {
-    let (subject, name) = match service_id.is_empty() {
-        true => ("node", "Node Maintenance Mode"),
-        false => ("service", "Service Maintenance Mode"),
+    let (subject, name) = if service_id.is_empty() {
+        ("node", "Node Maintenance Mode")
+    } else {
+        ("service", "Service Maintenance Mode")
     };
     let notes = match call.params.get("reason").unwrap_or_default() {
         "" => format!(

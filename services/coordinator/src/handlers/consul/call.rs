@@ -105,9 +105,10 @@ impl Call {
         if self.params.max_stale()?.is_some_and(|max| servers.max_age() > max) {
             servers.contact_leader().await.map_err(failed)?;
         }
-        match self.params.is_stale()? {
-            true => crate::consul::stale_snapshot(coordinator).await.map_err(failed),
-            false => coordinator.snapshot().await.map_err(failed),
+        if self.params.is_stale()? {
+            crate::consul::stale_snapshot(coordinator).await.map_err(failed)
+        } else {
+            coordinator.snapshot().await.map_err(failed)
         }
     }
 

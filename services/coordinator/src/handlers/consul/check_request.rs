@@ -78,12 +78,13 @@ pub(super) fn truncate_output(output: &str) -> String {
 
 /// Fails for a check that runs a command.
 pub(super) fn reject_scripts(fields: Fields<'_>) -> Result<(), Problem> {
-    match SCRIPT_FIELDS.iter().any(|name| fields.is_set(name)) {
-        true => Err(bad_request(
+    if SCRIPT_FIELDS.iter().any(|name| fields.is_set(name)) {
+        Err(bad_request(
             "Scripts are disabled: Quartet does not run script or Docker checks; use an HTTP, TCP, \
              GRPC or TTL check",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -88,11 +88,10 @@ async fn forward(api: &Api, request: Request, datacenter: &str) -> Result<Respon
         body,
         timeout: TIMEOUT + wait,
     };
-    let sent = match is_blocking {
-        true => {
-            call.app.draining().run_until_cancelled(long_poll::mark(forwarder.send(&request))).await
-        }
-        false => Some(forwarder.send(&request).await),
+    let sent = if is_blocking {
+        call.app.draining().run_until_cancelled(long_poll::mark(forwarder.send(&request))).await
+    } else {
+        Some(forwarder.send(&request).await)
     };
     match sent {
         Some(Ok(response)) => Ok(relay(response)),

@@ -104,9 +104,10 @@ fn json(body: Body) -> Response {
 }
 
 fn write(output: &mut Vec<u8>, value: &impl Serialize, is_pretty: bool) {
-    let written = match is_pretty {
-        true => serde_json::to_writer_pretty(output, value),
-        false => serde_json::to_writer(output, value),
+    let written = if is_pretty {
+        serde_json::to_writer_pretty(output, value)
+    } else {
+        serde_json::to_writer(output, value)
     };
     written.expect("serializing a response cannot fail");
 }

@@ -116,9 +116,10 @@ impl Params {
 
     /// Fails if an endpoint that cannot filter is given a filter.
     pub(super) fn reject_filter(&self) -> Result<(), Problem> {
-        match self.all("filter").any(|text| !text.is_empty()) {
-            true => Err(bad_request("this endpoint does not support ?filter; remove it")),
-            false => Ok(()),
+        if self.all("filter").any(|text| !text.is_empty()) {
+            Err(bad_request("this endpoint does not support ?filter; remove it"))
+        } else {
+            Ok(())
         }
     }
 }

@@ -57,9 +57,12 @@ impl Call {
     /// Registers each route by its full path, because a nested router rewrites the URI of every
     /// request.
     pub(super) fn register(self, routes: RouteTable<App>, app: &App) -> RouteTable<App> {
-        let audited = |route: MethodRouter<App>| match self.is_audited {
-            true => route.layer(from_fn_with_state(app.clone(), audit::log)),
-            false => route,
+        let audited = |route: MethodRouter<App>| {
+            if self.is_audited {
+                route.layer(from_fn_with_state(app.clone(), audit::log))
+            } else {
+                route
+            }
         };
         let json = audited(self.json);
         let routes = routes.route(&format!("/v3beta{}", self.path), json.clone());

@@ -19,9 +19,10 @@ async fn random_kv_and_lease_calls_match_etcd() {
     for seed in seeds() {
         let mut pair = Pair::start(seed).await;
         for _ in 0..1000 {
-            let call = match pair.generator.rng.chance(1, 20) {
-                true => pair.generator.inspection(),
-                false => pair.generator.data(),
+            let call = if pair.generator.rng.chance(1, 20) {
+                pair.generator.inspection()
+            } else {
+                pair.generator.data()
             };
             pair.call(call).await;
         }

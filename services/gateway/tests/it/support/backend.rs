@@ -219,9 +219,10 @@ impl Server {
                 stream.write_all(reply.as_bytes()).await.ok()?;
                 continue;
             }
-            let body = match self.read_body {
-                true => read_body(&mut stream, &mut buffer, &head).await?,
-                false => Vec::new(),
+            let body = if self.read_body {
+                read_body(&mut stream, &mut buffer, &head).await?
+            } else {
+                Vec::new()
             };
             let received = {
                 let mut all = self.received.lock().unwrap();
