@@ -38,8 +38,12 @@ pub(super) struct Override {
 
 impl Override {
     pub(super) fn flag(key: &str, text: &str, flag: &str) -> Self {
-        let (key, text, origin) = (key.to_owned(), text.to_owned(), format!("--{flag}"));
-        Self { key, text, origin, spelling: Spelling::Exact }
+        Self {
+            key: key.to_owned(),
+            text: text.to_owned(),
+            origin: format!("--{flag}"),
+            spelling: Spelling::Exact,
+        }
     }
 
     /// Parses the argument of `--set`.
@@ -54,7 +58,9 @@ impl Override {
 /// The variables that name a setting: `QUARTET_LIMITS__MAX_BODY_BYTES` sets
 /// `limits.max_body_bytes`. A map or list comes before its entries, and list entries are in order.
 pub(super) fn variables(environment: &[(String, String)], keys: &Keys) -> Vec<Override> {
-    let mut overrides: Vec<_> = candidates(environment).filter(|it| is_setting(it, keys)).collect();
+    let mut overrides: Vec<_> =
+        candidates(environment).filter(|variable| is_setting(variable, keys)).collect();
+    // Shorter segments come first, so that the list index 9 precedes 10.
     overrides.sort_by_cached_key(|variable| {
         variable.key.split('.').map(|name| (name.len(), name.to_owned())).collect::<Vec<_>>()
     });
@@ -63,7 +69,7 @@ pub(super) fn variables(environment: &[(String, String)], keys: &Keys) -> Vec<Ov
 
 /// One warning for each `QUARTET_*` variable that names no setting. Values are never shown.
 pub(super) fn warnings(environment: &[(String, String)], keys: &Keys) -> Vec<String> {
-    let unknown = candidates(environment).filter(|it| !is_setting(it, keys));
+    let unknown = candidates(environment).filter(|variable| !is_setting(variable, keys));
     let warning = |Override { key, origin, .. }| match keys.find(&key) {
         KeyLookup::Table => ConfigError::NotALeaf { key, origin }.to_string(),
         _ => ConfigError::unknown(key, origin, keys).to_string(),
@@ -75,9 +81,15 @@ pub(super) fn warnings(environment: &[(String, String)], keys: &Keys) -> Vec<Str
 fn candidates(environment: &[(String, String)]) -> impl Iterator<Item = Override> {
     environment.iter().filter_map(|(name, text)| {
         let key = name.strip_prefix(PREFIX)?.to_lowercase().replace("__", ".");
-        let (text, origin) = (text.clone(), name.clone());
-        let is_candidate = !text.is_empty() && !NOT_SETTINGS.contains(&name.as_str());
-        is_candidate.then_some(Override { key, text, origin, spelling: Spelling::Variable })
+        if text.is_empty() || NOT_SETTINGS.contains(&name.as_str()) {
+            return None;
+        }
+        Some(Override {
+            key,
+            text: text.clone(),
+            origin: name.clone(),
+            spelling: Spelling::Variable,
+        })
     })
 }
 

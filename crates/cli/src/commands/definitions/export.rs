@@ -136,8 +136,12 @@ impl Document {
         if settings["policy"] == json!({}) {
             settings = except(settings, &["policy"]);
         }
-        let section = self.0.entry(kind.section).or_insert(Value::Null);
-        *names.iter().fold(section, |table, name| &mut table[*name]) = settings;
+        // Indexing creates the tables on the way, such as that of a subscription's topic.
+        let mut table = self.0.entry(kind.section).or_insert(Value::Null);
+        for name in names {
+            table = &mut table[*name];
+        }
+        *table = settings;
     }
 
     /// Formats the sections in dependency order.
@@ -145,6 +149,7 @@ impl Document {
         let methods = self.0.get_mut(Kind::METHOD.section).and_then(Value::as_object_mut);
         let methods = methods.into_iter().flat_map(Map::values_mut);
         for schema in methods.filter_map(|method| method.get_mut(DATA_SCHEMA)) {
+            // TOML has no null, so a schema that may contain one is written as JSON text.
             if schema.to_string().contains("null") {
                 *schema = schema.to_string().into();
             }

@@ -88,37 +88,50 @@ impl Gauges {
 
     /// Replaces all series with those of `sample`.
     pub(super) fn set(&self, sample: &Sample) {
+        self.set_queues(sample);
+        self.set_topics(sample);
+        self.set_subscriptions(sample);
+    }
+
+    fn set_queues(&self, sample: &Sample) {
         let queues = sample.queues.iter().map(|(name, backlog)| ([name.as_str()], backlog));
         let queues: Vec<_> = queues.collect();
         self.queues.set(&queues);
         set_counts(&self.queue_ready, &queues, |backlog| backlog.depth.ready);
         set_counts(&self.queue_bytes, &queues, |backlog| backlog.bytes);
-        let topics = sample.topic_bytes.iter();
-        let topics = topics.map(|(name, bytes)| ([name.as_str()], *bytes as f64));
-        self.topic_bytes.set_all(topics, Overflow::Sum);
+        set_counts(&self.queue_pinned_bytes, &queues, |backlog| backlog.pinned_bytes);
 
         let targets = sample.dead_letter_queues.iter();
         let targets = targets.filter_map(|name| Some(([name.as_str()], sample.queues.get(name)?)));
         set_counts(&self.dead_letters, &targets.collect::<Vec<_>>(), |backlog| backlog.messages);
-
-        let subscriptions = sample.subscriptions.iter();
-        let subscriptions = subscriptions
-            .map(|((topic, name), backlog)| ([topic.as_str(), name.as_str()], backlog));
-        let subscriptions: Vec<_> = subscriptions.collect();
-        self.subscriptions.set(&subscriptions);
 
         let dropped = queues.iter().flat_map(|&([queue], backlog)| {
             let totals = QUEUE_DROP_REASONS.into_iter().zip(backlog.dropped);
             totals.map(move |(reason, total)| ([queue, reason], total as f64))
         });
         self.queue_dropped.set_all(dropped, Overflow::Sum);
+    }
+
+    fn set_subscriptions(&self, sample: &Sample) {
+        let subscriptions: Vec<_> = sample
+            .subscriptions
+            .iter()
+            .map(|((topic, name), backlog)| ([topic.as_str(), name.as_str()], backlog))
+            .collect();
+        self.subscriptions.set(&subscriptions);
+
         let dropped = subscriptions.iter().flat_map(|&([topic, name], backlog)| {
             let totals = SUBSCRIPTION_DROP_REASONS.into_iter().zip(backlog.dropped);
             totals.map(move |(reason, total)| ([topic, name, reason], total as f64))
         });
         self.subscription_dropped.set_all(dropped, Overflow::Sum);
+    }
 
-        set_counts(&self.queue_pinned_bytes, &queues, |backlog| backlog.pinned_bytes);
+    fn set_topics(&self, sample: &Sample) {
+        let sizes = sample.topic_bytes.iter();
+        let sizes = sizes.map(|(topic, bytes)| ([topic.as_str()], *bytes as f64));
+        self.topic_bytes.set_all(sizes, Overflow::Sum);
+
         let pinned = sample.topic_pinned_bytes.iter();
         let pinned = pinned.map(|(topic, bytes)| ([topic.as_str()], *bytes as f64));
         self.topic_pinned_bytes.set_all(pinned, Overflow::Sum);

@@ -397,7 +397,7 @@ impl Reconciler {
                     }
                 }
             } else if let (Some(handle), Some(placement)) = (handle, placement)
-                && let Some(start_mode) = placement.duty(me)
+                && let Some(start_mode) = placement.start_mode(me)
             {
                 starting.push(self.start(handle.clone(), placement.clone(), start_mode));
             }

@@ -93,7 +93,9 @@ impl RecoverReplica {
     ) -> Result<ReplicaReport, MessageError> {
         let placement = route.placement();
         // A replica that is about to start must not be mistaken for a lost one.
-        if route.is_start_pending() || (!route.is_here() && placement.duty(node.id()).is_some()) {
+        if route.is_start_pending()
+            || (!route.is_here() && placement.start_mode(node.id()).is_some())
+        {
             return Err(LogError::NoLocalReplica.into());
         }
         if route.is_corrupt() {

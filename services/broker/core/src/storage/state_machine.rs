@@ -53,9 +53,9 @@ pub(crate) struct MaintenanceWaker(Option<Arc<Notify>>);
 
 impl MaintenanceWaker {
     /// Wakes the task if an applied entry moved the next due time from `before` to an earlier
-    /// `now`.
-    fn wake_if_earlier(&self, before: Option<Millis>, now: Option<Millis>) {
-        let is_earlier = now.is_some_and(|now| before.is_none_or(|before| now < before));
+    /// `after`. `None` means that no work is due.
+    fn wake_if_earlier(&self, before: Option<Millis>, after: Option<Millis>) {
+        let is_earlier = after.is_some_and(|after| before.is_none_or(|before| after < before));
         if is_earlier {
             self.wake();
         }
