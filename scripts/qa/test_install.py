@@ -21,12 +21,17 @@ def resolve(feature: str) -> tuple[set[str], set[str]]:
 
 
 class InstallTest(unittest.TestCase):
-    def test_feature_installs_one_program_and_compiles_no_other_service(self) -> None:
+    def test_feature_installs_its_program_and_compiles_no_other_service(self) -> None:
         for feature, program in PROGRAMS.items():
             with self.subTest(feature):
                 crates, programs = resolve(feature)
-                self.assertEqual(programs, {program})
+                launcher = {"quartet"} if feature == "bench" else set()
+                self.assertEqual(programs, {program} | launcher)
                 self.assertEqual(crates & (SERVICES | {feature}), {feature})
+
+    def test_cli_compiles_no_lua(self) -> None:
+        self.assertNotIn("mlua", resolve("cli")[0])
+        self.assertIn("mlua", resolve("replica")[0])
 
     def test_standard_feature_installs_everything_but_the_benchmarks(self) -> None:
         crates, programs = resolve("standard")
