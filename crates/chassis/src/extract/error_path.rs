@@ -68,11 +68,18 @@ pub(super) fn error_path(json: &[u8], error: &Error, decode: Decoder) -> Option<
     if !error.is_data() {
         return None;
     }
+    let is_rejected = |text: &[u8]| decode(text).is_some_and(|error| error.is_data());
     let mut consumed = consumed_text(json, error)?.trim_ascii_end();
     // If a type rejects a value that has been parsed, serde_json reads the next delimiter before it
     // records the position. In that case, decoding also fails without the delimiter.
     if let [before @ .., b'}' | b']' | b','] = consumed
-        && decode(before).is_some_and(|error| error.is_data())
+        && is_rejected(before)
+    {
+        consumed = before.trim_ascii_end();
+    }
+    // If the opening bracket alone causes the error, the array is at fault and not its first element.
+    if let [before @ .., b'['] = consumed
+        && is_rejected(consumed)
     {
         consumed = before;
     }
@@ -153,6 +160,8 @@ mod tests {
         count: u8,
         delivery: Delivery,
         name: Name,
+        /// This type lets serde_json open an array or object before it rejects that.
+        price: serde_json::Number,
     }
 
     #[derive(Deserialize)]
@@ -201,7 +210,7 @@ mod tests {
 
     #[test]
     fn path_of_each_replaced_value_matches_serde_path_to_error() {
-        let item = json!({ "count": 1, "delivery": "mail", "name": "a \"],{\\" });
+        let item = json!({ "count": 1, "delivery": "mail", "name": "a \"],{\\", "price": 2 });
         let order = json!({
             "customer": "Zoë",
             "items": [item, item],
