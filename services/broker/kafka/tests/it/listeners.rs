@@ -13,6 +13,9 @@ use crate::client::Client;
 use crate::groups::{GROUP, commit, committed, join_alone};
 use crate::requests::{batch, fetch_request, produce_request, values};
 
+/// The longest time for which a fetch waits for its first record.
+const FETCH_WAIT_MS: i32 = 20_000;
+
 /// The listeners of one broker of a containerized cluster.
 struct Listeners {
     /// The default listener, which advertises a name that only containers could resolve.
@@ -107,7 +110,8 @@ async fn only_broker_with_named_listener_forwards_to_other_leaders() {
         assert_eq!(partition.leader_id, metadata.brokers[0].node_id);
         client.send(produce_request("orders", index, batch(&["a"]))).await;
         assert_eq!(client.receive_produced().await.base_offset, 0);
-        client.send(fetch_request("orders", index, 0)).await;
+        // The forwarding broker can apply the batch before its leader does, so the fetch must wait.
+        client.send(fetch_request("orders", index, 0).max_wait_ms(FETCH_WAIT_MS)).await;
         assert_eq!(values(&client.receive_fetched().await), ["a"]);
     }
     assert_eq!(client.find_coordinator(GROUP).await.port, i32::from(address.port()));
