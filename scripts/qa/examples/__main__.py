@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from qa import ROOT, namespaces
-from qa.examples import links
+from qa.examples import links, retry_helper
 from qa.examples.compare import ELLIPSIS, matches
 from qa.examples.pages import Example, Page, parse
 from qa.examples.session import cargo_examples
@@ -95,7 +95,7 @@ def main() -> int:
     parser.add_argument(
         "--literal", action="store_true", help="also run the blocks that `instead` replaces, and print the session"
     )
-    parser.add_argument("pages", nargs="*", type=Path, help="pages to run (default: run all, and check links)")
+    parser.add_argument("pages", nargs="*", type=Path, help="pages to run (default: all)")
     arguments = parser.parse_args()
     paths = arguments.pages or [*ROOT.glob("*.md"), ROOT / "scripts/README.md", *(ROOT / "docs").rglob("*.md")]
     pages = [page for path in paths if (page := parse(path, arguments.literal)).examples]
@@ -107,8 +107,8 @@ def main() -> int:
     with ThreadPoolExecutor(PARALLEL_PAGES) as pool:
         reports = list(pool.map(lambda page: check(page, arguments.update, arguments.literal), pages))
     failures = [failure for report in reports for failure in report]
-    if not arguments.pages:
-        failures += [failure for path in paths for failure in links.broken(path)]
+    for path in paths:
+        failures += links.broken(path) + retry_helper.violations(path)
     for failure in failures:
         print(failure, end="\n\n", file=sys.stderr)
     total = sum(len(page.examples) for page in pages)
