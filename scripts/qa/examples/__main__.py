@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from qa import ROOT, namespaces
-from qa.examples import links, retry_helper
+from qa.examples import links, retry_helper, rules
 from qa.examples.compare import ELLIPSIS, matches
 from qa.examples.pages import Example, Page, parse
 from qa.examples.session import cargo_examples
@@ -108,7 +108,7 @@ def main() -> int:
         reports = list(pool.map(lambda page: check(page, arguments.update, arguments.literal), pages))
     failures = [failure for report in reports for failure in report]
     for path in paths:
-        failures += links.broken(path) + retry_helper.violations(path)
+        failures += links.broken(path) + retry_helper.violations(path) + rules.violations(path, ROOT)
     for failure in failures:
         print(failure, end="\n\n", file=sys.stderr)
     total = sum(len(page.examples) for page in pages)
