@@ -3,13 +3,18 @@
 use std::time::Duration;
 
 use opentelemetry::trace::TracerProvider as _;
-use opentelemetry_sdk::trace::SdkTracerProvider;
+use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider};
+use tracing::Subscriber;
 use tracing_appender::non_blocking::WorkerGuard;
+use tracing_subscriber::Layer;
+use tracing_subscriber::registry::LookupSpan;
 
 use crate::export::{self, SpanCounters};
 use crate::logs;
 use crate::metrics::Registry;
 use crate::settings::{InitError, Lookup, Plan, Settings};
+use crate::trace::Sampler;
+use crate::trace::bridge::{self, ApplicationTracer};
 
 /// Time for exporting the last spans, so that a hanging collector cannot block the exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,10 +25,13 @@ pub struct Telemetry {
     plan: Plan,
     export: Option<(SdkTracerProvider, SpanCounters)>,
     /// Dropped last, which flushes the remaining log lines.
-    _logs: WorkerGuard,
+    logs: Option<WorkerGuard>,
 }
 
-/// Starts logging and, if an exporter is configured, tracing. The exporter has its own threads.
+/// A layer for the `tracing` subscriber `S`.
+pub type BoxedLayer<S> = Box<dyn Layer<S> + Send + Sync>;
+
+/// Starts the logging of a service and, if an exporter is configured, its tracing. The exporter has its own threads.
 ///
 /// # Errors
 ///
@@ -34,17 +42,54 @@ pub fn init(
     registry: &Registry,
     env: Lookup<'_>,
 ) -> Result<Telemetry, InitError> {
-    let plan = Plan::new(settings, env)?;
-    let counters = SpanCounters::new(registry);
-    let provider = export::provider(&plan, &counters)?;
-    let tracer = provider.as_ref().map(|provider| (provider.tracer("quartet"), plan.sampler));
-    let logs = logs::init(&settings.log_level, plan.sdk_log_level, settings.log_json, tracer)?;
-    for warning in &plan.warnings {
-        tracing::warn!("{warning}");
+    let mut telemetry = Telemetry::new(settings, registry, env)?;
+    let levels = logs::filter(&settings.log_level, telemetry.plan.sdk_log_level)?;
+    bridge::disable();
+    telemetry.logs = Some(logs::init(levels, settings.log_json, telemetry.tracer()));
+    telemetry.log_warnings();
+    Ok(telemetry)
+}
+
+/// Like [`init`], for an application: its own `tracing` spans are exported too, and start traces. If
+/// the application has already installed a subscriber, that subscriber keeps writing the log.
+///
+/// # Errors
+///
+/// As [`init`].
+pub fn init_application(
+    settings: &Settings,
+    registry: &Registry,
+    env: Lookup<'_>,
+) -> Result<Telemetry, InitError> {
+    let mut telemetry = Telemetry::new(settings, registry, env)?;
+    let levels = logs::filter(&settings.log_level, telemetry.plan.sdk_log_level)?;
+    let tracer = ApplicationTracer::install(telemetry.tracer());
+    telemetry.logs = logs::init_application(levels, settings.log_json, tracer);
+    telemetry.log_warnings();
+    Ok(telemetry)
+}
+
+/// Like [`init_application`], but returns the export layer instead of installing a subscriber.
+/// Warnings about ignored `OTEL_*` variables go to standard error.
+///
+/// # Errors
+///
+/// As [`init`].
+pub fn application_layer<S>(
+    settings: &Settings,
+    registry: &Registry,
+    env: Lookup<'_>,
+) -> Result<(BoxedLayer<S>, Telemetry), InitError>
+where
+    S: Subscriber + Send + Sync + for<'span> LookupSpan<'span>,
+{
+    let telemetry = Telemetry::new(settings, registry, env)?;
+    let levels = logs::filter(&settings.log_level, telemetry.plan.sdk_log_level)?;
+    for warning in &telemetry.plan.warnings {
+        crate::note!("{}: warning: {warning}", settings.service);
     }
-    plan.propagators.install();
-    plan.exemplars.install();
-    Ok(Telemetry { plan, export: provider.map(|provider| (provider, counters)), _logs: logs })
+    let layer = ApplicationTracer::install(telemetry.tracer()).layer(levels);
+    Ok((Box::new(layer), telemetry))
 }
 
 /// Validates the configuration without installing or sending anything. Warnings about ignored `OTEL_*`
@@ -63,6 +108,27 @@ pub fn check(settings: &Settings, env: Lookup<'_>) -> Result<(), InitError> {
 }
 
 impl Telemetry {
+    /// Starts the exporter and applies the process-wide settings.
+    fn new(settings: &Settings, registry: &Registry, env: Lookup<'_>) -> Result<Self, InitError> {
+        let plan = Plan::new(settings, env)?;
+        let counters = SpanCounters::new(registry);
+        let provider = export::provider(&plan, &counters)?;
+        plan.propagators.install();
+        plan.exemplars.install();
+        Ok(Self { plan, export: provider.map(|provider| (provider, counters)), logs: None })
+    }
+
+    fn tracer(&self) -> Option<(SdkTracer, Sampler)> {
+        let (provider, _) = self.export.as_ref()?;
+        Some((provider.tracer("quartet"), self.plan.sampler))
+    }
+
+    fn log_warnings(&self) {
+        for warning in &self.plan.warnings {
+            tracing::warn!("{warning}");
+        }
+    }
+
     /// `tracing: OTLP http/protobuf -> http://… (sampler …)`, for the start-up banner.
     #[must_use]
     pub fn summary(&self) -> String {

@@ -2,9 +2,9 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | `init` | [`init()`] and [`Telemetry`]: starts logging and span export, and flushes them at exit |
+//! | `init` | [`init()`] and [`Telemetry`]: starts logging and span export, and flushes them at exit; [`init_application`] does so for an application |
 //! | `settings` | Resolves [`Settings`] and the `OTEL_*` variables |
-//! | [`trace`] | Trace context, spans, sampling and W3C propagation |
+//! | [`trace`] | Trace context, spans, sampling, W3C propagation, and the bridge to an application's `tracing` spans |
 //! | `export` | The span queue and the OTLP exporter |
 //! | [`metrics`] | Counters, gauges and histograms in the Prometheus formats |
 //! | `server` | [`ServerLayer`]: the span, trace ID and duration of incoming requests |
@@ -21,7 +21,7 @@
 //! **Invariant:** no other Quartet crate depends on OpenTelemetry or prometheus-client. Their APIs
 //! change often, and an upgrade must touch only this crate.
 //!
-//! **Invariant:** a request that is not sampled creates no span and converts no attribute.
+//! **Invariant:** in a service, a request that is not sampled creates no span and converts no attribute.
 //!
 //! **Invariant:** client input never becomes a span name or a label.
 
@@ -40,8 +40,8 @@ pub mod testing;
 pub mod trace;
 
 pub use client::register_client_metrics;
-pub use init::{Telemetry, check, init};
-pub use logs::check_level;
+pub use init::{BoxedLayer, Telemetry, application_layer, check, init, init_application};
+pub use logs::{TraceIdWriter, check_level};
 pub use method::known_method;
 pub use process::register_process_metrics;
 pub use server::{

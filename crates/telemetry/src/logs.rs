@@ -8,29 +8,73 @@ use std::io::{self, Write};
 use opentelemetry_sdk::trace::SdkTracer;
 use tracing::Dispatch;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::Layer as _;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{Layer, Registry};
 
 use crate::escape;
 use crate::settings::InitError;
+use crate::trace::bridge::{self, ApplicationTracer};
 use crate::trace::{self, Sampler, TraceContext};
 
 /// Capacity of the writer's queue. Further lines are dropped.
 const MAX_WAITING_LINES: usize = 16 * 1024;
 
-/// Starts logging and, with a tracer, span recording. A process that already has a global subscriber
-/// keeps it for its log lines.
+/// Starts the logging of a service and, with a tracer, span recording. A process that already has a
+/// global subscriber keeps it for its log lines.
 pub(crate) fn init(
-    level: &str,
-    sdk_level: Option<LevelFilter>,
+    levels: Targets,
     json: bool,
     tracer: Option<(SdkTracer, Sampler)>,
-) -> Result<WorkerGuard, InitError> {
-    let filter = filter(level, sdk_level)?;
+) -> WorkerGuard {
+    let (lines, guard) = line_layer(levels.clone(), json);
+    let subscriber = tracing_subscriber::registry().with(lines);
+    match tracer {
+        Some((tracer, sampler)) => {
+            let subscriber = subscriber.with(trace::export_layer(tracer, levels));
+            trace::install(Dispatch::new(subscriber), sampler);
+        }
+        None => drop(subscriber.try_init()),
+    }
+    guard
+}
+
+/// Installs the subscriber of an application. Returns `None` if the application already has one.
+pub(crate) fn init_application(
+    levels: Targets,
+    json: bool,
+    tracer: ApplicationTracer,
+) -> Option<WorkerGuard> {
+    if bridge::has_subscriber() {
+        ApplicationTracer::join_existing_subscriber();
+        return None;
+    }
+    let (lines, guard) = line_layer(levels.clone(), json);
+    let subscriber = tracing_subscriber::registry().with(lines).with(tracer.layer(levels));
+    // This also forwards the records of the `log` crate, and fails if those have another logger.
+    drop(subscriber.try_init());
+    bridge::omit_trace_id_field();
+    log_panics();
+    Some(guard)
+}
+
+/// Logs each panic within a trace. The message of the standard hook has no trace ID.
+fn log_panics() {
+    let previous_hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if bridge::logged_context().is_some() {
+            // The message can quote a payload, so the event belongs to no span.
+            tracing::error!(parent: None, reason = %panic, "task panicked");
+        }
+        previous_hook(panic);
+    }));
+}
+
+/// The layer that writes log lines to standard error.
+fn line_layer(levels: Targets, json: bool) -> (impl Layer<Registry> + Send + Sync, WorkerGuard) {
     let (writer, guard) =
         NonBlockingBuilder::default().buffered_lines_limit(MAX_WAITING_LINES).finish(io::stderr());
     let lines = tracing_subscriber::fmt::layer().with_writer(move || TraceIdWriter(writer.clone()));
@@ -41,22 +85,13 @@ pub(crate) fn init(
         lines.fmt_fields(EscapedFields).with_ansi(is_terminal).boxed()
     };
     // Lines name their span by ID, so that they look the same whether or not it is sampled.
-    let lines = lines.with_filter(filter.clone().with_target(trace::TARGET, LevelFilter::OFF));
-    let subscriber = tracing_subscriber::registry().with(lines);
-    match tracer {
-        Some((tracer, sampler)) => {
-            let subscriber = subscriber.with(trace::export_layer(tracer, filter));
-            trace::install(Dispatch::new(subscriber), sampler);
-        }
-        None => drop(subscriber.try_init()),
-    }
-    Ok(guard)
+    (lines.with_filter(levels.with_target(bridge::TARGET, LevelFilter::OFF)), guard)
 }
 
 /// Parses the log filter. It uses `Targets`, because `EnvFilter` takes a lock on every span. The
 /// SDK's own log lines are off unless `OTEL_LOG_LEVEL` is set; this crate logs export failures
 /// once, with a remedy.
-fn filter(level: &str, sdk_level: Option<LevelFilter>) -> Result<Targets, InitError> {
+pub(crate) fn filter(level: &str, sdk_level: Option<LevelFilter>) -> Result<Targets, InitError> {
     let rejected = || InitError::LogLevel { level: level.to_owned() };
     // A misspelled level would be parsed as a module name and would disable all other logging.
     let mut words = level.split(',').filter(|part| !part.contains('='));
@@ -90,15 +125,23 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
-/// Appends the current trace ID and span ID to a text or JSON line.
+/// A log writer that appends the current trace ID and span ID to each text or JSON line.
 ///
 /// The subscriber writes each line in one call, during the poll in which the event occurred. The IDs
 /// come from the task's context because a request that is not sampled has no `tracing` span.
-struct TraceIdWriter<W>(W);
+#[derive(Debug)]
+pub struct TraceIdWriter<W>(W);
+
+impl<W> TraceIdWriter<W> {
+    /// Wraps the writer of a `tracing_subscriber::fmt` layer, such as `std::io::stderr()`.
+    pub const fn new(writer: W) -> Self {
+        Self(writer)
+    }
+}
 
 impl<W: Write> Write for TraceIdWriter<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let Some(TraceContext { trace_id, span_id, .. }) = trace::current() else {
+        let Some(TraceContext { trace_id, span_id, .. }) = bridge::logged_context() else {
             return self.0.write(line);
         };
         let mut extended = line.to_vec();
@@ -106,7 +149,10 @@ impl<W: Write> Write for TraceIdWriter<W> {
             extended.truncate(extended.len() - 2);
             writeln!(extended, r#","span_id":"{span_id}","trace_id":"{trace_id}"}}"#)?;
         } else if extended.ends_with(b"\n") {
-            extended.pop();
+            // An event that ends with its own `trace_id` field gets the ID only once.
+            let own_field = format!(" trace_id={trace_id}\n");
+            let suffix_len = if line.ends_with(own_field.as_bytes()) { own_field.len() } else { 1 };
+            extended.truncate(line.len() - suffix_len);
             writeln!(extended, " span_id={span_id} trace_id={trace_id}")?;
         }
         self.0.write_all(&extended)?;
@@ -176,6 +222,9 @@ mod tests {
         let id = context.trace_id;
         let span = context.span_id;
         assert_eq!(text, format!("INFO failed span_id={span} trace_id={id}\n"));
+        let own_field = format!("WARN failed trace_id={id}\n");
+        let written = async { write(&own_field) }.with_context(context).await;
+        assert_eq!(written, format!("WARN failed span_id={span} trace_id={id}\n"));
         assert_eq!(
             json,
             format!("{{\"level\":\"INFO\",\"span_id\":\"{span}\",\"trace_id\":\"{id}\"}}\n")

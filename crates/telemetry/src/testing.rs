@@ -43,12 +43,13 @@ pub struct Recorder {
     spans: Arc<Mutex<Vec<RecordedSpan>>>,
 }
 
-/// Starts recording all traces in memory. Every test may call it.
+/// Starts recording all traces in memory, as a service records them. Every test may call it.
 #[must_use]
 pub fn record() -> Recorder {
     static RECORDER: OnceLock<Recorder> = OnceLock::new();
     RECORDER
         .get_or_init(|| {
+            trace::bridge::disable();
             let recorder = Recorder::default();
             let provider = SdkTracerProvider::builder()
                 .with_id_generator(Ids)

@@ -48,6 +48,12 @@ impl ServerLayer {
         Self { lookup, metrics: Arc::new(HttpMetrics::new(registry)) }
     }
 
+    /// Creates a layer with other accessors that reports to the same metrics.
+    #[must_use]
+    pub fn with_lookup(&self, lookup: Lookup) -> Self {
+        Self { lookup, metrics: Arc::clone(&self.metrics) }
+    }
+
     /// Creates an observer for one route.
     #[must_use]
     pub fn observer(&self) -> Observer {

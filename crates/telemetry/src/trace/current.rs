@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use opentelemetry::trace::{SpanContext, TraceFlags, TraceState};
 use pin_project_lite::pin_project;
 
+use super::bridge::{self, Bridged};
 use super::recording::Recording;
 use super::tracestate::VendorState;
 use super::{TraceContext, Value};
@@ -46,6 +47,8 @@ pub(crate) struct Scope {
     pub(crate) remote: bool,
     /// The span that `context` identifies, if this process records it.
     pub(crate) recording: Option<Arc<Recording>>,
+    /// The same position for `tracing` and OpenTelemetry. Only an application has it.
+    pub(crate) bridged: Option<Arc<Bridged>>,
 }
 
 // `InContext` had these traits when it was released. Only the handle of the `tracing` span lacks
@@ -62,6 +65,11 @@ impl Scope {
         });
         let context = super::ids::new_trace();
         Self { context: Some(context), extras: Some(Arc::clone(&EXTRAS)), ..Self::default() }
+    }
+
+    /// Returns true if the scope has nothing to propagate.
+    pub(super) const fn is_empty(&self) -> bool {
+        self.context.is_none() && self.extras.is_none()
     }
 
     /// Returns true if this process or its caller marked the work as untraced.
@@ -101,7 +109,7 @@ impl Scope {
             let baggage = self.extras.and_then(|extras| extras.baggage.clone());
             TraceExtras { baggage, ..TraceExtras::default() }.shared()
         };
-        Self { context: Some(context), extras, remote, recording: None }
+        Self { context: Some(context), extras, remote, ..Self::default() }
     }
 
     /// The context in the SDK's type, with its flags and `tracestate`.
@@ -113,13 +121,30 @@ impl Scope {
 
 thread_local! {
     static CURRENT: RefCell<Scope> = const {
-        RefCell::new(Scope { context: None, extras: None, remote: false, recording: None })
+        RefCell::new(Scope { context: None, extras: None, remote: false, recording: None, bridged: None })
     };
 }
 
 /// The trace context of the running task.
 #[must_use]
 pub fn current() -> Option<TraceContext> {
+    if bridge::is_enabled()
+        && let Some(scope) = application_scope()
+    {
+        return scope.context;
+    }
+    running_context()
+}
+
+/// The scope of a span that the application has entered within the running scope.
+#[cold]
+fn application_scope() -> Option<Scope> {
+    let running = CURRENT.try_with(|scope| scope.borrow().bridged.clone()).ok()?;
+    bridge::resolve(running.as_deref())
+}
+
+/// The context of the running scope, whichever spans the application has entered within it.
+pub(super) fn running_context() -> Option<TraceContext> {
     CURRENT.try_with(|scope| scope.borrow().context).ok().flatten()
 }
 
@@ -153,6 +178,11 @@ pub(crate) fn scope() -> Scope {
 }
 
 pub(crate) fn with_scope<T>(read: impl FnOnce(&Scope) -> T) -> T {
+    if bridge::is_enabled()
+        && let Some(scope) = application_scope()
+    {
+        return read(&scope);
+    }
     CURRENT.with_borrow(read)
 }
 
@@ -207,6 +237,7 @@ pub(crate) fn run_in<T>(scope: &mut Scope, work: impl FnOnce() -> T) -> T {
     let recording = scope.recording.clone();
     // Entering the `tracing` span attaches log events to it.
     let _span = recording.as_deref().map(Recording::enter);
+    let _bridged = if bridge::is_enabled() { bridge::enter(scope) } else { None };
     CURRENT.with_borrow_mut(|current| std::mem::swap(current, scope));
     let _guard = ScopeGuard(scope);
     work()

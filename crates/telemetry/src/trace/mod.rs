@@ -3,12 +3,14 @@
 //! Every request has a [`TraceContext`], whether or not traces are exported. It appears in the
 //! response (`x-trace-id`), in each log line about the request, and in each call that the request makes.
 
+pub(crate) mod bridge;
 mod context;
 mod current;
 mod enclosing;
 #[cfg(test)]
 mod fuzz;
 mod ids;
+mod message;
 mod propagate;
 mod recording;
 mod sampler;
@@ -20,6 +22,7 @@ mod value;
 pub use context::{InvalidTraceparent, SpanId, TraceContext, TraceId};
 pub use current::{InContext, WithContext, annotate, annotate_request, current, is_recorded};
 pub use enclosing::{add_event, fail_request, rename_request};
+pub use message::{BAGGAGE, SpanHandle, baggage};
 pub use propagate::{
     Propagators, inject, inject_traceparent, inject_untraced, insert_traceparent, traceparent,
     tracestate,
@@ -32,4 +35,4 @@ pub use value::Value;
 pub(crate) use current::{Scope, recording, run_in};
 pub(crate) use ids::Ids;
 pub(crate) use propagate::extract;
-pub(crate) use recording::{TARGET, export_layer, install, kind_name};
+pub(crate) use recording::{export_layer, install, kind_name};

@@ -127,7 +127,7 @@ pub(super) fn remote_scope(
         extras.state = tracestate.and_then(VendorState::parse);
     }
     let context = caller.map(TraceContext::of);
-    Scope { context, extras: extras.shared(), remote: true, recording: None }
+    Scope { context, extras: extras.shared(), remote: true, ..Scope::default() }
 }
 
 /// Reads the caller's scope from request headers.

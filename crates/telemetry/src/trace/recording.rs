@@ -110,10 +110,13 @@ impl Recording {
             let _ = span.set_parent(context);
         }
         let context = super::ids::with_trace_id(trace_id, || span.context());
-        let local_parent = if *kind == SpanKind::Server { None } else { parent.recording.as_ref() };
-        let request =
-            local_parent.map(|parent| Arc::clone(parent.request.as_ref().unwrap_or(parent)));
-        Self { span, context, request, route: Mutex::default() }
+        Self { span, context, request: request_of(kind, parent), route: Mutex::default() }
+    }
+
+    /// Wraps a span that an application's tracer has started in `context`.
+    pub(super) fn adopt(context: Context, kind: &SpanKind, parent: &Scope) -> Self {
+        let request = request_of(kind, parent);
+        Self { span: tracing::Span::none(), context, request, route: Mutex::default() }
     }
 
     pub(super) fn enter(&self) -> tracing::span::Entered<'_> {
@@ -148,6 +151,12 @@ impl Recording {
         }
         self.otel().end();
     }
+}
+
+/// The server span above a new span in this process.
+fn request_of(kind: &SpanKind, parent: &Scope) -> Option<Arc<Recording>> {
+    let local_parent = if *kind == SpanKind::Server { None } else { parent.recording.as_ref() };
+    local_parent.map(|parent| Arc::clone(parent.request.as_ref().unwrap_or(parent)))
 }
 
 /// The value of the `otel.kind` field.

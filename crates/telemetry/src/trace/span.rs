@@ -12,7 +12,7 @@ use opentelemetry::trace::{SpanKind, Status, TraceFlags, TraceState};
 
 use super::current::{InContext, Scope, scope};
 use super::recording::{Recording, pipeline};
-use super::{TraceContext, TraceId, Value, ids, propagate, sampler};
+use super::{TraceContext, TraceId, Value, bridge, ids, propagate, sampler};
 
 /// Maximum number of links per span. A larger batch is linked in part.
 pub const MAX_LINKS: usize = 128;
@@ -136,6 +136,16 @@ impl Span {
             Decision::Record(details) => *details,
             Decision::Skip(context) => return ActiveSpan::skipped(context, parent),
         };
+        if bridge::is_enabled() {
+            let mut span = ActiveSpan { scope: bridge::start(&name, &kind, &parent) };
+            if let Some(recording) = span.recording() {
+                recording.otel().set_attributes(attributes);
+            }
+            for link in links {
+                span.link(link);
+            }
+            return span;
+        }
         let recording = Recording::start(&name, &kind, &parent, trace_id);
         if !recording.otel().span_context().is_valid() {
             // The tracer was shut down.
@@ -144,7 +154,7 @@ impl Span {
         recording.otel().set_attributes(attributes);
         let context = Some(TraceContext::of(recording.otel().span_context()));
         let recording = Some(Arc::new(recording));
-        let scope = Scope { context, extras: parent.extras, remote: false, recording };
+        let scope = Scope { context, extras: parent.extras, recording, ..Scope::default() };
         let mut span = ActiveSpan { scope };
         for link in links {
             span.link(link);
@@ -160,6 +170,10 @@ fn decide(parent: &Scope) -> Decision {
         Decision::Record(Box::new(Details { trace_id, attributes, links: Vec::new() }))
     };
     let context = parent.context.unwrap_or_else(ids::new_trace);
+    if bridge::is_enabled() && !parent.is_untraced() {
+        // The application's sampler sees the span only when it starts.
+        return record(context.trace_id);
+    }
     let Some(pipeline) = pipeline() else { return Decision::Skip(context) };
     if parent.recording.is_some() {
         return record(context.trace_id);
@@ -189,7 +203,7 @@ impl ActiveSpan {
     fn skipped(context: TraceContext, parent: Scope) -> Self {
         let context = Some(context);
         let extras = parent.extras;
-        Self { scope: Scope { context, extras, remote: false, recording: None } }
+        Self { scope: Scope { context, extras, ..Scope::default() } }
     }
 
     /// The context that children and links refer to. A span that is not recorded has its parent's.
