@@ -29,13 +29,14 @@
 //!
 //! - [`broker`], [`coordinator`], [`gateway`], [`replica`]: typed clients of the native APIs. They
 //!   work directly and through the gateway's prefix (`http://host:8080/broker`).
-//! - [`app`]: clients from the environment, tracing and a shutdown signal for an application. Its
-//!   building blocks are [`broker::Consumer`], [`broker::Producer`], [`coordinator::Contender`],
-//!   [`coordinator::Registration`] and [`coordinator::PrefixWatch`].
+//! - [`app`]: clients from the environment, tracing, metrics and a shutdown signal for an
+//!   application. Its building blocks are [`broker::Consumer`], [`broker::Producer`],
+//!   [`coordinator::Contender`], [`coordinator::Registration`] and [`coordinator::PrefixWatch`].
 //! - [`request`]: the same operations as prepared requests, with more options.
 //! - [`etcd`]: the etcd v3 JSON client and service discovery, for the coordinator or a real etcd.
 //! - [`http`]: the client under all of these, with a concurrency limit, retries, load balancing and
 //!   circuit breakers.
+//! - [`endpoint`]: the syntax of `QUARTET_ENDPOINT`.
 //! - [`webhook`]: signed requests to user-supplied URLs.
 //! - [`peer`]: raw HTTP/1.1 connections between the nodes of a cluster.
 //! - [`resolve`]: name lookups that outlast the timeout of a connection.
@@ -74,6 +75,7 @@ mod transport;
 mod update;
 
 pub mod descriptors;
+pub mod endpoint;
 pub mod http;
 pub mod peer;
 pub mod resolve;
@@ -108,3 +110,8 @@ pub use {api, bytes::Bytes, telemetry, tokio_util::sync::CancellationToken};
 
 /// The error of a handler or a job. `?` converts any error to it.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Compiles the examples of the guide.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/guides/client.md")]
+struct Guide;

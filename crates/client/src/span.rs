@@ -5,28 +5,40 @@ use telemetry::known_method;
 use telemetry::trace::{Span, current};
 use url::{Position, Url};
 
+/// The longest baggage that a message keeps, which is a quarter of the limit of its attributes.
+pub(crate) const MAX_STORED_BAGGAGE_BYTES: usize = 4096;
+
 /// Creates the span of a request to `url`. `redacted_path` returns the path for `url.full`, and is
 /// called only if the span is recorded.
 ///
-/// Returns `None` outside a trace: the client never starts a trace of its own.
+/// Returns `None` outside a trace: the server then starts one.
 pub(crate) fn client_span(
     method: &Method,
     url: &Url,
     redacted_path: impl FnOnce() -> String,
 ) -> Option<Span> {
     current()?;
+    Some(request_span(method, url, redacted_path))
+}
+
+/// Like [`client_span`], but starts a trace if there is none.
+pub(crate) fn request_span(
+    method: &Method,
+    url: &Url,
+    redacted_path: impl FnOnce() -> String,
+) -> Span {
     let method_name = known_method(method);
     let is_known = method_name == method.as_str();
     let span = Span::client(if is_known { method_name } else { "HTTP" });
     if !span.is_recorded() {
-        return Some(span);
+        return span;
     }
     let span = span
         .attr("http.request.method", method_name)
         .attr("server.address", url.host_str().unwrap_or_default().trim_matches(['[', ']']))
         .attr("server.port", url.port_or_known_default().unwrap_or_default())
         .attr("url.full", redacted_url(url, &redacted_path()));
-    Some(if is_known { span } else { span.attr("http.request.method_original", method.as_str()) })
+    if is_known { span } else { span.attr("http.request.method_original", method.as_str()) }
 }
 
 /// Formats `url` with another path, and without credentials, query values or a fragment.

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use crate::Error;
-use crate::http::Client;
+use crate::http::{Call, Client};
 use crate::request::{Request, RequestFactory};
 
 pub use consumer::{Consumer, Message};
@@ -102,7 +102,7 @@ impl Payload {
 
     fn add_to<T>(self, request: Request<T>) -> Request<T> {
         let content_type = self.content_type.as_deref().unwrap_or("application/octet-stream");
-        let request = request.body(content_type, self.data);
+        let request = request.body(content_type, self.data).map(Call::storing_messages);
         let request = request.idempotency_key(self.idempotency_key.as_deref());
         self.attributes
             .iter()

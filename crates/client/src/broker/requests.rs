@@ -17,7 +17,7 @@ use resilience::retry::Repeat;
 use serde::Serialize;
 
 use super::{Payload, Read, SendOptions, Source};
-use crate::http::{Call, Events, Streaming};
+use crate::http::{Call, Detail, Events, Streaming};
 use crate::request::{NoContent, Request, RequestFactory, Resource};
 
 /// Builds the requests of a broker. See [`crate::request`].
@@ -26,6 +26,11 @@ pub struct BrokerRequests(pub(super) RequestFactory);
 
 /// Kafka's consumer groups.
 impl BrokerRequests {
+    pub(super) const fn detail(&self) -> Detail {
+        let RequestFactory(client) = &self.0;
+        client.detail()
+    }
+
     /// Lists the consumer groups.
     pub fn consumer_groups(&self) -> Request<ConsumerGroupList> {
         self.0.get(wire::CONSUMER_GROUPS, &[])
@@ -376,7 +381,7 @@ fn batch<T>(request: Request<T>, lines: &[impl Serialize]) -> Request<T> {
         serde_json::to_writer(&mut body, line).expect("batch lines are always serializable");
         body.push(b'\n');
     }
-    request.body(headers::NDJSON, body)
+    request.body(headers::NDJSON, body).map(Call::storing_messages)
 }
 
 /// An ack ID names one delivery, so settling it twice is safe.

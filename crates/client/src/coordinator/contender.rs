@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use api::coordinator::{CampaignRequest, LockRequest};
 use api::problem::Code;
-use telemetry::trace::WithContext as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Coordinator;
 use super::lock_guard::{Claim, Holder, Kind, LockGuard};
 use super::renewal::DEFAULT_TTL_SECONDS;
+use crate::http::InBackground as _;
 use crate::outage::{RETRY_LIMIT, is_outage};
 use crate::request::Request;
 use crate::{BoxError, Error, idempotency_key};
@@ -131,7 +131,7 @@ impl Contender {
     {
         let persistent = self.clone().retry_limit(Duration::MAX);
         loop {
-            let acquire = Box::pin(persistent.acquire()).untraced();
+            let acquire = Box::pin(persistent.acquire()).in_background();
             let guard = match stop.run_until_cancelled(acquire).await {
                 None => return Ok(()),
                 Some(Ok(guard)) => guard,

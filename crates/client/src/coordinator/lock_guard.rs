@@ -9,12 +9,12 @@ use std::time::Duration;
 use api::coordinator::LeaseId;
 use api::problem::Code;
 use serde::Deserialize;
-use telemetry::trace::WithContext as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::CoordinatorRequests;
 use super::renewal::{RenewalTask, release};
+use crate::http::InBackground as _;
 use crate::outage::is_outage;
 use crate::request::Request;
 use crate::{Error, Outcome};
@@ -74,7 +74,7 @@ impl LockGuard {
     pub(super) async fn start(claim: Claim) -> Result<Self, Error> {
         // The time of the grant is unknown after a wait, so only a keepalive gives a safe deadline.
         let (state, validity) = watch::channel(claim.valid_from(Instant::now()));
-        let first = claim.renew(&state).untraced().await;
+        let first = claim.renew(&state).in_background().await;
         let holder = claim.holder;
         let grace = claim.grace();
         let renewed = first.as_ref().ok().copied();

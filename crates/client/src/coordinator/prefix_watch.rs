@@ -2,9 +2,11 @@
 
 use api::coordinator::{KeyValue, WatchEvent};
 use api::problem::Code;
+use telemetry::trace;
 
 use super::{Coordinator, ListOptions, Watch, WatchItem};
 use crate::Error;
+use crate::http::SpanPolicy;
 use crate::outage::{back_off, is_outage};
 
 /// One item of a [`PrefixWatch`].
@@ -67,7 +69,7 @@ impl PrefixWatch {
     pub async fn next(&mut self) -> Result<Change, Error> {
         let mut failures = 0;
         loop {
-            match self.step().await {
+            match self.span_policy().apply(self.step()).await {
                 Ok(Some(change)) => return Ok(change),
                 Ok(None) => (),
                 Err(error) if error.known_code() == Some(Code::Compacted) => {
@@ -82,6 +84,16 @@ impl PrefixWatch {
                 }
                 Err(error) => return Err(error),
             }
+        }
+    }
+
+    /// Only the first snapshot belongs to the caller's trace, and no step starts a trace.
+    fn span_policy(&self) -> SpanPolicy {
+        let is_first = matches!(self.state, State::Listing(SnapshotCause::Initial));
+        if is_first && trace::current().is_some() {
+            SpanPolicy::EveryAttempt
+        } else {
+            SpanPolicy::Background
         }
     }
 

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use api::coordinator::{Check, RegisterRequest, Registered};
 use api::problem::Code;
-use telemetry::trace::WithContext as _;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::Coordinator;
 use super::renewal::{DEFAULT_TTL_SECONDS, RenewalTask, release};
 use crate::Error;
+use crate::http::InBackground as _;
 use crate::outage::RETRY_LIMIT;
 
 impl Coordinator {
@@ -74,8 +74,8 @@ impl Registration {
     /// Returns a permanent error, such as `forbidden` or an invalid name.
     pub async fn run(self, stop: &CancellationToken) -> Result<(), Error> {
         let keep = async { self.keep(self.register(Duration::MAX).await?).await };
-        stop.run_until_cancelled(Box::pin(keep).untraced()).await.transpose()?;
-        if let Err(error) = self.deregister().untraced().await {
+        stop.run_until_cancelled(Box::pin(keep).in_background()).await.transpose()?;
+        if let Err(error) = self.deregister().in_background().await {
             tracing::warn!(%error, "cannot deregister the instance; it will expire");
         }
         Ok(())

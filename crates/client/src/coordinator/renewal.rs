@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use api::problem::Code;
-use telemetry::trace::WithContext as _;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::http::InBackground as _;
 use crate::outage::ignoring;
 use crate::request::Request;
 use crate::{Error, Outcome, idempotency_key};
@@ -31,7 +31,7 @@ impl RenewalTask {
         F: Future<Output = Result<(), Error>> + Send + 'static,
     {
         let stop = CancellationToken::new();
-        Self { task: tokio::spawn(renew(stop.clone()).untraced()), stop: stop.drop_guard() }
+        Self { task: tokio::spawn(renew(stop.clone()).in_background()), stop: stop.drop_guard() }
     }
 
     /// Stops the renewals and waits for the release.

@@ -23,7 +23,7 @@ use url::Url;
 
 use super::failure::{AttemptError, Feedback};
 use super::path::request_url;
-use super::{Call, span};
+use super::{Call, ErrorFormat, SpanPolicy, span};
 use crate::Outcome;
 use crate::transport::{error_type, is_certificate_error};
 
@@ -100,12 +100,20 @@ impl ActiveCall {
         let base = &picked.endpoint.key;
         let url = request_url(base, &self.call.path, &self.call.query)
             .map_err(AttemptError::not_retryable)?;
-        let span = span::start(&self.call, &url, retries);
+        let has_span = SpanPolicy::current().has_span(retries);
+        let mut span = if has_span { span::start(&self.call, &url, retries) } else { None };
         let exchange = self.exchange(&picked, url, retries);
         let mut result = match &span {
             Some(span) => exchange.in_span(span).await,
             None => exchange.await,
         };
+        // Only the first attempt, so that an outage adds one span per call.
+        if !has_span
+            && retries == 0
+            && let Err(failed) = &result
+        {
+            span = span::start_after_failure(&self.call, base, &failed.error);
+        }
         let feedback = match &mut result {
             Ok(_) if self.call.is_long_poll && self.read_mode == ReadMode::Buffered => {
                 Some(Feedback::Report(Report::Waited))
@@ -136,12 +144,15 @@ impl ActiveCall {
     }
 
     /// Builds the error for an attempt that reached the deadline. It counts as a failure of the
-    /// endpoint only if the attempt had at least half of the client's configured timeout.
+    /// endpoint only if the attempt had at least half of the client's configured timeout, and
+    /// the delay cannot be that of an application behind the gateway.
     fn timed_out(&self, base: &Url, started_at: Instant) -> AttemptError {
         let allowed = self.deadline.remaining(started_at).unwrap_or_default();
+        let shared = &self.call.client.shared;
+        let may_be_upstream = shared.error_format == ErrorFormat::Application;
         let feedback = if of_caller() == Some(self.deadline) {
             Feedback::Abandon
-        } else if allowed < self.call.client.shared.config.timeout / 2 {
+        } else if allowed < shared.config.timeout / 2 || may_be_upstream {
             Feedback::Penalize { retry_after: None }
         } else {
             Feedback::Report(Report::Failed { retry_after: None })
@@ -214,6 +225,9 @@ impl ActiveCall {
             headers.insert(headers::ATTEMPT, HeaderValue::from(retries + 1));
         }
         span::propagate(&mut headers, shared.error_format);
+        if self.call.stores_messages {
+            span::store_baggage(&mut headers);
+        }
         headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(shared.config.user_agent));
         if let Some(authorization) = &shared.config.authorization {
             headers.entry(AUTHORIZATION).or_insert_with(|| authorization.clone());

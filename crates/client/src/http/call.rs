@@ -33,6 +33,7 @@ pub struct Call {
     timeout: Option<Duration>,
     repeat: Option<Repeat>,
     pub(super) is_long_poll: bool,
+    pub(super) stores_messages: bool,
     error: Option<String>,
 }
 
@@ -48,6 +49,7 @@ impl Call {
             timeout: None,
             repeat: None,
             is_long_poll: false,
+            stores_messages: false,
             error: None,
         }
     }
@@ -136,6 +138,12 @@ impl Call {
         self
     }
 
+    /// Marks the call as a publish or a send, whose messages keep the current baggage.
+    pub(crate) const fn storing_messages(mut self) -> Self {
+        self.stores_messages = true;
+        self
+    }
+
     /// Sets the idempotency key, with which a retry returns the result of the first attempt.
     pub fn idempotency_key(self, key: &str) -> Self {
         self.header(headers::IDEMPOTENCY_KEY, key)
@@ -182,8 +190,13 @@ impl Call {
 
     /// Boxes the future, so that the policies and the transport are compiled once in this crate
     /// instead of in every caller.
-    fn run(self, read_mode: ReadMode) -> BoxFuture<'static, Result<AttemptResponse, Error>> {
-        Box::pin(self.dispatch(read_mode))
+    fn run(mut self, read_mode: ReadMode) -> BoxFuture<'static, Result<AttemptResponse, Error>> {
+        match self.client.directory.take() {
+            None => Box::pin(self.dispatch(read_mode)),
+            Some(directory) => {
+                Box::pin(async move { directory.locate(|| self.clone().run(read_mode)).await })
+            }
+        }
     }
 
     async fn dispatch(mut self, read_mode: ReadMode) -> Result<AttemptResponse, Error> {

@@ -120,7 +120,7 @@ impl AttemptError {
         body: Bytes,
     ) -> Self {
         let mut error = match error_format {
-            ErrorFormat::Problem => Error::from_response(status, &body),
+            ErrorFormat::Problem | ErrorFormat::Application => Error::from_response(status, &body),
             ErrorFormat::Etcd => Error::from_etcd_response(status, &body),
         };
         error.retry_after = retry_after(&headers);
@@ -156,9 +156,16 @@ fn feedback(
 ) -> Feedback {
     let retry_after = error.retry_after;
     Feedback::Report(match status.as_u16() {
+        // One failing application must not open the breaker that all of them share.
+        500..
+            if error_format == ErrorFormat::Application
+                && !is_gateway_unavailable(headers, error) =>
+        {
+            Report::Refused
+        }
         502..=504 if may_be_endpoint_fault(error) => {
             // An etcd member serves a single Raft group, so its errors concern the whole member.
-            if matches!(error_format, ErrorFormat::Problem) && is_from_running_node(headers) {
+            if error_format != ErrorFormat::Etcd && is_from_running_node(headers) {
                 return Feedback::Penalize { retry_after };
             }
             Report::Failed { retry_after }
@@ -167,6 +174,11 @@ fn feedback(
         500.. => Report::Erred,
         _ => Report::Answered,
     })
+}
+
+/// Returns true if the gateway itself, not an application behind it, cannot serve requests.
+fn is_gateway_unavailable(headers: &HeaderMap, error: &Error) -> bool {
+    headers.contains_key(headers::NODE) && may_be_endpoint_fault(error)
 }
 
 /// Returns true if a 502, 503 or 504 may describe the endpoint itself. A gateway without a healthy

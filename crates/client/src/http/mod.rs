@@ -12,6 +12,7 @@
 mod attempt;
 mod call;
 mod config;
+mod directory;
 mod failure;
 mod forward;
 #[cfg(test)]
@@ -21,11 +22,11 @@ mod node_state;
 mod path;
 mod reply;
 mod span;
+mod span_policy;
 mod sse;
 
 use std::sync::Arc;
 
-use http::Method;
 use resilience::SystemClock;
 use resilience::balance::{self, EndpointSet};
 use resilience::budget::BudgetHandle;
@@ -41,9 +42,14 @@ use crate::transport::Transport;
 use attempt::AttemptService;
 pub use node_state::{NODE_STATE, is_from_running_node};
 
+pub(crate) use directory::{Directory, Service};
+pub(crate) use span_policy::{InBackground, SpanPolicy};
+
 pub use call::Call;
 pub use config::Config;
 pub use forward::{ForwardRequest, Forwarder};
+/// Re-exported because [`Client::call`] takes it.
+pub use http::Method;
 pub use ndjson::Lines;
 pub use path::{Path, Query, encode_key};
 pub use reply::{Reply, Streaming};
@@ -56,6 +62,16 @@ pub(crate) enum ErrorFormat {
     Problem,
     /// The gRPC errors of etcd's JSON API.
     Etcd,
+    /// Any response of an application behind the gateway. Its failures are not the gateway's.
+    Application,
+}
+
+/// The level of detail of the spans of messages, as in the services' `telemetry.detail`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Detail {
+    Full,
+    /// A `send` span covers its first attempt, and an ack is an event of the `process` span.
+    Compact,
 }
 
 /// HTTP client of one service. Clones share connections, breakers and the retry budget.
@@ -63,6 +79,9 @@ pub(crate) enum ErrorFormat {
 pub struct Client {
     shared: Arc<Shared>,
     waits_for_rate_limit: bool,
+    detail: Detail,
+    /// Set if the endpoints may be nodes of other services.
+    directory: Option<Arc<Directory>>,
 }
 
 #[derive(Debug)]
@@ -130,7 +149,16 @@ impl Client {
         let last_failure = watch::Sender::default();
         let shared =
             Shared { service, transport, config, error_format, endpoints, source, last_failure };
-        Ok(Self { shared: Arc::new(shared), waits_for_rate_limit: false })
+        let shared = Arc::new(shared);
+        Ok(Self { shared, waits_for_rate_limit: false, detail: Detail::Full, directory: None })
+    }
+
+    pub(crate) fn with_detail(self, detail: Detail) -> Self {
+        Self { detail, ..self }
+    }
+
+    pub(crate) const fn detail(&self) -> Detail {
+        self.detail
     }
 
     /// Makes a call that exceeds the client's rate limit wait for `Retry-After` and retry until its

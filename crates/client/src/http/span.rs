@@ -1,22 +1,47 @@
 //! The span of one attempt, and trace context propagation.
 
+use api::headers::IDEMPOTENCY_KEY;
 use api::problem::Code;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use telemetry::trace::{
-    ActiveSpan, PROBLEM_CODE, current, inject, inject_untraced, records_keys, redact_path,
+    ActiveSpan, BAGGAGE, PROBLEM_CODE, Span, current, inject, inject_untraced, is_failure,
+    records_keys, redact_path,
 };
 use url::{Position, Url};
 
 use super::attempt::AttemptResponse;
 use super::failure::AttemptError;
-use super::{Call, ErrorFormat};
+use super::path::request_url;
+use super::{Call, ErrorFormat, SpanPolicy};
 use crate::Error;
-use crate::span::client_span;
+use crate::span::{MAX_STORED_BAGGAGE_BYTES, client_span, request_span};
+
+/// The header from which the broker takes the attribute `baggage` of messages.
+const BAGGAGE_ATTRIBUTE: &str = "x-attr-baggage";
 
 /// Starts the span of an attempt, if the call is part of a trace.
 pub(super) fn start(call: &Call, url: &Url, retries: u32) -> Option<ActiveSpan> {
-    let mut span = client_span(&call.method, url, || redact_path(url.path()).into_owned())?;
+    let span = client_span(&call.method, url, || redact_path(url.path()).into_owned())?;
+    Some(start_described(span, call, retries))
+}
+
+/// Starts the span that a [`SpanPolicy`] omitted, and a trace if there is none. Returns `None` if the
+/// error is a normal result or the span is not recorded.
+pub(super) fn start_after_failure(
+    call: &Call,
+    endpoint: &Url,
+    error: &Error,
+) -> Option<ActiveSpan> {
+    if !is_failure(&error.code) {
+        return None;
+    }
+    let url = request_url(endpoint, &call.path, &call.query).ok()?;
+    let span = request_span(&call.method, &url, || redact_path(url.path()).into_owned());
+    Some(start_described(span, call, 0)).filter(ActiveSpan::is_recorded)
+}
+
+fn start_described(mut span: Span, call: &Call, retries: u32) -> ActiveSpan {
     if span.is_recorded()
         && let Some(template) = call.path.template()
     {
@@ -25,7 +50,7 @@ pub(super) fn start(call: &Call, url: &Url, retries: u32) -> Option<ActiveSpan> 
     if retries > 0 {
         span = span.attr("http.request.resend_count", retries);
     }
-    Some(span.start())
+    span.start()
 }
 
 /// Records the result of an attempt on `endpoint` and ends its span.
@@ -72,9 +97,22 @@ fn status_message(error: &Error, endpoint: &Url) -> String {
 /// Writes the current trace context. An etcd call without one is background work, such as a lease
 /// keepalive, and is marked as untraced. For any other call, the server starts a trace.
 pub(super) fn propagate(headers: &mut HeaderMap, error_format: ErrorFormat) {
-    if current().is_some() {
-        inject(headers);
-    } else if error_format == ErrorFormat::Etcd {
+    let is_background = SpanPolicy::current() == SpanPolicy::Background
+        || (error_format == ErrorFormat::Etcd && current().is_none());
+    if is_background {
         inject_untraced(headers);
+    } else {
+        inject(headers);
+    }
+}
+
+/// Makes the broker store the request's baggage with its messages. A request with an idempotency key
+/// is exempt, because the broker rejects a retry whose attributes differ.
+pub(super) fn store_baggage(headers: &mut HeaderMap) {
+    if let Some(baggage) = headers.get(BAGGAGE).cloned()
+        && baggage.len() <= MAX_STORED_BAGGAGE_BYTES
+        && !headers.contains_key(IDEMPOTENCY_KEY)
+    {
+        headers.entry(BAGGAGE_ATTRIBUTE).or_insert(baggage);
     }
 }

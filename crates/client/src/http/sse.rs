@@ -12,7 +12,7 @@ use resilience::retry::Backoff;
 use resilience::system_random;
 
 use super::ndjson::LineBuffer;
-use super::{Call, Streaming};
+use super::{Call, InBackground as _, Streaming};
 use crate::Error;
 
 /// One server-sent event.
@@ -236,7 +236,7 @@ impl Events {
             call.headers.remove(headers::LAST_EVENT_ID);
             call = call.header(headers::LAST_EVENT_ID, last_id);
         }
-        match call.stream().await {
+        match call.stream().in_background().await {
             Ok(body) => {
                 self.body = Some(body);
                 self.is_failing_over = false;

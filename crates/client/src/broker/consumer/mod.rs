@@ -40,7 +40,7 @@ impl Broker {
     /// Returns a consumer of a queue or a subscription.
     pub fn consumer(&self, source: Source<'_>) -> Consumer {
         let origin = Arc::new(Origin::new(self.requests(), source));
-        Consumer { origin, concurrency: 1, ack_deadline: None }
+        Consumer { origin, concurrency: 1, ack_deadline: None, handler_timeout: None }
     }
 }
 
@@ -55,6 +55,7 @@ pub struct Consumer {
     origin: Arc<Origin>,
     concurrency: usize,
     ack_deadline: Option<Duration>,
+    handler_timeout: Option<Duration>,
 }
 
 /// The settings that queues and subscriptions share.
@@ -79,6 +80,12 @@ impl Consumer {
     /// setting of the source but at least 1 second, or 30 seconds without the `read` permission.
     pub fn ack_deadline(self, deadline: Duration) -> Self {
         Self { ack_deadline: Some(deadline), ..self }
+    }
+
+    /// Limits the time of a handler. A slower one is cancelled, and its message is nacked. Default: no
+    /// limit.
+    pub fn handler_timeout(self, timeout: Duration) -> Self {
+        Self { handler_timeout: Some(timeout), ..self }
     }
 
     /// Runs a clone of `handler` for each message, in its own task and in the message's trace.
@@ -157,6 +164,7 @@ impl Consumer {
             .map_or(DEFAULT_ACK_DEADLINE, |deadline| deadline.max(MIN_ACK_DEADLINE));
         let workers = Workers {
             ack_deadline: self.ack_deadline.unwrap_or(configured),
+            handler_timeout: self.handler_timeout,
             origin: self.origin,
             batch_size,
             has_no_backoff,

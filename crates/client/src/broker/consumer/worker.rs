@@ -6,18 +6,18 @@ use std::time::Duration;
 use api::broker::{
     AckOutcome, Delivery, ExtendRequest, MAX_REASON_BYTES, NackRequest, PullRequest, Settled,
 };
-use api::headers;
 use futures_util::future::BoxFuture;
 use resilience::retry::Backoff;
-use telemetry::trace::{ActiveSpan, InSpan as _, Span, WithContext as _};
+use telemetry::trace::{ActiveSpan, InSpan as _, Span, TraceId};
 use tokio::sync::Semaphore;
 use tokio::task::JoinError;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::message::Message;
 use super::origin::Origin;
+use crate::http::{Detail, InBackground as _, SpanPolicy};
 use crate::outage::{RETRY_LIMIT, is_outage, retry_if};
 use crate::request::Request;
 use crate::{BoxError, Error};
@@ -36,6 +36,7 @@ pub(super) type Handler =
 pub(super) struct Workers {
     pub(super) origin: Arc<Origin>,
     pub(super) ack_deadline: Duration,
+    pub(super) handler_timeout: Option<Duration>,
     pub(super) batch_size: u32,
     /// The source is known to redeliver a nacked message immediately.
     pub(super) has_no_backoff: bool,
@@ -48,7 +49,7 @@ impl Workers {
     pub(super) async fn run(&self, mut handler: Handler) -> Result<(), Error> {
         let _stop_others = self.stop.clone().drop_guard();
         while !self.stop.is_cancelled() {
-            let deliveries = self.pull().untraced().await?;
+            let deliveries = self.pull().in_background().await?;
             if deliveries.is_empty() {
                 continue;
             }
@@ -56,7 +57,7 @@ impl Workers {
             if self.stop.is_cancelled() {
                 let body = NackRequest { ack_ids, failed: Some(false), ..NackRequest::default() };
                 let release = self.origin.requests.nack(self.origin.source(), &body);
-                return settle(release).untraced().await;
+                return settle(release).in_background().await;
             }
             self.process(deliveries, ack_ids, &mut handler).await?;
         }
@@ -97,26 +98,67 @@ impl Workers {
         let message = |delivery| Message { delivery, origin: Arc::clone(&self.origin) };
         let messages: Vec<Message> = deliveries.into_iter().map(message).collect();
         let mut span = self.span(&messages);
-        let mut task = AbortOnDropHandle::new(tokio::spawn(handler(messages).in_span(&span)));
+        let work = limit_time(handler(messages), self.handler_timeout);
+        let mut task = AbortOnDropHandle::new(tokio::spawn(work.in_span(&span)));
         let result = tokio::select! {
             result = &mut task => result,
-            () = self.extend(ack_ids.clone()).untraced() => task.await,
+            () = self.extend(ack_ids.clone()).in_background().in_span(&span) => task.await,
         };
-        let mut reason = match result {
-            Ok(Ok(())) => return settle(requests.ack(source, ack_ids)).in_span(&span).await,
-            Ok(Err(error)) => error.to_string(),
-            Err(error) => panic_message(error),
+        let error = match result {
+            Ok(Ok(())) => {
+                return self.settle_in(&mut span, "ack", requests.ack(source, ack_ids)).await;
+            }
+            Ok(Err(error)) => error,
+            Err(error) => panic_message(error).into(),
         };
         // The reason can quote the payload, so it stays out of the span.
         span.fail_with("handler_failed", "the handler failed");
-        let destination = &self.origin.destination;
-        tracing::warn!(%destination, attempt, %reason, "handler failed; nacking the message");
+        let trace_id = span.context().trace_id;
+        async { self.log_failure(&error, attempt, trace_id) }.in_span(&span).await;
+        let mut reason = error.to_string();
         reason.truncate(reason.floor_char_boundary(MAX_REASON_BYTES));
         let delay = NACK_BACKOFF.ceiling(attempt.saturating_sub(1));
         let delay_ms =
             if self.has_no_backoff { u64::try_from(delay.as_millis()).ok() } else { None };
         let body = NackRequest { ack_ids, delay_ms, failed: None, reason: Some(reason) };
-        settle(requests.nack(source, &body)).in_span(&span).await
+        self.settle_in(&mut span, "nack", requests.nack(source, &body)).await
+    }
+
+    /// Logs the error of a handler with its causes. The event has no parent, which keeps it out of the
+    /// exported span, so it names the trace itself.
+    fn log_failure(&self, error: &BoxError, attempt: u32, trace_id: TraceId) {
+        let mut reason = error.to_string();
+        let mut source = error.source();
+        while let Some(cause) = source {
+            let text = cause.to_string();
+            // Many errors already quote their source.
+            if !reason.contains(&text) {
+                reason = format!("{reason}: {text}");
+            }
+            source = cause.source();
+        }
+        let destination = &self.origin.destination;
+        tracing::warn!(
+            parent: None, %destination, attempt, %reason, %trace_id,
+            "handler failed; nacking the message"
+        );
+    }
+
+    /// Settles the messages of `span`. At the compact level, only an event records the operation.
+    async fn settle_in(
+        &self,
+        span: &mut ActiveSpan,
+        operation: &'static str,
+        request: Request<Settled>,
+    ) -> Result<(), Error> {
+        let policy = match self.origin.requests.detail() {
+            Detail::Full => SpanPolicy::EveryAttempt,
+            Detail::Compact => {
+                span.event(operation, []);
+                SpanPolicy::Background
+            }
+        };
+        policy.apply(settle(request)).in_span(span).await
     }
 
     /// Extends deliveries 3 times per deadline. Returns when none is left to extend.
@@ -130,10 +172,16 @@ impl Workers {
             let extend = extend.timeout(interval.max(Duration::from_secs(1)));
             let response = extend.send_with_retry(Duration::MAX).await;
             let results = match response.and_then(|response| response.parse()) {
-                Ok(settled) => settled.results.into_iter(),
+                Ok(settled) => settled.results,
                 Err(error) => return tracing::warn!(%error, "cannot extend the ack deadline"),
             };
+            if results.iter().any(|delivery| delivery.result == AckOutcome::Late) {
+                tracing::warn!(
+                    "a delivery expired while its handler was running; it is redelivered"
+                );
+            }
             ack_ids = results
+                .into_iter()
                 .filter(|delivery| delivery.result == AckOutcome::Ok)
                 .map(|delivery| delivery.ack_id)
                 .collect();
@@ -142,12 +190,8 @@ impl Workers {
 
     /// Starts the `process` span of the OpenTelemetry messaging conventions.
     fn span(&self, messages: &[Message]) -> ActiveSpan {
-        let mut span = Span::consumer("process");
-        let attribute = |name| Some(messages.first()?.attributes.get(name)?.as_str());
-        if let Some(parent) = attribute(headers::TRACEPARENT) {
-            span = span.remote_parent(parent, attribute(headers::TRACESTATE));
-        }
-        span = span
+        let attribute = |name: &str| messages.first()?.attributes.get(name).map(String::as_str);
+        let mut span = Span::message_consumer("process", attribute)
             .subject(&self.origin.destination)
             .attr("messaging.system", "quartet")
             .attr("messaging.operation.name", "process")
@@ -164,6 +208,18 @@ impl Workers {
             span = span.link(context);
         }
         span.start()
+    }
+}
+
+/// Runs a handler, and cancels it after `limit`.
+async fn limit_time(
+    handler: BoxFuture<'static, Result<(), BoxError>>,
+    limit: Option<Duration>,
+) -> Result<(), BoxError> {
+    let Some(limit) = limit else { return handler.await };
+    match timeout(limit, handler).await {
+        Ok(result) => result,
+        Err(_elapsed) => Err(format!("the handler timed out after {limit:?}").into()),
     }
 }
 

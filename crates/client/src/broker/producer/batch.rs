@@ -7,12 +7,12 @@ use api::headers;
 use api::problem::Code;
 use futures_util::{StreamExt as _, stream};
 use resilience::retry::Repeat;
-use telemetry::trace::{self, TraceContext, WithContext as _};
+use telemetry::trace::{SpanHandle, WithContext as _};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
 use crate::broker::{BrokerRequests, Payload, SendOptions};
-use crate::http::Reply;
+use crate::http::{Detail, Reply, SpanPolicy};
 use crate::outage::{is_outage, retry};
 use crate::request::{Opaque, Request};
 use crate::{Error, Outcome, idempotency_key};
@@ -32,7 +32,8 @@ pub(super) struct Pending {
     /// The NDJSON line, without its newline.
     pub(super) line: Vec<u8>,
     pub(super) key: Option<String>,
-    pub(super) context: Option<TraceContext>,
+    /// The `send` span, if the message is part of a trace.
+    pub(super) span: Option<SpanHandle>,
     /// The end of the retries.
     pub(super) deadline: Instant,
     pub(super) reply: oneshot::Sender<Result<Receipt, Error>>,
@@ -140,15 +141,22 @@ impl Destination {
         let deadline =
             batch.iter().map(|message| message.deadline).max().unwrap_or_else(Instant::now);
         let limit = deadline.saturating_duration_since(Instant::now());
-        let send = retry(limit, || request.clone().send());
+        let mut next_policy = match requests.detail() {
+            Detail::Full => SpanPolicy::EveryAttempt,
+            Detail::Compact => SpanPolicy::RetriesOnly,
+        };
+        let send = retry(limit, || {
+            let policy = std::mem::replace(&mut next_policy, SpanPolicy::EveryAttempt);
+            policy.apply(request.clone().send())
+        });
         // The request joins one caller's trace, unless a message without a context would inherit it.
-        let contexts: Option<Vec<_>> = batch.iter().map(|message| message.context).collect();
+        let spans: Option<Vec<_>> = batch.iter().map(|message| message.span.as_ref()).collect();
         // A sampled context is preferred, because only its trace is recorded.
-        let context = contexts
-            .and_then(|contexts| contexts.into_iter().min_by_key(|context| !context.sampled));
-        let response = match context {
-            Some(context) if trace::current().is_none() => send.with_context(context).await,
-            _ => send.await,
+        let span =
+            spans.and_then(|spans| spans.into_iter().min_by_key(|span| !span.context().sampled));
+        let response = match span {
+            Some(span) => span.instrument(send).await,
+            None => send.await,
         };
         Ok(response?.reply().clone())
     }

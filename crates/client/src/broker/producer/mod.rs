@@ -15,12 +15,13 @@ use api::problem::Code;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Serialize;
-use telemetry::trace::{self, InSpan as _, Span};
+use telemetry::trace::{self, ActiveSpan, Span, SpanHandle};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Broker, BrokerRequests, Payload, SendOptions};
 use crate::outage::RETRY_LIMIT;
+use crate::span::MAX_STORED_BAGGAGE_BYTES;
 use crate::{Error, Outcome};
 use batch::{Destination, Pending, Receipt};
 
@@ -134,12 +135,8 @@ impl Producer {
         let is_traced = span.is_recorded() || trace::current().is_some();
         // The caller's retry of a keyed message must have the same attributes, so its context
         // travels in the request's headers.
-        if is_traced && idempotency_key.is_none() && !attributes.contains_key(headers::TRACEPARENT)
-        {
-            attributes.insert(headers::TRACEPARENT.to_owned(), span.traceparent());
-            if let Some(state) = trace::tracestate() {
-                attributes.insert(headers::TRACESTATE.to_owned(), state);
-            }
+        if idempotency_key.is_none() {
+            add_context(&mut attributes, is_traced.then_some(&span));
         }
         let line = serde_json::to_vec(&line(Some(BASE64.encode(data)), content_type, attributes))
             .expect("batch lines are always serializable");
@@ -150,14 +147,11 @@ impl Producer {
             return Err(backlog_error());
         };
         let (reply, receipt) = oneshot::channel();
-        let context = is_traced.then(|| span.context());
+        let handle = is_traced.then(|| SpanHandle::new(&span));
         let key = key.map(str::to_owned);
-        let message = Pending { line, key, context, deadline, reply, _permit: permit };
+        let message = Pending { line, key, span: handle, deadline, reply, _permit: permit };
         match idempotency_key {
-            Some(key) => {
-                let send = destination.send(&self.requests, vec![message], Some(&key));
-                if is_traced { send.in_span(&span).await } else { send.await }
-            }
+            Some(key) => destination.send(&self.requests, vec![message], Some(&key)).await,
             None => self.enqueue(destination, message),
         }
         let result = receipt.await.unwrap_or_else(|_| {
@@ -212,6 +206,23 @@ impl Producer {
 
     fn lanes(&self) -> MutexGuard<'_, HashMap<Destination, VecDeque<Pending>>> {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Adds the context of `span` and the current baggage, unless the caller has set these attributes.
+fn add_context(attributes: &mut BTreeMap<String, String>, span: Option<&ActiveSpan>) {
+    if let Some(span) = span
+        && !attributes.contains_key(headers::TRACEPARENT)
+    {
+        attributes.insert(headers::TRACEPARENT.to_owned(), span.traceparent());
+        if let Some(state) = trace::tracestate() {
+            attributes.insert(headers::TRACESTATE.to_owned(), state);
+        }
+    }
+    if let Some(baggage) = trace::baggage()
+        && baggage.len() <= MAX_STORED_BAGGAGE_BYTES
+    {
+        attributes.entry(trace::BAGGAGE.to_owned()).or_insert(baggage);
     }
 }
 
