@@ -13,6 +13,8 @@ VOLATILE = [
     (r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b", "<id>"),
     (r"\b([0-9a-f]{16,}|\d{10,})\b", "<id>"),
     (r"(?m)^\d+\.\d+ s ", "<elapsed> "),
+    # The start and the duration of a span in the output of `quartet trace`.
+    (r"\+ ?\d+\.\d{3} ms \d+\.\d{3} ms", "<timing>"),
     (r"/tmp/[\w./-]+", "<path>"),
     # jq 1.6 prints 30.0 as 30, and later versions keep the fraction.
     (r"(?<=\d)\.0(?=[,}\]]|\n|$)", ""),
