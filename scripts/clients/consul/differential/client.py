@@ -1,6 +1,7 @@
 """Sends requests to one server, with that server's session IDs and indexes in place of the placeholders."""
 
 import json
+import select
 import time
 from collections.abc import Callable
 from contextlib import closing
@@ -50,9 +51,19 @@ class Client:
             if (response := self.read(connection)).status not in (200, 410):
                 raise RuntimeError(f"the compaction returned {response.status}: {response.body}")
 
+    def discard_closed_connection(self) -> None:
+        """Makes the next request reconnect if the server has closed the connection because it was idle."""
+        if self.connection.sock is None:
+            return
+        # Between requests, only the end of the stream makes the socket readable.
+        readable, _, _ = select.select([self.connection.sock], [], [], 0)
+        if readable:
+            self.connection.close()
+
     def send(self, request: Request) -> Response:
         if request.method == "DNS":
             return self.query_dns(request)
+        self.discard_closed_connection()
         try:
             self.write(self.connection, request)
             response = self.read(self.connection)
