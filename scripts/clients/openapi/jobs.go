@@ -116,7 +116,7 @@ func replication() {
 func routing() {
 	c := must(gateway.NewClientWithResponses(os.Getenv("GATEWAY_URL"), gateway.WithRequestEditorFn(authorize)))
 	route := gateway.RouteSpec{Match: gateway.RouteMatch{PathPrefix: new("/go")}, Service: new("broker")}
-	ok(c.RoutesPutWithResponse(ctx, "go", route))
+	ok(c.RoutesPutWithResponse(ctx, "go", nil, route))
 	equal(*ok(c.RoutesGetOneWithResponse(ctx, "go")).JSON200.Service, "broker")
 	ok(c.RpcPutWithResponse(ctx, "go", gateway.MethodSpec{Service: "broker", Path: "/v1/queues/{q}", HttpMethod: new(gateway.GET)}))
 	reply := ok(c.RpcCallWithResponse(ctx, nil, gateway.RpcRequest{Method: "go", Data: map[string]string{"q": "go"}}))
