@@ -86,23 +86,18 @@ pub(crate) fn split(url: &str) -> Result<UrlParts<'_>, String> {
 
 /// Parses endpoints that are separated by commas or whitespace, and joins them with commas.
 pub(crate) fn endpoint_list(text: &str) -> Result<String, String> {
-    let items =
-        text.split(|c: char| c == ',' || c.is_whitespace()).filter(|address| !address.is_empty());
-    let urls = items.map(endpoint).collect::<Result<Vec<_>, _>>()?;
-    if urls.is_empty() { Err("expected a URL or host:port".to_owned()) } else { Ok(urls.join(",")) }
+    let urls = client::endpoint::parse_list(text).map_err(|error| error.to_string())?;
+    Ok(urls.iter().map(without_trailing_slash).collect::<Vec<_>>().join(","))
 }
 
 /// Parses one endpoint into a base URL without a trailing slash. The scheme defaults to `http`.
 pub(crate) fn endpoint(text: &str) -> Result<String, String> {
-    let full = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
-    let url = client::Url::parse(&full).map_err(|error| format!("not a URL: {error}"))?;
-    if !matches!(url.scheme(), "http" | "https") {
-        return Err("the scheme must be http or https".to_owned());
-    }
-    if url.query().is_some() || url.fragment().is_some() {
-        return Err("the URL must not have a query or a fragment".to_owned());
-    }
-    Ok(url.as_str().trim_end_matches('/').to_owned())
+    let url = client::endpoint::parse(text).map_err(|error| error.to_string())?;
+    Ok(without_trailing_slash(&url).to_owned())
+}
+
+fn without_trailing_slash(url: &client::Url) -> &str {
+    url.as_str().trim_end_matches('/')
 }
 
 #[cfg(test)]
