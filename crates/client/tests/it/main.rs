@@ -6,6 +6,8 @@ mod process;
 mod scripted_server;
 
 #[cfg(test)]
+mod application;
+#[cfg(test)]
 mod base_url;
 #[cfg(test)]
 mod breaker;
