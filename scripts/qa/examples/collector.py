@@ -4,11 +4,28 @@ import json
 from collections import defaultdict
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
+from typing import Any
+from urllib.parse import parse_qs, urlsplit
 
 OTLP_PORT = 4318
 API_PORT = 16686
 
-traces: defaultdict[str, list[object]] = defaultdict(list)
+traces: defaultdict[str, list[Any]] = defaultdict(list)
+
+
+def service_of(batch: Any) -> str:
+    attributes = {attribute["key"]: attribute["value"] for attribute in batch["resource"]["attributes"]}
+    return str(attributes["service.name"]["stringValue"])
+
+
+def search(service: str, start_micros: int) -> list[object]:
+    """Returns each trace in which the service has started a span since that time."""
+    found: list[object] = []
+    for trace_id, batches in list(traces.items()):
+        spans = [batch["scopeSpans"][0]["spans"][0] for batch in batches if service_of(batch) == service]
+        if any(int(span["startTimeUnixNano"]) >= start_micros * 1000 for span in spans):
+            found.append({"traceID": trace_id, "spans": [{"operationName": span["name"]} for span in spans]})
+    return found
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -19,8 +36,16 @@ class Handler(BaseHTTPRequestHandler):
         self.respond(200, {})
 
     def do_GET(self) -> None:
-        spans = traces.get(self.path.removeprefix("/api/v3/traces/"), [])
-        self.respond(200 if spans else 404, {"result": {"resourceSpans": spans}})
+        url = urlsplit(self.path)
+        if url.path == "/api/services":
+            services = {service_of(batch) for batches in list(traces.values()) for batch in batches}
+            self.respond(200, {"data": sorted(services)})
+        elif url.path == "/api/traces":
+            query = parse_qs(url.query)
+            self.respond(200, {"data": search(query["service"][0], int(query["start"][0]))})
+        else:
+            spans = traces.get(url.path.removeprefix("/api/v3/traces/"), [])
+            self.respond(200 if spans else 404, {"result": {"resourceSpans": spans}})
 
     def respond(self, status: int, document: object) -> None:
         body = json.dumps(document).encode()

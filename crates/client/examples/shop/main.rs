@@ -1,7 +1,8 @@
-//! A shop on Quartet: an order service, a queue worker, a subscriber and a singleton job.
+//! A shop on Quartet: two HTTP services, a queue worker, a subscriber and a singleton job.
 //!
 //! ```text
 //! gateway -> orders -> queue `payments` -> payments -> topic `paid` -> shipping -> replica
+//!                                             '-> gateway -> bank
 //! ```
 //!
 //! Each role is a process, and any number of each may run. `docs/tutorial.md` sets them up.
@@ -11,11 +12,13 @@ use std::time::Duration;
 
 use axum::extract::{MatchedPath, Path, State};
 use axum::http::StatusCode;
-use axum::routing::put;
+use axum::routing::{get, put};
 use axum::{Json, Router};
-use client::app::{self, Clients, Tracing};
+use client::app::{self, Clients};
 use client::broker::{Message, Payload, Producer, SendOptions, Source};
+use client::http::{self, Client, Method};
 use client::replica::{ReadOptions, Replica, WriteOptions};
+use client::telemetry::trace::WithContext;
 use client::{BoxError, CancellationToken};
 use futures_util::{TryFutureExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
@@ -39,34 +42,48 @@ struct Order {
 async fn main() -> Result<(), BoxError> {
     let mut arguments = std::env::args().skip(1);
     let role = arguments.next().unwrap_or_default();
-    let tracing = app::init_tracing(&role)?;
+    let _tracing = app::init_tracing(&role)?;
     let clients = Clients::from_env()?;
     let stop = app::shutdown_signal()?;
-    match (role.as_str(), arguments.next()) {
-        ("orders", Some(port)) => orders(&clients, &tracing, port.parse()?, &stop).await,
-        ("payments", None) => payments(&clients, &stop).await,
+    match (role.as_str(), arguments.next().as_deref()) {
+        ("orders", Some(port)) => {
+            let router = Router::new().route("/orders/{id}", put(place_order));
+            let router = router.with_state(clients.broker.producer());
+            serve(&clients, "orders", router, port.parse()?, &stop).await
+        }
+        ("bank", Some(port)) => {
+            let router = Router::new().route("/charges/{id}", put(accept_charge));
+            serve(&clients, "bank", router, port.parse()?, &stop).await
+        }
+        ("payments", None) => payments(&clients, None, &stop).await,
+        ("payments", Some("--bank")) => {
+            payments(&clients, Some(clients.services.clone()), &stop).await
+        }
         ("shipping", None) => shipping(&clients, &stop).await,
         ("report", None) => report(&clients, &stop).await,
-        _ => Err("usage: shop orders PORT | payments | shipping | report".into()),
+        _ => {
+            Err("usage: shop orders PORT | bank PORT | payments [--bank] | shipping | report"
+                .into())
+        }
     }
 }
 
-/// The order service. The gateway discovers its instances through their registrations.
-async fn orders(
+/// Runs an HTTP service. The gateway discovers its instances through their registrations.
+async fn serve(
     clients: &Clients,
-    tracing: &Tracing,
+    service: &str,
+    router: Router,
     port: u16,
     stop: &CancellationToken,
 ) -> Result<(), BoxError> {
-    let router = Router::new()
-        .route("/orders/{id}", put(place_order))
-        .layer(tracing.layer(|request| request.get::<MatchedPath>().map(MatchedPath::as_str)))
-        .with_state(clients.broker.producer());
+    let router = router
+        .route("/metrics", get(app::scrape_metrics))
+        .layer(app::server_layer(|request| request.get::<MatchedPath>().map(MatchedPath::as_str)));
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
     let server =
         axum::serve(listener, router).with_graceful_shutdown(stop.clone().cancelled_owned());
-    let instance = format!("orders-{port}");
-    let registration = clients.coordinator.registration("orders", &instance, "127.0.0.1", port);
+    let instance = format!("{service}-{port}");
+    let registration = clients.coordinator.registration(service, &instance, "127.0.0.1", port);
     tokio::try_join!(
         server.into_future().err_into::<BoxError>(),
         registration.run(stop).err_into()
@@ -87,18 +104,38 @@ async fn place_order(
     Ok(StatusCode::ACCEPTED)
 }
 
+/// Stands in for a payment provider, which would use the order's ID to drop a duplicate.
+async fn accept_charge(Path(id): Path<u64>, Json(order): Json<Order>) -> StatusCode {
+    tracing::info!(order = id, item = order.item, "charged the order");
+    StatusCode::NO_CONTENT
+}
+
+/// Calls the bank through the gateway. The call becomes a child of this function's span.
+#[tracing::instrument(skip_all, fields(order = order.id))]
+async fn charge(services: &Client, order: &Order) -> Result<(), client::Error> {
+    let path = http::Path::fill("/charges/{id}", &[&order.id.to_string()])?;
+    services.call(Method::PUT, path).json(order).send().await?;
+    Ok(())
+}
+
 /// The queue worker. Each order goes to one instance, which charges it and publishes an event.
-async fn payments(clients: &Clients, stop: &CancellationToken) -> Result<(), BoxError> {
+/// Without a bank, orders are free.
+async fn payments(
+    clients: &Clients,
+    bank: Option<Client>,
+    stop: &CancellationToken,
+) -> Result<(), BoxError> {
     let producer = clients.broker.producer();
-    let charge = move |message: Message| async move {
+    let pay = move |message: Message| async move {
         let order: Order = message.json()?;
-        // A payment provider would get the order's ID as its idempotency key.
-        println!("charged order {} for {}", order.id, order.item);
+        if let Some(bank) = &bank {
+            charge(bank, &order).await?;
+        }
         producer.publish("paid", None, Payload::json(&order)?).await?;
         Ok(())
     };
     let consumer = clients.broker.consumer(Source::Queue("payments"));
-    Ok(consumer.concurrency(8).ack_deadline(ACK_DEADLINE).run(stop, charge).await?)
+    Ok(consumer.concurrency(8).ack_deadline(ACK_DEADLINE).run(stop, pay).await?)
 }
 
 /// The subscriber. It stores each paid order under its ID, so a duplicate changes nothing.
@@ -118,8 +155,9 @@ async fn shipping(clients: &Clients, stop: &CancellationToken) -> Result<(), Box
 async fn report(clients: &Clients, stop: &CancellationToken) -> Result<(), BoxError> {
     let job = |_fencing_token| async {
         loop {
-            if let Err(error) = write_report(&clients.replica).await {
-                println!("skipped a report: {error}");
+            // A trace for each report would push the orders off Jaeger's first page.
+            if let Err(error) = write_report(&clients.replica).untraced().await {
+                tracing::warn!(%error, "skipped a report");
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }

@@ -13,7 +13,8 @@ from http.client import HTTPException
 from typing import Any
 from urllib.request import Request, urlopen
 
-GATEWAY = os.environ.get("QUARTET_ENDPOINT", "http://127.0.0.1:8080").split(",")[0]
+ENDPOINTS = os.environ.get("QUARTET_ENDPOINT", "").replace(",", " ").split() or ["127.0.0.1:8080"]
+GATEWAY = (ENDPOINTS[0] if "://" in ENDPOINTS[0] else f"http://{ENDPOINTS[0]}").rstrip("/")
 TOKEN = os.environ.get("QUARTET_TOKEN")
 COLLECTOR = os.environ.get("OTEL_EXPORTER_OTLP_ENDPOINT")
 TLS = ssl.create_default_context(cafile=os.environ.get("QUARTET_CA_FILE"))
@@ -48,7 +49,6 @@ def process(message: dict[str, Any]) -> None:
 
     order = message["data"]
     call("PUT", f"/replica/v1/kv/invoices/{order['id']}", order, traceparent=traceparent)
-    call("POST", f"{SUBSCRIPTION}/ack", {"ack_ids": [message["ack_id"]]}, traceparent=traceparent)
 
     is_sampled = int(flags, 16) & 1
     if COLLECTOR and is_sampled:
@@ -58,11 +58,16 @@ def process(message: dict[str, Any]) -> None:
 
 
 def main() -> None:
+    processed: list[str] = []
     while True:
         try:
-            pull = {"max": 1, "wait_seconds": 20, "ack_deadline_seconds": 5}
-            for message in call("POST", f"{SUBSCRIPTION}/pull", pull)["messages"]:
+            # A pull also acknowledges the messages of the previous one.
+            pull = {"max": 1, "wait_seconds": 5, "ack_deadline_seconds": 5, "ack_ids": processed}
+            messages = call("POST", f"{SUBSCRIPTION}/pull", pull)["messages"]
+            processed = []
+            for message in messages:
                 process(message)
+                processed.append(message["ack_id"])
         except (OSError, HTTPException) as error:
             # The broker redelivers a message that was not acknowledged.
             print(f"request failed: {error}", file=sys.stderr)

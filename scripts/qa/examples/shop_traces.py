@@ -1,0 +1,82 @@
+"""Checks the traces of the tutorial's shop through Jaeger's API: `order TRACE_ID` or `idle`."""
+
+import json
+import subprocess
+import sys
+import time
+from typing import Any
+from urllib.request import urlopen
+
+JAEGER = "http://localhost:16686"
+MAX_ORDER_SPANS = 29
+# Longer than the longest poll of the shop and the export delay together.
+IDLE_SECONDS = 12
+
+ORDER_TREE = """\
+quartet-gateway
+  orders: PUT /orders/{id}
+    orders: send payments
+      payments: process payments
+        payments: charge
+          payments: PUT /charges/{id}
+            quartet-gateway
+              bank: PUT /charges/{id}
+        payments: send paid
+          invoices: process paid
+            quartet-gateway
+              quartet-replica
+          quartet-gateway
+            quartet-broker
+          shipping: process paid
+            shipping: PUT /v1/kv/{*key}
+              quartet-gateway
+                quartet-replica
+      quartet-gateway
+        quartet-broker
+"""
+
+
+def label(span: dict[str, Any]) -> str:
+    service: str = span["service"]
+    return service if service.startswith("quartet-") else f"{service}: {span['name']}"
+
+
+def render(span: dict[str, Any], spans: list[dict[str, Any]], depth: int) -> str:
+    """Returns the tree below `span`. A forwarded request is omitted, because it depends on the leader's place."""
+    children = [child for child in spans if child["parent_span_id"] == span["span_id"]]
+    subtrees = [render(child, spans, depth + 1) for child in children if label(child) != label(span)]
+    return "  " * depth + label(span) + "\n" + "".join(sorted(subtrees))
+
+
+def order_failure(trace_id: str) -> str | None:
+    output = subprocess.run(["quartet", "trace", trace_id, "-o", "json"], capture_output=True, check=True).stdout
+    spans = json.loads(output)["spans"]
+    ids = {span["span_id"] for span in spans}
+    tree = "".join(render(span, spans, 0) for span in spans if span["parent_span_id"] not in ids)
+    if tree != ORDER_TREE:
+        return f"the order has this tree:\n{tree}"
+    if len(spans) > MAX_ORDER_SPANS:
+        return f"the order has {len(spans)} spans"
+    return None
+
+
+def query(path: str) -> Any:
+    with urlopen(JAEGER + path, timeout=10) as response:
+        return json.load(response)["data"] or []
+
+
+def idle_failure() -> str | None:
+    start_micros = time.time_ns() // 1000
+    time.sleep(IDLE_SECONDS)
+    services = query("/api/services")
+    if "quartet-gateway" not in services:
+        return f"the gateway has exported no spans; the services are {services}"
+    # Jaeger traces its own API.
+    for service in set(services) - {"jaeger"}:
+        if traces := query(f"/api/traces?service={service}&start={start_micros}"):
+            return f"{service} started traces while the shop was idle: {traces}"
+    return None
+
+
+if __name__ == "__main__":
+    sys.exit(order_failure(sys.argv[2]) if sys.argv[1] == "order" else idle_failure())
