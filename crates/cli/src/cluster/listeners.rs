@@ -5,8 +5,8 @@
 
 use std::fs;
 
-use super::ports::{self, Transport};
-use super::{Cluster, Node, Service, process};
+use super::holder::Transport;
+use super::{Cluster, Node, Service, ports, process};
 use crate::output::note;
 
 /// The API that a listener serves.

@@ -15,6 +15,7 @@ pub(crate) mod control;
 pub(crate) mod described;
 pub(crate) mod down;
 pub(crate) mod files;
+pub(crate) mod holder;
 pub(crate) mod listeners;
 pub(crate) mod monitor;
 pub(crate) mod plan;

@@ -1,48 +1,69 @@
-//! Detects port conflicts and identifies the process that holds a port.
+//! Detects port conflicts and suggests a remedy.
 
-use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::{fmt, fs};
 
 use anyhow::bail;
 
+use super::holder::{Holder, Transport};
 use super::record::NodeRecord;
 use super::{Cluster, Node, process};
 
-/// The transport protocol of a port.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Transport {
-    Tcp,
-    Udp,
-}
-
-impl fmt::Display for Transport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Tcp => "TCP",
-            Self::Udp => "UDP",
-        })
-    }
-}
-
-/// Fails if a port of `nodes` is in use. The error names the process that holds it.
+/// Fails if a port of `nodes` is in use. The error names the process that holds it, and a free
+/// port offset.
 pub fn check_free(cluster: &Cluster, nodes: &[Node]) -> anyhow::Result<()> {
-    let mut taken = Vec::new();
+    let mut conflicts = Vec::new();
+    let mut remedies = Vec::new();
     for &node in nodes {
         for port in [cluster.port(node), cluster.peer_port(node)] {
-            if let Some(state) = conflict(Transport::Tcp, port) {
-                taken.push(format!("port {port}, needed for {}, {state}", node.name()));
+            if is_free(Transport::Tcp, port) {
+                continue;
+            }
+            let holder = Holder::find(Transport::Tcp, port);
+            let state = in_use(holder.as_ref());
+            conflicts.push(format!("port {port}, needed for {}, {state}", node.name()));
+            let remedy = remedy(port, holder.as_ref());
+            if !remedies.contains(&remedy) {
+                remedies.push(remedy);
             }
         }
     }
-    if taken.is_empty() {
+    if conflicts.is_empty() {
         return Ok(());
     }
+    let offset = free_offset(cluster, nodes).map_or("N".to_owned(), |offset| offset.to_string());
     bail!(
-        "{}\nhint: stop that process (`quartet down --data DIR` stops another local cluster), or shift all ports with --port-offset N",
-        taken.join("\n")
+        "{}\nhint: {}\nhint: or shift all ports of this cluster with --port-offset {offset}",
+        conflicts.join("\n"),
+        remedies.join("\nhint: ")
     )
+}
+
+/// Returns the advice on how to make `holder` release `port`.
+fn remedy(port: u16, holder: Option<&Holder>) -> String {
+    let Some(node) = holder.and_then(|holder| holder.node.as_ref()) else {
+        return "stop that process".to_owned();
+    };
+    let directory = node.files.cluster_dir.display();
+    let stop = format!("stop that cluster with `quartet down --data {directory}`");
+    // A record lists every listener without which the node does not start.
+    if node.addresses.values().any(|address| address.ends_with(&format!(":{port}"))) {
+        return stop;
+    }
+    format!(
+        "{stop} and start this one first; that cluster can then start again without its optional \
+         listener on port {port}"
+    )
+}
+
+/// Returns the lowest multiple of 1,000 at which the ports of `nodes` are free.
+fn free_offset(cluster: &Cluster, nodes: &[Node]) -> Option<u16> {
+    (0..=Cluster::MAX_PORT_OFFSET).step_by(1_000).find(|&port_offset| {
+        let shifted = Cluster { port_offset, ..cluster.clone() };
+        let mut ports =
+            nodes.iter().flat_map(|&node| [shifted.port(node), shifted.peer_port(node)]);
+        ports.all(|port| is_free(Transport::Tcp, port))
+    })
 }
 
 /// Fails if another process listens on an address of a stopped node. That process could otherwise
@@ -58,7 +79,7 @@ pub(super) fn check_addresses_free(nodes: &[NodeRecord]) -> anyhow::Result<()> {
                     "{address}, needed for `{setting}` of {}, {}\nhint: stop that process, or set \
                      another address in the node's `settings`",
                     node.name(),
-                    in_use(Transport::Tcp, address.port())
+                    in_use(Holder::find(Transport::Tcp, address.port()).as_ref())
                 );
             }
         }
@@ -68,65 +89,25 @@ pub(super) fn check_addresses_free(nodes: &[NodeRecord]) -> anyhow::Result<()> {
 
 /// Returns `is in use`, followed by the process if it is known, or `None` if the port is free.
 pub(crate) fn conflict(transport: Transport, port: u16) -> Option<String> {
-    let address = (Ipv4Addr::LOCALHOST, port);
-    match transport {
-        Transport::Tcp => TcpListener::bind(address).err()?,
-        Transport::Udp => UdpSocket::bind(address).err()?,
-    };
-    Some(in_use(transport, port))
+    if is_free(transport, port) {
+        return None;
+    }
+    Some(in_use(Holder::find(transport, port).as_ref()))
 }
 
-fn in_use(transport: Transport, port: u16) -> String {
-    match holder(transport, port) {
-        Some(process) => format!("is in use by {process}"),
-        None => "is in use".to_owned(),
+fn is_free(transport: Transport, port: u16) -> bool {
+    let address = (Ipv4Addr::LOCALHOST, port);
+    match transport {
+        Transport::Tcp => TcpListener::bind(address).is_ok(),
+        Transport::Udp => UdpSocket::bind(address).is_ok(),
     }
 }
 
-/// Describes the process that listens on `port`, if this user may inspect it. Linux only.
-fn holder(transport: Transport, port: u16) -> Option<String> {
-    let tables = match transport {
-        Transport::Tcp => ["/proc/net/tcp", "/proc/net/tcp6"],
-        Transport::Udp => ["/proc/net/udp", "/proc/net/udp6"],
-    };
-    let inode = tables
-        .iter()
-        .filter_map(|table| fs::read_to_string(table).ok())
-        .find_map(|table| listening_inode(&table, transport, port).map(str::to_owned))?;
-    let socket = format!("socket:[{inode}]");
-    // Skips `/proc/self` and similar aliases of numbered entries.
-    let numbered = |name: &OsStr| name.as_encoded_bytes().iter().all(u8::is_ascii_digit);
-    let mut processes = fs::read_dir("/proc").ok()?.flatten();
-    let process = processes.find(|process| {
-        numbered(&process.file_name())
-            && fs::read_dir(process.path().join("fd")).is_ok_and(|files| {
-                files.flatten().any(|file| {
-                    fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == socket.as_str())
-                })
-            })
-    })?;
-    let command = fs::read(process.path().join("cmdline")).ok()?;
-    let command = String::from_utf8_lossy(&command).replace('\0', " ");
-    Some(format!("pid {}: {}", process.file_name().to_string_lossy(), command.trim_end()))
-}
-
-/// Returns the inode of the socket that listens on `port`. `table` has the format of
-/// `/proc/net/tcp`: ports are hexadecimal, state `0A` is LISTEN, and `07` is an unconnected UDP
-/// socket.
-fn listening_inode(table: &str, transport: Transport, port: u16) -> Option<&str> {
-    let listening = match transport {
-        Transport::Tcp => "0A",
-        Transport::Udp => "07",
-    };
-    table.lines().skip(1).find_map(|line| {
-        let mut fields = line.split_whitespace();
-        let local = fields.nth(1)?;
-        // The remote address is between the two.
-        let state = fields.nth(1)?;
-        let (_, hex) = local.rsplit_once(':')?;
-        let listens = state == listening && u16::from_str_radix(hex, 16) == Ok(port);
-        if listens { fields.nth(5) } else { None }
-    })
+fn in_use(holder: Option<&Holder>) -> String {
+    match holder {
+        Some(holder) => format!("is in use by {holder}"),
+        None => "is in use".to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -144,16 +125,45 @@ mod tests {
         let cluster = Cluster { port_offset, ..Cluster::new(Path::new("data"), 0).unwrap() };
         let error = check_free(&cluster, &[node]).unwrap_err().to_string();
         assert!(error.contains(&format!("port {port}, needed for gateway-1")), "{error}");
+        let suggested: u16 = error.rsplit_once("--port-offset ").unwrap().1.parse().unwrap();
+        assert_ne!(suggested, port_offset);
         if cfg!(target_os = "linux") {
             assert!(error.contains(&format!("pid {}", std::process::id())), "{error}");
         }
     }
 
+    /// Returns the holder of a port, as if `quartet up` had started it as `node` of `cluster`.
+    fn local_holder(cluster: &Cluster, node: Node) -> Holder {
+        cluster.create_directories().unwrap();
+        NodeRecord::standard(cluster, node).save().unwrap();
+        let config = cluster.config_file(node).display().to_string();
+        Holder::new(7, vec![node.service.program(), "--config".to_owned(), config])
+    }
+
     #[test]
-    fn listening_inode_is_parsed_from_proc_net_tcp() {
-        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
-             0: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 4242 1\n";
-        assert_eq!(listening_inode(table, Transport::Tcp, 8080), Some("4242"));
-        assert_eq!(listening_inode(table, Transport::Tcp, 8081), None);
+    fn conflict_with_local_cluster_names_its_directory_and_the_remedy() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().display();
+        let other = Cluster::new(directory.path(), 0).unwrap();
+        let replica = Node { service: Service::Replica, number: 1 };
+        let remedy_for = |port| remedy(port, Some(&local_holder(&other, replica)));
+
+        let holder = local_holder(&other, replica).to_string();
+        assert_eq!(holder, format!("replica-1 of the local cluster in {path} (pid 7)"));
+        let command = format!("`quartet down --data {path}`");
+        for needed_port in [6300, 6301] {
+            assert_eq!(remedy_for(needed_port), format!("stop that cluster with {command}"));
+        }
+        let for_redis_port = remedy_for(6379);
+        assert!(for_redis_port.contains(&command), "{for_redis_port}");
+        assert!(for_redis_port.contains("start this one first"), "{for_redis_port}");
+    }
+
+    #[test]
+    fn service_without_node_record_is_described_by_its_command_line() {
+        let arguments = ["quartet-broker", "--config", "/nonexistent/config/broker.toml"];
+        let holder = Holder::new(7, arguments.map(str::to_owned).into());
+        assert_eq!(holder.to_string(), format!("pid 7: {}", arguments.join(" ")));
+        assert_eq!(remedy(7070, Some(&holder)), "stop that process");
     }
 }

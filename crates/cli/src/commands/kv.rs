@@ -201,7 +201,14 @@ pub(crate) async fn run(session: &Session, args: KvArgs) -> anyhow::Result<()> {
                 Store::Coordinator => session.coordinator()?.requests().get(key_bytes(&key)?),
                 Store::Replica => session.replica()?.get(key_bytes(&key)?),
             };
-            show(session, &key, http::send(read_options.add_to(request)).await?.reply())
+            match http::send(read_options.add_to(request)).await {
+                Ok(response) => show(session, &key, response.reply()),
+                Err(error) if error.status == Some(404) && store == Store::Coordinator => bail!(
+                    "{error}\nhint: this command has read the coordinator; to read the replica \
+                     service, pass --store replica"
+                ),
+                Err(error) => Err(error.into()),
+            }
         }
         KvCommand::Put(args) => put(session, store, &args).await,
         KvCommand::Del { key, if_match, write_options, .. } if store == Store::Replica => {

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use anyhow::bail;
+
 use super::description::{Description, NamedNode, NodeGroup};
 use super::free_ports::FreePorts;
 use crate::cluster::Cluster;
@@ -45,6 +47,35 @@ pub(super) fn place<'a>(
     Ok(nodes)
 }
 
+/// Fails if a node would reject the readiness probe, which has no client certificate.
+pub(super) fn check_probes(nodes: &[PlacedNode<'_>]) -> anyhow::Result<()> {
+    for PlacedNode { record, group } in nodes {
+        if requires_client_certificate(group) && record.probe_url.starts_with("https://") {
+            bail!(
+                "cannot wait until {} is ready: its `tls.client_ca_file` requires a client \
+                 certificate, and the readiness probe has none; add \"metrics_listen\" to the \
+                 node's `listeners`, or set it to an http:// address",
+                record.name()
+            );
+        }
+    }
+    Ok(())
+}
+
+fn requires_client_certificate(group: &NodeGroup) -> bool {
+    setting(group, "tls.client_ca_file").is_some()
+}
+
+/// Returns the value of a listener's setting. If the node requires client certificates, a metrics
+/// listener on a free port serves plain HTTP, so that the readiness probe can reach it.
+pub(super) fn listener_value(group: &NodeGroup, listener: &str, address: &str) -> String {
+    let has_free_port = setting(group, listener).is_none();
+    if listener == "metrics_listen" && has_free_port && requires_client_certificate(group) {
+        return format!("http://{address}");
+    }
+    address.to_owned()
+}
+
 /// Each listener gets the address in the node's settings, or else the one that it had in an earlier
 /// run, or else a free port. The addresses must be stable, because a Raft log stores those of its
 /// members.
@@ -82,13 +113,11 @@ fn probe_url(
     scheme: &str,
 ) -> Option<String> {
     let address = ["metrics_listen", "admin_listen"].into_iter().find_map(|listener| {
-        addresses.get(listener).map(String::as_str).or_else(|| setting(group, listener))
+        let generated = addresses.get(listener).map(String::as_str);
+        let address = generated.or_else(|| setting(group, listener))?;
+        Some(listener_value(group, listener, address))
     })?;
-    if address.contains("://") {
-        Some(address.to_owned())
-    } else {
-        Some(format!("{scheme}://{address}"))
-    }
+    if address.contains("://") { Some(address) } else { Some(format!("{scheme}://{address}")) }
 }
 
 /// Returns a non-empty string from the group's settings, or the first one of a list.
@@ -100,4 +129,29 @@ fn setting<'a>(group: &'a NodeGroup, dotted_key: &str) -> Option<&'a str> {
     }
     let first = value.get(0).unwrap_or(value);
     first.as_str().filter(|text| !text.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(fields: &str) -> anyhow::Result<()> {
+        let directory = tempfile::tempdir().unwrap();
+        let cluster = Cluster::new(directory.path(), 0).unwrap();
+        let text = format!("[[nodes]]\nservice = 'broker'\n{fields}");
+        let description = Description::parse(text.as_bytes()).unwrap();
+        check_probes(&place(&cluster, &description, None, &mut FreePorts::default()).unwrap())
+    }
+
+    #[test]
+    fn node_that_requires_client_certificate_needs_listener_for_probes() {
+        let tls = "settings.tls = { certificate_file = 'node.pem', client_ca_file = 'ca.pem' }";
+        for listener in ["", "settings.metrics_listen = ['127.0.0.1:9100']"] {
+            let error = check(&format!("{tls}\n{listener}")).unwrap_err().to_string();
+            assert!(error.contains("broker-1") && error.contains("metrics_listen"), "{error}");
+        }
+        check(&format!("{tls}\nlisteners = ['metrics_listen']")).unwrap();
+        check(&format!("{tls}\nsettings.metrics_listen = ['http://127.0.0.1:9100']")).unwrap();
+        check("settings.tls.certificate_file = 'node.pem'").unwrap();
+    }
 }

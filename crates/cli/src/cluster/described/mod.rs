@@ -26,6 +26,7 @@ use self::layout::PlacedNode;
 use self::settings::SharedSettings;
 use self::tokens::Tokens;
 use super::process::{self, Launch};
+use super::ready::Wait;
 use super::record::NodeRecord;
 use super::up::{self, Options, RunningNode};
 use super::{Cluster, ports};
@@ -50,6 +51,9 @@ pub(crate) async fn run(
     // The ports stay reserved for as long as this command runs.
     let mut free_ports = FreePorts::default();
     let nodes = layout::place(cluster, &description, options.owner, &mut free_ports)?;
+    if options.mode.wait() == Wait::UntilReady {
+        layout::check_probes(&nodes)?;
+    }
     let tokens = Tokens::new(cluster, &description.tokens)?;
     let shared = SharedSettings {
         nodes: &nodes,

@@ -6,7 +6,7 @@ use anyhow::Context;
 use toml::{Table, Value};
 
 use super::description::{SERVICES_TOKEN, TlsFiles};
-use super::layout::{PlacedNode, STANDARD_LISTENERS};
+use super::layout::{PlacedNode, STANDARD_LISTENERS, listener_value};
 use super::tokens::Tokens;
 use crate::cluster::Service;
 use crate::cluster::config::{self, Peer};
@@ -29,6 +29,7 @@ pub(super) fn config_text(
     set(&mut settings, "node", record.name());
     set(&mut settings, "data_dir", path_text(&record.files.data_dir()));
     for (listener, address) in &record.addresses {
+        let address = listener_value(node.group, listener, address);
         // These settings hold one address, and all others a list.
         if STANDARD_LISTENERS.contains(&listener.as_str()) || listener == "admin_listen" {
             set(&mut settings, listener, address.as_str());
@@ -170,6 +171,23 @@ mod tests {
         assert_eq!(nodes[0]["cluster"]["election_ms"].as_integer(), Some(5000));
         assert_eq!(peer_count(&nodes[0]), 2);
         assert_eq!(peer_count(&nodes[1]), 1);
+    }
+
+    #[test]
+    fn metrics_listener_serves_plain_http_only_if_client_certificates_are_required() {
+        let nodes = settings(
+            "[[nodes]]
+             service = 'broker'
+             listeners = ['metrics_listen']
+             settings.tls.client_ca_file = 'ca.pem'
+             [[nodes]]
+             service = 'broker'
+             listeners = ['metrics_listen']",
+        );
+        let is_plain =
+            |node: &Table| node["metrics_listen"][0].as_str().unwrap().starts_with("http://");
+        assert!(is_plain(&nodes[0]));
+        assert!(!is_plain(&nodes[1]));
     }
 
     #[test]
