@@ -92,8 +92,8 @@
 //! **Invariant:** a member that has promised an epoch acknowledges nothing from an older one.
 //! After a disk loss, the caller ensures this with [`promotion::recover_epoch`].
 //!
-//! The design is described in `docs/design/`: `uncommitted-tail.md` (why only committed entries reach
-//! the engine), `promotion.md` (how a primary is elected) and `hashing.md` (the hash and its uses).
+//! The design is described in `docs/design/`: `replica-log.md` (why only committed entries reach the
+//! engine, the hash and its uses, and slot moves) and `promotion.md` (how a primary is elected).
 
 mod ids;
 mod record;

@@ -32,8 +32,8 @@
 //! **Invariant:** the engine holds only committed entries; the rest is in the overlay.
 //! **Invariant:** readers and slow replicas never wait for or block the driver.
 //!
-//! `docs/design/replica-testing.md` maps known failures of replicated stores to the tests that
-//! cover them; `docs/design/engine.md` explains the choice of fjall.
+//! `TESTING.md` maps known failures of replicated stores to the tests that cover them;
+//! `docs/design/engine.md` explains the choice of fjall.
 
 mod blocking;
 mod config;

@@ -1,4 +1,4 @@
-//! Data loss and anomaly scenarios known from other systems. See `docs/design/replica-testing.md`.
+//! Data loss and anomaly scenarios known from other systems. See `TESTING.md`.
 
 use std::path::Path;
 
