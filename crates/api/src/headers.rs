@@ -62,6 +62,8 @@ pub const PRODUCER_EPOCH: &str = "x-producer-epoch";
 /// duplicate, the highest sequence number accepted.
 pub const PRODUCER_SEQ: &str = "x-producer-seq";
 
+/// Coordinator: the remaining seconds of the leases in a page of keys, as `ID=SECONDS,…`.
+pub const LEASE_TTL: &str = "x-lease-ttl";
 /// Replica: session token, the newest position (`<epoch>:<index>`) that a session has observed.
 pub const SESSION: &str = "x-session";
 /// Replica: number of nodes that had acknowledged the write when the response was sent.

@@ -7,6 +7,7 @@
 //! - [`broker`], [`coordinator`], [`gateway`], [`replica`]: routes, bodies and limits of each
 //!   native API.
 //! - [`node`]: routes that the stateful services share.
+//! - [`connections`]: the client connections and consumers of a node.
 //! - [`copy_progress`]: the progress of bulk copies between nodes.
 //! - [`plan`]: dry runs of changes to the resources of the broker and the gateway.
 //! - [`etcd`]: messages of the etcd-compatible JSON API.
@@ -32,6 +33,7 @@ pub mod problem;
 pub mod unknown_fields;
 
 pub mod broker;
+pub mod connections;
 pub mod coordinator;
 pub mod copy_progress;
 pub mod etcd;

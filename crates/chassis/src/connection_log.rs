@@ -11,6 +11,8 @@ use std::time::Duration;
 use telemetry::metrics::{Counter, Family, Gauge, Registry};
 use tokio::time::Instant;
 
+use crate::config::Purpose;
+use crate::connection_table::{Connections, Listing, Registration};
 use crate::mutex::lock;
 
 /// Minimum time between two warnings with the same listener and reason. Clients cause these events, so
@@ -123,6 +125,7 @@ pub(crate) struct ConnectionLogs {
     closed: Family<Counter>,
     limit_reached: Family<Counter>,
     by_listener: BTreeMap<&'static str, Arc<ConnectionLog>>,
+    pub(crate) connections: Connections,
 }
 
 impl ConnectionLogs {
@@ -144,11 +147,13 @@ impl ConnectionLogs {
                 &["listener"],
             ),
             by_listener: BTreeMap::new(),
+            connections: Connections::new(),
         }
     }
 
     /// Returns the log of the listener whose setting is `listener`. All its addresses share it.
     pub(crate) fn of_listener(&mut self, listener: &'static str) -> Arc<ConnectionLog> {
+        let has_clients = listener != Purpose::Peers.listener_name();
         let log = self.by_listener.entry(listener).or_insert_with(|| {
             Arc::new(ConnectionLog {
                 listener,
@@ -156,6 +161,7 @@ impl ConnectionLogs {
                 closed: self.closed.clone(),
                 limit_reached: self.limit_reached.with(&[listener]),
                 warnings: Mutex::default(),
+                connections: has_clients.then(|| self.connections.clone()),
             })
         });
         Arc::clone(log)
@@ -170,6 +176,8 @@ pub(crate) struct ConnectionLog {
     closed: Family<Counter>,
     limit_reached: Counter,
     warnings: Mutex<BTreeMap<&'static str, LastWarning>>,
+    /// `None` for the peer listener, whose connections are not listed.
+    connections: Option<Connections>,
 }
 
 #[derive(Debug)]
@@ -179,20 +187,31 @@ struct LastWarning {
     suppressed: u64,
 }
 
-/// Counts a connection as open until it is dropped.
+/// Counts and lists a connection as open until it is dropped.
 #[derive(Debug)]
-pub(crate) struct OpenConnection(Gauge);
+pub(crate) struct OpenConnection {
+    gauge: Gauge,
+    registration: Option<Registration>,
+}
+
+impl OpenConnection {
+    pub(crate) fn listing(&self) -> Listing {
+        self.registration.as_ref().map(Registration::listing).unwrap_or_default()
+    }
+}
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
-        self.0.dec();
+        self.gauge.dec();
     }
 }
 
 impl ConnectionLog {
-    pub(crate) fn count_open(&self) -> OpenConnection {
+    pub(crate) fn count_open(&self, client: SocketAddr) -> OpenConnection {
         self.open.inc();
-        OpenConnection(self.open.clone())
+        let register = |connections: &Connections| connections.register(self.listener, client);
+        let registration = self.connections.as_ref().map(register);
+        OpenConnection { gauge: self.open.clone(), registration }
     }
 
     /// Reports the end of a connection, unless it [is ordinary](CloseReason::is_ordinary).

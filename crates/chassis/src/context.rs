@@ -22,6 +22,7 @@ use crate::clock::Clock;
 use crate::config::facade::HasFacade;
 use crate::config::{Endpoint, Extensions, LimitSettings, Purpose, ServiceConfig, ServiceSettings};
 use crate::connection_log::{ConnectionLog, ConnectionLogs};
+use crate::connection_table::Connections;
 use crate::drain_period::DrainPeriod;
 use crate::error_formats::ErrorFormats;
 use crate::fast_path::FastPath;
@@ -333,6 +334,12 @@ impl Listeners {
         serve: impl Fn(RawConnection) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) {
         self.raw_handler(name).set(StreamServer(Arc::new(serve)));
+    }
+
+    /// Returns the open client connections of all listeners.
+    #[must_use]
+    pub fn connections(&self) -> Connections {
+        lock(&self.connection_logs).connections.clone()
     }
 
     pub(crate) fn connection_log(&self, name: &'static str) -> Arc<ConnectionLog> {

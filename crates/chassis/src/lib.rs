@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | Process | `process` (`main`, flags, signals), [`config`], `text_file` |
 //! | Lifecycle | `server` (startup, registration, drain), `context`, `drain_period`, `start_error`, [`health`], [`safe_to_stop`], [`progress`] |
-//! | Connections | `listen` (accept loop, TLS, HTTP), [`wire`] (other protocols), [`connection_limit`], `connection_log`, [`per_ip_limit`], `write_batching` |
+//! | Connections | `listen` (accept loop, TLS, HTTP), [`wire`] (other protocols), [`connection_limit`], `connection_log`, `connection_table`, [`connections`] (their list), [`per_ip_limit`], `write_batching` |
 //! | Routing | [`routing`], [`fast_path`], [`proxy`] (users' applications), `system_routes` (probes, metrics, API reference), [`operations`] (their summary for gateways) |
 //! | Middleware | `layers`, [`budget`] (body memory), [`rate_limit`], [`deadline`], [`limit_overrides`], [`api_conventions`] |
 //! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
@@ -43,6 +43,8 @@ mod compat;
 pub mod config;
 pub mod connection_limit;
 mod connection_log;
+mod connection_table;
+pub mod connections;
 mod context;
 pub mod copy_progress;
 pub mod cors;

@@ -16,6 +16,10 @@ use crate::problem::Problem;
 /// The first bytes of a cursor: its format version. They tell a cursor from a key or a number.
 const FORMAT: &[u8] = b"c1";
 
+/// The default and the maximum `limit` of a list whose pages are [bounded](PageQuery::bounded).
+const DEFAULT_BOUNDED_ITEMS: usize = 100;
+const MAX_BOUNDED_ITEMS: usize = 1_000;
+
 /// Encodes a position as a cursor. No URL encoder changes it, because it is unpadded base64url.
 #[must_use]
 pub fn encode(position: &[u8]) -> String {
@@ -50,7 +54,33 @@ pub struct PageQuery {
     cursor: Option<String>,
 }
 
+/// The OpenAPI description of a [`PageQuery`] that is [bounded](PageQuery::bounded).
+#[derive(Debug, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "utoipa reads only the declaration")]
+pub struct BoundedPageParameters {
+    /// Maximum number of items to return, 1 to 1,000. Default: 100.
+    #[param(minimum = 1, maximum = 1000)]
+    limit: Option<u32>,
+    /// The `cursor` of the previous page.
+    cursor: Option<String>,
+}
+
 impl PageQuery {
+    /// Returns the query of a list that never returns all items: 100 by default, and at most 1,000.
+    ///
+    /// # Errors
+    /// 400 `invalid-request` for a larger limit.
+    pub fn bounded(&self) -> Result<Self, Problem> {
+        let limit = self.limit.unwrap_or(DEFAULT_BOUNDED_ITEMS);
+        if limit > MAX_BOUNDED_ITEMS {
+            let detail =
+                format!("invalid query parameter `limit`: the maximum is {MAX_BOUNDED_ITEMS}");
+            return Err(Problem::new(Code::InvalidRequest, detail));
+        }
+        Ok(Self { limit: Some(limit), cursor: self.cursor.clone() })
+    }
+
     /// Sorts `items` by `key`, which must be unique, and keeps only the requested page. Returns the
     /// cursor of the next page if more items follow.
     ///

@@ -8,6 +8,8 @@ use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
+use crate::connection_table::Listing;
+
 /// The socket of a connection, with or without TLS.
 pub trait RawStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -42,6 +44,7 @@ pub(crate) struct Incoming {
     pub(crate) local: SocketAddr,
     /// `None` if the listener does not use TLS.
     pub(crate) tls: Option<Arc<dyn StartTls>>,
+    pub(crate) listing: Listing,
 }
 
 /// The TLS handshake of a listener.
@@ -76,7 +79,7 @@ where
     fn serve(&self, incoming: Incoming) -> BoxFuture<'static, ()> {
         let serve = Arc::clone(&self.0);
         Box::pin(async move {
-            let Incoming { stream, peer, local, tls } = incoming;
+            let Incoming { stream, peer, local, tls, .. } = incoming;
             let connection = match tls {
                 None => RawConnection { stream: Box::new(stream), peer, local, common_name: None },
                 Some(tls) => {

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use axum::extract::MatchedPath;
 
+use crate::connection_table::Listing;
+
 /// A request extension with the properties of the request's connection.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RequestInfo {
     pub(crate) address: SocketAddr,
     /// The listener has already received the whole body.
@@ -16,6 +18,8 @@ pub(crate) struct RequestInfo {
     pub(crate) has_many_streams: bool,
     /// The route pattern of a fast-path request, which has no `MatchedPath`.
     pub(crate) route: Option<&'static str>,
+    /// The connection's entry in the node's list.
+    pub(crate) listing: Listing,
 }
 
 /// Request extension: the common name of the connection's verified client certificate.

@@ -22,6 +22,15 @@ const CHANGE_BYTES: usize = 16;
 /// A stored key starts with its key space, which does not count against [`MAX_KEY_BYTES`].
 const KEY_SPACE_BYTES: usize = 1;
 
+/// Returns the prefix that the keys of a database have in the REST API.
+#[must_use]
+pub fn database_prefix(database: u8) -> Vec<u8> {
+    match database {
+        0 => Vec::new(),
+        number => [OTHER_DATABASES, format!("{number}/").as_bytes()].concat(),
+    }
+}
+
 /// The records that commands run against. Keys include their key space.
 pub trait Store {
     /// Returns the time in which records expire, and the wall clock, in Unix milliseconds.
@@ -212,9 +221,7 @@ impl<'a> Keyspace<'a> {
     fn stored_key(&self, name: &[u8]) -> Bytes {
         match self.context.database {
             0 => Space::User.key(name),
-            number => {
-                Space::User.key(&[OTHER_DATABASES, format!("{number}/").as_bytes(), name].concat())
-            }
+            number => Space::User.key(&[&database_prefix(number)[..], name].concat()),
         }
     }
 

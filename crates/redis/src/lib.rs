@@ -38,8 +38,9 @@ mod watch;
 
 pub use batch::{Batch, Flush, Output};
 pub use commands::Kind;
+pub use commands::collection::{CollectionType, StoredCollection};
 pub use error::Error;
-pub use keyspace::{Access, Store};
+pub use keyspace::{Access, Store, database_prefix};
 pub use reply::{Protocol, Reply};
 pub use request::Violation;
 pub use session::{Member, Node, Session, Topology};

@@ -2,8 +2,13 @@
 
 use chassis::auth::Rule;
 
-const RULES_OF_EACH_API: &[&[Rule]] =
-    &[broker_http::RULES, broker_admin::RULES, broker_sqs::RULES, broker_streams::RULES];
+const RULES_OF_EACH_API: &[&[Rule]] = &[
+    broker_http::RULES,
+    broker_admin::RULES,
+    broker_sqs::RULES,
+    broker_streams::RULES,
+    &chassis::connections::RULES,
+];
 
 /// One rule for each route.
 pub(crate) const ALL: [Rule; total_len(RULES_OF_EACH_API)] = concat(RULES_OF_EACH_API);

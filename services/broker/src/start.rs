@@ -24,6 +24,10 @@ pub(crate) async fn start_service(context: Context<Settings>) -> Result<Service,
     broker_streams::register_error_format(&context.faces);
     context.bounds.set(broker_admin::LIMIT_OVERRIDES);
     context.check_options(&["/v1/", "/streams/"]);
+    let connections = context.listeners().connections();
+    connections.name_protocols(|request| {
+        broker_sqs::protocol_of(request).or_else(|| broker_streams::protocol_of(request))
+    });
 
     let broker_core::Started { broker, failed } = broker_core::start(&context).await?;
 
@@ -34,6 +38,7 @@ pub(crate) async fn start_service(context: Context<Settings>) -> Result<Service,
         broker_streams::router(&broker, &settings.broker.streams),
     ];
     let (public, fast_path) = broker_http::public(broker, other_apis);
+    let public = public.merge(chassis::connections::router(connections));
     Ok(Service { peer: None, front: Some(fast_path), public, openapi: openapi(), failed })
 }
 
@@ -43,5 +48,6 @@ fn openapi() -> OpenApi {
     document.merge(broker_sqs::openapi());
     document.merge(broker_streams::openapi());
     document.merge(broker_admin::openapi());
+    document.merge(chassis::connections::openapi());
     document
 }

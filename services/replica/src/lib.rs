@@ -167,7 +167,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let (public, fast_path) = handlers::public(replica, checker, context.draining.clone());
     Ok(Service {
         front: Some(fast_path),
-        public,
+        public: public.merge(chassis::connections::router(context.listeners().connections())),
         peer: Some(peer),
         openapi: handlers::openapi(),
         failed: Box::pin(async move {

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+mod all_subscriptions;
 mod backup;
 mod cluster;
 mod consumer_groups;
@@ -22,6 +23,7 @@ mod subscriptions;
 mod topics;
 mod webhooks;
 
+pub use all_subscriptions::SubscriptionPage;
 pub use backup::{
     BACKUP_MAGIC, BACKUP_MISSING, BACKUP_STALE, BackupSummary, MAX_BACKUP_SUMMARY_BYTES,
 };
@@ -114,6 +116,8 @@ pub const TOPIC_MESSAGES: &str = "/v1/topics/{topic}/messages";
 pub const TOPIC_PURGE: &str = "/v1/topics/{topic}/purge";
 /// Streams the messages of all topics that match a pattern (SSE).
 pub const SUBJECTS: &str = "/v1/subjects";
+/// The subscriptions of all topics.
+pub const ALL_SUBSCRIPTIONS: &str = "/v1/subscriptions";
 /// The subscriptions of a topic.
 pub const SUBSCRIPTIONS: &str = "/v1/topics/{topic}/subscriptions";
 /// One subscription.

@@ -25,7 +25,7 @@ use crate::error_formats::Render;
 use crate::fast_path::{Responder, ResponseFuture, TrustedProxies};
 use crate::limit_overrides::LimitOverride;
 use crate::problem::{self, Problem};
-use crate::{browser, forwarded, request_info};
+use crate::{browser, connections, forwarded, request_info};
 
 /// The response header with the name of the node that served the request.
 const X_QUARTET_NODE: HeaderName = HeaderName::from_static(api::headers::NODE);
@@ -55,6 +55,7 @@ impl Exchange {
         let mut admission = None;
         let handler = report.in_scope(|| {
             let profile = context.authorize(middleware, &mut request, responder);
+            connections::identify(&request, middleware.authenticator.is_some());
             match profile.and_then(|profile| Admission::new(middleware, &mut request, profile)) {
                 Ok(Some(admitted)) => Handler::start(|| {
                     admission.insert(admitted).start(middleware, request, handler)

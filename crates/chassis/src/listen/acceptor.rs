@@ -12,12 +12,14 @@ use super::socket_options::SocketOptions;
 use super::{ProxyProtocol, Shutdown};
 use crate::connection_limit::{CapacityPermit, ConnectionLimit, ConnectionPermit};
 use crate::connection_log::{CloseReason, ConnectionLog, OpenConnection};
+use crate::connection_table::Listing;
 
 /// A connection whose next byte belongs to TLS or to the listener's protocol.
 pub(super) struct Accepted {
     pub(super) stream: TcpStream,
     /// The TCP peer, or the client that its PROXY protocol header names.
     pub(super) client: SocketAddr,
+    pub(super) listing: Listing,
     pub(super) slot: Slot,
 }
 
@@ -95,8 +97,10 @@ impl Acceptor {
             self.log.report(CloseReason::AddressLimit, Some(client));
             return reject(stream, &self.server.rejection(client));
         };
-        let slot = Slot { _permit: permit, _open: self.log.count_open() };
-        Arc::clone(&self.server).spawn(Accepted { stream, client, slot }, &self.shutdown);
+        let open = self.log.count_open(client);
+        let listing = open.listing();
+        let slot = Slot { _permit: permit, _open: open };
+        Arc::clone(&self.server).spawn(Accepted { stream, client, listing, slot }, &self.shutdown);
     }
 }
 

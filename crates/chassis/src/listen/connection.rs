@@ -42,6 +42,7 @@ use super::tls::Transport;
 use super::{App, Settings, Shutdown};
 use crate::config::LimitSettings;
 use crate::connection_log::{CloseReason, ConnectionLog};
+use crate::connection_table::Listing;
 use crate::limit_overrides::is_grpc;
 use crate::proxy::ReadTimeout;
 use crate::request_info::RequestInfo;
@@ -79,8 +80,8 @@ pub(super) struct Server {
 
 impl ConnectionServer for Server {
     fn spawn(self: Arc<Self>, accepted: Accepted, shutdown: &Shutdown) {
-        let Accepted { stream, client, slot } = accepted;
-        shutdown.connections.spawn(self.serve(stream, client, shutdown, slot));
+        let Accepted { stream, client, listing, slot } = accepted;
+        shutdown.connections.spawn(self.serve(stream, client, listing, shutdown, slot));
     }
 
     fn rejection(&self, client: SocketAddr) -> Bytes {
@@ -125,11 +126,13 @@ impl Server {
         self: Arc<Self>,
         stream: TcpStream,
         address: SocketAddr,
+        listing: Listing,
         shutdown: &Shutdown,
         permits: P,
     ) -> impl Future<Output = ()> + Send + use<P> {
         let graceful = shutdown.graceful.clone();
         let abort = shutdown.abort.clone();
+        let state = Arc::new(ConnectionState::of_client(address, listing));
         async move {
             let socket = match &self.tls {
                 None => Either::Left(stream),
@@ -138,7 +141,6 @@ impl Server {
                     None => return,
                 },
             };
-            let state = Arc::new(ConnectionState::of_client(address));
             let mut connection = self.connection(socket, address, &state);
             let mut signals = signals(graceful, abort);
             let tick = self.tick_period();
@@ -234,13 +236,6 @@ impl Server {
         state: &'a Arc<ConnectionState>,
     ) -> HttpConnection<'a, impl HttpService + use<>> {
         let is_secure = matches!(socket, Either::Right(_));
-        let info = RequestInfo {
-            address,
-            is_body_received: false,
-            is_secure,
-            has_many_streams: false,
-            route: None,
-        };
         // Boxed, because the size of the connection's future matters.
         let common_name = super::tls::common_name(&socket).map(Box::new);
         let io = HttpSocket::new(socket, Arc::clone(state), Arc::clone(&self.rejections));
@@ -251,8 +246,14 @@ impl Server {
                 request.extensions_mut().insert(name.clone());
             }
             shared.start_handling();
-            let info =
-                RequestInfo { has_many_streams: shared.exchanges() > UNCHARGED_STREAMS, ..info };
+            let info = RequestInfo {
+                address,
+                is_body_received: false,
+                is_secure,
+                has_many_streams: shared.exchanges() > UNCHARGED_STREAMS,
+                route: None,
+                listing: shared.listing.clone(),
+            };
             handle(Arc::clone(&app), info, Exchange::from(Arc::clone(&shared)), request)
         });
         HttpConnection::new(io, service, &self.http, state)
@@ -349,7 +350,7 @@ fn signals(graceful: CancellationToken, abort: CancellationToken) -> Signals {
 /// Passes one request to the app, and drains the part of its body that was not read.
 fn handle(
     app: Arc<App>,
-    info: RequestInfo,
+    mut info: RequestInfo,
     exchange: Exchange,
     mut request: Request<Incoming>,
 ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + Send {
@@ -357,8 +358,7 @@ fn handle(
     async move {
         let state = exchange.state();
         let prefetched = body_prefetch::read(&mut request).await;
-        let info =
-            RequestInfo { is_body_received: matches!(prefetched, Prefetched::Complete(_)), ..info };
+        info.is_body_received = matches!(prefetched, Prefetched::Complete(_));
         let (request, unread) = match prefetched {
             Prefetched::Complete(body) => (request.map(|_| Body::from(body)), None),
             Prefetched::Partial(first) => body_drain::wrap(request, first),
@@ -424,7 +424,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stream = TcpStream::connect(address).await.unwrap();
-        let connection = Arc::new(server).serve(stream, address, &Shutdown::default(), ());
+        let connection =
+            Arc::new(server).serve(stream, address, Listing::default(), &Shutdown::default(), ());
         // The runtime adds about 100 bytes, and the allocator rounds up to a size class.
         let bytes = size_of_val(&connection);
         assert!(bytes <= 896, "{bytes} bytes");

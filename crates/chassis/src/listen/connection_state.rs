@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::budget::response::UnsentResponses;
 use crate::connection_log::{CloseReason, ConnectionLog};
+use crate::connection_table::Listing;
 
 /// The position of an HTTP/1 connection in its request-response cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,11 +59,12 @@ pub(super) struct ConnectionState {
     pub(super) unsent: UnsentResponses,
     /// Behind a load balancer, this is not the peer of the socket.
     pub(super) client: Option<SocketAddr>,
+    pub(super) listing: Listing,
 }
 
 impl ConnectionState {
-    pub(super) fn of_client(client: SocketAddr) -> Self {
-        Self { client: Some(client), ..Self::default() }
+    pub(super) fn of_client(client: SocketAddr, listing: Listing) -> Self {
+        Self { client: Some(client), listing, ..Self::default() }
     }
 
     pub(super) fn stage(&self) -> Stage {

@@ -71,12 +71,13 @@ impl RawListener {
     }
 
     async fn serve(self: Arc<Self>, accepted: Accepted) {
-        let Accepted { stream, client, slot } = accepted;
+        let Accepted { stream, client, listing, slot } = accepted;
         let Some(server) = self.handler.get() else {
             return self.log.report(CloseReason::Starting, Some(client));
         };
         let Ok(local) = stream.local_addr() else { return };
-        server.serve(Incoming { stream, peer: client, local, tls: self.tls.clone() }).await;
+        let tls = self.tls.clone();
+        server.serve(Incoming { stream, peer: client, local, tls, listing }).await;
         drop(slot);
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::push::{PushQueue, Pusher};
 use crate::budget::Budget;
+use crate::connection_table::Listing;
 
 /// The client of a new connection.
 #[derive(Debug)]
@@ -18,6 +19,9 @@ pub struct Client {
     pub common_name: Option<Arc<str>>,
     /// The listener has TLS, and the protocol has yet to [start](super::Reply::then_start_tls) it.
     pub must_start_tls: bool,
+    /// The connection's entry in the node's list, to which the protocol adds the client's name and
+    /// the resources that it consumes.
+    pub listing: Listing,
     pub(super) budget: Budget,
     pub(super) pushes: Option<PushQueue>,
 }

@@ -24,6 +24,7 @@ use super::signals::Signals;
 use super::socket::{self, Socket};
 use super::{Client, CloseReason, Protocol, Reply};
 use crate::auth::Caller;
+use crate::connection_table::Listing;
 use crate::rate_limit::Pause;
 use crate::raw_handler::StartTls;
 
@@ -55,6 +56,7 @@ pub(super) struct Connection<P: Protocol> {
     login_deadline: Option<Deadline>,
     timer: Timer,
     address: SocketAddr,
+    listing: Listing,
     settings: Arc<Settings>,
 }
 
@@ -97,6 +99,7 @@ impl<P: Protocol> Connection<P> {
             login_deadline: Stopwatch::default().deadline(timeout, CloseReason::LoginTimeout),
             timer: Timer::default(),
             address: client.address,
+            listing: client.listing,
             settings,
         }
     }
@@ -335,6 +338,7 @@ impl<P: Protocol> Connection<P> {
         {
             self.caller = caller.clone();
             self.signals = Signals::new(&self.settings.drain, caller);
+            self.listing.set_user(caller.name().unwrap_or_default());
         }
     }
 

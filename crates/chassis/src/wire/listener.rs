@@ -14,6 +14,7 @@ use super::socket::Socket;
 use super::{Client, Protocol};
 use crate::budget::Budget;
 use crate::connection_log::ConnectionLog;
+use crate::connection_table::Listing;
 use crate::context::Context;
 use crate::drain_period::DrainPeriod;
 use crate::listen::{self, Shutdown};
@@ -218,28 +219,32 @@ impl<P: Protocol> RawServer for WeakServer<P> {
 impl<P: Protocol> Server<P> {
     /// Performs the TLS handshake, unless the protocol starts it, and then runs the connection.
     async fn accept(self: Arc<Self>, incoming: Incoming) {
-        let Incoming { stream, peer, local, tls } = incoming;
+        let Incoming { stream, peer, local, tls, listing } = incoming;
         let connection = match tls {
             Some(tls) if !self.settings.options.starts_tls_on_request => {
                 let Some(secured) = tls.start(stream, peer).await else { return };
-                let client =
-                    Client { common_name: secured.common_name, ..self.client(peer, local) };
+                let client = Client {
+                    common_name: secured.common_name,
+                    ..self.client(peer, local, listing)
+                };
                 self.open(client, Either::Right(secured.stream), None)
             }
             tls => {
-                let client = Client { must_start_tls: tls.is_some(), ..self.client(peer, local) };
+                let client =
+                    Client { must_start_tls: tls.is_some(), ..self.client(peer, local, listing) };
                 self.open(client, Either::Left(stream), tls)
             }
         };
         (self.listener.run)(connection).await;
     }
 
-    fn client(&self, address: SocketAddr, local_address: SocketAddr) -> Client {
+    fn client(&self, address: SocketAddr, local_address: SocketAddr, listing: Listing) -> Client {
         Client {
             address,
             local_address,
             common_name: None,
             must_start_tls: false,
+            listing,
             budget: self.settings.budget.clone(),
             pushes: None,
         }
@@ -251,6 +256,9 @@ impl<P: Protocol> Server<P> {
         socket: Socket,
         pending_tls: Option<Arc<dyn StartTls>>,
     ) -> Task {
+        if let Some(name) = &client.common_name {
+            client.listing.set_user(name);
+        }
         let protocol = (self.listener.open)(&mut client);
         let settings = Arc::clone(&self.settings);
         let mut connection = Connection::new(protocol, client, socket, pending_tls, settings);

@@ -68,6 +68,7 @@
 //! | TLS starts after some plaintext | [`Listener::start_tls_on_request`], [`Reply::then_start_tls`] |
 //! | Heartbeats, and deliveries that can wait for the client | [`Protocol::next_event`], [`Protocol::idle_timeout`] |
 //! | Messages whose publisher must not wait | [`Client::pusher`] |
+//! | The client's name and its consumers in the dashboard | [`Client::listing`] |
 //! | Rate limits | [`Protocol::pause`] |
 //!
 //! # Guarantees

@@ -43,7 +43,10 @@ impl Type {
 
     /// A record with any other content type, or with none, is a string.
     pub(super) fn of(record: &Record) -> Self {
-        let content_type = record.content_type.as_deref().unwrap_or_default();
+        Self::of_content_type(record.content_type.as_deref().unwrap_or_default())
+    }
+
+    fn of_content_type(content_type: &str) -> Self {
         let Some(name) = content_type.strip_prefix(CONTENT_TYPE_PREFIX) else {
             return Self::String;
         };
@@ -56,6 +59,59 @@ impl Type {
         match keyspace.get(key)? {
             Some(record) if Self::of(&record) != self => Err(Error::wrong_type()),
             record => Ok(record),
+        }
+    }
+}
+
+/// The type of a collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CollectionType {
+    /// Fields with values.
+    Hash,
+    /// Elements in order.
+    List,
+    /// Distinct members.
+    Set,
+    /// Distinct members with scores.
+    SortedSet,
+}
+
+/// A collection that was read through the REST API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredCollection {
+    /// The type that the content type announces.
+    pub collection_type: CollectionType,
+    /// The elements, the fields and values in turn, or the members and scores in turn.
+    pub items: Vec<Bytes>,
+}
+
+impl StoredCollection {
+    /// Returns `None` for a string, and for a value that is not what its content type announces.
+    #[must_use]
+    pub fn decode(content_type: &str, value: Bytes) -> Option<Self> {
+        let collection_type = match Type::of_content_type(content_type) {
+            Type::String => return None,
+            Type::Hash => CollectionType::Hash,
+            Type::List => CollectionType::List,
+            Type::Set => CollectionType::Set,
+            Type::SortedSet => CollectionType::SortedSet,
+        };
+        let collection = Self { collection_type, items: decode(value)? };
+        let is_complete = collection.items.len().is_multiple_of(collection.items_per_element());
+        is_complete.then_some(collection)
+    }
+
+    /// Returns the items of each element: two in a hash or a sorted set, and otherwise one.
+    pub fn elements(&self) -> std::slice::Chunks<'_, Bytes> {
+        self.items.chunks(self.items_per_element())
+    }
+
+    const fn items_per_element(&self) -> usize {
+        match self.collection_type {
+            CollectionType::Hash | CollectionType::SortedSet => 2,
+            CollectionType::List | CollectionType::Set => 1,
         }
     }
 }

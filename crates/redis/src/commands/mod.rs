@@ -9,7 +9,7 @@
 //! A function validates its arguments in the same order as Redis does, because that order decides
 //! which error a request with several mistakes gets.
 
-mod collection;
+pub(crate) mod collection;
 mod conditions;
 mod expiry;
 mod hashes;

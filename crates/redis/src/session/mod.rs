@@ -105,6 +105,12 @@ impl Session {
         self.is_authenticated
     }
 
+    /// Returns the name that the client has set with `CLIENT SETNAME` or `HELLO`.
+    #[must_use]
+    pub const fn name(&self) -> Option<&Bytes> {
+        self.name.as_ref()
+    }
+
     /// Returns whether the connection must close after the replies of the last batch.
     #[must_use]
     pub const fn is_closed(&self) -> bool {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chassis::Caller;
 use chassis::budget::{Charge, SMALL_BYTES};
+use chassis::connections::{Listing, Resource};
 use chassis::rate_limit::Pause;
 use chassis::wire::{self, CloseReason, Frame, Input, Protocol, Reply};
 use kafka::protocol::apis::produce::{NO_ACKS, ProduceRequest};
@@ -46,6 +47,9 @@ pub(crate) struct Connection {
     common_name: Option<Arc<str>>,
     /// `None` until the client has authenticated, and for an anonymous client.
     throttle: Option<Throttle>,
+    listing: Listing,
+    /// `listing` has the `client.id` of the first request.
+    is_named: bool,
 }
 
 /// A request that has no response yet.
@@ -104,6 +108,7 @@ impl Protocol for Connection {
                 return self.reject(&ErrorCode::InvalidRequest.with(error), CloseReason::Malformed);
             }
         };
+        self.list_client(&header, &request);
         let throttle = self.apply_rate_limit(&mut request, bytes.len()).await;
         drop(bytes);
         // The token may have been revoked while the request was waiting for the rate limit.
@@ -146,6 +151,8 @@ impl Connection {
             producer: Producer::default(),
             common_name: accepted.common_name.clone(),
             throttle: None,
+            listing: accepted.listing.clone(),
+            is_named: false,
         }
     }
 
@@ -155,6 +162,29 @@ impl Connection {
             Sasl::NotStarted => self.client.server.tokens.is_none(),
             Sasl::AwaitsRequest | Sasl::AwaitsFrame => false,
             Sasl::Complete => true,
+        }
+    }
+
+    /// Adds the client's ID, and what the request consumes, to the list of connections.
+    fn list_client(&mut self, header: &RequestHeader, request: &Request) {
+        if !self.is_named {
+            self.listing.set_name(header.client_id.as_deref().unwrap_or_default().as_bytes());
+            self.is_named = true;
+        }
+        // A client must not appear as a consumer of a resource outside its prefixes.
+        let list = |kind, name: &str| {
+            if self.is_admitted() && self.client.caller.knows(name) {
+                drop(self.listing.poll(Resource::new(kind, name.as_bytes())));
+            }
+        };
+        match request {
+            Request::Fetch(fetch) => {
+                for requested in &fetch.topics {
+                    list("topic", &requested.topic);
+                }
+            }
+            Request::Heartbeat(heartbeat) => list("consumer-group", &heartbeat.group_id),
+            _ => (),
         }
     }
 

@@ -12,4 +12,4 @@ mod handlers;
 mod protocol;
 
 pub use config::SqsSettings;
-pub use handlers::{RULES, openapi, register_error_format, router};
+pub use handlers::{RULES, openapi, protocol_of, register_error_format, router};

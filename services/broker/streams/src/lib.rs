@@ -10,4 +10,4 @@ mod config;
 mod handlers;
 
 pub use config::StreamsSettings;
-pub use handlers::{ROOT, RULES, openapi, register_error_format, router};
+pub use handlers::{ROOT, RULES, openapi, protocol_of, register_error_format, router};

@@ -12,7 +12,7 @@ use chassis::problem::Problem;
 use super::App;
 use super::permissions::{granted, granted_for_consul};
 use crate::authn;
-use crate::store::{Denied, LoginToken, Subject};
+use crate::store::{Denied, KeyRange, LoginToken, Subject};
 
 /// Extractor that authenticates a native API request and yields the [`App`] acting for its client.
 ///
@@ -138,6 +138,12 @@ async fn authorize_route(app: &App, path: &str) -> Result<(), Problem> {
     if path == api::node::SAFE_TO_STOP {
         let store = coordinator.recent().await;
         coordinator.user(&store)?;
+        return Ok(());
+    }
+    // These lists name the keys of any client's watches. They also need no quorum.
+    if path == api::connections::CONNECTIONS || path == api::connections::CONSUMERS {
+        let store = coordinator.recent().await;
+        coordinator.may_read(&store, &KeyRange::all())?;
         return Ok(());
     }
     // The local auth state may be stale here, but the handler authorizes the request again.

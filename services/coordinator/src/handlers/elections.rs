@@ -7,6 +7,7 @@ use api::coordinator::{
 use axum::Router;
 use axum::extract::RawQuery;
 use axum::response::Response;
+use chassis::connections::{HttpConsumer, Resource};
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Path};
 use chassis::paging::{PageQuery, Paged};
@@ -123,10 +124,12 @@ pub(super) async fn observe(
     Authenticated(app): Authenticated,
     Path(name): Path<String>,
     RawQuery(query): RawQuery,
+    consumer: HttpConsumer,
 ) -> Result<Response, Problem> {
     check_consistency(query.as_deref())?;
     quorum_loss::check(&app)?;
     let observer = Observer::open(app.coordinator(), wait_queue::name(&name)?).await?;
+    let consumption = consumer.stream("sse", Resource::new("election", name.as_bytes()));
     let events = futures_util::stream::unfold((observer, name), async |(mut observer, name)| {
         let Observation { leader, revision } = observer.next().await?;
         let event = match leader {
@@ -138,7 +141,7 @@ pub(super) async fn observe(
         };
         Some((sse::Chunk::from(event.id(revision)), (observer, name)))
     });
-    Ok(quorum_loss::event_stream(&app, events))
+    Ok(consumption.attach_to(quorum_loss::event_stream(&app, events)))
 }
 
 /// Resign from an election

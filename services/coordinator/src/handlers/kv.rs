@@ -1,5 +1,7 @@
 //! `/v1/kv`: reads and writes keys, with raw values as bodies.
 
+use std::sync::Arc;
+
 use api::coordinator::{DeleteReply, KeyPage, KeyValue, PutReply, REVISION_HEADER};
 use api::problem::Code;
 use axum::body::Body;
@@ -23,7 +25,9 @@ use super::wire::{key_value, lease_or_ttl};
 use super::{App, Authenticated};
 use crate::coordinator::Change;
 use crate::error::ToProblem as _;
-use crate::store::{Delete, KeyRange, Op, OpResult, PageLimit, Put, Revision, Txn, TxnResult};
+use crate::store::{
+    Delete, KeyRange, Op, OpResult, PageLimit, Put, Record, Revision, Store, Txn, TxnResult,
+};
 
 const REVISION: HeaderName = HeaderName::from_static(REVISION_HEADER);
 
@@ -279,7 +283,9 @@ fn precondition_failed(key: &Bytes, current: Option<Revision>) -> Problem {
         ConsistencyQuery,
     ),
     responses(
-        (status = 200, body = Paged<KeyPage>, description = "One page of keys."),
+        (status = 200, body = Paged<KeyPage>, description = "One page of keys.",
+            headers(("x-lease-ttl" = String, description = "The remaining seconds of the first 50 \
+                leases of these keys, as `ID=SECONDS,…`. Omitted if no key has a lease."))),
         (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
         (status = 416, description = "The revision does not exist yet."),
     ))]
@@ -306,6 +312,7 @@ pub(super) async fn list(
         store.mvcc.page(&range, revision, limit, keys_only).map_err(|error| error.problem())?;
     let reply =
         KeyPage { revision: revision.unwrap_or(store.revision()).0, kvs: Vec::new(), next: None };
+    let lease_ttls = lease_ttls(&store, &page.records, app.coordinator().now_ms());
     let mut body = JsonBody::default();
     let kvs = page.records.into_iter().map(move |record| key_value(&record, keys_only));
     body.unclosed(&reply, "]}").items(kvs).text("]");
@@ -315,7 +322,27 @@ pub(super) async fn list(
     }
     body.text("}");
     let store_revision = [(REVISION, HeaderValue::from(store.revision().0))];
-    Ok((store_revision, body.into_response(&app, store.revision())).into_response())
+    let lease_ttls = lease_ttls.map(|value| [(api::headers::LEASE_TTL, value)]);
+    Ok((store_revision, lease_ttls, body.into_response(&app, store.revision())).into_response())
+}
+
+/// Returns the value of `x-lease-ttl`. It is a header, so that the body depends only on the revision.
+fn lease_ttls(store: &Store, records: &[Arc<Record>], now_ms: u64) -> Option<String> {
+    const MAX_LEASES: usize = 50;
+    let mut ids = Vec::new();
+    let mut entries = Vec::new();
+    for lease in records.iter().filter_map(|record| store.leases.get(record.lease)) {
+        if ids.len() == MAX_LEASES {
+            break;
+        }
+        if ids.contains(&lease.id) {
+            continue;
+        }
+        ids.push(lease.id);
+        let lease = super::wire::lease(lease, now_ms);
+        entries.push(format!("{}={}", lease.id, lease.remaining_seconds));
+    }
+    (!entries.is_empty()).then(|| entries.join(","))
 }
 
 fn revision(params: &Params) -> Result<Option<Revision>, Problem> {

@@ -6,6 +6,7 @@ mod caller;
 mod chunked_body;
 mod cluster;
 mod condition;
+mod connections;
 pub(crate) mod consul;
 mod elections;
 mod etcd;
@@ -48,6 +49,7 @@ use api::etcd::EncodedEvent;
 use api::problem::Code;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
+use chassis::connections::Connections;
 use chassis::problem::Problem;
 use chassis::progress::Progress;
 use chassis::routing::{MethodRouterExt as _, get};
@@ -95,6 +97,7 @@ struct Inner {
     node_name: String,
     groups: Groups,
     progress: Progress,
+    connections: Connections,
     /// Tracks tasks that outlive their request.
     tasks: TaskTracker,
     draining: CancellationToken,
@@ -140,6 +143,7 @@ impl App {
             node_name: member.local.startup.own().name.clone(),
             groups: member.local.groups.clone(),
             progress: context.progress().clone(),
+            connections: context.listeners().connections(),
             tasks: context.tasks.clone(),
             draining: context.draining.clone(),
             waiters: Arc::new(Semaphore::new(context.config.max_waiters)),
@@ -283,6 +287,7 @@ pub(crate) fn register_conventions(context: &Context<Settings>) {
     etcd::register_error_formats(&context.faces, &context.config);
     context.bounds.set(etcd::LIMIT_OVERRIDES);
     context.check_options(&["/v1/"]);
+    context.listeners().connections().name_protocols(connections::protocol_of);
     context.listeners().set_conventions(crate::consul::LISTENER, consul::CONVENTIONS);
 }
 
@@ -302,6 +307,7 @@ pub(crate) fn public_routes(app: App) -> (Router, Option<FastPath>) {
         .merge(services::router())
         .merge(administration)
         .merge(safe_to_stop::router())
+        .merge(connections::router())
         .merge(snapshot::router());
     let access = app.inner.access.clone();
     let (router, fast_path) = native.merge(etcd::routes(&app)).with_state(app);
@@ -409,5 +415,6 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     }
     document.merge(etcd::document());
     document.merge(chassis::safe_to_stop::openapi());
+    document.merge(chassis::connections::openapi());
     document
 }

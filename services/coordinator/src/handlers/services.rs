@@ -11,6 +11,7 @@ use axum::extract::RawQuery;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use bytes::Bytes;
+use chassis::connections::{HttpConsumer, Resource};
 use chassis::extract::{Body, Json, MergePatch, Path, Replacement};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
@@ -416,9 +417,11 @@ pub(super) async fn watch(
     Authenticated(app): Authenticated,
     Path(service): Path<String>,
     RawQuery(query): RawQuery,
+    consumer: HttpConsumer,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let (params, tags) = params_and_tags(query.as_deref(), &["from_revision", "tag"])?;
+    let consumption = consumer.stream("sse", Resource::new("service", service.as_bytes()));
     let range = registry::keys_of(Some(&name("service", service)?));
     let filter = WatchFilter { range, puts: true, deletes: true, previous: !tags.is_empty() };
     let spec = WatchSpec { filter, encoding: Encoding::Instance { tags: tags.clone() } };
@@ -429,10 +432,11 @@ pub(super) async fn watch(
         tags.is_empty()
             || registry::instance(record).is_some_and(|instance| has_tags(&instance, &tags))
     };
-    match watch::start(&params, &headers)? {
-        Some(from) => stream.open(&app, Some(from)).await,
-        None => stream.open_with_state(&app, keep).await,
-    }
+    let response = match watch::start(&params, &headers)? {
+        Some(from) => stream.open(&app, Some(from)).await?,
+        None => stream.open_with_state(&app, keep).await?,
+    };
+    Ok(consumption.attach_to(response))
 }
 
 /// Returns the event for a change under a tag filter. An instance that loses a tag is reported as

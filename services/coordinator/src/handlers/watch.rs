@@ -9,6 +9,7 @@ use axum::extract::RawQuery;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use bytes::Bytes;
+use chassis::connections::HttpConsumer;
 use chassis::problem::Problem;
 use chassis::routing::get;
 use chassis::sse::{self, Chunk, Event};
@@ -57,6 +58,7 @@ pub(super) fn router() -> Router<App> {
 pub(super) async fn watch(
     Authenticated(app): Authenticated,
     RawQuery(query): RawQuery,
+    consumer: HttpConsumer,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let params = Params::parse(query.as_deref(), &["key", "prefix", "from_revision", "prev"])?;
@@ -72,6 +74,7 @@ pub(super) async fn watch(
     };
     let previous = params.flag("prev")?;
     let from = start(&params, &headers)?;
+    let consumption = consumer.stream("sse", super::connections::watched_keys(&range));
     let filter = WatchFilter { range, puts: true, deletes: true, previous };
     let encoded = Arc::clone(&app.inner.sse_events);
     let encode = move |event: &store::Event| {
@@ -81,7 +84,7 @@ pub(super) async fn watch(
         })
     };
     let stream = SseWatch { spec: WatchSpec { filter, encoding: Encoding::Change }, encode };
-    stream.open(&app, from).await
+    Ok(consumption.attach_to(stream.open(&app, from).await?))
 }
 
 /// The start of a watch that the client has requested.

@@ -23,6 +23,8 @@ pub(super) const RULES: &[Rule] = &[
     rule(MOVE_SLOTS, All(Admin), All(Admin)),
     rule(REPLICATION, All(Read), All(Admin)),
     rule(api::node::SAFE_TO_STOP, All(Read), All(Admin)),
+    chassis::connections::RULES[0],
+    chassis::connections::RULES[1],
     rule(COPY_LIMIT, All(Read), All(Admin)),
     rule(PROMOTE, All(Admin), All(Admin)),
     rule(DEMOTE, All(Admin), All(Admin)),

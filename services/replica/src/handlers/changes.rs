@@ -12,6 +12,7 @@ use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 use chassis::clock_file::Skew;
+use chassis::connections::{HttpConsumer, Resource};
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use chassis::routing::get;
@@ -96,7 +97,7 @@ pub(super) async fn changes(
 ) -> Result<Response> {
     let last = sse::last_event_id(&parts.headers).map(WirePosition::from_str).transpose();
     let last = last.map_err(|error| input::invalid(&format!("invalid Last-Event-ID: {error}")))?;
-    let prefix = parameter(parts.uri.query().unwrap_or_default(), "prefix")?;
+    let prefix = parameter(parts.uri.query().unwrap_or_default(), "prefix")?.unwrap_or_default();
     let from =
         last.or(query.from).map(|from| sharding::local_position(&replica, from)).transpose()?;
     let deadline = request_deadline(&replica, &parts);
@@ -118,7 +119,7 @@ pub(super) async fn changes(
         view: replica.shared.view.clone(),
         time: replica.shared.time.clone(),
         log_pin,
-        prefix: Space::User.key(&prefix.unwrap_or_default()),
+        prefix: Space::User.key(&prefix),
         read: start,
         is_caught_up: start.index >= replica.view().commit,
         sent: start.index,
@@ -126,7 +127,9 @@ pub(super) async fn changes(
         skipped_bytes: 0,
         ready: VecDeque::from([checkpoint(start)]),
     };
-    Ok(sse::response(feed.chunks(), &replica.shared.progress.serving()))
+    let consumer = HttpConsumer::of(&parts.headers, &parts.extensions);
+    let consumption = consumer.stream("sse", Resource::new("key-prefix", &prefix));
+    Ok(consumption.attach_to(sse::response(feed.chunks(), &replica.shared.progress.serving())))
 }
 
 /// Checks the identity of the history. A group that is re-created empty reuses its positions.

@@ -82,6 +82,7 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     let mut document = Document::openapi();
     openapi::complete(&mut document);
     document.merge(chassis::safe_to_stop::openapi());
+    document.merge(chassis::connections::openapi());
     document
 }
 

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use api::auth::Role;
+use bytes::Bytes;
 use chassis::Caller;
+use chassis::connections::Listing;
 use chassis::rate_limit::Pause;
 use chassis::wire::{self, CloseReason, Input, Reply};
 use futures_util::StreamExt as _;
@@ -105,6 +107,9 @@ pub(super) struct Connection {
     primary: Option<Member>,
     /// A stream stays registered between two requests, whereas registering again is costly.
     primary_changes: WatchStream<Option<Member>>,
+    listing: Listing,
+    /// The client's name in `listing`, which takes a lock to set.
+    listed_name: Option<Bytes>,
     /// The series of the metric of commands, whose lookup takes a lock.
     counters: BTreeMap<&'static str, Counter>,
 }
@@ -130,6 +135,8 @@ impl Connection {
             is_demoted: false,
             primary: server.topology(&client.endpoint).primary_member().cloned(),
             primary_changes,
+            listing: accepted.listing.clone(),
+            listed_name: None,
             counters: BTreeMap::new(),
             client,
         }
@@ -143,12 +150,21 @@ impl Connection {
         let batch = self.session.next_batch_of(max_commands, input, &mut self.client);
         self.client.throttle.count_input(len_before - input.len());
         let batch = batch?;
+        self.list_name();
         self.client.throttle.charge_batch(&batch);
         let commands = &self.client.server.metrics.commands;
         for name in batch.names() {
             self.counters.entry(name).or_insert_with(|| commands.with(&[name])).inc();
         }
         Some(batch)
+    }
+
+    /// Copies the client's name to the list of connections if it has changed.
+    fn list_name(&mut self) {
+        if self.session.name() != self.listed_name.as_ref() {
+            self.listed_name = self.session.name().cloned();
+            self.listing.set_name(self.listed_name.as_deref().unwrap_or_default());
+        }
     }
 
     /// Returns the reason to close the connection once every command that has arrived has its reply.

@@ -18,6 +18,7 @@ use crate::delivery::long_poll::{
     self, MessageSource, POLL_TIMEOUT_MS, PollResult, RETRY_DELAY, WaitLimit,
 };
 use crate::directory::{GroupVersion, PartitionHandle, TopicHandle};
+use crate::encoding::kafka::key_bytes;
 use crate::encoding::outgoing::Parts;
 use crate::encoding::timestamp::rfc3339;
 use crate::error::{LogError, MessageError, NotFound};
@@ -446,6 +447,13 @@ impl Reader {
 }
 
 impl ReadMessage {
+    /// Returns true if the message has this key. A Kafka producer's key can be any bytes.
+    #[must_use]
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        let envelope = &self.message.record.envelope;
+        envelope.key.as_deref().is_some_and(|own| *key_bytes(own, &envelope.attributes) == *key)
+    }
+
     /// Converts the message to its API representation.
     pub fn into_api(self, skew: Skew) -> Message {
         let Self { partition, message } = self;

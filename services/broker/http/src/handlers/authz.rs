@@ -5,19 +5,19 @@
 
 use api::auth::Role::{Admin, Consume, Read, Write};
 use api::broker::{
-    CONSUMER_GROUP, CONSUMER_GROUP_RESET, CONSUMER_GROUPS, PEEK, PULL, PURGE, PUSH_RESUME,
-    PUSH_ROTATE, PUSH_TEST, QUEUE, QUEUE_ACK, QUEUE_EXTEND, QUEUE_MESSAGES, QUEUE_NACK, QUEUE_PULL,
-    QUEUES, RECEIVE, REDRIVE, REDRIVE_TASK, REDRIVES, REPLIES, REQUESTS, SEEK, STORAGE_LIMIT,
-    STORAGE_LIMITS, SUBJECTS, SUBSCRIPTION, SUBSCRIPTION_ACK, SUBSCRIPTION_EXTEND,
-    SUBSCRIPTION_NACK, SUBSCRIPTION_RECEIVE, SUBSCRIPTIONS, TOPIC, TOPIC_MESSAGES, TOPIC_PURGE,
-    TOPICS,
+    ALL_SUBSCRIPTIONS, CONSUMER_GROUP, CONSUMER_GROUP_RESET, CONSUMER_GROUPS, PEEK, PULL, PURGE,
+    PUSH_RESUME, PUSH_ROTATE, PUSH_TEST, QUEUE, QUEUE_ACK, QUEUE_EXTEND, QUEUE_MESSAGES,
+    QUEUE_NACK, QUEUE_PULL, QUEUES, RECEIVE, REDRIVE, REDRIVE_TASK, REDRIVES, REPLIES, REQUESTS,
+    SEEK, STORAGE_LIMIT, STORAGE_LIMITS, SUBJECTS, SUBSCRIPTION, SUBSCRIPTION_ACK,
+    SUBSCRIPTION_EXTEND, SUBSCRIPTION_NACK, SUBSCRIPTION_RECEIVE, SUBSCRIPTIONS, TOPIC,
+    TOPIC_MESSAGES, TOPIC_PURGE, TOPICS,
 };
 use broker_core::Broker;
 use broker_core::directory::INTERNAL_QUEUES;
 use broker_core::queues::access::{may_return_dead_letters, may_use};
 use broker_core::queues::redrive::RedriveTo;
 use chassis::Caller;
-use chassis::auth::Need::{All, Known, Matching, Named};
+use chassis::auth::Need::{All, Below, Known, Matching, Named};
 use chassis::auth::{Rule, rule};
 use chassis::problem::Problem;
 use messaging::ids::Name;
@@ -37,20 +37,21 @@ pub const RULES: &[Rule] = &[
     rule(SUBSCRIPTION_NACK, Named(Consume), Named(Consume)),
     rule(SUBSCRIPTION_EXTEND, Named(Consume), Named(Consume)),
     rule(SEEK, Named(Consume), Named(Consume)),
-    rule(TOPICS, All(Read), All(Admin)),
+    rule(TOPICS, Below(Read, "prefix"), All(Admin)),
     rule(TOPIC, Named(Read), Named(Admin)),
     rule(TOPIC_PURGE, Named(Admin), Named(Admin)),
     rule(SUBJECTS, Matching(Read, "match"), Matching(Read, "match")),
+    rule(ALL_SUBSCRIPTIONS, Below(Read, "prefix"), All(Admin)),
     rule(SUBSCRIPTIONS, Named(Read), Named(Admin)),
     rule(SUBSCRIPTION, Named(Read), Named(Admin)),
     rule(PUSH_RESUME, Named(Admin), Named(Admin)),
     rule(PUSH_ROTATE, Named(Admin), Named(Admin)),
     rule(PUSH_TEST, Named(Admin), Named(Admin)),
-    rule(CONSUMER_GROUPS, All(Read), All(Admin)),
+    rule(CONSUMER_GROUPS, Below(Read, "prefix"), All(Admin)),
     rule(CONSUMER_GROUP, Named(Read), Named(Admin)),
     // The handler also authorizes the topic.
     rule(CONSUMER_GROUP_RESET, Named(Consume), Named(Consume)),
-    rule(QUEUES, All(Read), All(Admin)),
+    rule(QUEUES, Below(Read, "prefix"), All(Admin)),
     rule(QUEUE, Named(Read), Named(Admin)),
     rule(PEEK, Named(Read), Named(Read)).internal(INTERNAL_QUEUES),
     rule(REQUESTS, Named(Write), Named(Write)).internal(INTERNAL_QUEUES),

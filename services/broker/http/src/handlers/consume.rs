@@ -15,6 +15,7 @@ use broker_core::delivery::long_poll::{ReceiveOptions, WaitLimit};
 use broker_core::delivery::settle::SettleAction;
 use broker_core::error::MessageError;
 use broker_core::handlers::params::RetryHeader;
+use chassis::connections::{HttpConsumer, Resource};
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Path};
 use chassis::problem::Problem;
@@ -51,8 +52,10 @@ pub(super) async fn pull(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
     deadline: Option<Deadline>,
+    consumer: HttpConsumer,
     request: Option<Json<PullRequest>>,
 ) -> Result<Json<Deliveries>, Problem> {
+    let _consumption = consumer.poll("http", Resource::subscription(topic.as_str(), name.as_str()));
     Source::Subscription(topic, name).ack_and_receive(&broker, request, deadline).await
 }
 
@@ -70,8 +73,10 @@ pub(super) async fn receive(
     State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     deadline: Option<Deadline>,
+    consumer: HttpConsumer,
     request: Option<Json<PullRequest>>,
 ) -> Result<Json<Deliveries>, Problem> {
+    let _consumption = consumer.poll("http", Resource::new("queue", queue.as_str().as_bytes()));
     Source::Queue(queue).ack_and_receive(&broker, request, deadline).await
 }
 

@@ -22,12 +22,14 @@ use chassis::extract::{Json, Path, Query};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, post};
+use futures_util::FutureExt as _;
 use http::StatusCode;
 use kafka::ErrorCode;
 use kafka::group::{self, Committed, GroupReply, GroupRequest, MemberDescription, MemberRef};
 use messaging::config::Start;
 use messaging::ids::Name;
 
+use super::lists::{PrefixQuery, read_all};
 use super::position;
 use super::settings::invalid;
 
@@ -39,11 +41,13 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 }
 
 /// List consumer groups
-#[utoipa::path(get, path = "/v1/consumer-groups", tag = "consumer-groups", params(PageQuery),
+#[utoipa::path(get, path = "/v1/consumer-groups", tag = "consumer-groups", params(PrefixQuery, PageQuery),
     responses((status = 200, body = Paged<ConsumerGroupList>, description = "The groups, ordered by name.")))]
 async fn list(
     State(broker): State<Arc<Broker>>,
+    Query(filter): Query<PrefixQuery>,
     Query(query): Query<PageQuery>,
+    caller: Caller,
 ) -> Result<Json<Paged<ConsumerGroupList>>, Problem> {
     let mut names = Vec::new();
     let mut list = ConsumerGroupList::default();
@@ -52,11 +56,12 @@ async fn list(
             names.push(name);
         }
     }
-    names.sort_unstable();
+    names.retain(|name| filter.selects(name));
     let cursor = query.page(&mut names, String::clone)?;
-    for name in names {
+    let reads = names.iter().map(|name| view(&broker, &caller, name).boxed()).collect();
+    for group in read_all(reads).await {
         // The group may have been deleted since it was listed.
-        if let Some(group) = view(&broker, &Caller::default(), &name).await? {
+        if let Some(group) = group? {
             list.groups.push(group);
         }
     }

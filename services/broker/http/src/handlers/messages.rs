@@ -8,7 +8,7 @@ use api::broker::{
 };
 use api::headers;
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use broker_core::Broker;
 use broker_core::delivery::long_poll::WaitLimit;
@@ -16,6 +16,7 @@ use broker_core::handlers::params::{BinaryPayload, JsonPayload};
 use broker_core::topics::fanout::PartitionEvents;
 use broker_core::topics::publish::{Batch, Receipt};
 use broker_core::topics::read::{ReadMode, ReadPosition};
+use chassis::connections::{HttpConsumer, Resource};
 use chassis::deadline::Deadline;
 use chassis::extract::{HeadersAndBody, Json, Path, Query};
 use chassis::paging::{self, Paged};
@@ -25,6 +26,7 @@ use chassis::sse::{self, Chunk, Event};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use messaging::ids::Name;
+use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 
 use super::params::TopicParam;
@@ -160,6 +162,7 @@ struct ReadQuery {
     cursor: Option<String>,
     limit: Option<u32>,
     wait_seconds: Option<f64>,
+    key: Option<String>,
 }
 
 impl ReadQuery {
@@ -197,6 +200,9 @@ impl ReadQuery {
             Default: 100 for a page, unlimited for SSE."),
         ("wait_seconds" = Option<f64>, Query, description = "Maximum time to wait for the first \
             message of a page, in seconds, 0 to 60. Default: 0."),
+        ("key" = Option<String>, Query, description = "Omits the messages of a page that have \
+            another key. They count against `limit`, so a page can be empty and have a `cursor`. \
+            Percent-encode the bytes of a binary key."),
         ("last-event-id" = Option<String>, Header,
             description = "Resumes after the SSE event with this id. Overrides `from` and `cursor`.")),
     responses(
@@ -209,22 +215,35 @@ async fn read(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
     Query(query): Query<ReadQuery>,
+    RawQuery(raw_query): RawQuery,
     deadline: Option<Deadline>,
+    consumer: HttpConsumer,
     request: HeaderMap,
 ) -> Result<Response, Problem> {
     let max = settings::count("limit", query.limit, DEFAULT_READ, MAX_READ)?;
     let wait = settings::wait(query.wait_seconds)?;
     let accept = Accept::of(&request);
+    let resource = Resource::new("topic", topic.as_str().as_bytes());
     if accept == Accept::Events {
         if query.wait_seconds.is_some() {
             return Err(settings::invalid("wait_seconds does not apply to an SSE stream; omit it"));
         }
-        return live(broker, topic, query, &request).await;
+        if query.key.is_some() {
+            return Err(settings::invalid("key does not apply to an SSE stream; omit it"));
+        }
+        let consumption = consumer.stream("sse", resource);
+        return Ok(consumption.attach_to(live(broker, topic, query, &request).await?));
     }
+    // A read without a wait only browses the topic, as the dashboard does.
+    let _consumption = (!wait.is_zero()).then(|| consumer.poll("http", resource));
     let from = query.position(&request, "earliest")?;
     let mut reader =
         broker.topics.reader(&topic, query.partition, &from, ReadMode::Pages(max)).await?;
-    let messages = reader.read(WaitLimit { wait, deadline }).await?;
+    let mut messages = reader.read(WaitLimit { wait, deadline }).await?;
+    if let Some(key) = &query.key {
+        let key = binary_key(raw_query.as_deref()).unwrap_or_else(|| key.clone().into_bytes());
+        messages.retain(|message| message.has_key(&key));
+    }
     let next = reader.cursor();
     let messages: Vec<_> =
         messages.into_iter().map(|message| message.into_api(broker.node.skew())).collect();
@@ -235,6 +254,12 @@ async fn read(
             Ok(Json(Paged::new(Messages { messages, next }, cursor)).into_response())
         }
     }
+}
+
+/// Returns the query parameter `key` as bytes. The form decoder replaces those that are not UTF-8.
+fn binary_key(query: Option<&str>) -> Option<Vec<u8>> {
+    let encoded = query?.split('&').find_map(|pair| pair.strip_prefix("key="))?;
+    Some(percent_decode_str(&encoded.replace('+', " ")).collect())
 }
 
 async fn live(

@@ -3,6 +3,7 @@
 
 mod authz;
 mod incoming;
+mod lists;
 mod outgoing;
 mod params;
 mod position;

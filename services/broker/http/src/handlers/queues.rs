@@ -21,11 +21,13 @@ use chassis::extract::{HeadersAndBody, Json, Path, Query, Replacement};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
+use futures_util::FutureExt as _;
 use http::StatusCode;
 use messaging::catalog::CatalogCommand;
 use messaging::ids::Name;
 
 use super::authz::{may_redrive, may_send_to};
+use super::lists::{PrefixQuery, read_all};
 use super::messages::PublishQuery;
 use super::params::{DeliveryHeaders, QueueParam};
 use super::{age_seconds, incoming, put_status, redrives, settings, stored_response};
@@ -88,21 +90,24 @@ async fn show(
 }
 
 /// List queues
-#[utoipa::path(get, path = "/v1/queues", tag = "queues", params(PageQuery),
+#[utoipa::path(get, path = "/v1/queues", tag = "queues", params(PrefixQuery, PageQuery),
     responses(
         (status = 200, body = Paged<QueueList>, description = "The queues, ordered by name."),
         (status = 503,
             description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
 async fn list(
     State(broker): State<Arc<Broker>>,
+    Query(filter): Query<PrefixQuery>,
     Query(query): Query<PageQuery>,
 ) -> Result<Json<Paged<QueueList>>, Problem> {
     let mut queues = Vec::new();
     let directory = broker.node.complete_directory()?;
     let mut page: Vec<_> = directory.queues.values().collect();
+    page.retain(|queue| filter.selects(queue.name.as_str()));
     let cursor = query.page(&mut page, |queue| queue.name.to_string())?;
-    for queue in page {
-        queues.push(describe(&broker, queue).await?.queue);
+    let reads = page.into_iter().map(|queue| describe(&broker, queue).boxed()).collect();
+    for described in read_all(reads).await {
+        queues.push(described?.queue);
     }
     Ok(Json(Paged::new(QueueList { queues }, cursor)))
 }

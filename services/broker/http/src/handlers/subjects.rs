@@ -12,6 +12,7 @@ use axum::response::Response;
 use broker_core::Broker;
 use broker_core::topics::fanout::PartitionEvents;
 use broker_core::topics::wildcard::{Positions, TopicEvents, WildcardSubscriber};
+use chassis::connections::{HttpConsumer, Resource};
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use chassis::routing::get;
@@ -66,6 +67,7 @@ struct SubjectsQuery {
 async fn listen(
     State(broker): State<Arc<Broker>>,
     Query(query): Query<SubjectsQuery>,
+    consumer: HttpConsumer,
     request: HeaderMap,
 ) -> Result<Response, Problem> {
     let pattern =
@@ -92,7 +94,10 @@ async fn listen(
         let more = (remaining != Some(0)).then_some((subscriber, remaining));
         Some((stream::iter(chunks), more))
     });
-    Ok(sse::response(stream::iter(first).chain(chunks.flatten()), &broker.node.progress.serving()))
+    let events = stream::iter(first).chain(chunks.flatten());
+    let consumption =
+        consumer.stream("sse", Resource::new("topic-pattern", query.pattern.as_bytes()));
+    Ok(consumption.attach_to(sse::response(events, &broker.node.progress.serving())))
 }
 
 /// Encodes events with their topic name, and with ids unless the stream has too many partitions.

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use api::broker::latest::{SubscriptionList, SubscriptionStats, SubscriptionView};
-use api::broker::{SEEK, SUBSCRIPTION, SUBSCRIPTIONS, SeekRequest, Sought, SubscriptionSpec};
+use api::broker::{
+    ALL_SUBSCRIPTIONS, SEEK, SUBSCRIPTION, SUBSCRIPTIONS, SeekRequest, Sought, SubscriptionPage,
+    SubscriptionSpec,
+};
 use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
@@ -12,15 +15,17 @@ use broker_core::handlers::params::RetryKeyHeader;
 use broker_core::handlers::retry_key::RetryKey;
 use chassis::Caller;
 use chassis::extract::{Json, Path, Query, Replacement};
-use chassis::paging::{PageQuery, Paged};
+use chassis::paging::{BoundedPageParameters, PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
+use futures_util::FutureExt as _;
 use http::StatusCode;
 use messaging::catalog::{CatalogCommand, NewPush, Secret};
 use messaging::config::{Start, SubscriptionConfig};
 use messaging::ids::Name;
 
 use super::authz::may_send_to;
+use super::lists::{PrefixQuery, read_all};
 use super::params::{SubscriptionParam, TopicParam};
 use super::{age_seconds, position, put_status, settings, webhooks};
 
@@ -29,6 +34,7 @@ const READ_ONLY: &[&str] = &["created_at", "push_paused", "push_failing", "pause
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
+        .route(ALL_SUBSCRIPTIONS, get(list_all))
         .route(SUBSCRIPTIONS, get(list))
         .route(SUBSCRIPTION, put_method(put).or_get(show).or_delete(delete))
         .route(SEEK, post(seek))
@@ -96,10 +102,51 @@ async fn list(
     let mut subscriptions = Vec::new();
     let mut page: Vec<_> = topic.subscriptions.keys().collect();
     let cursor = query.page(&mut page, |name| name.as_str().to_owned())?;
-    for name in page {
-        subscriptions.push(describe(&broker, &topic, name).await?);
+    let reads = page.into_iter().map(|name| describe(&broker, &topic, name).boxed()).collect();
+    for subscription in read_all(reads).await {
+        subscriptions.push(subscription?);
     }
     Ok(Json(Paged::new(SubscriptionList { subscriptions }, cursor)))
+}
+
+/// List the subscriptions of all topics
+///
+/// `prefix` applies to the names of the topics.
+#[utoipa::path(get, path = "/v1/subscriptions", tag = "subscriptions",
+    params(PrefixQuery, BoundedPageParameters),
+    responses(
+        (status = 200, body = SubscriptionPage, description = "One page of subscriptions."),
+        (status = 503,
+            description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
+async fn list_all(
+    State(broker): State<Arc<Broker>>,
+    Query(filter): Query<PrefixQuery>,
+    Query(query): Query<PageQuery>,
+) -> Result<Json<SubscriptionPage>, Problem> {
+    let directory = broker.node.complete_directory()?;
+    let mut selected = Vec::new();
+    for topic in directory.user_topics() {
+        if filter.selects(topic.name.as_str()) {
+            selected.extend(topic.subscriptions.keys().map(|name| (topic, name)));
+        }
+    }
+    let mut page = SubscriptionPage::default();
+    page.cursor =
+        query.bounded()?.page(&mut selected, |(topic, name)| format!("{}/{name}", topic.name))?;
+    let mut reads = Vec::new();
+    for (topic, name) in &selected {
+        // The grace periods of all failed partitions start together, and not one after the other.
+        broker.topics.detect_outages(topic);
+        reads.push(describe(&broker, topic, name).boxed());
+    }
+    let results = read_all(reads).await;
+    for ((topic, name), result) in selected.iter().zip(results) {
+        match result {
+            Ok(subscription) => page.subscriptions.push(subscription),
+            Err(_) => page.unavailable.push(format!("{}/{name}", topic.name)),
+        }
+    }
+    Ok(Json(page))
 }
 
 /// Delete a subscription
@@ -230,5 +277,5 @@ pub(super) async fn describe(
 }
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(put, show, list, delete, seek), components(schemas(SubscriptionList)))]
+#[openapi(paths(put, show, list, list_all, delete, seek), components(schemas(SubscriptionList)))]
 pub(super) struct Api;

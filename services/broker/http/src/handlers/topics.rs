@@ -14,11 +14,13 @@ use chassis::extract::{Json, Path, Query, Replacement};
 use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, put as put_method};
+use futures_util::FutureExt as _;
 use http::StatusCode;
 use messaging::catalog::{CatalogCommand, KeyHash};
 use messaging::ids::Name;
 use serde_json::Value;
 
+use super::lists::{PrefixQuery, read_all};
 use super::params::TopicParam;
 use super::topic_request::TopicRequest;
 use super::{age_seconds, put_status, settings};
@@ -89,25 +91,29 @@ async fn show(
 /// List topics
 ///
 /// `partition_stats`, `messages` and `bytes` omit partitions that are down.
-#[utoipa::path(get, path = "/v1/topics", tag = "topics", params(PageQuery),
+#[utoipa::path(get, path = "/v1/topics", tag = "topics", params(PrefixQuery, PageQuery),
     responses(
         (status = 200, body = Paged<TopicList>, description = "The topics, ordered by name."),
         (status = 503,
             description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
 async fn list(
     State(broker): State<Arc<Broker>>,
+    Query(filter): Query<PrefixQuery>,
     Query(query): Query<PageQuery>,
 ) -> Result<Json<Paged<TopicList>>, Problem> {
     let mut topics = Vec::new();
     let directory = broker.node.complete_directory()?;
     let mut page: Vec<_> = directory.user_topics().collect();
+    page.retain(|topic| filter.selects(topic.name.as_str()));
     let cursor = query.page(&mut page, |topic| topic.name.to_string())?;
     // The grace periods of all failed partitions start together, and not one after the other.
     for topic in &page {
         broker.topics.detect_outages(topic);
     }
-    for topic in page {
-        topics.push(describe(&broker, topic, broker.topics.topic_stats(topic).await)?);
+    let reads = page.iter().map(|topic| broker.topics.topic_stats(topic).boxed()).collect();
+    let all_stats = read_all(reads).await;
+    for (topic, stats) in page.into_iter().zip(all_stats) {
+        topics.push(describe(&broker, topic, stats)?);
     }
     Ok(Json(Paged::new(TopicList { topics }, cursor)))
 }

@@ -13,6 +13,7 @@ use broker_core::handlers::base_url;
 use broker_core::handlers::retry_key::RetryKey;
 use broker_core::queues::access::{may_return_dead_letters, may_use};
 use chassis::Caller;
+use chassis::connections::HttpConsumer;
 use chassis::deadline::Deadline;
 use chassis::extract::{decode_json, strip_bom};
 use chassis::problem::Problem;
@@ -41,6 +42,7 @@ pub(super) struct Call {
     pub(super) deadline: Option<Deadline>,
     pub(super) trace_header: Option<TraceHeader>,
     pub(super) retry_key: RetryKey,
+    pub(super) consumer: HttpConsumer,
     caller: Caller,
     /// The role that the action requires on its queues. `None` means any role.
     role: Option<Role>,
@@ -63,7 +65,8 @@ impl Call {
         let naming = QueueNaming { base, account: settings.account.clone(), region };
         let trace_header = TraceHeader::of(headers);
         let caller = Caller::of(request.extensions());
-        Self { broker, naming, deadline, trace_header, retry_key, caller, role, shared }
+        let consumer = HttpConsumer::of(headers, request.extensions());
+        Self { broker, naming, deadline, trace_header, retry_key, consumer, caller, role, shared }
     }
 
     /// Runs `access` with the locked cache of receive attempts.

@@ -38,6 +38,8 @@ use crate::SqsSettings;
 use crate::protocol::{ACTIONS, Code, Fault};
 use call::{Call, SharedState, parse};
 
+/// The name of the protocol in the lists of connections and consumers.
+const PROTOCOL: &str = "sqs";
 /// The header that names the action.
 const TARGET: &str = "x-amz-target";
 /// The prefix of the action in that header.
@@ -57,6 +59,11 @@ pub fn router(settings: &SqsSettings) -> Router<Arc<Broker>> {
 /// Builds the OpenAPI document of the API.
 pub fn openapi() -> utoipa::openapi::OpenApi {
     <Api as utoipa::OpenApi>::openapi()
+}
+
+/// Returns the name of the protocol if `request` belongs to this API.
+pub fn protocol_of(request: &Request) -> Option<&'static str> {
+    request.headers().contains_key(TARGET).then_some(PROTOCOL)
 }
 
 /// Makes the shared middleware reject a request that names an action with an SQS error.

@@ -9,6 +9,7 @@ use broker_core::delivery::long_poll::{ReceiveOptions, WaitLimit};
 use broker_core::delivery::settle::{SettleAction, SettleOutcome};
 use broker_core::directory::QueueHandle;
 use broker_core::queues::receive::Job;
+use chassis::connections::Resource;
 use messaging::ids::{MessageId, Millis, Name};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -48,6 +49,8 @@ struct MessageEncoder<'a> {
 
 pub(super) async fn receive(call: &Call, request: Request) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
+    let resource = Resource::new("queue", queue.name.as_str().as_bytes());
+    let _consumption = call.consumer.poll(super::PROTOCOL, resource);
     let settings = settings(&queue);
     let max = bounded("MaxNumberOfMessages", request.max_number_of_messages, 1..=MAX_MESSAGES)?;
     let wait = u32::try_from(settings.wait_seconds()).unwrap_or(MAX_WAIT);

@@ -96,6 +96,14 @@ pub fn openapi() -> utoipa::openapi::OpenApi {
     <Api as utoipa::OpenApi>::openapi()
 }
 
+/// The name of the protocol in the lists of connections and consumers.
+const PROTOCOL: &str = "durable-streams";
+
+/// Returns the name of the protocol if `request` belongs to this API.
+pub fn protocol_of(request: &axum::extract::Request) -> Option<&'static str> {
+    request.uri().path().starts_with(ROOT).then_some(PROTOCOL)
+}
+
 /// Makes the shared middleware reject a request under [`ROOT`] in the format of the protocol.
 pub fn register_error_format(formats: &ErrorFormats) {
     formats.set([(ROOT, failure::render as Render)]);

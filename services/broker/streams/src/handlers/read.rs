@@ -7,6 +7,7 @@ use broker_core::delivery::long_poll::WaitLimit;
 use broker_core::directory::StreamsHandle;
 use broker_core::handlers::params::BinaryPayload;
 use broker_core::streams::{Start, StreamView, WaitOutcome};
+use chassis::connections::{HttpConsumer, Resource};
 use chassis::deadline::Deadline;
 use chassis::extract::{Path, Query};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
@@ -53,21 +54,27 @@ pub(super) async fn read(
     Path(path): Path<String>,
     Query(parameters): Query<Vec<(String, String)>>,
     deadline: Option<Deadline>,
+    consumer: HttpConsumer,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
     let path = request::path(&path)?;
     broker_core::trace::stream_request("read", path.as_str());
     let options = request::read_options(&parameters)?;
+    let resource = Resource::new("stream", path.as_str().as_bytes());
     match options.mode {
         Mode::CatchUp => {
             let (group, view) = broker.streams.read_stream(&path, options.start).await?;
             Ok(page(&group, &view, &options, &headers))
         }
         Mode::LongPoll => {
+            let _consumption = consumer.poll(super::PROTOCOL, resource);
             let wait_limit = WaitLimit { wait: long_poll_limit, deadline };
             long_poll(&broker, &path, &options, wait_limit, &headers).await
         }
-        Mode::Events => live::events(&broker, &path, &options).await,
+        Mode::Events => {
+            let response = live::events(&broker, &path, &options).await?;
+            Ok(consumer.stream(super::PROTOCOL, resource).attach_to(response))
+        }
     }
 }
 

@@ -125,10 +125,13 @@ fn serve_tcp(
 ) {
     let timeout = Duration::from_secs(context.config.base().limits.header_timeout_seconds);
     let rejecting_server = Arc::clone(&server);
-    let open = move |_: &mut wire::Client| TcpConnection {
-        server: Arc::clone(&server),
-        caller: Caller::default(),
-        idle_timeout: timeout,
+    let open = move |client: &mut wire::Client| {
+        client.listing.set_protocol("dns");
+        TcpConnection {
+            server: Arc::clone(&server),
+            caller: Caller::default(),
+            idle_timeout: timeout,
+        }
     };
     wire::Listener::new(LISTENER, open)
         .transfer_timeout(timeout)

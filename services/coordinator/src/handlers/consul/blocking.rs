@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{HeaderName, HeaderValue, Method};
 use axum::response::{IntoResponse, Response};
+use chassis::connections::Resource;
 use chassis::long_poll;
 use chassis::problem::Problem;
 use tokio::time::Instant;
@@ -140,6 +141,7 @@ impl Call {
         let is_stale = self.params.is_stale()?;
         let stall = StallSignal { requires_leader: !is_stale, ..self.app.stall_signal() };
         let mut waiter = RangeWaiter::new(coordinator.subscriber());
+        let _consumption = self.consumer.poll("consul", self.watched_resource(scope));
         let _waiting = WaitingGauge::new(&self.consul.blocking_queries);
         loop {
             // `?max_stale` limits the age at the time of the response, not of the request.
@@ -164,6 +166,19 @@ impl Call {
             }
         }
         self.evaluate(scope, self.snapshot().await?)
+    }
+
+    /// Describes a blocking query for the list of consumers, with its name as the client has sent it.
+    fn watched_resource(&self, scope: &Scope) -> Resource<'_> {
+        match scope {
+            Scope::Key(_) => Resource::new("key", &self.name),
+            Scope::Prefix(_) => Resource::new("key-prefix", &self.name),
+            // The ID of a session is a secret.
+            Scope::Session(_) => Resource::new("session", b""),
+            Scope::Health(_) | Scope::Definitions(_) => Resource::new("service", &self.name),
+            Scope::Node(_) => Resource::new("node", &self.name),
+            Scope::AllDefinitions | Scope::Everything => Resource::new("catalog", b""),
+        }
     }
 
     fn evaluate(&self, scope: &Scope, store: Snapshot) -> Result<QueryResult, Problem> {

@@ -8,6 +8,7 @@ use axum::extract::FromRequestParts;
 use axum::http::HeaderValue;
 use axum::http::request::Parts;
 use bytes::Bytes;
+use chassis::connections::HttpConsumer;
 use chassis::deadline::Deadline;
 use chassis::problem::Problem;
 use percent_encoding::percent_decode_str;
@@ -36,6 +37,7 @@ pub(super) struct Call {
     client: Option<IpAddr>,
     host_header: Option<HeaderValue>,
     pub(super) deadline: Option<Deadline>,
+    pub(super) consumer: HttpConsumer,
 }
 
 impl FromRequestParts<Api> for Call {
@@ -62,6 +64,7 @@ impl FromRequestParts<Api> for Call {
                 .map(|peer| api.consul.hosts.client_address(&parts.headers, peer.ip())),
             host_header: parts.headers.get(HOST_HEADER).cloned(),
             deadline: parts.extensions.get().copied(),
+            consumer: HttpConsumer::of(&parts.headers, &parts.extensions),
         })
     }
 }

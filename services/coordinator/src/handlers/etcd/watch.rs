@@ -15,11 +15,13 @@ use api::etcd::{Int, WatchCreateRequest, WatchRequest, WatchResponse};
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
+use chassis::connections::{Consumption, HttpConsumer};
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::{FutureExt as _, stream};
 use tokio::time::Interval;
 
 use super::super::App;
+use super::super::connections::watched_keys;
 use super::error;
 use super::protocol::Protocol;
 use super::request_stream::RequestStream;
@@ -49,11 +51,12 @@ const DUPLICATE_ID: EtcdError = EtcdError::new(
 
 pub(super) async fn watch(
     EtcdClient(app): EtcdClient,
+    consumer: HttpConsumer,
     request: Request,
 ) -> Result<Response, EtcdError> {
     let mut requests = RequestStream::of(request, &app);
     let first = requests.first::<WatchRequest>(&app).await?;
-    let mut watches = WatchStream::new(app.clone(), requests);
+    let mut watches = WatchStream::new(app.clone(), requests, consumer);
     if first.is_some() {
         watches.handle(first).await?;
     }
@@ -69,6 +72,9 @@ struct WatchStream {
     /// `None` after the request body has ended. The response stream continues.
     requests: Option<RequestStream>,
     watchers: BTreeMap<i64, Watcher>,
+    consumer: HttpConsumer,
+    /// The entries of the watches in the node's list of consumers, by watch ID.
+    consumptions: BTreeMap<i64, Consumption>,
     /// Total length of the keys in `watchers`.
     key_bytes: usize,
     /// The watches whose revision at creation has not been published yet, with that revision. An
@@ -111,7 +117,7 @@ fn denied() -> EtcdError {
 }
 
 impl WatchStream {
-    fn new(app: App, requests: RequestStream) -> Self {
+    fn new(app: App, requests: RequestStream, consumer: HttpConsumer) -> Self {
         app.coordinator().metrics().watch_streams.inc();
         let interval = app.inner.watch_progress_interval;
         let first = tokio::time::Instant::now() + interval;
@@ -125,6 +131,8 @@ impl WatchStream {
             app,
             requests: Some(requests),
             watchers: BTreeMap::new(),
+            consumer,
+            consumptions: BTreeMap::new(),
             key_bytes: 0,
             output: VecDeque::new(),
             progress_read: None,
@@ -426,6 +434,10 @@ impl WatchStream {
         }
         self.key_bytes += watcher.range().byte_len();
         self.starting.insert((watcher.created_at(), id));
+        if let Some(user) = &self.user {
+            self.consumer.set_user(user);
+        }
+        self.consumptions.insert(id, self.consumer.stream("etcd", watched_keys(watcher.range())));
         self.watchers.insert(id, watcher);
         self.app.coordinator().metrics().watchers.inc();
         Ok(id)
@@ -498,6 +510,7 @@ impl WatchStream {
         self.starting.remove(&(watcher.created_at(), id));
         self.reading.remove(&id);
         self.subscriber.remove(id);
+        self.consumptions.remove(&id);
         self.key_bytes -= watcher.range().byte_len();
         self.app.coordinator().metrics().watchers.dec();
         true

@@ -1,0 +1,27 @@
+//! The parts that the lists of topics, queues, subscriptions and consumer groups share.
+
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, stream};
+use serde::Deserialize;
+
+/// Number of items whose statistics are read together. Each read waits for a Raft group's leader.
+const CONCURRENCY: usize = 32;
+
+/// The filter of a list.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct PrefixQuery {
+    /// Lists only the names with this prefix. A token with prefixes must set it.
+    prefix: Option<String>,
+}
+
+impl PrefixQuery {
+    pub(super) fn selects(&self, name: &str) -> bool {
+        name.starts_with(self.prefix.as_deref().unwrap_or_default())
+    }
+}
+
+/// Runs the reads of a list's items concurrently, and returns their results in order.
+pub(super) fn read_all<'a, T: Send + 'a>(reads: Vec<BoxFuture<'a, T>>) -> BoxFuture<'a, Vec<T>> {
+    Box::pin(stream::iter(reads).buffered(CONCURRENCY).collect())
+}
