@@ -1,81 +1,31 @@
-// What a person does on the dashboard, in a real browser. Run by scripts/test-ui.
+// Tests the dashboard in a real browser, as an operator uses it. Run by scripts/test-ui.
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
 import { createServer } from "node:net";
-import { chromium } from "playwright-core";
+import Redis from "ioredis";
+import {
+  base, broker, browser, checkPages, cluster, complaints, hasCount, hasRow, layoutFaults, node, open, send, shot, signal, step,
+} from "./browser.mjs";
+import { testConsumers } from "./consumers.mjs";
+import { testKeys } from "./keys.mjs";
 
-const port = (standard) => standard + Number(process.env.OFFSET);
-const base = `http://127.0.0.1:${port(8080)}`;
-const broker = `http://127.0.0.1:${port(7070)}`;
-const json = { "content-type": "application/json" };
-const send = (method, url, body) => fetch(url, { method, headers: json, body: JSON.stringify(body) });
+const isDown = (page, name) => page.locator(`[data-testid="node-${name}"] .unreachable`).waitFor({ state: "attached" });
+const PAGES = [
+  "", "/connections", "/consumers", "/rate-limits",
+  "/topics", "/topics/events", "/topics/events/messages?key=order:1", "/topics/events/subscriptions/live",
+  "/queues", "/queues/jobs", "/consumer-groups", "/consumer-groups/kafka?group=billing/eu",
+  "/store", "/store/key?key=session:1", "/store/key?key=scores",
+  "/keys", "/leases", "/locks", "/services", "/routes", "/routes/shop", "/methods", "/upstreams",
+];
 
-const browser = await chromium.launch({
-  executablePath: process.env.CHROMIUM,
-  args: ["--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"],
-});
-const complaints = [];
-
-// A page whose every complaint counts: of scripts, of the policy, of requests that leave.
-async function open(options = {}) {
-  const context = await browser.newContext(options);
-  // Only ends a wait that would never succeed, so it leaves room for a stalled machine.
-  context.setDefaultTimeout(120_000);
-  const page = await context.newPage();
-  page.on("console", (message) => ["error", "warning"].includes(message.type()) && complaints.push(message.text()));
-  page.on("pageerror", (error) => complaints.push(String(error)));
-  page.on("request", (request) => request.url().startsWith(base) || complaints.push(`asks ${request.url()}`));
-  return page;
-}
-
-async function step(name, work) {
-  try {
-    await work();
-    console.log(`ok    ${name}`);
-  } catch (error) {
-    console.log(`FAILS ${name}`);
-    throw error;
+async function connectToPrimary() {
+  for (const name of ["replica-1", "replica-2", "replica-3"]) {
+    if ((await send("GET", `${node(name).url}/v1/replication`)).role !== "primary") continue;
+    const options = { password: cluster.tokens.app, connectionName: "session-cache" };
+    // The last steps kill nodes.
+    return new Redis(`redis://${node(name).addresses["redis.listen"]}`, options).on("error", () => {});
   }
-}
-
-const shot = (page, name) => page.screenshot({ path: `${process.env.PICTURES}/${name}.png`, fullPage: true });
-const signal = (node, name) => process.kill(Number(readFileSync(`${process.env.DATA}/run/${node}.pid`, "utf8")), name);
-const isDown = (page, node) => page.locator(`[data-testid="node-${node}"] .unreachable`).waitFor({ state: "attached" });
-const hasCount = (page, ...expected) => page.waitForFunction(([selector, count]) => document.querySelectorAll(selector).length === count, expected);
-const PAGES = ["", "/topics", "/topics/orders", "/queues", "/queues/jobs", "/store", "/keys", "/leases", "/locks", "/routes", "/routes/shop", "/methods", "/services", "/upstreams"];
-
-// Runs in the browser. Lists the SVG labels that a line crosses, that overlap, or that are cut off.
-function layoutFaults() {
-  const faults = [];
-  for (const svg of document.querySelectorAll("main svg")) {
-    const labels = Array.from(svg.querySelectorAll("text"), (text) => ({ text: text.textContent.trim(), box: text.getBoundingClientRect() }));
-    for (const line of svg.querySelectorAll("line, polyline, circle")) {
-      const matrix = line.getScreenCTM();
-      for (let along = 0, length = line.getTotalLength(); along <= length; along += 2) {
-        const { x, y } = line.getPointAtLength(along).matrixTransform(matrix);
-        const crossed = labels.find(({ box }) => x > box.left && x < box.right && y > box.top && y < box.bottom);
-        if (crossed) faults.push(`a ${line.tagName} crosses "${crossed.text}"`);
-      }
-    }
-    const frame = svg.getBoundingClientRect();
-    labels.forEach(({ text, box }, index) => {
-      if (box.height < 10) faults.push(`"${text}" is ${box.height} px high`);
-      if (box.left < frame.left - 1 || box.right > frame.right + 1 || box.bottom > frame.bottom + 1) faults.push(`"${text}" is cut off`);
-      const overlaps = (other) => other.box.left < box.right && box.left < other.box.right && other.box.top < box.bottom && box.top < other.box.bottom;
-      if (labels.slice(index + 1).some(overlaps)) faults.push(`"${text}" overlaps another label`);
-    });
-  }
-  if (document.documentElement.scrollWidth > innerWidth) faults.push("the page scrolls sideways");
-  return [...new Set(faults)];
-}
-
-async function checkPages(page, paths, prefix) {
-  for (const path of paths) {
-    await page.goto(`${base}/ui${path}`);
-    assert.deepEqual(await page.evaluate(layoutFaults), [], `/ui${path}`);
-    await shot(page, `${prefix}${path.replaceAll("/", "-")}`);
-  }
+  throw new Error("the replicas have no primary");
 }
 
 try {
@@ -94,7 +44,6 @@ try {
     await send("PUT", `${coordinator}/kv/${key}`, key === "db/password" ? "hunter2" : "<script>alert(1)</script>");
   }
   const page = await open();
-  const phone = await open({ viewport: { width: 390, height: 800 }, colorScheme: "dark" });
 
   await step("the overview is healthy, and shows ten nodes and three leaders", async () => {
     await page.goto(`${base}/ui`);
@@ -134,7 +83,7 @@ try {
   });
 
   await step("a dead letter says why it is there, and goes back", async () => {
-    const taken = await (await send("POST", `${broker}/v1/queues/jobs/receive`, { max: 1 })).json();
+    const taken = await send("POST", `${broker}/v1/queues/jobs/receive`, { max: 1 });
     const ack_ids = [taken.messages[0].ack_id];
     await send("POST", `${broker}/v1/queues/jobs/nack`, { ack_ids, reason: "no such sku" });
     await page.goto(`${base}/ui/queues/dead`);
@@ -144,14 +93,8 @@ try {
     await page.getByText("Messages redriven: 1.").waitFor();
   });
 
-  await step("without scripts all of it can be read, and forms work", async () => {
-    const plain = await open({ javaScriptEnabled: false });
-    await plain.goto(`${base}/ui/store`);
-    await plain.locator('input[name="key"]').fill("color");
-    await plain.locator('textarea[name="data"]').fill("blue");
-    await plain.getByRole("button", { name: "Save" }).click();
-    assert.match(await plain.getByTestId("key").first().innerText(), /color[^]*blue/);
-  });
+  await testKeys(page, await connectToPrimary());
+  await testConsumers(page);
 
   await step("keys, locks and routes are shown as text, without secrets", async () => {
     for (const [path, expected] of [["keys", /<img src=x>[^]*bin\/\\xff/], ["locks", /jobs\/<nightly>\s+worker-1/], ["routes", /shop[^]*1 of 1 up/]]) {
@@ -171,8 +114,12 @@ try {
     assert.doesNotMatch(await page.content(), /hunter2/);
   });
 
+  const phone = await open({ viewport: { width: 390, height: 800 }, colorScheme: "dark" });
+  await phone.goto("about:blank");
+
   await step("every page fits a desktop and a phone, and no line crosses a label", async () => {
     await checkPages(page, PAGES, "desktop");
+    await page.goto("about:blank");
     await checkPages(phone, PAGES, "phone");
     await phone.goto("about:blank");
   });
@@ -183,12 +130,30 @@ try {
     assert.match((await page.evaluate(layoutFaults)).join(), /a line crosses "gateway-1"/);
   });
 
+  await step("while the broker's leader is paused, the lists name it and show the other nodes", async () => {
+    const { leader } = await send("GET", `${broker}/v1/cluster`);
+    await page.goto(`${base}/ui/connections?protocol=redis`);
+    signal(leader, "SIGSTOP");
+    try {
+      await page.getByText(`The list omits ${leader}`).waitFor();
+      await hasRow(page, "connection", /session-cache/);
+      await shot(page, "paused-connections");
+      await page.goto(`${base}/ui`);
+      await isDown(page, leader);
+      await hasRow(page, "group", /audit\s+2\d\s/);
+      await hasRow(page, "group", /archive\s+61\s/);
+      await shot(page, "paused-overview");
+    } finally {
+      signal(leader, "SIGCONT");
+    }
+  });
+
   await step("killed and hung nodes turn the open page unhealthy", async () => {
     signal("broker-2", "SIGKILL");
     signal("coordinator-3", "SIGKILL");
     signal("replica-3", "SIGSTOP");
     try {
-      for (const node of ["broker-2", "coordinator-3", "replica-3"]) await isDown(page, node);
+      for (const name of ["broker-2", "coordinator-3", "replica-3"]) await isDown(page, name);
     } finally {
       signal("replica-3", "SIGKILL");
     }
@@ -202,8 +167,7 @@ try {
       const url = `${coordinator}/services/gateway/${"long-name-".repeat(number % 6)}${number}`;
       const dead = createServer((socket) => socket.destroy()).listen(0, "127.0.0.1").unref();
       await once(dead, "listening");
-      // The coordinator may be electing a leader.
-      while (!(await send("PUT", url, { address: "127.0.0.1", port: dead.address().port })).ok);
+      await send("PUT", url, { address: "127.0.0.1", port: dead.address().port });
     }
     await isDown(page, "24");
     await checkPages(phone, [""], "crowded-phone");
@@ -224,3 +188,5 @@ try {
 } finally {
   await browser.close();
 }
+// The consumers never stop by themselves.
+process.exit(0);

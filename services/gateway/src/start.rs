@@ -148,11 +148,12 @@ fn serve(state: State, dashboard: Dashboard, context: &Context<Settings>) -> Ser
         port = Port::Admin;
     }
     let state = state.for_audience(api_audience(context));
+    let connections = chassis::connections::router(context.listeners().connections());
     Service {
         front: Some(fast_path(&state.gateway, port)),
-        public: handlers::router(state).merge(ui::router(dashboard)),
+        public: handlers::router(state).merge(connections).merge(ui::router(dashboard)),
         peer: None,
-        openapi: Description::openapi(),
+        openapi: Description::openapi().merge_from(chassis::connections::openapi()),
         failed: Box::pin(std::future::pending()),
     }
 }

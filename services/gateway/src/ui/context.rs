@@ -47,11 +47,11 @@ pub(super) struct NodeReader<'a> {
     node: Option<String>,
 }
 
-/// The headers and body of a request to a service.
+/// The headers and body of a request to a service, or of its response.
 #[derive(Default)]
 pub(super) struct Payload {
     pub(super) headers: HeaderMap,
-    body: Bytes,
+    pub(super) body: Bytes,
 }
 
 impl Payload {
@@ -59,19 +59,12 @@ impl Payload {
         Self::new("application/json", body.into())
     }
 
-    pub(super) fn text(body: &str) -> Self {
-        Self::new("text/plain; charset=utf-8", body.to_owned().into())
-    }
-
     /// Takes a message from the `type` and `data` fields of a form.
     pub(super) fn message(form: &Form) -> Self {
-        match form.get("type") {
-            "application/json" => Self::json(form.get("data").to_owned()),
-            _ => Self::text(form.get("data")),
-        }
+        Self::new(form.content_type(), form.text("data").into())
     }
 
-    fn new(content_type: &'static str, body: Bytes) -> Self {
+    pub(super) fn new(content_type: &'static str, body: Bytes) -> Self {
         let header = (http::header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         Self { headers: HeaderMap::from_iter([header]), body }
     }
@@ -144,15 +137,14 @@ impl PageContext {
         self.reader(service).await?.get(path).await
     }
 
-    /// Sends a request to a service through the proxy and returns the body of a successful
-    /// response.
+    /// Sends a request to a service through the proxy and returns a successful response.
     pub(super) async fn request(
         &self,
         service: &str,
         method: Method,
         path: &str,
         Payload { mut headers, body }: Payload,
-    ) -> Result<Bytes, Problem> {
+    ) -> Result<Payload, Problem> {
         if let Some(authorization) = &self.authorization {
             headers.insert(http::header::AUTHORIZATION, authorization.clone());
         }
@@ -167,7 +159,7 @@ impl PageContext {
         let outbound = OutboundRequest { policy, ..OutboundRequest::own(service, request) };
         let (head, body) = fetch(self.gateway.clone(), outbound).await?;
         if head.status.is_success() {
-            return Ok(body);
+            return Ok(Payload { headers: head.headers, body });
         }
         Err(error_response(service, head.status, &body))
     }
@@ -193,20 +185,27 @@ impl PageContext {
 impl NodeReader<'_> {
     /// Sends an untraced `GET` request and parses the response.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Problem> {
+        self.parse(&self.fetch(path).await?)
+    }
+
+    /// Sends an untraced `GET` request.
+    pub(super) async fn fetch(&self, path: &str) -> Result<Payload, Problem> {
         let service = self.service;
-        let body = match &self.node {
-            Some(node) => {
-                let fetcher = self.context.fetcher().with_timeout(TIMEOUT);
-                let response = fetcher.get(node, path).untraced().await;
-                response.map_err(|error| problem(service, &error))?.body
-            }
-            None => {
-                let request = self.context.request(service, Method::GET, path, Payload::default());
-                request.untraced().await?
-            }
+        let Some(node) = &self.node else {
+            let request = self.context.request(service, Method::GET, path, Payload::default());
+            return Box::pin(request).untraced().await;
         };
-        serde_json::from_slice(&body).map_err(|error| {
-            Problem::new(Code::BadGateway, format!("invalid response from `{service}`: {error}"))
+        let fetcher = self.context.fetcher().with_timeout(TIMEOUT);
+        match fetcher.get(node, path).untraced().await {
+            Ok(reply) => Ok(Payload { headers: reply.headers, body: reply.body }),
+            Err(error) => Err(problem(service, &error)),
+        }
+    }
+
+    pub(super) fn parse<T: DeserializeOwned>(&self, response: &Payload) -> Result<T, Problem> {
+        serde_json::from_slice(&response.body).map_err(|error| {
+            let detail = format!("invalid response from `{}`: {error}", self.service);
+            Problem::new(Code::BadGateway, detail)
         })
     }
 }

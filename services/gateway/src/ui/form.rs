@@ -10,7 +10,7 @@ use chassis::problem::Problem;
 use http::header::{HOST, ORIGIN};
 use url::form_urlencoded;
 
-use super::Dashboard;
+use super::{Dashboard, notation};
 
 /// The fields of a submitted form. Cross-site submissions are rejected, because they would run with
 /// the user's credentials.
@@ -20,6 +20,24 @@ impl Form {
     /// Returns a field's value, or an empty string if it is missing.
     pub(super) fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// Returns a key or a name, which the field has in the [notation].
+    pub(super) fn name(&self, field: &str) -> Vec<u8> {
+        notation::unescaped(self.get(field).as_bytes())
+    }
+
+    /// Returns the content of a text area. A browser sends each of its line feeds as CRLF.
+    pub(super) fn text(&self, field: &str) -> String {
+        self.get(field).replace("\r\n", "\n")
+    }
+
+    /// Returns the content type that the `type` field of a message selects.
+    pub(super) fn content_type(&self) -> &'static str {
+        match self.get("type") {
+            "application/json" => "application/json",
+            _ => "text/plain; charset=utf-8",
+        }
     }
 
     /// Fails unless the confirmation checkbox is selected.

@@ -1,8 +1,8 @@
 //! Formatting of numbers, durations and payloads for display.
 
 use std::cmp::Ordering;
-use std::fmt::Write as _;
 
+use api::broker::Retry;
 use maud::{Markup, html};
 use serde_json::value::RawValue;
 
@@ -86,24 +86,71 @@ pub(super) fn natural_order(a: &str, b: &str) -> Ordering {
     runs(a).cmp(runs(b)).then_with(|| a.cmp(b))
 }
 
-/// Arbitrary bytes as unambiguous text. Invalid UTF-8 appears as `\xNN`; backslashes, control
-/// characters and invisible formatting characters are escaped.
-pub(super) fn escaped(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            let is_invisible = matches!(character, '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-            if character.is_control() || character == '\\' || is_invisible {
-                text.extend(character.escape_default());
-            } else {
-                text.push(character);
-            }
-        }
-        for byte in chunk.invalid() {
-            let _ = write!(text, "\\x{byte:02x}");
+/// `3 fields`, `1 field`.
+pub(super) fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+/// `90 s` as `1 min 30 s`, without rounding.
+pub(super) fn exact_seconds(seconds: u64) -> String {
+    duration_parts(seconds).join(" ")
+}
+
+/// A remaining TTL in its two largest units, or `none`.
+pub(super) fn ttl(seconds: Option<u64>) -> String {
+    let Some(seconds) = seconds else { return "none".to_owned() };
+    let mut parts = duration_parts(seconds);
+    parts.truncate(2);
+    parts.join(" ")
+}
+
+fn duration_parts(mut seconds: u64) -> Vec<String> {
+    let mut parts = Vec::new();
+    for (unit, length) in [("d", 86_400), ("h", 3_600), ("min", 60)] {
+        if seconds >= length {
+            parts.push(format!("{} {unit}", seconds / length));
+            seconds %= length;
         }
     }
-    text
+    if seconds > 0 || parts.is_empty() {
+        parts.push(format!("{seconds} s"));
+    }
+    parts
+}
+
+/// The age of a connection. Fractions of a second would only flicker.
+pub(super) fn age(age_seconds: f64) -> String {
+    if age_seconds < 1.0 { "0 s".to_owned() } else { seconds(age_seconds) }
+}
+
+/// A setting whose absence means that there is no limit.
+pub(super) fn limit(limit: Option<String>) -> String {
+    limit.unwrap_or_else(|| "unlimited".to_owned())
+}
+
+pub(super) fn yes_or_no(is_set: bool) -> String {
+    if is_set { "yes" } else { "no" }.to_owned()
+}
+
+pub(super) fn backoff(Retry { initial_ms, max_ms, delays_ms }: &Retry) -> String {
+    match (&delays_ms[..], initial_ms) {
+        ([], 0) => "none".to_owned(),
+        ([], _) => format!("{initial_ms} ms, doubling up to {max_ms} ms"),
+        _ => delays_ms.iter().map(|ms| format!("{ms} ms")).collect::<Vec<_>>().join(", "),
+    }
+}
+
+/// Renders up to `max` items, separated by commas, and the number of the others.
+pub(super) fn first_few<'a, T>(
+    items: &'a [T],
+    max: usize,
+    render: impl Fn(&'a T) -> Markup,
+) -> Markup {
+    html! {
+        @if items.is_empty() { "–" }
+        @for (index, item) in items.iter().take(max).enumerate() { @if index > 0 { ", " } (render(item)) }
+        @if items.len() > max { " " span.quiet { "and " (items.len() - max) " more" } }
+    }
 }
 
 /// The color of a [`badge`].
@@ -154,13 +201,18 @@ pub(super) fn expandable(key: &str, text: &str) -> Markup {
     if start.len() == text.len() {
         return html! { code.data { (text) } };
     }
-    let shown: String = text.chars().take(EXPANDED_CHARS).collect();
     html! {
         details id={ "more-" (key) } {
             summary { code.data { (start) "…" } }
-            pre { (shown) @if shown.len() < text.len() { "…" } }
+            (block(text))
         }
     }
+}
+
+/// Renders a text with its line breaks. A very long one is cut.
+pub(super) fn block(text: &str) -> Markup {
+    let shown: String = text.chars().take(EXPANDED_CHARS).collect();
+    html! { pre { (shown) @if shown.len() < text.len() { "…" } } }
 }
 
 #[cfg(test)]
@@ -190,8 +242,9 @@ mod tests {
     }
 
     #[test]
-    fn binary_and_invisible_characters_are_escaped() {
-        assert_eq!(escaped(b"\xc3\xa9\xff\n\\\xe2\x80\xae"), r"é\xff\n\\\u{202e}");
+    fn setting_is_exact_and_ttl_has_two_units() {
+        assert_eq!([exact_seconds(604_800), exact_seconds(3_661)], ["7 d", "1 h 1 min 1 s"]);
+        assert_eq!([ttl(Some(3_661)), ttl(Some(0)), ttl(None)], ["1 h 1 min", "0 s", "none"]);
     }
 
     #[test]

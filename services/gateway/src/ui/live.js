@@ -2,7 +2,10 @@
 "use strict";
 
 const PERIOD_MS = 2000;
-const TIMEOUT_MS = 8000;
+const MAX_PERIOD_MS = 5000;
+// A slow page waits this many times as long as its refresh took, so that it loads the services less.
+const PAUSE_FACTOR = 2;
+const TIMEOUT_MS = 15000;
 const state = document.getElementById("state");
 const stale = document.getElementById("stale");
 let updatedAt = new Date();
@@ -39,11 +42,16 @@ function showFailure(reason) {
   }
 }
 
+// Rows must not move while the user confirms a deletion or selects text to copy.
+function isInUse(part) {
+  const selection = getSelection();
+  return Boolean(part.querySelector("input:checked")) || (!selection.isCollapsed && part.contains(selection.anchorNode));
+}
+
 async function refresh() {
   const parts = Array.from(document.querySelectorAll("[data-live]"));
   if (document.hidden || isRefreshing || parts.length === 0) return;
-  // Rows must not move while the user confirms a deletion.
-  if (parts.some((part) => part.querySelector("input:checked"))) {
+  if (parts.some(isInUse)) {
     state.textContent = "paused";
     return;
   }
@@ -65,8 +73,10 @@ async function refresh() {
 }
 
 async function poll() {
+  const startedAt = performance.now();
   await refresh();
-  setTimeout(poll, PERIOD_MS);
+  const pause = (performance.now() - startedAt) * PAUSE_FACTOR;
+  setTimeout(poll, Math.min(Math.max(pause, PERIOD_MS), MAX_PERIOD_MS));
 }
 
 document.addEventListener("visibilitychange", refresh);

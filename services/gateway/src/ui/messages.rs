@@ -4,13 +4,30 @@ use std::collections::BTreeMap;
 
 use api::broker::{DeadLetter, Message, PeekedMessage};
 use api::headers::{TRACEPARENT, TRACESTATE};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use maud::{Markup, html};
 
-use super::{Dashboard, format};
+use super::{Dashboard, format, notation, paths};
+
+/// The attribute that marks a key as base64, because a Kafka producer has sent one that is not text.
+pub(super) const KEY_ENCODING: &str = "quartet.key-encoding";
+/// The attributes that have a column of their own or are part of one.
+const HIDDEN_ATTRIBUTES: [&str; 3] = [TRACEPARENT, TRACESTATE, KEY_ENCODING];
+
+/// Returns the key of a message as its producer has sent it.
+pub(super) fn key_bytes(message: &Message) -> Option<Vec<u8>> {
+    let key = message.key.as_ref()?;
+    let is_base64 = message.attributes.get(KEY_ENCODING).is_some_and(|name| name == "base64");
+    if is_base64 && let Ok(bytes) = BASE64.decode(key) {
+        return Some(bytes);
+    }
+    Some(key.clone().into_bytes())
+}
 
 impl Dashboard {
     /// Messages of a topic, in the given order.
-    pub(super) fn topic_messages(&self, messages: &[Message]) -> Markup {
+    pub(super) fn topic_messages(&self, topic: &str, messages: &[Message]) -> Markup {
         html! {
             table {
                 thead { tr { th { "Partition:offset" } th { "Published" } th { "Key" } th { "Data" } th { "Attributes" } th { "Trace" } } }
@@ -20,7 +37,11 @@ impl Dashboard {
                         tr data-testid="message" {
                             td { (position) }
                             td { time { (message.published_at) } }
-                            td { (message.key.as_deref().unwrap_or("–")) }
+                            td.label {
+                                @if let Some(key) = key_bytes(message) {
+                                    a href=(paths::messages_with_key(topic, &key)) title="Find the messages with this key" { (notation::name(&key)) }
+                                } @else { "–" }
+                            }
                             td { (format::payload(&position, message.data.as_deref(), message.data_base64.as_deref())) }
                             td { (attributes(&message.attributes)) }
                             td { (self.trace(&message.attributes)) }
@@ -82,9 +103,8 @@ fn reason(dead: &DeadLetter) -> Markup {
     }
 }
 
-/// Renders the attributes, except for the trace context, which has its own column.
+/// Renders the attributes, except for those that another column shows.
 fn attributes(attributes: &BTreeMap<String, String>) -> Markup {
-    let shown =
-        attributes.iter().filter(|(name, _)| ![TRACEPARENT, TRACESTATE].contains(&name.as_str()));
+    let shown = attributes.iter().filter(|(name, _)| !HIDDEN_ATTRIBUTES.contains(&name.as_str()));
     html! { @for (name, value) in shown { span.attribute { (name) "=" (value) } " " } }
 }

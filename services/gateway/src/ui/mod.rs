@@ -7,6 +7,7 @@
 //! **Invariant:** only a form from this origin changes anything.
 //! **Invariant:** reads are untraced, and do not count in the rates that the pages show.
 
+mod clients;
 mod consumer_groups;
 mod coordinator;
 mod overview;
@@ -19,8 +20,8 @@ mod store;
 mod topics;
 mod upstreams;
 
+mod broker_lists;
 mod messages;
-mod recent;
 
 mod context;
 mod form;
@@ -34,8 +35,10 @@ mod traffic;
 
 mod chart;
 mod format;
+mod notation;
 mod page;
 mod pager;
+mod paths;
 mod redact;
 
 pub(crate) use page::error_page;
@@ -47,6 +50,7 @@ use api::gateway::MethodSpec;
 use api::gateway::latest::RouteSpec;
 use axum::Router;
 use chassis::clock::Clock;
+use chassis::connections::Connections;
 use chassis::health::Health;
 use chassis::routing::{MethodRouterExt as _, get, post};
 use chassis::{Context, StartError};
@@ -56,6 +60,7 @@ use diagnosis::Fetcher;
 use telemetry::trace::WithContext as _;
 use tokio::sync::watch;
 
+use self::consumer_groups::{kafka, subscription};
 use self::history::History;
 use self::monitor::Monitor;
 use self::roster::Roster;
@@ -94,6 +99,8 @@ pub(crate) struct Dashboard {
     metrics: telemetry::metrics::Registry,
     /// This gateway's readiness checks.
     health: Health,
+    /// This gateway's client connections.
+    connections: Connections,
     /// Base URL of the Jaeger UI; empty if there is none.
     jaeger: Arc<str>,
     /// This gateway's name.
@@ -120,6 +127,7 @@ impl Dashboard {
             fetcher: Fetcher::new(trust, NODE_TIMEOUT),
             metrics: context.metrics.clone(),
             health: context.health.clone(),
+            connections: context.listeners().connections(),
             jaeger: jaeger.into(),
             node: context.node.as_str().into(),
             clock: context.clock.clone(),
@@ -142,12 +150,21 @@ pub(crate) fn router(dashboard: Dashboard) -> Router {
         .route("/ui/queues/{queue}/send", post(queues::send))
         .route("/ui/queues/{queue}/redrive", post(queues::redrive))
         .route("/ui/queues/{queue}/purge", post(queues::purge))
-        .route("/ui/topics", get(topics::list).or_post(topics::create))
+        .route("/ui/topics", get(topics::list::page).or_post(topics::list::create))
         .route("/ui/topics/{topic}", get(topics::detail))
-        .route("/ui/topics/{topic}/publish", post(topics::publish))
-        .route("/ui/topics/{topic}/reset", post(consumer_groups::reset))
-        .route("/ui/store", get(store::page).or_post(store::put))
-        .route("/ui/store/delete", post(store::delete))
+        .route("/ui/topics/{topic}/publish", post(topics::publish::submit))
+        .route("/ui/topics/{topic}/messages", get(topics::search::page))
+        .route("/ui/topics/{topic}/subscriptions/{name}", get(subscription::page))
+        .route("/ui/topics/{topic}/reset", post(kafka::reset_from_topic))
+        .route("/ui/consumer-groups", get(consumer_groups::list))
+        .route("/ui/consumer-groups/kafka", get(kafka::page))
+        .route("/ui/consumer-groups/kafka/reset", post(kafka::reset_from_group))
+        .route("/ui/connections", get(clients::connections::page))
+        .route("/ui/consumers", get(clients::consumers::page))
+        .route("/ui/store", get(store::list::page).or_post(store::forms::put))
+        .route("/ui/store/key", get(store::key::page))
+        .route("/ui/store/ttl", post(store::forms::set_ttl))
+        .route("/ui/store/delete", post(store::forms::delete))
         .route("/ui/keys", get(coordinator::keys::page))
         .route("/ui/leases", get(coordinator::leases::page))
         .route("/ui/locks", get(coordinator::locks::page))

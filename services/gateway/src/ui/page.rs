@@ -2,11 +2,14 @@
 
 use api::problem::{Code, ProblemDetails};
 use axum::response::{IntoResponse, Response};
+use chassis::Caller;
 use chassis::extract::Query;
+use chassis::problem::Problem;
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use maud::{DOCTYPE, Markup, html};
 use serde::Deserialize;
 
+use super::notation::{self, escaped, link};
 use super::{format, login};
 use crate::routing::table::DASHBOARD;
 
@@ -18,18 +21,62 @@ const CSP: &str = "default-src 'none'; style-src 'self'; script-src 'self'; conn
                       img-src 'self'; form-action 'self'; base-uri 'none'; \
                       frame-ancestors 'none'";
 
-const MENU: [(&str, &str); 11] = [
-    ("/ui", "Overview"),
-    ("/ui/topics", "Topics"),
-    ("/ui/queues", "Queues"),
-    ("/ui/store", "Store"),
-    ("/ui/keys", "Keys"),
-    ("/ui/leases", "Leases"),
-    ("/ui/locks", "Locks"),
-    ("/ui/routes", "Routes"),
-    ("/ui/methods", "Methods"),
-    ("/ui/services", "Services"),
-    ("/ui/upstreams", "Upstreams"),
+/// The pages of one service.
+struct MenuGroup {
+    heading: &'static str,
+    entries: &'static [MenuEntry],
+}
+
+struct MenuEntry {
+    path: &'static str,
+    label: &'static str,
+    /// The start of the titles of the pages on which the entry is highlighted.
+    title: &'static str,
+}
+
+const fn entry(path: &'static str, label: &'static str) -> MenuEntry {
+    MenuEntry { path, label, title: label }
+}
+
+const MENU: &[MenuGroup] = &[
+    MenuGroup {
+        heading: "Cluster",
+        entries: &[
+            entry("/ui", "Overview"),
+            entry("/ui/connections", "Connections"),
+            entry("/ui/consumers", "Consumers"),
+            entry("/ui/rate-limits", "Rate limits"),
+        ],
+    },
+    MenuGroup {
+        heading: "Broker",
+        entries: &[
+            entry("/ui/topics", "Topics"),
+            entry("/ui/queues", "Queues"),
+            entry("/ui/consumer-groups", "Consumer groups"),
+        ],
+    },
+    MenuGroup {
+        heading: "Replica",
+        entries: &[MenuEntry { path: "/ui/store", label: "Keys", title: "Replica keys" }],
+    },
+    MenuGroup {
+        heading: "Coordinator",
+        entries: &[
+            MenuEntry { path: "/ui/keys", label: "Keys", title: "Coordinator keys" },
+            entry("/ui/leases", "Leases"),
+            entry("/ui/locks", "Locks"),
+            entry("/ui/services", "Services"),
+        ],
+    },
+    MenuGroup {
+        heading: "Gateway",
+        entries: &[
+            entry("/ui/routes", "Routes"),
+            entry("/ui/methods", "Methods"),
+            entry("/ui/upstreams", "Upstreams"),
+        ],
+    },
 ];
 
 /// The outcome of a form submission. It is a closed set, so that a crafted link cannot inject text
@@ -46,6 +93,7 @@ pub(super) enum FormOutcome {
     Redriven,
     Forgotten,
     Reset,
+    Changed,
 }
 
 /// Query parameters that select the flash message after a form submission.
@@ -65,6 +113,7 @@ impl FlashQuery {
             }
             FormOutcome::Sent => "Message stored.".to_owned(),
             FormOutcome::Stored => "Key stored.".to_owned(),
+            FormOutcome::Changed => "TTL changed.".to_owned(),
             FormOutcome::Deleted => "Key deleted.".to_owned(),
             FormOutcome::Forgotten => "Node forgotten.".to_owned(),
             FormOutcome::Reset => "Offsets reset.".to_owned(),
@@ -114,15 +163,11 @@ fn respond(status: StatusCode, title: &str, main: &Markup) -> Response {
                 a.skip href="#main" { "Skip to content" }
                 header {
                     strong { "Quartet" }
-                    nav aria-label="Pages" {
-                        @for (path, name) in MENU {
-                            a href=(path) aria-current=[title.starts_with(name).then_some("page")] { (name) }
-                        }
-                    }
                     output #state.quiet {}
+                    a href="/ui/login" { "Token" }
                 }
                 p #stale.problem role="alert" hidden {}
-                main #main { (main) }
+                div.columns { (menu(title)) main #main { (main) } }
             }
         }
     };
@@ -134,6 +179,36 @@ fn respond(status: StatusCode, title: &str, main: &Markup) -> Response {
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
     (status, headers, page.into_string()).into_response()
+}
+
+fn menu(title: &str) -> Markup {
+    html! {
+        nav.menu aria-label="Pages" {
+            @for group in MENU {
+                div role="group" aria-label=(group.heading) {
+                    span aria-hidden="true" { (group.heading) }
+                    div {
+                        @for entry in group.entries {
+                            a href=(entry.path) aria-current=[title.starts_with(entry.title).then_some("page")] { (entry.label) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Renders a 403 for a list of keys, with links to the prefixes that the user's token may read.
+pub(super) fn outside_prefixes(problem: &Problem, caller: &Caller) -> Markup {
+    html! {
+        p.problem { (problem.details().detail) }
+        p.quiet {
+            "Filter by a prefix that your token may read."
+            @for prefix in caller.prefixes() {
+                " " a href=(link("", &[("prefix", &escaped(prefix.as_bytes()))])) { (notation::name(prefix)) }
+            }
+        }
+    }
 }
 
 /// Renders a section that the script refreshes. `id` must be unique on the page.
@@ -168,7 +243,7 @@ fn asset(kind: &'static str, text: &'static str) -> Response {
 /// the form.
 pub(super) fn redirect_with_flash(path: &str, done: FormOutcome, count: u64) -> Response {
     let done = format!("{done:?}").to_lowercase();
-    see_other(&format!("{path}?done={done}&count={count}"), None)
+    see_other(&link(path, &[("done", &done), ("count", &count.to_string())]), None)
 }
 
 /// Returns a 303 redirect with an optional extra header.

@@ -1,24 +1,51 @@
-//! Pagination of lists that the gateway holds in full.
+//! Filtering and pagination of lists that the gateway holds in full.
 
 use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::format;
+use super::notation::link;
 
 /// Rows per page.
 pub(super) const PAGE_ROWS: usize = 50;
 
-/// The `page` query parameter, starting at 1.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
+/// The query parameters of such a list.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
 pub(super) struct Pager {
-    #[serde(default)]
+    /// The number of the page, starting at 1.
     page: usize,
+    filter: String,
 }
 
 impl Pager {
+    /// Returns true if `name` contains the filter, ignoring case.
+    pub(super) fn matches(&self, name: &str) -> bool {
+        let filter = self.filter.trim();
+        filter.is_empty() || name.to_lowercase().contains(&filter.to_lowercase())
+    }
+
+    /// Renders the form of the filter. `hidden_fields` are the other parameters of the page.
+    pub(super) fn filter_form(&self, label: &str, hidden_fields: &Markup) -> Markup {
+        html! {
+            form.row method="get" {
+                (hidden_fields)
+                label { (label) input name="filter" value=(self.filter) autocomplete="off"; }
+                button { "Filter" }
+            }
+        }
+    }
+
     /// Returns the rows of the page and the links to its neighbors. A page number beyond the end
     /// selects the last page, because a list can shrink between two requests.
-    pub(super) fn select<T>(self, rows: &[T]) -> (&[T], Markup) {
+    pub(super) fn select<'a, T>(&self, rows: &'a [T]) -> (&'a [T], Markup) {
+        self.select_on("", rows)
+    }
+
+    /// Like [`Self::select`], for a page whose `url` has parameters of its own.
+    pub(super) fn select_on<'a, T>(&self, url: &str, rows: &'a [T]) -> (&'a [T], Markup) {
+        let page_url =
+            |page: usize| link(url, &[("filter", &self.filter), ("page", &page.to_string())]);
         let pages = rows.len().div_ceil(PAGE_ROWS).max(1);
         let page = self.page.clamp(1, pages);
         let start = (page - 1) * PAGE_ROWS;
@@ -27,8 +54,8 @@ impl Pager {
             @if pages > 1 {
                 nav.pager aria-label="Pagination" {
                     span.quiet { (start + 1) "–" (end) " of " (format::count(rows.len() as u64)) }
-                    @if page > 1 { a href={ "?page=" (page - 1) } { "Previous page" } }
-                    @if page < pages { a href={ "?page=" (page + 1) } { "Next page" } }
+                    @if page > 1 { a href=(page_url(page - 1)) { "Previous page" } }
+                    @if page < pages { a href=(page_url(page + 1)) { "Next page" } }
                 }
             }
         };
@@ -43,7 +70,7 @@ mod tests {
     #[test]
     fn page_out_of_range_selects_nearest_page() {
         let rows: Vec<usize> = (0..120).collect();
-        let select = |page| Pager { page }.select(&rows).0;
+        let select = |page| Pager { page, ..Pager::default() }.select(&rows).0;
         assert_eq!(
             [select(0), select(2), select(usize::MAX)],
             [&rows[..50], &rows[50..100], &rows[100..]]

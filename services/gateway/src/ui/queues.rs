@@ -1,28 +1,38 @@
 //! The queue pages: statistics, waiting messages, and forms to send, redrive and purge.
 
 use api::broker::latest::{QueueList, QueueView};
-use api::broker::{Overflow, Peeked, Purged, QueueResponse, QueueSpec, Redriven, Retry};
+use api::broker::{Overflow, Peeked, Purged, QUEUES, QueueResponse, QueueSpec, Redriven};
 use api::headers::PRIORITY;
 use axum::response::Response;
-use chassis::extract::Path;
+use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
 use http::{HeaderName, HeaderValue, Method};
 use maud::{Markup, html};
 
+use super::clients::consumers::{self, ConsumedBy};
 use super::context::{PageContext, Payload};
 use super::form::Form;
 use super::history::Series;
 use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
-use super::{Dashboard, chart, format};
+use super::pager::Pager;
+use super::{Dashboard, broker_lists, chart, format, paths};
 use crate::rpc::template::encode;
 
 const SERVICE: &str = "broker";
 /// Number of messages that a queue's page shows.
 const PEEK_LIMIT: u32 = 50;
 
-pub(super) async fn list(context: PageContext, flash: Flash) -> Result<Response, Problem> {
-    let QueueList { mut queues } = context.get(SERVICE, "/v1/queues").await?;
+pub(super) async fn list(
+    context: PageContext,
+    Query(pager): Query<Pager>,
+    flash: Flash,
+) -> Result<Response, Problem> {
+    let broker = context.reader(SERVICE).await?;
+    let lists = broker_lists::read::<QueueList>(&context, &broker, QUEUES).await?;
+    let mut queues: Vec<QueueView> = lists.into_iter().flat_map(|list| list.queues).collect();
+    queues.retain(|queue| pager.matches(&queue.name));
     queues.sort_by(|a, b| format::natural_order(&a.name, &b.name));
+    let (queues, links) = pager.select(&queues);
     let rows = queues.iter().map(|queue| (queue, context.dashboard.queue_series(queue)));
     let table = html! {
         table {
@@ -37,7 +47,7 @@ pub(super) async fn list(context: PageContext, flash: Flash) -> Result<Response,
                 @for (queue, series) in rows {
                     @let stats = &queue.stats;
                     tr data-testid={ "queue-" (queue.name) } {
-                        td { a href={ "/ui/queues/" (encode(&queue.name)) } { (queue.name) } }
+                        td { a href=(paths::queue(&queue.name)) { (queue.name) } }
                         td.number { (format::count(stats.messages)) }
                         td.number { (format::count(stats.ready)) }
                         td.number { (format::count(stats.in_flight)) }
@@ -52,6 +62,7 @@ pub(super) async fn list(context: PageContext, flash: Flash) -> Result<Response,
             }
         }
         @if queues.is_empty() { p.quiet { "No queues." } }
+        (links)
     };
     let create = html! {
         form.row method="post" {
@@ -59,7 +70,13 @@ pub(super) async fn list(context: PageContext, flash: Flash) -> Result<Response,
             button { "Create" }
         }
     };
-    let main = html! { h1 { "Queues" } (live("queues", "All queues", &table)) (create) };
+    let main = html! {
+        h1 { "Queues" }
+        (pager.filter_form("Name contains", &Markup::default()))
+        (live("queues", "Queues by name", &table))
+        h2 { "Create a queue" }
+        (create)
+    };
     Ok(render_page("Queues", &flash, &main))
 }
 
@@ -75,6 +92,7 @@ pub(super) async fn detail(
         tokio::join!(broker.get::<QueueResponse>(&path), broker.get::<Peeked>(&peek));
     let QueueResponse { queue, pinned_bytes, .. } = queue?;
     let series = context.dashboard.queue_series(&queue);
+    let consumers = consumers::section(&context, ConsumedBy::Queue(&name)).await;
     let messages = match &peeked {
         Ok(Peeked { messages }) => html! {
             @if !messages.is_empty() { (context.dashboard.queue_messages(messages)) }
@@ -87,6 +105,7 @@ pub(super) async fn detail(
         h1 { "Queue " (queue.name) }
         (live("depth", "Statistics", &statistics(&queue, pinned_bytes, &series)))
         (live("settings", "Settings", &settings(&queue.config)))
+        (consumers)
         (live("waiting", "Messages in delivery order", &messages))
         h2 { "Actions" }
         (forms(&queue))
@@ -140,29 +159,28 @@ fn statistics(queue: &QueueView, pinned_bytes: Option<u64>, series: &Series) -> 
 /// Shows exact values, unlike the statistics.
 fn settings(spec: &QueueSpec) -> Markup {
     let seconds = |seconds: f64| format!("{seconds} s");
-    let limit = |limit: Option<String>| limit.unwrap_or_else(|| "unlimited".to_owned());
     let overflow = match spec.overflow.unwrap_or_default() {
         Overflow::Reject => "reject",
         Overflow::DropOldest => "drop oldest",
     };
     let facts = [
         ("Ack deadline", format::maybe(spec.ack_deadline_seconds, seconds)),
-        ("Max deliveries", limit(spec.max_deliveries.map(|max| format::count(max.into())))),
-        ("Retry backoff", format::maybe(spec.retry.as_ref(), backoff)),
-        ("Message TTL", limit(spec.message_ttl_seconds.map(seconds))),
+        ("Max deliveries", format::limit(spec.max_deliveries.map(|max| format::count(max.into())))),
+        ("Retry backoff", format::maybe(spec.retry.as_ref(), format::backoff)),
+        ("Message TTL", format::limit(spec.message_ttl_seconds.map(seconds))),
         ("Delay", format::maybe(spec.delay_ms, |ms| format!("{ms} ms"))),
         ("Deduplication window", format::maybe(spec.dedup_window_seconds, seconds)),
-        ("Capacity (messages)", limit(spec.capacity.messages.map(format::count))),
-        ("Capacity (bytes)", limit(spec.capacity.bytes.map(format::count))),
+        ("Capacity (messages)", format::limit(spec.capacity.messages.map(format::count))),
+        ("Capacity (bytes)", format::limit(spec.capacity.bytes.map(format::count))),
         ("Overflow", overflow.to_owned()),
-        ("Max in flight", limit(spec.max_in_flight.map(format::count))),
+        ("Max in flight", format::limit(spec.max_in_flight.map(format::count))),
         ("Max priority", format::maybe(spec.max_priority, |priority| priority.to_string())),
-        ("FIFO", if spec.fifo { "yes" } else { "no" }.to_owned()),
+        ("FIFO", format::yes_or_no(spec.fifo)),
         ("Replicas", format::maybe(spec.replicas, |replicas| replicas.to_string())),
     ];
     let dead_letter = html! {
         @match &spec.dead_letter {
-            Some(dead) => { a href=(page_of(dead)) { (dead) } }
+            Some(dead) => { a href=(paths::queue(dead)) { (dead) } }
             None => { "none" }
         }
     };
@@ -174,16 +192,8 @@ fn settings(spec: &QueueSpec) -> Markup {
     }
 }
 
-fn backoff(Retry { initial_ms, max_ms, delays_ms }: &Retry) -> String {
-    match (&delays_ms[..], initial_ms) {
-        ([], 0) => "none".to_owned(),
-        ([], _) => format!("{initial_ms} ms, doubling up to {max_ms} ms"),
-        _ => delays_ms.iter().map(|ms| format!("{ms} ms")).collect::<Vec<_>>().join(", "),
-    }
-}
-
 fn forms(queue: &QueueView) -> Markup {
-    let url = |action: &str| format!("/ui/queues/{}/{action}", encode(&queue.name));
+    let url = |action: &str| format!("{}/{action}", paths::queue(&queue.name));
     html! {
         form method="post" action=(url("send")) {
             label { "Message" textarea name="data" rows="3" required {} }
@@ -211,7 +221,7 @@ fn forms(queue: &QueueView) -> Markup {
 pub(super) async fn create(context: PageContext, form: Form) -> Result<Response, Problem> {
     let name = form.get("name").trim();
     let done = context.create(SERVICE, &path_of(name), Payload::json("{}")).await?;
-    Ok(redirect_with_flash(&page_of(name), done, 0))
+    Ok(redirect_with_flash(&paths::queue(name), done, 0))
 }
 
 pub(super) async fn send(
@@ -225,7 +235,7 @@ pub(super) async fn send(
     }
     let path = format!("{}/messages", path_of(&name));
     context.request(SERVICE, Method::POST, &path, message).await?;
-    Ok(redirect_with_flash(&page_of(&name), FormOutcome::Sent, 1))
+    Ok(redirect_with_flash(&paths::queue(&name), FormOutcome::Sent, 1))
 }
 
 pub(super) async fn redrive(
@@ -234,9 +244,9 @@ pub(super) async fn redrive(
     _: Form,
 ) -> Result<Response, Problem> {
     let path = format!("{}/redrive", path_of(&name));
-    let body = context.request(SERVICE, Method::POST, &path, Payload::json("{}")).await?;
-    let redriven: Redriven = serde_json::from_slice(&body).unwrap_or_default();
-    Ok(redirect_with_flash(&page_of(&name), FormOutcome::Redriven, redriven.moved))
+    let response = context.request(SERVICE, Method::POST, &path, Payload::json("{}")).await?;
+    let redriven: Redriven = serde_json::from_slice(&response.body).unwrap_or_default();
+    Ok(redirect_with_flash(&paths::queue(&name), FormOutcome::Redriven, redriven.moved))
 }
 
 pub(super) async fn purge(
@@ -246,17 +256,13 @@ pub(super) async fn purge(
 ) -> Result<Response, Problem> {
     form.require_confirmation()?;
     let path = format!("{}/purge", path_of(&name));
-    let body = context.request(SERVICE, Method::POST, &path, Payload::json("{}")).await?;
-    let purged: Purged = serde_json::from_slice(&body).unwrap_or_default();
-    Ok(redirect_with_flash(&page_of(&name), FormOutcome::Purged, purged.removed))
+    let response = context.request(SERVICE, Method::POST, &path, Payload::json("{}")).await?;
+    let purged: Purged = serde_json::from_slice(&response.body).unwrap_or_default();
+    Ok(redirect_with_flash(&paths::queue(&name), FormOutcome::Purged, purged.removed))
 }
 
 fn path_of(name: &str) -> String {
     format!("/v1/queues/{}", encode(name))
-}
-
-fn page_of(name: &str) -> String {
-    format!("/ui/queues/{}", encode(name))
 }
 
 /// Indexes of the counters in a queue's series.

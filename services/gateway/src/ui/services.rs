@@ -12,6 +12,7 @@ use maud::{Markup, html};
 
 use super::context::PageContext;
 use super::format::{self, Tone};
+use super::notation;
 use super::page::{Flash, live, outdated_copy, render_page};
 use super::pager::Pager;
 use super::reachability::{self, ProbedUpstream};
@@ -38,6 +39,7 @@ pub(super) async fn page(
     for (service, instances) in &registered.services {
         all.extend(instances.iter().map(|(name, instance)| Row { service, name, instance }));
     }
+    all.retain(|row| pager.matches(row.service) || pager.matches(row.name));
     all.sort_by(|a, b| {
         format::natural_order(a.service, b.service).then(format::natural_order(a.name, b.name))
     });
@@ -58,7 +60,11 @@ pub(super) async fn page(
             (links)
         }
     };
-    let main = html! { h1 { "Services" } (live("services", "Registered instances", &content)) };
+    let main = html! {
+        h1 { "Services" }
+        (pager.filter_form("Service or instance contains", &Markup::default()))
+        (live("services", "Registered instances", &content))
+    };
     Ok(render_page("Services", &flash, &main))
 }
 
@@ -77,8 +83,8 @@ fn render(row: &Row<'_>, upstreams: &[ProbedUpstream], stored: Option<&Snapshot>
     };
     html! {
         tr data-testid={ "instance-" (row.name) } {
-            td { (row.service) }
-            td.name { (row.name) }
+            td { (notation::name(row.service)) }
+            td.name { (notation::name(row.name)) }
             td { (state) @if let Some(reason) = reason { " " span.quiet { (reason) } } }
             td { code { (value.address) ":" (value.port) } }
             td {

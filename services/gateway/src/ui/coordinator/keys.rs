@@ -1,10 +1,13 @@
 //! The page of the coordinator's keys.
 
-use api::coordinator::{KeyPage, KeyValue, Text};
+use std::collections::BTreeMap;
+
+use api::coordinator::{KeyPage, KeyValue, LeaseId, Text};
 use api::gateway::{METHOD_KEYS, ROUTE_KEYS};
+use api::headers::LEASE_TTL;
 use axum::response::Response;
 use chassis::problem::Problem;
-use http::Uri;
+use http::{HeaderMap, Uri};
 use maud::{Markup, html};
 
 use super::{KeyRange, SERVICE, allow_forbidden, key_text};
@@ -19,27 +22,49 @@ pub(in crate::ui) async fn page(
     flash: Flash,
 ) -> Result<Response, Problem> {
     let range = KeyRange::of(&uri);
-    let keys = context.get::<KeyPage>(SERVICE, &range.request(&range.start, PAGE_ROWS)).await;
-    let content = allow_forbidden(keys.map(|keys| table(&keys, &range)))?;
+    let coordinator = context.reader(SERVICE).await?;
+    let response = coordinator.fetch(&range.request(&range.start, PAGE_ROWS)).await;
+    let content = response.and_then(|response| {
+        Ok(table(&coordinator.parse(&response)?, &lease_ttls(&response.headers), &range))
+    });
+    let content = allow_forbidden(&context, content)?;
     let main = html! {
         h1 { "Coordinator keys" }
         (range.filter_form("Key prefix"))
         (live("keys", "Keys in byte order", &content))
     };
-    Ok(render_page("Keys", &flash, &main))
+    Ok(render_page("Coordinator keys", &flash, &main))
 }
 
-fn table(keys: &KeyPage, range: &KeyRange) -> Markup {
+/// Returns the remaining seconds of each lease. A coordinator of 0.2.0 does not report them.
+fn lease_ttls(headers: &HeaderMap) -> BTreeMap<LeaseId, u64> {
+    let header = headers.get(LEASE_TTL).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let mut ttls = BTreeMap::new();
+    for (lease, seconds) in header.split(',').filter_map(|entry| entry.split_once('=')) {
+        if let (Ok(lease), Ok(seconds)) = (lease.parse(), seconds.parse()) {
+            ttls.insert(lease, seconds);
+        }
+    }
+    ttls
+}
+
+fn table(keys: &KeyPage, ttls: &BTreeMap<LeaseId, u64>, range: &KeyRange) -> Markup {
     html! {
         @if keys.kvs.is_empty() { p.quiet { "No matching keys." } } @else {
             table {
-                thead { tr { th { "Key" } th { "Value" } th.number { "Version" } th.number { "Mod revision" } th.number { "Lease" } } }
+                thead { tr { th { "Key" } th { "Value" } th.number { "TTL" } th.number { "Version" } th.number { "Mod revision" } th.number { "Lease" } } }
                 tbody {
                     @for entry in &keys.kvs {
                         @let key = key_text(&entry.key);
                         tr data-testid="key" {
                             td.key { (format::expandable(&format!("key-{key}"), &key)) }
                             td.wide { (value(&key, entry)) }
+                            td.number {
+                                @match entry.lease.map(|lease| ttls.get(&lease)) {
+                                    Some(None) => a href="/ui/leases" { "see lease" },
+                                    seconds => (format::ttl(seconds.flatten().copied())),
+                                }
+                            }
                             td.number { (entry.version) }
                             td.number { (entry.mod_revision) }
                             td.number { code { (format::maybe(entry.lease, |lease| lease.to_string())) } }

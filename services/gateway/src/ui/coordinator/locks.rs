@@ -15,7 +15,7 @@ use crate::rpc::template::encode;
 use crate::ui::context::{NodeReader, PageContext};
 use crate::ui::page::{Flash, live, render_page};
 use crate::ui::pager::PAGE_ROWS;
-use crate::ui::{format, redact};
+use crate::ui::{format, notation, redact};
 
 /// Keys per request of the scan.
 const SCAN_KEYS: usize = 2_000;
@@ -31,7 +31,7 @@ pub(in crate::ui) async fn page(
 ) -> Result<Response, Problem> {
     let range = KeyRange::of(&uri);
     let coordinator = context.reader(SERVICE).await?;
-    let content = allow_forbidden(table(&coordinator, &range).await)?;
+    let content = allow_forbidden(&context, table(&coordinator, &range).await)?;
     let main = html! {
         h1 { "Locks and elections" }
         (range.filter_form("Name prefix"))
@@ -106,7 +106,7 @@ async fn row(coordinator: &NodeReader<'_>, name: &[u8]) -> Markup {
             Err("The name is not UTF-8. The keys page lists its holder and waiters.".to_owned())
         }
     };
-    let name = format::escaped(name);
+    let name = notation::escaped(name);
     // The owner of an election is the value that its candidate has published.
     let owner = |id: &str, owner: &str| {
         let text = if redact::is_secret("", owner) { redact::HIDDEN } else { owner };

@@ -1,4 +1,4 @@
-//! The overview page: health verdict, problems, rates and nodes.
+//! The overview page: health verdict, problems, rates, consumer lag and nodes.
 
 mod copies;
 mod inventory;
@@ -8,6 +8,7 @@ mod tables;
 mod verdict;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::auth::Role;
 use api::gateway::latest::RouteView;
@@ -19,10 +20,14 @@ use maud::{Markup, html};
 use telemetry::trace::WithContext as _;
 
 use super::Dashboard;
+use super::consumer_groups::AllGroups;
 use super::context::PageContext;
 use super::form::Form;
 use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
 use crate::routing::table::{DASHBOARD, Route};
+
+/// The time that the page waits for the consumer groups.
+const GROUPS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn page(context: PageContext, flash: Flash) -> Response {
     // The page shows data from `/v1/upstreams`, `/v1/cluster` and `/metrics`, so it requires the
@@ -38,21 +43,32 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Response {
     let gateway = gateway_state(dashboard);
     let targets = dashboard.roster.targets(&gateway.upstreams, dashboard.clock.unix_ms());
     let fetcher = context.fetcher();
+    let has_broker =
+        targets.iter().any(|target| target.service == "broker" && target.is_in_rotation());
+    let groups = async {
+        if has_broker { Some(AllGroups::read(&context, GROUPS_TIMEOUT).await) } else { None }
+    };
     let survey = Box::pin(Survey::collect(&fetcher, gateway, targets, Access::Direct));
-    let survey = survey.untraced().await.with_routes(routes(dashboard));
+    let (survey, groups) = tokio::join!(survey.untraced(), groups);
+    let survey = survey.with_routes(routes(dashboard));
     dashboard.roster.reconcile(&survey.nodes);
     let nodes = inventory::list(&survey, &dashboard.roster.entries(), &dashboard.node);
     let verdict = verdict::render(survey.findings(), &nodes);
-    let rates = Box::pin(rates::render(&context, &survey)).await;
+    let rates = Box::pin(rates::render(dashboard, &survey, groups.as_ref())).await;
     let copies = Box::pin(copies::Copies::fetch(&fetcher, &survey.nodes)).untraced().await;
     let with_copies = |service, table: Markup| html! { (table) (copies.render(service)) };
     let coordinators = with_copies("coordinator", tables::coordinators(&survey.nodes, &nodes));
     let brokers = with_copies("broker", tables::brokers(&survey.nodes, &nodes));
     let replicas = with_copies("replica", tables::replicas(&survey.nodes, &nodes));
+    let groups = match &groups {
+        Some(groups) => groups.summary(),
+        None => html! { p.quiet { "No broker is available." } },
+    };
     let main = html! {
         h1.unseen { "Overview" }
         section #health data-live { (verdict) }
         (live("rates", "Traffic", &rates))
+        (live("groups", "Consumer groups with the largest lag", &groups))
         (live("map", "Nodes", &map::render(&nodes)))
         (live("coordinator", "Coordinator", &coordinators))
         (live("broker", "Broker", &brokers))

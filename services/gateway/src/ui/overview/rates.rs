@@ -1,19 +1,13 @@
 //! Request, error and message rates.
 
-use api::broker::TopicList;
-use api::broker::latest::SubscriptionList;
 use diagnosis::Survey;
-use futures_util::future::join_all;
 use maud::{Markup, html};
 
-use crate::ui::context::PageContext;
+use crate::ui::consumer_groups::AllGroups;
 use crate::ui::history::Series;
-use crate::ui::topics::{offset_sum, path_of};
+use crate::ui::topics::offset_sum;
 use crate::ui::traffic::{CLIENT_ERRORS, REQUESTS, SERVER_ERRORS};
-use crate::ui::{NODE_TIMEOUT, chart, format};
-
-/// Each topic with subscriptions costs one request. With more topics, acks and lag are not shown.
-const MAX_SUBSCRIBED_TOPICS: usize = 100;
+use crate::ui::{Dashboard, chart, format};
 
 /// Sums over all topics and queues. A value is `None` unless every part of it could be read.
 #[derive(Default)]
@@ -23,9 +17,13 @@ struct MessageTotals {
     backlog: Option<u64>,
 }
 
-pub(super) async fn render(context: &PageContext, survey: &Survey) -> Markup {
-    let dashboard = &context.dashboard;
-    let (requests, totals) = tokio::join!(dashboard.sample_requests(), totals(context, survey));
+pub(super) async fn render(
+    dashboard: &Dashboard,
+    survey: &Survey,
+    groups: Option<&AllGroups>,
+) -> Markup {
+    let requests = dashboard.sample_requests().await;
+    let totals = totals(survey, groups);
     let sample = |name, total: Option<u64>| {
         Some(dashboard.history.record(name, dashboard.clock.now(), &[total? as f64]))
     };
@@ -50,11 +48,10 @@ pub(super) async fn render(context: &PageContext, survey: &Survey) -> Markup {
             (chart::over_time("Errors per second", &[("4xx", requests.rates(CLIENT_ERRORS)), ("5xx", requests.rates(SERVER_ERRORS))]))
             (chart::over_time("Messages per second", &[("published", rates(&published)), ("acked", rates(&acked))]))
         }
-        p { a href="/ui/rate-limits" { "Clients throttled by a rate limit" } }
     }
 }
 
-async fn totals(context: &PageContext, survey: &Survey) -> MessageTotals {
+fn totals(survey: &Survey, groups: Option<&AllGroups>) -> MessageTotals {
     let (Some(Ok(queues)), Some(Ok(topics))) = (&survey.queues, &survey.topics) else {
         return MessageTotals::default();
     };
@@ -69,28 +66,20 @@ async fn totals(context: &PageContext, survey: &Survey) -> MessageTotals {
     let is_complete =
         topics.topics.iter().all(|topic| topic.partition_stats.len() >= topic.partitions as usize);
     let published = is_complete.then(|| published + offset_sum(&topics.topics));
-    let Ok(Some(lists)) = tokio::time::timeout(NODE_TIMEOUT, subscriptions(context, topics)).await
-    else {
+    let subscriptions = groups.and_then(|groups| groups.subscriptions.as_ref().ok()?.complete());
+    let Some(subscriptions) = subscriptions else {
         return MessageTotals { published, ..MessageTotals::default() };
     };
-    for subscription in lists.iter().flat_map(|list| &list.subscriptions) {
+    for subscription in subscriptions {
         acked += subscription.stats.acked;
         backlog += subscription.stats.lag;
     }
-    MessageTotals { published, acked: Some(acked), backlog: Some(backlog) }
+    let backlog = groups.and_then(kafka_lag).map(|lag| backlog + lag);
+    MessageTotals { published, acked: Some(acked), backlog }
 }
 
-async fn subscriptions(context: &PageContext, topics: &TopicList) -> Option<Vec<SubscriptionList>> {
-    let subscribed = topics.topics.iter().filter(|topic| !topic.subscriptions.is_empty());
-    let paths: Vec<_> =
-        subscribed.map(|topic| format!("{}/subscriptions", path_of(&topic.name))).collect();
-    if paths.len() > MAX_SUBSCRIBED_TOPICS {
-        return None;
-    }
-    let broker = context.reader("broker").await.ok()?;
-    let mut reads = Vec::new();
-    for path in &paths {
-        reads.push(broker.get::<SubscriptionList>(path));
-    }
-    join_all(reads).await.into_iter().map(Result::ok).collect()
+/// Returns `None` if the lag of a partition is unknown.
+fn kafka_lag(groups: &AllGroups) -> Option<u64> {
+    let offsets = groups.kafka.as_ref().ok()?.iter().flat_map(|group| &group.offsets);
+    offsets.map(|offset| offset.lag).sum()
 }

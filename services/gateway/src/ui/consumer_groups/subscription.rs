@@ -1,0 +1,179 @@
+//! Subscriptions: their tables, and the page of one with its settings and consumers.
+
+use api::broker::latest::{SubscriptionStats, SubscriptionView};
+use api::broker::{Condition, SubscriptionSpec};
+use axum::response::Response;
+use chassis::extract::Path;
+use chassis::problem::Problem;
+use maud::{Markup, html};
+
+use super::GroupRow;
+use crate::rpc::template::encode;
+use crate::ui::clients::consumers::{self, ConsumedBy};
+use crate::ui::context::PageContext;
+use crate::ui::format::{self, Tone};
+use crate::ui::page::{Flash, live, render_page};
+use crate::ui::pager::PAGE_ROWS;
+use crate::ui::{notation, paths, redact};
+
+pub(in crate::ui) fn state(subscription: &SubscriptionView) -> Markup {
+    let stats = &subscription.stats;
+    if subscription.push_paused.is_some() {
+        format::badge(Tone::Bad, "paused")
+    } else if subscription.push_failing.is_some() {
+        format::badge(Tone::Bad, "failing")
+    } else if !subscription.paused.is_empty() {
+        format::badge(Tone::Warning, "delayed")
+    } else if stats.in_flight > 0 {
+        format::badge(Tone::Good, "delivering")
+    } else if stats.lag > 0 {
+        format::badge(Tone::Neutral, "waiting")
+    } else {
+        format::badge(Tone::Good, "caught up")
+    }
+}
+
+pub(super) fn row(subscription: &SubscriptionView) -> GroupRow<'_> {
+    let is_webhook = subscription.config.push.is_some();
+    GroupRow {
+        name: &subscription.name,
+        page: paths::subscription(&subscription.topic, &subscription.name),
+        kind: if is_webhook { "webhook" } else { "subscription" },
+        topics: vec![&subscription.topic],
+        state: state(subscription),
+        members: None,
+        lag: Some(subscription.stats.lag),
+        is_lag_partial: false,
+    }
+}
+
+/// `id` has the form `TOPIC/NAME`.
+pub(super) fn unavailable_row(id: &str) -> GroupRow<'_> {
+    let (topic, name) = id.split_once('/').unwrap_or((id, id));
+    GroupRow {
+        name,
+        page: paths::subscription(topic, name),
+        kind: "subscription",
+        topics: vec![topic],
+        state: format::badge(Tone::Bad, "unavailable"),
+        members: None,
+        lag: None,
+        is_lag_partial: false,
+    }
+}
+
+fn delivery(spec: &SubscriptionSpec) -> String {
+    spec.push.as_ref().map_or_else(|| "pull".to_owned(), |push| redact::url(&push.url))
+}
+
+/// Renders the subscriptions of one topic.
+pub(in crate::ui) fn topic_table(topic: &str, mut subscriptions: Vec<SubscriptionView>) -> Markup {
+    if subscriptions.is_empty() {
+        return html! { p.quiet { "No subscriptions." } };
+    }
+    subscriptions.sort_by(|a, b| format::natural_order(&a.name, &b.name));
+    html! {
+        table {
+            thead {
+                tr {
+                    th { "Subscription" } th.number { "Lag" } th.number { "In flight" } th.number { "Oldest" } th.number { "Redelivered" }
+                    th.number { "Dead-lettered" } th.number { "Dropped" } th { "State" } th { "Delivery" }
+                }
+            }
+            tbody {
+                @for subscription in subscriptions.iter().take(PAGE_ROWS) {
+                    @let stats = &subscription.stats;
+                    tr {
+                        td { a href=(paths::subscription(topic, &subscription.name)) { (subscription.name) } }
+                        td.number { (format::count(stats.lag)) } td.number { (format::count(stats.in_flight)) }
+                        td.number { (format::maybe(stats.oldest_unacked_seconds, format::seconds)) }
+                        td.number { (format::count(stats.redelivered)) }
+                        td.number.bad[stats.dead_lettered > 0] { (format::count(stats.dead_lettered)) }
+                        td.number.bad[stats.lost() > 0] { (format::count(stats.lost())) }
+                        td { (state(subscription)) }
+                        td { (delivery(&subscription.config)) }
+                    }
+                }
+            }
+        }
+        @if subscriptions.len() > PAGE_ROWS {
+            p { a href=(notation::link(super::PATH, &[("filter", topic)])) { "All " (subscriptions.len()) " subscriptions" } }
+        }
+    }
+}
+
+pub(in crate::ui) async fn page(
+    context: PageContext,
+    Path((topic, name)): Path<(String, String)>,
+    flash: Flash,
+) -> Result<Response, Problem> {
+    let path = format!("{}/subscriptions/{}", paths::topic_api(&topic), encode(&name));
+    let subscription: SubscriptionView = context.get("broker", &path).await?;
+    let consumed = ConsumedBy::Subscription { topic: &topic, name: &name };
+    let consumers = match subscription.config.push {
+        Some(_) => Markup::default(),
+        None => consumers::section(&context, consumed).await,
+    };
+    let main = html! {
+        h1 { "Subscription " (name) " of " a href=(paths::topic(&topic)) { (topic) } }
+        (live("statistics", "Statistics", &statistics(&subscription)))
+        (live("settings", "Settings", &settings(&subscription.config)))
+        (consumers)
+    };
+    Ok(render_page(&format!("Consumer groups: {name}"), &flash, &main))
+}
+
+fn statistics(subscription: &SubscriptionView) -> Markup {
+    let stats: &SubscriptionStats = &subscription.stats;
+    let counts = [
+        ("Lag", stats.lag),
+        ("In flight", stats.in_flight),
+        ("Retrying", stats.retrying),
+        ("Acknowledged", stats.acked),
+        ("Redelivered", stats.redelivered),
+        ("Dead-lettered", stats.dead_lettered),
+        ("Dropped", stats.lost()),
+    ];
+    html! {
+        dl {
+            (format::fact("State", &state(subscription)))
+            @for (name, count) in counts { (format::fact(name, &html! { (format::count(count)) })) }
+            (format::fact("Oldest", &html! { (format::maybe(stats.oldest_unacked_seconds, format::seconds)) }))
+        }
+        @if let Some(failing) = &subscription.push_failing { p.problem { "The webhook has failed since " time { (failing.since) } ": " (failing.reason) } }
+        @for pause in &subscription.paused { p.problem { "Delivery is paused: " (pause.reason) } }
+    }
+}
+
+fn settings(spec: &SubscriptionSpec) -> Markup {
+    let facts = [
+        ("Delivery", delivery(spec)),
+        (
+            "Ack deadline",
+            format::maybe(spec.ack_deadline_seconds, |seconds| format!("{seconds} s")),
+        ),
+        ("Max deliveries", format::limit(spec.max_deliveries.map(|max| format::count(max.into())))),
+        ("Retry backoff", format::maybe(spec.retry.as_ref(), format::backoff)),
+        ("Ordered by key", format::yes_or_no(spec.ordered_by_key)),
+    ];
+    let dead_letter = spec.dead_letter.as_deref().map(|queue| queue.trim_start_matches("queue/"));
+    let filter = html! {
+        @if spec.filter.is_empty() { "none" }
+        @for (name, condition) in &spec.filter {
+            span.attribute {
+                @match condition {
+                    Condition::Equals(value) => { (name) " = " (value) }
+                    Condition::Prefix { prefix } => { (name) " starts with " (prefix) }
+                }
+            }
+            " "
+        }
+    };
+    html! {
+        dl {
+            @for (name, value) in &facts { (format::fact(name, &html! { (value) })) }
+            (format::fact("Dead-letter queue", &html! { @if let Some(queue) = dead_letter { a href=(paths::queue(queue)) { (queue) } } @else { "none" } }))
+            (format::fact("Filter", &filter))
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The list of keys.
+
+use api::problem::Code;
+use api::replica::{Item, Page};
+use axum::response::Response;
+use chassis::extract::Query;
+use chassis::problem::Problem;
+use http::{StatusCode, Uri};
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::value::{self, Value};
+use super::{PATH, SERVICE, StoreKey, forms, ttl_seconds};
+use crate::ui::context::PageContext;
+use crate::ui::format;
+use crate::ui::notation::{self, escaped, link};
+use crate::ui::page::{Flash, live, outside_prefixes, render_page};
+use crate::ui::pager::PAGE_ROWS;
+
+/// Number of a collection's elements that the list shows.
+const PREVIEWED_ELEMENTS: usize = 3;
+
+#[derive(Debug, Default, Deserialize)]
+pub(in crate::ui) struct StartQuery {
+    /// The cursor from the previous page.
+    #[serde(default)]
+    start: String,
+}
+
+pub(in crate::ui) async fn page(
+    context: PageContext,
+    uri: Uri,
+    flash: Flash,
+    Query(StartQuery { start }): Query<StartQuery>,
+) -> Result<Response, Problem> {
+    let prefix = StoreKey::of_query(&uri, "prefix")?;
+    let request = format!("/v1/kv?limit={PAGE_ROWS}&prefix={}", prefix.url_encoded());
+    let keys = context.get::<Page>(SERVICE, &link(&request, &[("start", &start)])).await;
+    let content = match &keys {
+        Ok(keys) => {
+            let table = table(keys, prefix.database, context.dashboard.clock.unix_ms());
+            let links = page_links(&prefix, &start, keys.next.as_deref());
+            live("keys", "Keys in byte order", &html! { (table) (links) })
+        }
+        Err(problem) if problem.code() == Code::Forbidden => {
+            outside_prefixes(problem, &context.caller)
+        }
+        Err(problem) => return Err(problem.details().clone().into()),
+    };
+    let main = html! {
+        h1 { "Replica keys" }
+        form.row method="get" {
+            label { "Key prefix" input name="prefix" value=(escaped(&prefix.name)) autocomplete="off"; }
+            label {
+                "Redis database"
+                select name="db" { @for number in 0..redis::DATABASES { option selected[number == prefix.database] { (number) } } }
+            }
+            button { "Filter" }
+        }
+        (content)
+        h2 { "Set a key" }
+        (forms::set_form(prefix.database))
+    };
+    let mut response = render_page("Replica keys", &flash, &main);
+    if keys.is_err() {
+        *response.status_mut() = StatusCode::FORBIDDEN;
+    }
+    Ok(response)
+}
+
+fn page_links(prefix: &StoreKey, start: &str, next: Option<&str>) -> Markup {
+    let first =
+        link(PATH, &[("prefix", &escaped(&prefix.name)), ("db", &prefix.database_parameter())]);
+    html! {
+        nav.pager aria-label="Pagination" {
+            @if !start.is_empty() { a href=(first) { "First page" } }
+            @if let Some(next) = next { a href=(link(&first, &[("start", next)])) { "Next page" } }
+        }
+    }
+}
+
+fn table(keys: &Page, database: u8, now_ms: u64) -> Markup {
+    if keys.items.is_empty() {
+        return html! { p.quiet { "No matching keys." } };
+    }
+    html! {
+        table {
+            thead { tr { th { "Key" } th { "Value" } th { "Type" } th.number { "Size" } th.number { "TTL" } th { span.unseen { "Actions" } } } }
+            tbody { @for item in &keys.items { (row(item, database, now_ms)) } }
+        }
+    }
+}
+
+fn row(item: &Item, database: u8, now_ms: u64) -> Markup {
+    let key = StoreKey::of_item(database, item);
+    let value = Value::of(item);
+    let id = format!("value-{}", item.key);
+    html! {
+        tr data-testid="key" {
+            td.key { a href=(key.page()) { (notation::name(&key.name)) } }
+            td.wide {
+                @match &value {
+                    Value::String(bytes) => (format::expandable(&id, &value::text(bytes))),
+                    Value::Collection(collection) => {
+                        @let preview: Vec<_> = value::elements(collection).take(PREVIEWED_ELEMENTS).collect();
+                        (value::table(&id, collection, &preview))
+                        @if collection.elements().len() > PREVIEWED_ELEMENTS { a href=(key.page()) { "All " (value.size()) } }
+                    }
+                }
+            }
+            td.name { (value.type_name()) }
+            td.number { (value.size()) }
+            td.number { (format::ttl(ttl_seconds(item, now_ms))) }
+            td { (forms::delete_form(&key)) }
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! The topic pages: settings, partitions, consumers and messages.
+
+mod cursor;
+pub(super) mod list;
+mod onward;
+mod partition_reader;
+pub(super) mod publish;
+mod recent;
+pub(super) mod search;
+
+use api::broker::latest::SubscriptionList;
+use api::broker::{KeyHash, TopicView};
+use axum::response::Response;
+use chassis::extract::{Path, Query};
+use chassis::problem::Problem;
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use self::cursor::MessagePage;
+use self::partition_reader::PartitionReader;
+use self::search::SearchQuery;
+use super::clients::consumers::{self, ConsumedBy};
+use super::consumer_groups::{kafka, subscription};
+use super::context::PageContext;
+use super::history::Series;
+use super::page::{Flash, live, render_page};
+use super::{Dashboard, chart, format, paths};
+
+const SERVICE: &str = "broker";
+
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct TopicQuery {
+    /// See [`recent::read`].
+    #[serde(default)]
+    before: String,
+}
+
+/// The fields of an [`api::broker::TopicResponse`] that the page shows.
+#[derive(Deserialize)]
+struct TopicDetail {
+    #[serde(flatten)]
+    topic: TopicView,
+    pinned_bytes: Option<u64>,
+    key_hash: Option<KeyHash>,
+}
+
+pub(super) async fn detail(
+    context: PageContext,
+    Path(name): Path<String>,
+    flash: Flash,
+    Query(TopicQuery { before }): Query<TopicQuery>,
+) -> Result<Response, Problem> {
+    let broker = context.reader(SERVICE).await?;
+    let TopicDetail { topic, pinned_bytes, key_hash } =
+        broker.get(&paths::topic_api(&name)).await?;
+    let subscriptions = format!("{}/subscriptions", paths::topic_api(&name));
+    let reader = PartitionReader::new(&broker, &name, None);
+    let (groups, subscriptions, consumers, messages) = tokio::join!(
+        Box::pin(kafka::topic_section(&context, &name)),
+        Box::pin(broker.get::<SubscriptionList>(&subscriptions)),
+        Box::pin(consumers::section(&context, ConsumedBy::Topic(&name))),
+        Box::pin(recent::read(&reader, &topic.partition_stats, &before)),
+    );
+    let messages = match &messages {
+        Ok(MessagePage { messages, next }) => html! {
+            @if messages.is_empty() { p.quiet { "No messages in this range." } }
+            @else { (context.dashboard.topic_messages(&name, messages)) }
+            nav.pager aria-label="Messages" {
+                @if !before.is_empty() { a href={ (paths::topic(&name)) "#messages" } { "Newest" } }
+                @if let Some(older) = next { a href={ (paths::topic(&name)) "/messages?before=" (older) } { "Older" } }
+            }
+        },
+        Err(problem) => html! { p.problem { (problem.details().detail) } },
+    };
+    let series = context.dashboard.topic_series(&topic);
+    let subscriptions = match subscriptions {
+        Ok(list) => subscription::topic_table(&name, list.subscriptions),
+        Err(problem) => html! { p.problem { (problem.details().detail) } },
+    };
+    let main = html! {
+        h1 { "Topic " (topic.name) }
+        nav.tabs aria-label="Sections" {
+            a href="#settings" { "Settings" } a href="#partitions" { "Partitions" } a href="#subscriptions" { "Consumers" }
+            a href="#find" { "Messages" } a href="#publish" { "Publish" }
+        }
+        (live("settings", "Settings", &settings(&topic, key_hash)))
+        (live("partitions", "Partitions", &partitions(&topic, pinned_bytes, &series)))
+        (live("subscriptions", "Subscriptions", &subscriptions))
+        (groups)
+        (consumers)
+        h2 #find { "Find messages" }
+        (SearchQuery::default().form(&topic))
+        (live("messages", "Messages, newest first", &messages))
+        h2 #publish { "Publish" }
+        (publish::form(&topic))
+    };
+    Ok(render_page(&format!("Topics: {name}"), &flash, &main))
+}
+
+fn settings(topic: &TopicView, key_hash: Option<KeyHash>) -> Markup {
+    let size = |bytes| format!("{} ({} bytes)", format::bytes(bytes), format::count(bytes));
+    let facts = [
+        ("Partitions", topic.partitions.to_string()),
+        ("Replicas", topic.replicas.to_string()),
+        ("Retention time", format::limit(topic.retention.seconds.map(format::exact_seconds))),
+        ("Retention size per partition", format::limit(topic.retention.bytes.map(size))),
+        ("Compacted", format::yes_or_no(topic.compact_by_key)),
+        ("Key hash", if key_hash == Some(KeyHash::Murmur2) { "murmur2" } else { "fnv" }.to_owned()),
+        ("Created", topic.created_at.clone()),
+    ];
+    html! { dl { @for (name, value) in &facts { (format::fact(name, &html! { (value) })) } } }
+}
+
+fn partitions(topic: &TopicView, pinned_bytes: Option<u64>, series: &Series) -> Markup {
+    html! {
+        dl {
+            (format::fact("Messages", &html! { (format::count(topic.messages)) " (" (format::bytes(topic.bytes)) ")" (partitions_down(topic)) }))
+            (format::fact("Pinned in the log", &html! { (format::maybe(pinned_bytes, format::bytes)) }))
+            (format::fact("Oldest", &html! { (format::maybe(topic.oldest_age_seconds, format::seconds)) }))
+        }
+        table {
+            thead {
+                tr { th.number { "Partition" } th { "Leader" } th.number { "Term" } th { "Replicas" } th.number { "Earliest offset" } th.number { "Next offset" } th.number { "Messages" } th.number { "Size" } }
+            }
+            tbody {
+                @for partition in &topic.partition_stats {
+                    @let placement = topic.placement.iter().find(|group| group.partition == Some(partition.partition));
+                    tr {
+                        td.number { (partition.partition) }
+                        td { (placement.and_then(|placement| placement.leader.as_deref()).unwrap_or("–")) }
+                        td.number { (format::maybe(placement.and_then(|placement| placement.term), format::count)) }
+                        td { (placement.map(|placement| placement.replicas.join(", ")).unwrap_or_default()) }
+                        td.number { (partition.earliest) } td.number { (partition.next) }
+                        td.number { (format::count(partition.messages)) } td.number { (format::bytes(partition.bytes)) }
+                    }
+                }
+            }
+        }
+        (chart::over_time("Messages per second", &[("published", series.rates(0))]))
+    }
+}
+
+/// Marks the totals of a topic as incomplete if they omit partitions.
+fn partitions_down(topic: &TopicView) -> Markup {
+    let down = (topic.partitions as usize).saturating_sub(topic.partition_stats.len());
+    html! { @if down > 0 { " " span.bad { (down) " of " (topic.partitions) " partitions down" } } }
+}
+
+/// Sums the next offsets of all partitions. Offsets can be near 2^51, so the sum wraps at 2^52 to
+/// stay exact as an `f64`.
+pub(super) fn offset_sum(topics: &[TopicView]) -> u64 {
+    let partitions = topics.iter().flat_map(|topic| &topic.partition_stats);
+    partitions.map(|partition| partition.next).fold(0, u64::wrapping_add) % (1 << 52)
+}
+
+impl Dashboard {
+    /// Samples the total number of messages published to a topic.
+    fn topic_series(&self, topic: &TopicView) -> Series {
+        let next = offset_sum(std::slice::from_ref(topic));
+        // Partitions that are down are missing from the sum.
+        let name =
+            format!("topic/{}/{}/{}", topic.name, topic.created_at, topic.partition_stats.len());
+        self.history.record(&name, self.clock.now(), &[next as f64])
+    }
+}
