@@ -109,6 +109,15 @@ pub(crate) struct Details {
     pub(crate) consumers: Consumers,
 }
 
+impl Details {
+    /// A proxy's connection carries the requests of many clients, so it has no name and no user.
+    pub(crate) fn mark_as_proxy(&mut self) {
+        self.is_proxy = true;
+        self.name = Box::default();
+        self.user = Box::default();
+    }
+}
+
 /// Lists a connection until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Registration(Arc<Entry>);
@@ -175,6 +184,9 @@ impl Listing {
     ) -> Consumption {
         let key = self.0.as_ref().and_then(|entry| {
             let mut details = lock(&entry.details);
+            if identity.is_some_and(|identity| identity.forwarded_for.is_some()) {
+                details.mark_as_proxy();
+            }
             let Details { protocol, name, user, consumers, .. } = &mut *details;
             let own_identity = Identity { protocol, forwarded_for: None, name, user };
             let permits = &entry.connections.0.consumer_permits;

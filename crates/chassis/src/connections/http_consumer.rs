@@ -33,6 +33,10 @@ pub(crate) fn identify(request: &Request, has_tokens: bool) {
     }
     let user = request.extensions().get::<Caller>().and_then(Caller::name);
     if let Some(user) = user {
+        // A proxy's first request on the connection may have been its own health check.
+        if request.headers().contains_key(X_FORWARDED_FOR) {
+            lock(&entry.details).mark_as_proxy();
+        }
         listing.set_user(user);
     }
     if user.is_some() || !has_tokens {
@@ -48,10 +52,9 @@ fn describe(entry: &Entry, request: &Request) {
     if let Some(protocol) = entry.connections.protocol_of(request) {
         details.protocol = protocol;
     }
-    details.is_proxy = headers.contains_key(X_FORWARDED_FOR);
-    if !details.is_proxy
-        && let Some(name) = headers.get(USER_AGENT)
-    {
+    if headers.contains_key(X_FORWARDED_FOR) {
+        details.mark_as_proxy();
+    } else if let Some(name) = headers.get(USER_AGENT) {
         details.name = truncated(name.as_bytes()).into();
     }
 }

@@ -12,8 +12,10 @@ use super::{Dashboard, format, notation, paths};
 
 /// The attribute that marks a key as base64, because a Kafka producer has sent one that is not text.
 pub(super) const KEY_ENCODING: &str = "quartet.key-encoding";
+/// The attribute with a Kafka producer's own timestamp, in Unix milliseconds.
+const PRODUCER_TIMESTAMP: &str = "quartet.timestamp";
 /// The attributes that have a column of their own or are part of one.
-const HIDDEN_ATTRIBUTES: [&str; 3] = [TRACEPARENT, TRACESTATE, KEY_ENCODING];
+const HIDDEN_ATTRIBUTES: [&str; 4] = [TRACEPARENT, TRACESTATE, KEY_ENCODING, PRODUCER_TIMESTAMP];
 
 /// Returns the key of a message as its producer has sent it.
 pub(super) fn key_bytes(message: &Message) -> Option<Vec<u8>> {
@@ -36,7 +38,8 @@ impl Dashboard {
                         @let position = format!("{}:{}", message.partition, message.offset);
                         tr data-testid="message" {
                             td { (position) }
-                            td { time { (message.published_at) } }
+                            @let producer_time = message.attributes.get(PRODUCER_TIMESTAMP).map(|ms| format!("Producer's timestamp: {ms}"));
+                            td { time title=[producer_time] { (message.published_at) } }
                             td.label {
                                 @if let Some(key) = key_bytes(message) {
                                     a href=(paths::messages_with_key(topic, &key)) title="Find the messages with this key" { (notation::name(&key)) }

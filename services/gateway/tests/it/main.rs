@@ -53,6 +53,7 @@ mod tls;
 mod traces;
 mod typed_client;
 mod ui;
+mod ui_clients;
 mod ui_health;
 mod ui_pages;
 mod upgrades;

@@ -51,8 +51,11 @@ async fn list(
 ) -> Result<Json<Paged<ConsumerGroupList>>, Problem> {
     let mut names = Vec::new();
     let mut list = ConsumerGroupList::default();
-    for partition in broker.consumer_groups.partitions().await? {
-        for (name, _protocol_type) in broker.consumer_groups.list(&partition).await? {
+    let partitions = broker.consumer_groups.partitions().await?;
+    let reads =
+        partitions.iter().map(|partition| broker.consumer_groups.list(partition).boxed()).collect();
+    for listed in read_all(reads).await {
+        for (name, _protocol_type) in listed? {
             names.push(name);
         }
     }

@@ -96,7 +96,7 @@ fn table(rows: &[NodeRow<ClientConsumer>]) -> Markup {
             thead {
                 tr {
                     th { "Consumes" } th { "Protocol" } th { "Client address" } th { "Name" } th { "User" } th { "Node" }
-                    th.number { "Connections" } th.number { "Age" } th.number { "Last request" }
+                    th.number { "Connections" } th.number { "Age" } th.number { "Idle" }
                 }
             }
             tbody {
@@ -110,7 +110,7 @@ fn table(rows: &[NodeRow<ClientConsumer>]) -> Markup {
                         td.name { (node) }
                         td.number { (format::count(row.connections)) }
                         td.number { (format::age(row.age_seconds)) }
-                        td.number { @if row.idle_seconds < 1.0 { "now" } @else { (format::seconds(row.idle_seconds)) " ago" } }
+                        td.number { (format::age(row.idle_seconds)) }
                     }
                 }
             }
