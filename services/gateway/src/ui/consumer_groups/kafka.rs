@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::broker::{CONSUMER_GROUPS, ConsumerGroup, GroupMember, GroupOffset};
+use api::problem::Code;
 use axum::response::Response;
 use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
@@ -78,6 +79,9 @@ pub(in crate::ui) async fn page(
     flash: Flash,
 ) -> Result<Response, Problem> {
     let name = notation::query_name(&uri, "group");
+    if name.is_empty() {
+        return Err(Problem::new(Code::InvalidRequest, "the query parameter `group` is missing"));
+    }
     let group: ConsumerGroup = context.get("broker", &api_path(&name)).await?;
     let row = row(&group);
     let summary = html! {
