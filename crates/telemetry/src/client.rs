@@ -10,8 +10,10 @@ use std::time::Instant;
 
 use http::Method;
 
+use crate::clock::now;
 use crate::method::known_method;
-use crate::metrics::{Family, Histogram, Registry, SECONDS, lock, now};
+use crate::metrics::{Family, Histogram, Registry, SECONDS};
+use crate::mutex::lock;
 use crate::trace::{self, TraceContext};
 
 const NAME: &str = "http_client_request_duration_seconds";

@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use opentelemetry::trace::TracerProvider as _;
-use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider};
+use opentelemetry_sdk::trace::SdkTracer;
 use tracing::Subscriber;
 use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::Layer;
 use tracing_subscriber::registry::LookupSpan;
 
-use crate::export::{self, SpanCounters};
+use crate::export::{self, Export, ExportHealth, SpanCounters};
 use crate::logs;
 use crate::metrics::Registry;
 use crate::settings::{InitError, Lookup, Plan, Settings};
-use crate::trace::Sampler;
 use crate::trace::bridge::{self, ApplicationTracer};
+use crate::trace::{self, Sampler};
 
 /// Time for exporting the last spans, so that a hanging collector cannot block the exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,7 +23,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub struct Telemetry {
     plan: Plan,
-    export: Option<(SdkTracerProvider, SpanCounters)>,
+    export: Option<Export>,
     /// Dropped last, which flushes the remaining log lines.
     logs: Option<WorkerGuard>,
 }
@@ -104,23 +104,21 @@ pub fn check(settings: &Settings, env: Lookup<'_>) -> Result<(), InitError> {
         crate::note!("quartet-{}: warning: {warning}", settings.service);
     }
     logs::check_level(&settings.log_level)?;
-    export::provider(&plan, &SpanCounters::new(&Registry::default())).map(drop)
+    Export::start(&plan, SpanCounters::new(&Registry::default())).map(drop)
 }
 
 impl Telemetry {
     /// Starts the exporter and applies the process-wide settings.
     fn new(settings: &Settings, registry: &Registry, env: Lookup<'_>) -> Result<Self, InitError> {
         let plan = Plan::new(settings, env)?;
-        let counters = SpanCounters::new(registry);
-        let provider = export::provider(&plan, &counters)?;
+        let export = Export::start(&plan, SpanCounters::new(registry))?;
         plan.propagators.install();
         plan.exemplars.install();
-        Ok(Self { plan, export: provider.map(|provider| (provider, counters)), logs: None })
+        Ok(Self { plan, export, logs: None })
     }
 
     fn tracer(&self) -> Option<(SdkTracer, Sampler)> {
-        let (provider, _) = self.export.as_ref()?;
-        Some((provider.tracer("quartet"), self.plan.sampler))
+        Some((self.export.as_ref()?.provider.tracer(export::SCOPE), self.plan.sampler))
     }
 
     fn log_warnings(&self) {
@@ -132,7 +130,22 @@ impl Telemetry {
     /// `tracing: OTLP http/protobuf -> http://… (sampler …)`, for the start-up banner.
     #[must_use]
     pub fn summary(&self) -> String {
-        self.plan.to_string()
+        let detail = if trace::is_compact() { ", compact" } else { "" };
+        format!("{}{detail}", self.plan)
+    }
+
+    /// Switches a service to the compact level of detail, with one span per request. Call it before
+    /// the first span starts.
+    pub fn use_compact_spans(&self) {
+        if let Some(export) = &self.export {
+            export.compact_output(&self.plan).install();
+        }
+    }
+
+    /// The state of the OTLP exporter, if there is one.
+    #[must_use]
+    pub fn export_health(&self) -> Option<ExportHealth> {
+        self.export.as_ref()?.health()
     }
 
     /// Returns true if an exporter is configured.
@@ -144,7 +157,7 @@ impl Telemetry {
     /// Flushes the remaining spans, for at most 3 seconds, and the log lines. It blocks, so call it
     /// outside the runtime or from a blocking thread.
     pub fn shutdown(self) {
-        let Some((provider, counters)) = self.export else { return };
+        let Some(Export { provider, counters, .. }) = self.export else { return };
         if let Err(error) = provider.shutdown_with_timeout(SHUTDOWN_TIMEOUT) {
             tracing::warn!(%error, "failed to flush spans at shutdown");
         }

@@ -13,7 +13,7 @@ use tracing::Dispatch;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 
-use crate::metrics::lock;
+use crate::mutex::lock;
 use crate::trace::{self, Ids, Sampler, SpanId, TraceContext, TraceId};
 
 /// A span that has ended, in plain types.
@@ -78,7 +78,8 @@ impl Recorder {
 impl SpanProcessor for Recorder {
     fn on_start(&self, _span: &mut Span, _cx: &opentelemetry::Context) {}
 
-    fn on_end(&self, mut span: SpanData) {
+    fn on_end(&self, span: SpanData) {
+        let Some(mut span) = trace::corrected(span) else { return };
         crate::export::describe_error(&mut span);
         lock(&self.spans).push(recorded(&span));
     }

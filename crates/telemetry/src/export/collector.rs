@@ -11,7 +11,9 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
 use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message as _;
 use rustls::ServerConfig;
@@ -30,6 +32,16 @@ pub(super) enum Reply {
     Reject,
     /// Neither reads the request nor responds.
     Hang,
+    /// A partial success that rejects this many spans.
+    RejectSpans(i64),
+    /// Status 200 with an HTML page, as the Jaeger UI responds to any path.
+    WebPage,
+    /// Status 302, as a login proxy responds.
+    Redirect,
+    /// Accepts a gRPC request, and responds to any other with 415.
+    OnlyGrpc,
+    /// Accepts an OTLP/HTTP request, and responds to any other with 404.
+    OnlyHttp,
 }
 
 /// A received export request.
@@ -107,26 +119,53 @@ async fn respond(
         let mut state = state.lock().unwrap();
         if state.replies.len() > 1 { state.replies.remove(0) } else { state.replies[0] }
     };
+    let is_grpc = request.headers()["content-type"] == "application/grpc";
+    if let Some(response) = foreign_response(reply, is_grpc) {
+        // A server that closes the connection early would race with its own response.
+        let _ = request.into_body().collect().await;
+        return Ok(response);
+    }
     let (http_status, grpc_status) = match reply {
-        Reply::Accept => (StatusCode::OK, 0_u16),
         Reply::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, 14),
         Reply::Reject => (StatusCode::BAD_REQUEST, 3),
         Reply::Hang => std::future::pending().await,
+        _ => (StatusCode::OK, 0_u16),
     };
     let (parts, body) = request.into_parts();
     let message = decode(&parts.headers, &body.collect().await.unwrap().to_bytes());
-    let is_grpc = parts.headers["content-type"] == "application/grpc";
     let target = parts.uri.path_and_query().unwrap().to_string();
     state.lock().unwrap().exports.push(Export { target, headers: parts.headers, message });
+    let mut confirmation = ExportTraceServiceResponse::default();
+    if let Reply::RejectSpans(rejected_spans) = reply {
+        let error_message = "over quota".to_owned();
+        confirmation.partial_success =
+            Some(ExportTracePartialSuccess { rejected_spans, error_message });
+    }
+    let message = confirmation.encode_to_vec();
     let response = Response::builder();
     if !is_grpc {
-        return Ok(response.status(http_status).body(Full::default().boxed()).unwrap());
+        let response =
+            response.status(http_status).header("content-type", "application/x-protobuf");
+        return Ok(response.body(Full::from(message).boxed()).unwrap());
     }
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", grpc_status.into());
-    let empty_message = Full::new(Bytes::from_static(&[0; 5]));
-    let body = empty_message.with_trailers(std::future::ready(Some(Ok(trailers)))).boxed();
+    let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+    let body = Full::from(frame).with_trailers(std::future::ready(Some(Ok(trailers)))).boxed();
     Ok(response.header("content-type", "application/grpc").body(body).unwrap())
+}
+
+/// The response of a server that does not take the request for an export.
+fn foreign_response(reply: Reply, is_grpc: bool) -> Option<Response<BoxBody<Bytes, Infallible>>> {
+    let response = Response::builder();
+    let (response, body) = match reply {
+        Reply::WebPage => (response.header("content-type", "text/html"), "<!doctype html>"),
+        Reply::Redirect => (response.status(StatusCode::FOUND).header("location", "/login"), ""),
+        Reply::OnlyGrpc if !is_grpc => (response.status(StatusCode::UNSUPPORTED_MEDIA_TYPE), ""),
+        Reply::OnlyHttp if is_grpc => (response.status(StatusCode::NOT_FOUND), ""),
+        _ => return None,
+    };
+    Some(response.body(Full::from(body).boxed()).unwrap())
 }
 
 fn decode(headers: &HeaderMap, body: &[u8]) -> ExportTraceServiceRequest {

@@ -1,23 +1,72 @@
 //! Corrections to an ended span that neither the SDK nor `tracing-opentelemetry` makes.
 
+use opentelemetry::Value;
 use opentelemetry::trace::{Event, Status};
-use opentelemetry::{Array, StringValue, Value};
-use opentelemetry_sdk::trace::SpanData;
+use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue, any_value};
+use opentelemetry_proto::tonic::trace::v1::Span;
+use opentelemetry_sdk::trace::{SpanData, SpanLimits};
 
-/// Shortens the text attributes of a span and of its events to `max_chars` characters.
-pub(super) fn truncate_values(span: &mut SpanData, max_chars: usize) {
-    let truncate = |text: &mut StringValue| {
-        if let Some((end, _)) = text.as_str().char_indices().nth(max_chars) {
-            *text = text.as_str()[..end].to_owned().into();
+use crate::settings::Plan;
+
+/// The configured limits on attributes. The SDK does not limit the length of a value, and a span of
+/// the compact level does not pass through the SDK.
+#[derive(Debug)]
+pub(super) struct AttributeLimits {
+    per_span: usize,
+    per_event: usize,
+    max_chars: Option<usize>,
+}
+
+impl AttributeLimits {
+    /// Returns `None` if no limit is below its default.
+    pub(super) fn of(plan: &Plan) -> Option<Self> {
+        let defaults = SpanLimits::default();
+        let per_span = plan.span_limits.max_attributes_per_span;
+        let per_event = plan.span_limits.max_attributes_per_event;
+        let max_chars = plan.max_value_chars;
+        let is_lower = per_span < defaults.max_attributes_per_span
+            || per_event < defaults.max_attributes_per_event
+            || max_chars.is_some();
+        is_lower.then_some(Self {
+            per_span: per_span as usize,
+            per_event: per_event as usize,
+            max_chars,
+        })
+    }
+
+    pub(super) fn apply(&self, span: &mut Span) {
+        span.dropped_attributes_count += self.limit(&mut span.attributes, self.per_span);
+        for event in &mut span.events {
+            event.dropped_attributes_count += self.limit(&mut event.attributes, self.per_event);
         }
-    };
-    let of_events = span.events.events.iter_mut().flat_map(|event| &mut event.attributes);
-    for attribute in span.attributes.iter_mut().chain(of_events) {
-        match &mut attribute.value {
-            Value::String(text) => truncate(text),
-            Value::Array(Array::String(texts)) => texts.iter_mut().for_each(truncate),
-            _ => (),
+    }
+
+    /// Returns the number of attributes that it has dropped.
+    fn limit(&self, attributes: &mut Vec<KeyValue>, max_count: usize) -> u32 {
+        let dropped = attributes.len().saturating_sub(max_count);
+        attributes.truncate(max_count);
+        if let Some(max_chars) = self.max_chars {
+            for value in attributes.iter_mut().filter_map(|attribute| attribute.value.as_mut()) {
+                truncate(value, max_chars);
+            }
         }
+        dropped as u32
+    }
+}
+
+fn truncate(value: &mut AnyValue, max_chars: usize) {
+    match &mut value.value {
+        Some(any_value::Value::StringValue(text)) => {
+            if let Some((end, _)) = text.char_indices().nth(max_chars) {
+                text.truncate(end);
+            }
+        }
+        Some(any_value::Value::ArrayValue(array)) => {
+            for element in &mut array.values {
+                truncate(element, max_chars);
+            }
+        }
+        _ => (),
     }
 }
 

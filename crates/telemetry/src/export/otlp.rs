@@ -1,162 +1,238 @@
-//! The OTLP exporter over gRPC or HTTP, with a deadline for each export.
-//!
-//! `opentelemetry-otlp` encodes and compresses a batch, and retries transient failures with exponential
-//! backoff. This module supplies its connections, because the library reads no certificate variables.
+//! The OTLP exporter: retries, the deadline of an export, and the diagnosis of a failure.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use opentelemetry_otlp::{
-    Compression, Protocol, SpanExporter, WithExportConfig as _, WithHttpConfig as _,
-    WithTonicConfig as _,
-};
+use bytes::{Bytes, BytesMut};
+use opentelemetry_otlp::Protocol;
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
-use opentelemetry_sdk::trace::{SpanData, SpanExporter as _};
-use tokio::runtime::{Builder, Handle, Runtime};
-use tonic::metadata::MetadataMap;
-use tonic::transport::Endpoint;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::BoxError;
-use super::http_client::OtlpHttpClient;
+use super::failure::{Cause, Failure, Outcome, Retry};
+use super::grpc::GrpcTransport;
+use super::http::HttpTransport;
+use super::request::RequestTemplate;
 use super::tls::TlsSettings;
+use crate::mutex::lock;
 use crate::settings::OtlpConfig;
 
-/// An export on a gRPC connection that has been unresponsive for this long triggers a ping. Without it,
-/// a connection to a vanished host would be reused until TCP gives up.
-const GRPC_PING_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_RETRIES: u32 = 3;
+/// The delay before the first retry, which doubles with each retry, and the largest jitter.
+const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Sends batches to the collector and logs when exports start or stop failing.
+/// Time limit for the request of [`ExportHealth::test`].
+const TEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Minimum time between two tests, which any client can request.
+const TEST_INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for the request that tries the other protocol.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Maximum number of characters that the log quotes from a collector's message.
+const MAX_MESSAGE_CHARS: usize = 256;
+
+#[derive(Debug)]
+enum Transport {
+    Http(HttpTransport),
+    Grpc(GrpcTransport),
+}
+
+impl Transport {
+    fn new(config: &OtlpConfig) -> Result<Self, BoxError> {
+        let tls = config.endpoint.is_tls().then(|| TlsSettings::load(&config.tls)).transpose()?;
+        Ok(if config.protocol == Protocol::Grpc {
+            Self::Grpc(GrpcTransport::new(config, tls)?)
+        } else {
+            Self::Http(HttpTransport::new(config, tls)?)
+        })
+    }
+
+    /// Sends an encoded `ExportTraceServiceRequest` once.
+    async fn send(&self, request: Bytes) -> Outcome {
+        match self {
+            Self::Http(transport) => transport.send(request).await,
+            Self::Grpc(transport) => transport.send(request).await,
+        }
+    }
+}
+
+/// The latest failure, until an export succeeds.
+#[derive(Debug)]
+struct Problem {
+    cause: Cause,
+    remedy: String,
+}
+
+/// Sends batches to the collector, and logs when exports start or stop failing.
 #[derive(Debug)]
 pub(super) struct OtlpExporter {
-    inner: SpanExporter,
-    /// The client of an OTLP/HTTP exporter, which knows the cause of a network error.
-    http: Option<Arc<OtlpHttpClient>>,
     config: OtlpConfig,
-    failing: AtomicBool,
-    runtime: IoRuntime,
+    template: RequestTemplate,
+    transport: Transport,
+    /// The other OTLP protocol at the same address. It is created for the first diagnosis.
+    other_transport: OnceLock<Option<Transport>>,
+    problem: Mutex<Option<Problem>>,
+    has_logged_warning: AtomicBool,
+    last_test: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl OtlpExporter {
-    pub(super) fn new(config: &OtlpConfig) -> Result<Self, BoxError> {
-        let runtime = IoRuntime::new()?;
-        let handle = runtime.handle.clone();
-        let _context = handle.enter();
-        let tls = config.endpoint.is_tls().then(|| TlsSettings::load(&config.tls)).transpose()?;
-        let (inner, http) = if config.protocol == Protocol::Grpc {
-            (grpc_exporter(config, tls)?, None)
-        } else {
-            let client = Arc::new(OtlpHttpClient::new(config, tls)?);
-            (http_exporter(config, Arc::clone(&client))?, Some(client))
-        };
-        Ok(Self { inner, http, config: config.clone(), failing: false.into(), runtime })
+    /// Call it within the runtime that drives the connections.
+    pub(super) fn new(config: &OtlpConfig, resource: &Resource) -> Result<Self, BoxError> {
+        Ok(Self {
+            config: config.clone(),
+            template: RequestTemplate::new(resource),
+            transport: Transport::new(config)?,
+            other_transport: OnceLock::new(),
+            problem: Mutex::default(),
+            has_logged_warning: false.into(),
+            last_test: tokio::sync::Mutex::default(),
+        })
     }
 
-    /// Exports one request, with retries. It blocks for at most the configured timeout.
-    pub(super) fn send(&self, spans: Vec<SpanData>) -> OTelSdkResult {
-        let timeout = self.config.timeout;
-        let export = async { tokio::time::timeout(timeout, self.inner.export(spans)).await };
-        let result = self.runtime.handle.block_on(export);
-        let result = result.unwrap_or(Err(OTelSdkError::Timeout(timeout)));
-        let url = &self.config.endpoint;
-        let was_failing = self.failing.swap(result.is_err(), Ordering::Relaxed);
-        let network_error = self.http.as_ref().and_then(|client| client.take_error());
-        match &result {
-            Ok(()) if was_failing => tracing::info!(%url, "trace export recovered"),
-            Err(error) if !was_failing => tracing::warn!(
-                %url,
-                error = network_error.unwrap_or_else(|| error.to_string()),
-                hint = hint(&self.config),
+    /// Exports `count` encoded spans, with retries. Returns the number of spans that were lost.
+    pub(super) async fn send(&self, spans: &[u8], count: u64, buffer: &mut BytesMut) -> u64 {
+        let request = self.template.build(spans, buffer);
+        match self.send_with_retries(request).await {
+            Ok(confirmation) => self.note_confirmation(confirmation, count),
+            Err(failure) => {
+                self.note_failure(self.diagnose(failure).await);
+                count
+            }
+        }
+    }
+
+    async fn send_with_retries(&self, request: Bytes) -> Outcome {
+        let limit = self.config.timeout;
+        let deadline = Instant::now() + limit;
+        let mut retries = 0;
+        loop {
+            let failure = match timeout_at(deadline, self.transport.send(request.clone())).await {
+                Ok(Ok(confirmation)) => return Ok(confirmation),
+                Ok(Err(failure)) => failure,
+                Err(_elapsed) => return Err(Failure::permanent(Cause::Timeout(limit))),
+            };
+            let Retry::After(requested) = failure.retry else { return Err(failure) };
+            let backoff =
+                FIRST_BACKOFF * 2_u32.pow(retries) + FIRST_BACKOFF.mul_f64(rand::random());
+            let delay = backoff.max(requested);
+            if retries == MAX_RETRIES || delay >= deadline.duration_since(Instant::now()) {
+                return Err(failure);
+            }
+            retries += 1;
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    /// Sends a request without spans, and updates the problem with its outcome.
+    async fn test(&self) {
+        let mut last_test = self.last_test.lock().await;
+        if last_test.is_some_and(|time| time.elapsed() < TEST_INTERVAL) {
+            return;
+        }
+        let limit = TEST_TIMEOUT.min(self.config.timeout);
+        match timeout(limit, self.transport.send(self.empty_request())).await {
+            Ok(Ok(_)) => self.clear_problem_if(|cause| !cause.depends_on_spans()),
+            Ok(Err(failure)) => self.note_failure(self.diagnose(failure).await),
+            Err(_elapsed) => self.note_failure(Failure::permanent(Cause::Timeout(limit))),
+        }
+        *last_test = Some(Instant::now());
+    }
+
+    fn empty_request(&self) -> Bytes {
+        self.template.build(&[], &mut BytesMut::new())
+    }
+
+    /// Finds out what a port serves that does not speak the configured protocol.
+    async fn diagnose(&self, failure: Failure) -> Failure {
+        if !failure.cause.suggests_other_protocol() {
+            return failure;
+        }
+        let create = || Transport::new(&self.config.with_other_protocol()?).ok();
+        let Some(other) = self.other_transport.get_or_init(create) else { return failure };
+        match timeout(DIAGNOSIS_TIMEOUT, other.send(self.empty_request())).await {
+            Ok(Ok(_)) => Failure::permanent(Cause::OtherProtocol),
+            Ok(Err(html @ Failure { cause: Cause::Html, .. })) => html,
+            Ok(Err(_)) | Err(_) => failure,
+        }
+    }
+
+    /// Returns the number of the `count` spans that the collector has rejected.
+    fn note_confirmation(&self, confirmation: ExportTracePartialSuccess, count: u64) -> u64 {
+        let rejected = u64::try_from(confirmation.rejected_spans).unwrap_or_default().min(count);
+        let message = confirmation.error_message;
+        if rejected > 0 {
+            self.note_failure(Failure { message, ..Failure::permanent(Cause::Rejected(rejected)) });
+            return rejected;
+        }
+        self.clear_problem_if(|_| true);
+        // A message without rejected spans is a warning, which the collector may send every time.
+        if !message.is_empty() && !self.has_logged_warning.swap(true, Ordering::Relaxed) {
+            let url = &self.config.endpoint;
+            let collector_message = quote(&message);
+            tracing::warn!(%url, collector_message, "trace collector sent a warning");
+        }
+        0
+    }
+
+    /// Logs the first failure, and each later one that needs another remedy.
+    fn note_failure(&self, Failure { cause, message, .. }: Failure) {
+        let remedy = cause.remedy(&self.config);
+        let mut problem = lock(&self.problem);
+        if problem.as_ref().is_none_or(|known| known.remedy != remedy) {
+            tracing::warn!(
+                url = %self.config.endpoint,
+                error = %cause,
+                collector_message = (!message.is_empty()).then(|| quote(&message)),
+                hint = remedy,
                 "trace export failed; further failures are counted in telemetry_spans_dropped_total"
-            ),
-            _ => (),
+            );
         }
-        result
+        *problem = Some(Problem { cause, remedy });
     }
 
-    pub(super) fn set_resource(&mut self, resource: &Resource) {
-        self.inner.set_resource(resource);
-    }
-}
-
-fn http_exporter(
-    config: &OtlpConfig,
-    client: Arc<OtlpHttpClient>,
-) -> Result<SpanExporter, BoxError> {
-    let mut builder = SpanExporter::builder()
-        .with_http()
-        .with_shared_http_client(client)
-        .with_protocol(config.protocol)
-        // The library may log this URL. The client has the complete one.
-        .with_endpoint(config.endpoint.address())
-        .with_timeout(config.timeout);
-    if config.gzip {
-        builder = builder.with_compression(Compression::Gzip);
-    }
-    Ok(builder.build()?)
-}
-
-fn grpc_exporter(config: &OtlpConfig, tls: Option<TlsSettings>) -> Result<SpanExporter, BoxError> {
-    let mut endpoint = Endpoint::from_shared(config.endpoint.address())?
-        .connect_timeout(config.timeout)
-        .http2_keep_alive_interval(GRPC_PING_INTERVAL)
-        // Requests that timed out stay in this buffer until a pending connection attempt ends.
-        .buffer_size(1);
-    if let Some(tls) = tls {
-        endpoint = tls.apply_to_grpc(endpoint, config.timeout)?;
-    }
-    let mut builder = SpanExporter::builder()
-        .with_tonic()
-        .with_channel(endpoint.connect_lazy())
-        .with_metadata(MetadataMap::from_headers(config.headers.clone()))
-        .with_timeout(config.timeout);
-    if config.gzip {
-        builder = builder.with_compression(Compression::Gzip);
-    }
-    Ok(builder.build()?)
-}
-
-/// The most likely remedy for a failed export.
-pub(super) fn hint(config: &OtlpConfig) -> &'static str {
-    let url = config.endpoint.url();
-    match (config.protocol == Protocol::Grpc, url.port()) {
-        (true, Some(4318)) => "4318 is the OTLP/HTTP port; use the OTLP/gRPC port, 4317",
-        (false, Some(4317)) => {
-            "4317 is the OTLP/gRPC port; use port 4318, or set the OTLP protocol to grpc"
+    fn clear_problem_if(&self, is_solved: impl FnOnce(&Cause) -> bool) {
+        let solved = lock(&self.problem).take_if(|problem| is_solved(&problem.cause));
+        if solved.is_some() {
+            tracing::info!(url = %self.config.endpoint, "trace export recovered");
         }
-        (false, _) if !url.path().ends_with("/v1/traces") => {
-            "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT is used verbatim and usually ends in /v1/traces"
-        }
-        _ if config.endpoint.is_tls() => {
-            "check that an OTLP collector serves TLS at this address; use http:// for plaintext, \
-             or OTEL_EXPORTER_OTLP_CERTIFICATE for a private CA"
-        }
-        _ => "check that an OTLP collector is running at this address",
     }
 }
 
-/// A runtime with one thread that drives the connections to the collector, also between exports. It is
-/// separate from the service's runtime, which stops before the last spans are sent.
-#[derive(Debug)]
-struct IoRuntime {
-    handle: Handle,
-    runtime: Option<Runtime>,
+fn quote(message: &str) -> String {
+    message.chars().take(MAX_MESSAGE_CHARS).collect()
 }
 
-impl IoRuntime {
-    fn new() -> std::io::Result<Self> {
-        let mut builder = Builder::new_multi_thread();
-        let runtime = builder.worker_threads(1).thread_name("otlp-io").enable_all().build()?;
-        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
+/// The state of a process's OTLP exporter.
+#[derive(Clone, Debug)]
+pub struct ExportHealth {
+    exporter: Arc<OtlpExporter>,
+    runtime: Handle,
+}
+
+impl ExportHealth {
+    pub(super) const fn new(exporter: Arc<OtlpExporter>, runtime: Handle) -> Self {
+        Self { exporter, runtime }
     }
-}
 
-impl Drop for IoRuntime {
-    /// Does not wait for a DNS lookup, which cannot be cancelled and would delay shutdown.
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
+    /// Describes why the latest export or test failed, as `PROBLEM; REMEDY`. The remedy has no
+    /// semicolon, and neither part has a credential.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        let problem = lock(&self.exporter.problem);
+        let Problem { cause, remedy } = problem.as_ref()?;
+        let url = &self.exporter.config.endpoint;
+        Some(format!("cannot export spans to {url}: {cause}; {remedy}"))
+    }
+
+    /// Sends the collector a request without spans, so that [`Self::problem`] is current. It takes at
+    /// most 4 seconds, and sends nothing if the previous test ended less than a second ago.
+    pub async fn test(&self) {
+        let exporter = Arc::clone(&self.exporter);
+        // The task fails only if the exporter has stopped.
+        let _ = self.runtime.spawn(async move { exporter.test().await }).await;
     }
 }

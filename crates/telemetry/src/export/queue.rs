@@ -1,25 +1,24 @@
-//! The export queue: the SDK's batch processor, with a limit in bytes and with counters.
-//!
-//! The SDK limits only the number of queued spans and does not report how many it drops. [`Queue`]
-//! therefore admits spans before the SDK sees them, and [`Drain`] releases their capacity.
+//! The export queue: batches of encoded spans, limited in spans and in bytes, and the task that sends them.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
 
-use opentelemetry::trace::{Event, Link, SpanContext, Status};
-use opentelemetry::{Array, KeyValue, StringValue, Value};
+use bytes::BytesMut;
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::error::OTelSdkResult;
-use opentelemetry_sdk::trace::{
-    BatchConfigBuilder, BatchSpanProcessor, SpanData, SpanExporter, SpanProcessor as _,
-};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
-use super::otlp::OtlpExporter;
+use super::BoxError;
+use super::otlp::{ExportHealth, OtlpExporter};
+use super::request::append_span;
 use crate::metrics::{Counter, Registry};
-use crate::settings::{Batching, MAX_QUEUE_BYTES};
+use crate::mutex::lock;
+use crate::settings::{Batching, MAX_QUEUE_BYTES, OtlpConfig};
 
-/// A larger batch is split, because gRPC servers reject messages above 4 MiB by default.
-const MAX_REQUEST_BYTES: usize = 3 * 1024 * 1024;
+/// A batch ends before this size, because gRPC servers reject messages above 4 MiB by default.
+const MAX_BATCH_BYTES: usize = 3 * 1024 * 1024;
 
 /// Counts exported and dropped spans.
 #[derive(Clone, Debug)]
@@ -49,131 +48,183 @@ impl SpanCounters {
     }
 }
 
-/// The used capacity of the queue.
+/// The spans of one export request.
 #[derive(Debug, Default)]
-struct Usage {
-    /// Spans that the exporter has not taken yet.
-    spans: AtomicUsize,
-    /// The memory of those spans and of the batch that is being exported.
-    bytes: AtomicUsize,
+struct Batch {
+    encoded: Vec<u8>,
+    spans: usize,
 }
 
-/// The sending side of the queue.
+#[derive(Debug, Default)]
+struct State {
+    open: Batch,
+    sealed: VecDeque<Batch>,
+    /// The buffer of the last exported batch. Reusing it saves a page fault for every few spans.
+    spare: Vec<u8>,
+    /// Spans that the exporter has not taken yet.
+    spans: usize,
+    /// The size of those spans and of the batch that is being exported.
+    bytes: usize,
+    sealed_batches: u64,
+    finished_batches: u64,
+}
+
+impl State {
+    /// Passes the open batch to the exporter. Returns false if it is empty.
+    fn seal(&mut self) -> bool {
+        if self.open.spans == 0 {
+            return false;
+        }
+        let next = Batch { encoded: std::mem::take(&mut self.spare), spans: 0 };
+        let batch = std::mem::replace(&mut self.open, next);
+        self.sealed.push_back(batch);
+        self.sealed_batches += 1;
+        true
+    }
+}
+
+#[derive(Debug)]
+struct Shared {
+    state: Mutex<State>,
+    batching: Batching,
+    counters: SpanCounters,
+    batch_sealed: Notify,
+    batch_finished: Condvar,
+}
+
+/// The sending side of the queue. Dropping it stops the exporter.
 #[derive(Debug)]
 pub(super) struct Queue {
-    pub(super) batcher: BatchSpanProcessor,
-    max_spans: usize,
-    usage: Arc<Usage>,
-    queue_full: Counter,
+    shared: Arc<Shared>,
+    exporter: Arc<OtlpExporter>,
+    runtime: IoRuntime,
 }
 
 impl Queue {
-    pub(super) fn new(exporter: OtlpExporter, batching: Batching, counters: &SpanCounters) -> Self {
-        let usage = Arc::<Usage>::default();
-        let drain = Drain { exporter, usage: Arc::clone(&usage), counters: counters.clone() };
-        let config = BatchConfigBuilder::default()
-            .with_max_queue_size(batching.queue_spans)
-            .with_max_export_batch_size(batching.batch_spans)
-            .with_scheduled_delay(batching.delay)
-            .build();
-        let batcher = BatchSpanProcessor::new(drain, config);
-        let queue_full = counters.queue_full.clone();
-        Self { batcher, max_spans: batching.queue_spans, usage, queue_full }
+    pub(super) fn start(
+        config: &OtlpConfig,
+        resource: &Resource,
+        counters: SpanCounters,
+    ) -> Result<Self, BoxError> {
+        let runtime = IoRuntime::new()?;
+        let exporter = {
+            let _context = runtime.handle.enter();
+            Arc::new(OtlpExporter::new(config, resource)?)
+        };
+        let shared = Arc::new(Shared {
+            state: Mutex::default(),
+            batching: config.batching,
+            counters,
+            batch_sealed: Notify::new(),
+            batch_finished: Condvar::new(),
+        });
+        runtime.handle.spawn(Arc::clone(&shared).drain(Arc::clone(&exporter)));
+        Ok(Self { shared, exporter, runtime })
     }
 
-    /// Queues the span, or drops and counts it if the queue is full.
-    pub(super) fn push(&self, span: SpanData) {
-        let size = span_bytes(&span);
-        let spans = self.usage.spans.fetch_add(1, Ordering::Relaxed) + 1;
-        let bytes = self.usage.bytes.fetch_add(size, Ordering::Relaxed) + size;
-        if spans > self.max_spans || bytes > MAX_QUEUE_BYTES {
-            self.usage.spans.fetch_sub(1, Ordering::Relaxed);
-            self.usage.bytes.fetch_sub(size, Ordering::Relaxed);
-            self.queue_full.inc();
-            return;
+    pub(super) fn health(&self) -> ExportHealth {
+        ExportHealth::new(Arc::clone(&self.exporter), self.runtime.handle.clone())
+    }
+
+    /// Queues an encoded span, or drops and counts it if the queue is full.
+    pub(super) fn push(&self, span: &[u8]) {
+        let Shared { state, batching, counters, batch_sealed, .. } = &*self.shared;
+        let mut state = lock(state);
+        if state.spans >= batching.queue_spans || state.bytes + span.len() > MAX_QUEUE_BYTES {
+            return counters.queue_full.inc();
         }
-        self.batcher.on_end(span);
+        let mut has_sealed = false;
+        if state.open.encoded.len() + span.len() > MAX_BATCH_BYTES {
+            has_sealed = state.seal();
+        }
+        state.bytes += append_span(&mut state.open.encoded, span);
+        state.open.spans += 1;
+        state.spans += 1;
+        if state.open.spans >= batching.batch_spans {
+            has_sealed = state.seal();
+        }
+        drop(state);
+        if has_sealed {
+            batch_sealed.notify_one();
+        }
+    }
+
+    /// Blocks until the export of the queued spans has succeeded or failed. Returns false on a timeout.
+    pub(super) fn flush(&self, timeout: Duration) -> bool {
+        let mut state = lock(&self.shared.state);
+        state.seal();
+        self.shared.batch_sealed.notify_one();
+        let last = state.sealed_batches;
+        let is_pending = |state: &mut State| state.finished_batches < last;
+        let waited = self.shared.batch_finished.wait_timeout_while(state, timeout, is_pending);
+        let (_state, result) = waited.unwrap_or_else(PoisonError::into_inner);
+        !result.timed_out()
     }
 }
 
-/// The receiving side of the queue. It runs on the batch processor's thread and blocks it.
-#[derive(Debug)]
-struct Drain {
-    exporter: OtlpExporter,
-    usage: Arc<Usage>,
-    counters: SpanCounters,
-}
-
-impl SpanExporter for Drain {
-    async fn export(&self, mut batch: Vec<SpanData>) -> OTelSdkResult {
-        self.usage.spans.fetch_sub(batch.len(), Ordering::Relaxed);
-        let mut outcome = Ok(());
-        while !batch.is_empty() {
-            let (len, bytes) = next_request(&batch);
-            let rest = batch.split_off(len);
-            match self.exporter.send(std::mem::replace(&mut batch, rest)) {
-                Ok(()) => self.counters.exported.add(len as u64),
-                Err(error) => {
-                    self.counters.export_failed.add(len as u64);
-                    outcome = Err(error);
+impl Shared {
+    /// Sends each batch when it is full, and an incomplete one at the configured interval.
+    async fn drain(self: Arc<Self>, exporter: Arc<OtlpExporter>) {
+        let mut request_buffer = BytesMut::new();
+        let mut next_tick = Instant::now() + self.batching.delay;
+        loop {
+            if let Some(batch) = self.take_batch() {
+                let lost = exporter.send(&batch.encoded, batch.spans as u64, &mut request_buffer);
+                let lost = lost.await;
+                self.finish_batch(batch, lost);
+            } else if timeout_at(next_tick, self.batch_sealed.notified()).await.is_err() {
+                next_tick = Instant::now() + self.batching.delay;
+                let mut state = lock(&self.state);
+                if !state.seal() {
+                    // An idle process keeps no buffers.
+                    state.open = Batch::default();
+                    state.spare = Vec::new();
+                    request_buffer = BytesMut::new();
                 }
             }
-            self.usage.bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
-        outcome
     }
 
-    fn set_resource(&mut self, resource: &Resource) {
-        self.exporter.set_resource(resource);
+    fn take_batch(&self) -> Option<Batch> {
+        let mut state = lock(&self.state);
+        let batch = state.sealed.pop_front()?;
+        state.spans -= batch.spans;
+        Some(batch)
+    }
+
+    fn finish_batch(&self, mut batch: Batch, lost: u64) {
+        self.counters.exported.add(batch.spans as u64 - lost);
+        self.counters.export_failed.add(lost);
+        let mut state = lock(&self.state);
+        state.bytes -= batch.encoded.len();
+        state.finished_batches += 1;
+        batch.encoded.clear();
+        state.spare = batch.encoded;
+        self.batch_finished.notify_all();
     }
 }
 
-/// The number and size of the leading spans that fit into one request. It takes at least one span.
-fn next_request(batch: &[SpanData]) -> (usize, usize) {
-    let mut bytes = 0;
-    for (len, span) in batch.iter().enumerate() {
-        let size = span_bytes(span);
-        if len > 0 && bytes + size > MAX_REQUEST_BYTES {
-            return (len, bytes);
-        }
-        bytes += size;
+/// A runtime with one thread for the exporter and its connections. It is separate from the service's
+/// runtime, which stops before the last spans are sent.
+#[derive(Debug)]
+struct IoRuntime {
+    handle: Handle,
+    runtime: Option<Runtime>,
+}
+
+impl IoRuntime {
+    fn new() -> std::io::Result<Self> {
+        let mut builder = Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).thread_name("otlp-io").enable_all().build()?;
+        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
     }
-    (batch.len(), bytes)
 }
 
-/// Estimates the memory of a span, which exceeds its size in protobuf.
-fn span_bytes(span: &SpanData) -> usize {
-    let events = span.events.iter();
-    let events =
-        events.map(|event| size_of::<Event>() + event.name.len() + list_bytes(&event.attributes));
-    let links = span.links.iter().map(|link| size_of::<Link>() + state_bytes(&link.span_context));
-    let status = match &span.status {
-        Status::Error { description } => description.len(),
-        Status::Ok | Status::Unset => 0,
-    };
-    size_of::<SpanData>()
-        + span.name.len()
-        + status
-        + state_bytes(&span.span_context)
-        + list_bytes(&span.attributes)
-        + events.chain(links).sum::<usize>()
-}
-
-fn state_bytes(context: &SpanContext) -> usize {
-    let entries = context.trace_state().into_iter();
-    entries.map(|(key, value)| 2 * size_of::<String>() + key.len() + value.len()).sum()
-}
-
-fn list_bytes(attributes: &[KeyValue]) -> usize {
-    let value_bytes = |value: &Value| match value {
-        Value::String(text) => text.as_str().len(),
-        Value::Array(Array::String(texts)) => {
-            texts.iter().map(|text| size_of::<StringValue>() + text.as_str().len()).sum()
+impl Drop for IoRuntime {
+    /// Does not wait for a DNS lookup, which cannot be cancelled and would delay shutdown.
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
         }
-        _ => 0,
-    };
-    let texts = attributes
-        .iter()
-        .map(|attribute| attribute.key.as_str().len() + value_bytes(&attribute.value));
-    size_of_val(attributes) + texts.sum::<usize>()
+    }
 }

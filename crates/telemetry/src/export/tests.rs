@@ -6,7 +6,6 @@ use std::sync::Arc;
 use opentelemetry::KeyValue;
 use opentelemetry::trace::{Span as _, Tracer as _, TracerProvider as _};
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
-use opentelemetry_sdk::error::OTelSdkError;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::server::WebPkiClientVerifier;
@@ -14,6 +13,7 @@ use rustls::{RootCertStore, ServerConfig};
 use tempfile::NamedTempFile;
 
 use super::collector::{Collector, Reply};
+use super::failure::Cause;
 use super::*;
 use crate::metrics::Registry;
 use crate::settings::MAX_QUEUE_BYTES;
@@ -24,19 +24,29 @@ const CERTIFICATE: &str = "EXPORTER_OTLP_CERTIFICATE";
 const CLIENT_CERTIFICATE: &str = "EXPORTER_OTLP_CLIENT_CERTIFICATE";
 const CLIENT_KEY: &str = "EXPORTER_OTLP_CLIENT_KEY";
 const TRANSPORTS: [(&str, &str); 2] = [(PROTOCOL, "http/protobuf"), (PROTOCOL, "grpc")];
+const NO_SCHEDULE: (&str, &str) = ("BSP_SCHEDULE_DELAY", "600000");
 const MIB: usize = 1024 * 1024;
 
 /// A tracer provider with its counters.
 struct Pipeline {
     provider: SdkTracerProvider,
     counters: SpanCounters,
+    health: ExportHealth,
 }
 
 impl Pipeline {
     fn new(endpoint: &str, variables: &[(&str, &str)]) -> Result<Self, InitError> {
         let counters = SpanCounters::new(&Registry::default());
-        let provider = provider(&plan(endpoint, variables)?, &counters)?.unwrap();
-        Ok(Self { provider, counters })
+        let export = Export::start(&plan(endpoint, variables)?, counters)?.unwrap();
+        let health = export.health().unwrap();
+        Ok(Self { provider: export.provider, counters: export.counters, health })
+    }
+
+    /// Tests the exporter and returns its problem.
+    fn test(&self) -> Option<String> {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        runtime.block_on(self.health.test());
+        self.health.problem()
     }
 
     fn record(&self, count: usize, text: &str) {
@@ -141,7 +151,7 @@ fn hanging_collector_blocks_no_span_or_shutdown_and_queue_stays_bounded() {
 #[test]
 fn large_batch_is_split_and_its_capacity_is_released() {
     let collector = Collector::start(&[Reply::Accept], None);
-    let pipeline = Pipeline::new(&collector.url, &[("BSP_SCHEDULE_DELAY", "600000")]).unwrap();
+    let pipeline = Pipeline::new(&collector.url, &[NO_SCHEDULE]).unwrap();
     for _ in 0..9 {
         pipeline.record(4, &"x".repeat(MIB));
         pipeline.provider.force_flush().unwrap();
@@ -171,17 +181,80 @@ fn limits_apply_to_spans_and_their_events() {
 }
 
 #[test]
-fn hint_names_likely_mistake() {
+fn response_of_other_server_loses_spans_and_problem_names_port() {
+    let [http, grpc] = TRANSPORTS;
+    for (reply, transport, expected) in [
+        (Reply::WebPage, http, "serves a web page"),
+        (Reply::WebPage, (PROTOCOL, "http/json"), "serves a web page"),
+        (Reply::WebPage, grpc, "serves a web page"),
+        (Reply::Redirect, http, "redirects the request"),
+        (Reply::Redirect, grpc, "does not serve OTLP/gRPC"),
+        (Reply::OnlyGrpc, http, "is for OTLP/gRPC"),
+        (Reply::OnlyHttp, grpc, "is for OTLP/HTTP"),
+    ] {
+        let collector = Collector::start(&[reply], None);
+        let pipeline = Pipeline::new(&collector.url, &[transport]).unwrap();
+        let health = pipeline.health.clone();
+        pipeline.record(3, "a");
+        assert_eq!(pipeline.finish(), (0, 3), "{expected}");
+        let (_, port) = collector.url.rsplit_once(':').unwrap();
+        let problem = health.problem().unwrap();
+        assert!(problem.contains(&format!("; Port {port} {expected}")), "{problem}");
+    }
+}
+
+#[test]
+fn rejected_spans_count_as_lost_and_empty_test_does_not_hide_them() {
+    for transport in TRANSPORTS {
+        let replies =
+            [Reply::RejectSpans(2), Reply::Accept, Reply::RejectSpans(100), Reply::RejectSpans(0)];
+        let collector = Collector::start(&replies, None);
+        let pipeline = Pipeline::new(&collector.url, &[transport, NO_SCHEDULE]).unwrap();
+        let export_five = || {
+            pipeline.record(5, "a");
+            pipeline.provider.force_flush().unwrap();
+            (pipeline.counters.exported.get(), pipeline.counters.export_failed.get())
+        };
+        assert_eq!(export_five(), (3, 2));
+        assert!(pipeline.test().unwrap().contains("rejected 2 of the spans"));
+        assert_eq!(export_five(), (3, 7));
+        assert_eq!(export_five(), (8, 7));
+        assert_eq!(pipeline.health.problem(), None);
+    }
+}
+
+#[test]
+fn test_finds_and_clears_problem_without_any_span() {
+    for transport in TRANSPORTS {
+        let collector = Collector::start(&[Reply::Unavailable], None);
+        let pipeline = Pipeline::new(&collector.url, &[transport]).unwrap();
+        assert_eq!(pipeline.health.problem(), None);
+        assert!(pipeline.test().unwrap().contains("Check the load"));
+        assert!(collector.exports()[0].spans().is_empty());
+        assert_eq!(pipeline.finish(), (0, 0));
+    }
+    let collector = Collector::start(&[Reply::WebPage, Reply::Accept], None);
+    let pipeline = Pipeline::new(&collector.url, &[]).unwrap();
+    pipeline.record(1, "a");
+    pipeline.provider.force_flush().unwrap();
+    assert!(pipeline.health.problem().is_some());
+    assert_eq!(pipeline.test(), None);
+}
+
+#[test]
+fn remedy_for_unreachable_collector_names_likely_mistake() {
     for (endpoint, variables, expected) in [
-        ("http://a:4317", &[][..], "use port 4318"),
-        ("http://a:4318", &[(PROTOCOL, "grpc")], "port, 4317"),
+        ("http://a:4317", &[][..], "Port 4317 is for OTLP/gRPC"),
+        ("http://a:4318", &[(PROTOCOL, "grpc")], "port, usually 4317"),
+        ("http://a:16686", &[], "Port 16686 is the Jaeger UI"),
         ("", &[("EXPORTER_OTLP_TRACES_ENDPOINT", "http://a:4318")], "/v1/traces"),
         ("a:4317", &[(PROTOCOL, "grpc")], "http:// for plaintext"),
-        ("http://a:4318", &[], "is running"),
+        ("http://a:4319", &[], "is running on port 4319"),
     ] {
         let exporters = plan(endpoint, variables).unwrap().exporters;
         let Exporters::On { otlp: Some(config), .. } = exporters else { panic!() };
-        assert!(otlp::hint(&config).contains(expected), "{endpoint}");
+        let remedy = Cause::Unreachable(String::new()).remedy(&config);
+        assert!(remedy.contains(expected) && !remedy.contains(';'), "{remedy}");
     }
 }
 

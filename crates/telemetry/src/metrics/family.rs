@@ -10,7 +10,7 @@ use prometheus_client::metrics::family::{self, MetricConstructor};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
 use super::handle::{Counter, Gauge, Histogram};
-use super::lock;
+use crate::mutex::lock;
 
 /// Maximum series per family. A family of this size encodes to about 100 KiB.
 pub const MAX_SERIES: usize = 1000;

@@ -1,10 +1,12 @@
 //! Counter, gauge and histogram handles. Cloning one clones an `Arc`.
 
+use std::fmt::{self, Write as _};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
+use prometheus_client::encoding::{EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::{counter, exemplar, gauge};
 
-use crate::trace::{self, TraceContext};
+use crate::trace::{self, TraceContext, TraceId};
 
 /// A monotonic counter.
 #[derive(Clone, Debug, Default)]
@@ -92,7 +94,17 @@ impl Exemplars {
 }
 
 /// The one label of an exemplar.
-type ExemplarLabels = [(&'static str, String); 1];
+type ExemplarLabels = [(&'static str, TraceLabel); 1];
+
+/// A trace ID that is formatted only when the metrics are scraped.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TraceLabel(TraceId);
+
+impl EncodeLabelValue for TraceLabel {
+    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> fmt::Result {
+        write!(encoder, "{}", self.0)
+    }
+}
 
 /// A histogram. Observations of sampled requests have their trace ID as an exemplar.
 #[derive(Clone, Debug)]
@@ -112,7 +124,7 @@ impl Histogram {
     pub fn observe_for(&self, value: f64, context: Option<TraceContext>) {
         let exemplar = context
             .filter(|context| Exemplars::accepts(*context))
-            .map(|context| [("trace_id", context.trace_id.text())]);
+            .map(|context| [("trace_id", TraceLabel(context.trace_id))]);
         self.0.observe(value, exemplar, None);
     }
 }

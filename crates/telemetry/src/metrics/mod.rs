@@ -16,10 +16,11 @@ mod owner;
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::sync::{Arc, Mutex};
 
 use prometheus_client::registry;
+
+use crate::mutex::lock;
 
 pub use alias::Alias;
 pub use encode::Format;
@@ -157,16 +158,6 @@ impl Registry {
         // The encoder appends a full stop to every help text.
         lock(&self.shared.metrics).register(name, help.trim_end_matches('.'), metric);
     }
-}
-
-/// Ignores poisoning, because each value is consistent by itself.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[expect(clippy::disallowed_methods, reason = "only measures durations for metrics")]
-pub(crate) fn now() -> Instant {
-    Instant::now()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, OnceLock};
 
 use super::family::{Family, LabelSet, Release};
-use super::lock;
+use crate::mutex::lock;
 
 /// Owns the series of one object. Retiring or dropping the owner removes them, which frees their
 /// slots under [`super::MAX_SERIES`]. A series with several owners stays until the last one is gone.

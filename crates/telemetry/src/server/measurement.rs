@@ -5,8 +5,8 @@
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
 use super::metrics::ActiveRequest;
-use crate::metrics::now;
-use crate::trace::{self, ActiveSpan, Scope, TraceContext};
+use crate::clock::now;
+use crate::trace::{self, ActiveSpan, Fate, Scope, Span, TraceContext, Value};
 
 /// The response header with the request's trace ID.
 const X_TRACE_ID: HeaderName = HeaderName::from_static("x-trace-id");
@@ -30,6 +30,8 @@ pub struct Observation {
     progress: Option<ActiveRequest>,
     /// A response that already has `x-trace-id` keeps it.
     keeps_header: bool,
+    /// The request is a probe whose proxy discards its own spans if the response is marked as idle.
+    is_proxied_probe: bool,
 }
 
 impl Observation {
@@ -37,14 +39,22 @@ impl Observation {
         let context = span.context();
         let scope = span.scope().clone();
         let span = span.is_recorded().then_some(span);
-        Self { context, scope, span, progress: Some(progress), keeps_header }
+        Self {
+            context,
+            scope,
+            span,
+            progress: Some(progress),
+            keeps_header,
+            is_proxied_probe: false,
+        }
     }
 
-    /// For a request that is neither traced nor counted.
-    pub(crate) fn untraced(keeps_header: bool) -> Self {
+    /// For a probe with these headers, which is neither traced nor counted.
+    pub(crate) fn of_probe(headers: &HeaderMap, keeps_header: bool) -> Self {
         let scope = Scope::untraced();
         let context = scope.context.expect("an untraced scope has a context");
-        Self { context, scope, span: None, progress: None, keeps_header }
+        let is_proxied_probe = Fate::requested(headers).is_some();
+        Self { context, scope, span: None, progress: None, keeps_header, is_proxied_probe }
     }
 
     /// The trace context of the request.
@@ -58,26 +68,62 @@ impl Observation {
         trace::run_in(&mut self.scope, work)
     }
 
+    /// The route of the request, if the request is [untraced](trace::WithContext::untraced) work.
+    #[must_use]
+    pub fn untraced_route(&self) -> Option<&str> {
+        self.progress.as_ref().filter(|_| self.scope.is_untraced())?.route()
+    }
+
+    /// Gives an untraced request a span after all, because it has failed. Call it before
+    /// [`Self::finish`]. The span is a root in the trace that the response names.
+    pub fn trace_failure(&mut self) {
+        let Some(request) = &self.progress else { return };
+        let Some(route) = self.untraced_route() else { return };
+        let verb = super::span_verb(request.method());
+        let Some(span) = Span::of_untraced_failure(verb, self.context.trace_id) else { return };
+        let span = span
+            .subject(route)
+            .started_at(request.start())
+            .attr("http.request.method", Value::constant(request.method()))
+            .text("http.route", route)
+            .start();
+        self.context = span.context();
+        self.span = Some(span);
+    }
+
     /// Sets `x-trace-id` and reports the response, or a 500 if the service failed without one. Returns
     /// the span if it is recorded, so that the caller can keep it open while the body is sent.
     pub fn finish<R>(&mut self, mut response: Option<&mut Response<R>>) -> Option<ActiveSpan> {
         if let Some(response) = &mut response {
             self.set_trace_id(response.headers_mut());
         }
-        let response = response.as_deref();
-        if response.is_some_and(|response| response.extensions().get::<Undelivered>().is_some()) {
+        let sent = response.as_deref();
+        if sent.is_some_and(|response| response.extensions().get::<Undelivered>().is_some()) {
             self.cancel();
             return None;
         }
-        let status = response.map_or(StatusCode::INTERNAL_SERVER_ERROR, Response::status);
-        self.progress.take()?.finish(status.as_u16(), self.context, now());
-        let mut span = self.span.take()?;
-        record_response(
-            &mut span,
-            status,
-            response.and_then(|response| response.extensions().get()),
-        );
-        Some(span)
+        let status = sent.map_or(StatusCode::INTERNAL_SERVER_ERROR, Response::status);
+        if let Some(span) = &mut self.span {
+            record_response(span, status, sent.and_then(|response| response.extensions().get()));
+        }
+        let is_idle = self.is_idle() || (self.is_proxied_probe && status.is_success());
+        if is_idle && let Some(response) = response {
+            trace::insert_idle(response.headers_mut());
+        }
+        self.measure(status.as_u16(), is_idle);
+        self.span.take()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.span.as_ref().and_then(ActiveSpan::recording).is_some_and(|span| span.is_idle())
+    }
+
+    fn measure(&mut self, status: u16, is_idle: bool) {
+        if let Some(progress) = self.progress.take() {
+            // An exemplar must not refer to a trace that is discarded.
+            let sampled = self.context.sampled && !is_idle;
+            progress.finish(status, TraceContext { sampled, ..self.context }, now());
+        }
     }
 
     fn set_trace_id(&self, headers: &mut HeaderMap) {
@@ -91,9 +137,7 @@ impl Observation {
     }
 
     fn cancel(&mut self) {
-        if let Some(progress) = self.progress.take() {
-            progress.finish(CANCELLED_STATUS, self.context, now());
-        }
+        self.measure(CANCELLED_STATUS, self.is_idle());
         if let Some(mut span) = self.span.take() {
             span.set("http.response.status_code", CANCELLED_STATUS);
             // Not a failure of the server: a consumer that stops closes its idle long polls.
@@ -132,6 +176,11 @@ pub(crate) fn record_response(
     span.set("http.response.status_code", status.as_u16());
     if let Some(failure) = failure {
         span.set(trace::PROBLEM_CODE, &failure.code);
+    }
+    if status.is_client_error()
+        && let Some(recording) = span.recording()
+    {
+        recording.note_client_error(failure.map(|failure| failure.code.as_str()));
     }
     if status.as_u16() >= 500 {
         match failure {

@@ -121,6 +121,19 @@ pub(crate) struct ActiveRequest {
 }
 
 impl ActiveRequest {
+    /// The route pattern. `None` if no route matched.
+    pub(crate) fn route(&self) -> Option<&str> {
+        Some(&*self.route.name).filter(|name| *name != UNMATCHED)
+    }
+
+    pub(crate) const fn method(&self) -> &'static str {
+        self.method
+    }
+
+    pub(crate) const fn start(&self) -> Instant {
+        self.start
+    }
+
     /// Records the duration until the response headers were ready.
     pub(crate) fn finish(self, status: u16, context: TraceContext, now: Instant) {
         let seconds = now.duration_since(self.start).as_secs_f64();

@@ -15,9 +15,10 @@ use pin_project_lite::pin_project;
 use tower::{Layer, Service};
 
 use self::metrics::{HttpMetrics, Route};
+use crate::clock::now;
 use crate::method::known_method;
-use crate::metrics::{Registry, now};
-use crate::trace::{self, ActiveSpan, Scope, Span, TraceContext, Value};
+use crate::metrics::Registry;
+use crate::trace::{self, ActiveSpan, Fate, Scope, Span, TraceContext, Value};
 use measurement::record_response;
 pub use measurement::{Failure, Observation, Undelivered};
 
@@ -138,7 +139,7 @@ impl Observer {
     pub fn start<B>(&self, request: &Request<B>) -> Observation {
         let Self { lookup, metrics, route: cache, keeps_header } = self;
         if (lookup.is_quiet)(request.uri().path()) {
-            return Observation::untraced(*keeps_header);
+            return Observation::of_probe(request.headers(), *keeps_header);
         }
         let route = (lookup.route)(request.extensions());
         let span = server_span(request, route, *lookup);
@@ -157,7 +158,7 @@ impl Observer {
         if span.is_recorded() {
             span.set("http.request.method", Value::constant("_OTHER"));
             if let Some(peer) = peer {
-                span.set("network.peer.address", peer.ip().to_string());
+                span.set("network.peer.address", peer.ip());
                 span.set("network.peer.port", peer.port());
             }
             record_response(&mut span, status, Some(failure));
@@ -171,13 +172,17 @@ impl Observer {
 fn server_span<B>(request: &Request<B>, route: Option<&str>, lookup: Lookup) -> ActiveSpan {
     let method = known_method(request.method());
     let parent = trace::extract(request.headers());
+    let has_caller = parent.context.is_some();
     let mut span = Span::new(span_verb(method).into(), SpanKind::Server, parent);
     if !span.is_recorded() {
         return span.start();
     }
+    if has_caller && let Some(fate) = Fate::requested(request.headers()) {
+        span = span.fate(fate);
+    }
     span = span
         .attr("http.request.method", Value::constant(method))
-        .attr("url.path", &*trace::redact_path(request.uri().path()))
+        .text("url.path", &trace::redact_path(request.uri().path()))
         .attr("network.protocol.version", Value::constant(version(request.version())));
     let scheme = if (lookup.is_secure)(request.extensions()) { "https" } else { "http" };
     span = span.attr("url.scheme", Value::constant(scheme));
@@ -188,26 +193,24 @@ fn server_span<B>(request: &Request<B>, route: Option<&str>, lookup: Lookup) -> 
         span = span.subject(route);
     }
     if let Some(peer) = (lookup.peer)(request.extensions()) {
-        span = span
-            .attr("network.peer.address", peer.ip().to_string())
-            .attr("network.peer.port", peer.port());
+        span = span.attr("network.peer.address", peer.ip()).attr("network.peer.port", peer.port());
     }
     let text =
         |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     // HTTP/2 has the authority in the URI.
     let authority = text(header::HOST).and_then(|host| host.parse::<Authority>().ok());
     if let Some(authority) = request.uri().authority().or(authority.as_ref()) {
-        span = span.attr("server.address", authority.host().trim_matches(['[', ']']));
+        span = span.text("server.address", authority.host().trim_matches(['[', ']']));
         if let Some(port) = authority.port_u16() {
             span = span.attr("server.port", port);
         }
     }
     if let Some(agent) = text(header::USER_AGENT) {
-        span = span.attr("user_agent.original", agent);
+        span = span.text("user_agent.original", agent);
     }
     let span = span.start();
     if let (Some(route), Some(recording)) = (route, span.recording()) {
-        recording.set_route(route.to_owned());
+        recording.set_route(route.into());
     }
     span
 }
@@ -224,7 +227,7 @@ pub fn found_route(method: &http::Method, route: impl FnOnce() -> String) {
         let span = recording.request();
         let route = route();
         span.rename(format!("{} {route}", span_verb(known_method(method))));
-        span.set_route(route);
+        span.set_route(route.into());
     }
 }
 

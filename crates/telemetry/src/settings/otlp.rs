@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use opentelemetry_otlp::Protocol;
-use opentelemetry_sdk::trace::SpanData;
 use percent_encoding::percent_decode_str;
 
 use super::env::Env;
@@ -14,8 +13,8 @@ use super::{Endpoint, InitError};
 /// Maximum memory of the spans that are queued or being exported.
 pub(crate) const MAX_QUEUE_BYTES: usize = 32 * 1024 * 1024;
 
-/// The largest queue size. The SDK allocates every slot at startup, and the byte limit admits no more.
-pub(super) const MAX_QUEUE_SPANS: usize = MAX_QUEUE_BYTES / size_of::<SpanData>();
+/// The largest queue size. The byte limit admits no more spans of 256 bytes, and few are smaller.
+pub(super) const MAX_QUEUE_SPANS: usize = MAX_QUEUE_BYTES / 256;
 
 /// The specification's 2,048 spans would last a fully traced broker only a few dozen milliseconds.
 const DEFAULT_QUEUE_SPANS: usize = 16_384;
@@ -23,7 +22,7 @@ const DEFAULT_QUEUE_SPANS: usize = 16_384;
 /// specification's default is 512.
 const DEFAULT_BATCH_SPANS: usize = 2048;
 const DEFAULT_SCHEDULE_DELAY: Duration = Duration::from_secs(5);
-/// With a delay of 0, the SDK's thread would spin.
+/// With a delay of 0, the exporter would spin.
 const MIN_SCHEDULE_DELAY: Duration = Duration::from_millis(1);
 const DEFAULT_OTLP_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_BSP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,7 +63,7 @@ pub(crate) struct PemFile {
     pub(crate) path: String,
 }
 
-/// The settings of the batch span processor.
+/// The settings of the export queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Batching {
     pub(crate) queue_spans: usize,
@@ -96,6 +95,16 @@ impl OtlpConfig {
             batching: batching(env),
             endpoint,
         })
+    }
+
+    /// The same address with gRPC in place of HTTP, or the reverse. `None` for a Unix socket.
+    pub(crate) fn with_other_protocol(&self) -> Option<Self> {
+        let address = self.endpoint.address();
+        let (protocol, endpoint) = match self.protocol {
+            Protocol::Grpc => (Protocol::HttpBinary, Endpoint::http_base(&address)),
+            _ => (Protocol::Grpc, Endpoint::grpc(&address, "http")),
+        };
+        Some(Self { protocol, endpoint: endpoint.ok()?, ..self.clone() })
     }
 }
 

@@ -114,11 +114,6 @@ impl TraceId {
         *hex(&self.0).as_byte_array()
     }
 
-    /// Like `to_string`, but several times faster.
-    pub(crate) fn text(&self) -> String {
-        hex(&self.0).as_str().to_owned()
-    }
-
     pub(crate) fn to_sdk(self) -> opentelemetry::TraceId {
         opentelemetry::TraceId::from_bytes(self.0)
     }
@@ -131,7 +126,7 @@ impl SpanId {
         super::ids::new_span_id()
     }
 
-    fn to_sdk(self) -> opentelemetry::SpanId {
+    pub(super) fn to_sdk(self) -> opentelemetry::SpanId {
         opentelemetry::SpanId::from_bytes(self.0)
     }
 }

@@ -14,6 +14,7 @@ use pin_project_lite::pin_project;
 
 use super::bridge::{self, Bridged};
 use super::recording::Recording;
+use super::sdk_span::SdkSpan;
 use super::tracestate::VendorState;
 use super::{TraceContext, Value};
 
@@ -234,9 +235,9 @@ impl<F: Future> Future for InContext<F> {
 
 /// Calls `work` with `scope` as the current scope.
 pub(crate) fn run_in<T>(scope: &mut Scope, work: impl FnOnce() -> T) -> T {
-    let recording = scope.recording.clone();
+    let recording = scope.recording.as_ref().filter(|recording| recording.sdk().is_some()).cloned();
     // Entering the `tracing` span attaches log events to it.
-    let _span = recording.as_deref().map(Recording::enter);
+    let _span = recording.as_deref().and_then(Recording::sdk).map(SdkSpan::enter);
     let _bridged = if bridge::is_enabled() { bridge::enter(scope) } else { None };
     CURRENT.with_borrow_mut(|current| std::mem::swap(current, scope));
     let _guard = ScopeGuard(scope);

@@ -2,9 +2,6 @@
 
 use std::fmt;
 
-use opentelemetry::KeyValue;
-use opentelemetry::trace::Status;
-
 use super::{Value, recording};
 
 /// Adds an event to the current span without logging it. `attributes` is called only for a recorded span.
@@ -13,8 +10,7 @@ pub fn add_event<const N: usize>(
     attributes: impl FnOnce() -> [(&'static str, Value); N],
 ) {
     if let Some(recording) = recording() {
-        let attributes = attributes().map(|(key, value)| KeyValue::new(key, value.0));
-        recording.otel().add_event(name, attributes.into());
+        recording.add_event(name, attributes());
     }
 }
 
@@ -28,7 +24,6 @@ pub fn rename_request(name: &str) {
 /// Fails the server span of the current request, for a protocol that reports errors with HTTP 200.
 pub fn fail_request(error_type: &str, message: impl fmt::Display) {
     if let Some(recording) = recording() {
-        recording.request().set("error.type", error_type.into());
-        recording.request().otel().set_status(Status::error(message.to_string()));
+        recording.request().fail(error_type.into(), message.to_string());
     }
 }

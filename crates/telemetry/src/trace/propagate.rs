@@ -229,6 +229,9 @@ fn write_with(propagators: Propagators, scope: &Scope, headers: &mut HeaderMap) 
     {
         headers.insert(BAGGAGE, baggage);
     }
+    if scope.recording.as_ref().is_some_and(|recording| recording.is_idle()) {
+        super::insert_idle(headers);
+    }
 }
 
 /// Writes only `context`, for a call that is not part of the current request.

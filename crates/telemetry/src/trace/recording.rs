@@ -1,130 +1,65 @@
-//! Recorded spans: `tracing` spans that `tracing-opentelemetry` turns into OpenTelemetry spans.
+//! A span that is being recorded, at either level of detail.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
-use opentelemetry::trace::{SpanKind, SpanRef, TraceContextExt as _};
+use opentelemetry::trace::{SpanKind, Status, TraceFlags, TraceState};
 use opentelemetry::{Context, KeyValue};
-use opentelemetry_sdk::trace::{Sampler as SdkSampler, SdkTracer};
-use tracing::subscriber::Interest;
-use tracing::{Dispatch, Metadata, Subscriber};
-use tracing_opentelemetry::OpenTelemetrySpanExt as _;
-use tracing_subscriber::Layer;
-use tracing_subscriber::filter::{DynFilterFn, Targets};
-use tracing_subscriber::registry::LookupSpan;
-use tracing_subscriber::util::SubscriberInitExt as _;
 
+use super::compact::CompactSpan;
 use super::current::Scope;
-use super::{Sampler, TraceId, Value};
+use super::idle::{Fate, Retention};
+use super::sdk_span::SdkSpan;
+use super::{TraceContext, Value};
+use crate::clock::now;
+use crate::span_encoding::ValueRef;
 
-/// The `tracing` target of the spans that [`super::Span`] creates.
-pub(crate) const TARGET: &str = "quartet::span";
-
-/// The state of a process that records spans.
 #[derive(Debug)]
-pub(super) struct Pipeline {
-    pub(super) sampler: SdkSampler,
-    /// The subscriber with the export layer, if the process already had another global subscriber.
-    private: Option<Dispatch>,
-}
-
-static PIPELINE: OnceLock<Pipeline> = OnceLock::new();
-
-pub(super) fn pipeline() -> Option<&'static Pipeline> {
-    PIPELINE.get()
-}
-
-/// Starts recording spans through `subscriber`, which must contain an [`export_layer`]. Returns `false`
-/// and changes nothing if the process already records spans.
-pub(crate) fn install(subscriber: Dispatch, sampler: Sampler) -> bool {
-    let mut installed = false;
-    PIPELINE.get_or_init(|| {
-        installed = true;
-        let private = subscriber.clone().try_init().is_err().then_some(subscriber);
-        Pipeline { sampler: sampler.to_sdk(), private }
-    });
-    installed
-}
-
-/// The layer that exports spans. Log events and other `tracing` spans are exported if `levels` enables
-/// them and they occur within a recorded span. They never start a trace, so background tasks and the
-/// exporter's own HTTP client produce none.
-pub(crate) fn export_layer<S>(tracer: SdkTracer, levels: Targets) -> impl Layer<S>
-where
-    S: Subscriber + for<'span> LookupSpan<'span>,
-{
-    let interest = {
-        let levels = levels.clone();
-        move |metadata: &'static Metadata<'static>| match metadata.target() {
-            TARGET => Interest::always(),
-            target if levels.would_enable(target, metadata.level()) => Interest::sometimes(),
-            _ => Interest::never(),
-        }
-    };
-    let filter = DynFilterFn::new(move |metadata, _context| {
-        let target = metadata.target();
-        target == TARGET || (super::is_recorded() && levels.would_enable(target, metadata.level()))
-    });
-    tracing_opentelemetry::layer()
-        .with_tracer(tracer)
-        .with_location(false)
-        .with_threads(false)
-        .with_target(false)
-        .with_tracked_inactivity(false)
-        .with_context_activation(false)
-        .with_filter(filter.with_callsite_filter(interest))
+#[expect(clippy::large_enum_variant, reason = "a box would be another allocation per request")]
+pub(super) enum Backend {
+    Sdk(SdkSpan),
+    Compact(CompactSpan),
 }
 
 /// A span that is being recorded. Tasks that run within the span share it.
 #[derive(Debug)]
 pub(crate) struct Recording {
-    span: tracing::Span,
-    /// The OpenTelemetry side of `span`, cached because each lookup takes several locks.
-    context: Context,
+    backend: Backend,
     /// The server span above this span in this process. `None` for the topmost span.
     request: Option<Arc<Self>>,
-    /// `http.route`. It is written when the span ends, because the SDK cannot replace an attribute.
-    route: Mutex<Option<String>>,
+    /// Only that of the topmost span is used.
+    retention: Retention,
+    has_failed: AtomicBool,
 }
 
 impl Recording {
-    /// Starts a child of `parent`, or the root span of `trace_id` if `parent` has no context.
-    pub(super) fn start(name: &str, kind: &SpanKind, parent: &Scope, trace_id: TraceId) -> Self {
-        let otel_kind = kind_name(kind);
-        let create = || {
-            tracing::info_span!(
-                target: TARGET, parent: None, "span", otel.name = name, otel.kind = otel_kind
-            )
-        };
-        let span = match pipeline().and_then(|pipeline| pipeline.private.as_ref()) {
-            Some(subscriber) => tracing::dispatcher::with_default(subscriber, create),
-            None => create(),
-        };
-        let parent_context = match &parent.recording {
-            Some(parent) => Some(parent.context.clone()),
-            None => {
-                parent.span_context().map(|remote| Context::new().with_remote_span_context(remote))
-            }
-        };
-        if let Some(context) = parent_context {
-            // This fails only under a thread's own subscriber, which records nothing.
-            let _ = span.set_parent(context);
-        }
-        let context = super::ids::with_trace_id(trace_id, || span.context());
-        Self { span, context, request: request_of(kind, parent), route: Mutex::default() }
+    /// `fate` applies if the span is the topmost one of its request.
+    pub(super) fn new(backend: Backend, kind: &SpanKind, parent: &Scope, fate: Fate) -> Self {
+        let local_parent = if *kind == SpanKind::Server { None } else { parent.recording.as_ref() };
+        let request =
+            local_parent.map(|parent| Arc::clone(parent.request.as_ref().unwrap_or(parent)));
+        Self { backend, request, retention: Retention::new(fate), has_failed: false.into() }
     }
 
     /// Wraps a span that an application's tracer has started in `context`.
     pub(super) fn adopt(context: Context, kind: &SpanKind, parent: &Scope) -> Self {
-        let request = request_of(kind, parent);
-        Self { span: tracing::Span::none(), context, request, route: Mutex::default() }
+        Self::new(Backend::Sdk(SdkSpan::adopt(context)), kind, parent, Fate::Kept)
     }
 
-    pub(super) fn enter(&self) -> tracing::span::Entered<'_> {
-        self.span.enter()
+    pub(super) const fn sdk(&self) -> Option<&SdkSpan> {
+        match &self.backend {
+            Backend::Sdk(span) => Some(span),
+            Backend::Compact(_) => None,
+        }
     }
 
-    pub(super) fn otel(&self) -> SpanRef<'_> {
-        self.context.span()
+    pub(super) const fn compact(&self) -> Option<&CompactSpan> {
+        match &self.backend {
+            Backend::Sdk(_) => None,
+            Backend::Compact(span) => Some(span),
+        }
     }
 
     /// The topmost span of this request in this process.
@@ -132,40 +67,106 @@ impl Recording {
         self.request.as_deref().unwrap_or(self)
     }
 
+    pub(super) fn retention(&self) -> &Retention {
+        &self.request().retention
+    }
+
+    /// Returns true if the trace is discarded unless the request delivers something or fails.
+    pub(crate) fn is_idle(&self) -> bool {
+        matches!(self.retention().fate(), Fate::Idle | Fate::Discarded)
+    }
+
     pub(super) fn set(&self, key: &'static str, value: Value) {
-        self.otel().set_attribute(KeyValue::new(key, value.0));
+        match &self.backend {
+            Backend::Sdk(span) => span.otel().set_attribute(KeyValue::new(key, value.0)),
+            Backend::Compact(span) => span.set(key, (&value.0).into()),
+        }
     }
 
     pub(crate) fn rename(&self, name: String) {
-        self.otel().update_name(name);
-    }
-
-    pub(crate) fn set_route(&self, route: String) {
-        *self.route.lock().unwrap_or_else(PoisonError::into_inner) = Some(route);
-    }
-
-    /// Ends the span now, even if a spawned task keeps the `tracing` span open.
-    pub(super) fn end(&self) {
-        if let Some(route) = self.route.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            self.set("http.route", route.into());
+        match &self.backend {
+            Backend::Sdk(span) => span.otel().update_name(name),
+            Backend::Compact(span) => span.rename(name),
         }
-        self.otel().end();
     }
-}
 
-/// The server span above a new span in this process.
-fn request_of(kind: &SpanKind, parent: &Scope) -> Option<Arc<Recording>> {
-    let local_parent = if *kind == SpanKind::Server { None } else { parent.recording.as_ref() };
-    local_parent.map(|parent| Arc::clone(parent.request.as_ref().unwrap_or(parent)))
-}
+    pub(crate) fn set_route(&self, route: Cow<'_, str>) {
+        match &self.backend {
+            Backend::Sdk(span) => span.set_route(route.into_owned()),
+            Backend::Compact(span) => span.set("http.route", ValueRef::Text(&route)),
+        }
+    }
 
-/// The value of the `otel.kind` field.
-pub(crate) fn kind_name(kind: &SpanKind) -> &'static str {
-    match kind {
-        SpanKind::Client => "client",
-        SpanKind::Server => "server",
-        SpanKind::Producer => "producer",
-        SpanKind::Consumer => "consumer",
-        SpanKind::Internal => "internal",
+    pub(super) fn link(&self, to: TraceContext) {
+        match &self.backend {
+            Backend::Sdk(span) => {
+                let to = to.to_sdk(TraceFlags::default(), TraceState::NONE, true);
+                span.otel().add_link(to, Vec::new());
+            }
+            Backend::Compact(span) => span.link(to),
+        }
+    }
+
+    pub(super) fn add_event<const N: usize>(
+        &self,
+        name: &'static str,
+        attributes: [(&'static str, Value); N],
+    ) {
+        let attributes = attributes.map(|(key, value)| KeyValue::new(key, value.0));
+        match &self.backend {
+            Backend::Sdk(span) => span.otel().add_event(name, attributes.into()),
+            Backend::Compact(span) => span.add_event(name, &attributes),
+        }
+    }
+
+    /// Marks the span as failed, which also keeps the trace of an idle request.
+    pub(super) fn fail(&self, error_type: Value, message: String) {
+        self.has_failed.store(true, Ordering::Relaxed);
+        self.retention().keep();
+        match &self.backend {
+            Backend::Sdk(span) => {
+                span.otel().set_attribute(KeyValue::new("error.type", error_type.0));
+                span.otel().set_status(Status::error(message));
+            }
+            Backend::Compact(span) => span.fail(error_type, message),
+        }
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
+    }
+
+    /// Records that the client's request was wrong, which is not a failure of a server span. The trace
+    /// of an idle request is kept, unless `code` is a normal result.
+    pub(crate) fn note_client_error(&self, code: Option<&str>) {
+        if code.is_some_and(super::is_failure) {
+            self.retention().keep();
+        }
+        if let Some(span) = self.compact() {
+            span.ignore_step_errors();
+        }
+    }
+
+    /// Ends the span. Its request decides whether it is exported.
+    pub(super) fn end(self: &Arc<Self>) {
+        match &self.request {
+            Some(request) => request.retention.end_child(self),
+            None => self.retention.end_request(self),
+        }
+    }
+
+    /// Exports a span that has ended at `ended`, or else now.
+    pub(super) fn export(&self, ended: Option<Instant>) {
+        match &self.backend {
+            Backend::Sdk(span) => span.finish(ended),
+            Backend::Compact(span) => span.finish(ended.unwrap_or_else(now)),
+        }
+    }
+
+    pub(super) fn discard(&self) {
+        match &self.backend {
+            Backend::Sdk(span) => span.discard(),
+            Backend::Compact(span) => span.discard(),
+        }
     }
 }

@@ -6,13 +6,19 @@
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use opentelemetry::KeyValue;
-use opentelemetry::trace::{SpanKind, Status, TraceFlags, TraceState};
+use opentelemetry::trace::SpanKind;
 
+use super::compact::{self, CompactOutput, CompactSpan, Draft};
 use super::current::{InContext, Scope, scope};
-use super::recording::{Recording, pipeline};
+use super::idle::Fate;
+use super::pipeline::pipeline;
+use super::recording::{Backend, Recording};
+use super::sdk_span::SdkSpan;
 use super::{TraceContext, TraceId, Value, bridge, ids, propagate, sampler};
+use crate::span_encoding::{SpanEncoder, ValueRef};
 
 /// Maximum number of links per span. A larger batch is linked in part.
 pub const MAX_LINKS: usize = 128;
@@ -44,8 +50,35 @@ enum Decision {
 #[derive(Debug)]
 struct Details {
     trace_id: TraceId,
-    attributes: Vec<KeyValue>,
+    attributes: Attributes,
     links: Vec<TraceContext>,
+    start: Option<Instant>,
+    is_operation: bool,
+    fate: Fate,
+}
+
+/// The attributes of a span, in the form that its level of detail uses.
+#[derive(Debug)]
+enum Attributes {
+    Sdk(Vec<KeyValue>),
+    Compact(&'static CompactOutput, SpanEncoder),
+}
+
+impl Decision {
+    fn record(trace_id: TraceId, kind: &SpanKind, parent: &Scope) -> Self {
+        let attributes = match compact::output() {
+            Some(output) => Attributes::Compact(output, compact::new_encoder(kind)),
+            None => Attributes::Sdk(Vec::with_capacity(12)),
+        };
+        Self::Record(Box::new(Details {
+            trace_id,
+            attributes,
+            links: Vec::new(),
+            start: None,
+            is_operation: false,
+            fate: Fate::under(parent),
+        }))
+    }
 }
 
 impl Span {
@@ -75,8 +108,19 @@ impl Span {
     }
 
     pub(crate) fn new(name: Cow<'static, str>, kind: SpanKind, parent: Scope) -> Self {
-        let decision = decide(&parent);
+        let decision = decide(&kind, &parent);
         Self { name, kind, parent, decision }
+    }
+
+    /// Creates a root server span for untraced work that has failed. Returns `None` if the sampler
+    /// rejects `trace_id`.
+    pub(crate) fn of_untraced_failure(name: &'static str, trace_id: TraceId) -> Option<Self> {
+        if !sampler::samples(&pipeline()?.sampler, None, trace_id) {
+            return None;
+        }
+        let parent = Scope::default();
+        let decision = Decision::record(trace_id, &SpanKind::Server, &parent);
+        Some(Self { name: name.into(), kind: SpanKind::Server, parent, decision })
     }
 
     /// Replaces the parent. Call it before setting attributes or links, which it discards.
@@ -114,7 +158,47 @@ impl Span {
     /// Sets an attribute. A user's key needs [`super::records_keys`], and a payload is never recorded.
     pub fn attr(mut self, key: &'static str, value: impl Into<Value>) -> Self {
         if let Decision::Record(details) = &mut self.decision {
-            details.attributes.push(KeyValue::new(key, value.into().0));
+            let value = value.into().0;
+            match &mut details.attributes {
+                Attributes::Sdk(list) => list.push(KeyValue::new(key, value)),
+                Attributes::Compact(_, encoder) => encoder.add(key, (&value).into()),
+            }
+        }
+        self
+    }
+
+    /// Like [`Self::attr`], without a temporary copy of `text` at the compact level.
+    pub(crate) fn text(mut self, key: &'static str, text: &str) -> Self {
+        if let Decision::Record(details) = &mut self.decision {
+            match &mut details.attributes {
+                Attributes::Sdk(list) => list.push(KeyValue::new(key, text.to_owned())),
+                Attributes::Compact(_, encoder) => encoder.add(key, ValueRef::Text(text)),
+            }
+        }
+        self
+    }
+
+    /// Backdates the start, for a span that is created only once the outcome of its work is known.
+    pub fn started_at(mut self, start: Instant) -> Self {
+        if let Decision::Record(details) = &mut self.decision {
+            details.start = Some(start);
+        }
+        self
+    }
+
+    /// Marks the span as the operation that its parent's request performs, such as a publish. At the
+    /// compact level, the attributes of a request's only operation belong to the request's span.
+    pub fn operation(mut self) -> Self {
+        if let Decision::Record(details) = &mut self.decision {
+            details.is_operation = true;
+        }
+        self
+    }
+
+    /// Applies the fate that the calling service has requested.
+    pub(crate) fn fate(mut self, fate: Fate) -> Self {
+        if let Decision::Record(details) = &mut self.decision {
+            details.fate = fate;
         }
         self
     }
@@ -132,43 +216,56 @@ impl Span {
     /// Starts the span. It ends when the result is dropped.
     pub fn start(self) -> ActiveSpan {
         let Self { name, kind, parent, decision } = self;
-        let Details { trace_id, attributes, links } = match decision {
-            Decision::Record(details) => *details,
-            Decision::Skip(context) => return ActiveSpan::skipped(context, parent),
-        };
-        if bridge::is_enabled() {
-            let mut span = ActiveSpan { scope: bridge::start(&name, &kind, &parent) };
-            if let Some(recording) = span.recording() {
-                recording.otel().set_attributes(attributes);
-            }
-            for link in links {
-                span.link(link);
-            }
-            return span;
+        match decision {
+            Decision::Record(details) => start_recording(name, kind, parent, *details),
+            Decision::Skip(context) => ActiveSpan::skipped(context, parent),
         }
-        let recording = Recording::start(&name, &kind, &parent, trace_id);
-        if !recording.otel().span_context().is_valid() {
-            // The tracer was shut down.
-            return ActiveSpan::skipped(parent.context.unwrap_or_else(ids::new_trace), parent);
-        }
-        recording.otel().set_attributes(attributes);
-        let context = Some(TraceContext::of(recording.otel().span_context()));
-        let recording = Some(Arc::new(recording));
-        let scope = Scope { context, extras: parent.extras, recording, ..Scope::default() };
-        let mut span = ActiveSpan { scope };
-        for link in links {
-            span.link(link);
-        }
-        span
     }
 }
 
-/// Samples a new span. The sampler runs once per request and process; local children follow it.
-fn decide(parent: &Scope) -> Decision {
-    let record = |trace_id| {
-        let attributes = Vec::with_capacity(12);
-        Decision::Record(Box::new(Details { trace_id, attributes, links: Vec::new() }))
+fn start_recording(
+    name: Cow<'static, str>,
+    kind: SpanKind,
+    parent: Scope,
+    details: Details,
+) -> ActiveSpan {
+    let Details { trace_id, attributes, links, start, is_operation, fate } = details;
+    let mut span = match attributes {
+        Attributes::Compact(output, encoder) => {
+            let draft = Draft::new(output, name, kind.clone(), encoder, start);
+            let span = CompactSpan::start(draft, &parent, trace_id, is_operation);
+            let context = span.context();
+            let recording = Recording::new(Backend::Compact(span), &kind, &parent, fate);
+            ActiveSpan::recorded(context, recording, parent)
+        }
+        Attributes::Sdk(attributes) if bridge::is_enabled() => {
+            let span = ActiveSpan { scope: bridge::start(&name, &kind, &parent) };
+            if let Some(span) = span.recording().and_then(Recording::sdk) {
+                span.otel().set_attributes(attributes);
+            }
+            span
+        }
+        Attributes::Sdk(attributes) => {
+            let span = SdkSpan::start(&name, &kind, &parent, trace_id, start);
+            if !span.otel().span_context().is_valid() {
+                // The tracer was shut down.
+                return ActiveSpan::skipped(parent.context.unwrap_or_else(ids::new_trace), parent);
+            }
+            span.otel().set_attributes(attributes);
+            let context = TraceContext::of(span.otel().span_context());
+            let recording = Recording::new(Backend::Sdk(span), &kind, &parent, fate);
+            ActiveSpan::recorded(context, recording, parent)
+        }
     };
+    for link in links {
+        span.link(link);
+    }
+    span
+}
+
+/// Samples a new span. The sampler runs once per request and process; local children follow it.
+fn decide(kind: &SpanKind, parent: &Scope) -> Decision {
+    let record = |trace_id| Decision::record(trace_id, kind, parent);
     let context = parent.context.unwrap_or_else(ids::new_trace);
     if bridge::is_enabled() && !parent.is_untraced() {
         // The application's sampler sees the span only when it starts.
@@ -204,6 +301,12 @@ impl ActiveSpan {
         let context = Some(context);
         let extras = parent.extras;
         Self { scope: Scope { context, extras, ..Scope::default() } }
+    }
+
+    fn recorded(context: TraceContext, recording: Recording, parent: Scope) -> Self {
+        let context = Some(context);
+        let recording = Some(Arc::new(recording));
+        Self { scope: Scope { context, extras: parent.extras, recording, ..Scope::default() } }
     }
 
     /// The context that children and links refer to. A span that is not recorded has its parent's.
@@ -242,8 +345,7 @@ impl ActiveSpan {
     /// Links a span that was not known at the start, such as the producer of a received message.
     pub fn link(&mut self, to: TraceContext) {
         if let Some(recording) = self.recording() {
-            let to = to.to_sdk(TraceFlags::default(), TraceState::NONE, true);
-            recording.otel().add_link(to, Vec::new());
+            recording.link(to);
         }
     }
 
@@ -254,8 +356,7 @@ impl ActiveSpan {
         attributes: [(&'static str, Value); N],
     ) {
         if let Some(recording) = self.recording() {
-            let attributes = attributes.map(|(key, value)| KeyValue::new(key, value.0));
-            recording.otel().add_event(name, attributes.into());
+            recording.add_event(name, attributes);
         }
     }
 
@@ -272,8 +373,7 @@ impl ActiveSpan {
     /// the failure and must not contain a user's key or value.
     pub fn fail_with(&mut self, error_type: impl Into<Value>, message: impl fmt::Display) {
         if let Some(recording) = self.recording() {
-            recording.set("error.type", error_type.into());
-            recording.otel().set_status(Status::error(message.to_string()));
+            recording.fail(error_type.into(), message.to_string());
         }
     }
 
@@ -300,7 +400,7 @@ pub fn is_failure(code: &str) -> bool {
 
 impl Drop for ActiveSpan {
     fn drop(&mut self) {
-        if let Some(recording) = self.recording() {
+        if let Some(recording) = &self.scope.recording {
             recording.end();
         }
     }

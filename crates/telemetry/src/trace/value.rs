@@ -1,6 +1,7 @@
 //! Attribute values.
 
 use std::borrow::Cow;
+use std::net::IpAddr;
 
 /// Text, a number or a boolean. Text that is not `'static` is copied, but only for recorded spans.
 #[derive(Clone, Debug)]
@@ -29,6 +30,20 @@ from! {
     Cow<'static, str> as value => value;
     &str as value => value.to_owned();
     &String as value => value.clone();
+    IpAddr as value => address_text(value);
+}
+
+/// Like `to_string`, but without `fmt` for IPv4, because every server span has two addresses.
+fn address_text(address: IpAddr) -> String {
+    let IpAddr::V4(address) = address else { return address.to_string() };
+    let mut text = String::with_capacity("255.255.255.255".len());
+    for octet in address.octets() {
+        if !text.is_empty() {
+            text.push('.');
+        }
+        text.push_str(itoa::Buffer::new().format(octet));
+    }
+    text
 }
 
 impl Value {
@@ -42,6 +57,13 @@ impl Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn address_is_formatted_as_usual() {
+        for text in ["0.0.0.0", "10.200.3.255", "::1"] {
+            assert_eq!(Value::from(text.parse::<IpAddr>().unwrap()).0.as_str(), text);
+        }
+    }
 
     #[test]
     fn integer_beyond_i64_saturates() {

@@ -10,7 +10,8 @@ use tracing_opentelemetry::{OpenTelemetrySpanExt as _, SetParentError};
 
 use super::{ApplicationTracer, Bridged, convert, entered};
 use crate::trace::current::{self, Scope};
-use crate::trace::recording::{Recording, kind_name};
+use crate::trace::kind_name;
+use crate::trace::recording::Recording;
 
 /// The `tracing` target of Quartet's spans in an application.
 pub(crate) const TARGET: &str = "quartet::span";
