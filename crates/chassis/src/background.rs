@@ -1,16 +1,17 @@
-//! Keeps periodic requests from starting traces.
+//! Keeps periodic requests from starting traces, unless they fail.
 //!
 //! Quartet marks its own background calls as untraced, but etcd clients, applications and older
 //! releases do not, so the server also recognizes these requests by their path.
 
-use http::{HeaderName, Request};
+use http::{HeaderName, Request, Response};
 use telemetry::trace::{self, TraceContext};
 
 const TRACEPARENT: HeaderName = HeaderName::from_static(api::headers::TRACEPARENT);
+const PEER_PREFIX: &str = "/peer/v1/";
 
 /// Marks a peer request, lease keepalive or service heartbeat as untraced, unless its caller records
 /// a trace.
-pub(super) fn mark_untraced<B>(request: &mut Request<B>) {
+pub(crate) fn mark_untraced<B>(request: &mut Request<B>) {
     if !is_background(request.uri().path()) {
         return;
     }
@@ -27,10 +28,25 @@ pub(super) fn mark_untraced<B>(request: &mut Request<B>) {
     }
 }
 
+/// Returns true if the error `response` to an untraced request for `route` gets a span.
+pub(crate) fn is_traced_failure<B>(route: &str, response: &Response<B>) -> bool {
+    // Peers and registrations retry until a node has started, so these errors occur in every startup.
+    if route.starts_with(PEER_PREFIX) || response.headers().contains_key(client::http::NODE_STATE) {
+        return false;
+    }
+    // Other background work expects a 4xx, such as for a queue that does not exist yet. At the full
+    // level, the released behavior is that a rejected renewal has no span either.
+    response.status().is_server_error() || (may_be_renewal(route) && trace::is_compact())
+}
+
+fn may_be_renewal(path: &str) -> bool {
+    path.ends_with("/keepalive") || path.ends_with("/heartbeat")
+}
+
 /// Accepts one leading segment, which is the coordinator's prefix at the gateway.
 fn is_background(path: &str) -> bool {
-    if !(path.ends_with("/keepalive") || path.ends_with("/heartbeat")) {
-        return path.starts_with("/peer/v1/");
+    if !may_be_renewal(path) {
+        return path.starts_with(PEER_PREFIX);
     }
     let segments: Vec<_> = path.split('/').skip(1).take(7).collect();
     let is_renewal = |segments: &[&str]| {

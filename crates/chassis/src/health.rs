@@ -7,7 +7,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
+use telemetry::ExportHealth;
+
 use crate::mutex::lock;
+
+/// The notice of a node whose spans do not reach the collector.
+pub(crate) const TRACE_EXPORT: &str = "trace_export";
 
 /// The named readiness checks of a server. Clones share them.
 #[derive(Clone, Default)]
@@ -17,6 +22,8 @@ pub struct Health {
     stalls: Arc<Mutex<BTreeMap<&'static str, Option<String>>>>,
     /// Notices that are listed only while they fail.
     transient_notices: Arc<Mutex<BTreeMap<&'static str, Probe>>>,
+    /// `None` if the process has no OTLP exporter.
+    trace_export: Arc<Mutex<Option<ExportHealth>>>,
 }
 
 #[derive(Clone)]
@@ -90,6 +97,19 @@ impl Health {
         probe: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
         lock(&self.transient_notices).insert(name, Arc::new(probe));
+    }
+
+    /// Lists the notice [`TRACE_EXPORT`] while exports fail.
+    pub(crate) fn watch_trace_export(&self, export: ExportHealth) {
+        *lock(&self.trace_export) = Some(export.clone());
+        self.transient_notice(TRACE_EXPORT, move || export.problem().map_or(Ok(()), Err));
+    }
+
+    /// Tests the span exporter. Returns `None` if there is none.
+    pub(crate) async fn test_trace_export(&self) -> Option<Finding> {
+        let export = lock(&self.trace_export).clone()?;
+        export.test().await;
+        Some(Finding { name: TRACE_EXPORT.to_owned(), failure: export.problem(), is_notice: true })
     }
 
     /// Returns a handle that shares only the stalls. The probes own the service, which owns its

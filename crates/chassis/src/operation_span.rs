@@ -20,7 +20,7 @@ impl OperationSpan {
     /// Starts a child of the current span. It never starts a trace: for background work and for
     /// requests that are not recorded, `describe` is not called.
     pub fn child(describe: impl FnOnce() -> Span) -> Self {
-        Self(trace::is_recorded().then(|| describe().start()))
+        Self(trace::is_recorded().then(|| describe().operation().start()))
     }
 
     /// Starts `span`, and with it a new trace if it has no parent.

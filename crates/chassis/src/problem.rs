@@ -179,9 +179,8 @@ pub(crate) fn finish(response: &mut Response, error_format: Option<Render>) {
     if let Some(code) = details.known_code() {
         response.extensions_mut().insert(code);
     }
-    if telemetry::trace::is_recorded() {
-        response.extensions_mut().insert(telemetry::Failure::new(details.code, details.detail));
-    }
+    // An untraced request can still get a span, because it has failed.
+    response.extensions_mut().insert(telemetry::Failure::new(details.code, details.detail));
 }
 
 fn encode(details: &ProblemDetails) -> Body {

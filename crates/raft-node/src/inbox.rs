@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::error::{ProposeError, QueryError, RemoveError};
+use crate::proposal_steps::DispatchSlot;
 use crate::snapshots::compaction::Compaction;
 use crate::snapshots::retained::RetainedEntries;
 use crate::transport::history::GroupPosition;
@@ -161,6 +162,8 @@ pub(crate) struct Proposal {
     pub(crate) leading: Option<Term>,
     /// The proposer's span, if it is recorded.
     pub(crate) trace: Option<TraceContext>,
+    /// Set if that span has the compact level of detail.
+    pub(crate) dispatch: Option<DispatchSlot>,
 }
 
 impl Proposal {

@@ -28,6 +28,7 @@
 //! - `driver`: the event loop that steps all Raft groups and executes their effects.
 //! - `apply`: the task that applies committed entries and takes snapshots.
 //! - `inbox`: the messages that the driver receives.
+//! - `proposal_steps`: the timed events of a traced proposal.
 //! - `from_backup`: initializes a data directory from a backup.
 //! - `snapshots`: the snapshot file format, loading at startup, and backfill.
 //! - `transport`: peer streams, snapshot transfer and peer requests.
@@ -73,6 +74,7 @@ pub mod mutants;
 #[cfg(not(feature = "mutants"))]
 mod mutants;
 mod panic_guard;
+mod proposal_steps;
 mod snapshots;
 mod startup;
 mod state_machine;

@@ -227,6 +227,8 @@ pub struct TelemetrySettings {
     pub(crate) otlp_endpoint: String,
     /// `http/protobuf`, `http/json` or `grpc`.
     pub(crate) otlp_protocol: String,
+    /// The number of spans that a request has.
+    pub(crate) detail: TraceDetail,
     /// Include users' keys, lock names and election names in spans.
     pub(crate) record_keys: bool,
     /// The fraction of new traces that are sampled, from 0 to 1. A caller's decision takes
@@ -234,6 +236,22 @@ pub struct TelemetrySettings {
     pub(crate) sample_ratio: f64,
     /// Tracing of messages.
     pub messaging: MessagingSettings,
+}
+
+/// The level of detail of a service's spans.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum TraceDetail {
+    /// A span for each operation, attempt and replication step.
+    Full,
+    /// One span per request, with the steps as timed events.
+    Compact,
+}
+
+impl TelemetrySettings {
+    pub(crate) fn is_compact(&self) -> bool {
+        self.detail == TraceDetail::Compact
+    }
 }
 
 /// Tracing settings for messages.
@@ -354,6 +372,7 @@ impl Default for TelemetrySettings {
         Self {
             otlp_endpoint: String::new(),
             otlp_protocol: "http/protobuf".to_owned(),
+            detail: TraceDetail::Full,
             record_keys: false,
             sample_ratio: 1.0,
             messaging: MessagingSettings::default(),

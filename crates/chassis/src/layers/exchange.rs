@@ -25,6 +25,7 @@ use crate::error_formats::Render;
 use crate::fast_path::{Responder, ResponseFuture, TrustedProxies};
 use crate::limit_overrides::LimitOverride;
 use crate::problem::{self, Problem};
+use crate::sse::Endless;
 use crate::{browser, connections, forwarded, request_info};
 
 /// The response header with the name of the node that served the request.
@@ -51,7 +52,7 @@ impl Exchange {
     ) -> Self {
         let mut report =
             PendingReport::start(&mut request, responder, observer, &middleware.access_log);
-        let mut context = ResponseContext::new(&request);
+        let mut context = ResponseContext::new(&request, responder);
         let mut admission = None;
         let handler = report.in_scope(|| {
             let profile = context.authorize(middleware, &mut request, responder);
@@ -94,6 +95,7 @@ impl Future for Exchange {
 
 /// The properties of a request that are needed to finish its response.
 struct ResponseContext {
+    responder: Responder,
     is_http1: bool,
     error_format: Option<Render>,
     post_auth: Option<PostAuth>,
@@ -103,8 +105,9 @@ struct ResponseContext {
 }
 
 impl ResponseContext {
-    fn new(request: &Request) -> Self {
+    fn new(request: &Request, responder: Responder) -> Self {
         Self {
+            responder,
             is_http1: request.version() < http::Version::HTTP_2,
             error_format: None,
             post_auth: None,
@@ -168,6 +171,13 @@ impl ResponseContext {
             *response = problem.into_response();
         }
         problem::finish(response, self.error_format);
+        // A watch or an event stream only waits. For a proxied one, its service decides.
+        if telemetry::trace::is_recorded()
+            && self.responder == Responder::Local
+            && response.extensions().get::<Endless>().is_some()
+        {
+            telemetry::trace::mark_idle();
+        }
         self.client.protect(response);
         hide_cookies(response.headers_mut());
         if let Some(prefix) = &self.prefix {
@@ -193,7 +203,10 @@ fn record_client(middleware: &Middleware, request: &Request) {
         middleware.trusted_proxies.get().map_or(peer.ip(), |TrustedProxies(is_trusted)| {
             forwarded::client_address(request.headers(), peer.ip(), &**is_trusted)
         });
-    telemetry::trace::annotate_request("client.address", client.to_canonical().to_string());
+    telemetry::trace::annotate_request("client.address", client.to_canonical());
+    if client == peer.ip() {
+        telemetry::trace::annotate_request("client.port", peer.port());
+    }
 }
 
 /// Returns the `X-Forwarded-Prefix` of a request, or removes it if the peer is not trusted.

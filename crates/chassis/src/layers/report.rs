@@ -23,6 +23,7 @@ use telemetry::{Failure, Observation, Observer, Undelivered};
 
 use super::Responder;
 use crate::access_log::{AccessLog, Entry, Outcome};
+use crate::background;
 use crate::drain_period::DrainPeriod;
 use crate::grpc;
 use crate::problem::chain;
@@ -104,6 +105,12 @@ impl PendingReport {
 
     /// Reports the response headers, and makes the body report its end.
     pub(super) fn finish(&mut self, response: &mut Response, drain: &Arc<DrainPeriod>) {
+        if response.status() >= StatusCode::BAD_REQUEST
+            && let Some(route) = self.observation.untraced_route()
+            && background::is_traced_failure(route, response)
+        {
+            self.observation.trace_failure();
+        }
         let span = self.observation.finish(Some(response));
         grpc::finish(response);
         if span.is_some() || self.log.is_some() {

@@ -9,7 +9,6 @@
 //! `TCP_NODELAY`, and its graceful shutdown has no deadline.
 
 mod acceptor;
-mod background;
 mod body_drain;
 mod body_prefetch;
 mod certificate;
@@ -41,6 +40,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::background;
 use crate::clock::Clock;
 use crate::config::{LimitSettings, Purpose};
 use crate::connection_limit::ConnectionLimit;

@@ -253,6 +253,9 @@ impl Launch {
             Err(error) => return report_error(service, &error, USAGE),
         };
         telemetry::trace::record_keys(self.info.base.telemetry.record_keys);
+        if self.info.base.telemetry.is_compact() {
+            telemetry.use_compact_spans();
+        }
         for warning in &self.warnings {
             tracing::warn!(reason = %warning, "ignoring a setting");
         }
@@ -332,7 +335,11 @@ impl Process<'_> {
         let hangups = Hangups::listen().map_err(failed)?;
         let sockets = Sockets::bind(&info.endpoints).await?;
         let systemd = self.systemd;
+        let trace_export = self.telemetry.export_health();
         let start = |context: Context<ServiceInfo>| async move {
+            if let Some(trace_export) = trace_export {
+                context.health.watch_trace_export(trace_export);
+            }
             let _extension =
                 systemd.map(|socket| extend_start_timeout(socket, context.health.clone()));
             start(context).await

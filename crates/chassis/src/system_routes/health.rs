@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::SystemRoutes;
 use crate::extract::{JsonBytes, Path, Query};
-use crate::health::Finding;
+use crate::health::{Finding, TRACE_EXPORT};
 use crate::problem::Problem;
 
 /// `?verbose`, with or without a value.
@@ -50,9 +50,17 @@ pub(super) async fn readyz_check(
     Path(check): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let findings = state.health.findings();
-    match findings.into_iter().find(|finding| finding.name == check) {
+    let finding = if check == TRACE_EXPORT {
+        state.health.test_trace_export().await
+    } else {
+        state.health.findings().into_iter().find(|finding| finding.name == check)
+    };
+    match finding {
         Some(finding) => Ok(readiness_response(&[finding], Listing::All, &headers)),
+        None if check == TRACE_EXPORT => {
+            let detail = "this node exports no spans over OTLP; set telemetry.otlp_endpoint";
+            Err(Problem::new(api::problem::Code::NotFound, detail))
+        }
         None => {
             let detail =
                 format!("unknown readiness check `{check}`; GET /readyz?verbose lists all checks");

@@ -70,6 +70,9 @@ impl Driver {
             trace: trace.map_or_else(Bytes::new, Bytes::from),
         };
         self.frame_for(leader).forwards.push(forward);
+        if let Some(dispatch) = &proposal.dispatch {
+            self.spans.time_forward(leader, dispatch);
+        }
         self.forwards.in_flight.insert(id, PendingForward { leader, proposal });
     }
 
@@ -108,7 +111,10 @@ impl Driver {
                 ProposeError::Indeterminate
             }
             ForwardOutcome::Placed { term, index } => {
-                let Proposal { group, reply, trace, since, .. } = proposal;
+                let Proposal { group, reply, trace, dispatch, since, .. } = proposal;
+                if let Some(dispatch) = dispatch.as_ref().and_then(|slot| slot.get()) {
+                    dispatch.note_leader_reply(group, index);
+                }
                 let waiter = Waiter { index, term, since, reply, trace };
                 return self.waiters.entry(group).or_default().push(waiter);
             }

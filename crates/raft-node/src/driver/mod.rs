@@ -27,6 +27,7 @@ mod report;
 mod snapshot;
 mod spans;
 mod step_down;
+mod timed_batches;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;

@@ -16,6 +16,7 @@ use storage::IoToken;
 use telemetry::trace::TraceContext;
 use tokio::time::{Duration, Instant};
 
+use super::spans::AppendedEntry;
 use super::{Driver, Proposal};
 use crate::apply::Waiter;
 use crate::error::ProposeError;
@@ -250,7 +251,9 @@ impl Driver {
                 let last = Index(appended.first.0 + admitted.len() as u64 - 1);
                 self.pending.previous_ends.push((group, last));
                 for (command, index) in admitted.into_iter().zip(appended.first.0..) {
-                    self.note_appended(command, appended.term, Index(index));
+                    let entry =
+                        AppendedEntry { group, term: appended.term, index: Index(index), last };
+                    self.note_appended(command, entry);
                 }
             }
             Err(error) => {
@@ -261,18 +264,21 @@ impl Driver {
         }
     }
 
-    fn note_appended(&mut self, command: PendingCommand, term: consensus::Term, index: Index) {
+    fn note_appended(&mut self, command: PendingCommand, entry: AppendedEntry) {
+        let AppendedEntry { group, term, index, .. } = entry;
         match command {
-            PendingCommand::Own(Proposal { group, reply, trace, since, .. }) => {
-                if let Some(trace) = trace {
-                    self.trace_entry(group, index, trace);
+            PendingCommand::Own(Proposal { reply, trace, dispatch, since, .. }) => {
+                if let Some(dispatch) = dispatch {
+                    self.time_own_entry(entry, &dispatch);
+                } else if let Some(trace) = trace {
+                    self.trace_entry(entry, trace);
                 }
                 let waiter = Waiter { index, term, since, reply, trace };
                 self.waiters.entry(group).or_default().push(waiter);
             }
             PendingCommand::Forwarded { from, forward } => {
                 if let Ok(trace) = TraceContext::parse(&forward.trace) {
-                    self.trace_entry(forward.group, index, trace);
+                    self.trace_entry(entry, trace);
                 }
                 let outcome = ForwardOutcome::Placed { term, index };
                 self.frame_for(from).replies.push(ForwardReply { id: forward.id, outcome });

@@ -14,6 +14,7 @@ use crate::apply::{ApplyInput, Callback};
 use crate::error::{ControlError, Failure, ProposeError, QueryError};
 use crate::groups::Shared;
 use crate::inbox::{CatchUpTarget, Control, Input, Leadership, PendingRead, Proposal, call};
+use crate::proposal_steps::{EntryOutcome, ProposalSteps};
 use crate::snapshots::retained::below;
 use crate::state_machine::{StateMachine, lock_machine};
 
@@ -211,14 +212,23 @@ impl<M: StateMachine> Group<M> {
     ) -> Result<Applied<M::Reply>, ProposeError> {
         self.shared.versions.check(&command)?;
         let (reply, outcome) = oneshot::channel();
+        let since = Instant::now();
+        let mut context = None;
+        let mut steps = None;
+        if trace::is_recorded() {
+            // The spans of other tasks and nodes would outlive the discarded trace of an idle request.
+            context = trace::current().filter(|_| !trace::is_idle());
+            steps = ProposalSteps::start(since.into_std());
+        }
         let input = Input::Propose(Proposal {
             group: self.id,
             command,
             reply,
-            since: Instant::now(),
+            since,
             freeing,
             leading,
-            trace: if trace::is_recorded() { trace::current() } else { None },
+            trace: context,
+            dispatch: steps.as_ref().map(|steps| Arc::clone(&steps.dispatch)),
         });
         self.shared.driver.try_send(input).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
@@ -226,6 +236,9 @@ impl<M: StateMachine> Group<M> {
         })?;
         // Once the driver has the proposal, a dropped reply means that the outcome is unknown.
         let applied = outcome.await.map_err(|_| ProposeError::Indeterminate)??;
+        if let Some(steps) = &mut steps {
+            steps.outcome = EntryOutcome::Committed;
+        }
         let reply = applied.reply.downcast::<M::Reply>();
         Ok(Applied { index: applied.index, reply: *reply.expect("the group was started with M") })
     }

@@ -284,6 +284,7 @@ impl Op for AwaitReply {
     async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Option<StoredMessage>, MessageError> {
         let until = ctx.node().clock.now() + Duration::from_millis(self.wait_ms);
         let found = find(&ctx, &self.correlation_id, until).await?;
+        trace::found(found.iter().len());
         if let Some(found) = &found
             && !self.retain
         {

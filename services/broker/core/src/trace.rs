@@ -52,6 +52,8 @@ pub(crate) fn publish<'a>(
     messages: impl ExactSizeIterator<Item = &'a NewMessage> + Clone,
 ) -> OperationSpan {
     OperationSpan::child(|| {
+        // A request-reply call polls for an earlier reply before it sends.
+        trace::mark_active();
         // This span is the producer only of messages without a creation context.
         let is_producer = messages.clone().any(|message| message.creation_context().is_none());
         let span = if is_producer { Span::producer("publish") } else { Span::internal("publish") };
@@ -82,9 +84,17 @@ pub(crate) fn produce(topic: &Name, count: usize, traced: &[Envelope]) -> Operat
     OperationSpan::start(traced.iter().filter_map(context).fold(span, Span::link))
 }
 
-/// The span of a receive or pull.
+/// The span of a receive or pull. Its request is idle until [`received`] reports a message.
 pub(crate) fn receive(from: Destination<'_>) -> OperationSpan {
+    trace::mark_idle();
     OperationSpan::child(|| receive_span(Span::internal("receive"), from))
+}
+
+/// Keeps the trace of a poll, also on the peer that serves it, if the poll has found any messages.
+pub(crate) fn found(messages: usize) {
+    if messages > 0 {
+        trace::mark_active();
+    }
 }
 
 fn receive_span(span: Span, from: Destination<'_>) -> Span {
@@ -100,6 +110,7 @@ pub(crate) fn received<'a>(
     envelopes: impl ExactSizeIterator<Item = &'a Envelope>,
 ) {
     let Some(span) = span.recorded() else { return };
+    found(envelopes.len());
     span.set(MESSAGE_COUNT, envelopes.len());
     for envelope in envelopes.take(MAX_LINKS) {
         let Some(context) = creation_context(&envelope.attributes) else { continue };

@@ -10,6 +10,7 @@ use http::header::{ACCEPT, LOCATION};
 use http::request::Parts;
 
 use http::{HeaderValue, Method, Request, Response, StatusCode};
+use telemetry::trace;
 
 use super::errors::{ProxyResult, call_problem, invalid_target, reject_loop, route_not_found};
 use super::forward::{Forwarding, prepare};
@@ -40,6 +41,9 @@ pub(crate) fn handle(gateway: &Gateway, request: Request<Body>) -> ResponseFutur
                 let mut result = gateway.execute(call).await;
                 if let Ok(response) = &mut result {
                     prefix::rewrite_location(response, &prefix);
+                    if trace::is_recorded() {
+                        trace::follow_upstream(response.headers());
+                    }
                 }
                 finish(result.map_err(|error| call_problem(&gateway, error)))
             })
@@ -59,7 +63,7 @@ enum Dispatch {
 
 fn route_request(
     gateway: &Gateway,
-    head: Box<Parts>,
+    mut head: Box<Parts>,
     body: RequestBody,
 ) -> Result<Dispatch, Problem> {
     let target = target::validate(&head).map_err(invalid_target)?;
@@ -75,12 +79,21 @@ fn route_request(
     let operations =
         gateway.upstreams().operations(service).expect("a built-in route has a service");
     spans::name_request(service, operations, upstream_target.path(), &head);
+    let is_long_poll = operations.is_long_poll(&head, &upstream_target);
     let forwarding = Forwarding {
-        is_long_poll: operations.is_long_poll(&head, &upstream_target),
+        is_long_poll,
         prefix: Some(prefix.clone()),
         ..Forwarding::to(service, upstream_target, SERVICE_POLICY)
     };
-    Ok(Dispatch::Service { call: prepare(gateway, head, body, target, forwarding), prefix })
+    if trace::is_recorded() {
+        trace::delegate_idleness(&mut head.headers);
+    }
+    let call = prepare(gateway, head, body, target, forwarding);
+    if is_long_poll {
+        // A consumer that stops closes its poll, so no response reports the poll as idle.
+        trace::mark_idle();
+    }
+    Ok(Dispatch::Service { call, prefix })
 }
 
 pub(super) fn is_read(method: &Method) -> bool {

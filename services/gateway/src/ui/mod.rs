@@ -142,6 +142,14 @@ impl Dashboard {
     }
 }
 
+/// Keeps the pages, which reload themselves, from starting traces. A submitted form is traced.
+async fn mark_reads_idle(request: axum::extract::Request) -> axum::extract::Request {
+    if request.method().is_safe() {
+        telemetry::trace::mark_idle();
+    }
+    request
+}
+
 pub(crate) fn router(dashboard: Dashboard) -> Router {
     Router::new()
         .route("/ui", get(overview::page))
@@ -180,5 +188,6 @@ pub(crate) fn router(dashboard: Dashboard) -> Router {
         .route("/ui/style.css", get(page::style))
         .route("/ui/live.js", get(page::script))
         .route("/ui/icon.svg", get(page::icon))
+        .route_layer(axum::middleware::map_request(mark_reads_idle))
         .with_state(dashboard)
 }

@@ -1,15 +1,17 @@
 //! The `replicate` spans of a traced write: one for each follower, until it confirms the write.
 //!
 //! The primary derives them from the progress in its published view. The replication stream carries no
-//! trace context, and a write that is not recorded costs nothing.
+//! trace context, and a write that is not recorded costs nothing. At the compact level of detail, the
+//! spans are timed events, and the primary's own disk write is another, `fsync`.
 
 use std::convert::Infallible;
 use std::sync::OnceLock;
+use std::time::Instant;
 
 use api::problem::Code;
 use replication::ack::count;
 use replication::{AckLevel, Index, MemberId, Position};
-use telemetry::trace::{self, ActiveSpan, Span};
+use telemetry::trace::{self, ActiveSpan, Span, Timeline};
 
 use super::ReplicaHandle;
 use crate::view::RoleState;
@@ -23,6 +25,9 @@ pub(crate) struct FollowerSpans<'a> {
     accepted: &'a OnceLock<AcceptedWrite>,
     /// `None` until the spans have started.
     position: Option<Position>,
+    submitted: Instant,
+    /// Set at the compact level, until the write is durable on the primary.
+    unsynced: Option<Timeline>,
     acknowledged: Vec<&'a str>,
     pending: Vec<Follower<'a>>,
 }
@@ -44,6 +49,8 @@ impl<'a> FollowerSpans<'a> {
             level,
             accepted,
             position: None,
+            submitted: replica.shared.clock.now(),
+            unsynced: Timeline::current(),
             acknowledged: Vec::new(),
             pending: Vec::new(),
         }
@@ -68,6 +75,11 @@ impl<'a> FollowerSpans<'a> {
         if view.epochs.at(position.index).is_some_and(|epoch| epoch != position.epoch) {
             return;
         }
+        if let Some(timeline) = self.unsynced.take_if(|_| view.visible.index >= position.index) {
+            let synced = self.replica.shared.clock.now();
+            let index = [("quartet.index", position.index.0.into())];
+            timeline.step("fsync", self.submitted..synced, &index);
+        }
         self.pending.retain_mut(|follower| {
             let progress = replicas.iter().find(|(id, _)| *id == follower.id);
             let confirmed = progress.and_then(|(_, progress)| progress.confirmed);
@@ -89,10 +101,13 @@ impl<'a> FollowerSpans<'a> {
         let members = shared.config.replication.members.iter();
         let followers = members.filter(|member| member.name != shared.node);
         for (member, id) in followers.zip(0..) {
-            let span = Span::internal("replicate")
+            let mut span = Span::internal("replicate")
                 .attr("quartet.follower", &member.name)
-                .attr("quartet.index", position.index.0)
-                .start();
+                .attr("quartet.index", position.index.0);
+            if trace::is_compact() {
+                span = span.started_at(self.submitted);
+            }
+            let span = span.start();
             self.pending.push(Follower { id: MemberId(id), name: &member.name, span });
         }
         self.position = Some(position);

@@ -136,7 +136,9 @@ impl ReplicaHandle {
                 mpsc::error::TrySendError::Closed(_) => WriteError::Stopped,
             },
         )?;
-        if telemetry::trace::is_recorded() && self.shared.config.replication.members.len() > 1 {
+        if telemetry::trace::is_recorded()
+            && (self.shared.config.replication.members.len() > 1 || telemetry::trace::is_compact())
+        {
             // Boxed, to keep the future of an unrecorded write small.
             return Box::pin(self.traced_outcome(pending, ack, deadline)).await;
         }

@@ -77,7 +77,9 @@ impl Op for Receive {
         let wait_queue = ctx.handle.wait_queue.clone();
         let wait_limit = WaitLimit { wait: Duration::from_millis(self.wait_ms), deadline: None };
         let source = QueueSource { ctx, request: self, seen: GroupVersion::default() };
-        long_poll::poll_local(&router, &wait_queue, source, wait_limit).await
+        let jobs = long_poll::poll_local(&router, &wait_queue, source, wait_limit).await?;
+        trace::found(jobs.len());
+        Ok(jobs)
     }
 
     fn wait_ms(&self) -> u64 {

@@ -135,6 +135,7 @@ impl Op for ReadStream {
                 // its successor.
                 continue;
             };
+            crate::trace::found(appends.len());
             let Plan { stream, start, .. } = plan;
             return Ok(StreamView {
                 id: stream.id,

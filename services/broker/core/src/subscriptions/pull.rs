@@ -215,6 +215,7 @@ impl Op for PullPartition {
         let Some(result) = (PartitionSource { ctx: &ctx, options: self }).pull().await? else {
             return Ok(None);
         };
+        trace::found(result.messages.len());
         let now = ctx.node().now_ms();
         let due_in_ms = result.next_due.map(|due| due.saturating_sub(now));
         Ok(Some(PullReply { messages: result.messages, due_in_ms, seen }))

@@ -224,6 +224,9 @@ async fn read(
     let wait = settings::wait(query.wait_seconds)?;
     let accept = Accept::of(&request);
     let resource = Resource::new("topic", topic.as_str().as_bytes());
+    if accept == Accept::Events || !wait.is_zero() {
+        telemetry::trace::mark_idle();
+    }
     if accept == Accept::Events {
         if query.wait_seconds.is_some() {
             return Err(settings::invalid("wait_seconds does not apply to an SSE stream; omit it"));
