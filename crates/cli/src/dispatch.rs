@@ -188,10 +188,11 @@ async fn up(args: UpArgs, port_offset: u16, output: Output) -> anyhow::Result<()
             "--port-offset cannot be used with --file, whose nodes get free ports; for a fixed \
              port, set `listen` in a node's `settings`"
         );
-        return described::run(&cluster, file, args.otlp.endpoint.as_deref(), options).await;
+        return described::run(&cluster, file, &args.otlp, options).await;
     }
     let mut plan = up::Plan::new(args.nodes, args.replicas, &args.only)?;
     plan.otlp = args.otlp.endpoint;
+    plan.trace_detail = args.otlp.detail;
     plan.listeners = listeners::select(&cluster, &plan.nodes);
     up::run(&cluster, &plan, options).await
 }

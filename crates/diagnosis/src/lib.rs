@@ -9,6 +9,7 @@
 //!
 //! - `survey`: collects the responses and runs the checks on them.
 //! - `checks`: pure functions from responses to findings.
+//! - `trace_export`: tests of the nodes' span exporters.
 //! - `gateway_state`: the input from the gateway.
 //! - `node`: queries of individual nodes.
 //! - `conflict`: recognition of conflicting clusters and duplicate node names.
@@ -28,9 +29,11 @@ mod finding;
 mod gateway_state;
 mod node;
 mod survey;
+mod trace_export;
 
 pub use fetcher::{Fetcher, describe};
 pub use finding::Finding;
 pub use gateway_state::GatewayState;
 pub use node::{Check, NodeReport, NodeStatus, Nodes, Readiness, SERVICES, Target};
 pub use survey::{Access, Survey};
+pub use trace_export::ExportTests;

@@ -9,9 +9,9 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
 use crate::checks::growth::{StoredData, check_growth};
-use crate::checks::{conflicts, gateway, nodes, open_routes, services};
+use crate::checks::{conflicts, gateway, nodes, open_routes, services, trace_export};
 use crate::node::{Nodes, Target};
-use crate::{Fetcher, Finding, GatewayState, describe};
+use crate::{ExportTests, Fetcher, Finding, GatewayState, describe};
 
 /// The coordinator's cluster status through the gateway. etcd does not serve it.
 const COORDINATOR_CLUSTER: &str = "/coordinator/v1/cluster";
@@ -119,6 +119,13 @@ impl Survey {
         Self { routes, ..self }
     }
 
+    /// Adds the results of testing the span exporters. Without them, only failed exports are reported.
+    #[must_use]
+    pub fn with_export_tests(mut self, tests: ExportTests) -> Self {
+        tests.apply(&mut self.gateway.readiness, &mut self.nodes);
+        self
+    }
+
     /// Runs all checks. Errors come before warnings.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
@@ -130,6 +137,7 @@ impl Survey {
         findings.extend(open_routes::check_open_routes(&self.routes, &state.upstreams));
         findings.extend(nodes::check_nodes(state, reports, &self.unauthenticated));
         findings.extend(conflicts::check_memberships(reports));
+        findings.extend(trace_export::check_trace_export(&state.readiness, reports));
 
         findings.extend(self.query_failure(COORDINATOR_CLUSTER, &self.coordinator));
         let coordinator =

@@ -48,8 +48,14 @@ fn text(cluster: &Cluster, node: Node, plan: &Plan) -> String {
         // The list is empty without a coordinator: every service also runs standalone.
         let _ = write!(text, "\n[coordinator]\nendpoints = [{}]\n", endpoints.join(", "));
     }
+    if plan.otlp.is_some() || plan.trace_detail.is_some() {
+        text.push_str("\n[telemetry]\n");
+    }
     if let Some(endpoint) = &plan.otlp {
-        let _ = write!(text, "\n[telemetry]\notlp_endpoint = {}\n", quoted(endpoint));
+        let _ = writeln!(text, "otlp_endpoint = {}", quoted(endpoint));
+    }
+    if let Some(detail) = &plan.trace_detail {
+        let _ = writeln!(text, "detail = {}", quoted(detail));
     }
     text
 }

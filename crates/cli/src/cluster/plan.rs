@@ -12,6 +12,8 @@ pub struct Plan {
     /// The OTLP endpoint. It is written to the configuration files, so that a process that is
     /// started manually also exports traces.
     pub(crate) otlp: Option<String>,
+    /// `telemetry.detail`, if the command line sets it.
+    pub(crate) trace_detail: Option<String>,
     /// The Consul, Kafka and Redis listeners.
     pub(crate) listeners: Vec<Listener>,
 }
@@ -32,7 +34,7 @@ impl Plan {
                 Service::Gateway => node.number == 1,
             })
             .collect();
-        Ok(Self { nodes, otlp: None, listeners: Vec::new() })
+        Ok(Self { nodes, otlp: None, trace_detail: None, listeners: Vec::new() })
     }
 
     /// Returns the `host:port` of a node's listener, if that is enabled.
@@ -54,6 +56,16 @@ pub(crate) struct OtlpArgs {
         value_name = "URL"
     )]
     pub(crate) endpoint: Option<String>,
+    /// Level of detail of the traces. `compact` has one span per service and attempt, with the Raft,
+    /// replication and fsync steps as timed events. The default is `full`, with a span for each step.
+    #[arg(
+        long = "trace-detail",
+        id = "trace_detail",
+        env = "QUARTET_TELEMETRY__DETAIL",
+        value_parser = ["full", "compact"],
+        value_name = "LEVEL"
+    )]
+    pub(crate) detail: Option<String>,
 }
 
 #[cfg(test)]

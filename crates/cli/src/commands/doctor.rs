@@ -3,7 +3,7 @@
 use anyhow::bail;
 use api::gateway::latest::{RouteList, RouteView};
 use api::gateway::{AVAILABILITY, METHODS, MethodList, ROUTES, UPSTREAMS};
-use diagnosis::{Access, Fetcher, Finding, GatewayState, Readiness, Survey, Target};
+use diagnosis::{Access, ExportTests, Fetcher, Finding, GatewayState, Readiness, Survey, Target};
 
 use super::Session;
 use crate::cluster::Service;
@@ -15,8 +15,11 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let fetcher = session.http.fetcher();
     let (gateway, routes) = gateway_state(&fetcher, &url).await.map_err(HttpError::from)?;
     let targets = Target::of_upstreams(&gateway.upstreams);
-    let survey = Box::pin(Survey::collect(&fetcher, gateway, targets, Access::Gateway(&url))).await;
-    let findings = survey.with_routes(routes).findings();
+    let (survey, export_tests) = tokio::join!(
+        Box::pin(Survey::collect(&fetcher, gateway, targets.clone(), Access::Gateway(&url))),
+        Box::pin(ExportTests::run(&fetcher, &url, &targets)),
+    );
+    let findings = survey.with_routes(routes).with_export_tests(export_tests).findings();
     report(session.output, &findings)?;
     match findings.iter().filter(|finding| finding.grave).count() {
         0 => Ok(()),

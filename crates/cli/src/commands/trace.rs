@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::{Value, json};
 use telemetry::escape;
+use telemetry::trace::STEP_DURATION;
 
 use super::Session;
 use crate::cluster::banner::JAEGER_UI;
@@ -52,7 +53,8 @@ pub(crate) async fn run(session: &Session, args: &TraceArgs) -> anyhow::Result<(
         }
         Err(_) => crate::output::note!(
             "Jaeger at {jaeger} did not return this trace; services export spans every few \
-             seconds, and only if OTEL_EXPORTER_OTLP_ENDPOINT or telemetry.otlp_endpoint is set"
+             seconds, and only if OTEL_EXPORTER_OTLP_ENDPOINT or telemetry.otlp_endpoint is set. \
+             An empty poll has no trace, and `quartet doctor` tests the exporters"
         ),
         Ok(_) => say!("\n{}", tree(&spans)),
     }
@@ -77,6 +79,51 @@ struct Span {
     follower: Option<String>,
     /// The members that had not acknowledged a write when it failed.
     missing: Vec<String>,
+    /// The timed events of the compact level of detail, in the order of their start.
+    steps: Vec<Step>,
+}
+
+#[derive(Debug)]
+struct Step {
+    name: String,
+    start_ns: u64,
+    duration_ns: u64,
+    /// The follower of a `replicate` step, or the leader of a `raft.forward` step.
+    peer: Option<String>,
+    /// The status message of a failed step.
+    message: Option<String>,
+}
+
+impl Step {
+    /// Returns `None` for an event without a duration, such as a log line.
+    fn of(event: &Value) -> Option<Self> {
+        let millis = attribute_value(event, STEP_DURATION)?["doubleValue"].as_f64()?;
+        let peer = attribute(event, "quartet.follower");
+        Some(Self {
+            name: event["name"].as_str()?.to_owned(),
+            start_ns: number(&event["timeUnixNano"]),
+            duration_ns: (millis * 1e6).round() as u64,
+            peer: peer.or_else(|| attribute(event, "quartet.leader")),
+            message: attribute(event, "error.message"),
+        })
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "name": self.name,
+            "start_ns": self.start_ns,
+            "duration_ns": self.duration_ns,
+            "peer": self.peer,
+            "error_message": self.message,
+        })
+    }
+
+    fn line(&self, indent: &str, trace_start_ns: u64) -> String {
+        let peer = self.peer.as_ref().map(|name| format!(" to {name}")).unwrap_or_default();
+        let name = format!("{indent}  - {}{peer}", self.name);
+        let start_ns = self.start_ns.saturating_sub(trace_start_ns);
+        row(&name, "", start_ns, self.duration_ns) + failure_mark(self.message.is_some())
+    }
 }
 
 impl Span {
@@ -94,6 +141,7 @@ impl Span {
             "error_message": self.message,
             "follower": self.follower,
             "missing": self.missing,
+            "steps": self.steps.iter().map(Step::json).collect::<Vec<_>>(),
         })
     }
 
@@ -108,18 +156,24 @@ impl Span {
     }
 }
 
-/// A text attribute of a span or resource.
-fn attribute(owner: &Value, key: &str) -> Option<String> {
+fn attribute_value<'a>(owner: &'a Value, key: &str) -> Option<&'a Value> {
     let found = owner["attributes"].as_array()?.iter().find(|attribute| attribute["key"] == key)?;
-    found["value"]["stringValue"].as_str().map(str::to_owned)
+    Some(&found["value"])
+}
+
+/// A text attribute of a span, an event or a resource.
+fn attribute(owner: &Value, key: &str) -> Option<String> {
+    attribute_value(owner, key)?["stringValue"].as_str().map(str::to_owned)
+}
+
+fn number(value: &Value) -> u64 {
+    value.as_u64().or_else(|| value.as_str()?.parse().ok()).unwrap_or_default()
 }
 
 /// Reads `{"result":{"resourceSpans":[…]}}`: OTLP as JSON, where 64-bit numbers are strings.
 fn spans(reply: &Value) -> Vec<Span> {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let number =
-        |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok()).unwrap_or_default();
     let mut spans = Vec::new();
     for resource in list(&reply["result"]["resourceSpans"]) {
         let service = attribute(&resource["resource"], "service.name").unwrap_or_default();
@@ -127,6 +181,8 @@ fn spans(reply: &Value) -> Vec<Span> {
         for span in list(&resource["scopeSpans"]).iter().flat_map(|scope| list(&scope["spans"])) {
             let status = &span["status"];
             let missing = attribute(&span, "quartet.replication.missing").unwrap_or_default();
+            let mut steps: Vec<_> = list(&span["events"]).iter().filter_map(Step::of).collect();
+            steps.sort_by_key(|step| (step.start_ns, step.duration_ns));
             spans.push(Span {
                 id: text(&span["spanId"]),
                 parent: text(&span["parentSpanId"]),
@@ -141,6 +197,7 @@ fn spans(reply: &Value) -> Vec<Span> {
                 message: Some(text(&status["message"])).filter(|message| !message.is_empty()),
                 follower: attribute(&span, "quartet.follower"),
                 missing: missing.split_terminator(',').map(str::to_owned).collect(),
+                steps,
             });
         }
     }
@@ -170,21 +227,40 @@ fn tree(spans: &[Span]) -> String {
     lines.join("\n")
 }
 
-/// The line of a span, followed by its error and its missing members if it has any.
+/// The line of a span, followed by its error, its missing members and its steps.
 fn span_lines(depth: usize, span: &Span, trace_start_ns: u64) -> Vec<String> {
     let indent = "  ".repeat(depth);
     let follower = span.follower.as_ref().map(|name| format!(" to {name}")).unwrap_or_default();
-    let name = escape::line(&format!("{indent}{} {}{follower}", span.service, span.name));
-    let node = escape::line(&span.node);
-    let start = format_millis(span.start_ns.saturating_sub(trace_start_ns));
-    let duration = format_millis(span.end_ns.saturating_sub(span.start_ns));
-    let failed = if span.failed { "  FAILED" } else { "" };
-    let mut lines = vec![format!("{name:<70} {node:<14} +{start:>9}  {duration:>9}{failed}")];
+    let name = format!("{indent}{} {}{follower}", span.service, span.name);
+    let start_ns = span.start_ns.saturating_sub(trace_start_ns);
+    let duration_ns = span.end_ns.saturating_sub(span.start_ns);
+    let mut lines = vec![row(&name, &span.node, start_ns, duration_ns) + failure_mark(span.failed)];
     lines.extend(span.error().map(|error| format!("{indent}  ! {}", escape::line(&error))));
     if !span.missing.is_empty() {
         lines.push(format!("{indent}  ! missing: {}", escape::line(&span.missing.join(", "))));
     }
+    for step in &span.steps {
+        lines.push(step.line(&indent, trace_start_ns));
+        // The span has the message of its first failed step, unless it has an error of its own.
+        if let Some(message) = &step.message
+            && step.message != span.message
+        {
+            lines.push(format!("{indent}    ! {}", escape::line(message)));
+        }
+    }
     lines
+}
+
+fn row(name: &str, node: &str, start_ns: u64, duration_ns: u64) -> String {
+    let name = escape::line(name);
+    let node = escape::line(node);
+    let start = format_millis(start_ns);
+    let duration = format_millis(duration_ns);
+    format!("{name:<70} {node:<14} +{start:>9}  {duration:>9}")
+}
+
+const fn failure_mark(has_failed: bool) -> &'static str {
+    if has_failed { "  FAILED" } else { "" }
 }
 
 /// Formats nanoseconds as milliseconds with three decimals.
@@ -235,6 +311,33 @@ mod tests {
             ]
         );
         assert_eq!(spans[0].json()["missing"], json!(["replica-2", "replica-3"]));
+    }
+
+    #[test]
+    fn timed_events_are_shown_in_order_of_their_start() {
+        let event = |name: &str, start_ns: &str, millis: Value, texts: &[(&str, &str)]| {
+            let mut attributes = attributes(texts);
+            let duration = json!({"key": STEP_DURATION, "value": {"doubleValue": millis}});
+            attributes.as_array_mut().unwrap().push(duration);
+            json!({"name": name, "timeUnixNano": start_ns, "attributes": attributes})
+        };
+        let timed_out = [("quartet.follower", "replica-3"), ("error.message", "no\u{1b}reply")];
+        let events = json!([
+            event("replicate", "2000000", json!(5000), &timed_out),
+            {"name": "a log line", "timeUnixNano": "1500000"},
+            event("fsync", "1000000", json!(0.412), &[]),
+        ]);
+        let spans = replica_trace(&json!([{"spanId": "a", "name": "PUT", "events": events}]));
+        let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert_eq!(
+            tree(&spans).lines().skip(1).map(words).collect::<Vec<_>>(),
+            [
+                "- fsync + 1.000 ms 0.412 ms",
+                "- replicate to replica-3 + 2.000 ms 5000.000 ms FAILED",
+                r"! no\u001breply",
+            ]
+        );
+        assert_eq!(spans[0].json()["steps"][0]["duration_ns"], 412_000);
     }
 
     #[test]

@@ -116,6 +116,7 @@ pub(crate) async fn run(args: DemoArgs, port_offset: u16) -> anyhow::Result<()> 
     }
     let mut plan = up::Plan::new(1, Some(2), &[])?;
     plan.otlp = otlp_endpoint(&args).await;
+    plan.trace_detail.clone_from(&args.otlp.detail);
 
     let interruption = cleanup::interruption()?;
     let watchdog = cleanup::Watchdog::start(&cluster)?;

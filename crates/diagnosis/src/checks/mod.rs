@@ -7,6 +7,7 @@ pub(crate) mod growth;
 pub(crate) mod nodes;
 pub(crate) mod open_routes;
 pub(crate) mod services;
+pub(crate) mod trace_export;
 
 /// Asserts the severity and text of the findings for a JSON response.
 #[cfg(test)]

@@ -67,7 +67,8 @@ fn check_readiness(node: &str, readiness: &Readiness, conflicts: &[&str]) -> Vec
     let failed = readiness
         .checks
         .iter()
-        .filter(|check| !check.ok && !is_listed(check) && !check.is_about_groups());
+        .filter(|check| !check.ok && !is_listed(check) && !check.is_about_groups())
+        .filter(|check| check.name != crate::trace_export::CHECK);
     let finding = |Check { name, reason, notice, .. }: &Check| {
         let problem = format!("{node}, {name}: {}", reason.as_deref().unwrap_or_default());
         if let Some(kind) = conflict_kind(&problem) {

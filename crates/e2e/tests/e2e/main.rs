@@ -55,4 +55,6 @@ mod stalled_partition;
 #[cfg(test)]
 mod trace;
 #[cfg(test)]
+mod trace_detail;
+#[cfg(test)]
 mod upgrade;

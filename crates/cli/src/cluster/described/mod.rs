@@ -25,6 +25,7 @@ use self::free_ports::FreePorts;
 use self::layout::PlacedNode;
 use self::settings::SharedSettings;
 use self::tokens::Tokens;
+use super::plan::OtlpArgs;
 use super::process::{self, Launch};
 use super::ready::Wait;
 use super::record::NodeRecord;
@@ -43,7 +44,7 @@ struct PreparedNode {
 pub(crate) async fn run(
     cluster: &Cluster,
     file: &Path,
-    otlp_endpoint: Option<&str>,
+    otlp: &OtlpArgs,
     options: Options,
 ) -> anyhow::Result<()> {
     let description = Description::read(file)?;
@@ -59,7 +60,8 @@ pub(crate) async fn run(
         nodes: &nodes,
         tls: description.tls.as_ref(),
         tokens: &tokens,
-        otlp_endpoint,
+        otlp_endpoint: otlp.endpoint.as_deref(),
+        trace_detail: otlp.detail.as_deref(),
     };
 
     let mut prepared = Vec::new();

@@ -17,6 +17,7 @@ pub(super) struct SharedSettings<'a> {
     pub(super) tls: Option<&'a TlsFiles>,
     pub(super) tokens: &'a Tokens,
     pub(super) otlp_endpoint: Option<&'a str>,
+    pub(super) trace_detail: Option<&'a str>,
 }
 
 pub(super) fn config_text(
@@ -65,6 +66,9 @@ pub(super) fn config_text(
     }
     if let Some(endpoint) = shared.otlp_endpoint {
         set(&mut settings, "telemetry.otlp_endpoint", endpoint);
+    }
+    if let Some(detail) = shared.trace_detail {
+        set(&mut settings, "telemetry.detail", detail);
     }
 
     merge(&mut settings, node.group.settings.clone());
@@ -131,7 +135,13 @@ mod tests {
         let nodes = layout::place(&cluster, &description, None, &mut FreePorts::default()).unwrap();
         let tokens = Tokens::new(&cluster, &description.tokens).unwrap();
         let tls = description.tls.as_ref();
-        let shared = SharedSettings { nodes: &nodes, tls, tokens: &tokens, otlp_endpoint: None };
+        let shared = SharedSettings {
+            nodes: &nodes,
+            tls,
+            tokens: &tokens,
+            otlp_endpoint: None,
+            trace_detail: None,
+        };
         nodes.iter().map(|node| config_text(node, &shared).unwrap().parse().unwrap()).collect()
     }
 
