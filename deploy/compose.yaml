@@ -24,6 +24,7 @@ x-environment: &environment
   # Allows unauthenticated listeners on the Compose network. Only the entries in `ports` are published.
   QUARTET_INSECURE: "true"
   OTEL_EXPORTER_OTLP_ENDPOINT: http://jaeger:4318
+  QUARTET_TELEMETRY__DETAIL: compact
 
 x-coordinator: &coordinator
   <<: *service

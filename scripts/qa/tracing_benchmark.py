@@ -1,4 +1,4 @@
-"""Measures the request rate and CPU time of the hot paths at several sampling ratios."""
+"""Measures the request rate and CPU time of the hot paths at several sampling ratios and both levels of detail."""
 
 from __future__ import annotations
 
@@ -22,7 +22,13 @@ from qa.wrk import Load, cpu_seconds, nginx
 
 PORT = 21200
 UPSTREAM_PORT = 21210
-SAMPLING = {"off": None, "1%": 0.01, "100%": 1.0}
+SAMPLING = {
+    "off": "",
+    "1%": "telemetry.sample_ratio = 0.01\n",
+    "100%": "telemetry.sample_ratio = 1.0\n",
+    "compact": 'telemetry.sample_ratio = 1.0\ntelemetry.detail = "compact"\n',
+}
+"""The settings of each mode. `compact` traces every request at the compact level of detail."""
 
 
 @dataclass
@@ -135,6 +141,9 @@ def report(samples: dict[tuple[str, str, str], list[Sample]]) -> None:
 def compare_in_turn(arguments: argparse.Namespace, paths: dict[str, str], settings: dict[str, str]) -> None:
     samples: dict[tuple[str, str, str], list[Sample]] = defaultdict(list)
     cases = [(name, mode, build) for name in arguments.only for mode in arguments.sampling for build in paths]
+    if arguments.baseline:
+        # A baseline that does not know the setting would fail to start.
+        cases = [case for case in cases if case[1:] != ("compact", "baseline")]
     # The cases alternate, so that a slow change in the machine's speed affects all of them.
     for name, mode, build in cases * arguments.runs:
         with serving(WORKLOADS[name], paths[build], settings[mode], PORT) as server:
@@ -159,7 +168,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/bench-tracing", description=__doc__)
     parser.add_argument("--baseline", type=Path, help="directory with the programs of a build to compare with")
     parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), help="workloads to run")
-    parser.add_argument("--sampling", nargs="+", choices=SAMPLING, default=list(SAMPLING), metavar="MODE")
+    parser.add_argument(
+        "--sampling",
+        nargs="+",
+        choices=SAMPLING,
+        default=list(SAMPLING),
+        metavar="MODE",
+        help="off, 1%%, 100%%, or compact: every request at the compact level of detail",
+    )
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=3, help="duration of each run")
     parser.add_argument(
@@ -177,9 +193,7 @@ def main() -> int:
     collector = QuietServer(("127.0.0.1", 0), Collector)
     threading.Thread(target=collector.serve_forever, daemon=True).start()
     endpoint = f'telemetry.otlp_endpoint = "http://127.0.0.1:{collector.server_port}"\n'
-    settings = {
-        mode: f"{endpoint}telemetry.sample_ratio = {ratio}\n" if ratio else "" for mode, ratio in SAMPLING.items()
-    }
+    settings = {mode: endpoint + lines if lines else "" for mode, lines in SAMPLING.items()}
     with nginx(UPSTREAM_PORT):
         (compare_paired if arguments.paired else compare_in_turn)(arguments, paths, settings)
     return 0
