@@ -173,7 +173,9 @@ impl Batch {
     ) -> Result<(), Error> {
         let mut reader = Reader::new(&self.records);
         for _ in 0..self.count {
-            visit(read_record(&mut reader, self.base_timestamp)?)?;
+            // The broker assigns the offsets, in the order of the records.
+            let (_offset_delta, record) = read_record(&mut reader, self.base_timestamp)?;
+            visit(record)?;
         }
         if reader.rest.is_empty() { Ok(()) } else { Err(DecodeError::Invalid.into()) }
     }
@@ -185,20 +187,43 @@ impl From<DecodeError> for Error {
     }
 }
 
-fn read_record<'a>(reader: &mut Reader<'a>, base_timestamp: i64) -> Result<Record<'a>, Error> {
+/// Passes the first `max` records in the output of a [`BatchWriter`] to `visit`, each with its offset.
+pub fn read_written(
+    batches: &Bytes,
+    max: usize,
+    mut visit: impl FnMut(i64, Record<'_>),
+) -> Result<(), Error> {
+    let mut reader = Reader::new(batches);
+    let mut remaining = max;
+    while remaining > 0 && !reader.rest.is_empty() {
+        let header: BatchHeader = codec::read(&mut reader)?;
+        let count = usize::try_from(header.records_count).unwrap_or(0).min(remaining);
+        for _ in 0..count {
+            let (offset_delta, record) = read_record(&mut reader, header.base_timestamp)?;
+            visit(header.base_offset.wrapping_add(offset_delta), record);
+        }
+        remaining -= count;
+    }
+    Ok(())
+}
+
+/// Returns a record, after the distance of its offset from that of its batch.
+fn read_record<'a>(
+    reader: &mut Reader<'a>,
+    base_timestamp: i64,
+) -> Result<(i64, Record<'a>), Error> {
     let claimed_len = reader.varint()?;
     let remaining_before = reader.rest.len();
     let _attributes = reader.take(RECORD_ATTRIBUTES.len())?;
     let timestamp = base_timestamp.wrapping_add(reader.varint()?);
-    // The broker assigns the offsets, in the order of the records.
-    let _offset_delta = reader.varint()?;
+    let offset_delta = reader.varint()?;
     let key = reader.varint_bytes()?;
     let value = reader.varint_bytes()?;
     let headers = read_headers(reader)?;
     if usize::try_from(claimed_len) != Ok(remaining_before - reader.rest.len()) {
         return Err(DecodeError::Invalid.into());
     }
-    Ok(Record { timestamp, key, value, headers })
+    Ok((offset_delta, Record { timestamp, key, value, headers }))
 }
 
 fn read_headers<'a>(reader: &mut Reader<'a>) -> Result<Vec<Header<'a>>, Error> {
@@ -364,6 +389,22 @@ mod tests {
     fn sample() -> Record<'static> {
         let headers = vec![("h", None), ("h", Some(&b"x"[..]))];
         Record { timestamp: 5, key: Some(b"key"), value: Some(b"value"), headers }
+    }
+
+    #[test]
+    fn written_records_are_read_with_their_offsets_across_gaps_and_batches() {
+        let offsets = [3, 7, 1 << 40];
+        let mut writer = BatchWriter::default();
+        for offset in offsets {
+            assert!(writer.try_push(offset, &sample(), usize::MAX));
+        }
+        writer.skip_through(1 << 41);
+        let batches = writer.finish();
+        for max in 0..5 {
+            let mut found = Vec::new();
+            read_written(&batches, max, |offset, _record| found.push(offset)).unwrap();
+            assert_eq!(found, offsets[..max.min(offsets.len())]);
+        }
     }
 
     proptest! {

@@ -4,59 +4,87 @@ use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 
-/// An error code of the protocol. Brokers exchange the variants by position, so only append.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-#[repr(i16)]
-pub enum ErrorCode {
-    UnknownServerError = -1,
-    OffsetOutOfRange = 1,
-    CorruptMessage = 2,
-    UnknownTopicOrPartition = 3,
-    LeaderNotAvailable = 5,
-    NotLeaderOrFollower = 6,
-    RequestTimedOut = 7,
-    MessageTooLarge = 10,
-    OffsetMetadataTooLarge = 12,
-    CoordinatorNotAvailable = 15,
-    NotCoordinator = 16,
-    InvalidTopic = 17,
-    NotEnoughReplicas = 19,
-    InvalidRequiredAcks = 21,
-    IllegalGeneration = 22,
-    InconsistentGroupProtocol = 23,
-    InvalidGroupId = 24,
-    UnknownMemberId = 25,
-    InvalidSessionTimeout = 26,
-    RebalanceInProgress = 27,
-    InvalidCommitOffsetSize = 28,
-    TopicAuthorizationFailed = 29,
-    GroupAuthorizationFailed = 30,
-    ClusterAuthorizationFailed = 31,
-    UnsupportedSaslMechanism = 33,
-    IllegalSaslState = 34,
-    UnsupportedVersion = 35,
-    TopicAlreadyExists = 36,
-    InvalidPartitions = 37,
-    InvalidReplicationFactor = 38,
-    InvalidReplicaAssignment = 39,
-    InvalidConfig = 40,
-    InvalidRequest = 42,
-    UnsupportedForMessageFormat = 43,
-    PolicyViolation = 44,
-    OutOfOrderSequenceNumber = 45,
-    DuplicateSequenceNumber = 46,
-    InvalidProducerEpoch = 47,
-    TransactionalIdAuthorizationFailed = 53,
-    StorageError = 56,
-    SaslAuthenticationFailed = 58,
-    NonEmptyGroup = 68,
-    GroupIdNotFound = 69,
-    UnsupportedCompressionType = 76,
-    MemberIdRequired = 79,
-    GroupMaxSizeReached = 81,
-    FencedInstanceId = 82,
-    InvalidRecord = 87,
+/// Declares [`ErrorCode`] from the number and the name of each code.
+macro_rules! error_codes {
+    ($($variant:ident = $number:literal $name:literal,)*) => {
+        /// An error code of the protocol. Brokers exchange the variants by position, so only append.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[non_exhaustive]
+        #[repr(i16)]
+        pub enum ErrorCode {
+            $($variant = $number,)*
+        }
+
+        impl ErrorCode {
+            /// Returns `None` for 0, and for a code that this crate does not name.
+            #[must_use]
+            pub const fn from_number(number: i16) -> Option<Self> {
+                match number {
+                    $($number => Some(Self::$variant),)*
+                    _ => None,
+                }
+            }
+
+            /// The name in Kafka's documentation, such as `NOT_LEADER_OR_FOLLOWER`.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)*
+                }
+            }
+        }
+    };
+}
+
+error_codes! {
+    UnknownServerError = -1 "UNKNOWN_SERVER_ERROR",
+    OffsetOutOfRange = 1 "OFFSET_OUT_OF_RANGE",
+    CorruptMessage = 2 "CORRUPT_MESSAGE",
+    UnknownTopicOrPartition = 3 "UNKNOWN_TOPIC_OR_PARTITION",
+    LeaderNotAvailable = 5 "LEADER_NOT_AVAILABLE",
+    NotLeaderOrFollower = 6 "NOT_LEADER_OR_FOLLOWER",
+    RequestTimedOut = 7 "REQUEST_TIMED_OUT",
+    MessageTooLarge = 10 "MESSAGE_TOO_LARGE",
+    OffsetMetadataTooLarge = 12 "OFFSET_METADATA_TOO_LARGE",
+    CoordinatorNotAvailable = 15 "COORDINATOR_NOT_AVAILABLE",
+    NotCoordinator = 16 "NOT_COORDINATOR",
+    InvalidTopic = 17 "INVALID_TOPIC_EXCEPTION",
+    NotEnoughReplicas = 19 "NOT_ENOUGH_REPLICAS",
+    InvalidRequiredAcks = 21 "INVALID_REQUIRED_ACKS",
+    IllegalGeneration = 22 "ILLEGAL_GENERATION",
+    InconsistentGroupProtocol = 23 "INCONSISTENT_GROUP_PROTOCOL",
+    InvalidGroupId = 24 "INVALID_GROUP_ID",
+    UnknownMemberId = 25 "UNKNOWN_MEMBER_ID",
+    InvalidSessionTimeout = 26 "INVALID_SESSION_TIMEOUT",
+    RebalanceInProgress = 27 "REBALANCE_IN_PROGRESS",
+    InvalidCommitOffsetSize = 28 "INVALID_COMMIT_OFFSET_SIZE",
+    TopicAuthorizationFailed = 29 "TOPIC_AUTHORIZATION_FAILED",
+    GroupAuthorizationFailed = 30 "GROUP_AUTHORIZATION_FAILED",
+    ClusterAuthorizationFailed = 31 "CLUSTER_AUTHORIZATION_FAILED",
+    UnsupportedSaslMechanism = 33 "UNSUPPORTED_SASL_MECHANISM",
+    IllegalSaslState = 34 "ILLEGAL_SASL_STATE",
+    UnsupportedVersion = 35 "UNSUPPORTED_VERSION",
+    TopicAlreadyExists = 36 "TOPIC_ALREADY_EXISTS",
+    InvalidPartitions = 37 "INVALID_PARTITIONS",
+    InvalidReplicationFactor = 38 "INVALID_REPLICATION_FACTOR",
+    InvalidReplicaAssignment = 39 "INVALID_REPLICA_ASSIGNMENT",
+    InvalidConfig = 40 "INVALID_CONFIG",
+    InvalidRequest = 42 "INVALID_REQUEST",
+    UnsupportedForMessageFormat = 43 "UNSUPPORTED_FOR_MESSAGE_FORMAT",
+    PolicyViolation = 44 "POLICY_VIOLATION",
+    OutOfOrderSequenceNumber = 45 "OUT_OF_ORDER_SEQUENCE_NUMBER",
+    DuplicateSequenceNumber = 46 "DUPLICATE_SEQUENCE_NUMBER",
+    InvalidProducerEpoch = 47 "INVALID_PRODUCER_EPOCH",
+    TransactionalIdAuthorizationFailed = 53 "TRANSACTIONAL_ID_AUTHORIZATION_FAILED",
+    StorageError = 56 "KAFKA_STORAGE_ERROR",
+    SaslAuthenticationFailed = 58 "SASL_AUTHENTICATION_FAILED",
+    NonEmptyGroup = 68 "NON_EMPTY_GROUP",
+    GroupIdNotFound = 69 "GROUP_ID_NOT_FOUND",
+    UnsupportedCompressionType = 76 "UNSUPPORTED_COMPRESSION_TYPE",
+    MemberIdRequired = 79 "MEMBER_ID_REQUIRED",
+    GroupMaxSizeReached = 81 "GROUP_MAX_SIZE_REACHED",
+    FencedInstanceId = 82 "FENCED_INSTANCE_ID",
+    InvalidRecord = 87 "INVALID_RECORD",
 }
 
 impl ErrorCode {

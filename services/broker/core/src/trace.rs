@@ -69,21 +69,6 @@ pub(crate) fn publish<'a>(
     })
 }
 
-/// The span of a Kafka producer's batch of `count` records. The request has no trace context, so the
-/// span continues the trace of the first record that has one, and links to the others.
-pub(crate) fn produce(topic: &Name, count: usize, traced: &[Envelope]) -> OperationSpan {
-    let context = |envelope: &Envelope| creation_context(&envelope.attributes);
-    let is_sampled =
-        |envelope: &&Envelope| context(envelope).is_some_and(|creation| creation.sampled);
-    let Some(parent) = traced.iter().find(is_sampled) else {
-        return OperationSpan::child(|| Span::internal("publish"));
-    };
-    let span = child_of_message(Span::internal("publish"), parent);
-    let span =
-        Destination::named(topic).describe(span, "publish", "send").attr(MESSAGE_COUNT, count);
-    OperationSpan::start(traced.iter().filter_map(context).fold(span, Span::link))
-}
-
 /// The span of a receive or pull. Its request is idle until [`received`] reports a message.
 pub(crate) fn receive(from: Destination<'_>) -> OperationSpan {
     trace::mark_idle();
@@ -143,7 +128,8 @@ pub(crate) fn process(
     }
 }
 
-fn child_of_message(span: Span, envelope: &Envelope) -> Span {
+/// Makes `span` a child of the span that created a message, if the message has a trace context.
+pub fn child_of_message(span: Span, envelope: &Envelope) -> Span {
     let Some(traceparent) = creation_traceparent(&envelope.attributes) else { return span };
     let is_tracestate = |name: &str| matches!(name, api::headers::TRACESTATE | "ce-tracestate");
     let tracestate = envelope.attributes.iter().find(|(name, _)| is_tracestate(name));

@@ -9,6 +9,7 @@ use kafka::Error;
 
 use crate::read_ahead::ReadAhead;
 use crate::server::Server;
+use crate::trace::LastCommit;
 
 /// One connection's client. Each request in flight has a clone.
 #[derive(Clone)]
@@ -17,10 +18,13 @@ pub(crate) struct Client {
     /// The name of the listener that it has connected to, or `None` for the default listener.
     pub(crate) listener: Option<Arc<str>>,
     pub(crate) address: SocketAddr,
+    /// The address that it has connected to.
+    pub(crate) local_address: SocketAddr,
     pub(crate) caller: Caller,
     /// It has identified itself as Kafka's Java client.
     pub(crate) is_java: bool,
     pub(crate) read_ahead: ReadAhead,
+    pub(crate) last_commit: LastCommit,
 }
 
 impl Client {

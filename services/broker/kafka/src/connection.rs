@@ -27,6 +27,7 @@ use crate::read_ahead::ReadAhead;
 use crate::requests::Producer;
 use crate::server::Server;
 use crate::throttle::Throttle;
+use crate::trace::{self, LastCommit, Tracer};
 use crate::versions::SERVED;
 
 /// Maximum size of a request.
@@ -64,6 +65,10 @@ struct Exchange {
 }
 
 impl Exchange {
+    fn tracer<'a>(&'a self, client: &'a Client) -> Tracer<'a> {
+        Tracer { client, header: &self.header }
+    }
+
     fn respond(self, response: Response) -> Reply {
         self.record_duration();
         Reply::parts(match &self.throttle {
@@ -91,7 +96,7 @@ impl Protocol for Connection {
         let max = if self.is_admitted() { MAX_FRAME_BYTES } else { SMALL_BYTES as usize };
         if len > max {
             let message = format_args!("the request has {len} bytes, but the limit is {max}");
-            self.client.report(&ErrorCode::InvalidRequest.with(message));
+            self.report_fatal(&ErrorCode::InvalidRequest.with(message));
             return Err(CloseReason::FrameTooLarge);
         }
         Ok(input.take_frame(LENGTH_BYTES, len))
@@ -143,9 +148,11 @@ impl Connection {
                 server,
                 listener,
                 address: accepted.address,
+                local_address: accepted.local_address,
                 caller: Caller::default(),
                 is_java: false,
                 read_ahead: ReadAhead::default(),
+                last_commit: LastCommit::default(),
             },
             sasl: Sasl::NotStarted,
             producer: Producer::default(),
@@ -188,9 +195,15 @@ impl Connection {
         }
     }
 
+    /// Counts and traces an error that ends the connection.
+    fn report_fatal(&self, error: &Error) {
+        self.client.report(error);
+        trace::connection_failed(&self.client, error);
+    }
+
     /// Closes the connection without a response.
     fn reject(&self, error: &Error, reason: CloseReason) -> Reply {
-        self.client.report(error);
+        self.report_fatal(error);
         Reply::close(reason)
     }
 
@@ -251,7 +264,8 @@ impl Connection {
         result: Result<(), Error>,
     ) -> Reply {
         let Err(error) = result else { return exchange.respond(response) };
-        self.client.report(&error);
+        self.report_fatal(&error);
+        exchange.record_duration();
         let frame = exchange.header.encode_response(&response);
         Reply::parts(frame).then_close(CloseReason::LoginFailed)
     }
@@ -266,7 +280,8 @@ impl Connection {
 
     async fn produce(&mut self, request: ProduceRequest, mut exchange: Exchange) -> Reply {
         let expects_response = request.acks != NO_ACKS;
-        let proposed = self.producer.propose(&self.client, request, &mut exchange.charge).await;
+        let tracer = Tracer { client: &self.client, header: &exchange.header };
+        let proposed = self.producer.propose(tracer, request, &mut exchange.charge).await;
         let client = self.client.clone();
         Reply::deferred(async move {
             let response = proposed.into_response(&client).await;
@@ -290,7 +305,7 @@ impl Connection {
         let client = self.client.clone();
         Reply::deferred(async move {
             // Boxed here, so that only the oldest request of a connection has this large future.
-            let responding = Box::pin(client.respond(request, &exchange.header));
+            let responding = Box::pin(client.execute(request, exchange.tracer(&client)));
             match client.server.budget.scoped(responding).await {
                 Ok(response) => exchange.respond(response),
                 Err(reason) => Reply::close(reason),

@@ -6,6 +6,7 @@
 //! 1. [`chassis::wire`] owns the socket, and passes each frame to `connection`.
 //! 2. `connection` decodes it if `versions` lists it, and applies `auth` and `throttle`.
 //! 3. `requests` dispatches it to the module of its API, which calls the core and builds the response.
+//! 4. `trace` records its spans, with the errors that `results` finds in the response.
 //!
 //! A client sends the requests for a partition or a group to its leader, which `routing` finds. If the
 //! leader lacks the listener that the client uses, another broker takes its place and forwards them.
@@ -20,10 +21,13 @@ mod connection;
 mod errors;
 mod producer_ids;
 mod read_ahead;
+mod rebalances;
 mod requests;
+mod results;
 mod routing;
 mod server;
 mod throttle;
+mod trace;
 mod versions;
 
 use std::sync::Arc;
@@ -32,7 +36,6 @@ use broker_core::Broker;
 use broker_core::cluster::KafkaAddresses;
 use broker_core::config::Settings;
 use chassis::{Context, StartError, wire};
-use telemetry::trace::WithContext as _;
 
 use connection::Connection;
 use server::Server;
@@ -70,9 +73,7 @@ pub fn start(
         let open = move |accepted: &mut wire::Client| {
             Connection::new(Arc::clone(&server), name.clone(), accepted)
         };
-        wire::Listener::new(listener.key, open)
-            .run_with(|connection| Box::pin(connection.untraced()))
-            .serve(context);
+        wire::Listener::new(listener.key, open).serve(context);
     }
     Ok(())
 }

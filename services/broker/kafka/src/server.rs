@@ -7,12 +7,14 @@ use broker_core::config::Settings;
 use chassis::Context;
 use chassis::auth::TokenVerifier;
 use chassis::budget::Budget;
+use chassis::config::Correlation;
 use chassis::rate_limit::RateLimits;
 use messaging::ids::Millis;
 use telemetry::metrics::{Counter, Family, Gauge, Histogram, SECONDS};
 
 use crate::config::KafkaSettings;
 use crate::producer_ids::ProducerIds;
+use crate::rebalances::Rebalances;
 
 /// The state that the connections of all listeners share.
 pub(crate) struct Server {
@@ -29,6 +31,8 @@ pub(crate) struct Server {
     pub(crate) connections: Gauge,
     pub(crate) durations: Family<Histogram>,
     pub(crate) errors: Family<Counter>,
+    pub(crate) rebalances: Arc<Rebalances>,
+    pub(crate) correlation: Correlation,
 }
 
 impl Server {
@@ -57,9 +61,11 @@ impl Server {
             ),
             errors: metrics.counters(
                 "kafka_server_errors",
-                "Rejected batches, failed fetches and logins, and invalid requests, by Kafka's error code",
+                "Failed Kafka requests by error code; `Produce` and `Fetch` count each failed partition",
                 &["error"],
             ),
+            rebalances: Rebalances::register(metrics),
+            correlation: context.config.base.telemetry.messaging.correlation,
         }
     }
 }

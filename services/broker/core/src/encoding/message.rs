@@ -106,6 +106,6 @@ pub fn creation_traceparent(attributes: &[(String, String)]) -> Option<&str> {
 }
 
 /// The context of the span that created a message.
-pub(crate) fn creation_context(attributes: &[(String, String)]) -> Option<TraceContext> {
+pub fn creation_context(attributes: &[(String, String)]) -> Option<TraceContext> {
     creation_traceparent(attributes)?.parse().ok()
 }

@@ -11,7 +11,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
-use messaging::frame::{self, Envelope, Records};
+use messaging::frame::{self, Records};
 use messaging::partition::{Fenced, Key, PartitionReply, RecordSequence};
 
 use super::Topics;
@@ -22,15 +22,12 @@ use crate::error::MessageError;
 use crate::route::served_by::ServedBy;
 use crate::route::{OnFullDisk, propose_in_order};
 use crate::storage_limits::StoragePermit;
-use crate::trace;
 
 /// The records of a batch, encoded for the log.
 pub struct EncodedBatch {
     pub records: Records,
     /// The compaction key of each record, if the topic is compacted.
     pub keys: Vec<Key>,
-    /// The first records that have a trace context.
-    pub traced: Vec<Envelope>,
 }
 
 impl AsRef<Records> for EncodedBatch {
@@ -91,9 +88,8 @@ impl Topics {
         sequence: Option<RecordSequence>,
     ) -> PendingAppend {
         let AdmittedBatch { topic, partition, batch, storage_permit, started } = admitted;
-        let EncodedBatch { mut records, keys, traced } = batch;
+        let EncodedBatch { mut records, keys } = batch;
         let sizes = std::mem::take(&mut records.sizes);
-        let count = sizes.len();
         let publish = |producer| command(&topic, keys, sizes, None, producer);
         let now_ms = self.node.now_ms();
         let payload = match sequence {
@@ -102,13 +98,11 @@ impl Topics {
             }
             None => frame::encode(now_ms, &publish(None), &records),
         };
-        let span = trace::produce(&topic.name, count, &traced);
-        let proposal = span.instrument(self.propose_batch(&partition, payload)).await;
+        let proposal = self.propose_batch(&partition, payload).await;
         let clock = self.node.clock.clone();
         Box::pin(async move {
             let result = proposal.await.and_then(|reply| stored_batch(partition.number, reply));
             drop(storage_permit);
-            trace::finish(span, &result);
             let PartitionReceipt { appended, repeated } = result?;
             if repeated.is_none() {
                 topic.metrics.sent(appended.count, clock.now() - started);

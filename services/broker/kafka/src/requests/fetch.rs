@@ -17,9 +17,11 @@ use kafka::protocol::apis::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
 };
 use kafka::{Error, ErrorCode};
+use telemetry::trace::WithContext as _;
 use tokio::time::Instant;
 
 use crate::client::Client;
+use crate::trace::{MAX_PARTITION_SPANS, Partition, Tracer};
 use crate::{errors, routing};
 
 /// The progress of a fetch.
@@ -40,6 +42,7 @@ struct TopicFetch {
 
 struct PartitionFetch {
     index: i32,
+    requested_offset: i64,
     cursor: Result<Cursor, Error>,
 }
 
@@ -52,6 +55,7 @@ struct Cursor {
     /// The unused part of the partition's `partition_max_bytes`.
     remaining_bytes: usize,
     records: Records,
+    record_count: u64,
     /// The version and the bounds of the partition at the last read.
     seen: GroupVersion,
     start_offset: u64,
@@ -77,6 +81,25 @@ impl Fetch {
             self.bytes > 0 && self.cursors().any(|cursor| cursor.next_offset < cursor.end_offset);
         self.has_error || has_backlog || self.bytes >= self.min_bytes
     }
+
+    /// Records a span for each partition that has records or has failed.
+    fn trace(&self, tracer: Tracer<'_>) {
+        let mut span_count = 0;
+        for topic in &self.topics {
+            for fetched in &topic.partitions {
+                let partition = Partition { topic: &topic.name, index: fetched.index };
+                match &fetched.cursor {
+                    Ok(cursor) if cursor.record_count == 0 => continue,
+                    Ok(cursor) => tracer.received(partition, &cursor.records, cursor.record_count),
+                    Err(error) => tracer.receive_failed(partition, fetched.requested_offset, error),
+                }
+                span_count += 1;
+                if span_count == MAX_PARTITION_SPANS {
+                    return;
+                }
+            }
+        }
+    }
 }
 
 impl Cursor {
@@ -90,6 +113,7 @@ impl Cursor {
             next_offset,
             remaining_bytes: size(requested.partition_max_bytes),
             records: Records::default(),
+            record_count: 0,
             seen: GroupVersion::default(),
             start_offset: 0,
             end_offset: 0,
@@ -98,8 +122,19 @@ impl Cursor {
 }
 
 impl Client {
+    pub(super) async fn fetch(&self, request: FetchRequest, tracer: Tracer<'_>) -> FetchResponse {
+        let fetch = self.read_rounds(request).untraced().await;
+        fetch.trace(tracer);
+        let topics = fetch.topics.into_iter().map(|topic| {
+            let partitions =
+                topic.partitions.into_iter().map(|partition| self.partition_data(partition));
+            FetchableTopicResponse::default().topic(topic.name).partitions(partitions.collect())
+        });
+        FetchResponse::default().responses(topics.collect())
+    }
+
     /// Reads until the response has `min_bytes`, a partition fails, or the wait ends.
-    pub(super) async fn fetch(&self, request: FetchRequest) -> FetchResponse {
+    async fn read_rounds(&self, request: FetchRequest) -> Fetch {
         let wait_ms = u64::try_from(request.max_wait_ms).unwrap_or(0).min(POLL_TIMEOUT_MS);
         let deadline = Instant::now() + Duration::from_millis(wait_ms);
         let mut fetch = Fetch {
@@ -115,15 +150,9 @@ impl Client {
         loop {
             self.read_round(&mut fetch).await;
             if fetch.is_complete() || !self.wait_for_change(&fetch, deadline).await {
-                break;
+                return fetch;
             }
         }
-        let topics = fetch.topics.into_iter().map(|topic| {
-            let partitions =
-                topic.partitions.into_iter().map(|partition| self.partition_data(partition));
-            FetchableTopicResponse::default().topic(topic.name).partitions(partitions.collect())
-        });
-        FetchResponse::default().responses(topics.collect())
     }
 
     async fn open_topic(&self, requested: FetchTopic) -> TopicFetch {
@@ -136,7 +165,8 @@ impl Client {
                 Ok(topic) => Cursor::open(topic, partition),
                 Err(error) => Err(error.clone()),
             };
-            PartitionFetch { index: partition.partition, cursor }
+            let requested_offset = partition.fetch_offset;
+            PartitionFetch { index: partition.partition, requested_offset, cursor }
         });
         TopicFetch { partitions: partitions.collect(), name: requested.topic }
     }
@@ -192,6 +222,7 @@ impl Client {
         if len > 0 {
             cursor.topic.metrics.consumed(batches.messages, clock.now() - started);
             cursor.records.push(batches.bytes);
+            cursor.record_count += batches.messages;
             if next_offset < batches.end {
                 let following = ReadBatches { from: next_offset, needs_one: false, ..read };
                 self.read_ahead.start(&self.server, partition, following);

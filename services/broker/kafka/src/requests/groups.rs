@@ -24,6 +24,7 @@ use kafka::protocol::apis::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use kafka::protocol::apis::{NO_NODE, NO_PORT};
 use kafka::protocol::{RequestHeader, ResponseCode};
 use kafka::{Error, ErrorCode};
+use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::routing::Endpoint;
@@ -109,7 +110,15 @@ impl Client {
         // Kafka's tools expect the format in which Java prints an address.
         let client_host = format!("/{}", self.address.ip().to_canonical());
         let join = conversions::join_request(request, header, client_host);
-        conversions::join_response(self.call_as_member(&group, join).await)
+        let response = conversions::join_response(self.call_as_member(&group, join).await);
+        // Of all members, only the leader gets the list of members, once in each rebalance.
+        if !response.members.is_empty() {
+            let generation = response.generation_id;
+            let members = response.members.len();
+            tracing::info!(group, generation, members, "consumer group has rebalanced");
+            self.server.rebalances.count(&group, Instant::now());
+        }
+        response
     }
 
     pub(super) async fn sync_group(&self, mut request: SyncGroupRequest) -> SyncGroupResponse {

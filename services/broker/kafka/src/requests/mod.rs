@@ -16,11 +16,32 @@ use kafka::group::conversions::consumer_protocol_rejection;
 use kafka::protocol::{Request, RequestHeader, Response};
 
 use crate::client::Client;
+use crate::results;
+use crate::trace::Tracer;
 pub(crate) use produce::Producer;
 
 impl Client {
     /// Executes a request that needs no state of the connection. An error closes the connection.
-    pub(crate) async fn respond(
+    pub(crate) async fn execute(
+        &self,
+        request: Request,
+        tracer: Tracer<'_>,
+    ) -> Result<Response, CloseReason> {
+        // A fetch reports each of its partitions by itself.
+        if let Request::Fetch(request) = request {
+            return Ok(self.fetch(request, tracer).await.into());
+        }
+        let span = tracer.request_span(&request);
+        let response = span.instrument(self.respond(request, tracer.header)).await?;
+        let result = results::summarize(&response);
+        if let Some(error) = result.error() {
+            self.report(&error);
+        }
+        span.finish(&result);
+        Ok(response)
+    }
+
+    async fn respond(
         &self,
         request: Request,
         header: &RequestHeader,
@@ -29,7 +50,6 @@ impl Client {
         Ok(match request {
             Request::Metadata(request) => self.metadata(request, version).await?.into(),
             Request::InitProducerId(request) => self.init_producer_id(&request).into(),
-            Request::Fetch(request) => self.fetch(request).await.into(),
             Request::ListOffsets(request) => self.list_offsets(request).await.into(),
 
             Request::FindCoordinator(request) => self.find_coordinator(request).await.into(),
@@ -53,7 +73,7 @@ impl Client {
             Request::IncrementalAlterConfigs(request) => {
                 self.incremental_alter_configs(request).await?.into()
             }
-            // The connection handles the remaining served APIs itself.
+            // The callers handle the remaining served APIs.
             _ => return Err(CloseReason::Malformed),
         })
     }

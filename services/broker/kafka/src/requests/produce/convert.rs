@@ -2,15 +2,14 @@
 
 use broker_core::directory::TopicHandle;
 use broker_core::encoding::kafka::envelope;
-use broker_core::encoding::message::creation_traceparent;
 use broker_core::topics::ordered::EncodedBatch;
 use broker_core::topics::publish::{check_retention, compaction_key};
 use kafka::batch::{Batch, Record};
 use kafka::{Error, ErrorCode};
-use messaging::frame::Records;
-use telemetry::trace::MAX_LINKS;
+use messaging::frame::{Envelope, Records};
 
 use crate::errors;
+use crate::trace::BatchSummary;
 
 /// Maximum size of a batch after decompression, and of the records in its log entry.
 pub(super) const MAX_BATCH_BYTES: usize = 12 << 20;
@@ -25,10 +24,12 @@ fn too_large(quantity: &str, max: u64) -> Error {
     ErrorCode::MessageTooLarge.with(format_args!("{quantity} exceeds {max}"))
 }
 
+/// Also adds each record to `summary`.
 pub(super) fn convert(
     batch: &Batch,
     topic: &TopicHandle,
     max_message_bytes: u64,
+    summary: &mut BatchSummary,
 ) -> Result<EncodedBatch, Error> {
     if batch.count() > MAX_BATCH_RECORDS {
         return Err(too_large("the record count of the batch", MAX_BATCH_RECORDS as u64));
@@ -38,9 +39,13 @@ pub(super) fn convert(
     let mut encoded = EncodedBatch {
         records: Records::with_capacity(batch.record_bytes() + ENVELOPE_BYTES * plausible_count),
         keys: Vec::new(),
-        traced: Vec::new(),
     };
-    batch.for_each(|record| push_record(&mut encoded, &record, topic, max_message_bytes))?;
+    batch.for_each(|record| {
+        let envelope = envelope(&record);
+        push_record(&mut encoded, &record, &envelope, topic, max_message_bytes)?;
+        summary.add(envelope);
+        Ok(())
+    })?;
     check_retention(topic, encoded.records.len()).map_err(errors::of_partition)?;
     Ok(encoded)
 }
@@ -48,11 +53,11 @@ pub(super) fn convert(
 fn push_record(
     encoded: &mut EncodedBatch,
     record: &Record<'_>,
+    envelope: &Envelope,
     topic: &TopicHandle,
     max_message_bytes: u64,
 ) -> Result<(), Error> {
-    let EncodedBatch { records, keys, traced } = encoded;
-    let envelope = envelope(record);
+    let EncodedBatch { records, keys } = encoded;
     if topic.entry.compacted {
         let Some(key) = record.key else {
             return Err(ErrorCode::InvalidRecord.with("a record of a compacted topic needs a key"));
@@ -61,8 +66,8 @@ fn push_record(
     }
     match record.value {
         // In a compacted topic, an empty body is a tombstone. In Kafka, only a null value is one.
-        Some([]) if topic.entry.compacted => records.push_empty(&envelope),
-        value => records.push(&envelope, value.unwrap_or_default()),
+        Some([]) if topic.entry.compacted => records.push_empty(envelope),
+        value => records.push(envelope, value.unwrap_or_default()),
     }
     let size = records.sizes.last().map_or(0, |size| size.body.max(size.envelope));
     if u64::from(size) > max_message_bytes {
@@ -71,9 +76,6 @@ fn push_record(
     }
     if records.len() > MAX_BATCH_BYTES {
         return Err(too_large("the size of the stored batch", MAX_BATCH_BYTES as u64));
-    }
-    if traced.len() < MAX_LINKS && creation_traceparent(&envelope.attributes).is_some() {
-        traced.push(envelope);
     }
     Ok(())
 }

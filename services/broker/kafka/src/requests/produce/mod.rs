@@ -13,17 +13,20 @@ use std::sync::Arc;
 use api::auth::Role;
 use broker_core::directory::TopicHandle;
 use broker_core::error::LogError;
-use broker_core::topics::ordered::PendingAppend;
+use broker_core::topics::ordered::{AdmittedBatch, PendingAppend};
+use bytes::Bytes;
 use chassis::budget::Charge;
 use kafka::batch::Batch;
 use kafka::protocol::apis::NO_OFFSET;
 use kafka::protocol::apis::produce::{
-    PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse,
-    TopicProduceResponse,
+    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
 };
 use kafka::{Error, ErrorCode};
+use messaging::partition::RecordSequence;
+use telemetry::trace::WithContext as _;
 
 use crate::client::Client;
+use crate::trace::{BatchSummary, MAX_PARTITION_SPANS, Partition, PublishSpan, Tracer};
 use crate::{errors, routing};
 use convert::{MAX_BATCH_BYTES, convert};
 use sequences::{OldestBatches, TrackedBatch};
@@ -52,8 +55,18 @@ struct ProposedPartition {
     batch: Result<ProposedBatch, Error>,
 }
 
+/// A batch that has passed all checks.
+struct ValidBatch {
+    admitted: AdmittedBatch,
+    summary: BatchSummary,
+    /// Both are `None` unless the producer is idempotent.
+    tracked: Option<TrackedBatch>,
+    sequence: Option<RecordSequence>,
+}
+
 struct ProposedBatch {
     append: PendingAppend,
+    span: PublishSpan,
     /// `None` unless the producer is idempotent.
     tracked: Option<TrackedBatch>,
 }
@@ -79,20 +92,36 @@ impl Producer {
     /// the log entries.
     pub(crate) async fn propose(
         &mut self,
-        client: &Client,
+        tracer: Tracer<'_>,
         request: ProduceRequest,
         charge: &mut Charge,
     ) -> ProposedRequest {
+        let client = tracer.client;
         let mut memory = EntryMemory { charge, bytes: 0 };
+        let mut rejected_count = 0;
         let mut topics = Vec::with_capacity(request.topic_data.len());
         for requested in request.topic_data {
-            let topic = writable_topic(client, &requested.name, request.acks).await;
+            let topic = writable_topic(client, &requested.name, request.acks).untraced().await;
             let mut partitions = Vec::with_capacity(requested.partition_data.len());
             for data in requested.partition_data {
                 let index = data.index;
-                let batch = match &topic {
-                    Ok(topic) => self.propose_batch(client, topic, data, &mut memory).await,
+                let records = data.records.unwrap_or_default().into_bytes();
+                let validated = match &topic {
+                    Ok(topic) => {
+                        self.validate(client, topic, index, &records, &mut memory).untraced().await
+                    }
                     Err(error) => Err(error.clone()),
+                };
+                let partition = Partition { topic: &requested.name, index };
+                let batch = match validated {
+                    Ok(batch) => Ok(batch.propose(tracer, partition).await),
+                    Err(error) => {
+                        rejected_count += 1;
+                        if rejected_count <= MAX_PARTITION_SPANS {
+                            tracer.publish_rejected(partition, &records, &error);
+                        }
+                        Err(error)
+                    }
                 };
                 partitions.push(ProposedPartition { index, batch });
             }
@@ -101,16 +130,17 @@ impl Producer {
         ProposedRequest { topics }
     }
 
-    async fn propose_batch(
+    async fn validate(
         &mut self,
         client: &Client,
         topic: &Arc<TopicHandle>,
-        data: PartitionProduceData,
+        index: i32,
+        records: &Bytes,
         memory: &mut EntryMemory<'_>,
-    ) -> Result<ProposedBatch, Error> {
+    ) -> Result<ValidBatch, Error> {
         let broker = client.broker();
-        let batch = Batch::decode(&data.records.unwrap_or_default().into_bytes(), MAX_BATCH_BYTES)?;
-        let partition = routing::partition(topic, data.index)?;
+        let batch = Batch::decode(records, MAX_BATCH_BYTES)?;
+        let partition = routing::partition(topic, index)?;
         // Tracking precedes every error that the client retries. A later batch must not overtake
         // this one if it is rejected below.
         let mut tracked = None;
@@ -119,7 +149,8 @@ impl Producer {
         }
         client.check_serves(partition).await?;
 
-        let encoded = convert(&batch, topic, broker.limits.max_message_bytes)?;
+        let mut summary = BatchSummary::default();
+        let encoded = convert(&batch, topic, broker.limits.max_message_bytes, &mut summary)?;
         memory.add(encoded.records.len())?;
         let admission = broker.topics.admit_batch(topic.clone(), partition.clone(), encoded);
         let admitted = admission.await.map_err(errors::of_partition)?;
@@ -128,8 +159,17 @@ impl Producer {
             let recorded = tracked.record_sequence(client, topic, partition).await;
             sequence = Some(recorded.map_err(errors::of_partition)?);
         }
-        let append = broker.topics.append_in_order(admitted, sequence).await;
-        Ok(ProposedBatch { append, tracked })
+        Ok(ValidBatch { admitted, summary, tracked, sequence })
+    }
+}
+
+impl ValidBatch {
+    async fn propose(self, tracer: Tracer<'_>, partition: Partition<'_>) -> ProposedBatch {
+        let Self { admitted, summary, tracked, sequence } = self;
+        let span = tracer.publish_span(partition, &summary);
+        let topics = &tracer.client.broker().topics;
+        let append = span.instrument(topics.append_in_order(admitted, sequence)).await;
+        ProposedBatch { append, span, tracked }
     }
 }
 
@@ -170,11 +210,16 @@ impl ProposedRequest {
 impl ProposedPartition {
     /// Waits for the commit, and returns the offset of the batch's first record.
     async fn base_offset(self) -> Result<i64, Error> {
-        let batch = self.batch?;
-        let appended = batch.append.await.map_err(errors::of_partition)?;
-        if let Some(tracked) = batch.tracked {
+        let ProposedBatch { append, span, tracked } = self.batch?;
+        let result = match span.instrument(append).await {
+            Ok(appended) => Ok(appended.first.cast_signed()),
+            Err(error) => Err(errors::of_partition(error)),
+        };
+        span.finish(&result);
+        let base_offset = result?;
+        if let Some(tracked) = tracked {
             tracked.mark_stored();
         }
-        Ok(appended.first.cast_signed())
+        Ok(base_offset)
     }
 }

@@ -1,0 +1,179 @@
+//! The span of a request other than `Produce` and `Fetch`.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use chassis::operation_span::OperationSpan;
+use kafka::protocol::Request;
+use kafka::protocol::apis::find_coordinator::GROUP_KEY_TYPE;
+use kafka::protocol::apis::offset_commit::OffsetCommitRequest;
+use telemetry::trace::{ActiveSpan, InContext, MAX_LINKS, Span, Value, WithContext as _};
+
+use super::{DESTINATION, OFFSET, OPERATION_TYPE, PARTITION, Tracer, fail, shortened};
+use crate::results::ItemResult;
+
+const GROUP: &str = "messaging.consumer.group.name";
+
+/// A hash of the offsets in a connection's last commit. Clones share it.
+///
+/// The Java client commits at a fixed interval, even if it has consumed nothing.
+#[derive(Clone, Default)]
+pub(crate) struct LastCommit(Arc<AtomicU64>);
+
+impl LastCommit {
+    /// Remembers a commit, and returns true if it differs from the previous one.
+    fn replace(&self, request: &OffsetCommitRequest) -> bool {
+        // A sum does not depend on the order of the partitions.
+        let mut sum = 0_u64;
+        for topic in &request.topics {
+            for partition in &topic.partitions {
+                let mut hasher = DefaultHasher::new();
+                request.group_id.hash(&mut hasher);
+                topic.name.hash(&mut hasher);
+                partition.partition_index.hash(&mut hasher);
+                partition.committed_offset.hash(&mut hasher);
+                sum = sum.wrapping_add(hasher.finish());
+            }
+        }
+        self.0.swap(sum, Ordering::Relaxed) != sum
+    }
+}
+
+/// The span of a request that has no response yet.
+pub(crate) enum RequestSpan {
+    /// The request changes something, and is traced.
+    Started(OperationSpan),
+    /// Idle clients send this request too, so its span starts only if it fails.
+    OnFailure(Span),
+}
+
+impl RequestSpan {
+    pub(crate) fn instrument<F: Future>(&self, future: F) -> InContext<F> {
+        match self {
+            Self::Started(span) => span.instrument(future),
+            Self::OnFailure(_) => future.untraced(),
+        }
+    }
+
+    pub(crate) fn finish(self, result: &ItemResult<'_>) {
+        match self {
+            Self::Started(mut span) => {
+                if let Some(span) = span.recorded() {
+                    record_result(span, result);
+                }
+                span.succeed();
+            }
+            Self::OnFailure(span) => {
+                if span.is_recorded() && result.error().is_some() {
+                    record_result(&mut span.start(), result);
+                }
+            }
+        }
+    }
+}
+
+fn record_result(span: &mut ActiveSpan, result: &ItemResult<'_>) {
+    if let Some(topic) = result.topic {
+        span.set(DESTINATION, shortened(topic));
+    }
+    if let Some(partition) = result.partition {
+        span.set(PARTITION, partition.to_string());
+    }
+    if let Some(group) = result.group {
+        span.set(GROUP, shortened(group));
+    }
+    if let Some(error) = result.error() {
+        fail(span, &error);
+    }
+}
+
+impl Tracer<'_> {
+    pub(crate) fn request_span(self, request: &Request) -> RequestSpan {
+        if let Request::OffsetCommit(request) = request {
+            return self.commit_span(request);
+        }
+        let api = request.api().name();
+        let mut span = self.describe(Span::server(api), api);
+        if let Some(group) = group(request) {
+            span = span.attr(GROUP, shortened(group));
+        }
+        if is_change(request) {
+            RequestSpan::Started(OperationSpan::start(span))
+        } else {
+            RequestSpan::OnFailure(span)
+        }
+    }
+
+    /// The span of a commit has its only offset as an attribute, or an event for each offset.
+    fn commit_span(self, request: &OffsetCommitRequest) -> RequestSpan {
+        let mut span = self
+            .describe(Span::server("commit"), "commit")
+            .attr(OPERATION_TYPE, Value::constant("settle"))
+            .attr(GROUP, shortened(&request.group_id));
+        let mut has_one_offset = false;
+        if let [topic] = &request.topics[..] {
+            span = self.with_subject(span, &topic.name);
+            if let [partition] = &topic.partitions[..] {
+                span = span.attr(OFFSET, partition.committed_offset);
+                has_one_offset = true;
+            }
+        }
+        if !self.client.last_commit.replace(request) {
+            return RequestSpan::OnFailure(span);
+        }
+        let mut span = OperationSpan::start(span);
+        if !has_one_offset && let Some(span) = span.recorded() {
+            add_offset_events(span, request);
+        }
+        RequestSpan::Started(span)
+    }
+}
+
+fn add_offset_events(span: &mut ActiveSpan, request: &OffsetCommitRequest) {
+    let offsets = request
+        .topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));
+    for (topic, partition) in offsets.take(MAX_LINKS) {
+        let attributes = [
+            (DESTINATION, shortened(&topic.name).into()),
+            (PARTITION, partition.partition_index.to_string().into()),
+            (OFFSET, partition.committed_offset.into()),
+        ];
+        span.event("offset", attributes);
+    }
+}
+
+/// Returns the consumer group of a request that concerns exactly one.
+fn group(request: &Request) -> Option<&str> {
+    match request {
+        Request::FindCoordinator(request) if request.key_type == GROUP_KEY_TYPE => {
+            Some(&request.key)
+        }
+        Request::JoinGroup(request) => Some(&request.group_id),
+        Request::SyncGroup(request) => Some(&request.group_id),
+        Request::Heartbeat(request) => Some(&request.group_id),
+        Request::LeaveGroup(request) => Some(&request.group_id),
+        Request::ConsumerGroupHeartbeat(request) => Some(&request.group_id),
+        Request::OffsetFetch(request) => Some(&request.group_id),
+        _ => None,
+    }
+}
+
+/// Returns false for heartbeats, and for the lookups that clients and monitoring tools repeat.
+fn is_change(request: &Request) -> bool {
+    !matches!(
+        request,
+        Request::Heartbeat(_)
+            | Request::ConsumerGroupHeartbeat(_)
+            | Request::Metadata(_)
+            | Request::InitProducerId(_)
+            | Request::FindCoordinator(_)
+            | Request::ListOffsets(_)
+            | Request::OffsetFetch(_)
+            | Request::DescribeGroups(_)
+            | Request::ListGroups(_)
+            | Request::DescribeConfigs(_)
+    )
+}
