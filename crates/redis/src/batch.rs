@@ -175,6 +175,13 @@ impl Batch {
         self.units.last().map_or(0, |unit| unit.context.database)
     }
 
+    /// Returns the first key of its command, if it has only one command.
+    #[must_use]
+    pub fn key(&self) -> Option<&Bytes> {
+        let [Unit { work: Work::Call(call), .. }] = &self.units[..] else { return None };
+        call.first_key()
+    }
+
     /// Returns whether it reads at most one key, and so needs no snapshot of the store.
     #[must_use]
     pub fn reads_one_key(&self) -> bool {

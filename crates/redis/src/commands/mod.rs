@@ -138,6 +138,12 @@ impl Call {
         Arguments::of_request(self.command.name, &self.request)
     }
 
+    /// Returns `None` for a command that uses a range of keys.
+    pub(crate) fn first_key(&self) -> Option<&Bytes> {
+        let names_keys = matches!(self.command.effect.kind(), Kind::Read | Kind::Write);
+        self.request.get(1).filter(|_| names_keys)
+    }
+
     pub(crate) fn run(&self, keyspace: &mut Keyspace<'_>) -> Result<Reply> {
         let command = self.command;
         if command.effect.reads() {

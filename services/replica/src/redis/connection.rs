@@ -22,6 +22,7 @@ use super::Server;
 use super::read_promise::ReadPromise;
 use super::throttle::Throttle;
 use super::topology::LocalEndpoint;
+use super::trace::Tracer;
 use crate::config;
 
 /// The identity of a connection's client.
@@ -32,6 +33,7 @@ struct Client {
     promise: ReadPromise,
     caller: Caller,
     throttle: Throttle,
+    tracer: Tracer,
 }
 
 fn access(caller: &Caller) -> Access {
@@ -47,6 +49,7 @@ impl Client {
         let mut throttle = Throttle::default();
         throttle.limiter = server.rate_limits.of_client(&caller, accepted.common_name.as_deref());
         Self {
+            tracer: Tracer::new(&server.replica.shared.node, accepted),
             server,
             address: accepted.address,
             endpoint: LocalEndpoint { listener, ip: accepted.local_address.ip().to_canonical() },
@@ -220,8 +223,8 @@ impl wire::Protocol for Connection {
 
     async fn handle(&mut self, commands: PendingCommands) -> Reply {
         let PendingCommands { batch, from } = commands;
-        let Client { server, promise, throttle, .. } = &mut self.client;
-        let output = server.execute(&batch, from, promise).await;
+        let Client { server, promise, throttle, tracer, .. } = &mut self.client;
+        let output = server.execute(&batch, from, promise, tracer).await;
         // The poll misses a short term as the primary, and spares the clients of Sentinel.
         if !output.errors.is_empty() && batch.kind() != Kind::Local {
             self.is_demoted |= promise.is_broken_by(server.replica.view().role);

@@ -10,14 +10,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chassis::budget::Charge;
-use chassis::operation_span::OperationSpan;
 use redis::{Batch, Error, Flush, Kind, Output, Reply};
 use replication::{AckLevel, Index};
-use telemetry::trace::{Span, Value};
 
 use super::Server;
 use super::read_promise::{ReadLevel, ReadPromise};
 use super::store::{Published, Store};
+use super::trace::{self, Tracer};
 use crate::config::Role;
 use crate::encoding::level;
 use crate::replica::read::{Freshness, ReadError};
@@ -137,39 +136,21 @@ impl Server {
         batch: &Arc<Batch>,
         from: usize,
         promise: &ReadPromise,
+        tracer: &Tracer,
     ) -> Output {
         if batch.kind() == Kind::Local {
-            return batch.answer(from, &Reply::Null);
+            let output = batch.answer(from, &Reply::Null);
+            tracer.local_batch(batch, from, &output);
+            return output;
         }
         let clock = &self.replica.shared.clock;
-        let mut span = self.span(batch, from);
+        let span = tracer.start(batch, from);
         let started = clock.now();
         let deadline = started + self.replica.shared.config.replication.wait_timeout();
         let result = span.instrument(self.run(batch, from, promise, deadline)).await;
         self.metrics.observe(batch.kind(), clock.now() - started);
-        if let (Some(span), Err(error)) = (span.recorded(), &result) {
-            span.fail_with(error.code(), error);
-        }
-        span.succeed();
+        trace::finish(span, &result);
         result.unwrap_or_else(|error| batch.answer(from, &Reply::Error(error)))
-    }
-
-    /// RESP carries no trace context, so the span starts a trace.
-    fn span(&self, batch: &Batch, from: usize) -> OperationSpan {
-        let count = batch.names().len() - from;
-        let name = match batch.names().nth(from) {
-            Some(name) if count == 1 => name,
-            _ => "pipeline",
-        };
-        let mut span = Span::server(name)
-            .attr("db.system.name", Value::constant("redis"))
-            .attr("db.operation.name", Value::constant(name))
-            .attr("db.namespace", u32::from(batch.database()))
-            .attr("quartet.node.id", &self.replica.shared.node);
-        if count > 1 {
-            span = span.attr("db.operation.batch.size", count);
-        }
-        OperationSpan::start(span)
     }
 
     async fn run(

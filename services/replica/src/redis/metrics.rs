@@ -5,8 +5,13 @@ use std::time::Duration;
 use redis::{Error, Kind};
 use telemetry::metrics::{Counter, Family, Gauge, Histogram, Registry, SECONDS};
 
-/// A script can reply with any other code, which must not become a label.
+/// A script can reply with any other code, which must not become a label or an attribute.
 const ERROR_CODES: &str = "ERR EXECABORT INDETERMINATE MASTERDOWN NOAUTH NOPERM NOSCRIPT OOM READONLY TRYAGAIN WRONGPASS WRONGTYPE";
+
+/// Returns the code of an error if it is one that the server itself uses.
+pub(super) fn known_code(error: &Error) -> Option<&'static str> {
+    ERROR_CODES.split(' ').find(|code| *code == error.code())
+}
 
 pub(super) struct Metrics {
     pub(super) connections: Gauge,
@@ -45,8 +50,7 @@ impl Metrics {
     }
 
     pub(super) fn count_error(&self, error: &Error) {
-        let code = ERROR_CODES.split(' ').find(|code| *code == error.code());
-        self.errors.with(&[code.unwrap_or("other")]).inc();
+        self.errors.with(&[known_code(error).unwrap_or("other")]).inc();
     }
 
     pub(super) fn observe(&self, kind: Kind, duration: Duration) {

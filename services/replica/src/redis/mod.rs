@@ -13,6 +13,7 @@ mod read_promise;
 mod store;
 mod throttle;
 mod topology;
+mod trace;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
