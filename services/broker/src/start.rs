@@ -34,8 +34,8 @@ pub(crate) async fn start_service(context: Context<Settings>) -> Result<Service,
     broker_kafka::start(&context, &settings.kafka, &broker)?;
     let other_apis = vec![
         broker_admin::router(),
-        broker_sqs::router(&settings.broker.sqs),
-        broker_streams::router(&broker, &settings.broker.streams),
+        broker_sqs::router(&settings.broker.sqs, &context.metrics),
+        broker_streams::router(&broker, &settings.broker.streams, &context.metrics),
     ];
     let (public, fast_path) = broker_http::public(broker, other_apis);
     let public = public.merge(chassis::connections::router(connections));

@@ -22,6 +22,8 @@ use messaging::catalog::CatalogRejection;
 use messaging::ids::{Millis, Name};
 use serde::de::DeserializeOwned;
 
+use super::metrics::Metrics;
+use super::trace;
 use crate::SqsSettings;
 use crate::protocol::{Attempts, Code, Fault, QueueMetadata, QueueNaming, Settings, TraceHeader};
 
@@ -33,6 +35,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(25);
 pub(super) struct SharedState {
     pub(super) settings: SqsSettings,
     pub(super) attempts: Mutex<Attempts>,
+    pub(super) metrics: Metrics,
 }
 
 /// The context of one SQS request.
@@ -79,7 +82,7 @@ impl Call {
     pub(super) fn queue(&self, url: Option<&str>) -> Result<Arc<QueueHandle>, Fault> {
         let url = url.filter(|url| !url.is_empty()).ok_or_else(|| Fault::missing("QueueUrl"))?;
         let name = self.naming.queue_of_url(url)?;
-        telemetry::trace::annotate_request("messaging.destination.name", name.as_str());
+        trace::describe_queue(&self.naming, &name);
         self.allow(&name)?;
         Ok(self.broker.node.directory().queue(&name)?)
     }

@@ -4,6 +4,7 @@
 //! are in [`crate::protocol`].
 
 mod call;
+mod metrics;
 mod move_tasks;
 mod permissions;
 mod queues;
@@ -12,6 +13,7 @@ mod response;
 mod send;
 mod settle;
 mod tags;
+mod trace;
 
 use std::sync::{Arc, Mutex};
 
@@ -32,11 +34,13 @@ use chassis::problem::Problem;
 use chassis::routing::any;
 use http::{Method, header};
 use serde_json::Value;
-use telemetry::trace;
+use telemetry::metrics::Registry;
+use tokio::time::Instant;
 
 use crate::SqsSettings;
 use crate::protocol::{ACTIONS, Code, Fault};
 use call::{Call, SharedState, parse};
+use metrics::Metrics;
 
 /// The name of the protocol in the lists of connections and consumers.
 const PROTOCOL: &str = "sqs";
@@ -51,8 +55,12 @@ const QUEUE_URL: &str = "/{account}/{queue}";
 pub const RULES: &[Rule] = &[rule("/", Known, Known), rule(QUEUE_URL, Known, Known)];
 
 /// Returns the routes of the API.
-pub fn router(settings: &SqsSettings) -> Router<Arc<Broker>> {
-    let shared = Arc::new(SharedState { settings: settings.clone(), attempts: Mutex::default() });
+pub fn router(settings: &SqsSettings, registry: &Registry) -> Router<Arc<Broker>> {
+    let shared = Arc::new(SharedState {
+        settings: settings.clone(),
+        attempts: Mutex::default(),
+        metrics: Metrics::new(registry),
+    });
     Router::new().route("/", any(serve)).route(QUEUE_URL, any(serve)).layer(Extension(shared))
 }
 
@@ -110,17 +118,18 @@ async fn serve(
         };
     };
     let action = target.strip_prefix(SERVICE);
-    if let Some(action) = action {
-        describe_span(&target, action);
-    }
+    trace::describe_request(&target, action);
     let audit = action.and_then(|action| audit_record(&request, action));
     let retry_key = RetryKey::of(request.headers(), request.extensions(), &target);
     let call = Call::new(broker, shared, deadline, action.and_then(role), retry_key, &request);
     let Body(body) = Body::from_request(request, &()).await?;
+    let started = Instant::now();
     let result = match action {
         Some(action) => dispatch(&call, action, &body).await,
         None => Err(unknown_action(&target)),
     };
+    call.shared.metrics.record(action, started.elapsed(), &result);
+    trace::describe_result(action, &result);
     let response = match result {
         Ok(value) => response::success(&value),
         Err(fault) => response::fault(&fault).into_response(),
@@ -138,20 +147,6 @@ fn audit_record(request: &Request, action: &str) -> Option<AuditRecord> {
     }
     let caller = Caller::of(request.extensions());
     Some(AuditRecord::new(caller.name()?, request).with_action(action))
-}
-
-/// Names the server span after the action, because all actions have the same method and path.
-fn describe_span(target: &str, action: &str) {
-    if !trace::is_recorded() {
-        return;
-    }
-    trace::annotate_request("rpc.system.name", "aws-api");
-    if ACTIONS.contains(&action) {
-        telemetry::found_route(&Method::POST, || target.to_owned());
-        trace::annotate_request("rpc.method", format!("AmazonSQS/{action}"));
-    } else {
-        trace::annotate_request("rpc.method", "_OTHER");
-    }
 }
 
 /// Returns true for the query protocol, which the SDKs used until late 2023.

@@ -16,6 +16,13 @@ const SHAPES: &str = "com.amazonaws.sqs";
 /// The `Retry-After` delay, in seconds.
 const RETRY_AFTER: &str = "1";
 
+/// Returns the error codes of the entries that have failed in the result of a batch action.
+pub(super) fn failed_entries(result: &Value) -> impl Iterator<Item = &str> {
+    let entries = result["Failed"].as_array().into_iter().flatten();
+    let query_codes = entries.filter_map(|entry| entry["Code"].as_str());
+    query_codes.map(|code| code.trim_start_matches("AWS.SimpleQueueService."))
+}
+
 pub(super) fn success(value: &Value) -> Response {
     (common_headers(), value.to_string()).into_response()
 }
@@ -80,7 +87,7 @@ fn common_headers() -> HeaderMap {
 }
 
 /// Formats the trace id as a UUID, so that the request can be found in logs and traces.
-fn request_id() -> String {
+pub(super) fn request_id() -> String {
     let trace = telemetry::trace::current().map(|context| context.trace_id.to_string());
     let trace = trace.unwrap_or_else(|| "0".repeat(32));
     let part = |from: usize, to: usize| trace.get(from..to).unwrap_or_default();

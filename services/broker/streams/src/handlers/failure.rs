@@ -30,6 +30,10 @@ pub(super) struct Failure {
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
+/// A response extension: the code of the error in the body.
+#[derive(Clone, Debug)]
+pub(super) struct ErrorCode(pub(super) String);
+
 impl Failure {
     pub(super) fn new(status: StatusCode, code: &str, message: impl std::fmt::Display) -> Self {
         let code = code.to_owned();
@@ -59,8 +63,8 @@ impl IntoResponse for Failure {
         }
         secure(&mut headers);
         let body = json!({ "error": { "code": code, "message": message } });
-        let failure = telemetry::Failure::new(code, message);
-        (status, headers, Extension(failure), body.to_string()).into_response()
+        let failure = Extension(telemetry::Failure::new(&code, message));
+        (status, headers, failure, Extension(ErrorCode(code)), body.to_string()).into_response()
     }
 }
 

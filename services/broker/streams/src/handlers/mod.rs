@@ -8,6 +8,7 @@ mod cursor;
 mod failure;
 mod json;
 mod live;
+mod observe;
 mod params;
 mod read;
 mod request;
@@ -30,6 +31,7 @@ use chassis::routing::{MethodRouterExt as _, put};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, StatusCode};
 use messaging::stream::{Lifetime, Position, StreamCommand};
+use telemetry::metrics::Registry;
 
 use crate::StreamsSettings;
 use failure::Failure;
@@ -76,7 +78,11 @@ impl FromRef<ApiState> for Arc<Broker> {
 }
 
 /// Returns the routes of the API.
-pub fn router(broker: &Arc<Broker>, settings: &StreamsSettings) -> Router<Arc<Broker>> {
+pub fn router(
+    broker: &Arc<Broker>,
+    settings: &StreamsSettings,
+    registry: &Registry,
+) -> Router<Arc<Broker>> {
     let stream = put(create::create)
         .or_post(append::append)
         .or_get(read::read)
@@ -87,6 +93,7 @@ pub fn router(broker: &Arc<Broker>, settings: &StreamsSettings) -> Router<Arc<Br
     let long_poll_limit = Duration::from_secs(settings.long_poll_seconds);
     Router::new()
         .route(STREAM, stream)
+        .layer(from_fn_with_state(Arc::new(observe::Metrics::new(registry)), observe::layer))
         .layer(from_fn_with_state(policy, cors::secured))
         .with_state(ApiState { broker: broker.clone(), long_poll_limit })
 }
