@@ -209,7 +209,7 @@ fn start_consul(
         return Ok(());
     }
     let consul = Consul::start(context, settings, &coordinator, groups)?;
-    let routes = handlers::consul::routes(app.clone(), Arc::clone(&consul));
+    let routes = handlers::consul::routes(app.clone(), Arc::clone(&consul), &context.metrics);
     context.listeners().serve(consul::LISTENER, routes);
     dns.serve(DnsServer::new(consul, coordinator, settings, &context.metrics), context);
     Ok(())

@@ -108,7 +108,7 @@ impl UdpServer {
             let socket = Arc::clone(&socket);
             let query = buffer[..len].to_vec();
             self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(async move {
-                if let Some(response) = server.respond(&query, Transport::Udp).await {
+                if let Some(response) = server.respond(&query, Transport::Udp, client).await {
                     // The client retries if the response is lost.
                     let _lost = socket.send_to(&response, client).await;
                 }
@@ -129,6 +129,7 @@ fn serve_tcp(
         client.listing.set_protocol("dns");
         TcpConnection {
             server: Arc::clone(&server),
+            client: client.address,
             caller: Caller::default(),
             idle_timeout: timeout,
         }
@@ -147,6 +148,7 @@ fn serve_tcp(
 /// One TCP connection. Each message is preceded by its length (RFC 1035, section 4.2.2).
 struct TcpConnection {
     server: Arc<DnsServer>,
+    client: SocketAddr,
     /// DNS has no login, so this is always the anonymous caller.
     caller: Caller,
     idle_timeout: Duration,
@@ -169,7 +171,8 @@ impl Protocol for TcpConnection {
     }
 
     async fn handle(&mut self, query: Frame) -> Reply {
-        let Some(response) = self.server.respond(&query.bytes, Transport::Tcp).await else {
+        let Some(response) = self.server.respond(&query.bytes, Transport::Tcp, self.client).await
+        else {
             return Reply::close(CloseReason::Malformed);
         };
         match u16::try_from(response.len()) {

@@ -10,12 +10,14 @@ mod response;
 mod target_cache;
 mod targets;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
+use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
-use telemetry::metrics::{Counter, Family, Registry};
-use telemetry::trace::{InSpan as _, Span};
+use telemetry::metrics::{Counter, Family, Histogram, Registry, SECONDS};
+use telemetry::trace::{ActiveSpan, InSpan as _, Span};
+use tokio::time::Instant;
 
 pub(crate) use listener::DnsSockets;
 use lookup::Lookup;
@@ -43,6 +45,7 @@ pub(crate) struct DnsServer {
     lookup: Lookup,
     encoder: ResponseEncoder,
     responses: Family<Counter>,
+    duration: Histogram,
 }
 
 impl DnsServer {
@@ -57,48 +60,75 @@ impl DnsServer {
             "DNS responses by response code. `dropped` counts queries beyond `limits.max_in_flight`.",
             &["code"],
         );
+        let duration = metrics.histogram(
+            "coordinator_dns_query_duration_seconds",
+            "Duration of DNS queries.",
+            SECONDS,
+        );
         let encoder = ResponseEncoder {
             ttl_seconds: settings.dns_ttl_seconds,
             marks_truncation: settings.dns_enable_truncate,
         };
-        Self { lookup: Lookup::new(consul, coordinator, settings), encoder, responses }
+        Self { lookup: Lookup::new(consul, coordinator, settings), encoder, responses, duration }
     }
 
     /// Returns the encoded response, or `None` if the message must not get one.
-    async fn respond(&self, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    async fn respond(
+        &self,
+        message: &[u8],
+        transport: Transport,
+        client: SocketAddr,
+    ) -> Option<Vec<u8>> {
+        let started = Instant::now();
         let mut response = match parse(message)? {
             Ok(request) => response_to(request),
             Err(response) => {
-                self.count(response.metadata.response_code);
+                let span = start_span(response.queries.first(), transport, client);
+                self.report(span, response.metadata.response_code, started);
                 return response.to_vec().ok();
             }
         };
         let query = &response.queries[0];
-        let mut span = Span::server("DNS query")
-            .attr("network.transport", if transport == Transport::Udp { "udp" } else { "tcp" });
-        if span.is_recorded() {
-            span = span
-                .attr("dns.question.name", query.name.to_ascii())
-                .attr("dns.question.type", query.query_type.to_string());
-        }
-        let mut span = span.start();
+        let span = start_span(Some(query), transport, client);
         let question = Question::parse(&query.name, &self.lookup.agent().domain);
         response.metadata.authoritative = question != Question::OtherDomain;
         let max_records = response::max_records(&response, transport);
         let answer = records::answer(&self.lookup, query, question, max_records);
         let answer = answer.in_span(&span).await;
         response.metadata.response_code = answer.code;
-        span.set("dns.response_code", code_name(answer.code));
-        if answer.code == ResponseCode::ServFail {
-            span.fail("SERVFAIL");
-        }
-        self.count(answer.code);
+        self.report(span, answer.code, started);
         self.encoder.encode(response, &answer, transport)
     }
 
-    fn count(&self, code: ResponseCode) {
-        self.responses.with(&[code_name(code)]).inc();
+    /// Ends the span of a query, and counts its response. A name that does not exist is no failure.
+    fn report(&self, mut span: ActiveSpan, code: ResponseCode, started: Instant) {
+        let name = code_name(code);
+        span.set("dns.response_code", name);
+        if !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
+            span.fail(name);
+        }
+        self.responses.with(&[name]).inc();
+        self.duration.observe_for(started.elapsed().as_secs_f64(), Some(span.context()));
     }
+}
+
+/// DNS carries no trace context, so the span starts a trace. A malformed message has no `query`.
+fn start_span(query: Option<&Query>, transport: Transport, client: SocketAddr) -> ActiveSpan {
+    let mut span = Span::server("DNS query");
+    if !span.is_recorded() {
+        return span.start();
+    }
+    span = span
+        .attr("quartet.protocol", "dns")
+        .attr("network.transport", if transport == Transport::Udp { "udp" } else { "tcp" })
+        .attr("client.address", client.ip().to_canonical().to_string())
+        .attr("client.port", client.port());
+    if let Some(query) = query {
+        span = span
+            .attr("dns.question.name", query.name.to_ascii())
+            .attr("dns.question.type", query.query_type.to_string());
+    }
+    span.start()
 }
 
 /// Returns the query, or else the error response to it. A response gets no response, because two
@@ -160,7 +190,6 @@ fn code_name(code: ResponseCode) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use hickory_proto::op::Query;
     use hickory_proto::rr::Name;
     use proptest::prelude::*;
 

@@ -27,7 +27,7 @@ const JITTER: f64 = 1.0 / 16.0;
 /// Subtracted from the client's deadline, so that the response still arrives in time.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
 
-const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
+pub(super) const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 

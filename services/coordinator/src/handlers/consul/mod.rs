@@ -16,6 +16,7 @@ mod health;
 mod known_fields;
 mod kv;
 mod list;
+mod observe;
 mod params;
 mod registration;
 mod sessions;
@@ -30,6 +31,7 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::MethodRouter;
 use chassis::api_conventions::ApiConventions;
 use chassis::routing::{MethodRouterExt as _, any, get, put};
+use telemetry::metrics::Registry;
 
 use super::{App, host_cors};
 use crate::consul::Consul;
@@ -47,7 +49,7 @@ struct Api {
     consul: Arc<Consul>,
 }
 
-pub(crate) fn routes(app: App, consul: Arc<Consul>) -> Router {
+pub(crate) fn routes(app: App, consul: Arc<Consul>, registry: &Registry) -> Router {
     let access = app.inner.access.clone();
     let api = Api { app, consul };
     let forwarded =
@@ -55,7 +57,8 @@ pub(crate) fn routes(app: App, consul: Arc<Consul>) -> Router {
     let router = agent_routes()
         .merge(forwarded)
         .route("/{*path}", any(error::no_route))
-        .route("/", any(error::no_route));
+        .route("/", any(error::no_route))
+        .layer(from_fn_with_state(Arc::new(observe::Metrics::new(registry)), observe::layer));
     match access {
         Some(access) => router.with_state(api).layer(from_fn_with_state(access, host_cors::guard)),
         None => router.with_state(api),

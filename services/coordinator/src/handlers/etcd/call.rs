@@ -5,6 +5,7 @@
 
 use api::etcd::Empty;
 use axum::Extension;
+use axum::extract::Request;
 use axum::handler::Handler;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodRouter, post};
@@ -12,6 +13,7 @@ use chassis::RouteTable;
 use chassis::fast_path::ResponseFuture;
 use chassis::routing::{BoxedHandler, MethodRouterExt as _, options};
 use http::Method;
+use telemetry::trace::{self, Value};
 use utoipa::ToSchema;
 
 use super::super::caller::Peer;
@@ -45,7 +47,7 @@ impl Call {
         messages: fn() -> Messages,
     ) -> Self {
         let grpc = post(GrpcMethod(handler.clone()));
-        let json = post(handler).or_options(preflight);
+        let json = post(JsonCall { handler, method }).or_options(preflight);
         Self { path, messages, method, json, grpc, fast: None, is_audited: false }
     }
 
@@ -77,6 +79,28 @@ impl Call {
     }
 }
 
+/// Serves a handler on a JSON path, and names its gRPC method on the server span.
+#[derive(Clone)]
+struct JsonCall<H> {
+    handler: H,
+    method: Option<&'static str>,
+}
+
+impl<H: Handler<T, App>, T> Handler<T, App> for JsonCall<H> {
+    type Future = H::Future;
+
+    fn call(self, request: Request, app: App) -> H::Future {
+        if trace::is_recorded() {
+            trace::annotate_request("quartet.protocol", Value::constant("etcd-json"));
+            trace::annotate_request("rpc.system.name", Value::constant("grpc-gateway"));
+            if let Some(method) = self.method {
+                trace::annotate_request("rpc.method", Value::constant(&method[1..]));
+            }
+        }
+        self.handler.call(request, app)
+    }
+}
+
 /// Defines a unary call by its path below `/v3` and its gRPC method.
 pub(super) fn unary<H, T>(
     path: &'static str,
@@ -103,7 +127,7 @@ where
 {
     let routes = RouteTable::new()
         .fast(&Method::POST, method, GrpcMethod(handler.clone()))
-        .fast(&Method::POST, path, handler.clone())
+        .fast(&Method::POST, path, JsonCall { handler: handler.clone(), method: Some(method) })
         .route(path, options(preflight));
     Call { fast: Some(routes), ..unary(path.trim_start_matches("/v3"), method, handler) }
 }

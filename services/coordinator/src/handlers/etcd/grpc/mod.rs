@@ -52,6 +52,7 @@ impl<H: Handler<T, App>, T> Handler<T, App> for GrpcMethod<H> {
         }
         Box::pin(async move {
             if trace::is_recorded() {
+                trace::annotate_request("quartet.protocol", Value::constant("etcd-grpc"));
                 trace::annotate_request("rpc.system", Value::constant("grpc"));
                 trace::annotate_request("rpc.system.name", Value::constant("grpc"));
                 trace::annotate_request("rpc.method", request.uri().path()[1..].to_owned());
@@ -80,9 +81,7 @@ fn with_status(mut response: Response, is_lock_or_election: bool) -> Response {
 
 /// Returns the trailers-only response for an error.
 pub(super) fn error_response(error: &EtcdError) -> Response {
-    if trace::is_recorded() {
-        trace::annotate_request("rpc.grpc.status_code", u16::from(error.code.number()));
-    }
+    record_status(error.code.number());
     chassis::grpc::error_response(error.code.http_status(), error.code.number(), &error.message)
 }
 
@@ -91,7 +90,19 @@ pub(super) fn success<B>(body: B) -> Response
 where
     B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Unpin + Send + 'static,
 {
+    record_status(0);
     response(Body::new(WithOkStatus { body, has_ended: false }))
+}
+
+/// Sets the status of the call on its server span. The conventions have renamed the attribute twice,
+/// and backends know different names.
+fn record_status(code: u8) {
+    if trace::is_recorded() {
+        let name = chassis::grpc::status_name(code);
+        trace::annotate_request("rpc.grpc.status_code", u16::from(code));
+        trace::annotate_request("rpc.response.status_code", Value::constant(name));
+        trace::annotate_request("rpc.status_code", Value::constant(name));
+    }
 }
 
 /// Streams framed messages. The first error, or else the end, becomes the status of the call.
