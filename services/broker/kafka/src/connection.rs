@@ -66,7 +66,7 @@ struct Exchange {
 
 impl Exchange {
     fn tracer<'a>(&'a self, client: &'a Client) -> Tracer<'a> {
-        Tracer { client, header: &self.header }
+        Tracer { client, header: &self.header, started: self.started }
     }
 
     fn respond(self, response: Response) -> Reply {
@@ -280,7 +280,8 @@ impl Connection {
 
     async fn produce(&mut self, request: ProduceRequest, mut exchange: Exchange) -> Reply {
         let expects_response = request.acks != NO_ACKS;
-        let tracer = Tracer { client: &self.client, header: &exchange.header };
+        let tracer =
+            Tracer { client: &self.client, header: &exchange.header, started: exchange.started };
         let proposed = self.producer.propose(tracer, request, &mut exchange.charge).await;
         let client = self.client.clone();
         Reply::deferred(async move {

@@ -13,6 +13,7 @@ mod request;
 use kafka::Error;
 use kafka::protocol::{ApiKey, RequestHeader};
 use telemetry::trace::{ActiveSpan, PROBLEM_CODE, Span, Value};
+use tokio::time::Instant;
 
 use crate::client::Client;
 pub(crate) use records::{BatchSummary, MAX_PARTITION_SPANS, Partition, PublishSpan};
@@ -31,6 +32,8 @@ const MAX_NAME_BYTES: usize = 255;
 pub(crate) struct Tracer<'a> {
     pub(crate) client: &'a Client,
     pub(crate) header: &'a RequestHeader,
+    /// Some spans are created only when the outcome is known, and are backdated to this time.
+    pub(crate) started: Instant,
 }
 
 impl Tracer<'_> {
@@ -40,6 +43,7 @@ impl Tracer<'_> {
             return span;
         }
         let mut span = describe_connection(span, self.client, operation)
+            .started_at(self.started.into_std())
             .attr("quartet.kafka.api_version", i32::from(self.header.request_api_version));
         if let Some(api) = ApiKey::from_number(self.header.request_api_key) {
             span = span.attr("quartet.kafka.api", Value::constant(api.name()));

@@ -13,6 +13,7 @@ use chassis::extract::{Path, Query};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use messaging::stream::StreamPath;
+use telemetry::trace;
 use tokio::time::Instant;
 
 use super::failure::Failure;
@@ -85,6 +86,7 @@ async fn long_poll(
     wait_limit: WaitLimit,
     headers: &HeaderMap,
 ) -> Result<Response, Failure> {
+    trace::mark_idle();
     let mut reader = broker.streams.live_stream(path, options.start).await?;
     let now = broker.node.clock.now();
     let until = Instant::now() + wait_limit.remaining(now);
@@ -93,6 +95,7 @@ async fn long_poll(
     let cursor = cursor::next(broker.node.now_ms(), options.cursor);
     let mut response = match outcome {
         WaitOutcome::Changed if !view.appends.is_empty() => {
+            trace::mark_active();
             page(reader.group(), view, options, headers)
         }
         WaitOutcome::Changed | WaitOutcome::TimedOut => {

@@ -2,7 +2,7 @@
 
 use api::problem::Code;
 use axum::extract::Request;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use chassis::problem::Problem;
 use serde::Serialize;
@@ -28,6 +28,8 @@ use crate::store::consul::{
 
 const NODE_MAINTENANCE: &str = "_node_maintenance";
 const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
+/// The version of a service, which a blocking query passes as `?hash`.
+pub(super) const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
 
 pub(super) async fn services(call: Call) -> Result<Response, Problem> {
     let filter = call.params.filter(ServiceEntry::SHAPE)?;
@@ -75,7 +77,7 @@ pub(super) async fn service(call: Call) -> Result<Response, Problem> {
     call.read(Scope::Definitions(entry.instance.service.name.clone())).await?;
     let hash = hash(&entry);
     let body = call.json(&WithHash { service: &entry, hash: &hash });
-    Ok(result.respond(([("x-consul-contenthash", hash)], body)))
+    Ok(result.respond(([(CONTENT_HASH, hash)], body)))
 }
 
 fn find(call: &Call, store: &Store, node: &str, id: &str) -> Option<ServiceEntry> {

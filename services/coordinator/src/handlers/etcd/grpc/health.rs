@@ -11,6 +11,7 @@ use chassis::progress::Cause;
 use chassis::sse::Endless;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::Full;
+use telemetry::trace;
 
 use super::super::super::App;
 use super::super::error::{self, EtcdError, GrpcCode};
@@ -21,6 +22,7 @@ pub(in super::super) async fn check(
     State(app): State<App>,
     request: Request,
 ) -> Result<Response, EtcdError> {
+    trace::mark_idle();
     match status(&app, &read_grpc(request, &app).await?) {
         ServingStatus::ServiceUnknown => Err(EtcdError::new(GrpcCode::NotFound, "unknown service")),
         status => Ok(success(Full::new(message(status)))),
