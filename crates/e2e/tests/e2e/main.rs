@@ -41,6 +41,8 @@ mod lost_writes;
 #[cfg(test)]
 mod members;
 #[cfg(test)]
+mod observability;
+#[cfg(test)]
 mod options;
 #[cfg(test)]
 mod public_gateway;
