@@ -602,3 +602,303 @@ tests:
               summary: broker at a has found damaged files
               description: "Even if the node has repaired them, its disk may be failing. Check or replace the disk."
       - { eval_time: 65m, alertname: QuartetDamageFound }
+
+  - name: QuartetProtocolErrors fires for the failures of each protocol
+    interval: 1m
+    input_series:
+      - series: 'kafka_server_request_duration_seconds_count{api="Produce"}'
+        values: 0+60x20
+      - series: 'redis_server_commands_total{command="set"}'
+        values: 0+60x20
+      - series: 'kafka_server_errors_total{error="RequestTimedOut"}'
+        values: 0+60x20
+      - series: 'redis_server_errors_total{error="INDETERMINATE"}'
+        values: 0+60x20
+      - series: 'coordinator_dns_responses_total{code="SERVFAIL"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="broker",http_request_method="POST",http_route="/{account}/{queue}",http_response_status_code="503"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="broker",http_request_method="GET",http_route="/streams/{*path}",http_response_status_code="503"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="coordinator",http_request_method="POST",http_route="/etcdserverpb.KV/Put",http_response_status_code="503"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="coordinator",http_request_method="POST",http_route="/v3/kv/put",http_response_status_code="503"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="coordinator",http_request_method="GET",http_route="/v1/kv/{*name}",http_response_status_code="503"}'
+        values: 0+60x20
+    alert_rule_test:
+      - { eval_time: 4m, alertname: QuartetProtocolErrors }
+      - eval_time: 10m
+        alertname: QuartetProtocolErrors
+        exp_alerts:
+          - exp_labels: { severity: page, protocol: kafka }
+            exp_annotations:
+              summary: "More than 5% of kafka requests fail on the server"
+              description: "Run `quartet doctor`, and search Jaeger for failed spans."
+          - exp_labels: { severity: page, protocol: sqs }
+            exp_annotations:
+              summary: "More than 5% of sqs requests fail on the server"
+              description: "Run `quartet doctor`, and search Jaeger for failed spans."
+          - exp_labels: { severity: page, protocol: durable-streams }
+            exp_annotations:
+              summary: "More than 5% of durable-streams requests fail on the server"
+              description: "Run `quartet doctor`, and search Jaeger for failed spans."
+          - exp_labels: { severity: page, protocol: redis }
+            exp_annotations:
+              summary: "More than 5% of redis requests fail on the server"
+              description: "Run `quartet doctor`, and search Jaeger for failed spans."
+          - exp_labels: { severity: page, protocol: etcd-grpc }
+            exp_annotations:
+              summary: "More than 5% of etcd-grpc requests fail on the server"
+              description: "Run `quartet doctor`, and search Jaeger for failed spans."
+          - exp_labels: { severity: page, protocol: etcd-json }
+            exp_annotations:
+              summary: "More than 5% of etcd-json requests fail on the server"
+              description: "Run `quartet doctor`, and search Jaeger for failed spans."
+          - exp_labels: { severity: page, protocol: consul }
+            exp_annotations:
+              summary: "More than 5% of consul requests fail on the server"
+              description: "Run `quartet doctor`, and search Jaeger for failed spans."
+          - exp_labels: { severity: page, protocol: dns }
+            exp_annotations:
+              summary: "More than 5% of dns requests fail on the server"
+              description: "Run `quartet doctor`, and search Jaeger for failed spans."
+
+  - name: QuartetProtocolErrors ignores clients' mistakes and the native APIs
+    interval: 1m
+    input_series:
+      - series: 'kafka_server_request_duration_seconds_count{api="Produce"}'
+        values: 0+60x20
+      - series: 'redis_server_commands_total{command="set"}'
+        values: 0+60x20
+      - series: 'kafka_server_errors_total{error="UnknownTopicOrPartition"}'
+        values: 0+60x20
+      - series: 'redis_server_errors_total{error="WRONGTYPE"}'
+        values: 0+60x20
+      - series: 'coordinator_dns_responses_total{code="NXDOMAIN"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="broker",http_request_method="POST",http_route="/{account}/{queue}",http_response_status_code="400"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="broker",http_request_method="GET",http_route="/streams/{*path}",http_response_status_code="400"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="coordinator",http_request_method="POST",http_route="/etcdserverpb.KV/Put",http_response_status_code="400"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="coordinator",http_request_method="POST",http_route="/v3/kv/put",http_response_status_code="400"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="coordinator",http_request_method="GET",http_route="/v1/kv/{*name}",http_response_status_code="400"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="coordinator",http_request_method="GET",http_route="/v1/kv/{*key}",http_response_status_code="503"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="coordinator",http_request_method="POST",http_route="/v1/txn",http_response_status_code="503"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_count{service="gateway",http_request_method="POST",http_route="/",http_response_status_code="503"}'
+        values: 0+60x20
+    alert_rule_test:
+      - { eval_time: 10m, alertname: QuartetProtocolErrors }
+
+  - name: QuartetProtocolSlow fires for each protocol
+    interval: 1m
+    input_series:
+      - series: 'kafka_server_request_duration_seconds_bucket{api="Produce",le="2.5"}'
+        values: 0x20
+      - series: 'kafka_server_request_duration_seconds_bucket{api="Produce",le="+Inf"}'
+        values: 0+60x20
+      - series: 'sqs_server_request_duration_seconds_bucket{action="SendMessage",le="2.5"}'
+        values: 0x20
+      - series: 'sqs_server_request_duration_seconds_bucket{action="SendMessage",le="+Inf"}'
+        values: 0+60x20
+      - series: 'durable_streams_server_request_duration_seconds_bucket{operation="append",le="2.5"}'
+        values: 0x20
+      - series: 'durable_streams_server_request_duration_seconds_bucket{operation="append",le="+Inf"}'
+        values: 0+60x20
+      - series: 'redis_server_request_duration_seconds_bucket{kind="write",le="2.5"}'
+        values: 0x20
+      - series: 'redis_server_request_duration_seconds_bucket{kind="write",le="+Inf"}'
+        values: 0+60x20
+      - series: 'grpc_server_handling_seconds_bucket{service="coordinator",grpc_type="unary",grpc_method="Put",le="2.5"}'
+        values: 0x20
+      - series: 'grpc_server_handling_seconds_bucket{service="coordinator",grpc_type="unary",grpc_method="Put",le="+Inf"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_bucket{service="coordinator",http_route="/v3/kv/put",le="2.5"}'
+        values: 0x20
+      - series: 'http_server_request_duration_seconds_bucket{service="coordinator",http_route="/v3/kv/put",le="+Inf"}'
+        values: 0+60x20
+      - series: 'consul_server_request_duration_seconds_bucket{blocking="false",le="2.5"}'
+        values: 0x20
+      - series: 'consul_server_request_duration_seconds_bucket{blocking="false",le="+Inf"}'
+        values: 0+60x20
+      - series: 'coordinator_dns_query_duration_seconds_bucket{le="2.5"}'
+        values: 0x20
+      - series: 'coordinator_dns_query_duration_seconds_bucket{le="+Inf"}'
+        values: 0+60x20
+    alert_rule_test:
+      - { eval_time: 9m, alertname: QuartetProtocolSlow }
+      - eval_time: 15m
+        alertname: QuartetProtocolSlow
+        exp_alerts:
+          - exp_labels: { severity: ticket, protocol: kafka }
+            exp_annotations:
+              summary: "The p99 latency of kafka requests exceeds 1 second"
+              description: "Check for a slow disk, leader changes and CPU starvation."
+          - exp_labels: { severity: ticket, protocol: sqs }
+            exp_annotations:
+              summary: "The p99 latency of sqs requests exceeds 1 second"
+              description: "Check for a slow disk, leader changes and CPU starvation."
+          - exp_labels: { severity: ticket, protocol: durable-streams }
+            exp_annotations:
+              summary: "The p99 latency of durable-streams requests exceeds 1 second"
+              description: "Check for a slow disk, leader changes and CPU starvation."
+          - exp_labels: { severity: ticket, protocol: redis }
+            exp_annotations:
+              summary: "The p99 latency of redis requests exceeds 1 second"
+              description: "Check for a slow disk, leader changes and CPU starvation."
+          - exp_labels: { severity: ticket, protocol: etcd-grpc }
+            exp_annotations:
+              summary: "The p99 latency of etcd-grpc requests exceeds 1 second"
+              description: "Check for a slow disk, leader changes and CPU starvation."
+          - exp_labels: { severity: ticket, protocol: etcd-json }
+            exp_annotations:
+              summary: "The p99 latency of etcd-json requests exceeds 1 second"
+              description: "Check for a slow disk, leader changes and CPU starvation."
+          - exp_labels: { severity: ticket, protocol: consul }
+            exp_annotations:
+              summary: "The p99 latency of consul requests exceeds 1 second"
+              description: "Check for a slow disk, leader changes and CPU starvation."
+          - exp_labels: { severity: ticket, protocol: dns }
+            exp_annotations:
+              summary: "The p99 latency of dns requests exceeds 1 second"
+              description: "Check for a slow disk, leader changes and CPU starvation."
+
+  - name: QuartetProtocolSlow ignores requests that wait on purpose
+    interval: 1m
+    input_series:
+      - series: 'kafka_server_request_duration_seconds_bucket{api="Fetch",le="2.5"}'
+        values: 0x20
+      - series: 'kafka_server_request_duration_seconds_bucket{api="Fetch",le="+Inf"}'
+        values: 0+60x20
+      - series: 'sqs_server_request_duration_seconds_bucket{action="ReceiveMessage",le="2.5"}'
+        values: 0x20
+      - series: 'sqs_server_request_duration_seconds_bucket{action="ReceiveMessage",le="+Inf"}'
+        values: 0+60x20
+      - series: 'durable_streams_server_request_duration_seconds_bucket{operation="live-read",le="2.5"}'
+        values: 0x20
+      - series: 'durable_streams_server_request_duration_seconds_bucket{operation="live-read",le="+Inf"}'
+        values: 0+60x20
+      - series: 'grpc_server_handling_seconds_bucket{service="coordinator",grpc_type="unary",grpc_method="Lock",le="2.5"}'
+        values: 0x20
+      - series: 'grpc_server_handling_seconds_bucket{service="coordinator",grpc_type="unary",grpc_method="Lock",le="+Inf"}'
+        values: 0+60x20
+      - series: 'http_server_request_duration_seconds_bucket{service="coordinator",http_route="/v3/lock/lock",le="2.5"}'
+        values: 0x20
+      - series: 'http_server_request_duration_seconds_bucket{service="coordinator",http_route="/v3/lock/lock",le="+Inf"}'
+        values: 0+60x20
+      - series: 'consul_server_request_duration_seconds_bucket{blocking="true",le="2.5"}'
+        values: 0x20
+      - series: 'consul_server_request_duration_seconds_bucket{blocking="true",le="+Inf"}'
+        values: 0+60x20
+    alert_rule_test:
+      - { eval_time: 15m, alertname: QuartetProtocolSlow }
+
+  - name: QuartetConnectionsRejected fires for failed logins, and not for idle clients
+    interval: 1m
+    input_series:
+      - series: 'listener_closed_connections_total{service="broker",listener="kafka.listen",reason="login_failed"}'
+        values: 0+60x20
+      - series: 'listener_closed_connections_total{service="broker",listener="listen",reason="idle_timeout"}'
+        values: 0+60x20
+    alert_rule_test:
+      - { eval_time: 9m, alertname: QuartetConnectionsRejected }
+      - eval_time: 15m
+        alertname: QuartetConnectionsRejected
+        exp_alerts:
+          - exp_labels: { severity: ticket, service: broker, listener: kafka.listen, reason: login_failed }
+            exp_annotations:
+              summary: "The broker keeps closing connections on kafka.listen (login_failed)"
+              description: "The warning `closed a connection` in the node's log has the client's address."
+
+  - name: QuartetKafkaMisrouted fires for lasting errors, and not for a failover
+    interval: 1m
+    input_series:
+      - series: 'kafka_server_errors_total{instance="a",error="NotLeaderOrFollower"}'
+        values: 0+60x20
+      - series: 'kafka_server_errors_total{instance="b",error="NotLeaderOrFollower"}'
+        values: 0 500x19
+    alert_rule_test:
+      - { eval_time: 9m, alertname: QuartetKafkaMisrouted }
+      - eval_time: 14m
+        alertname: QuartetKafkaMisrouted
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: "Kafka clients keep sending the broker at a requests for other brokers"
+              description: "Check kafka.advertise. See docs/operations/troubleshooting.md#a-kafka-client-cannot-connect."
+
+  - name: QuartetRedisMisrouted fires for lasting errors, and not for a failover
+    interval: 1m
+    input_series:
+      - series: 'redis_server_errors_total{instance="a",error="READONLY"}'
+        values: 0+60x20
+      - series: 'redis_server_errors_total{instance="b",error="READONLY"}'
+        values: 0 500x19
+    alert_rule_test:
+      - { eval_time: 9m, alertname: QuartetRedisMisrouted }
+      - eval_time: 14m
+        alertname: QuartetRedisMisrouted
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: "Redis clients keep writing to a, which is not the primary"
+              description: "Configure the clients for Sentinel. See docs/operations/troubleshooting.md#a-redis-client-cannot-connect."
+
+  - name: QuartetConsumerGroupLag continues when the group's coordinator moves
+    interval: 1m
+    input_series:
+      - series: 'messaging_quartet_consumer_group_lag_messages{instance="a",messaging_consumer_group_name="billing",messaging_destination_name="orders"}'
+        values: 20000x5 stale
+      - series: 'messaging_quartet_consumer_group_lag_messages{instance="b",messaging_consumer_group_name="billing",messaging_destination_name="orders"}'
+        values: _x5 20000x15
+      - series: 'messaging_quartet_consumer_group_lag_messages{instance="a",messaging_consumer_group_name="audit",messaging_destination_name="orders"}'
+        values: 20000x5 100x15
+    alert_rule_test:
+      - { eval_time: 9m, alertname: QuartetConsumerGroupLag }
+      - eval_time: 12m
+        alertname: QuartetConsumerGroupLag
+        exp_alerts:
+          - exp_labels: { severity: ticket, messaging_consumer_group_name: billing, messaging_destination_name: orders }
+            exp_annotations:
+              summary: "Kafka consumer group billing is 20000 messages behind in topic orders"
+              description: "See docs/operations/troubleshooting.md#consumer-group-lag-grows."
+
+  - name: QuartetConsumerGroupRebalances fires for lasting rebalances, and not for a rolling restart
+    interval: 1m
+    input_series:
+      - series: 'messaging_quartet_consumer_group_rebalances_total{messaging_consumer_group_name="billing"}'
+        values: 0+1x40
+      - series: 'messaging_quartet_consumer_group_rebalances_total{messaging_consumer_group_name="audit"}'
+        values: 0+2x10 20x30
+    alert_rule_test:
+      - { eval_time: 25m, alertname: QuartetConsumerGroupRebalances }
+      - eval_time: 35m
+        alertname: QuartetConsumerGroupRebalances
+        exp_alerts:
+          - exp_labels: { severity: ticket, messaging_consumer_group_name: billing }
+            exp_annotations:
+              summary: "Kafka consumer group billing keeps rebalancing"
+              description: "See docs/operations/troubleshooting.md#a-consumer-group-keeps-rebalancing."
+
+  - name: QuartetSpansDropped fires while exports keep failing
+    interval: 1m
+    input_series:
+      - series: 'telemetry_spans_dropped_total{service="broker",reason="export_failed"}'
+        values: 0+60x20
+      - series: 'telemetry_spans_dropped_total{service="broker",reason="queue_full"}'
+        values: 0 500x19
+    alert_rule_test:
+      - { eval_time: 10m, alertname: QuartetSpansDropped }
+      - eval_time: 18m
+        alertname: QuartetSpansDropped
+        exp_alerts:
+          - exp_labels: { severity: ticket, service: broker, reason: export_failed }
+            exp_annotations:
+              summary: "The broker loses spans (export_failed)"
+              description: "See docs/operations/troubleshooting.md#no-trace-in-jaeger."

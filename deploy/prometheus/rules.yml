@@ -12,6 +12,98 @@ groups:
       - record: quartet:latency:p99_5m
         expr: histogram_quantile(0.99, sum by (service, le) (rate(http_server_request_duration_seconds_bucket[5m])))
 
+  # Every protocol has the same three series. A failure is the server's fault, not the client's. The latency leaves out the
+  # requests that wait on purpose. The protocols on HTTP use its metric, which also counts the requests that no handler sees.
+  - name: quartet-protocols-recorded
+    rules:
+      - record: quartet:protocol_requests:rate5m
+        labels: { protocol: kafka }
+        expr: sum(rate(kafka_server_request_duration_seconds_count[5m]))
+      - record: quartet:protocol_failures:rate5m
+        labels: { protocol: kafka }
+        expr: sum(rate(kafka_server_errors_total{error=~"UnknownServerError|RequestTimedOut|NotEnoughReplicas|StorageError|(Leader|Coordinator)NotAvailable"}[5m]))
+      - record: quartet:protocol_latency:p99_5m
+        labels: { protocol: kafka }
+        expr: histogram_quantile(0.99, sum by (le) (rate(kafka_server_request_duration_seconds_bucket{api!~"Fetch|JoinGroup|SyncGroup"}[5m])))
+
+      - record: quartet:protocol_requests:rate5m
+        labels: { protocol: sqs }
+        expr: sum(rate(http_server_request_duration_seconds_count{service="broker",http_request_method="POST",http_route=~"/|/.account./.queue."}[5m]))
+      - record: quartet:protocol_failures:rate5m
+        labels: { protocol: sqs }
+        expr: sum(rate(http_server_request_duration_seconds_count{service="broker",http_request_method="POST",http_route=~"/|/.account./.queue.",http_response_status_code=~"5.."}[5m]))
+      - record: quartet:protocol_latency:p99_5m
+        labels: { protocol: sqs }
+        expr: histogram_quantile(0.99, sum by (le) (rate(sqs_server_request_duration_seconds_bucket{action!="ReceiveMessage"}[5m])))
+
+      - record: quartet:protocol_requests:rate5m
+        labels: { protocol: durable-streams }
+        expr: sum(rate(http_server_request_duration_seconds_count{service="broker",http_route=~"/streams/.+"}[5m]))
+      - record: quartet:protocol_failures:rate5m
+        labels: { protocol: durable-streams }
+        expr: sum(rate(http_server_request_duration_seconds_count{service="broker",http_route=~"/streams/.+",http_response_status_code=~"5.."}[5m]))
+      - record: quartet:protocol_latency:p99_5m
+        labels: { protocol: durable-streams }
+        expr: histogram_quantile(0.99, sum by (le) (rate(durable_streams_server_request_duration_seconds_bucket{operation!="live-read"}[5m])))
+
+      - record: quartet:protocol_requests:rate5m
+        labels: { protocol: redis }
+        expr: sum(rate(redis_server_commands_total[5m]))
+      - record: quartet:protocol_failures:rate5m
+        labels: { protocol: redis }
+        expr: sum(rate(redis_server_errors_total{error=~"INDETERMINATE|MASTERDOWN|OOM|TRYAGAIN"}[5m]))
+      - record: quartet:protocol_latency:p99_5m
+        labels: { protocol: redis }
+        expr: histogram_quantile(0.99, sum by (le) (rate(redis_server_request_duration_seconds_bucket{kind!="scan"}[5m])))
+
+      - record: quartet:protocol_requests:rate5m
+        labels: { protocol: etcd-grpc }
+        expr: sum(rate(http_server_request_duration_seconds_count{service="coordinator",http_route=~"/(etcdserver|v3lock|v3election)pb.+"}[5m]))
+      - record: quartet:protocol_failures:rate5m
+        labels: { protocol: etcd-grpc }
+        expr: sum(rate(http_server_request_duration_seconds_count{service="coordinator",http_route=~"/(etcdserver|v3lock|v3election)pb.+",http_response_status_code=~"5.."}[5m]))
+      - record: quartet:protocol_latency:p99_5m
+        labels: { protocol: etcd-grpc }
+        expr: histogram_quantile(0.99, sum by (le) (rate(grpc_server_handling_seconds_bucket{service="coordinator",grpc_type="unary",grpc_method!~"Lock|Campaign"}[5m])))
+
+      - record: quartet:protocol_requests:rate5m
+        labels: { protocol: etcd-json }
+        expr: sum(rate(http_server_request_duration_seconds_count{service="coordinator",http_route=~"/v3(beta)?/.+"}[5m]))
+      - record: quartet:protocol_failures:rate5m
+        labels: { protocol: etcd-json }
+        expr: sum(rate(http_server_request_duration_seconds_count{service="coordinator",http_route=~"/v3(beta)?/.+",http_response_status_code=~"5.."}[5m]))
+      - record: quartet:protocol_latency:p99_5m
+        labels: { protocol: etcd-json }
+        expr: histogram_quantile(0.99, sum by (le) (rate(http_server_request_duration_seconds_bucket{service="coordinator",http_route=~"/v3(beta)?/.+",http_route!~".+/(lock|campaign|observe|watch|keepalive)"}[5m])))
+
+      - record: quartet:protocol_requests:rate5m
+        labels: { protocol: consul }
+        expr: >
+          sum(
+            rate(http_server_request_duration_seconds_count{service="coordinator",http_route=~"/v1/((agent|catalog|health|operator|session|status)/.+|kv/.+name.+)"}[5m])
+            or rate(http_server_request_duration_seconds_count{service="coordinator",http_request_method="PUT",http_route="/v1/txn"}[5m])
+          )
+      - record: quartet:protocol_failures:rate5m
+        labels: { protocol: consul }
+        expr: >
+          sum(
+            rate(http_server_request_duration_seconds_count{service="coordinator",http_route=~"/v1/((agent|catalog|health|operator|session|status)/.+|kv/.+name.+)",http_response_status_code=~"5.."}[5m])
+            or rate(http_server_request_duration_seconds_count{service="coordinator",http_request_method="PUT",http_route="/v1/txn",http_response_status_code=~"5.."}[5m])
+          )
+      - record: quartet:protocol_latency:p99_5m
+        labels: { protocol: consul }
+        expr: histogram_quantile(0.99, sum by (le) (rate(consul_server_request_duration_seconds_bucket{blocking="false"}[5m])))
+
+      - record: quartet:protocol_requests:rate5m
+        labels: { protocol: dns }
+        expr: sum(rate(coordinator_dns_responses_total[5m]))
+      - record: quartet:protocol_failures:rate5m
+        labels: { protocol: dns }
+        expr: sum(rate(coordinator_dns_responses_total{code=~"SERVFAIL|dropped"}[5m]))
+      - record: quartet:protocol_latency:p99_5m
+        labels: { protocol: dns }
+        expr: histogram_quantile(0.99, sum by (le) (rate(coordinator_dns_query_duration_seconds_bucket[5m])))
+
   - name: quartet
     rules:
       - alert: QuartetNodeDown
@@ -105,6 +197,75 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} holds {{ $value }} writes that were discarded in a failover"
           description: "These writes had not reached a quorum, as can happen with ack=async or semi. List them with GET /v1/replication/discarded."
+
+      - alert: QuartetSpansDropped
+        expr: sum by (service, reason) (rate(telemetry_spans_dropped_total[5m])) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The {{ $labels.service }} loses spans ({{ $labels.reason }})"
+          description: "See docs/operations/troubleshooting.md#no-trace-in-jaeger."
+
+  - name: quartet-protocols
+    rules:
+      - alert: QuartetProtocolErrors
+        expr: quartet:protocol_failures:rate5m / quartet:protocol_requests:rate5m > 0.05
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "More than 5% of {{ $labels.protocol }} requests fail on the server"
+          description: "Run `quartet doctor`, and search Jaeger for failed spans."
+
+      - alert: QuartetProtocolSlow
+        expr: quartet:protocol_latency:p99_5m > 1
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The p99 latency of {{ $labels.protocol }} requests exceeds 1 second"
+          description: "Check for a slow disk, leader changes and CPU starvation."
+
+      - alert: QuartetConnectionsRejected
+        expr: sum by (service, listener, reason) (rate(listener_closed_connections_total{reason!~"idle_timeout|starting|unresponsive"}[5m])) > 0.1
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The {{ $labels.service }} keeps closing connections on {{ $labels.listener }} ({{ $labels.reason }})"
+          description: "The warning `closed a connection` in the node's log has the client's address."
+
+      - alert: QuartetKafkaMisrouted
+        # Every leader change causes these errors for a moment.
+        expr: sum by (instance) (rate(kafka_server_errors_total{error=~"NotLeaderOrFollower|NotCoordinator"}[2m])) > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Kafka clients keep sending the broker at {{ $labels.instance }} requests for other brokers"
+          description: "Check kafka.advertise. See docs/operations/troubleshooting.md#a-kafka-client-cannot-connect."
+
+      - alert: QuartetRedisMisrouted
+        expr: sum by (instance) (rate(redis_server_errors_total{error="READONLY"}[2m])) > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Redis clients keep writing to {{ $labels.instance }}, which is not the primary"
+          description: "Configure the clients for Sentinel. See docs/operations/troubleshooting.md#a-redis-client-cannot-connect."
+
+      - alert: QuartetConsumerGroupLag
+        # After a failover, two brokers report a group for a few seconds.
+        expr: max by (messaging_consumer_group_name, messaging_destination_name) (messaging_quartet_consumer_group_lag_messages) > 10000
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Kafka consumer group {{ $labels.messaging_consumer_group_name }} is {{ $value }} messages behind in topic {{ $labels.messaging_destination_name }}"
+          description: "See docs/operations/troubleshooting.md#consumer-group-lag-grows."
+
+      - alert: QuartetConsumerGroupRebalances
+        # A rolling restart of the consumers causes a burst that ends within this time.
+        expr: sum by (messaging_consumer_group_name) (increase(messaging_quartet_consumer_group_rebalances_total[10m])) > 1
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Kafka consumer group {{ $labels.messaging_consumer_group_name }} keeps rebalancing"
+          description: "See docs/operations/troubleshooting.md#a-consumer-group-keeps-rebalancing."
 
   # Several nodes report the same group, so the group rules take the maximum. QuartetNoLeader covers the coordinator.
   - name: quartet-degraded

@@ -1,0 +1,99 @@
+"""Sends requests of every compatible protocol to a cluster of `quartet up`, so that each Grafana panel has data.
+
+Each protocol gets a request that succeeds and one that the server rejects. The only argument is the port offset.
+"""
+
+import socket
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+
+from qa.compatibility.protocols import kafka, redis
+from qa.compatibility.protocols.kafka_encoding import Record
+from qa.servers import TIMEOUT_SECONDS, request, succeed, wait_until
+
+NAME = "protocols"
+
+
+def is_rejected(call: Callable[[], object]) -> bool:
+    try:
+        call()
+    except (kafka.KafkaError, redis.RedisError):
+        return True
+    return False
+
+
+def send_kafka(port: int) -> None:
+    partition = kafka.Partition(NAME, 0)
+    # The topic exists after the first run.
+    with suppress(kafka.KafkaError):
+        kafka.create_topic(port, NAME, 1, {})
+    wait_until("the partition has a leader", lambda: not is_rejected(lambda: kafka.leader_port(port, partition)))
+    wait_until("the group has a coordinator", lambda: not is_rejected(lambda: kafka.coordinator_port(port, NAME)))
+    kafka.produce(port, partition, [Record("key", "value", 1)])
+    member = kafka.join(port, NAME, partition)
+    kafka.commit(member, partition, 0, "")
+    kafka.leave(member)
+    if not is_rejected(lambda: kafka.fetch(port, partition, 1 << 40)):
+        raise RuntimeError("a fetch beyond the end of the partition succeeded")
+
+
+def send_sqs(port: int) -> None:
+    succeed(port, "POST", "/", {}, {"x-amz-target": "AmazonSQS.ListQueues"})
+    request(port, "POST", "/", {"QueueName": "missing"}, {"x-amz-target": "AmazonSQS.GetQueueUrl"})
+
+
+def send_durable_streams(port: int) -> None:
+    succeed(port, "PUT", f"/streams/{NAME}")
+    request(port, "GET", "/streams/missing")
+
+
+def send_redis(port: int) -> None:
+    redis.call(port, 0, "SET", NAME, 1)
+    if not is_rejected(lambda: redis.call(port, 0, "LPUSH", NAME, 1)):
+        raise RuntimeError("LPUSH on a string succeeded")
+
+
+def send_etcd_grpc(port: int) -> None:
+    curl = ["curl", "-sS", "-o", "/dev/null", "--http2-prior-knowledge", "-H", "content-type: application/grpc"]
+    empty_message = bytes(5)
+    for method in ("Maintenance/Status", "KV/Put"):
+        url = f"http://127.0.0.1:{port}/etcdserverpb.{method}"
+        subprocess.run([*curl, "--data-binary", "@-", url], input=empty_message, check=True, timeout=TIMEOUT_SECONDS)
+
+
+def send_etcd_json(port: int) -> None:
+    succeed(port, "POST", "/v3/maintenance/status", {})
+    request(port, "POST", "/v3/kv/put", {})
+
+
+def send_consul(port: int) -> None:
+    succeed(port, "PUT", f"/v1/kv/{NAME}", b"1")
+    request(port, "PUT", "/v1/agent/service/register", b"not JSON")
+
+
+def send_dns(port: int) -> None:
+    header_with_one_question = bytes([0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0])
+    type_a_and_class_in = bytes([0, 1, 0, 1])
+    with socket.socket(type=socket.SOCK_DGRAM) as connection:
+        connection.settimeout(TIMEOUT_SECONDS)
+        for name in (b"\x06consul\x07service\x06consul\0", b"\x07example\x03com\0"):
+            connection.sendto(header_with_one_question + name + type_a_and_class_in, ("127.0.0.1", port))
+            connection.recv(512)
+
+
+def main() -> None:
+    offset = int(sys.argv[1])
+    send_kafka(9092 + offset)
+    send_sqs(7070 + offset)
+    send_durable_streams(7070 + offset)
+    send_redis(6379 + offset)
+    send_etcd_grpc(2379 + offset)
+    send_etcd_json(2379 + offset)
+    send_consul(8500 + offset)
+    send_dns(8600 + offset)
+
+
+if __name__ == "__main__":
+    main()
