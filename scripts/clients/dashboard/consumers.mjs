@@ -171,7 +171,7 @@ export async function testConsumers(page) {
     for (const row of [/^audit/, /^archive/]) await hasRow(restricted, "group", row);
     assert.deepEqual((await restricted.locator("#groups td:first-child").allInnerTexts()).toSorted(), ["archive", "audit", "live"]);
     await expectError(restricted, () => restricted.goto(`${base}/ui/connections`), /lacks the role `read`/);
-    await expectError(restricted, () => restricted.goto(`${base}/ui/store`), /only for the prefixes|lacks the role/);
+    await expectError(restricted, () => restricted.goto(`${base}/ui/store`), /only for the prefixes/);
     await shot(restricted, "restricted-store");
     await follow(restricted, restricted.getByRole("link", { name: "user:" }));
     await hasRow(restricted, "key", /user:1/);

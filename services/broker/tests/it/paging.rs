@@ -34,6 +34,7 @@ async fn pages_of_every_list_add_up_to_whole_list() {
     for (path, field, key) in [
         ("/v1/topics", "topics", "name"),
         ("/v1/topics/b/subscriptions", "subscriptions", "name"),
+        ("/v1/subscriptions", "subscriptions", "name"),
         ("/v1/topics/b/messages", "messages", "data"),
         ("/v1/queues", "queues", "name"),
         ("/v1/queues/a/peek", "messages", "id"),
@@ -74,5 +75,44 @@ async fn peek_continues_in_delivery_order_even_if_last_message_was_received() {
     let cursor = first["cursor"].as_str().unwrap();
     let rest = broker.get(&format!("/v1/queues/q/peek?cursor={cursor}")).await;
     assert_eq!(data(rest["messages"].as_array().unwrap()), ["low"]);
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn prefix_selects_names_in_every_list() {
+    let broker = Broker::start().await;
+    for name in ["eu.orders", "us.orders"] {
+        broker.put(&format!("/v1/topics/{name}"), json!({})).await;
+        broker.put(&format!("/v1/topics/{name}/subscriptions/billing"), json!({})).await;
+        broker.put(&format!("/v1/queues/{name}"), json!({})).await;
+        let reset = json!({ "topic": name, "to": "earliest" });
+        broker.post(&format!("/v1/consumer-groups/{name}/reset"), reset).await;
+    }
+    for (path, field, key) in [
+        ("/v1/topics", "topics", "name"),
+        ("/v1/queues", "queues", "name"),
+        ("/v1/subscriptions", "subscriptions", "topic"),
+        ("/v1/consumer-groups", "groups", "name"),
+    ] {
+        let page = broker.get(&format!("{path}?prefix=us.")).await;
+        let names: Vec<_> = page[field].as_array().unwrap().iter().map(|item| &item[key]).collect();
+        assert_eq!(names, ["us.orders"], "{path}");
+    }
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn read_with_key_omits_other_messages_and_advances_past_them() {
+    let broker = Broker::start().await;
+    broker.put("/v1/topics/t", json!({})).await;
+    for (key, body) in [("a", "first"), ("b c", "second"), ("a", "third")] {
+        read(broker.post_raw("/v1/topics/t/messages", &[("x-key", key)], body).await).await;
+    }
+    let skipped = broker.get("/v1/topics/t/messages?key=b+c&limit=1").await;
+    assert_eq!(skipped["messages"], json!([]));
+    let cursor = skipped["cursor"].as_str().unwrap();
+    let rest = broker.get(&format!("/v1/topics/t/messages?key=b+c&cursor={cursor}")).await;
+    assert_eq!(data(rest["messages"].as_array().unwrap()), ["second"]);
+    assert_eq!(rest["next"], "0:3");
     broker.stop().await;
 }

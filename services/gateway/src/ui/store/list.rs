@@ -34,7 +34,11 @@ pub(in crate::ui) async fn page(
     Query(StartQuery { start }): Query<StartQuery>,
 ) -> Result<Response, Problem> {
     let prefix = StoreKey::of_query(&uri, "prefix")?;
-    let request = format!("/v1/kv?limit={PAGE_ROWS}&prefix={}", prefix.url_encoded());
+    let mut request = format!("/v1/kv?limit={PAGE_ROWS}");
+    // Without the parameter, a 403 explains that the token needs a prefix.
+    if !prefix.stored().is_empty() {
+        request = format!("{request}&prefix={}", prefix.url_encoded());
+    }
     let keys = context.get::<Page>(SERVICE, &link(&request, &[("start", &start)])).await;
     let content = match &keys {
         Ok(keys) => {
