@@ -7,9 +7,9 @@ use broker_core::Broker;
 use chassis::Caller;
 use kafka::Error;
 
+use crate::last_commit::LastCommit;
 use crate::read_ahead::ReadAhead;
 use crate::server::Server;
-use crate::trace::LastCommit;
 
 /// One connection's client. Each request in flight has a clone.
 #[derive(Clone)]

@@ -23,11 +23,12 @@ use tokio::time::Instant;
 
 use crate::auth::{MECHANISM, Sasl};
 use crate::client::Client;
+use crate::last_commit::LastCommit;
 use crate::read_ahead::ReadAhead;
 use crate::requests::Producer;
 use crate::server::Server;
 use crate::throttle::Throttle;
-use crate::trace::{self, LastCommit, Tracer};
+use crate::trace::{self, Tracer};
 use crate::versions::SERVED;
 
 /// Maximum size of a request.

@@ -19,6 +19,7 @@ mod client;
 mod config;
 mod connection;
 mod errors;
+mod last_commit;
 mod producer_ids;
 mod read_ahead;
 mod rebalances;

@@ -54,9 +54,9 @@ impl Tracer {
             .attr("db.system.name", Value::constant("redis"))
             .attr("db.operation.name", Value::constant(name))
             .attr("db.namespace", batch.database().to_string())
-            .attr("client.address", self.client_address.ip().to_canonical().to_string())
+            .attr("client.address", self.client_address.ip().to_canonical())
             .attr("client.port", self.client_address.port())
-            .attr("server.address", self.server_address.ip().to_canonical().to_string())
+            .attr("server.address", self.server_address.ip().to_canonical())
             .attr("server.port", self.server_address.port())
             .attr("quartet.node.id", &self.node);
         if count > 1 {

@@ -17,7 +17,6 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 pub(crate) use records::{BatchSummary, MAX_PARTITION_SPANS, Partition, PublishSpan};
-pub(crate) use request::LastCommit;
 
 const OPERATION_TYPE: &str = "messaging.operation.type";
 const DESTINATION: &str = "messaging.destination.name";
@@ -77,9 +76,9 @@ fn describe_connection(span: Span, client: &Client, operation: &'static str) -> 
         .attr("messaging.system", Value::constant("kafka"))
         .attr("messaging.operation.name", Value::constant(operation))
         .attr("messaging.kafka.cluster.id", &client.server.cluster_id)
-        .attr("client.address", client.address.ip().to_canonical().to_string())
+        .attr("client.address", client.address.ip().to_canonical())
         .attr("client.port", client.address.port())
-        .attr("server.address", client.local_address.ip().to_canonical().to_string())
+        .attr("server.address", client.local_address.ip().to_canonical())
         .attr("server.port", client.local_address.port())
 }
 

@@ -1,9 +1,5 @@
 //! The span of a request other than `Produce` and `Fetch`.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use chassis::operation_span::OperationSpan;
 use kafka::protocol::Request;
 use kafka::protocol::apis::find_coordinator::GROUP_KEY_TYPE;
@@ -14,31 +10,6 @@ use super::{DESTINATION, OFFSET, OPERATION_TYPE, PARTITION, Tracer, fail, shorte
 use crate::results::ItemResult;
 
 const GROUP: &str = "messaging.consumer.group.name";
-
-/// A hash of the offsets in a connection's last commit. Clones share it.
-///
-/// The Java client commits at a fixed interval, even if it has consumed nothing.
-#[derive(Clone, Default)]
-pub(crate) struct LastCommit(Arc<AtomicU64>);
-
-impl LastCommit {
-    /// Remembers a commit, and returns true if it differs from the previous one.
-    fn replace(&self, request: &OffsetCommitRequest) -> bool {
-        // A sum does not depend on the order of the partitions.
-        let mut sum = 0_u64;
-        for topic in &request.topics {
-            for partition in &topic.partitions {
-                let mut hasher = DefaultHasher::new();
-                request.group_id.hash(&mut hasher);
-                topic.name.hash(&mut hasher);
-                partition.partition_index.hash(&mut hasher);
-                partition.committed_offset.hash(&mut hasher);
-                sum = sum.wrapping_add(hasher.finish());
-            }
-        }
-        self.0.swap(sum, Ordering::Relaxed) != sum
-    }
-}
 
 /// The span of a request that has no response yet.
 pub(crate) enum RequestSpan {

@@ -121,7 +121,7 @@ fn start_span(query: Option<&Query>, transport: Transport, client: SocketAddr) -
     span = span
         .attr("quartet.protocol", "dns")
         .attr("network.transport", if transport == Transport::Udp { "udp" } else { "tcp" })
-        .attr("client.address", client.ip().to_canonical().to_string())
+        .attr("client.address", client.ip().to_canonical())
         .attr("client.port", client.port());
     if let Some(query) = query {
         span = span
