@@ -9,6 +9,7 @@ from urllib.parse import parse_qs, urlsplit
 
 OTLP_PORT = 4318
 API_PORT = 16686
+STATUS_CODE_ERROR = 2
 
 traces: defaultdict[str, list[Any]] = defaultdict(list)
 
@@ -18,13 +19,18 @@ def service_of(batch: Any) -> str:
     return str(attributes["service.name"]["stringValue"])
 
 
+def summary(span: Any) -> object:
+    has_failed = span.get("status", {}).get("code") == STATUS_CODE_ERROR
+    return {"operationName": span["name"], "tags": [{"key": "error", "value": True}] if has_failed else []}
+
+
 def search(service: str, start_micros: int) -> list[object]:
     """Returns each trace in which the service has started a span since that time."""
     found: list[object] = []
     for trace_id, batches in list(traces.items()):
         spans = [batch["scopeSpans"][0]["spans"][0] for batch in batches if service_of(batch) == service]
         if any(int(span["startTimeUnixNano"]) >= start_micros * 1000 for span in spans):
-            found.append({"traceID": trace_id, "spans": [{"operationName": span["name"]} for span in spans]})
+            found.append({"traceID": trace_id, "spans": [summary(span) for span in spans]})
     return found
 
 

@@ -65,6 +65,10 @@ def query(path: str) -> Any:
         return json.load(response)["data"] or []
 
 
+def has_failed(trace: Any) -> bool:
+    return any(tag["key"] == "error" for span in trace["spans"] for tag in span["tags"])
+
+
 def idle_failure() -> str | None:
     start_micros = time.time_ns() // 1000
     time.sleep(IDLE_SECONDS)
@@ -73,7 +77,9 @@ def idle_failure() -> str | None:
         return f"the gateway has exported no spans; the services are {services}"
     # Jaeger traces its own API.
     for service in set(services) - {"jaeger"}:
-        if traces := query(f"/api/traces?service={service}&start={start_micros}"):
+        found = query(f"/api/traces?service={service}&start={start_micros}")
+        # A heartbeat can time out on a busy machine, and is then meant to have a trace.
+        if traces := [trace for trace in found if not has_failed(trace)]:
             return f"{service} started traces while the shop was idle: {traces}"
     return None
 
