@@ -164,15 +164,39 @@ pub(in crate::ui) async fn delete(context: PageContext, form: Form) -> Result<Re
 /// Sets the TTL of a key, or removes it if the form has none.
 pub(in crate::ui) async fn set_ttl(context: PageContext, form: Form) -> Result<Response, Problem> {
     let key = StoreKey::of_form(&form)?;
-    let path = format!("/v1/ttl/{}", key.url_encoded());
-    match requested_ttl(&form)? {
-        Some(seconds) => {
-            let body = Payload::json(json!({ "ttl_seconds": seconds }).to_string());
-            context.request(SERVICE, Method::POST, &path, body).await?
-        }
-        None => context.request(SERVICE, Method::DELETE, &path, Payload::default()).await?,
-    };
+    let ttl = requested_ttl(&form)?;
+    let encoded_key = key.url_encoded();
+    let path = format!("/v1/ttl/{encoded_key}");
+    // A replica cannot forward a path that ends with one of these keys to its primary.
+    if encoded_key == "." || encoded_key == ".." {
+        Box::pin(rewrite_with_ttl(&context, &key, ttl)).await?;
+    } else if let Some(seconds) = ttl {
+        let body = Payload::json(json!({ "ttl_seconds": seconds }).to_string());
+        context.request(SERVICE, Method::POST, &path, body).await?;
+    } else {
+        context.request(SERVICE, Method::DELETE, &path, Payload::default()).await?;
+    }
     Ok(redirect_with_flash(&key.page(), FormOutcome::Changed, 1))
+}
+
+/// Changes the TTL of a key by storing its current value again.
+async fn rewrite_with_ttl(
+    context: &PageContext,
+    key: &StoreKey,
+    ttl_seconds: Option<u64>,
+) -> Result<(), Problem> {
+    let replica = context.reader(SERVICE).await?;
+    let Some(item) = key.read(&replica, Consistency::Strong).await? else {
+        return Err(changed_meanwhile(key));
+    };
+    let put = Operation::Put {
+        key: key.url_encoded(),
+        value: item.value,
+        value_base64: item.value_base64,
+        content_type: item.content_type,
+        ttl_seconds,
+    };
+    write(context, key, Some(Condition::Version(item.version)), put).await
 }
 
 fn requested_ttl(form: &Form) -> Result<Option<u64>, Problem> {
