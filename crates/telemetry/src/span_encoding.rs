@@ -294,10 +294,12 @@ pub(crate) fn unix_nanos(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_nanos() as u64)
 }
 
-/// The word and the bit of an attribute's name in [`SpanEncoder::names`].
+/// The word and the bit of an attribute's name in [`SpanEncoder::names`]. With these factors, the
+/// names on the span of a publish or a put do not collide.
 fn filter_position(name: &[u8]) -> (usize, u64) {
     let byte = |index: usize| usize::from(name.get(index).copied().unwrap_or_default());
-    let hash = name.len() * 29 + byte(name.len() / 2) * 7 + byte(name.len().saturating_sub(1));
+    let len = name.len();
+    let hash = len * 3 + byte(0) * 5 + byte(len / 2) * 7 + byte(len.saturating_sub(2));
     (hash / 64 % 4, 1 << (hash % 64))
 }
 

@@ -192,7 +192,10 @@ fn server_span<B>(request: &Request<B>, route: Option<&str>, lookup: Lookup) -> 
     if let Some(route) = route {
         span = span.subject(route);
     }
-    if let Some(peer) = (lookup.peer)(request.extensions()) {
+    // Without a proxy, these repeat `client.address` and `client.port`.
+    if !trace::is_compact()
+        && let Some(peer) = (lookup.peer)(request.extensions())
+    {
         span = span.attr("network.peer.address", peer.ip()).attr("network.peer.port", peer.port());
     }
     let text =

@@ -26,15 +26,27 @@ pub fn records_keys() -> bool {
 /// no route and requests under any gateway prefix.
 #[must_use]
 pub fn redact_path(path: &str) -> Cow<'_, str> {
-    // `contains` is much faster than `find`, and few paths have a marker.
-    let found = KEY_MARKERS.iter().filter(|marker| path.contains(**marker));
-    let starts = found.filter_map(|marker| Some(path.find(marker)? + marker.len()));
-    match starts.min() {
+    match key_start(path.as_bytes()) {
         Some(start) if start < path.len() && !records_keys() => {
             format!("{}REDACTED", &path[..start]).into()
         }
         _ => path.into(),
     }
+}
+
+/// The position after the first marker. One scan costs less than a substring search for each marker.
+fn key_start(path: &[u8]) -> Option<usize> {
+    for (index, byte) in path.iter().enumerate() {
+        if *byte != b'/' || !path[index..].starts_with(b"/v1/") {
+            continue;
+        }
+        let rest = &path[index..];
+        if let Some(marker) = KEY_MARKERS.iter().find(|marker| rest.starts_with(marker.as_bytes()))
+        {
+            return Some(index + marker.len());
+        }
+    }
+    None
 }
 
 #[cfg(test)]
