@@ -55,7 +55,7 @@ async fn idle_application(collector: Collector) {
     };
     let checks = async {
         eventually("a poll and several renewals have ended", async || {
-            attempts(&broker_node, "POST") >= 1 && attempts(&coordinator_node, "POST") >= 6
+            attempts(&broker_node, "POST") >= 1 && attempts(&coordinator_node, "PUT") >= 6
         })
         .await;
         // Each process exports in order, so the spans of these calls arrive after any earlier ones.
