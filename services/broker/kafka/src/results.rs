@@ -58,14 +58,20 @@ impl<'a> ItemResult<'a> {
     }
 }
 
-/// Returns the first item that has failed, or else the only item, or else a plain success.
+/// Returns the first item that has failed, or else the only item, or else a success with the topic that
+/// all items share.
 pub(crate) fn summarize(response: &Response) -> ItemResult<'_> {
     let mut summary = ItemResult::default();
     let mut is_first = true;
     for_each_item(response, &mut |item| {
-        if summary.error_code().is_none() {
-            let describes_response = is_first || item.error_code().is_some();
-            summary = if describes_response { item } else { ItemResult::default() };
+        if summary.error_code().is_some() {
+            return;
+        }
+        if is_first || item.error_code().is_some() {
+            summary = item;
+        } else {
+            let topic = summary.topic.filter(|topic| item.topic == Some(*topic));
+            summary = ItemResult { topic, ..ItemResult::default() };
         }
         is_first = false;
     });
@@ -227,6 +233,7 @@ mod tests {
         let ok = ResponseCode::NONE;
         let exists = ErrorCode::TopicAlreadyExists.into();
         assert_eq!(summarize(&created(&[("a", ok)])).topic, Some("a"));
+        assert_eq!(summarize(&created(&[("a", ok), ("a", ok)])).topic, Some("a"));
         assert_eq!(summarize(&created(&[("a", ok), ("b", ok)])).topic, None);
 
         let response = created(&[("a", ok), ("b", exists), ("c", exists), ("d", ok)]);

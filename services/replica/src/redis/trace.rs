@@ -34,7 +34,8 @@ impl Tracer {
 
     /// Records commands that need no keys, such as `PING` or `AUTH`, only if one has failed.
     pub(super) fn local_batch(&self, batch: &Batch, from: usize, output: &Output) {
-        if !output.errors.is_empty() {
+        // On each new connection, clients try subcommands of `CLIENT` and ignore their errors.
+        if !output.errors.is_empty() && batch.names().any(|name| name != "client") {
             record_error_replies(&mut self.describe(batch, from).start(), output);
         }
     }

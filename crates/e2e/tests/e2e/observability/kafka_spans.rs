@@ -20,7 +20,9 @@ async fn spans_with(correlation: &str) -> Vec<ExportedSpan> {
     let services = Services::start(&[KAFKA], &setting).await;
     let mut client = KafkaClient::connect(services.target(&KAFKA)).await;
     client.produce("orders", &[Some(UNSAMPLED)]).await;
-    client.produce("orders", &[None, Some(UNSAMPLED), Some(FIRST), Some(SECOND)]).await;
+    client
+        .produce("orders", &[None, Some(UNSAMPLED), Some(FIRST), Some(SECOND), Some(SECOND)])
+        .await;
     client.produce("missing", &[Some(REJECTED)]).await;
     client.fetch(3).await;
     services.stop().await

@@ -124,7 +124,10 @@ impl Tracer<'_> {
         if let Some(key) = batch.first_key.as_ref().filter(|_| batch.count == 1) {
             span = span.attr("messaging.kafka.message.key", key);
         }
-        batch.traced.iter().filter_map(context).fold(span, Span::link)
+        let mut contexts: Vec<_> = batch.traced.iter().filter_map(context).collect();
+        // Consecutive records often come from one span of the producer.
+        contexts.dedup();
+        contexts.into_iter().fold(span, Span::link)
     }
 
     /// Records the `count` records that a fetch returns from one partition, with links to their
@@ -136,25 +139,30 @@ impl Tracer<'_> {
         }
         let mut span = self.describe_receive(span, partition).attr(MESSAGE_COUNT, count).start();
         let mut is_first = true;
+        let mut last_link = None;
         let batches = records.clone().into_bytes();
         let linked = batch::read_written(&batches, MAX_LINKS, |offset, record| {
             if std::mem::take(&mut is_first) {
                 span.set(OFFSET, offset);
             }
-            self.link_record(&mut span, partition, offset, &envelope(&record));
+            let envelope = envelope(&record);
+            if let Some(creation) = context(&envelope)
+                && last_link.replace(creation) != Some(creation)
+            {
+                span.link(creation);
+                self.join_producer(&span, partition, offset, &envelope);
+            }
         });
         debug_assert!(linked.is_ok(), "the broker has encoded these batches");
     }
 
-    fn link_record(
+    fn join_producer(
         self,
-        span: &mut ActiveSpan,
+        span: &ActiveSpan,
         partition: Partition<'_>,
         offset: i64,
         envelope: &Envelope,
     ) {
-        let Some(creation) = context(envelope) else { return };
-        span.link(creation);
         if self.client.server.correlation == Correlation::Parent {
             let joined = child_of_message(Span::server("receive"), envelope);
             let joined = self.describe_receive(joined, partition).attr(OFFSET, offset);
