@@ -675,7 +675,9 @@ tests:
         values: 0+60x20
       - series: 'redis_server_errors_total{error="WRONGTYPE"}'
         values: 0+60x20
-      - series: 'coordinator_dns_responses_total{code="NXDOMAIN"}'
+      - series: 'coordinator_dns_responses_total{code="SERVFAIL"}'
+        values: 0+60x20
+      - series: 'coordinator_dns_foreign_queries_total'
         values: 0+60x20
       - series: 'http_server_request_duration_seconds_count{service="broker",http_request_method="POST",http_route="/{account}/{queue}",http_response_status_code="400"}'
         values: 0+60x20

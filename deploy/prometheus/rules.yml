@@ -99,7 +99,10 @@ groups:
         expr: sum(rate(coordinator_dns_responses_total[5m]))
       - record: quartet:protocol_failures:rate5m
         labels: { protocol: dns }
-        expr: sum(rate(coordinator_dns_responses_total{code=~"SERVFAIL|dropped"}[5m]))
+        # A query for another domain also gets SERVFAIL, although it is the client's mistake.
+        expr: >
+          sum(rate(coordinator_dns_responses_total{code=~"SERVFAIL|dropped"}[5m]))
+          - (sum(rate(coordinator_dns_foreign_queries_total[5m])) or vector(0))
       - record: quartet:protocol_latency:p99_5m
         labels: { protocol: dns }
         expr: histogram_quantile(0.99, sum by (le) (rate(coordinator_dns_query_duration_seconds_bucket[5m])))

@@ -334,13 +334,14 @@ const DNS: Protocol = Protocol {
         },
         ExpectedSpan {
             name: "DNS query",
-            error_type: Some("REFUSED"),
+            error_type: Some("SERVFAIL"),
             attributes: &[("dns.question.name", "example.com.")],
         },
     ],
     idle_attribute: None,
     metrics: &[
-        r#"coordinator_dns_responses_total{code="REFUSED"} 1"#,
+        r#"coordinator_dns_responses_total{code="SERVFAIL"} 1"#,
+        "coordinator_dns_foreign_queries_total 1",
         r#"coordinator_dns_query_duration_seconds_bucket{le="+Inf"} 2"#,
     ],
 };

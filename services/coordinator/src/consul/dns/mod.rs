@@ -45,6 +45,7 @@ pub(crate) struct DnsServer {
     lookup: Lookup,
     encoder: ResponseEncoder,
     responses: Family<Counter>,
+    foreign_queries: Counter,
     duration: Histogram,
 }
 
@@ -60,6 +61,10 @@ impl DnsServer {
             "DNS responses by response code. `dropped` counts queries beyond `limits.max_in_flight`.",
             &["code"],
         );
+        let foreign_queries = metrics.counter(
+            "coordinator_dns_foreign_queries",
+            "DNS queries for names outside `consul.dns_domain`, which get SERVFAIL.",
+        );
         let duration = metrics.histogram(
             "coordinator_dns_query_duration_seconds",
             "Duration of DNS queries.",
@@ -69,7 +74,8 @@ impl DnsServer {
             ttl_seconds: settings.dns_ttl_seconds,
             marks_truncation: settings.dns_enable_truncate,
         };
-        Self { lookup: Lookup::new(consul, coordinator, settings), encoder, responses, duration }
+        let lookup = Lookup::new(consul, coordinator, settings);
+        Self { lookup, encoder, responses, foreign_queries, duration }
     }
 
     /// Returns the encoded response, or `None` if the message must not get one.
@@ -92,6 +98,9 @@ impl DnsServer {
         let span = start_span(Some(query), transport, client);
         let question = Question::parse(&query.name, &self.lookup.agent().domain);
         response.metadata.authoritative = question != Question::OtherDomain;
+        if question == Question::OtherDomain {
+            self.foreign_queries.inc();
+        }
         let max_records = response::max_records(&response, transport);
         let answer = records::answer(&self.lookup, query, question, max_records);
         let answer = answer.in_span(&span).await;
