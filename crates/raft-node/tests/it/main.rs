@@ -27,6 +27,7 @@ mod rebuild;
 mod repair;
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use consensus::{GroupId, Index};
@@ -56,8 +57,19 @@ struct Host {
 }
 
 impl Host {
+    /// Waits for the directory's lock. A read of the previous node may still run on a blocking thread,
+    /// and keeps the log open until it ends.
     fn open(config: Config) -> Self {
-        Self::try_open(config).expect("the directory is free")
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let opened = Self::try_open(config.clone());
+            let is_locked =
+                matches!(opened, Err(OpenError::Wal(storage::OpenError::Locked { .. })));
+            if !is_locked || Instant::now() > deadline {
+                return opened.expect("the directory is free");
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
     }
 
     fn try_open(config: Config) -> Result<Self, OpenError> {
@@ -76,7 +88,7 @@ impl Host {
         Ok(Self { groups, tasks, stop, metrics })
     }
 
-    /// Stops the node's tasks and unlocks its directory.
+    /// Stops the node's tasks.
     async fn close(self) {
         self.stop.cancel();
         self.tasks.close();
