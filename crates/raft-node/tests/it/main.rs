@@ -59,6 +59,7 @@ struct Host {
 impl Host {
     /// Waits for the directory's lock. A read of the previous node may still run on a blocking thread,
     /// and keeps the log open until it ends.
+    #[expect(clippy::disallowed_methods, reason = "blocking threads do not follow Tokio's clock")]
     fn open(config: Config) -> Self {
         let deadline = Instant::now() + TIMEOUT;
         loop {
