@@ -46,6 +46,10 @@ export async function open(options = {}, token = "admin") {
   return page;
 }
 
+// Moves to a page that does not refresh itself. The page has the dashboard's origin, because Chromium can request the icon of
+// the previous page after the navigation, and reports an error if it does so from about:blank.
+export const park = (page) => page.goto(`${base}/ui/login`);
+
 // Clicks a link or a button, and waits for the page that it loads.
 export async function follow(page, control) {
   await Promise.all([page.waitForEvent("load"), control.click()]);

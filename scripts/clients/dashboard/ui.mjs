@@ -4,7 +4,8 @@ import { once } from "node:events";
 import { createServer } from "node:net";
 import Redis from "ioredis";
 import {
-  base, broker, browser, checkPages, cluster, complaints, hasCount, hasRow, layoutFaults, node, open, send, shot, signal, step,
+  base, broker, browser, checkPages, cluster, complaints, hasCount, hasRow, layoutFaults, node, open, park, send, shot, signal,
+  step,
 } from "./browser.mjs";
 import { testConsumers } from "./consumers.mjs";
 import { testKeys } from "./keys.mjs";
@@ -115,13 +116,13 @@ try {
   });
 
   const phone = await open({ viewport: { width: 390, height: 800 }, colorScheme: "dark" });
-  await phone.goto("about:blank");
+  await park(phone);
 
   await step("every page fits a desktop and a phone, and no line crosses a label", async () => {
     await checkPages(page, PAGES, "desktop");
-    await page.goto("about:blank");
+    await park(page);
     await checkPages(phone, PAGES, "phone");
-    await phone.goto("about:blank");
+    await park(phone);
   });
 
   await step("the layout check detects a line through a label", async () => {
@@ -171,7 +172,7 @@ try {
     }
     await isDown(page, "24");
     await checkPages(phone, [""], "crowded-phone");
-    await phone.goto("about:blank");
+    await park(phone);
     await page.setViewportSize({ width: 1030, height: 720 });
     await checkPages(page, [""], "crowded");
   });
