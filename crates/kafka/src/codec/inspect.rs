@@ -6,7 +6,7 @@ use proptest::test_runner::TestRng;
 use serde_json::{Map, Value as Json, json};
 
 use super::layout::Field;
-use super::{Records, ResponseCode, TaggedField, Uuid, Value};
+use super::{Float64, Records, ResponseCode, TaggedField, Uuid, Value};
 use crate::wire::Format;
 
 pub(crate) trait Inspect {
@@ -27,7 +27,7 @@ pub(crate) fn struct_to_json(
     let mut object = Map::new();
     for (field, value) in fields.iter().zip(values) {
         if field.exists_in(version) && !field.tag.is_some_and(has_default) {
-            object.insert(field.name.to_owned(), value.to_json(version));
+            object.insert(field.name.trim_start_matches("r#").to_owned(), value.to_json(version));
         }
     }
     for field in unknown {
@@ -116,6 +116,16 @@ impl Inspect for ResponseCode {
 
     fn randomize(&mut self, generator: &mut Generator) {
         self.0.randomize(generator);
+    }
+}
+
+impl Inspect for Float64 {
+    fn to_json(&self, _version: i16) -> Json {
+        json!(f64::from(*self))
+    }
+
+    fn randomize(&mut self, generator: &mut Generator) {
+        self.0 = generator.random.next_u64();
     }
 }
 

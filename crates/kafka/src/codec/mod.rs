@@ -13,7 +13,7 @@ mod types;
 mod values;
 
 pub(crate) use declare::structs;
-pub use types::{Records, ResponseCode, TaggedField, Uuid};
+pub use types::{Float64, Records, ResponseCode, TaggedField, Uuid};
 
 use crate::wire::{Decoded, Reader, Writer};
 #[cfg(test)]

@@ -31,6 +31,28 @@ impl fmt::Debug for Uuid {
     }
 }
 
+/// A floating-point number. It is compared by its bits, so that messages can implement `Eq`.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct Float64(pub(super) u64);
+
+impl From<f64> for Float64 {
+    fn from(number: f64) -> Self {
+        Self(number.to_bits())
+    }
+}
+
+impl From<Float64> for f64 {
+    fn from(number: Float64) -> Self {
+        Self::from_bits(number.0)
+    }
+}
+
+impl fmt::Debug for Float64 {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f64::from(*self).fmt(formatter)
+    }
+}
+
 /// The `error_code` of a response: success, an [`ErrorCode`], or a code that this crate does not name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResponseCode(pub(super) i16);

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::layout::read_varint_u32;
-use super::{Nullable, Records, ResponseCode, Uuid, Value, read};
+use super::{Float64, Nullable, Records, ResponseCode, Uuid, Value, read};
 use crate::wire::{DecodeError, Decoded, NULL_LENGTH, Reader, Writer, nullable_length};
 
 /// Maximum size of a string. It also applies to compact strings, so a response can repeat any name.
@@ -65,6 +65,17 @@ impl Value for bool {
 
     fn write(&self, writer: &mut Writer) {
         i8::from(*self).write(writer);
+    }
+}
+
+impl Value for Float64 {
+    fn read(&mut self, reader: &mut Reader<'_>) -> Decoded<()> {
+        self.0 = u64::from_be_bytes(reader.take_array()?);
+        Ok(())
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        writer.raw(&self.0.to_be_bytes());
     }
 }
 

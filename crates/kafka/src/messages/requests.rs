@@ -69,6 +69,7 @@ pub(super) fn simplify(
         Wire::DescribeConfigs(request) => describe_configs(request),
         Wire::AlterConfigs(request) => alter_configs(request),
         Wire::IncrementalAlterConfigs(request) => incremental_alter_configs(request)?,
+        _ => return Err(DecodeError::Unsupported { key: header.request_api_key, version }),
     })
 }
 

@@ -135,20 +135,70 @@ apis! {
         => delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
     InitProducerId { key: 22, versions: 0..=5, flexible: 2.. }
         => init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+    OffsetForLeaderEpoch { key: 23, versions: 2..=4, flexible: 4.. }
+        => offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
+    AddPartitionsToTxn { key: 24, versions: 0..=5, flexible: 3.. }
+        => add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+    AddOffsetsToTxn { key: 25, versions: 0..=4, flexible: 3.. }
+        => add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+    EndTxn { key: 26, versions: 0..=5, flexible: 3.. }
+        => end_txn::{EndTxnRequest, EndTxnResponse};
+    WriteTxnMarkers { key: 27, versions: 1..=2, flexible: 1.. }
+        => write_txn_markers::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
+    TxnOffsetCommit { key: 28, versions: 0..=6, flexible: 3.. }
+        => txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+    DescribeAcls { key: 29, versions: 1..=3, flexible: 2.. }
+        => describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
+    CreateAcls { key: 30, versions: 1..=3, flexible: 2.. }
+        => create_acls::{CreateAclsRequest, CreateAclsResponse};
+    DeleteAcls { key: 31, versions: 1..=3, flexible: 2.. }
+        => delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
     DescribeConfigs { key: 32, versions: 1..=4, flexible: 4.. }
         => describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
     AlterConfigs { key: 33, versions: 0..=2, flexible: 2.. }
         => alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
+    DescribeLogDirs { key: 35, versions: 1..=5, flexible: 2.. }
+        => describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
     SaslAuthenticate { key: 36, versions: 0..=2, flexible: 2.. }
         => sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
     CreatePartitions { key: 37, versions: 0..=3, flexible: 2.. }
         => create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
     DeleteGroups { key: 42, versions: 0..=3, flexible: 2.. }
         => delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
+    ElectLeaders { key: 43, versions: 0..=2, flexible: 2.. }
+        => elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
     IncrementalAlterConfigs { key: 44, versions: 0..=1, flexible: 1.. }
         => incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
+    AlterPartitionReassignments { key: 45, versions: 0..=1, flexible: 0.. }
+        => alter_partition_reassignments::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
+    ListPartitionReassignments { key: 46, versions: 0..=0, flexible: 0.. }
+        => list_partition_reassignments::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
+    OffsetDelete { key: 47, versions: 0..=0 }
+        => offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
+    DescribeClientQuotas { key: 48, versions: 0..=1, flexible: 1.. }
+        => describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
+    AlterClientQuotas { key: 49, versions: 0..=1, flexible: 1.. }
+        => alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
+    DescribeUserScramCredentials { key: 50, versions: 0..=0, flexible: 0.. }
+        => describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
+    AlterUserScramCredentials { key: 51, versions: 0..=0, flexible: 0.. }
+        => alter_user_scram_credentials::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
+    DescribeCluster { key: 60, versions: 0..=2, flexible: 0.. }
+        => describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
+    DescribeProducers { key: 61, versions: 0..=0, flexible: 0.. }
+        => describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
+    DescribeTransactions { key: 65, versions: 0..=0, flexible: 0.. }
+        => describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
+    ListTransactions { key: 66, versions: 0..=2, flexible: 0.. }
+        => list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
     ConsumerGroupHeartbeat { key: 68, versions: 0..=1, flexible: 0.. }
         => consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+    ConsumerGroupDescribe { key: 69, versions: 0..=1, flexible: 0.. }
+        => consumer_group_describe::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
+    ListConfigResources { key: 74, versions: 0..=1, flexible: 0.. }
+        => list_config_resources::{ListConfigResourcesRequest, ListConfigResourcesResponse};
+    DescribeTopicPartitions { key: 75, versions: 0..=0, flexible: 0.. }
+        => describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
 }
 
 impl ApiKey {
@@ -184,7 +234,7 @@ impl ApiKey {
 
 impl Response {
     /// Sets the time for which the client must send no further request (KIP-219). The responses of
-    /// SASL have no field for it.
+    /// SASL and of `WriteTxnMarkers` have no field for it.
     pub fn set_throttle_time(&mut self, throttle_time: Duration) {
         let throttle_time_ms = match self {
             Self::Produce(response) => &mut response.throttle_time_ms,
@@ -205,13 +255,37 @@ impl Response {
             Self::DeleteTopics(response) => &mut response.throttle_time_ms,
             Self::DeleteRecords(response) => &mut response.throttle_time_ms,
             Self::InitProducerId(response) => &mut response.throttle_time_ms,
+            Self::OffsetForLeaderEpoch(response) => &mut response.throttle_time_ms,
+            Self::AddPartitionsToTxn(response) => &mut response.throttle_time_ms,
+            Self::AddOffsetsToTxn(response) => &mut response.throttle_time_ms,
+            Self::EndTxn(response) => &mut response.throttle_time_ms,
+            Self::TxnOffsetCommit(response) => &mut response.throttle_time_ms,
+            Self::DescribeAcls(response) => &mut response.throttle_time_ms,
+            Self::CreateAcls(response) => &mut response.throttle_time_ms,
+            Self::DeleteAcls(response) => &mut response.throttle_time_ms,
             Self::DescribeConfigs(response) => &mut response.throttle_time_ms,
             Self::AlterConfigs(response) => &mut response.throttle_time_ms,
+            Self::DescribeLogDirs(response) => &mut response.throttle_time_ms,
             Self::CreatePartitions(response) => &mut response.throttle_time_ms,
             Self::DeleteGroups(response) => &mut response.throttle_time_ms,
+            Self::ElectLeaders(response) => &mut response.throttle_time_ms,
             Self::IncrementalAlterConfigs(response) => &mut response.throttle_time_ms,
+            Self::AlterPartitionReassignments(response) => &mut response.throttle_time_ms,
+            Self::ListPartitionReassignments(response) => &mut response.throttle_time_ms,
+            Self::OffsetDelete(response) => &mut response.throttle_time_ms,
+            Self::DescribeClientQuotas(response) => &mut response.throttle_time_ms,
+            Self::AlterClientQuotas(response) => &mut response.throttle_time_ms,
+            Self::DescribeUserScramCredentials(response) => &mut response.throttle_time_ms,
+            Self::AlterUserScramCredentials(response) => &mut response.throttle_time_ms,
+            Self::DescribeCluster(response) => &mut response.throttle_time_ms,
+            Self::DescribeProducers(response) => &mut response.throttle_time_ms,
+            Self::DescribeTransactions(response) => &mut response.throttle_time_ms,
+            Self::ListTransactions(response) => &mut response.throttle_time_ms,
             Self::ConsumerGroupHeartbeat(response) => &mut response.throttle_time_ms,
-            Self::SaslHandshake(_) | Self::SaslAuthenticate(_) => return,
+            Self::ConsumerGroupDescribe(response) => &mut response.throttle_time_ms,
+            Self::ListConfigResources(response) => &mut response.throttle_time_ms,
+            Self::DescribeTopicPartitions(response) => &mut response.throttle_time_ms,
+            Self::SaslHandshake(_) | Self::WriteTxnMarkers(_) | Self::SaslAuthenticate(_) => return,
         };
         // Rounding down would let the client send while its connection is still muted.
         *throttle_time_ms = throttle_time.as_micros().div_ceil(1000).try_into().unwrap_or(i32::MAX);

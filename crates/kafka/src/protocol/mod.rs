@@ -27,7 +27,7 @@ mod served;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use crate::codec::{Records, ResponseCode, TaggedField, Uuid};
+pub use crate::codec::{Float64, Records, ResponseCode, TaggedField, Uuid};
 pub use api::{ApiKey, Request, Response};
 pub use frame::{RequestHeader, ResponseHeader};
 pub use served::ServedApis;
