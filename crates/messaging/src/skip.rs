@@ -34,6 +34,8 @@ impl frame::Command for SkipIds {
 impl SkipIds {
     /// The entry version that introduced this command.
     pub const VERSION: u8 = 6;
+    /// Minimum distance by which the command advances a counter.
+    pub const MIN_DISTANCE: u64 = ID_GAP;
 
     /// The log entry for a restore or recovery at the cluster time `stamp` and the Unix time `wall`.
     #[must_use]

@@ -30,6 +30,7 @@
 //! - `maintenance`: the leader tasks of queues and partitions, including dead-lettering.
 //! - `webhooks`: push delivery of subscriptions.
 //! - `consumer_groups`: the coordinators of Kafka's consumer groups.
+//! - `coordinator`: runs a Kafka coordinator on the partitions of a hidden topic.
 //! - `streams`: Durable Streams.
 //! - `request_reply`: request-reply over queues.
 //! - `subscriptions`: pull, settle and seek.
@@ -66,6 +67,7 @@ pub mod catalog;
 pub mod cluster;
 pub mod config;
 mod consumer_groups;
+mod coordinator;
 pub mod delivery;
 pub mod directory;
 pub mod encoding;

@@ -15,6 +15,7 @@ const CASES: &[Case] = &[
     // Settings.
     ("PUT", "/v1/topics/a+b", JSON, b"{}", 400, "invalid-request"),
     ("PUT", "/v1/topics/__Consumer_Groups", JSON, b"{}", 400, "invalid-request"),
+    ("PUT", "/v1/topics/__Transaction_State.7c1e94b2", JSON, b"{}", 400, "invalid-request"),
     (
         "PUT",
         "/v1/topics/__Consumer_Groups",

@@ -23,7 +23,7 @@ use messaging::config::QueueConfig;
 use messaging::ids::Name;
 use tokio::sync::{RwLock, Semaphore};
 
-use crate::directory::GROUPS_TOPIC;
+use crate::directory::is_coordinator_topic;
 use crate::error::{AdminError, MessageError, Rejection};
 use crate::node::{Node, require_version};
 use crate::route::Router;
@@ -242,7 +242,7 @@ pub fn check_name(catalog: &Catalog, command: &CatalogCommand) -> Result<(), Adm
         | PutTopicAs { name, .. }
         | DeleteTopic { name }
         | PutSubscription { topic: name, .. }
-            if name.as_str() == GROUPS_TOPIC =>
+            if is_coordinator_topic(name.as_str()) =>
         {
             invalid(format!("the topic name `{name}` is reserved"))
         }

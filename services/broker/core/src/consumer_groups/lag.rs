@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use telemetry::metrics::{Overflow, Registry};
 
 use super::ConsumerGroups;
-use crate::directory::{GROUPS_TOPIC, PartitionHandle};
+use crate::directory::PartitionHandle;
 use crate::error::MessageError;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::PartitionMachine;
@@ -109,12 +109,8 @@ impl ConsumerGroups {
 
     async fn sample_led_partitions(&self) -> Sample {
         let mut sample = Sample::default();
-        let directory = self.router.node.directory();
-        let Some(topic) = directory.topics.get(GROUPS_TOPIC) else { return sample };
-        for partition in &topic.partitions {
-            if partition.route.led().is_some()
-                && let Err(error) = self.sample(partition, &mut sample).await
-            {
+        for partition in self.topic.led_partitions() {
+            if let Err(error) = self.sample(&partition, &mut sample).await {
                 tracing::debug!(%error, "cannot sample the consumer groups");
             }
         }

@@ -1,8 +1,7 @@
 //! Kafka's consumer groups.
 //!
-//! The groups are sharded by name over the partitions of an internal compacted topic, which gives
-//! them the replication, placement and backups of any topic. The leader of a partition coordinates
-//! its groups: see [`shard`].
+//! The groups are sharded by name over the partitions of a hidden topic. The leader of a partition
+//! coordinates its groups: see [`crate::coordinator`].
 
 pub(crate) mod lag;
 mod shard;
@@ -12,27 +11,25 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use kafka::ErrorCode;
 use kafka::group::{Committed, GroupReply, GroupRequest, Outcome, Partition};
-use messaging::catalog::{Catalog, KafkaCommand, KeyHash};
-use messaging::config::Retention;
-use messaging::ids::stable_hash;
+use messaging::catalog::Catalog;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::CatalogAdmin;
 use crate::config::ConsumerGroupSettings;
+use crate::coordinator::{self, CoordinatorTopic};
 use crate::directory::{GROUPS_TOPIC, PartitionHandle};
 use crate::error::{AdminError, LogError, MessageError};
 use crate::route::served_by::ServedBy;
 use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
-pub(crate) use shard::Shards;
 
-/// The partition count of the internal topic when it is created.
-const SHARDS: u32 = 8;
+/// The running group coordinators of this broker.
+pub(crate) type Shards = coordinator::Shards<shard::GroupShard>;
 
 /// Routes the requests for a group to its coordinator.
 #[derive(Clone)]
 pub struct ConsumerGroups {
     router: Arc<Router>,
-    catalog: Arc<CatalogAdmin>,
+    topic: CoordinatorTopic,
     pub(crate) shards: Arc<Shards>,
 }
 
@@ -42,28 +39,18 @@ impl ConsumerGroups {
         catalog: Arc<CatalogAdmin>,
         settings: &ConsumerGroupSettings,
     ) -> Self {
-        Self { router: router.clone(), catalog, shards: Arc::new(Shards::new(settings)) }
+        let topic = CoordinatorTopic::new(GROUPS_TOPIC, &router.node, catalog);
+        Self { router: router.clone(), topic, shards: Arc::new(Shards::new(*settings)) }
     }
 
     /// Returns the partitions of the internal topic. There are none before the first group.
     pub fn partitions(&self) -> BoxFuture<'_, Result<Vec<Arc<PartitionHandle>>, MessageError>> {
-        Box::pin(async move {
-            let mut directory = self.router.node.directory();
-            if !directory.topics.contains_key(GROUPS_TOPIC) {
-                directory = self.router.node.current_directory().await?;
-            }
-            match directory.topics.get(GROUPS_TOPIC) {
-                Some(topic) => Ok(topic.partitions.clone()),
-                None => Ok(Vec::new()),
-            }
-        })
+        self.topic.partitions()
     }
 
     /// Returns the partition that stores a group, if the internal topic exists.
     pub async fn find(&self, group: &str) -> Result<Option<Arc<PartitionHandle>>, MessageError> {
-        let partitions = self.partitions().await?;
-        let number = stable_hash(group.as_bytes()).checked_rem(partitions.len() as u64);
-        Ok(number.map(|number| partitions[number as usize].clone()))
+        self.topic.find(group).await
     }
 
     /// Like [`Self::find`], but creates the internal topic.
@@ -71,21 +58,7 @@ impl ConsumerGroups {
         &'a self,
         group: &'a str,
     ) -> BoxFuture<'a, Result<Arc<PartitionHandle>, AdminError>> {
-        Box::pin(async move {
-            if let Some(partition) = self.find(group).await? {
-                return Ok(partition);
-            }
-            let create = KafkaCommand::CreateTopic {
-                name: GROUPS_TOPIC.parse().expect("the name is valid"),
-                partitions: SHARDS,
-                retention: Retention::default(),
-                copies: self.catalog.replica_request(None),
-                compacted: true,
-                key_hash: KeyHash::Fnv,
-            };
-            self.catalog.create_topic(&create).await?;
-            self.find(group).await?.ok_or_else(|| LogError::UnexpectedReply.into())
-        })
+        self.topic.find_or_create(group)
     }
 
     /// Executes a request on the leader of the group's `partition`. An error other than an
@@ -164,7 +137,7 @@ impl Op<Arc<Shards>> for GroupCall {
         ) {
             ctx.confirm().await?;
         }
-        Ok(shards.call(&ctx, self.group, self.request).await?)
+        Ok(shards.call(&ctx, self).await?)
     }
 
     /// A member waits for the others during a rebalance, for the longest timeout among them.

@@ -33,18 +33,26 @@ pub use group_route::GroupVersion;
 pub(crate) use group_route::{GroupRoute, LeaderTerm, LocalReplica, ReplicaFault, RouteTarget};
 pub(crate) use topic_watchers::{ChangedTopics, TopicWatch, TopicWatchers};
 
-/// The internal topic that stores consumer groups. No earlier release could create a topic with upper
+/// The hidden topic that stores consumer groups. No earlier release could create a topic with upper
 /// case letters.
 pub const GROUPS_TOPIC: &str = "__Consumer_Groups";
+/// The hidden topic that stores the state of transactional IDs. Release 0.2.0 accepts every valid
+/// name other than [`GROUPS_TOPIC`], so the suffix keeps this one apart from the topics of its users.
+pub const TRANSACTIONS_TOPIC: &str = "__Transaction_State.7c1e94b2";
+
+/// Returns true for the topics of Kafka's coordinators. Clients can neither see nor create them.
+pub fn is_coordinator_topic(name: &str) -> bool {
+    name == GROUPS_TOPIC || name == TRANSACTIONS_TOPIC
+}
 
 /// The queues that hold the replies and the gateway's asynchronous calls of all clients. Direct
 /// access to their messages would let one client read or forge those of another.
 pub const INTERNAL_QUEUES: &[&str] =
     &[REPLY_QUEUE, "quartet.rpc", "quartet.rpc.results", "quartet.rpc.callbacks"];
 
-/// Returns the number of topics other than [`GROUPS_TOPIC`].
+/// Returns the number of topics that clients can see.
 pub fn user_topic_count(catalog: &Catalog) -> usize {
-    catalog.topics().keys().filter(|name| name.as_str() != GROUPS_TOPIC).count()
+    catalog.topics().keys().filter(|name| !is_coordinator_topic(name.as_str())).count()
 }
 
 /// A snapshot of all topics, queues and groups. Clones are cheap, because they share structure.
@@ -54,7 +62,7 @@ pub struct Directory {
     pub(crate) revision: u64,
     /// A subscription with a lower id is either in this directory or deleted.
     pub(crate) next_subscription: SubscriptionId,
-    /// Includes [`GROUPS_TOPIC`].
+    /// Includes the [topics of the coordinators](is_coordinator_topic).
     pub topics: OrdMap<Name, Arc<TopicHandle>>,
     pub queues: OrdMap<Name, Arc<QueueHandle>>,
     /// The stream groups, indexed by the hash of a stream's path. Empty before the first stream.
@@ -226,7 +234,7 @@ impl Directory {
 
     pub fn topic(&self, name: &Name) -> Result<Arc<TopicHandle>, NotFound> {
         let unknown = || self.caught_up.or_not_caught_up(NotFound::Topic(name.clone()));
-        if name.as_str() == GROUPS_TOPIC {
+        if is_coordinator_topic(name.as_str()) {
             return Err(unknown());
         }
         self.topics.get(name).cloned().ok_or_else(unknown)
@@ -234,7 +242,7 @@ impl Directory {
 
     /// Returns the topics that clients can see, by name.
     pub fn user_topics(&self) -> impl Iterator<Item = &Arc<TopicHandle>> {
-        self.topics.values().filter(|topic| topic.name.as_str() != GROUPS_TOPIC)
+        self.topics.values().filter(|topic| !is_coordinator_topic(topic.name.as_str()))
     }
 
     pub fn queue(&self, name: &Name) -> Result<Arc<QueueHandle>, NotFound> {

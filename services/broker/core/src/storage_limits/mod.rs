@@ -24,7 +24,7 @@ use messaging::frame::Records;
 use messaging::ids::Name;
 use telemetry::metrics::{Counter, Family, Registry};
 
-use crate::directory::{GROUPS_TOPIC, INTERNAL_QUEUES, TopicHandle};
+use crate::directory::{INTERNAL_QUEUES, TopicHandle, is_coordinator_topic};
 use crate::error::{AdminError, MessageError};
 use crate::route::{Router, retryable_if_upgraded};
 use account::{Account, Decision};
@@ -240,10 +240,10 @@ pub fn display_prefix(prefix: &str) -> &str {
     if prefix.is_empty() { ALL_NAMES } else { prefix }
 }
 
-/// Returns true for the topic and the queues that the services share among all clients. They hold
+/// Returns true for the topics and the queues that the services share among all clients. They hold
 /// offsets, replies and results of accepted work, so no limit covers them.
 fn is_internal(name: &Name) -> bool {
-    name.as_str() == GROUPS_TOPIC || INTERNAL_QUEUES.contains(&name.as_str())
+    is_coordinator_topic(name.as_str()) || INTERNAL_QUEUES.contains(&name.as_str())
 }
 
 fn has_only_tombstones(records: &Records) -> bool {

@@ -1,7 +1,7 @@
 //! `CreateTopics`, `DeleteTopics` and `CreatePartitions`.
 
 use api::auth::Role;
-use broker_core::directory::GROUPS_TOPIC;
+use broker_core::directory::is_coordinator_topic;
 use broker_core::error::AdminError;
 use kafka::protocol::ResponseCode;
 use kafka::protocol::apis::create_partitions::{
@@ -117,7 +117,7 @@ impl Client {
         if !topic.assignments.is_empty() {
             return Err(assignment_rejection());
         }
-        if topic.name == GROUPS_TOPIC {
+        if is_coordinator_topic(&topic.name) {
             return Err(ErrorCode::InvalidTopic.with("the name is reserved"));
         }
         let broker = self.broker();
