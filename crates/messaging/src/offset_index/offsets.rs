@@ -1,20 +1,19 @@
-//! The offsets at which a partition has messages. Compaction, restores and forced recoveries leave
-//! gaps.
+//! The offsets at which a partition has messages. Compaction, transactions, restores and forced
+//! recoveries leave gaps.
 
-use std::ops::Range;
-
+use super::cleaning::Cleaning;
 use super::keyed::Keyed;
 use super::spans::Spans;
 use crate::ids::Offset;
 
-/// A view of a partition's offsets that is the same for compacted and regular partitions.
+/// A view of a partition's offsets that is the same for keyed partitions and for spans.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offsets<'a> {
     pub(crate) earliest: u64,
     pub(crate) next: u64,
     keyed: Option<&'a Keyed>,
-    /// The gaps of a partition that is not compacted, ascending.
-    skipped: &'a [Range<u64>],
+    /// Has the gaps of a partition that is not keyed.
+    cleaning: &'a Cleaning,
 }
 
 impl<'a> Offsets<'a> {
@@ -23,7 +22,7 @@ impl<'a> Offsets<'a> {
             Some(keyed) => (keyed.earliest(), keyed.next()),
             None => (spans.earliest(), spans.next()),
         };
-        Self { earliest: earliest.0, next: next.0, keyed, skipped: spans.gaps() }
+        Self { earliest: earliest.0, next: next.0, keyed, cleaning: &spans.cleaning }
     }
 
     /// Returns true if there is a message at `offset`, which must not be below `earliest`.
@@ -35,9 +34,7 @@ impl<'a> Offsets<'a> {
     pub(crate) fn at_or_after(self, offset: u64) -> u64 {
         match self.keyed {
             Some(keyed) => keyed.at_or_after(offset),
-            None => {
-                self.skipped.iter().find(|gap| gap.contains(&offset)).map_or(offset, |gap| gap.end)
-            }
+            None => self.cleaning.absent.run_at(offset).map_or(offset, |gap| gap.end),
         }
     }
 
@@ -46,11 +43,11 @@ impl<'a> Offsets<'a> {
         let Some(keyed) = self.keyed else {
             // Each gap within the range moves its end by the gap's length.
             let mut end = offset.saturating_add(count);
-            for gap in self.skipped {
-                let start = gap.start.max(offset);
-                if end > start {
-                    end = end.saturating_add(gap.end.saturating_sub(start));
+            for gap in self.cleaning.absent.within(offset..self.next) {
+                if gap.start >= end {
+                    break;
                 }
+                end = end.saturating_add(gap.end - gap.start);
             }
             return end.min(self.next);
         };
@@ -62,26 +59,32 @@ impl<'a> Offsets<'a> {
         }
     }
 
-    /// Widens `first..=last` by the adjacent compaction gaps, which count as settled.
+    /// Widens `first..=last` by the adjacent gaps, which count as settled.
     pub(crate) fn with_gaps(self, first: u64, last: u64) -> (u64, u64) {
-        let Some(keyed) = self.keyed else { return (first, last) };
-        let widened_first = keyed.before(first).map_or(0, |previous| previous + 1);
-        let following = keyed.at_or_after(last + 1);
+        let widened_first = match self.keyed {
+            Some(keyed) => keyed.before(first).map_or(0, |previous| previous + 1),
+            // Replicas of earlier releases do not settle skipped offsets.
+            None if !self.cleaning.is_enabled => return (first, last),
+            None => {
+                let gap = self.cleaning.absent.run_at(first.saturating_sub(1));
+                gap.map_or(first, |gap| gap.start)
+            }
+        };
+        let following = self.at_or_after(last + 1);
         let widened_last = last.max(following.saturating_sub(1));
         (widened_first, widened_last)
     }
 
     /// Returns true if some offsets may have no message.
     pub(crate) fn has_gaps(self) -> bool {
-        self.keyed.is_some() || !self.skipped.is_empty()
+        self.keyed.is_some() || !self.cleaning.absent.is_empty()
     }
 
     /// Counts the messages in `from..to`.
     pub(crate) fn count(self, from: u64, to: u64) -> u64 {
-        let Some(keyed) = self.keyed else {
-            let overlap = |gap: &Range<u64>| gap.end.min(to).saturating_sub(gap.start.max(from));
-            return to.saturating_sub(from) - self.skipped.iter().map(overlap).sum::<u64>();
-        };
-        keyed.count(from..to)
+        match self.keyed {
+            Some(keyed) => keyed.count(from..to),
+            None => self.cleaning.absent.count_present(from..to),
+        }
     }
 }

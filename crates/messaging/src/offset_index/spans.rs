@@ -11,11 +11,11 @@
 //! A relocated span has one entry, which [`span_messages`](crate::relocation::span_messages) decodes.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 
 use consensus::Index;
 use serde::{Deserialize, Serialize};
 
+use super::cleaning::Cleaning;
 use crate::ids::{Millis, Offset};
 use crate::sparse::DeadBytes;
 
@@ -29,11 +29,11 @@ pub const MAX_BYTES: u64 = 256 * 1024;
 pub struct Span {
     /// Offset of the first message.
     pub first: Offset,
-    /// The number of messages.
+    /// The number of offsets. Compaction and transactions leave some of them without a message.
     pub count: u64,
     /// The total size of the messages.
     pub bytes: u64,
-    /// The number of publishes.
+    /// The number of publishes. It has no meaning for the former messages of a keyed partition.
     pub entries: u32,
     /// Log index of the first publish.
     pub first_index: Index,
@@ -53,7 +53,7 @@ impl Span {
     }
 }
 
-/// The spans of a partition, oldest first. Only a restore or forced recovery leaves a gap
+/// The spans of a partition, oldest first. Cleaning, restores and forced recoveries leave gaps
 /// between them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spans {
@@ -62,9 +62,9 @@ pub struct Spans {
     pub(super) bytes: u64,
     /// True if the next publish starts a new span.
     pub(super) closed: bool,
-    /// The skipped offsets between `earliest` and `next`, ascending. Derived from the spans.
+    /// Snapshot version 11 stores it before the state of the partition.
     #[serde(skip)]
-    gaps: Vec<Range<u64>>,
+    pub(crate) cleaning: Cleaning,
     /// Snapshot version 8 stores it before the state of the partition.
     #[serde(skip)]
     pub(crate) purged: Option<PurgedPrefix>,
@@ -264,16 +264,6 @@ impl Spans {
         });
     }
 
-    pub(crate) fn gaps(&self) -> &[Range<u64>] {
-        &self.gaps
-    }
-
-    pub(crate) fn find_gaps(&mut self) {
-        let starts = self.spans.iter().skip(1).map(|span| span.first).chain([self.next]);
-        let between = self.spans.iter().zip(starts).map(|(span, start)| span.end()..start.0);
-        self.gaps = between.filter(|gap| !gap.is_empty()).collect();
-    }
-
     /// Removes the oldest span while `is_removed` holds for it and the total size in bytes.
     pub(crate) fn trim(&mut self, mut is_removed: impl FnMut(&Span, u64) -> bool) {
         while let Some(span) = self.spans.front()
@@ -281,8 +271,6 @@ impl Spans {
         {
             self.bytes -= span.bytes;
             self.dead_bytes.release(span.first_index);
-            let end = span.end();
-            self.gaps.retain(|gap| gap.start > end);
             self.spans.pop_front();
             self.purged = None;
         }

@@ -291,14 +291,22 @@ impl Partition {
         PartitionReply::Published(published)
     }
 
-    /// Appends a batch. Compaction is fixed at creation, so a batch of the wrong kind is rejected.
+    /// Appends a batch. One of the wrong kind is rejected until the partition is converted to spans.
     fn append(&mut self, index: Index, batch: Batch<'_>) -> Result<Published, PartitionReply> {
         match batch {
             Batch::Plain(sizes) if self.keyed.is_none() => Ok(self.append_plain(index, sizes)),
+            Batch::Keyed { records, .. } if self.is_converted() => {
+                let sizes: Vec<_> = records.iter().map(|record| record.size).collect();
+                Ok(self.append_plain(index, &sizes))
+            }
             Batch::Keyed { records, records_at } if self.accepts_keyed() => {
                 self.append_keyed(index, records, records_at)
             }
-            Batch::Plain(_) | Batch::Keyed { .. } => Err(PartitionReply::NotUnderstood),
+            Batch::Plain(_) | Batch::Keyed { .. } => {
+                // The entry has records that were not appended, so no span may cover it.
+                self.state.spans.close();
+                Err(PartitionReply::NotUnderstood)
+            }
         }
     }
 
@@ -347,7 +355,8 @@ impl Partition {
     /// Returns true if the partition is compacted, or can still become so.
     pub(super) fn accepts_keyed(&self) -> bool {
         let spans = &self.state.spans;
-        spans.next() == Offset(0) || (self.has_skipped && spans.is_empty())
+        let is_unused = spans.next() == Offset(0) || (self.has_skipped && spans.is_empty());
+        is_unused && !self.is_converted()
     }
 
     fn configure(&mut self, version: u64, retention: Retention) -> PartitionReply {
@@ -417,22 +426,23 @@ impl Partition {
         let State { retention, now, spans, subscriptions, .. } = &mut self.state;
         let cutoff_ms = retention.age_ms.map(|age| now.saturating_sub(age));
         let surplus = if mutants::is(Mutant::TrimsTooMuch) { 40 } else { 0 };
+        let earliest = spans.earliest();
         spans.trim(|span, total_bytes| {
             let is_expired = cutoff_ms.is_some_and(|cutoff_ms| span.last_ms < cutoff_ms);
             let is_over_limit = retention.bytes.is_some_and(|max| total_bytes + surplus > max);
-            let is_removed = is_expired || is_over_limit;
-            if is_removed && counts_drops {
-                for subscription in subscriptions.values_mut() {
-                    let lost =
-                        subscription.unsettled_in(span.first.0..span.end(), |from, to| to - from);
-                    subscription.extension.drops.retention += lost;
-                }
-            }
-            is_removed
+            is_expired || is_over_limit
         });
         let offsets = Offsets::new(spans, None);
+        let removed = earliest.0..offsets.earliest;
         for subscription in subscriptions.values_mut() {
+            if counts_drops {
+                subscription.extension.drops.retention +=
+                    subscription.unsettled_in(removed.clone(), |from, to| offsets.count(from, to));
+            }
             subscription.drop_below(offsets);
+        }
+        if !removed.is_empty() {
+            spans.release_absent();
         }
     }
 

@@ -5,6 +5,7 @@
 //! and trims are totally ordered.
 
 mod apply;
+mod clean;
 mod export;
 mod extension;
 mod producers;

@@ -37,6 +37,7 @@ impl Partition {
                     subscription.unsettled_in(0..prefix.end.0, |from, to| offsets.count(from, to));
             }
             spans.purge(prefix);
+            spans.release_absent();
         }
         let offsets = Offsets::new(spans, self.keyed.as_deref());
         for subscription in subscriptions.values_mut() {
