@@ -28,20 +28,34 @@ pub fn target(wanted: u8, brokers: usize) -> usize {
 /// without them. Costs O(brokers), independent of the number of groups.
 #[must_use]
 pub fn place(brokers: &Brokers, load: &Load, wanted: u8, kind: Kind) -> Option<Placement> {
+    place_on(Vec::new(), brokers, load, wanted, kind)
+}
+
+/// Like [`place`], for a group whose replicas include the `assigned` brokers. The first of them that
+/// is up becomes the preferred leader.
+pub(crate) fn place_on(
+    assigned: Vec<NodeId>,
+    brokers: &Brokers,
+    load: &Load,
+    wanted: u8,
+    kind: Kind,
+) -> Option<Placement> {
+    let is_up = |node: &NodeId| brokers.get(node).is_some_and(|broker| broker.up);
+    let assigned_leader = assigned.iter().copied().find(is_up);
     let eligible: Vec<_> = brokers.iter().filter(|(_, broker)| !broker.draining).collect();
     let up = eligible.iter().filter(|(_, broker)| broker.up).count();
     // The largest group in which the brokers that are up form a majority.
     let max_with_quorum = (2 * up).saturating_sub(1);
     let count = target(wanted, eligible.len().min(max_with_quorum));
-    let mut initial_members = Vec::with_capacity(count);
-    for _ in 0..count {
+    let mut initial_members = assigned;
+    for _ in initial_members.len()..count {
         if let Some(node) = choose(brokers, load, &initial_members, |_, broker| !broker.draining) {
             initial_members.push(node);
         }
     }
-    let is_up = |node: &NodeId| brokers.get(node).is_some_and(|broker| broker.up);
     let candidates = initial_members.iter().copied().filter(is_up);
-    let preferred = candidates.min_by_key(|node| (load.of(*node).preferred, *node))?;
+    let least_loaded = candidates.min_by_key(|node| (load.of(*node).preferred, *node));
+    let preferred = assigned_leader.or(least_loaded)?;
     let replicas =
         initial_members.iter().map(|node| Replica { node: *node, since: 0, damaged: false });
     Some(Placement {

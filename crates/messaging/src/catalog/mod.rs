@@ -27,6 +27,8 @@ mod salvage;
 mod settings;
 mod snapshot;
 mod storage_limits;
+mod topic_definition;
+mod topic_settings;
 mod webhook;
 
 use std::collections::BTreeMap;
@@ -52,6 +54,9 @@ pub use groups::{Kind, Load, Move, Placement, Replica, ReplicaStart, Share};
 pub use kafka::{KafkaBroker, KafkaCommand, KeyHash};
 pub use settings::{QueueEntry, StreamsEntry, SubscriptionEntry, Topic};
 pub use storage_limits::{MAX_STORAGE_LIMITS, StorageLimitCommand, StorageLimits};
+pub use topic_definition::TopicDefinition;
+pub use topic_settings::{CleanupPolicy, TimestampType, TopicCompression, TopicSettings};
+pub use topic_settings::{SettingChange, SettingError, SettingSchema, SettingType, TOPIC_SETTINGS};
 pub use webhook::{MAX_PUSH_URL, NewPush, Push, PushFormat, Secret};
 
 /// The catalog's own group.
@@ -63,7 +68,10 @@ pub const MAX_QUEUES: usize = 10_000;
 /// Maximum number of subscriptions per topic.
 pub const MAX_SUBSCRIPTIONS: usize = 64;
 /// Maximum number of partitions per topic.
-pub const MAX_PARTITIONS: u32 = 64;
+pub const MAX_PARTITIONS: u32 = 1_024;
+/// Maximum partition count in any command other than a [`TopicDefinition`]. Existing logs contain
+/// commands that were rejected for this limit, so it must not change.
+pub const MAX_PARTITIONS_BEFORE_V11: u32 = 64;
 /// Maximum number of partitions and queues together. Each is a Raft group.
 pub const MAX_GROUPS: usize = 20_000;
 /// Maximum number of stream groups.
@@ -132,6 +140,8 @@ pub struct Catalog {
     kafka: kafka::KafkaState,
     requests: RequestResults,
     storage_limits: StorageLimits,
+    /// The settings of the topics that have more than the [implied](TopicSettings::implied) ones.
+    topic_settings: OrdMap<Name, TopicSettings>,
 }
 
 /// Compares only the replicated state.
@@ -142,6 +152,7 @@ impl PartialEq for Catalog {
             && self.requests == other.requests
             && self.storage_limits == other.storage_limits
             && self.copy_limit == other.copy_limit
+            && self.topic_settings == other.topic_settings
     }
 }
 

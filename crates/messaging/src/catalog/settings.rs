@@ -19,13 +19,13 @@ pub struct Topic {
     pub partitions: Vec<GroupId>,
     /// The replication factor of each partition.
     pub replicas: u8,
-    /// The retention limits.
+    /// The retention limits that are in effect.
     pub retention: Retention,
     /// The creation time.
     pub created_ms: Millis,
     pub subscriptions: BTreeMap<Name, SubscriptionEntry>,
-    /// True if the topic is compacted by key; fixed at creation. A snapshot lists the names of
-    /// compacted topics after the state.
+    /// True if the topic is compacted by key, as its cleanup policy demands. A snapshot lists the
+    /// names of compacted topics after the state.
     #[serde(skip)]
     pub compacted: bool,
 }
@@ -34,7 +34,7 @@ impl Topic {
     /// Returns the number of partitions.
     #[must_use]
     pub fn partition_count(&self) -> u32 {
-        u32::try_from(self.partitions.len()).expect("a topic has at most 64 partitions")
+        u32::try_from(self.partitions.len()).expect("a topic has at most 1,024 partitions")
     }
 }
 

@@ -4,10 +4,11 @@
 //!
 //! | Order | Tag | Content | Written if |
 //! | --- | --- | --- | --- |
-//! | 1 | [`WITH_REQUESTS`] | Request results | there are results, or section 2 or 3 follows |
-//! | 2 | [`storage_limits::TAG`] | Storage limits | a limit is set |
-//! | 3 | [`copy_limit::TAG`] | Copy limit | the limit is set |
-//! | 4 | [`WITH_KAFKA`] | Kafka state | the cluster has served Kafka |
+//! | 1 | [`WITH_TOPIC_SETTINGS`] | Topic settings | a topic has more than the implied ones |
+//! | 2 | [`WITH_REQUESTS`] | Request results | there are results, or section 3 or 4 follows |
+//! | 3 | [`storage_limits::TAG`] | Storage limits | a limit is set |
+//! | 4 | [`copy_limit::TAG`] | Copy limit | the limit is set |
+//! | 5 | [`WITH_KAFKA`] | Kafka state | the cluster has served Kafka |
 //! | Body | [`WITH_COMPACTION`] | State, compacted topics, deleted topics | a topic is compacted |
 //! | Body | [`VERSION`] | State, deleted topics | no topic is compacted |
 //!
@@ -17,11 +18,11 @@
 
 use std::sync::Arc;
 
-use imbl::OrdSet;
+use imbl::{OrdMap, OrdSet};
 
 use super::changes::Changes;
 use super::kafka::KafkaState;
-use super::{Catalog, Load, State, StorageLimits, copy_limit, storage_limits};
+use super::{Catalog, Load, State, StorageLimits, TopicSettings, copy_limit, storage_limits};
 use crate::deleted_names::DeletedNames;
 use crate::ids::Name;
 use crate::request_results::RequestResults;
@@ -30,10 +31,14 @@ use crate::snapshot::{
     take_section,
 };
 
+/// The version of a snapshot that starts with the settings of topics.
+const WITH_TOPIC_SETTINGS: u8 = 11;
+
 impl Catalog {
     /// Captures the state and returns a closure that encodes it, for use on another thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let captured = CatalogSnapshot {
+            topic_settings: self.topic_settings.clone(),
             requests: self.requests.clone(),
             storage_limits: self.storage_limits.clone(),
             copy_limit: self.copy_limit,
@@ -45,7 +50,7 @@ impl Catalog {
 
     /// Replaces the state with a snapshot.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
-        let CatalogSnapshot { requests, storage_limits, copy_limit, kafka, body } =
+        let CatalogSnapshot { topic_settings, requests, storage_limits, copy_limit, kafka, body } =
             CatalogSnapshot::decode(snapshot)?;
         let Body { state, deleted_topics } = body;
 
@@ -68,6 +73,7 @@ impl Catalog {
             kafka,
             requests,
             storage_limits,
+            topic_settings,
         };
         Ok(())
     }
@@ -75,6 +81,7 @@ impl Catalog {
 
 /// The content of a snapshot, in the stored order.
 struct CatalogSnapshot {
+    topic_settings: OrdMap<Name, TopicSettings>,
     requests: RequestResults,
     storage_limits: StorageLimits,
     copy_limit: Option<u64>,
@@ -85,8 +92,11 @@ struct CatalogSnapshot {
 impl CatalogSnapshot {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
+        if !self.topic_settings.is_empty() {
+            append_section(&mut bytes, WITH_TOPIC_SETTINGS, &self.topic_settings);
+        }
         // The tags of the limits are not versions. Both limits belong to version 10, so the
-        // request results must come first, even if there are none.
+        // request results must precede them, even if there are none.
         let has_limits = !self.storage_limits.is_empty() || self.copy_limit.is_some();
         if has_limits || !self.requests.is_empty() {
             append_section(&mut bytes, WITH_REQUESTS, &self.requests);
@@ -105,12 +115,13 @@ impl CatalogSnapshot {
     }
 
     fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
+        let topic_settings = take_section(&mut bytes, WITH_TOPIC_SETTINGS)?.unwrap_or_default();
         let requests = take_section(&mut bytes, WITH_REQUESTS)?.unwrap_or_default();
         let storage_limits = take_section(&mut bytes, storage_limits::TAG)?.unwrap_or_default();
         let copy_limit = take_section(&mut bytes, copy_limit::TAG)?;
         let kafka = take_section(&mut bytes, WITH_KAFKA)?.unwrap_or_default();
         let body = Body::decode(bytes)?;
-        Ok(Self { requests, storage_limits, copy_limit, kafka, body })
+        Ok(Self { topic_settings, requests, storage_limits, copy_limit, kafka, body })
     }
 }
 

@@ -59,11 +59,10 @@ pub enum CatalogRejection {
         /// The current partition count.
         has: u32,
     },
-    /// Compaction cannot be switched: removed messages are lost, and existing ones have no key
-    /// index.
+    /// Only a [definition](crate::catalog::TopicDefinition) switches the compaction of a topic.
     #[error(
-        "cannot change `compact_by_key` of topic `{0}`: it is fixed at creation; create a new \
-         topic and republish the messages"
+        "cannot change `compact_by_key` of topic `{0}`; to switch its compaction, set \
+         `cleanup.policy` in its `settings`"
     )]
     Compaction(Name),
     /// Older messages and tombstones of a key would be in another partition than newer ones.

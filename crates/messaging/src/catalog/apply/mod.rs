@@ -18,6 +18,7 @@ use crate::frame::{self, Decoded};
 use crate::ids::Name;
 
 pub use error::CatalogRejection;
+pub(super) use topics::TopicState;
 
 /// The effect of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +47,7 @@ impl Catalog {
             return self
                 .apply_storage_limit(payload)
                 .or_else(|| self.apply_copy_limit(payload))
+                .or_else(|| self.apply_topic_definition(payload))
                 .unwrap_or_else(|| self.apply_kafka(payload));
         };
         self.state.now = self.state.now.max(stamp);

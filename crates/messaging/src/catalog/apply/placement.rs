@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use consensus::GroupId;
+use consensus::{GroupId, NodeId};
 
 use super::CatalogRejection;
-use crate::catalog::assignment::place;
+use crate::catalog::assignment::place_on;
 use crate::catalog::{COMEBACK_MS, MAX_GROUPS, MAX_REPLICAS};
 use crate::catalog::{Catalog, ChangedItem, Kind, Placement, ReplicationFactor};
 
@@ -45,9 +45,19 @@ impl Catalog {
 
     /// Creates a group. Call [`check_groups`](Self::check_groups) first.
     pub(super) fn create_group(&mut self, kind: Kind, wanted: u8) -> GroupId {
+        self.create_group_on(Vec::new(), kind, wanted)
+    }
+
+    /// Creates a group whose replicas include the `assigned` brokers, of which one must be up.
+    pub(super) fn create_group_on(
+        &mut self,
+        assigned: Vec<NodeId>,
+        kind: Kind,
+        wanted: u8,
+    ) -> GroupId {
         let group = GroupId(self.state.next_group);
         self.state.next_group += 1;
-        let placement = place(&self.state.brokers, &self.load, wanted, kind);
+        let placement = place_on(assigned, &self.state.brokers, &self.load, wanted, kind);
         let placement = placement.expect("check_groups found an eligible broker");
         self.load.add(&placement);
         self.state.groups.insert(group, Arc::new(placement));

@@ -2,13 +2,25 @@
 
 use std::sync::Arc;
 
+use consensus::NodeId;
+
 use super::{CatalogRejection, CatalogReply, Changed, effect};
 use crate::catalog::{
     Catalog, ChangedItem, Kind, NewPush, Push, ReplicationFactor, SubscriptionEntry, Topic,
 };
-use crate::catalog::{MAX_PARTITIONS, MAX_SUBSCRIPTIONS, MAX_TOPICS};
+use crate::catalog::{MAX_PARTITIONS_BEFORE_V11, MAX_SUBSCRIPTIONS, MAX_TOPICS, TopicSettings};
 use crate::config::{Retention, Start, SubscriptionConfig};
 use crate::ids::{Name, SubscriptionId};
+
+/// The state that a command gives a topic.
+pub(in crate::catalog) struct TopicState {
+    pub(in crate::catalog) partitions: u32,
+    pub(in crate::catalog) copies: ReplicationFactor,
+    pub(in crate::catalog) retention: Retention,
+    pub(in crate::catalog) settings: TopicSettings,
+    /// See [`TopicDefinition::assignments`](crate::catalog::TopicDefinition).
+    pub(in crate::catalog) assignments: Vec<Vec<NodeId>>,
+}
 
 impl Catalog {
     /// Creates or updates a topic. `compacted: None` keeps the current setting.
@@ -20,35 +32,56 @@ impl Catalog {
         compacted: Option<bool>,
         copies: ReplicationFactor,
     ) -> CatalogReply {
-        let existing = self.state.topics.get(&name).map(Arc::clone);
-        let current = existing.as_ref().map_or(0, |topic| topic.partition_count());
-        let is_compacted = existing.as_ref().map(|topic| topic.compacted);
+        let existing = self.state.topics.get(&name);
+        let current = existing.map_or(0, |topic| topic.partition_count());
+        let is_compacted = existing.map(|topic| topic.compacted);
         if is_compacted.zip(compacted).is_some_and(|(current, requested)| current != requested) {
             return Err(CatalogRejection::Compaction(name));
         }
-        let wanted = partitions.unwrap_or(current.max(1));
-        if !(1..=MAX_PARTITIONS).contains(&wanted) {
+        let partitions = partitions.unwrap_or(current.max(1));
+        if !(1..=current.max(MAX_PARTITIONS_BEFORE_V11)).contains(&partitions) {
             return Err(CatalogRejection::Partitions);
         }
-        if wanted < current {
-            return Err(CatalogRejection::FewerPartitions { name, has: current });
-        }
-        if is_compacted == Some(true) && wanted > current {
+        if is_compacted == Some(true) && partitions > current {
             return Err(CatalogRejection::KeysWouldMove { name, has: current });
+        }
+        let settings = match self.topic_settings.get(&name) {
+            Some(settings) => settings.with_retention(retention),
+            None => TopicSettings::implied(is_compacted.or(compacted) == Some(true), retention),
+        };
+        let assignments = Vec::new();
+        self.store_topic(name, TopicState { partitions, copies, retention, settings, assignments })
+    }
+
+    /// Gives a new or existing topic this state.
+    pub(in crate::catalog) fn store_topic(
+        &mut self,
+        name: Name,
+        state: TopicState,
+    ) -> CatalogReply {
+        let TopicState { partitions, copies, retention, settings, assignments } = state;
+        let existing = self.state.topics.get(&name).map(Arc::clone);
+        let current = existing.as_ref().map_or(0, |topic| topic.partition_count());
+        if partitions < current {
+            return Err(CatalogRejection::FewerPartitions { name, has: current });
         }
         if existing.is_none() && self.state.topics.len() >= MAX_TOPICS {
             return Err(CatalogRejection::Limit { what: "topics", max: MAX_TOPICS });
         }
         let replicas =
             self.replication_factor(copies, existing.as_ref().map(|topic| topic.replicas))?;
-        self.check_groups((wanted - current) as usize)?;
+        self.check_groups((partitions - current) as usize)?;
         let differs = existing.as_ref().is_some_and(|topic| {
-            wanted != current || topic.retention != retention || topic.replicas != replicas
+            partitions != current
+                || topic.retention != retention
+                || topic.replicas != replicas
+                || settings != self.topic_settings(&name)
         });
         let changed = effect(existing.is_none(), differs);
         if changed == Changed::Unchanged {
             return Ok(changed);
         }
+        let compacted = settings.cleanup_policy().compact;
         let new = || Topic {
             version: 0,
             partitions: Vec::new(),
@@ -56,7 +89,7 @@ impl Catalog {
             retention,
             created_ms: self.state.now,
             subscriptions: Default::default(),
-            compacted: compacted.unwrap_or_default(),
+            compacted,
         };
         let mut topic = existing.map_or_else(new, Arc::unwrap_or_clone);
         if topic.replicas != replicas {
@@ -64,13 +97,21 @@ impl Catalog {
                 self.set_replication_factor(*group, replicas);
             }
         }
-        for number in current..wanted {
+        let mut assignments = assignments.into_iter();
+        for number in current..partitions {
             let kind = Kind::Partition { topic: name.clone(), number };
-            topic.partitions.push(self.create_group(kind, replicas));
+            let assigned = assignments.next().unwrap_or_default();
+            topic.partitions.push(self.create_group_on(assigned, kind, replicas));
         }
         topic.version += 1;
         topic.replicas = replicas;
         topic.retention = retention;
+        topic.compacted = compacted;
+        if settings == TopicSettings::implied(compacted, retention) {
+            self.topic_settings.remove(&name);
+        } else {
+            self.topic_settings.insert(name.clone(), settings);
+        }
         self.state.topics.insert(name.clone(), Arc::new(topic));
         self.touch(ChangedItem::Topic(name));
         Ok(changed)
@@ -85,6 +126,7 @@ impl Catalog {
         }
         self.deleted_topics.insert(name.as_str());
         self.kafka.murmur2_topics.remove(&name);
+        self.topic_settings.remove(&name);
         self.touch(ChangedItem::Topic(name));
         Ok(Changed::Deleted)
     }

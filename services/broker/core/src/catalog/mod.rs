@@ -7,6 +7,7 @@
 pub(crate) mod configure;
 mod queue_type;
 mod sequencer;
+mod topics;
 pub(crate) mod upgrade;
 
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use configure::{ConfigurePartition, ConfigureQueue};
 use sequencer::SettingsVersion;
 
 pub use queue_type::{FIFO_SUFFIX, check_queue_type};
+pub use topics::{supports_definitions, try_definition};
 
 pub(crate) use sequencer::CatalogWrite;
 

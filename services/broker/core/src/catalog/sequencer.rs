@@ -11,6 +11,9 @@
 //! **Invariant:** the leader proposes only in the term in which it took the request, so an entry
 //! never bypasses the lock of a later leader.
 //!
+//! A [topic definition](super::topics) has its own precondition and bypasses the lock. Once every
+//! broker supports it, no conditional write replaces the settings of a topic.
+//!
 //! Older releases propose without the lock. While one is a member, unconditional writes are
 //! proposed directly and conditional writes are rejected.
 
@@ -50,7 +53,9 @@ impl SettingsVersion {
     /// The current version of the topic or subscription that `command` overwrites, if it exists.
     pub(crate) fn of(catalog: &Catalog, command: &CatalogCommand) -> Option<Self> {
         match command {
-            CatalogCommand::PutTopic { name, .. } | CatalogCommand::PutTopicAs { name, .. } => {
+            CatalogCommand::PutTopic { name, .. }
+            | CatalogCommand::PutTopicAs { name, .. }
+            | CatalogCommand::DeleteTopic { name } => {
                 let topic = catalog.topics().get(name)?;
                 let first_partition = *topic.partitions.first()?;
                 Some(Self::Topic { first_partition, version: topic.version })

@@ -241,15 +241,17 @@ impl Reconciler {
             directory.groups.insert(*id, AnyGroup::Partition(partition.clone()));
             partitions.push(partition);
         }
-        if let Some(before) = &before {
-            // The topic may have been deleted and re-created under the same name.
-            let is_gone = |id: &GroupId| !entry.partitions.contains(id);
-            for partition in before.partitions.iter().filter(|partition| is_gone(&partition.id())) {
+        // The topic may have been deleted and re-created under the same name.
+        if let Some(before) = &before
+            && before.entry.partitions.first() != entry.partitions.first()
+        {
+            for partition in &before.partitions {
                 directory.groups.remove(&partition.route.id);
             }
         }
         let mut topic = self.topic_handle(name, entry, partitions, before.as_ref());
         topic.key_hash = catalog.key_hash(name);
+        topic.settings = catalog.topic_settings(name);
         directory.topics.insert(name.clone(), Arc::new(topic));
     }
 

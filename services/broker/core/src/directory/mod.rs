@@ -4,6 +4,7 @@
 //! resource stays valid, but its group is stopped.
 
 mod group_route;
+mod topic_id;
 mod topic_watchers;
 
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use consensus::Term;
 use imbl::OrdMap;
 use messaging::catalog::{
     Catalog, KafkaBroker, KeyHash, Placement, QueueEntry, StorageLimits, StreamsEntry,
-    SubscriptionEntry, Topic,
+    SubscriptionEntry, Topic, TopicSettings,
 };
 use messaging::dispatch::LeasedMessage;
 use messaging::ids::{Epoch, Name, SubscriptionId};
@@ -31,6 +32,7 @@ use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachi
 pub use consensus::{GroupId, NodeId};
 pub use group_route::GroupVersion;
 pub(crate) use group_route::{GroupRoute, LeaderTerm, LocalReplica, ReplicaFault, RouteTarget};
+pub use topic_id::kafka_topic_id;
 pub(crate) use topic_watchers::{ChangedTopics, TopicWatch, TopicWatchers};
 
 /// The hidden topic that stores consumer groups. No earlier release could create a topic with upper
@@ -138,6 +140,8 @@ pub struct TopicHandle {
     pub name: Name,
     pub entry: Arc<Topic>,
     pub key_hash: KeyHash,
+    /// Every change of the settings also changes the version of `entry`.
+    pub settings: TopicSettings,
     pub partitions: Vec<Arc<PartitionHandle>>,
     pub subscriptions: BTreeMap<Name, Arc<SubscriptionHandle>>,
     pub metrics: Destination,
@@ -394,8 +398,8 @@ impl PartitionHandle {
     /// Returns the partition's topic, unless it was deleted.
     pub(crate) fn topic_in(&self, directory: &Directory) -> Option<Arc<TopicHandle>> {
         let topic = directory.topics.get(&self.topic)?;
-        let is_same = |partition: &Arc<Self>| partition.id() == self.id();
-        topic.partitions.iter().any(is_same).then(|| topic.clone())
+        let current = topic.partitions.get(self.number as usize)?;
+        (current.id() == self.id()).then(|| topic.clone())
     }
 }
 
@@ -414,6 +418,7 @@ impl TopicHandle {
             name,
             entry,
             key_hash: KeyHash::default(),
+            settings: TopicSettings::default(),
             partitions,
             subscriptions,
             metrics,
