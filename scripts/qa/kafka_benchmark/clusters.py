@@ -1,19 +1,19 @@
-"""Starts the brokers of either system."""
+"""Starts the brokers of either system, and reads their use of resources."""
 
 import os
 import re
-import socket
-import subprocess
+from collections.abc import Mapping
 from pathlib import Path
 
 from qa import launcher
-from qa.servers import check_running, environment, open_log, wait_until
+from qa.kafka_server import KafkaCluster
 
-SYSTEMS = ["Quartet", "Kafka"]
 FIRST_KAFKA_PORT = 21700
 JAVA = ["java", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", f"{os.environ.get('KAFKA_JARS')}/*"]
 # The heap and collector settings of `kafka-server-start.sh`.
 JVM_OPTIONS = ["-Xms1G", "-Xmx1G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35"]
+PAGE_BYTES = 4096
+EMPTY_PAGE = bytes(PAGE_BYTES)
 
 
 class Cluster:
@@ -21,59 +21,65 @@ class Cluster:
 
     def __init__(self, system: str, nodes: int, directory: Path) -> None:
         """Starts the brokers."""
-        self.system = system
         self.directory = directory
-        self.processes: dict[int, launcher.AnyProcess] = {}
+        self.kafka: KafkaCluster | None = None
+        self.brokers: dict[int, launcher.Process] = {}
         if system == "Kafka":
-            self.ports = [FIRST_KAFKA_PORT + 10 * number for number in range(nodes)]
-            self.start_kafkas(self.ports)
+            ports = [FIRST_KAFKA_PORT + 10 * number for number in range(nodes)]
+            self.kafka = KafkaCluster(ports, directory, [*JAVA, *JVM_OPTIONS])
+            self.kafka.start()
         else:
-            brokers = {"service": "broker", "count": nodes, "listeners": ["kafka.listen"]}
-            self.processes |= {node.port("kafka.listen"): node for node in launcher.up([brokers], directory)}
-            self.ports = list(self.processes)
+            description = {"service": "broker", "count": nodes, "listeners": ["kafka.listen"]}
+            self.brokers = {node.port("kafka.listen"): node for node in launcher.up([description], directory)}
+        self.ports = list(self.processes)
         self.bootstrap = ",".join(f"127.0.0.1:{port}" for port in self.ports)
 
+    @property
+    def processes(self) -> Mapping[int, launcher.AnyProcess]:
+        return self.kafka.processes if self.kafka else self.brokers
+
     def restart(self, port: int) -> None:
-        process = self.processes[port]
-        if isinstance(process, launcher.Process):
-            self.processes[port] = launcher.restart(process, self.directory)
+        if self.kafka:
+            self.kafka.start(port)
         else:
-            self.start_kafkas([port])
+            self.brokers[port] = launcher.restart(self.brokers[port], self.directory)
 
-    def start_kafkas(self, ports: list[int]) -> None:
-        try:
-            for port in ports:
-                self.processes[port] = self.start_kafka(port)
-            wait_until("Kafka listens", lambda: all(self.listens(port) for port in ports), 180)
-        except BaseException:
-            self.close()
-            raise
+    def data_directory(self, port: int) -> Path:
+        return self.kafka.data_directory(port) if self.kafka else self.directory / self.brokers[port].name
 
-    def listens(self, port: int) -> bool:
-        check_running(f"n{port}", self.processes[port], self.directory)
-        with socket.socket() as connection:
-            return connection.connect_ex(("127.0.0.1", port)) == 0
-
-    def start_kafka(self, port: int) -> subprocess.Popen[bytes]:
-        voters = ",".join(f"{peer}@127.0.0.1:{peer + 1}" for peer in self.ports)
-        file = self.directory / f"n{port}.properties"
-        file.write_text(
-            f"process.roles=broker,controller\nnode.id={port}\ncontroller.quorum.voters={voters}\n"
-            f"listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{port + 1}\n"
-            f"controller.listener.names=CONTROLLER\nlog.dirs={self.directory / f'n{port}'}\n"
-        )
-        with open_log(f"n{port}", self.directory) as log:
-            tool = ["-XX:TieredStopAtLevel=1", "kafka.tools.StorageTool", "format", "--ignore-formatted"]
-            subprocess.run([*JAVA, *tool, "-t", "cXVhcnRldC1iZW5jaC0wMQ", "-c", file], stdout=log, check=True)
-            command = [*JAVA, *JVM_OPTIONS, "kafka.Kafka", str(file)]
-            return subprocess.Popen(command, env=environment(), stdout=log, stderr=log)
+    def written_bytes_per_node(self) -> float:
+        """Returns the mean size of the data directories, without the empty pages that both systems preallocate."""
+        files = [file for port in self.ports for file in self.data_directory(port).rglob("*") if file.is_file()]
+        return sum(map(written_bytes, files)) / len(self.ports)
 
     def peak_resident_mib(self) -> float:
         """Returns the highest resident memory that any node has had."""
         statuses = [Path(f"/proc/{process.pid}/status").read_text() for process in self.processes.values()]
         return max(int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) for status in statuses) / 1024
 
+    def cpu_seconds(self) -> float:
+        """Returns the user and system time of all nodes together."""
+        ticks = 0
+        for process in self.processes.values():
+            fields_after_name = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
+            user_ticks, system_ticks = fields_after_name[11:13]
+            ticks += int(user_ticks) + int(system_ticks)
+        return ticks / os.sysconf("SC_CLK_TCK")
+
     def close(self) -> None:
         for process in self.processes.values():
             process.kill()
             process.wait()
+
+
+def written_bytes(file: Path) -> int:
+    total = 0
+    try:
+        with file.open("rb") as stream:
+            while page := stream.read(PAGE_BYTES):
+                if page != EMPTY_PAGE[: len(page)]:
+                    total += len(page)
+    except FileNotFoundError:
+        # The node has replaced a temporary file.
+        return 0
+    return total
