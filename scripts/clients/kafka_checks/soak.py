@@ -1,4 +1,4 @@
-"""Idempotent producers and a consumer group in the soak run: `soak.py ADDRESSES TOKEN`.
+"""Idempotent and transactional producers, and a consumer group, in the soak run: `soak.py ADDRESSES TOKEN`.
 
 `crates/e2e/tests/faults/soak/libraries.rs` describes the commands on standard input.
 """
@@ -10,17 +10,14 @@ from typing import Any
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from qa.servers import wait_until
+from qa.transaction_history import PARTITIONS, Log
 
-from . import pipelining
+from . import pipelining, transactional
 
 TOPIC = "Soak.Numbers"
-PARTITIONS = 3
 CONSUMERS = 2
 WAIT_SECONDS = 180
 PRODUCE_INTERVAL_SECONDS = 0.02
-
-Log = list[dict[int, bytes | None]]
-"""For each partition, the value at each offset."""
 
 
 def new_log() -> Log:
@@ -38,10 +35,11 @@ class Load:
             "log_level": 2,
         }
         admin = AdminClient(self.settings)
-        for topic in (TOPIC, pipelining.TOPIC, pipelining.CONNECTION_TOPIC):
+        for topic in (TOPIC, pipelining.TOPIC, pipelining.CONNECTION_TOPIC, transactional.TOPIC):
             admin.create_topics([NewTopic(topic, PARTITIONS)])[topic].result(WAIT_SECONDS)
         self.java_producers = pipelining.PipeliningProducers(addresses, token)
         self.java_producers.await_first_report(WAIT_SECONDS)
+        self.transactions = transactional.Transactions(self.settings)
         self.producer = Producer(self.settings | {"enable.idempotence": True, "message.timeout.ms": 0})
         self.sent = 0
         self.acknowledged, self.consumed = new_log(), new_log()
@@ -115,6 +113,7 @@ class Load:
 
     def suspend_and_check(self) -> str:
         self.suspend_and_check_java_producers()
+        transactions = self.transactions.suspend_and_check(self.read_log, WAIT_SECONDS)
         target = self.sent + 2 * PARTITIONS
         wait_until("the producer sends new records", lambda: self.sent >= target, WAIT_SECONDS)
         with self.sending:
@@ -131,11 +130,13 @@ class Load:
             self.errors.append("the log differs from the acknowledgements, or from what the group has received")
         if self.errors:
             raise AssertionError("\n".join(self.errors[:20]))
-        return f"{self.sent} Kafka records, and {len(self.java_producers.acknowledged)} of pipelining producers"
+        pipelined = len(self.java_producers.acknowledged)
+        return f"{self.sent} Kafka records, {pipelined} of pipelining producers, and {transactions}"
 
     def resume(self) -> None:
         self.is_producing.set()
         self.java_producers.resume()
+        self.transactions.resume()
 
 
 def main() -> None:
