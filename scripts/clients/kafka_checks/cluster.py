@@ -21,10 +21,10 @@ JAVA = ["java", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogL
 class Cluster:
     """The first `listeners` brokers serve Kafka clients. `settings` are further lines of each configuration."""
 
-    def __init__(self, size: int = 3, listeners: int = 3, settings: str = "") -> None:
+    def __init__(self, size: int = 3, listeners: int = 3, settings: str = "", first_port: int = FIRST_PORT) -> None:
         self.temporary = tempfile.TemporaryDirectory()
         self.directory = Path(self.temporary.name)
-        ports = {f"b{number}": FIRST_PORT + 3 * number for number in range(size)}
+        ports = {f"b{number}": first_port + 3 * number for number in range(size)}
         peers = ", ".join(f'{name} = "http://127.0.0.1:{port + 1}"' for name, port in ports.items())
         self.addresses = [f"127.0.0.1:{port + KAFKA_PORT_OFFSET}" for port in ports.values()][:listeners]
         self.bootstrap = ",".join(self.addresses)

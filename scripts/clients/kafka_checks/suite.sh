@@ -8,12 +8,14 @@
 #   java    the Java client, also at a stalled leader, its command-line tools and Kafka Streams; needs Java 17 and Maven
 #   go      franz-go; needs Go
 #   node    KafkaJS; needs npm
+#   mirror  MirrorMaker 2 from Kafka to the brokers, back, and between two clusters; needs Java 17 and Maven
+#   streams a Kafka Streams application with exactly_once_v2 moves from Kafka, and survives faults; needs the same
 #   upgrade a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
 #
 # The benchmark measures the brokers' Kafka listener and Kafka 4.4 with the same Java client; see scripts/bench-kafka.
 
 services=(broker)
-all_parts=(python quotas faults java go node ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(python quotas faults java go node mirror streams ${OTHER_VERSION_BIN:+upgrade})
 
 ci_steps() {
     concurrent_step default kafka-client "programs openssl clients:kafka:python" \
@@ -21,10 +23,14 @@ ci_steps() {
     step full kafka "programs go npm java openssl" "All Kafka clients, and their faults" scripts/test-suite kafka
 }
 
+# install_jars FOLDER: installs the dependencies of that folder's pom.xml.
+install_jars() { mvn --quiet --batch-mode --file "$suite/$1" dependency:copy-dependencies -DoutputDirectory="$tools/$1"; }
+
 install_tool() {
     install_python_packages "$tools/python" confluent-kafka==2.16.2 kafka-python==3.0.13 python-snappy==0.7.3 || return
     case "$1" in
-        java) mvn --quiet --batch-mode --file "$suite/java" dependency:copy-dependencies -DoutputDirectory="$tools/java" ;;
+        java) install_jars java ;;
+        mirror | streams) install_jars java && install_jars mirrormaker ;;
         go) go build -C "$suite/go" -o "$tools/franz" . ;;
         node) install_node_packages "$tools" kafkajs@2.2.4 ;;
     esac

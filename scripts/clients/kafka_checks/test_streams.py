@@ -1,0 +1,141 @@
+"""A Kafka Streams application with `exactly_once_v2` moves from Kafka to the brokers, and survives faults there."""
+
+import signal
+import time
+import unittest
+from collections import defaultdict
+
+from .cluster import SOURCES
+from .java_process import JavaProcess, MirrorMaker
+from .sites import KafkaSite, QuartetSite, SteadyProducer, without_offsets
+
+APPLICATION = "counts"
+PARTITIONS = 3
+USERS = 10
+PAGES = 7
+WINDOW_MS = 60_000
+CLICK_INTERVAL_MS = 100
+FIRST_TIMESTAMP = int(time.time() * 1000) - 6 * 3_600_000
+OUTPUTS = ("user-counts", "page-counts")
+# Longer than an election, so that the paused broker returns as a former leader.
+PAUSE_SECONDS = 5
+
+
+def click(number):
+    return {
+        "key": f"user-{number % USERS}",
+        "value": f"page-{number % PAGES}",
+        "timestamp": FIRST_TIMESTAMP + number * CLICK_INTERVAL_MS,
+    }
+
+
+def expected_outputs(clicks):
+    """Returns the values of each key in each output topic, in order."""
+    user_clicks_per_window = WINDOW_MS // CLICK_INTERVAL_MS // USERS
+    users = defaultdict(list)
+    pages = defaultdict(list)
+    for record in map(click, range(clicks)):
+        count = len(users[record["key"]]) + 1
+        users[record["key"]].append(f"{count} {max(count - user_clicks_per_window, 0)}")
+        window = f"{record['value']}@{record['timestamp'] // WINDOW_MS * WINDOW_MS}"
+        pages[window].append(str(len(pages[window]) + 1))
+    return {"user-counts": users, "page-counts": pages}
+
+
+def values_by_key(site, topic):
+    values = defaultdict(list)
+    for records in site.read(topic).values():
+        for record in records.values():
+            values[record.key.decode()].append(record.value.decode())
+    return values
+
+
+def application(site):
+    variables = {"SERVERS": site.bootstrap, "PROTOCOL": site.protocol, "TOKEN": site.tokens.get("admin", "")}
+    return JavaProcess("java", [str(SOURCES / "java/ExactCounts.java")], variables)
+
+
+class Streams(unittest.TestCase):
+    def test_counts_stay_exact_across_move_and_faults(self):
+        kafka = KafkaSite()
+        self.addCleanup(kafka.close)
+        quartet = QuartetSite()
+        self.addCleanup(quartet.close)
+
+        clicks = self.run_on_source(kafka)
+        self.move(kafka, quartet)
+        kafka.close()
+
+        producer = SteadyProducer(quartet, "clicks", click, first_number=clicks)
+        self.addCleanup(producer.stop)
+        with application(quartet) as streams:
+            self.inject_faults(streams, quartet, producer)
+            self.await_exact_counts(streams, quartet, producer.stop())
+
+    def run_on_source(self, site):
+        """Crashes the application once, so that its topics have aborted records. Returns the number of clicks."""
+        for topic in ("clicks", *OUTPUTS):
+            site.create(topic, PARTITIONS)
+        site.produce("clicks", map(click, range(5000)))
+        producer = SteadyProducer(site, "clicks", click, first_number=5000)
+        self.addCleanup(producer.stop)
+        with application(site) as streams:
+            self.await_progress(streams, site, producer)
+            streams.kill()
+            streams.start()
+            clicks = producer.stop()
+            self.await_exact_counts(streams, site, clicks)
+            streams.stop()
+        return clicks
+
+    def move(self, source, target):
+        changelogs = [topic for topic in source.partition_counts() if topic.endswith("-changelog")]
+        self.assertEqual(len(changelogs), 2)
+        with MirrorMaker(source, target) as mirror:
+            for topic in ("clicks", *OUTPUTS, *changelogs):
+                self.await_last_records(mirror, source, target, topic)
+            ends = {index: max(records) + 1 for index, records in target.read("clicks").items() if records}
+            mirror.wait_until("the application has no lag", lambda: target.committed(APPLICATION, "clicks") == ends)
+
+    def await_last_records(self, mirror, source, target, topic):
+        def last_records(site):
+            return {index: records[-1:] for index, records in without_offsets(site.read(topic)).items()}
+
+        expected = last_records(source)
+        mirror.wait_until(f"{topic} is copied", lambda: last_records(target) == expected)
+
+    def inject_faults(self, streams, site, producer):
+        cluster = site.cluster
+        self.await_progress(streams, site, producer)
+        for node in cluster.nodes:
+            cluster.kill(node)
+            streams.kill()
+            streams.start()
+            self.await_progress(streams, site, producer)
+            cluster.start(node)
+            self.await_progress(streams, site, producer)
+
+            cluster.processes[node.name].send_signal(signal.SIGSTOP)
+            time.sleep(PAUSE_SECONDS)
+            cluster.processes[node.name].send_signal(signal.SIGCONT)
+            self.await_progress(streams, site, producer)
+        cluster.kill()
+        cluster.start()
+        self.await_progress(streams, site, producer)
+
+    def await_outputs(self, streams, site, count):
+        def has_outputs():
+            return all(sum(map(len, site.read(topic).values())) >= count for topic in OUTPUTS)
+
+        streams.wait_until(f"each output has {count} records", has_outputs)
+
+    def await_progress(self, streams, site, producer):
+        self.await_outputs(streams, site, producer.next_number + 50)
+
+    def await_exact_counts(self, streams, site, clicks):
+        self.await_outputs(streams, site, clicks)
+        for topic, expected in expected_outputs(clicks).items():
+            actual = values_by_key(site, topic)
+            self.assertEqual(actual.keys(), expected.keys())
+            for key, values in expected.items():
+                self.assertEqual(actual[key], values, f"{key} in {topic}")
