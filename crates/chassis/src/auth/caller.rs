@@ -8,6 +8,7 @@ use api::problem::Code;
 use axum::extract::FromRequestParts;
 use http::Extensions;
 use http::request::Parts;
+use scram::{Credential, Mechanism};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::idempotency::Principal;
@@ -59,6 +60,12 @@ impl Caller {
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         self.0.as_ref().map(|grant| grant.name.as_str())
+    }
+
+    /// Returns the SCRAM keys of the caller's token. A later line of the file replaces an earlier one.
+    #[must_use]
+    pub fn scram_credential(&self, mechanism: Mechanism) -> Option<&Credential> {
+        self.0.as_ref()?.scram.iter().rfind(|credential| credential.mechanism() == mechanism)
     }
 
     /// The identity that scopes this caller's idempotency keys; `None` without authentication.

@@ -7,7 +7,8 @@
 //!
 //! Without a tokens file, authentication is disabled.
 //!
-//! **Invariant:** only hashes of tokens are stored, in memory and in files, and no token is logged.
+//! **Invariant:** only hashes and SCRAM keys of tokens are stored, in memory and in files, and no token
+//! is logged.
 
 mod audit;
 mod caller;
@@ -168,6 +169,22 @@ impl TokenVerifier {
     pub fn verify(&self, token: &str, client: Option<IpAddr>) -> Result<Caller, Problem> {
         let grant = self.0.tokens.find(token, self.0.clock.unix_ms());
         grant.map(Caller::from).ok_or_else(|| self.0.reject_token(client))
+    }
+
+    /// Returns every token that has not expired, for a login that does not send the token itself. The
+    /// service must check the client's proof against [`Caller::scram_credential`].
+    #[must_use]
+    pub fn callers(&self) -> Vec<Caller> {
+        self.0.tokens.valid(self.0.clock.unix_ms()).into_iter().map(Caller::from).collect()
+    }
+
+    /// Counts a login that the service has rejected itself, and does not log it.
+    ///
+    /// # Errors
+    ///
+    /// 429 after too many failures from the address `client`.
+    pub fn count_failure(&self, client: Option<IpAddr>) -> Result<(), Problem> {
+        self.0.failures.count(client)
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use api::auth::Role;
 use api::auth::latest::{TokenEntry, TokenFile};
+use scram::{Credential, InvalidCredential, KeyLine};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -19,6 +20,8 @@ pub struct Grant {
     pub(super) roles: Vec<Role>,
     pub(super) prefixes: Vec<String>,
     digest: [u8; 32],
+    /// The SCRAM keys, in the order of their lines.
+    pub(super) scram: Vec<Credential>,
     /// Expiry time in milliseconds since the Unix epoch.
     expires_ms: Option<u64>,
     /// Canceled when the token expires, is removed from the file or loses a permission.
@@ -61,6 +64,11 @@ pub(crate) enum TokensError {
     Malformed { path: String, source: Box<toml::de::Error> },
     #[error("auth.tokens_file: invalid token `{name}` in `{path}`: {reason}")]
     InvalidToken { path: String, name: String, reason: &'static str },
+    #[error(
+        "auth.tokens_file: invalid SCRAM keys in line {line} of `{path}`; delete the line, and add \
+         the keys again with `quartet token add-scram`"
+    )]
+    InvalidScramKeys { path: String, line: usize, source: InvalidCredential },
 }
 
 /// Grants by the first 8 bytes of the token's hash.
@@ -130,6 +138,13 @@ impl Tokens {
         let mut grants = grants.filter(|grant| constant_time_eq(&grant.digest, &digest));
         grants.find(|grant| !grant.has_expired(now_ms)).cloned()
     }
+
+    /// Returns the grants that have not expired, in no particular order.
+    pub(super) fn valid(&self, now_ms: u64) -> Vec<Arc<Grant>> {
+        let grants_by_hash = self.grants();
+        let grants = grants_by_hash.values().flatten();
+        grants.filter(|grant| !grant.has_expired(now_ms)).cloned().collect()
+    }
 }
 
 /// Compares two hashes of secrets in constant time.
@@ -148,11 +163,13 @@ fn parse(path: &str, text: &str, previous: &GrantsByHash) -> Result<GrantsByHash
         path: path.to_owned(),
         source: Box::new(source),
     })?;
+    let scram_keys = parse_scram_keys(path, text)?;
     let mut grants_by_hash = GrantsByHash::new();
     for entry in file.tokens {
         let name = entry.name.clone();
         let invalid = |reason| TokensError::InvalidToken { path: path.to_owned(), name, reason };
         let mut grant = grant(entry).map_err(invalid)?;
+        grant.scram = scram_keys.get(&grant.digest).cloned().unwrap_or_default();
         let key = *grant.digest.first_chunk().expect("a SHA-256 digest has 32 bytes");
         let mut earlier = previous.get(&key).into_iter().flatten();
         if let Some(old) = earlier.find(|old| grant.includes(old) && !old.revoked.is_cancelled()) {
@@ -161,6 +178,23 @@ fn parse(path: &str, text: &str, previous: &GrantsByHash) -> Result<GrantsByHash
         grants_by_hash.entry(key).or_default().push(Arc::new(grant));
     }
     Ok(grants_by_hash)
+}
+
+/// The SCRAM keys by the hash of their token.
+type ScramKeys = HashMap<[u8; 32], Vec<Credential>>;
+
+fn parse_scram_keys(path: &str, text: &str) -> Result<ScramKeys, TokensError> {
+    let mut keys = ScramKeys::new();
+    for (line, content) in (1..).zip(text.lines()) {
+        let Some(key_line) = KeyLine::parse(content) else { continue };
+        let invalid =
+            |source| TokensError::InvalidScramKeys { path: path.to_owned(), line, source };
+        let credential = key_line.credential().map_err(invalid)?;
+        if let Some(digest) = digest(key_line.token_hash) {
+            keys.entry(digest).or_default().push(credential);
+        }
+    }
+    Ok(keys)
 }
 
 fn grant(entry: TokenEntry) -> Result<Grant, &'static str> {
@@ -176,7 +210,8 @@ fn grant(entry: TokenEntry) -> Result<Grant, &'static str> {
     }
     let digest = digest(&sha256).ok_or("`sha256` must be 64 hex digits")?;
     let expires_ms = expires.as_deref().map(parse_expiry_ms).transpose()?;
-    Ok(Grant { name, roles, prefixes, digest, expires_ms, revoked: CancellationToken::new() })
+    let revoked = CancellationToken::new();
+    Ok(Grant { name, roles, prefixes, digest, scram: Vec::new(), expires_ms, revoked })
 }
 
 fn parse_expiry_ms(text: &str) -> Result<u64, &'static str> {

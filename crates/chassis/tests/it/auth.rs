@@ -149,6 +149,7 @@ async fn invalid_tokens_file_fails_startup() {
             "`expires` must be an RFC 3339 time",
         ),
         ("[[token]]\nname = 'a'\nsha256 = '+f'\nroles = ['read']", "64 hex digits"),
+        (&format!("\n#scram {} SCRAM-SHA-256$4096", "0".repeat(64)), "SCRAM keys in line 2"),
     ] {
         std::fs::write(&file, text).unwrap();
         let auth = Auth { tokens_file: file.to_str().unwrap().to_owned() };

@@ -18,12 +18,12 @@ use crate::token_secret;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Create a token, print it once and append its hash to the token file.
+    /// Create a token, print it once and append its hash and SCRAM keys to the token file.
     ///
     /// Existing entries are not changed. To rotate a token, create another one with the same name,
     /// distribute it, then delete the old entry from the file.
     New {
-        /// Name of the token's holder, shown in logs.
+        /// Name of the token's holder, shown in logs. It is also the user name for SCRAM.
         name: String,
         /// Roles to grant (comma-separated): read, write, consume (receive and settle messages) or
         /// admin (everything, including managing topics, queues and routes).
@@ -39,6 +39,14 @@ pub(crate) enum TokenCommand {
         days: Option<u16>,
         #[command(flatten)]
         rate_limit: RateLimitArgs,
+        #[command(flatten)]
+        file: File,
+    },
+    /// Read an existing token from standard input, and append its SCRAM keys to the token file.
+    ///
+    /// A token that a release before 0.3.0 created has no such keys, so Kafka clients can use it
+    /// only with SASL PLAIN.
+    AddScram {
         #[command(flatten)]
         file: File,
     },
@@ -94,27 +102,49 @@ pub(crate) fn run(command: TokenCommand, output: Output) -> anyhow::Result<()> {
             entry.requests_per_second = rate_limit.requests_per_second;
             entry.bytes_per_second = rate_limit.bytes_per_second;
             entry.burst_seconds = rate_limit.burst_seconds;
-            add(&file.path, entry)?;
+            add(&file.path, entry, &token)?;
             say!("{token}");
             let path = file.path.display();
             note!(
                 "added its hash to {path}; store the token now, because it cannot be shown again"
             );
         }
+        TokenCommand::AddScram { file } => {
+            let mut input = String::new();
+            std::io::stdin().read_line(&mut input).context("cannot read the token")?;
+            let name = add_scram_keys(&file.path, input.trim_start_matches('\u{feff}').trim())?;
+            note!("added the SCRAM keys of the user `{name}` to {}", file.path.display());
+        }
         TokenCommand::List { file } => list(&read(&file.path)?, output)?,
     }
     Ok(())
 }
 
-/// Appends an entry, so that everything else in the file stays as it is.
-fn add(path: &Path, entry: TokenEntry) -> anyhow::Result<()> {
+/// Appends the entry and the SCRAM keys of a new token.
+fn add(path: &Path, entry: TokenEntry, token: &str) -> anyhow::Result<()> {
     if path.exists() {
         // Do not append to a file that the services would reject.
         read(path)?;
     }
+    let scram_lines = token_secret::scram_lines(&entry.name, token);
     let mut addition = TokenFile::default();
     addition.tokens.push(entry);
-    let text = toml::to_string(&addition)?;
+    append(path, &(toml::to_string(&addition)? + &scram_lines))
+}
+
+/// Appends the SCRAM keys of a token that the file lists, and returns its name.
+fn add_scram_keys(path: &Path, token: &str) -> anyhow::Result<String> {
+    ensure!(!token.is_empty(), "no token was given; pass it on standard input");
+    let hash = token_secret::hash(token);
+    let mut entries = read(path)?.tokens.into_iter();
+    let entry = entries.find(|entry| entry.sha256.eq_ignore_ascii_case(&hash));
+    let entry = entry.with_context(|| format!("{} does not list this token", path.display()))?;
+    append(path, &token_secret::scram_lines(&entry.name, token))?;
+    Ok(entry.name)
+}
+
+/// Appends text, so that everything else in the file stays as it is.
+fn append(path: &Path, text: &str) -> anyhow::Result<()> {
     let mut open = OpenOptions::new();
     let file = open.create(true).append(true).mode(0o600).open(path);
     let mut file = file.with_context(|| format!("cannot write {}", path.display()))?;
@@ -180,15 +210,32 @@ mod tests {
             entry.expires = expires.map(str::to_owned);
             entry
         };
-        add(&path, entry("first", None)).unwrap();
+        add(&path, entry("first", None), "qt_a").unwrap();
         let commented = format!("# comment\n{}", std::fs::read_to_string(&path).unwrap());
         std::fs::write(&path, &commented).unwrap();
-        add(&path, entry("second", Some("2027-01-01T00:00:00Z"))).unwrap();
+        add(&path, entry("second", Some("2027-01-01T00:00:00Z")), "qt_b").unwrap();
         assert!(std::fs::read_to_string(&path).unwrap().starts_with(&commented));
         let names = read(&path).unwrap().tokens.into_iter().map(|token| token.name);
         assert_eq!(names.collect::<Vec<_>>(), ["first", "second"]);
         std::fs::write(&path, "token = 1").unwrap();
-        let error = add(&path, entry("third", None)).unwrap_err();
+        let error = add(&path, entry("third", None), "qt_c").unwrap_err();
         assert!(error.to_string().contains("not a valid token file"), "{error}");
+    }
+
+    #[test]
+    fn file_with_added_scram_keys_keeps_released_format() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("tokens.toml");
+        let hash = token_secret::hash("qt_a");
+        let entry = format!("[[token]]\nname = 'app'\nsha256 = '{hash}'\nroles = ['read']");
+        std::fs::write(&path, entry).unwrap();
+        let error = add_scram_keys(&path, "qt_b").unwrap_err();
+        assert!(error.to_string().contains("does not list this token"), "{error}");
+        assert_eq!(add_scram_keys(&path, "qt_a").unwrap(), "app");
+        let text = std::fs::read_to_string(&path).unwrap();
+        let hashes = text.lines().filter_map(scram::KeyLine::parse).map(|line| line.token_hash);
+        assert_eq!(hashes.collect::<Vec<_>>(), [hash.as_str(); 2]);
+        let released: api::auth::TokenFile = toml::from_str(&text).unwrap();
+        assert_eq!(released.tokens.len(), 1);
     }
 }

@@ -21,11 +21,11 @@ use kafka::{Error, ErrorCode};
 use telemetry::metrics::Histogram;
 use tokio::time::Instant;
 
-use crate::auth::{MECHANISM, Sasl};
 use crate::client::Client;
 use crate::last_commit::LastCommit;
 use crate::read_ahead::ReadAhead;
 use crate::requests::Producer;
+use crate::sasl::Sasl;
 use crate::server::Server;
 use crate::throttle::Throttle;
 use crate::trace::{self, Tracer};
@@ -105,7 +105,7 @@ impl Protocol for Connection {
 
     async fn handle(&mut self, frame: Frame) -> Reply {
         let Frame { bytes, charge, .. } = frame;
-        if self.sasl == Sasl::AwaitsFrame {
+        if self.sasl.awaits_bare_frame() {
             return self.authenticate_bare_frame(&bytes);
         }
         let (header, mut request) = match SERVED.decode(&bytes) {
@@ -168,7 +168,7 @@ impl Connection {
     fn is_admitted(&self) -> bool {
         match self.sasl {
             Sasl::NotStarted => self.client.server.tokens.is_none(),
-            Sasl::AwaitsRequest | Sasl::AwaitsFrame => false,
+            Sasl::InProgress { .. } => false,
             Sasl::Complete => true,
         }
     }
@@ -235,18 +235,20 @@ impl Connection {
                 exchange.respond(SERVED.api_versions_response(version).into())
             }
             Request::SaslHandshake(request) => {
-                let result = self.sasl.handshake(&request.mechanism, version);
+                let result =
+                    self.client.sasl_handshake(&mut self.sasl, &request.mechanism, version);
                 let response = SaslHandshakeResponse::default()
                     .error_code(ResponseCode::of(&result))
-                    .mechanisms(vec![MECHANISM.to_owned()]);
+                    .mechanisms(self.client.sasl_mechanisms());
                 self.finish_sasl_step(exchange, response.into(), result)
             }
             Request::SaslAuthenticate(request) => {
                 let result = self.client.authenticate(&mut self.sasl, &request.auth_bytes);
                 let response = SaslAuthenticateResponse::default()
                     .error_code(ResponseCode::of(&result))
-                    .error_message(Error::message_of(&result));
-                self.finish_sasl_step(exchange, response.into(), result)
+                    .error_message(Error::message_of(&result))
+                    .auth_bytes(result.clone().unwrap_or_default());
+                self.finish_sasl_step(exchange, response.into(), result.map(drop))
             }
             _ if !self.is_admitted() => {
                 let error = ErrorCode::IllegalSaslState.with("the client has not authenticated");
@@ -271,10 +273,13 @@ impl Connection {
         Reply::parts(frame).then_close(CloseReason::LoginFailed)
     }
 
-    /// After version 0 of the handshake, the messages have no header, and success is an empty frame.
+    /// After version 0 of the handshake, the messages of both sides have no header.
     fn authenticate_bare_frame(&mut self, message: &Bytes) -> Reply {
         match self.client.authenticate(&mut self.sasl, message) {
-            Ok(()) => Reply::bytes(vec![0; LENGTH_BYTES]),
+            Ok(reply) => {
+                let length = (reply.len() as u32).to_be_bytes();
+                Reply::bytes([&length[..], &reply[..]].concat())
+            }
             Err(error) => self.reject(&error, CloseReason::LoginFailed),
         }
     }

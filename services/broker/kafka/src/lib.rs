@@ -4,7 +4,7 @@
 //! A request takes this path:
 //!
 //! 1. [`chassis::wire`] owns the socket, and passes each frame to `connection`.
-//! 2. `connection` decodes it if `versions` lists it, and applies `auth` and `throttle`.
+//! 2. `connection` decodes it if `versions` lists it, and applies `sasl` and `throttle`.
 //! 3. `requests` dispatches it to the module of its API, which calls the core and builds the response.
 //! 4. `trace` records its spans, with the errors that `results` finds in the response.
 //!
@@ -26,6 +26,7 @@ mod rebalances;
 mod requests;
 mod results;
 mod routing;
+mod sasl;
 mod server;
 mod throttle;
 mod trace;

@@ -184,6 +184,10 @@ fn admin_items<'a>(response: &'a Response, visit: Visit<'a, '_>) {
                 visit(result.with_message(item.error_message.as_deref()));
             }
         }
+        Response::DescribeUserScramCredentials(response) => {
+            let message = response.error_message.as_deref();
+            visit(ItemResult::new(response.error_code).with_message(message));
+        }
         Response::CreatePartitions(response) => {
             for item in &response.results {
                 let result = ItemResult::of_topic(item.error_code, &item.name);

@@ -1,7 +1,7 @@
 //! The bearer tokens of a described cluster.
 //!
 //! `DIR/config/<name>.token` holds each secret, so that it stays valid when the cluster is started
-//! again. The nodes read the hashes from `DIR/config/tokens.auth`.
+//! again. The nodes read the hashes and SCRAM keys from `DIR/config/tokens.auth`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -86,7 +86,11 @@ impl Tokens {
             write_private(&path, secret)
                 .with_context(|| format!("cannot write {}", path.display()))?;
         }
-        process::replace(&self.hashes_file(), &toml::to_string(&self.entries)?)
+        let mut text = toml::to_string(&self.entries)?;
+        for (name, secret) in &self.secrets {
+            text.push_str(&token_secret::scram_lines(name, secret));
+        }
+        process::replace(&self.hashes_file(), &text)
     }
 }
 

@@ -9,6 +9,7 @@ mod init_producer_id;
 mod list_offsets;
 mod metadata;
 mod produce;
+mod scram_credentials;
 mod topics;
 
 use chassis::wire::CloseReason;
@@ -68,6 +69,9 @@ impl Client {
             Request::DeleteTopics(request) => self.delete_topics(request).await.into(),
             Request::CreatePartitions(request) => self.create_partitions(request).await.into(),
             Request::DeleteRecords(request) => self.delete_records(request).await.into(),
+            Request::DescribeUserScramCredentials(request) => {
+                self.describe_scram_credentials(request).into()
+            }
             Request::DescribeConfigs(request) => self.describe_configs(request).await.into(),
             Request::AlterConfigs(request) => self.alter_configs(request).await.into(),
             Request::IncrementalAlterConfigs(request) => {

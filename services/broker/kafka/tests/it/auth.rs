@@ -23,12 +23,11 @@ async fn client_without_valid_token_is_disconnected() {
     assert_eq!(wrong.try_log_in("wrong").await.error_code, ErrorCode::SaslAuthenticationFailed);
     wrong.assert_closed().await;
 
-    let mut scram = Client::connect(address).await;
-    let rejected =
-        scram.call(SaslHandshakeRequest::default().mechanism("SCRAM-SHA-256".into())).await;
+    let mut kerberos = Client::connect(address).await;
+    let rejected = kerberos.call(SaslHandshakeRequest::default().mechanism("GSSAPI".into())).await;
     assert_eq!(rejected.error_code, ErrorCode::UnsupportedSaslMechanism);
-    assert_eq!(rejected.mechanisms, ["PLAIN"]);
-    scram.assert_closed().await;
+    assert_eq!(rejected.mechanisms, ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]);
+    kerberos.assert_closed().await;
 
     let mut hasty = Client::connect(address).await;
     let without_handshake = hasty.call(SaslAuthenticateRequest::default()).await;

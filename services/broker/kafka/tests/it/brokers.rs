@@ -20,6 +20,8 @@ const ELECTION_MS: u64 = 4_000;
 pub(crate) const ADMIN: &str = "admin";
 /// A token that can write to the topics that start with `orders`.
 pub(crate) const WRITER: &str = "writer";
+/// A second token with the name [`WRITER`], which can only read. Only these two have SCRAM keys.
+pub(crate) const ROTATED_WRITER: &str = "rotated";
 /// A token that can consume those topics, in groups that start with `billing`.
 pub(crate) const CONSUMER: &str = "consumer";
 
@@ -61,6 +63,15 @@ pub(crate) async fn start_cluster(sections: &[Value], auth: Auth) -> Vec<Broker>
     join_all(starts.map(|(config, section)| Broker::start(config, section, auth))).await
 }
 
+/// Returns the entry of a token with its SCRAM keys.
+fn scram_entry(name: &str, token: &str, settings: &str) -> String {
+    let entry =
+        token_entry(token, settings).replacen(&format!("{token:?}"), &format!("{name:?}"), 1);
+    let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
+    let hash: String = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    entry + &scram::KeyLine::derive_all(name, token, &hash)
+}
+
 impl Broker {
     async fn start(mut config: Config, section: &Value, auth: Auth) -> Self {
         let directory = tempfile::tempdir().unwrap();
@@ -68,7 +79,8 @@ impl Broker {
         if auth == Auth::Tokens {
             let tokens = [
                 token_entry(ADMIN, "roles = ['admin']"),
-                token_entry(WRITER, "roles = ['write']\nprefixes = ['orders']"),
+                scram_entry(WRITER, WRITER, "roles = ['write']\nprefixes = ['orders']"),
+                scram_entry(WRITER, ROTATED_WRITER, "roles = ['read']"),
                 token_entry(CONSUMER, "roles = ['consume']\nprefixes = ['orders', 'billing']"),
             ];
             let file = directory.path().join("tokens.toml");

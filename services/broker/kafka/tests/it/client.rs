@@ -58,6 +58,7 @@ calls! {
     DescribeConfigs: describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse},
     AlterConfigs: alter_configs::{AlterConfigsRequest, AlterConfigsResponse},
     SaslAuthenticate: sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse},
+    DescribeUserScramCredentials: describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse},
     CreatePartitions: create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse},
     DeleteGroups: delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse},
     IncrementalAlterConfigs: incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse},

@@ -12,3 +12,4 @@ mod idempotence;
 mod listeners;
 mod records;
 mod requests;
+mod scram_login;
