@@ -31,6 +31,7 @@ use crate::commands::token::TokenCommand;
 use crate::commands::top::TopArgs;
 use crate::commands::topic::TopicCommand;
 use crate::commands::trace::TraceArgs;
+use crate::commands::transaction::TransactionCommand;
 use crate::demo::DemoArgs;
 use crate::experiment::Experiment;
 use crate::http::CertificateArgs;
@@ -160,6 +161,9 @@ pub(crate) enum Command {
     /// Show Kafka's consumer groups and reset their offsets.
     #[command(subcommand)]
     ConsumerGroup(ConsumerGroupCommand),
+    /// Show and abort the transactions of Kafka producers.
+    #[command(subcommand)]
+    Transaction(TransactionCommand),
     /// Manage queues, and send, receive and acknowledge messages.
     #[command(subcommand)]
     Queue(QueueCommand),

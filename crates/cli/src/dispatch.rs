@@ -13,7 +13,7 @@ use crate::commands::replica::ReplicaCommand;
 use crate::commands::{
     Session, bench, broker, consumer_group, coordinator, doctor, election, gateway, kv, lease,
     lock, queue, raw_request, replica, rpc, safe_to_stop, service, storage_limit, sub, token, top,
-    topic, trace,
+    topic, trace, transaction,
 };
 use crate::endpoints::Endpoints;
 use crate::experiment;
@@ -48,6 +48,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Topic(command) => topic::run(&session()?, command).await,
         Command::Sub(command) => sub::run(&session()?, command).await,
         Command::ConsumerGroup(command) => consumer_group::run(&session()?, command).await,
+        Command::Transaction(command) => transaction::run(&session()?, command).await,
         Command::Queue(command) => queue::run(&session()?, command).await,
         Command::StorageLimit(command) => storage_limit::run(&session()?, command).await,
         Command::Broker(command) => broker::run(&session()?, command).await,

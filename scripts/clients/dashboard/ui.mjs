@@ -14,7 +14,7 @@ const isDown = (page, name) => page.locator(`[data-testid="node-${name}"] .unrea
 const PAGES = [
   "", "/connections", "/consumers", "/rate-limits",
   "/topics", "/topics/events", "/topics/events/messages?key=order:1", "/topics/events/subscriptions/live",
-  "/queues", "/queues/jobs", "/consumer-groups", "/consumer-groups/kafka?group=billing/eu",
+  "/queues", "/queues/jobs", "/consumer-groups", "/consumer-groups/kafka?group=billing/eu", "/transactions",
   "/store", "/store/key?key=session:1", "/store/key?key=scores",
   "/keys", "/leases", "/locks", "/services", "/routes", "/routes/shop", "/methods", "/upstreams",
 ];

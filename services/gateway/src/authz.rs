@@ -49,6 +49,8 @@ pub(crate) const RULES: &[Rule] = &[
     rule("/ui/consumer-groups", Known, Known),
     rule("/ui/consumer-groups/kafka", Known, Known),
     rule("/ui/consumer-groups/kafka/reset", Known, Known),
+    rule("/ui/transactions", Known, Known),
+    rule("/ui/transactions/abort", Known, Known),
     rule("/ui/connections", Known, Known),
     rule("/ui/consumers", Known, Known),
     rule("/ui/store", Known, Known),

@@ -21,6 +21,7 @@ mod settle;
 mod storage_limits;
 mod subscriptions;
 mod topics;
+mod transactions;
 mod webhooks;
 
 pub use all_subscriptions::SubscriptionPage;
@@ -65,6 +66,7 @@ pub use topics::{
     KeyHash, PartitionView, Retention, TopicList, TopicPurgeRequest, TopicPurgeResponse, TopicSpec,
     TopicView,
 };
+pub use transactions::{Transaction, TransactionList};
 pub use webhooks::{
     PushFailing, PushFormat, PushPaused, PushSpec, PushTested, RotateSecretRequest, RotatedSecret,
 };
@@ -102,6 +104,12 @@ pub const CONSUMER_GROUPS: &str = "/v1/consumer-groups";
 pub const CONSUMER_GROUP: &str = "/v1/consumer-groups/{group}";
 /// Sets the offsets of a consumer group.
 pub const CONSUMER_GROUP_RESET: &str = "/v1/consumer-groups/{group}/reset";
+/// The open transactions of Kafka producers.
+pub const TRANSACTIONS: &str = "/v1/transactions";
+/// The latest transaction of one transactional ID.
+pub const TRANSACTION: &str = "/v1/transactions/{id}";
+/// Aborts the ongoing transaction of a transactional ID.
+pub const TRANSACTION_ABORT: &str = "/v1/transactions/{id}/abort";
 /// All storage limits.
 pub const STORAGE_LIMITS: &str = "/v1/storage-limits";
 /// The storage limit of one name prefix.

@@ -23,6 +23,7 @@ pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod topic;
 pub(crate) mod trace;
+pub(crate) mod transaction;
 
 mod copy_wait;
 mod deliveries;

@@ -60,6 +60,24 @@ impl BrokerRequests {
     }
 }
 
+/// The transactions of Kafka producers.
+impl BrokerRequests {
+    /// Lists the open transactions.
+    pub fn transactions(&self) -> Request<wire::TransactionList> {
+        self.0.get(wire::TRANSACTIONS, &[])
+    }
+
+    /// Reads the latest transaction of a transactional ID.
+    pub fn transaction(&self, id: &str) -> Request<wire::Transaction> {
+        self.0.get(wire::TRANSACTION, &[id])
+    }
+
+    /// Aborts the ongoing transaction of a transactional ID, and fences its producer.
+    pub fn abort_transaction(&self, id: &str) -> Request<wire::Transaction> {
+        self.0.post(wire::TRANSACTION_ABORT, &[id])
+    }
+}
+
 /// Storage limits.
 impl BrokerRequests {
     /// Lists the storage limits with their usage.

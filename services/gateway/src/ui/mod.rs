@@ -18,6 +18,7 @@ mod services;
 mod storage_limits;
 mod store;
 mod topics;
+mod transactions;
 mod upstreams;
 
 mod broker_lists;
@@ -167,6 +168,8 @@ pub(crate) fn router(dashboard: Dashboard) -> Router {
         .route("/ui/consumer-groups", get(consumer_groups::list))
         .route("/ui/consumer-groups/kafka", get(kafka::page))
         .route("/ui/consumer-groups/kafka/reset", post(kafka::reset_from_group))
+        .route("/ui/transactions", get(transactions::page))
+        .route("/ui/transactions/abort", post(transactions::abort))
         .route("/ui/connections", get(clients::connections::page))
         .route("/ui/consumers", get(clients::consumers::page))
         .route("/ui/store", get(store::list::page).or_post(store::forms::put))

@@ -54,6 +54,7 @@ const MENU: &[MenuGroup] = &[
             entry("/ui/topics", "Topics"),
             entry("/ui/queues", "Queues"),
             entry("/ui/consumer-groups", "Consumer groups"),
+            entry("/ui/transactions", "Transactions"),
         ],
     },
     MenuGroup {
@@ -94,6 +95,7 @@ pub(super) enum FormOutcome {
     Forgotten,
     Reset,
     Changed,
+    Aborted,
 }
 
 /// Query parameters that select the flash message after a form submission.
@@ -117,6 +119,7 @@ impl FlashQuery {
             FormOutcome::Deleted => "Key deleted.".to_owned(),
             FormOutcome::Forgotten => "Node forgotten.".to_owned(),
             FormOutcome::Reset => "Offsets reset.".to_owned(),
+            FormOutcome::Aborted => "Transaction aborted.".to_owned(),
             FormOutcome::Purged => format!("Messages purged: {}.", format::count(count)),
             FormOutcome::Redriven => format!("Messages redriven: {}.", format::count(count)),
         };
