@@ -3,6 +3,7 @@
 //! - [`protocol`]: requests and responses as named structs, which it decodes and encodes.
 //! - [`batch`]: record batches of format version 2.
 //! - [`group`]: the coordinator of consumer groups, for the classic group protocol.
+//! - [`transaction`]: the coordinator of transactions.
 //! - [`messages`]: a simpler view of [`protocol`], fixed at the versions in [`messages::APIS`].
 //!
 //! The crate does not use `kafka-protocol`. Its release 0.18 has 91,000 lines without a feature per
@@ -25,6 +26,7 @@ pub mod mutants;
 mod mutants;
 mod partitioner;
 pub mod protocol;
+pub mod transaction;
 mod wire;
 
 pub use error::{Error, ErrorCode};

@@ -12,6 +12,7 @@ mod membership;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod transaction_ref;
 mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use crate::ErrorCode;
 use crate::mutants::{self, Mutant};
 use membership::{JoinOptions, Membership, Step};
 pub use stored::{StoredRecord, UnknownFormat};
+pub use transaction_ref::{Marker, TransactionRef};
 pub use types::{
     Committed, Description, GroupReply, GroupRequest, Join, Joined, MemberDescription, MemberRef,
     Outcome, Partition, State,
