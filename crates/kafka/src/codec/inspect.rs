@@ -97,7 +97,7 @@ macro_rules! integers {
     )*};
 }
 
-integers!(i8, i16, i32, i64, u32);
+integers!(i8, i16, i32, i64, u16, u32);
 
 impl Inspect for bool {
     fn to_json(&self, _version: i16) -> Json {

@@ -55,7 +55,7 @@ macro_rules! big_endian {
     )*};
 }
 
-big_endian!(i8, i16, i32, i64, u32);
+big_endian!(i8, i16, i32, i64, u16, u32);
 
 impl Value for bool {
     fn read(&mut self, reader: &mut Reader<'_>) -> Decoded<()> {

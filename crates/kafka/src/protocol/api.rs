@@ -157,6 +157,8 @@ apis! {
         => describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
     AlterConfigs { key: 33, versions: 0..=2, flexible: 2.. }
         => alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
+    AlterReplicaLogDirs { key: 34, versions: 1..=2, flexible: 2.. }
+        => alter_replica_log_dirs::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
     DescribeLogDirs { key: 35, versions: 1..=5, flexible: 2.. }
         => describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
     SaslAuthenticate { key: 36, versions: 0..=2, flexible: 2.. }
@@ -183,6 +185,8 @@ apis! {
         => describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
     AlterUserScramCredentials { key: 51, versions: 0..=0, flexible: 0.. }
         => alter_user_scram_credentials::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
+    DescribeQuorum { key: 55, versions: 0..=2, flexible: 0.. }
+        => describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse};
     DescribeCluster { key: 60, versions: 0..=2, flexible: 0.. }
         => describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
     DescribeProducers { key: 61, versions: 0..=0, flexible: 0.. }
@@ -233,8 +237,8 @@ impl ApiKey {
 }
 
 impl Response {
-    /// Sets the time for which the client must send no further request (KIP-219). The responses of
-    /// SASL and of `WriteTxnMarkers` have no field for it.
+    /// Sets the time for which the client must send no further request (KIP-219). A few responses have
+    /// no field for it.
     pub fn set_throttle_time(&mut self, throttle_time: Duration) {
         let throttle_time_ms = match self {
             Self::Produce(response) => &mut response.throttle_time_ms,
@@ -265,6 +269,7 @@ impl Response {
             Self::DeleteAcls(response) => &mut response.throttle_time_ms,
             Self::DescribeConfigs(response) => &mut response.throttle_time_ms,
             Self::AlterConfigs(response) => &mut response.throttle_time_ms,
+            Self::AlterReplicaLogDirs(response) => &mut response.throttle_time_ms,
             Self::DescribeLogDirs(response) => &mut response.throttle_time_ms,
             Self::CreatePartitions(response) => &mut response.throttle_time_ms,
             Self::DeleteGroups(response) => &mut response.throttle_time_ms,
@@ -285,7 +290,10 @@ impl Response {
             Self::ConsumerGroupDescribe(response) => &mut response.throttle_time_ms,
             Self::ListConfigResources(response) => &mut response.throttle_time_ms,
             Self::DescribeTopicPartitions(response) => &mut response.throttle_time_ms,
-            Self::SaslHandshake(_) | Self::WriteTxnMarkers(_) | Self::SaslAuthenticate(_) => return,
+            Self::SaslHandshake(_)
+            | Self::WriteTxnMarkers(_)
+            | Self::SaslAuthenticate(_)
+            | Self::DescribeQuorum(_) => return,
         };
         // Rounding down would let the client send while its connection is still muted.
         *throttle_time_ms = throttle_time.as_micros().div_ceil(1000).try_into().unwrap_or(i32::MAX);

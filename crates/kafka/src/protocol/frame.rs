@@ -35,6 +35,11 @@ impl RequestHeader {
         codec::read(reader)
     }
 
+    /// Decodes the header of any request, without its tagged fields. `frame` has no length prefix.
+    pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
+        Self::read_untagged(&mut Reader::new(frame))
+    }
+
     /// Reads the tagged fields of the header, and then the body in `version`.
     pub(super) fn read_request(
         &mut self,

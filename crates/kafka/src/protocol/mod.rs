@@ -23,6 +23,7 @@
 mod api;
 pub mod apis;
 mod frame;
+mod names;
 mod served;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -30,4 +31,5 @@ pub(crate) mod tests;
 pub use crate::codec::{Float64, Records, ResponseCode, TaggedField, Uuid};
 pub use api::{ApiKey, Request, Response};
 pub use frame::{RequestHeader, ResponseHeader};
+pub use names::api_name;
 pub use served::ServedApis;

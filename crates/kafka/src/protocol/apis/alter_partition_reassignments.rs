@@ -16,6 +16,7 @@ structs! {
 
     pub struct ReassignablePartition {
         partition_index: i32,
+        /// The first is the preferred leader. Null cancels the reassignment.
         replicas: Option<Vec<i32>>,
     }
 

@@ -2,9 +2,16 @@
 
 use crate::codec::{ResponseCode, structs};
 
+/// The kinds of nodes that a request can list.
+pub mod endpoint_type {
+    pub const BROKER: i8 = 1;
+    pub const CONTROLLER: i8 = 2;
+}
+
 structs! {
     pub struct DescribeClusterRequest {
         include_cluster_authorized_operations: bool,
+        /// One of [`endpoint_type`].
         endpoint_type: i8 { versions: 1.., default: 1 },
         include_fenced_brokers: bool { versions: 2.. },
     }

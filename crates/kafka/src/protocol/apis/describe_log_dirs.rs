@@ -4,6 +4,7 @@ use crate::codec::{ResponseCode, structs};
 
 structs! {
     pub struct DescribeLogDirsRequest {
+        /// Null requests all topics.
         topics: Option<Vec<DescribableLogDirTopic>>,
     }
 

@@ -4,6 +4,7 @@ use crate::codec::{ResponseCode, Uuid, structs};
 
 structs! {
     pub struct DescribeTopicPartitionsRequest {
+        /// An empty array requests all topics.
         topics: Vec<TopicRequest>,
         response_partition_limit: i32 { versions: 0.., default: 2_000 },
         cursor: Option<Cursor>,

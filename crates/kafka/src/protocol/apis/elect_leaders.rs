@@ -2,9 +2,17 @@
 
 use crate::codec::{ResponseCode, structs};
 
+/// The kinds of elections.
+pub mod election_type {
+    pub const PREFERRED: i8 = 0;
+    /// Elects a replica that may lack records, if the partition has no leader.
+    pub const UNCLEAN: i8 = 1;
+}
+
 structs! {
     pub struct ElectLeadersRequest {
         election_type: i8 { versions: 1.. },
+        /// Null requests all partitions.
         topic_partitions: Option<Vec<TopicPartitions>>,
         timeout_ms: i32 { versions: 0.., default: 60_000 },
     }

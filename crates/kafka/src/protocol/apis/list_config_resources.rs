@@ -4,6 +4,7 @@ use crate::codec::{ResponseCode, structs};
 
 structs! {
     pub struct ListConfigResourcesRequest {
+        /// Values of [`resource_type`](super::resource_type). An empty array requests all types.
         resource_types: Vec<i8> { versions: 1.. },
     }
 

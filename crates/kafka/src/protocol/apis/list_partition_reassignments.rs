@@ -5,6 +5,7 @@ use crate::codec::{ResponseCode, structs};
 structs! {
     pub struct ListPartitionReassignmentsRequest {
         timeout_ms: i32 { versions: 0.., default: 60_000 },
+        /// Null requests all topics.
         topics: Option<Vec<ListPartitionReassignmentsTopics>>,
     }
 
