@@ -21,12 +21,13 @@ const CRC_AT: usize = 17;
 pub(crate) const ATTRIBUTES_AT: usize = 21;
 
 /// The bits of a batch's attributes.
-const CODEC_BITS: i16 = 0x07;
-const TRANSACTIONAL_BIT: i16 = 0x10;
-const CONTROL_BIT: i16 = 0x20;
+pub(crate) const CODEC_BITS: i16 = 0x07;
+pub(crate) const LOG_APPEND_TIME_BIT: i16 = 0x08;
+pub(crate) const TRANSACTIONAL_BIT: i16 = 0x10;
+pub(crate) const CONTROL_BIT: i16 = 0x20;
 /// A record has a byte of attributes, none of which is defined.
 const RECORD_ATTRIBUTES: [u8; 1] = [0];
-const NO_TIMESTAMP: i64 = -1;
+pub(crate) const NO_TIMESTAMP: i64 = -1;
 
 structs! {
     /// The fields before the records of a batch. The default has no producer and no leader epoch.
@@ -50,8 +51,12 @@ structs! {
 }
 
 impl BatchHeader {
-    /// Decodes the header of `batch`, and verifies its length and its checksum.
-    fn verified(batch: &Bytes) -> Result<Self, Error> {
+    /// Decodes the header of `batch`, and verifies its format, its length and its checksum.
+    pub(crate) fn verified(batch: &Bytes) -> Result<Self, Error> {
+        if batch.get(MAGIC_AT).is_some_and(|magic| magic.cast_signed() != MAGIC) {
+            return Err(ErrorCode::UnsupportedForMessageFormat
+                .with("only record batches of Kafka 0.11 and later are supported"));
+        }
         let header: Self = codec::read(&mut Reader::new(batch))?;
         if usize::try_from(header.batch_length) != Ok(batch.len() - LENGTH_END) {
             return Err(ErrorCode::InvalidRecord.with("a partition needs exactly one whole batch"));
@@ -63,7 +68,7 @@ impl BatchHeader {
     }
 
     /// Returns `None` unless the producer is idempotent.
-    fn sequence(&self) -> Result<Option<Sequence>, DecodeError> {
+    pub(crate) fn sequence(&self) -> Result<Option<Sequence>, DecodeError> {
         let Ok(producer_id) = u64::try_from(self.producer_id) else { return Ok(None) };
         let epoch = u16::try_from(self.producer_epoch).map_err(|_| DecodeError::Invalid)?;
         let first = u32::try_from(self.base_sequence).map_err(|_| DecodeError::Invalid)?;
@@ -71,7 +76,7 @@ impl BatchHeader {
     }
 
     /// A producer's batch has at least one record, and no gaps between its offsets.
-    fn produced_count(&self) -> Result<usize, DecodeError> {
+    pub(crate) fn produced_count(&self) -> Result<usize, DecodeError> {
         if self.records_count <= 0 || self.last_offset_delta != self.records_count - 1 {
             return Err(DecodeError::Invalid);
         }
@@ -131,10 +136,6 @@ impl Batch {
     /// Decodes the only batch of a partition in a produce request. Its records may have up to
     /// `max_bytes` after decompression.
     pub fn decode(bytes: &Bytes, max_bytes: usize) -> Result<Self, Error> {
-        if bytes.get(MAGIC_AT).is_some_and(|magic| magic.cast_signed() != MAGIC) {
-            return Err(ErrorCode::UnsupportedForMessageFormat
-                .with("only record batches of Kafka 0.11 and later are supported"));
-        }
         let header = BatchHeader::verified(bytes)?;
         let sequence = header.sequence()?;
         let count = header.produced_count()?;

@@ -2,6 +2,7 @@
 //!
 //! - [`protocol`]: requests and responses as named structs, which it decodes and encodes.
 //! - [`batch`]: record batches of format version 2.
+//! - [`produced_batch`], [`stored_batch`], [`compression`]: their validation, expansion and codecs.
 //! - [`group`]: the coordinator of consumer groups, for the classic group protocol.
 //! - [`transaction`]: the coordinator of transactions.
 //! - [`messages`]: a simpler view of [`protocol`], fixed at the versions in [`messages::APIS`].
@@ -14,7 +15,7 @@
 
 pub mod batch;
 mod codec;
-mod compression;
+pub mod compression;
 mod error;
 #[cfg(test)]
 mod fuzz;
@@ -25,7 +26,9 @@ pub mod mutants;
 #[cfg(not(feature = "mutants"))]
 mod mutants;
 mod partitioner;
+pub mod produced_batch;
 pub mod protocol;
+pub mod stored_batch;
 pub mod transaction;
 mod wire;
 

@@ -165,6 +165,12 @@ impl Records {
         }
     }
 
+    /// Returns the encoded records.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Returns the encoded length in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()

@@ -19,7 +19,7 @@ use crate::catalog::{Catalog, Kind};
 use crate::export::Export;
 use crate::frame::{self, Decoded, RecordSize};
 use crate::ids::Millis;
-use crate::partition::{Partition, PartitionCommand};
+use crate::partition::{AppendBatch, Partition, PartitionCommand};
 use crate::queue::{Queue, QueueCommand};
 use crate::ranges::Ranges;
 use crate::skip::SkipIds;
@@ -319,6 +319,13 @@ impl Machine for Partition {
     }
 
     fn send(payload: &Bytes) -> Option<SendCommand> {
+        // No length confirms the count of a stored batch, so it is treated as uncertain.
+        if let Some(batch) = AppendBatch::decode(payload) {
+            return Some(SendCommand {
+                records: payload.slice(batch.records..),
+                is_numbered: true,
+            });
+        }
         let Decoded { command, records, .. } = frame::decode::<PartitionCommand>(payload).ok()?;
         let (sizes, producer) = command.into_publish()?;
         SendCommand::new(payload.slice(records..), &sizes, producer.is_some())

@@ -23,6 +23,9 @@ pub(crate) const WITH_REQUESTS: u8 = 10;
 /// Follows the request results of a partition that has relocated a span, and precedes a snapshot of an
 /// earlier version. Earlier releases would expect every log entry from the oldest message on.
 pub(crate) const RELOCATED: u8 = WITH_REQUESTS;
+/// A partition that has applied an entry of version 11: its request results if it has any, then the state
+/// of that version, then a snapshot of an earlier version.
+pub(crate) const WITH_LOG_STATE: u8 = 11;
 
 pub(crate) fn encode(version: u8, state: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(state, vec![version]).expect("encoding state into a Vec cannot fail")
@@ -69,7 +72,7 @@ pub enum SnapshotError {
     /// The snapshot version is not supported.
     #[error(
         "unsupported snapshot version {version}: this release reads versions {VERSION} to \
-         {WITH_REQUESTS}; run the release that wrote the data directory"
+         {WITH_LOG_STATE}; run the release that wrote the data directory"
     )]
     Version {
         /// The version of the snapshot.

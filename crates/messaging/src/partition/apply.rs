@@ -11,10 +11,11 @@ use bytes::Bytes;
 use consensus::Index;
 use serde::{Deserialize, Serialize};
 
+use super::batch::LogCommand;
 use super::producers::{Fenced, Producer, SequenceCheck};
 use super::{
-    IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord, Offsets, Partition, PartitionCommand,
-    RecordSequence, State,
+    AppendBatch, IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord, Offsets, Partition, PartitionCommand,
+    RecordSequence, RetentionRules, State, Times,
 };
 use crate::config::{Retention, SubscriptionConfig};
 use crate::dedup::{IdempotencyKey, IdempotentResult};
@@ -70,7 +71,7 @@ pub enum PartitionReply {
 
 /// The messages of one publish.
 #[derive(Clone, Copy, Debug)]
-enum Batch<'a> {
+pub(super) enum Batch<'a> {
     /// Records for a regular partition.
     Plain(&'a [RecordSize]),
     /// Records for a compacted partition.
@@ -79,6 +80,8 @@ enum Batch<'a> {
         /// The byte offset of the first record in the log entry.
         records_at: usize,
     },
+    /// A stored batch.
+    Stored { command: &'a AppendBatch, stored_bytes: u64 },
 }
 
 impl Batch<'_> {
@@ -86,6 +89,7 @@ impl Batch<'_> {
         match self {
             Self::Plain(sizes) => sizes.len() as u64,
             Self::Keyed { records, .. } => records.len() as u64,
+            Self::Stored { command, .. } => command.info.count as u64,
         }
     }
 }
@@ -182,12 +186,16 @@ impl Partition {
         }
     }
 
-    /// Applies a relocation, an extension command or a skip.
+    /// Applies a stored batch, a relocation, an extension command or a skip.
     ///
     /// These cannot be variants of [`PartitionCommand`], which is a released enum. Their entries
     /// have a tag in place of the variant index, so at most one decoder accepts an entry.
-    #[cold]
+    #[inline(never)]
     fn apply_tagged_command(&mut self, index: Index, payload: &[u8]) -> PartitionReply {
+        if let Some(entry) = LogCommand::decode(payload) {
+            let stored_bytes = payload.len() - entry.records;
+            return self.apply_log_command(index, entry, stored_bytes);
+        }
         if let Some(relocation) = Relocate::decode(payload) {
             self.relocate(index, &relocation);
             return PartitionReply::Done;
@@ -215,7 +223,7 @@ impl Partition {
     }
 
     /// Appends a batch, unless an earlier publish has used its idempotency key.
-    fn publish(
+    pub(super) fn publish(
         &mut self,
         index: Index,
         key: Option<IdempotencyKey>,
@@ -259,36 +267,63 @@ impl Partition {
         producer: &Producer,
         batch: Batch<'_>,
     ) -> PartitionReply {
-        let state = &mut self.state;
-        // A Kafka producer numbers its records. Any other numbers its requests.
-        let sequence = RecordSequence::of(producer, payload);
-        let check = match sequence {
-            Some(sequence) => state.producers.check_records(sequence, batch.count()),
-            None => state.producers.check(producer, state.now),
-        };
-        match check {
-            SequenceCheck::Append => {}
-            // The entry has records that were not appended, so no span may cover it.
-            SequenceCheck::Duplicate { result, highest } => {
-                state.spans.close();
-                return PartitionReply::Repeated { result, highest };
-            }
-            SequenceCheck::Fenced(fenced) => {
-                state.spans.close();
-                return PartitionReply::Fenced(fenced);
-            }
+        match RecordSequence::of(producer, payload) {
+            Some(sequence) => self.publish_sequence(index, sequence, batch),
+            None => self.publish_request(index, producer, batch),
         }
-        let published = match self.append(index, batch) {
+    }
+
+    /// Like [`Self::publish_as`], for a producer that numbers its requests.
+    pub(super) fn publish_request(
+        &mut self,
+        index: Index,
+        producer: &Producer,
+        batch: Batch<'_>,
+    ) -> PartitionReply {
+        let check = self.state.producers.check(producer, self.state.now);
+        let published = match self.append_checked(index, check, batch) {
             Ok(published) => published,
             Err(rejection) => return rejection,
         };
-        let state = &mut self.state;
-        match sequence {
-            Some(sequence) => state.producers.record_records(sequence, published, state.now),
-            None => state.producers.record(producer, published, state.now),
-        }
+        self.state.producers.record(producer, published, self.state.now);
         self.trim();
         PartitionReply::Published(published)
+    }
+
+    /// Like [`Self::publish_as`], for a Kafka producer, which numbers its records.
+    pub(super) fn publish_sequence(
+        &mut self,
+        index: Index,
+        sequence: RecordSequence,
+        batch: Batch<'_>,
+    ) -> PartitionReply {
+        let check = self.state.producers.check_records(sequence, batch.count());
+        let published = match self.append_checked(index, check, batch) {
+            Ok(published) => published,
+            Err(rejection) => return rejection,
+        };
+        self.state.producers.record_records(sequence, published, self.state.now);
+        self.trim();
+        PartitionReply::Published(published)
+    }
+
+    /// Appends a batch if it has passed the check of its sequence number.
+    fn append_checked(
+        &mut self,
+        index: Index,
+        check: SequenceCheck,
+        batch: Batch<'_>,
+    ) -> Result<Published, PartitionReply> {
+        let rejection = match check {
+            SequenceCheck::Append => return self.append(index, batch),
+            SequenceCheck::Duplicate { result, highest } => {
+                PartitionReply::Repeated { result, highest }
+            }
+            SequenceCheck::Fenced(fenced) => PartitionReply::Fenced(fenced),
+        };
+        // The entry has records that were not appended, so no span may cover it.
+        self.state.spans.close();
+        Err(rejection)
     }
 
     /// Appends a batch. One of the wrong kind is rejected until the partition is converted to spans.
@@ -302,6 +337,9 @@ impl Partition {
             Batch::Keyed { records, records_at } if self.accepts_keyed() => {
                 self.append_keyed(index, records, records_at)
             }
+            Batch::Stored { command, stored_bytes } => {
+                self.append_batch(index, command, stored_bytes)
+            }
             Batch::Plain(_) | Batch::Keyed { .. } => {
                 // The entry has records that were not appended, so no span may cover it.
                 self.state.spans.close();
@@ -312,17 +350,37 @@ impl Partition {
 
     /// Appends to a regular partition.
     fn append_plain(&mut self, index: Index, sizes: &[RecordSize]) -> Published {
-        let count = sizes.len() as u64;
         let bytes = sizes.iter().map(|size| size.total()).sum();
+        self.append_to_spans(index, sizes.len() as u64, bytes, Times::published(self.state.now))
+    }
+
+    /// Appends the `count` messages of the entry `index` to the spans and to the time index.
+    pub(super) fn append_to_spans(
+        &mut self,
+        index: Index,
+        count: u64,
+        bytes: u64,
+        times: Times,
+    ) -> Published {
         // All replicas must form the same spans, and older releases do not have this rule.
-        if self.is_upgraded()
+        if (self.is_upgraded() || self.log.is_some())
             && let Some(max_bytes) = self.state.retention.bytes
         {
             self.state.spans.close_before_exceeding(bytes, max_bytes);
         }
-        let state = &mut self.state;
-        let entry = Entry { index, count, bytes, now: state.now };
-        let first = state.spans.append(entry, span_limits(state.retention));
+        let State { spans, retention, now, .. } = &mut self.state;
+        let limits = span_limits(*retention);
+        // The new messages would delay the expiry of the span's older ones.
+        if let Some(log) = &self.log
+            && log.follows_kafka_rules
+            && log.times.is_newer_than_last(times, limits.age_ms)
+        {
+            spans.close();
+        }
+        let first = spans.append(Entry { index, count, bytes, now: *now }, limits);
+        if let Some(log) = &mut self.log {
+            log.times.append(first.0..first.0 + count, times, spans);
+        }
         Published { first, count }
     }
 
@@ -408,6 +466,12 @@ impl Partition {
         let State { retention, now, spans, subscriptions, .. } = &mut self.state;
         let Some(keyed) = &mut self.keyed else { return };
         let removed = keyed.take_due(*now, *retention);
+        if let Some(log) = &mut self.log
+            && let Some((last, _)) =
+                removed.iter().rfind(|(_, reason)| *reason == Removal::Retention)
+        {
+            log.raise_start(last + 1);
+        }
         let offsets = Offsets::new(spans, Some(keyed));
         for subscription in subscriptions.values_mut() {
             // Counted first, because dropping one message also settles the gap around it.
@@ -424,14 +488,20 @@ impl Partition {
     fn trim_spans(&mut self) {
         let counts_drops = self.is_upgraded();
         let State { retention, now, spans, subscriptions, .. } = &mut self.state;
-        let cutoff_ms = retention.age_ms.map(|age| now.saturating_sub(age));
+        let rules = RetentionRules::new(*retention, self.log.as_deref());
         let surplus = if mutants::is(Mutant::TrimsTooMuch) { 40 } else { 0 };
         let earliest = spans.earliest();
+        let count_before = spans.len();
         spans.trim(|span, total_bytes| {
-            let is_expired = cutoff_ms.is_some_and(|cutoff_ms| span.last_ms < cutoff_ms);
-            let is_over_limit = retention.bytes.is_some_and(|max| total_bytes + surplus > max);
-            is_expired || is_over_limit
+            let is_expired = rules.expiry_ms(span).is_some_and(|expiry_ms| *now >= expiry_ms);
+            let later_bytes = total_bytes.saturating_sub(span.bytes);
+            is_expired || rules.exceeds_size(total_bytes + surplus, later_bytes)
         });
+        if let Some(log) = &mut self.log
+            && spans.len() < count_before
+        {
+            log.raise_start(spans.at(Offset(0)).map_or(spans.next(), |oldest| oldest.first).0);
+        }
         let offsets = Offsets::new(spans, None);
         let removed = earliest.0..offsets.earliest;
         for subscription in subscriptions.values_mut() {

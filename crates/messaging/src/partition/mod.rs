@@ -5,16 +5,22 @@
 //! and trims are totally ordered.
 
 mod apply;
+mod batch;
+mod chunk;
 mod clean;
 mod export;
 mod extension;
+mod log_state;
 mod producers;
 mod purge;
 mod relocate;
+mod retention;
 mod salvage;
 mod sequence;
 mod skip;
 mod snapshot;
+mod time_index;
+mod visible;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -37,12 +43,18 @@ pub use crate::offset_index::spans::{Span, Spans};
 pub use crate::offset_index::{keyed, spans};
 pub use crate::subscription::leader::SubscriptionLeader;
 pub use apply::{PartitionReply, Published};
+pub use batch::{AppendBatch, BatchFormat, BatchInfo, BatchOrigin};
+pub use chunk::{Chunk, ChunkScanner, Content};
 pub use export::PartitionDraft;
 use extension::{Extension, with_redriven_entries};
+use log_state::LogState;
 use producers::Producers;
 pub use producers::{Fenced, MAX_PRODUCER_NUMBER, MAX_PRODUCERS, PRODUCER_WINDOW_MS, Producer};
+use retention::RetentionRules;
 pub use sequence::RecordSequence;
 use snapshot::PartitionSnapshot;
+pub use time_index::{TimeRange, Times};
+pub use visible::Visible;
 
 /// The time for which the result of a publish is stored under its `Idempotency-Key`.
 pub const IDEMPOTENCY_WINDOW_MS: u64 = 300_000;
@@ -161,6 +173,8 @@ pub struct Partition {
     skipped_by_ms: Millis,
     /// Present once the partition is upgraded. It selects snapshot version 7.
     extension: Option<Extension>,
+    /// Present once the partition has applied an entry of version 11. It selects that snapshot version.
+    log: Option<Box<LogState>>,
     requests: RequestResults,
     /// The leader epoch, while this node leads.
     epoch: Option<Epoch>,
@@ -193,6 +207,7 @@ impl Partition {
             has_skipped: false,
             skipped_by_ms: 0,
             extension: None,
+            log: None,
             requests: RequestResults::default(),
             epoch: None,
             sole_changed_subscription: None,
@@ -297,10 +312,9 @@ impl Partition {
         if let Some(keyed) = &self.keyed {
             return keyed.next_due(retention);
         }
-        let age = retention.age_ms?;
-        let oldest = self.state.spans.at(self.earliest())?;
-        // A message is removed only when its age exceeds the limit.
-        Some(oldest.last_ms.saturating_add(age).saturating_add(1))
+        retention.age_ms?;
+        let oldest = self.state.spans.at(Offset(0))?;
+        RetentionRules::new(retention, self.log.as_deref()).expiry_ms(&oldest)
     }
 
     fn offsets(&self) -> Offsets<'_> {
@@ -376,10 +390,11 @@ impl Partition {
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), crate::snapshot::SnapshotError> {
         let (requests, snapshot) = RequestResults::split_from(snapshot)?;
         let (snapshot, dead_bytes) = trailer::split(snapshot)?;
-        let PartitionSnapshot { state, keyed, has_skipped, extension } =
+        let PartitionSnapshot { state, keyed, has_skipped, extension, log } =
             PartitionSnapshot::decode(snapshot)?;
         self.state = state;
         self.extension = extension;
+        self.log = log;
         self.requests = requests;
         self.state.spans.find_gaps();
         self.has_skipped = has_skipped;

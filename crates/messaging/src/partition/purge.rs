@@ -17,6 +17,7 @@ impl Partition {
                 end_ms: purge.at_ms,
             });
         }
+        self.raise_log_start(before);
         let first = self.earliest();
         let count = messages - self.messages();
         PartitionReply::Published(Published { first, count })

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use consensus::Index;
 
 use super::{
-    Fenced, Key, KeyedRecord, MAX_IDEMPOTENCY_KEYS, Partition, PartitionCommand, PartitionReply,
-    Producer, Published, RecordSequence, Span,
+    AppendBatch, BatchOrigin, Chunk, ChunkScanner, Fenced, Key, KeyedRecord, MAX_IDEMPOTENCY_KEYS,
+    Partition, PartitionCommand, PartitionReply, Producer, Published, RecordSequence, Span,
 };
 use crate::dedup::Window;
 use crate::frame::{self, Decoded, RecordSize};
@@ -28,8 +28,15 @@ impl PartitionCommand {
     }
 }
 
-fn publish_of(payload: &[u8]) -> Option<(Vec<RecordSize>, Option<Producer>)> {
-    frame::decode::<PartitionCommand>(payload).ok()?.command.into_publish()
+/// Returns the idempotent producer of a publish or of a stored batch.
+fn origin_of(payload: &[u8]) -> Option<BatchOrigin> {
+    if let Some(batch) = AppendBatch::decode(payload) {
+        return Some(batch.command.origin);
+    }
+    let (_, producer) = frame::decode::<PartitionCommand>(payload).ok()?.command.into_publish()?;
+    let producer = producer?;
+    let sequence = RecordSequence::of(&producer, payload);
+    Some(sequence.map_or(BatchOrigin::Producer(producer), BatchOrigin::Sequence))
 }
 
 impl Partition {
@@ -48,16 +55,20 @@ impl Partition {
     /// Applies an entry even if the previous request of its producer is lost.
     pub(crate) fn apply_after_loss(&mut self, index: Index, payload: &Bytes) {
         if let PartitionReply::Fenced(Fenced::Gap { .. }) = self.apply(index, payload)
-            && let Some((_, Some(producer))) = publish_of(payload)
+            && let Some(origin) = origin_of(payload)
         {
             // An empty result stands in for the lost request, so that the entry comes next.
             let nothing = Published { first: self.next(), count: 0 };
             let now = self.state.now;
-            if let Some(sequence) = RecordSequence::of(&producer, payload) {
-                self.state.producers.record_records(sequence, nothing, now);
-            } else {
-                let previous = Producer { seq: producer.seq - 1, ..producer };
-                self.state.producers.record(&previous, nothing, now);
+            match origin {
+                BatchOrigin::Sequence(sequence) | BatchOrigin::Transactional(sequence) => {
+                    self.state.producers.record_records(sequence, nothing, now);
+                }
+                BatchOrigin::Producer(producer) => {
+                    let previous = Producer { seq: producer.seq - 1, ..producer };
+                    self.state.producers.record(&previous, nothing, now);
+                }
+                _ => return,
             }
             self.apply(index, payload);
         }
@@ -145,14 +156,19 @@ fn split(
     let measure = |indexes: Range<u64>| {
         let mut part = Span { count: 0, bytes: 0, entries: 0, ..span };
         for index in indexes.map(Index).filter(|index| !is_lost(*index)) {
-            let Some((sizes, _)) = publish_of(&read(index)) else { continue };
+            let mut chunks = Vec::new();
+            if ChunkScanner::new(&span).scan(&read(index), &mut chunks).is_err()
+                || chunks.is_empty()
+            {
+                continue;
+            }
             if part.entries == 0 {
                 part.first_index = index;
             }
             part.last_index = index;
             part.entries += 1;
-            part.count += sizes.len() as u64;
-            part.bytes += sizes.iter().map(|size| size.total()).sum::<u64>();
+            part.count += chunks.iter().map(Chunk::count).sum::<u64>();
+            part.bytes += chunks.iter().map(Chunk::stored_bytes).sum::<u64>();
         }
         part
     };

@@ -1,10 +1,10 @@
 //! Kafka's idempotent producers, whose sequence numbers count records.
 //!
-//! Their publishes are the commands of [`Producer`], with entry version 9 and an ID that starts
-//! with a NUL character. Readers of the log therefore need no further command.
+//! A [stored batch](super::AppendBatch) contains its sequence. A publish of single records is the
+//! command of a [`Producer`], with entry version 9 and an ID that starts with a NUL character.
 
 use bytes::Bytes;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{Partition, PartitionCommand, Producer};
 use crate::catalog::KafkaCommand;
@@ -16,7 +16,7 @@ pub(super) const MODULUS: u64 = 1 << 31;
 const ID_PREFIX: char = '\0';
 
 /// The position of a batch in the records that a producer sends to one partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordSequence {
     pub(super) producer_id: u64,
     pub(super) epoch: u16,

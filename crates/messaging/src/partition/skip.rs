@@ -18,6 +18,10 @@ impl Partition {
             None => spans.skip_to(next),
         }
         self.has_skipped = true;
+        let is_empty = spans.is_empty() && self.keyed.as_ref().is_none_or(|keyed| keyed.is_empty());
+        if is_empty && let Some(log) = &mut self.log {
+            log.raise_start(next.0);
+        }
         let offsets = Offsets::new(spans, self.keyed.as_deref());
         for subscription in subscriptions.values_mut() {
             subscription.drop_missing(offsets);

@@ -7,19 +7,20 @@
 //! | [`WITH_COMPACTION`] | state, compaction index | it is compacted |
 //! | [`VERSION`] | state | none of these holds |
 //!
-//! The [`Digests`] follow in every version. A [`RELOCATED`] marker and a [`PURGED`] section may
-//! come first, in this order.
+//! The [`Digests`] follow in every version. A [`WITH_LOG_STATE`] section, a [`RELOCATED`] marker and a
+//! [`PURGED`] section may come first, in this order.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{Extension, Partition, State};
+use super::{Extension, LogState, Partition, State};
 use crate::dedup::Digests;
 use crate::ids::SubscriptionId;
 use crate::offset_index::keyed::Messages;
 use crate::snapshot::{
     self, EXTENDED, PURGED, RELOCATED, SnapshotError, VERSION, WITH_COMPACTION, WITH_GAPS,
+    WITH_LOG_STATE,
 };
 use crate::sparse::{DeadBytes, trailer};
 use crate::subscription::SubscriptionExtension;
@@ -30,6 +31,7 @@ pub(super) struct PartitionSnapshot {
     pub(super) keyed: Option<Messages>,
     pub(super) has_skipped: bool,
     pub(super) extension: Option<Extension>,
+    pub(super) log: Option<Box<LogState>>,
 }
 
 type SubscriptionExtensions = BTreeMap<SubscriptionId, SubscriptionExtension>;
@@ -41,6 +43,9 @@ pub(super) struct Trailer {
     /// Lists the subscriptions that have redriven messages.
     redriven: BTreeMap<SubscriptionId, DeadBytes>,
 }
+
+/// Serializes a snapshot without the section of version 11.
+struct WithoutLogState<'a>(&'a PartitionSnapshot);
 
 /// Serializes a snapshot without the marker of a relocation.
 struct Unmarked<'a>(&'a PartitionSnapshot);
@@ -69,22 +74,33 @@ impl Partition {
             keyed: self.keyed.as_ref().map(|keyed| keyed.messages()),
             has_skipped: self.has_skipped,
             extension: self.extension.clone(),
+            log: self.log.clone(),
         }
     }
 }
 
 impl Serialize for PartitionSnapshot {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if self.state.spans.has_relocated {
-            return (RELOCATED, Unmarked(self)).serialize(serializer);
+        match &self.log {
+            Some(log) => (WITH_LOG_STATE, log, WithoutLogState(self)).serialize(serializer),
+            None => WithoutLogState(self).serialize(serializer),
         }
-        Unmarked(self).serialize(serializer)
+    }
+}
+
+impl Serialize for WithoutLogState<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self(snapshot) = self;
+        if snapshot.state.spans.has_relocated {
+            return (RELOCATED, Unmarked(snapshot)).serialize(serializer);
+        }
+        Unmarked(snapshot).serialize(serializer)
     }
 }
 
 impl Serialize for Unmarked<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let PartitionSnapshot { state, keyed, has_skipped, extension } = self.0;
+        let PartitionSnapshot { state, keyed, has_skipped, extension, log: _ } = self.0;
         let digests = state.results.digests();
         match (extension, keyed) {
             (Some(extension), _) => {
@@ -123,10 +139,12 @@ impl PartitionSnapshot {
         trailer::encode(&Trailer { published, redriven })
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, SnapshotError> {
+    pub(super) fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
+        let log = snapshot::take_section(&mut bytes, WITH_LOG_STATE)?;
         let unmarked = bytes.strip_prefix(&[RELOCATED]);
         let mut snapshot = Self::decode_unmarked(unmarked.unwrap_or(bytes))?;
         snapshot.state.spans.has_relocated = unmarked.is_some();
+        snapshot.log = log;
         Ok(snapshot)
     }
 
@@ -149,15 +167,19 @@ impl PartitionSnapshot {
             for (id, subscription) in &mut state.subscriptions {
                 subscription.extension = subscriptions.remove(id).unwrap_or_default();
             }
-            return Ok((Self { state, keyed, has_skipped, extension: Some(extension) }, digests));
+            let extension = Some(extension);
+            return Ok((Self { state, keyed, has_skipped, extension, log: None }, digests));
         }
         if let Some((state, keyed, digests)) = snapshot::decode_version(WITH_GAPS, bytes)? {
-            return Ok((Self { state, keyed, has_skipped: true, extension: None }, digests));
+            return Ok((
+                Self { state, keyed, has_skipped: true, extension: None, log: None },
+                digests,
+            ));
         }
         let (state, keyed, digests) = match snapshot::decode_version(WITH_COMPACTION, bytes)? {
             Some((state, keyed, digests)) => (state, Some(keyed), digests),
             None => snapshot::decode(bytes).map(|(state, digests)| (state, None, digests))?,
         };
-        Ok((Self { state, keyed, has_skipped: false, extension: None }, digests))
+        Ok((Self { state, keyed, has_skipped: false, extension: None, log: None }, digests))
     }
 }

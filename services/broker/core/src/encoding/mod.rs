@@ -5,4 +5,5 @@ pub mod inline_json;
 pub mod kafka;
 pub mod message;
 pub mod outgoing;
+pub(crate) mod packed;
 pub mod timestamp;

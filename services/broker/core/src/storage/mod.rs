@@ -2,6 +2,7 @@
 //!
 //! A state machine holds only the locations of messages. The bodies stay in the log entries.
 
+pub(crate) mod batch_cache;
 pub(crate) mod capture;
 pub(crate) mod entry_cache;
 pub(crate) mod log;

@@ -13,6 +13,7 @@ use messaging::stream::{StreamReply, Streams};
 use raft_node::{Encode, Entry, RestoreError, StateMachine};
 use tokio::sync::Notify;
 
+use super::batch_cache::ReplicaKey;
 use super::capture::Captures;
 use super::partition_waiters::PartitionWaiters;
 use super::reply_waiters::ReplyWaiters;
@@ -27,6 +28,7 @@ pub(crate) struct CatalogMachine {
 pub(crate) struct PartitionMachine {
     pub state: Partition,
     pub waiters: PartitionWaiters,
+    pub cache_key: ReplicaKey,
     waker: MaintenanceWaker,
     pub captures: Captures,
 }

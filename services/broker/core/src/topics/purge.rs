@@ -18,7 +18,7 @@ use super::Topics;
 use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::{AdminError, LogError, MessageError};
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading, wire};
-use crate::storage::log::{self, Locations, Selection};
+use crate::storage::log::chunks::ChunkReader;
 use crate::storage::state_machine::PartitionMachine;
 
 /// The offset before which a purge removes the messages of a partition.
@@ -195,14 +195,13 @@ impl PurgePartition {
             return Ok(purge);
         };
         // The first remaining message is read too, because the rest of the span starts at its time.
-        let select = |offset| if offset > before { Selection::Stop } else { Selection::Take };
-        let batch = log::read_batch(&ctx.group, &Locations::Spans(vec![span]), select).await?;
-        for message in batch.messages {
-            purge.at_ms = message.at_ms;
-            if message.offset < before {
-                let mut envelope = Records::default();
-                envelope.push(&message.record.envelope, &[]);
-                purge.span_bytes += (envelope.len() + message.record.body.len()) as u64;
+        let mut reader = ChunkReader::new(&ctx.group, span.first.0..span.end().min(before + 1));
+        while let Some(entry) = reader.next().await? {
+            for chunk in entry.chunks {
+                purge.at_ms = chunk.at_ms;
+                // The records of a compressed batch have no sizes of their own, so they get equal shares.
+                let removed = before.min(chunk.end()) - chunk.first.0;
+                purge.span_bytes += chunk.stored_bytes() * removed / chunk.count();
             }
         }
         Ok(purge)

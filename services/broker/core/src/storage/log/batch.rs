@@ -5,7 +5,8 @@ use messaging::frame::Record;
 use messaging::partition::RetainedRecord;
 use raft_node::Group;
 
-use super::{Locations, PartitionMessage, RedrivenMessages, Selection, read_published, read_spans};
+use super::messages::{Collecting, MessageCollector};
+use super::{Locations, PartitionMessage, RedrivenMessages, Selection, read_published};
 use crate::error::LogError;
 use crate::storage::state_machine::PartitionMachine;
 
@@ -79,45 +80,31 @@ pub(crate) fn reserve_fitting<T>(
     Ok(count)
 }
 
-/// Like [`read_published`], but stops after about [`MAX_RESPONSE_BYTES`] of the log are in memory.
+/// Like [`read_published`], but stops after about [`MAX_RESPONSE_BYTES`] are in memory.
 pub(crate) async fn read_batch(
     group: &Group<PartitionMachine>,
     locations: &Locations,
-    mut select: impl FnMut(u64) -> Selection,
+    select: impl FnMut(u64) -> Selection,
 ) -> Result<Batch, LogError> {
-    let mut charge = Charge::current();
     let spans = match locations {
         Locations::Spans(spans) => spans,
         Locations::Single(records) => {
-            return read_single(group, records, select, &mut charge).await;
+            return read_single(group, records, select, &mut Charge::current()).await;
         }
     };
-    let mut messages = Vec::new();
-    let mut retained = 0;
-    let mut is_complete = false;
+    let mut collector = MessageCollector::new(select, MAX_RESPONSE_BYTES);
+    let mut state = Collecting::More;
     for span in spans {
-        let bytes = retained + span.bytes;
-        if messages.is_empty() {
-            charge.wait_for(bytes).await.map_err(|_| LogError::Overloaded)?;
-        } else if retained >= MAX_RESPONSE_BYTES || !charge.try_overdraw(bytes) {
-            return Ok(Batch { messages, is_truncated: true });
-        }
-        let mut found = read_spans(group, std::slice::from_ref(span), |offset| {
-            let selection = select(offset);
-            is_complete |= selection == Selection::Stop;
-            selection
-        })
-        .await?;
-        if !found.is_empty() {
-            // A message keeps its whole log entry in memory.
-            retained = bytes;
-            messages.append(&mut found);
-        }
-        if is_complete {
+        state = if collector.reserve(span.bytes).await? {
+            collector.read(group, span.first.0..span.end()).await?
+        } else {
+            Collecting::Full
+        };
+        if state != Collecting::More {
             break;
         }
     }
-    Ok(Batch { messages, is_truncated: false })
+    Ok(Batch { messages: collector.messages, is_truncated: state == Collecting::Full })
 }
 
 /// Like [`read_batch`], for messages that are located one by one. Their sizes are known in advance.

@@ -62,12 +62,15 @@ impl Locations {
             let page = page.map(|(offset, location)| (offset.0, *location));
             return Page { from, locations: Self::Single(page.collect()) };
         }
-        let spans = machine.state.spans().from(Offset(from), PAGE_SPANS);
+        let Some(Offset(first)) = machine.state.first_visible(Offset(from)) else {
+            return Page { from, locations: Self::Spans(Vec::new()) };
+        };
+        let spans = machine.state.spans().from(Offset(first), PAGE_SPANS);
         // Counts messages instead of offsets, because retention and restores leave gaps.
         let mut count = 0;
         let page = spans.into_iter().take_while(|span| {
             let is_needed = count < max as u64;
-            count += span.end() - span.first.0.max(from);
+            count += span.end() - span.first.0.max(first);
             is_needed && fits(span.bytes)
         });
         Page { from, locations: Self::Spans(page.collect()) }

@@ -6,10 +6,15 @@ use messaging::ids::MessageId;
 use messaging::queue::QueuedMessage;
 use raft_node::{Entry, Group};
 
-use super::{ENTRY_BYTES, MAX_RESPONSE_BYTES, READ_BYTES, locations};
+use super::{MAX_RESPONSE_BYTES, locations};
 use crate::error::LogError;
 use crate::storage::entry_cache::EntryCache;
 use crate::storage::state_machine::QueueMachine;
+
+/// Maximum size of one read from the log.
+const READ_BYTES: usize = 1 << 20;
+/// Estimated overhead of an entry beyond its records, used only to size reads.
+const ENTRY_BYTES: usize = 256;
 
 /// Reads messages of a queue, in the given order. It follows those that were relocated after their
 /// lookup, if compaction has already deleted their old entries.

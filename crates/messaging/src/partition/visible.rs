@@ -1,0 +1,60 @@
+//! The offsets whose messages a reader may see.
+
+use std::ops::Range;
+
+use super::{Partition, Span};
+use crate::ids::Offset;
+
+/// The offsets of one span that readers of single messages see, as of one moment.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Visible {
+    /// The offset of the partition's oldest message. A purge leaves earlier records in the span.
+    pub start: u64,
+    /// The offset at which the partition ends for such readers.
+    pub end: u64,
+}
+
+impl Visible {
+    /// Returns true if there is a message at `offset`, which must be in the span.
+    #[must_use]
+    pub fn contains(&self, offset: u64) -> bool {
+        (self.start..self.end).contains(&offset) && !self.is_absent(offset)
+    }
+
+    /// Returns true if `offset` has no message, even if the log still holds its record.
+    #[must_use]
+    pub fn is_absent(&self, offset: u64) -> bool {
+        offset < self.start
+    }
+}
+
+impl Partition {
+    /// Returns the visible offsets of a span.
+    #[must_use]
+    pub fn visible_in(&self, _span: &Span) -> Visible {
+        let offsets = self.offsets();
+        Visible { start: offsets.earliest, end: offsets.next }
+    }
+
+    /// Returns the offset of the first message at or after `from` that a reader sees.
+    #[must_use]
+    pub fn first_visible(&self, from: Offset) -> Option<Offset> {
+        let offsets = self.offsets();
+        let first = offsets.at_or_after(from.0.max(offsets.earliest));
+        (first < offsets.next).then_some(Offset(first))
+    }
+
+    /// Returns the first offset of the oldest open transaction, or else the end of the log.
+    #[must_use]
+    pub fn stable_end(&self) -> Offset {
+        self.log_end()
+    }
+
+    /// Returns the producer ID and the first offset of each aborted transaction that overlaps
+    /// `offsets`.
+    #[must_use]
+    pub fn aborted_in(&self, _offsets: Range<u64>) -> Vec<(u64, u64)> {
+        Vec::new()
+    }
+}
