@@ -72,6 +72,12 @@ impl StoredBatch {
         Codec::from_number((self.header.attributes & CODEC_BITS) as u8)
     }
 
+    /// The ID of the producer, or -1.
+    #[must_use]
+    pub const fn producer_id(&self) -> i64 {
+        self.header.producer_id
+    }
+
     /// Returns true if the batch belongs to a transaction.
     #[must_use]
     pub const fn is_transactional(&self) -> bool {

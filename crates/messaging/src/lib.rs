@@ -59,6 +59,7 @@
 //! - `offset_index`: maps the offsets of a partition to log entries.
 //! - `redrive_task`: the replicated record of a dead-letter redrive.
 //! - [`relocation`]: appends the live messages of sparse log entries again.
+//! - [`cleaner`]: removes the superseded records from the spans of a compacted partition.
 //! - `sparse`: the relocation entry, and the accounting of dead bytes.
 //! - [`dedup`]: time-limited deduplication windows.
 //! - [`request_results`]: the stored results of commands that must be applied at most once.
@@ -88,7 +89,7 @@
 //! | An ack succeeds | the message is not redelivered | `apply` produces the reply |
 //! | An ack is late | it is reported, never accepted | see below |
 //! | Messages share a key or group | each is delivered after its predecessor is settled, or in the same batch | [`dispatch`] |
-//! | A topic is compacted | the latest message of each key is kept, and every reader reaches it | [`partition::keyed`] |
+//! | A topic is compacted | the latest message of each key is kept, and every reader reaches it | [`cleaner`], [`partition::keyed`] |
 //! | A queue is full | the whole send is rejected, unless the queue is configured to drop the oldest | checked in `apply` |
 //! | A message is removed unsettled | its queue or subscription counts it | replicated counters |
 //! | A message is dead-lettered | it is always in at least one of the two places | stored in the target, deduplicated by source, before it is removed |
@@ -137,6 +138,7 @@ pub mod ack;
 pub mod dispatch;
 
 pub mod bits;
+pub mod cleaner;
 mod compat;
 pub mod dedup;
 mod deleted_names;

@@ -5,8 +5,9 @@
 //! record sizes in the corrupt entry still add up to its length. Otherwise the group skips ids at that
 //! point, as after a restore: later messages are renumbered, and their acks no longer match.
 //!
-//! A [relocated](crate::relocation) message whose earlier entry is gone is stored again, at the position
-//! of that entry.
+//! A [relocated](crate::relocation) or [rewritten](crate::cleaner) message whose earlier entry is gone is
+//! stored again, at the position of that entry. After a loss, the cleaner's entries remove nothing,
+//! because the record that superseded another one may be lost.
 //!
 //! **Invariant:** the bytes of a corrupt entry are never exported.
 
@@ -19,7 +20,7 @@ use crate::catalog::{Catalog, Kind};
 use crate::export::Export;
 use crate::frame::{self, Decoded, RecordSize};
 use crate::ids::Millis;
-use crate::partition::{AppendBatch, Partition, PartitionCommand};
+use crate::partition::{AppendBatch, CleanerCommand, Partition, PartitionCommand, Rewrite};
 use crate::queue::{Queue, QueueCommand};
 use crate::ranges::Ranges;
 use crate::skip::SkipIds;
@@ -137,7 +138,7 @@ pub fn adopt(catalog: &mut Catalog, id: GroupId, log: &dyn DamagedLog) {
             id,
             partition.version(),
             partition.retention(),
-            partition.keyed().is_some(),
+            partition.keyed().is_some() || partition.clean_until() > 0,
         );
     }
 }
@@ -204,10 +205,10 @@ trait Machine: Default {
         false
     }
 
-    /// Stores the messages of a relocation whose earlier entries are lost.
-    fn adopt(&mut self, _index: Index, _entry: &Decoded<Relocate>, _log: &dyn DamagedLog) {}
+    /// Stores the messages of a relocation or a rewrite whose earlier entries are lost.
+    fn adopt(&mut self, _index: Index, _payload: &[u8], _log: &dyn DamagedLog) {}
 
-    /// Passes over the entry of a relocation without applying it.
+    /// Passes over the entry of a relocation or of the cleaner without applying it.
     fn skip_relocation(&mut self) {}
 }
 
@@ -230,7 +231,7 @@ fn replay<M: Machine>(
         if !log.is_lost(index) {
             let payload = log.read(index);
             // A relocation would rescue messages whose metadata comes from a corrupt entry.
-            if counted > 0 && Relocate::is_in(&payload) {
+            if counted > 0 && is_maintenance(&payload) {
                 machine.skip_relocation();
             } else {
                 machine.step(index, &payload, Step::Normal);
@@ -270,22 +271,38 @@ fn replay_after_loss<M: Machine>(machine: &mut M, log: &dyn DamagedLog, applied:
     for index in stored(log).filter(|index| *index > applied && !log.is_lost(*index)) {
         intact += 1;
         order.push((index, index));
-        if let Some(relocation) = Relocate::decode(&log.read(index))
-            && relocation.command.origin > applied
-        {
-            order.push((relocation.command.origin, index));
+        if let Some(origin) = origin(&log.read(index)).filter(|origin| *origin > applied) {
+            order.push((origin, index));
         }
     }
     order.sort_unstable();
     for (position, index) in order {
         let payload = log.read(index);
-        match Relocate::decode(&payload) {
-            Some(_) if position == index => machine.skip_relocation(),
-            Some(relocation) => machine.adopt(index, &relocation, log),
-            None => machine.step(index, &payload, Step::AfterLoss),
+        if position != index {
+            machine.adopt(index, &payload, log);
+        } else if is_maintenance(&payload) {
+            machine.skip_relocation();
+        } else {
+            machine.step(index, &payload, Step::AfterLoss);
         }
     }
     intact
+}
+
+/// Returns true for a relocation, and for a rewrite or checkpoint of the cleaner.
+fn is_maintenance(payload: &[u8]) -> bool {
+    match CleanerCommand::decode(payload) {
+        Some(entry) => !matches!(entry.command, CleanerCommand::Convert),
+        None => Relocate::is_in(payload),
+    }
+}
+
+/// Returns the entry that first held the messages of a relocation or a rewrite.
+fn origin(payload: &[u8]) -> Option<Index> {
+    match Rewrite::decode(payload) {
+        Some(rewrite) => Some(rewrite.command.origin),
+        None => Some(Relocate::decode(payload)?.command.origin),
+    }
 }
 
 /// Assigns ids to the messages of a corrupt entry. Returns false if their number is uncertain.
@@ -319,6 +336,12 @@ impl Machine for Partition {
     }
 
     fn send(payload: &Bytes) -> Option<SendCommand> {
+        if let Some(rewrite) = Rewrite::decode(payload) {
+            return Some(SendCommand {
+                records: payload.slice(rewrite.records..),
+                is_numbered: true,
+            });
+        }
         // No length confirms the count of a stored batch, so it is treated as uncertain.
         if let Some(batch) = AppendBatch::decode(payload) {
             return Some(SendCommand {
@@ -339,8 +362,8 @@ impl Machine for Partition {
         self.close_span();
     }
 
-    fn adopt(&mut self, index: Index, entry: &Decoded<Relocate>, log: &dyn DamagedLog) {
-        self.adopt_relocated(index, entry, &|source| log.is_lost(source));
+    fn adopt(&mut self, index: Index, payload: &[u8], log: &dyn DamagedLog) {
+        self.adopt_copy(index, payload, &|source| log.is_lost(source));
     }
 }
 
@@ -373,8 +396,10 @@ impl Machine for Queue {
         matches!(messages, Relocated::Single { owner: Owner::Queue, .. })
     }
 
-    fn adopt(&mut self, index: Index, entry: &Decoded<Relocate>, log: &dyn DamagedLog) {
-        self.adopt_relocated(index, entry, &|source| log.is_lost(source));
+    fn adopt(&mut self, index: Index, payload: &[u8], log: &dyn DamagedLog) {
+        if let Some(entry) = Relocate::decode(payload) {
+            self.adopt_relocated(index, &entry, &|source| log.is_lost(source));
+        }
     }
 }
 

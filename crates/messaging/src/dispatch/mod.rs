@@ -278,6 +278,12 @@ impl Dispatcher {
         }
     }
 
+    /// Returns the messages among `ids`, in no particular order.
+    pub(crate) fn ids_within(&self, ids: &std::ops::Range<u64>) -> Vec<u64> {
+        let ready = self.ready.iter().map(|(_, id)| id).filter(|id| ids.contains(id));
+        self.tracked.range(ids.clone()).map(|(id, _)| *id).chain(ready).collect()
+    }
+
     /// Removes all messages.
     pub fn clear(&mut self) {
         let now = self.now;

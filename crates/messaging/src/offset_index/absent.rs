@@ -99,13 +99,6 @@ impl AbsentOffsets {
         offsets.end - offsets.start - absent
     }
 
-    /// Returns a set that equals this one within `offsets`. Its cost depends only on that range.
-    pub(crate) fn excerpt(&self, offsets: Range<u64>) -> Self {
-        let from_start = self.pages.range(self.page_at(offsets.start)..);
-        let overlapping = from_start.take_while(|page| page.bounds.start < offsets.end);
-        Self { pages: overlapping.cloned().collect() }
-    }
-
     /// Adds runs, which must not be empty, and must be sorted by their start.
     pub(crate) fn insert(&mut self, added: &[Range<u64>]) {
         let Some(start) = added.first().map(|run| run.start) else { return };
@@ -209,8 +202,7 @@ mod tests {
             let start = rng.range(0..END);
             let range = start..start + rng.range(0..2_000);
             let expected: Vec<u64> = model.range(range.clone()).copied().collect();
-            let excerpt = absent.excerpt(range.clone());
-            assert_eq!(excerpt.within(range.clone()).flatten().collect::<Vec<_>>(), expected);
+            assert_eq!(absent.within(range.clone()).flatten().collect::<Vec<_>>(), expected);
             let present = range.end - range.start - expected.len() as u64;
             assert_eq!(absent.count_present(range), present);
             let run_end = (start..).find(|offset| !model.contains(offset));

@@ -5,6 +5,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::absent::AbsentOffsets;
+use super::progress::CleanerProgress;
 use super::spans::Spans;
 
 /// The part of [`Spans`] that snapshot version 11 adds. The order of the fields is part of the format.
@@ -15,6 +16,7 @@ pub(crate) struct Cleaning {
     pub(crate) is_enabled: bool,
     /// Includes the gaps between the spans, and after the last one.
     pub(crate) absent: AbsentOffsets,
+    pub(crate) progress: CleanerProgress,
 }
 
 impl Spans {

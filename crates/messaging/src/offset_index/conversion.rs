@@ -39,7 +39,7 @@ impl Span {
 }
 
 impl Spans {
-    /// Takes over the messages of `keyed`. There must be no spans yet.
+    /// Appends the messages of `keyed`, whose offsets must not be below the next one.
     pub(crate) fn adopt_keyed(&mut self, keyed: &Keyed) {
         let mut gaps: Vec<Range<u64>> = Vec::new();
         let mut end = keyed.earliest().0;
@@ -63,7 +63,7 @@ impl Spans {
         gaps.retain(|gap| !gap.is_empty());
         self.cleaning.absent.insert(&gaps);
         self.next = keyed.next();
-        self.bytes = keyed.bytes();
+        self.bytes += keyed.bytes();
         // The log no longer has the entries between the spans.
         self.has_relocated = true;
         self.close();

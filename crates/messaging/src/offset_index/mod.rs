@@ -10,4 +10,6 @@ mod conversion;
 pub mod keyed;
 pub(crate) mod offsets;
 mod pinned;
+pub(crate) mod progress;
+pub(crate) mod replace;
 pub mod spans;

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::batch::LogCommand;
 use super::producers::{Fenced, Producer, SequenceCheck};
 use super::{
-    AppendBatch, IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord, Offsets, Partition, PartitionCommand,
-    RecordSequence, RetentionRules, State, Times,
+    AppendBatch, CleanerCommand, IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord, Offsets, Partition,
+    PartitionCommand, RecordSequence, RetentionRules, State, Times,
 };
 use crate::config::{Retention, SubscriptionConfig};
 use crate::dedup::{IdempotencyKey, IdempotentResult};
@@ -195,6 +195,9 @@ impl Partition {
         if let Some(entry) = LogCommand::decode(payload) {
             let stored_bytes = payload.len() - entry.records;
             return self.apply_log_command(index, entry, stored_bytes);
+        }
+        if let Some(entry) = CleanerCommand::decode(payload) {
+            return self.apply_cleaner_command(index, &entry);
         }
         if let Some(relocation) = Relocate::decode(payload) {
             self.relocate(index, &relocation);
@@ -552,7 +555,7 @@ fn resolve(position: Position, offsets: Offsets<'_>) -> u64 {
 
 /// Limits a span to 1/8 of the retention limits, so that retention stays precise when they are
 /// small.
-fn span_limits(retention: Retention) -> SpanLimits {
+pub(super) fn span_limits(retention: Retention) -> SpanLimits {
     SpanLimits {
         bytes: retention.bytes.map_or(spans::MAX_BYTES, |bytes| bytes / 8),
         age_ms: retention.age_ms.map_or(u64::MAX, |age| age / 8),

@@ -219,9 +219,7 @@ impl Partition {
         stored_bytes: u64,
     ) -> Result<Published, PartitionReply> {
         // The index of a keyed partition cannot address the records of a batch.
-        if self.keyed.is_some() {
-            return Err(PartitionReply::NotUnderstood);
-        }
+        self.convert_to_spans();
         let times = command.times(self.state.now);
         Ok(self.append_to_spans(index, command.info.count.into(), stored_bytes, times))
     }

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::{AppendBatch, BatchInfo, Partition, PartitionCommand, Span};
+use super::{AppendBatch, BatchInfo, Partition, PartitionCommand, Rewrite, Span};
 use crate::frame::{self, DecodeError, Decoded, RecordSize};
 use crate::ids::{Millis, Offset};
-use crate::relocation::span_messages;
+use crate::sparse::{Details, MovedMessage, Relocate, Relocated};
 
 /// The tag of the entries that open a transaction. They lie within spans, but hold no message.
 const TRANSACTION_TAG: u8 = 118;
@@ -77,6 +77,16 @@ impl Chunk {
 pub struct ChunkScanner {
     next: u64,
     at_ms: Millis,
+    /// The span, if it was converted from a keyed index. Its entry can have further records.
+    converted: Option<ConvertedSpan>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ConvertedSpan {
+    /// The byte position of the first record.
+    at: usize,
+    /// The offset after the last record.
+    end: u64,
 }
 
 impl Partition {
@@ -89,7 +99,11 @@ impl Partition {
 
 impl ChunkScanner {
     pub(crate) const fn new(span: &Span) -> Self {
-        Self { next: span.first.0, at_ms: span.first_ms }
+        let converted = match span.converted_at() {
+            Some(at) => Some(ConvertedSpan { at, end: span.end() }),
+            None => None,
+        };
+        Self { next: span.first.0, at_ms: span.first_ms, converted }
     }
 
     /// Continues at a later entry of the span, before which an earlier scanner had this state.
@@ -126,7 +140,9 @@ impl ChunkScanner {
         let mut at = records;
         chunks.reserve(sizes.len());
         for size in sizes {
-            chunks.push(self.next_chunk(at, Content::Record(size)));
+            if self.converted.is_none_or(|span| at >= span.at && self.next < span.end) {
+                chunks.push(self.next_chunk(at, Content::Record(size)));
+            }
             at += size.total() as usize;
         }
         Ok(())
@@ -140,14 +156,64 @@ impl ChunkScanner {
             chunks.push(self.next_chunk(records, Content::Batch { info: command.info, len }));
             return Some(());
         }
-        if let Some(messages) = span_messages(payload) {
-            for message in messages {
-                self.at_ms = message.at_ms;
-                chunks.push(self.next_chunk(message.at, Content::Record(message.size)));
+        if let Some(Decoded { command, records, .. }) = Rewrite::decode(payload) {
+            for chunk in command.chunks(Offset(self.next), records) {
+                self.next = chunk.end();
+                self.at_ms = chunk.at_ms;
+                chunks.push(chunk);
             }
             return Some(());
         }
+        if let Some(Decoded { command, records, .. }) = Relocate::decode(payload) {
+            return self.scan_relocated(&command.messages, records, chunks);
+        }
         (frame::decode::<u8>(payload).ok()?.command == TRANSACTION_TAG).then_some(())
+    }
+
+    /// Scans a relocation whose records start at byte `at`.
+    fn scan_relocated(
+        &mut self,
+        messages: &Relocated,
+        mut at: usize,
+        chunks: &mut Vec<Chunk>,
+    ) -> Option<()> {
+        let span = match messages {
+            Relocated::Span(span) => span,
+            Relocated::Single { messages, .. } => return self.scan_converted(messages, at, chunks),
+        };
+        for record in &span.records {
+            self.at_ms = span.first_ms.saturating_add(record.after_ms);
+            chunks.push(self.next_chunk(at, Content::Record(record.size)));
+            at += record.size.total() as usize;
+        }
+        Some(())
+    }
+
+    /// Scans the messages that were relocated while the partition was keyed. Only the distances
+    /// between their ids count, because a salvage may have renumbered them.
+    fn scan_converted(
+        &mut self,
+        messages: &[MovedMessage],
+        mut at: usize,
+        chunks: &mut Vec<Chunk>,
+    ) -> Option<()> {
+        let span = self.converted?;
+        let first = self.next;
+        let mut first_id = None;
+        for message in messages {
+            let Details::Keyed { at_ms, .. } = message.details else { return None };
+            if at >= span.at {
+                let offset = first + (message.id - *first_id.get_or_insert(message.id));
+                if offset >= span.end {
+                    break;
+                }
+                self.next = offset;
+                self.at_ms = self.at_ms.max(at_ms);
+                chunks.push(self.next_chunk(at, Content::Record(message.size)));
+            }
+            at += message.size.total() as usize;
+        }
+        Some(())
     }
 
     fn next_chunk(&mut self, at: usize, content: Content) -> Chunk {

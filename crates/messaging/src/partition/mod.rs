@@ -1,13 +1,14 @@
 //! The state machine of a topic partition: offsets, retention and subscriptions.
 //!
 //! Messages stay in the Raft log, and the partition only indexes them: with [`spans`], or with
-//! [`keyed`] if it is compacted. Its subscriptions are in the same Raft group, so publishes, acks
+//! [`keyed`] if it is compacted and has no Kafka clients. Its subscriptions are in the same Raft group, so publishes, acks
 //! and trims are totally ordered.
 
 mod apply;
 mod batch;
 mod chunk;
 mod clean;
+mod cleaner_command;
 mod export;
 mod extension;
 mod log_state;
@@ -45,6 +46,7 @@ pub use crate::subscription::leader::SubscriptionLeader;
 pub use apply::{PartitionReply, Published};
 pub use batch::{AppendBatch, BatchFormat, BatchInfo, BatchOrigin};
 pub use chunk::{Chunk, ChunkScanner, Content};
+pub(crate) use cleaner_command::{ChunkHeader, CleanerCommand, Rewrite};
 pub use export::PartitionDraft;
 use extension::{Extension, with_redriven_entries};
 use log_state::LogState;
@@ -120,7 +122,8 @@ pub enum PartitionCommand {
         /// One for each message.
         sizes: Vec<RecordSize>,
     },
-    /// Appends messages to a compacted partition. The first such command makes it compacted.
+    /// Appends messages to a compacted partition. The first such command gives it a keyed index, unless
+    /// it [is converted](Partition::is_converted).
     PublishKeyed {
         /// As in [`Publish`](Self::Publish).
         idempotency_key: Option<String>,

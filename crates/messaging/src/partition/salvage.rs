@@ -6,13 +6,14 @@ use bytes::Bytes;
 use consensus::Index;
 
 use super::{
-    AppendBatch, BatchOrigin, Chunk, ChunkScanner, Fenced, Key, KeyedRecord, MAX_IDEMPOTENCY_KEYS,
-    Partition, PartitionCommand, PartitionReply, Producer, Published, RecordSequence, Span,
+    AppendBatch, BatchOrigin, Chunk, ChunkScanner, Fenced, Key, Keyed, KeyedRecord,
+    MAX_IDEMPOTENCY_KEYS, Partition, PartitionCommand, PartitionReply, Producer, Published,
+    RecordSequence, Rewrite, Span,
 };
 use crate::dedup::Window;
 use crate::frame::{self, Decoded, RecordSize};
 use crate::ids::Offset;
-use crate::sparse::{Details, Relocate, Relocated};
+use crate::sparse::{Details, MovedMessage, Relocate, Relocated};
 
 impl PartitionCommand {
     /// Returns the record sizes and the producer of a publish.
@@ -54,7 +55,15 @@ impl Partition {
 
     /// Applies an entry even if the previous request of its producer is lost.
     pub(crate) fn apply_after_loss(&mut self, index: Index, payload: &Bytes) {
-        if let PartitionReply::Fenced(Fenced::Gap { .. }) = self.apply(index, payload)
+        let mut reply = self.apply(index, payload);
+        // The entry that converted the partition may be among the lost ones.
+        if reply == PartitionReply::NotUnderstood
+            && frame::decode::<PartitionCommand>(payload).is_ok()
+        {
+            self.convert_to_spans();
+            reply = self.apply(index, payload);
+        }
+        if let PartitionReply::Fenced(Fenced::Gap { .. }) = reply
             && let Some(origin) = origin_of(payload)
         {
             // An empty result stands in for the lost request, so that the entry comes next.
@@ -74,35 +83,63 @@ impl Partition {
         }
     }
 
-    /// Appends the messages of a relocation as new ones, if the entries that held them are gone.
-    pub(crate) fn adopt_relocated(
+    /// Appends the messages of a relocation or a rewrite as new ones, if the entries that held them are
+    /// gone.
+    pub(crate) fn adopt_copy(
         &mut self,
         index: Index,
-        entry: &Decoded<Relocate>,
+        payload: &[u8],
         is_gone: &dyn Fn(Index) -> bool,
     ) {
-        let messages = match &entry.command.messages {
-            Relocated::Single { messages, .. } => messages,
-            Relocated::Span(span) => {
-                if is_gone(span.from) && self.keyed.is_none() {
-                    self.state.now = self.state.now.max(span.last_ms());
-                    self.state.spans.append_relocated(span, index);
-                }
-                return;
+        if let Some(Decoded { command: rewrite, .. }) = Rewrite::decode(payload)
+            && is_gone(rewrite.sources.first_index)
+            && let Some(span) = rewrite.span(index)
+        {
+            self.convert_to_spans();
+            self.state.now = self.state.now.max(span.last_ms);
+            self.state.spans.append_rewritten(span, &rewrite.absent);
+        }
+        let Some(entry) = Relocate::decode(payload) else { return };
+        match &entry.command.messages {
+            Relocated::Span(span) if is_gone(span.from) && self.keyed.is_none() => {
+                self.state.now = self.state.now.max(span.last_ms());
+                self.state.spans.append_relocated(span, index);
             }
-        };
-        let mut at = entry.records;
+            Relocated::Span(_) => (),
+            Relocated::Single { messages, .. } => {
+                self.adopt_keyed_messages(index, messages, entry.records, is_gone);
+            }
+        }
+    }
+
+    /// Appends relocated messages of a keyed index, whose records start at byte `at`. They keep the
+    /// distances between their offsets, on which a converted span relies.
+    fn adopt_keyed_messages(
+        &mut self,
+        index: Index,
+        messages: &[MovedMessage],
+        mut at: usize,
+        is_gone: &dyn Fn(Index) -> bool,
+    ) {
+        let first = self.log_end();
+        let mut first_id = None;
+        let mut converted = Keyed::default();
         for message in messages {
             if is_gone(message.from)
-                && self.accepts_keyed()
                 && let Details::Keyed { at_ms, key } = message.details
             {
                 let now = self.state.now.max(at_ms);
                 self.state.now = now;
-                let record = KeyedRecord { key: Key(key), size: message.size };
-                self.make_compacted().append(index, at, &[record], now);
+                let keyed =
+                    if self.accepts_keyed() { self.make_compacted() } else { &mut converted };
+                keyed.skip_to(Offset(first.0 + message.id - *first_id.get_or_insert(message.id)));
+                keyed.append(index, at, &[KeyedRecord { key: Key(key), size: message.size }], now);
             }
             at += message.size.total() as usize;
+        }
+        if !converted.is_empty() {
+            self.convert_to_spans();
+            self.state.spans.adopt_keyed(&converted);
         }
     }
 

@@ -82,7 +82,10 @@ impl Partition {
 impl Serialize for PartitionSnapshot {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.log {
-            Some(log) => (WITH_LOG_STATE, log, WithoutLogState(self)).serialize(serializer),
+            Some(log) => {
+                let section = (log, &self.state.spans.cleaning);
+                (WITH_LOG_STATE, section, WithoutLogState(self)).serialize(serializer)
+            }
             None => WithoutLogState(self).serialize(serializer),
         }
     }
@@ -140,11 +143,14 @@ impl PartitionSnapshot {
     }
 
     pub(super) fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
-        let log = snapshot::take_section(&mut bytes, WITH_LOG_STATE)?;
+        let section = snapshot::take_section(&mut bytes, WITH_LOG_STATE)?;
         let unmarked = bytes.strip_prefix(&[RELOCATED]);
         let mut snapshot = Self::decode_unmarked(unmarked.unwrap_or(bytes))?;
         snapshot.state.spans.has_relocated = unmarked.is_some();
-        snapshot.log = log;
+        if let Some((log, cleaning)) = section {
+            snapshot.log = Some(log);
+            snapshot.state.spans.cleaning = cleaning;
+        }
         Ok(snapshot)
     }
 

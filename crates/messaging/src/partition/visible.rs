@@ -1,6 +1,7 @@
 //! The offsets whose messages a reader may see.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::{Partition, Span};
 use crate::ids::Offset;
@@ -13,6 +14,8 @@ pub struct Visible {
     pub start: u64,
     /// The offset at which the partition ends for such readers.
     pub end: u64,
+    /// The runs of absent offsets in the span, ascending, if it has any.
+    absent: Option<Arc<[Range<u64>]>>,
 }
 
 impl Visible {
@@ -25,16 +28,24 @@ impl Visible {
     /// Returns true if `offset` has no message, even if the log still holds its record.
     #[must_use]
     pub fn is_absent(&self, offset: u64) -> bool {
-        offset < self.start
+        let runs = self.absent_runs();
+        let run = runs.get(runs.partition_point(|run| run.end <= offset));
+        offset < self.start || run.is_some_and(|run| run.start <= offset)
+    }
+
+    pub(crate) fn absent_runs(&self) -> &[Range<u64>] {
+        self.absent.as_deref().unwrap_or_default()
     }
 }
 
 impl Partition {
     /// Returns the visible offsets of a span.
     #[must_use]
-    pub fn visible_in(&self, _span: &Span) -> Visible {
+    pub fn visible_in(&self, span: &Span) -> Visible {
         let offsets = self.offsets();
-        Visible { start: offsets.earliest, end: offsets.next }
+        let runs: Vec<_> = self.state.spans.absent_in(span.first.0..span.end()).collect();
+        let absent = (!runs.is_empty()).then(|| runs.into());
+        Visible { start: offsets.earliest, end: offsets.next, absent }
     }
 
     /// Returns the offset of the first message at or after `from` that a reader sees.

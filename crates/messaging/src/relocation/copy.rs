@@ -6,9 +6,10 @@ use bytes::Bytes;
 use consensus::Index;
 
 use super::{SpanMessage, span_messages};
+use crate::cleaner::SourceSpan;
 use crate::frame::{self, RecordSize};
-use crate::ids::{Millis, Offset};
-use crate::partition::{PartitionCommand, Span};
+use crate::ids::Millis;
+use crate::partition::{Partition, PartitionCommand, Span};
 use crate::sparse::{
     Details, Location, MovedMessage, MovedSpan, Owner, Relocate, Relocated, SpanRecord,
 };
@@ -42,6 +43,8 @@ enum Plan {
         /// The offset after the span.
         end: u64,
     },
+    /// A span that can have stored batches and absent offsets.
+    Rewrite(Box<SourceSpan>),
 }
 
 impl Relocation {
@@ -50,10 +53,16 @@ impl Relocation {
         Self { sources: Vec::new(), plan, origin: None, records: Vec::new(), copied: 0 }
     }
 
-    /// Plans to copy the messages of `span` from the offset `first` on.
-    pub(super) fn of_span(span: Span, first: Offset) -> Self {
-        let moved = MovedSpan { from: span.first_index, first, first_ms: 0, records: Vec::new() };
-        let plan = Plan::Span { moved, offset: span.first.0, now: span.first_ms, end: span.end() };
+    /// Plans to copy the messages of `span` that are not purged.
+    pub(super) fn of_span(partition: &Partition, span: Span) -> Self {
+        let plan = if partition.is_converted() {
+            Plan::Rewrite(Box::new(SourceSpan::new(partition, span)))
+        } else {
+            let first = span.first.max(partition.spans().earliest());
+            let moved =
+                MovedSpan { from: span.first_index, first, first_ms: 0, records: Vec::new() };
+            Plan::Span { moved, offset: span.first.0, now: span.first_ms, end: span.end() }
+        };
         let sources = vec![span.first_index..=span.last_index];
         Self { sources, plan, origin: None, records: Vec::new(), copied: 0 }
     }
@@ -92,6 +101,7 @@ impl Relocation {
             *origin = Some(earlier.map_or(index, |earlier| earlier.command.origin));
         }
         match plan {
+            Plan::Rewrite(source) => source.add_entry(index, &Bytes::copy_from_slice(payload)),
             Plan::Single { messages, positions, .. } => {
                 while let Some(message) = messages.get(*copied).filter(|next| next.from == index)
                     && let Some(record) = slice(payload, positions[*copied] as usize, message.size)
@@ -122,7 +132,10 @@ impl Relocation {
     /// Returns the number of messages that were copied.
     #[must_use]
     pub fn copied_messages(&self) -> usize {
-        self.copied
+        match &self.plan {
+            Plan::Rewrite(source) => source.covered_offsets() as usize,
+            Plan::Single { .. } | Plan::Span { .. } => self.copied,
+        }
     }
 
     /// Encodes the log entry. Returns `None` if a source was missing, as happens when its messages are
@@ -130,6 +143,10 @@ impl Relocation {
     #[must_use]
     pub fn finish(self, stamp: Millis) -> Option<Bytes> {
         let (planned, messages) = match self.plan {
+            Plan::Rewrite(source) if source.is_complete() => {
+                return SourceSpan::rewrite(&[*source], None, stamp);
+            }
+            Plan::Rewrite(_) => return None,
             Plan::Single { owner, messages, .. } => {
                 (messages.len() as u64, Relocated::Single { owner, messages })
             }

@@ -11,6 +11,9 @@
 //! 3. [`Pass::next_step`] plans a bounded number of [`Relocation`]s.
 //! 4. The leader feeds the old entries to each relocation, and proposes the result.
 //!
+//! In a [converted](Partition::is_converted) partition, the entry of a span is a rewrite of the
+//! [cleaner](crate::cleaner) that removes no message.
+//!
 //! Applying the entry changes only the locations of messages. A message that was removed in the meantime
 //! stays removed, and a relocation that is outdated in another way has no effect.
 //!
@@ -21,9 +24,9 @@
 mod copy;
 mod pass;
 
-use crate::frame::RecordSize;
+use crate::frame::{Decoded, RecordSize};
 use crate::ids::Millis;
-use crate::partition::Partition;
+use crate::partition::{Partition, Rewrite};
 use crate::queue::Queue;
 use crate::sparse::{Relocate, Relocated};
 
@@ -105,5 +108,6 @@ pub fn span_messages(payload: &[u8]) -> Option<Vec<SpanMessage>> {
 /// Returns true if `payload` is the entry of a [`Relocation`].
 #[must_use]
 pub fn is_relocation(payload: &[u8]) -> bool {
-    Relocate::is_in(payload)
+    let is_copy = |rewrite: Decoded<Rewrite>| rewrite.command.settings_version.is_none();
+    Relocate::is_in(payload) || Rewrite::decode(payload).is_some_and(is_copy)
 }

@@ -4,7 +4,7 @@ use consensus::Index;
 
 use super::{MessageStore, Relocation};
 use crate::ids::Offset;
-use crate::partition::Spans;
+use crate::partition::Partition;
 use crate::sparse::{DeadBytes, MessageLocations, Owner};
 
 /// A step ends with the entry or span that brings its copied bytes to this size.
@@ -147,7 +147,7 @@ impl Step {
                 }
             }
             (MessageStore::Partition(partition), None) => {
-                self.examine_span(partition.spans(), candidate);
+                self.examine_span(partition, candidate);
             }
             // The candidate is from another kind of group.
             _ => (),
@@ -181,13 +181,14 @@ impl Step {
         }
     }
 
-    fn examine_span(&mut self, spans: &Spans, candidate: Candidate) {
+    fn examine_span(&mut self, partition: &Partition, candidate: Candidate) {
+        let spans = partition.spans();
         let span = spans.at(Offset(candidate.near));
         let Some(span) = span.filter(|span| span.first_index == candidate.index) else { return };
         let purged_bytes = spans.purged_bytes_of(&span);
         let dead_bytes = spans.dead_bytes.of(span.first_index) + purged_bytes;
         if self.admit(span.bytes - purged_bytes, dead_bytes) {
-            self.relocations.push(Relocation::of_span(span, span.first.max(spans.earliest())));
+            self.relocations.push(Relocation::of_span(partition, span));
         }
     }
 

@@ -104,7 +104,8 @@ impl SubscriptionLeader<'_> {
         let mut blocked_keys = BTreeSet::new();
         for message in found {
             let is_new = message.offset >= scan;
-            if self.subscription.is_settled(message.offset) {
+            // Compaction may have removed the message during the scan.
+            if !self.subscription.is_pending(message.offset, self.offsets) {
                 continue;
             }
             if !message.wanted {

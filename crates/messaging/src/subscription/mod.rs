@@ -18,6 +18,7 @@ mod extension;
 pub(crate) mod leader;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -361,6 +362,26 @@ impl Subscription {
             self.settle_all(offset, offset, offsets);
         }
         self.raise_floor(self.floor, offsets);
+    }
+
+    /// Forgets the messages in `range` that the cleaner has removed, even if they are in flight.
+    pub(crate) fn drop_absent(&mut self, range: Range<u64>, offsets: Offsets<'_>) {
+        if range.end <= self.floor {
+            return;
+        }
+        self.progress.extract_if(range.clone(), |offset, _| !offsets.has(*offset)).for_each(drop);
+        for offset in self.local.dispatcher.ids_within(&range) {
+            if !offsets.has(offset) {
+                self.local.dispatcher.forget(offset);
+            }
+        }
+        // Merge the new gaps with adjacent settled ranges, which would otherwise stay separate.
+        let settled: Vec<_> =
+            self.settled.within(range.start.saturating_sub(1), range.end).collect();
+        for part in settled {
+            self.settle_all(*part.start(), *part.end(), offsets);
+        }
+        self.raise_floor(offsets.earliest, offsets);
     }
 
     /// Rebuilds the unreplicated state from the replicated state.

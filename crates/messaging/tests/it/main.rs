@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod checks;
+mod cleaner;
 mod cluster;
 mod compaction_model;
 mod correlation;

@@ -12,7 +12,7 @@ use raft_node::{ClusterIdSource, MemberInfo};
 use crate::broker::Broker;
 use crate::cluster::{self, Member, Planner, Reconciler, ReplicaMover};
 use crate::config::{SERVICE_NAME, Settings};
-use crate::maintenance::Relocator;
+use crate::maintenance::{Cleaner, Relocator};
 use crate::metrics::Metrics;
 use crate::node::Node;
 use crate::route::{Router, peer_probe};
@@ -148,13 +148,16 @@ fn reconciler(
     broker: &Broker,
     registration: BrokerRegistration,
 ) -> Reconciler {
+    let relocator = Relocator::new(broker.limits.relocation_delay_seconds, &context.metrics);
+    let cleaner =
+        Cleaner::new(Arc::new(relocator), broker.storage_limiter.clone(), &context.metrics);
     Reconciler::new(
         &broker.router,
         registration,
         Metrics::new(&context.metrics),
         broker.limits.max_waiters,
         broker.webhooks.clone(),
-        Arc::new(Relocator::new(broker.limits.relocation_delay_seconds, &context.metrics)),
+        Arc::new(cleaner),
         broker.backups.sessions.clone(),
     )
 }

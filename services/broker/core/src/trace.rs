@@ -179,6 +179,16 @@ pub(crate) fn relocated(span: &mut OperationSpan, messages: u64, bytes: u64) {
     }
 }
 
+/// The span of one pass of the cleaner. No request causes it, so it has no parent.
+pub(crate) fn clean(topic: &Name, partition: u32) -> Span {
+    Span::internal("clean")
+        .subject(topic.as_str())
+        .attr("messaging.system", Value::constant(SYSTEM))
+        .attr("messaging.operation.name", Value::constant("clean"))
+        .attr("messaging.destination.name", topic.as_str())
+        .attr("messaging.destination.partition.id", partition.to_string())
+}
+
 /// Describes a Durable Streams request on its server span.
 pub fn stream_request(operation: &'static str, path: &str) {
     if !trace::is_recorded() {

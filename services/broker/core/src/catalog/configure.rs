@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use messaging::cleaner;
 use messaging::config::Start;
 use messaging::ids::SubscriptionId;
 use messaging::partition::PartitionCommand;
@@ -17,9 +18,11 @@ use raft_node::ProposeError;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::upgrade;
-use crate::directory::{InitialGap, PartitionHandle, QueueHandle};
+use crate::directory::{InitialGap, PartitionHandle, QueueHandle, TopicHandle};
 use crate::error::{LogError, MessageError};
-use crate::route::{GroupHandle, OnFullDisk, Op, OpContext, OpKind, Router, RunsOn};
+use crate::route::{
+    GroupHandle, OnFullDisk, Op, OpContext, OpKind, Router, RunsOn, propose_leading,
+};
 use crate::storage::log;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
 
@@ -104,6 +107,7 @@ pub(crate) async fn configure_partition(
     if !is_upgraded && !entry.subscriptions.is_empty() {
         upgrade::propose(ctx).await?;
     }
+    convert_if_needed(ctx, &topic).await?;
     if version < entry.version {
         let version = entry.version;
         let retention = entry.retention;
@@ -128,6 +132,22 @@ pub(crate) async fn configure_partition(
         |id: &SubscriptionId| *id < directory.next_subscription && !current_ids.contains(id);
     for id in applied.into_keys().filter(is_deleted) {
         ctx.propose(&PartitionCommand::DeleteSubscription { id }, OnFullDisk::Allow).await?;
+    }
+    Ok(())
+}
+
+/// Converts a partition to spans if its topic has settings that the keyed index would not obey.
+async fn convert_if_needed(
+    ctx: &OpContext<PartitionHandle>,
+    topic: &TopicHandle,
+) -> Result<(), MessageError> {
+    // A topic that a Kafka client has created was never keyed, so only its cleaner needs the entry.
+    let is_needed = topic.settings.has_kafka_settings()
+        && (topic.entry.compacted || !topic.settings.follows_kafka_rules());
+    let is_converted = |machine: &mut PartitionMachine| machine.state.is_converted();
+    if is_needed && !ctx.group.local(is_converted).await? {
+        let payload = cleaner::conversion(ctx.node().now_ms());
+        propose_leading(&ctx.group, ctx.term()?, payload, OnFullDisk::Allow).await?;
     }
     Ok(())
 }

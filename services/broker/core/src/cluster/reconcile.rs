@@ -27,7 +27,7 @@ use crate::directory::{
     QueueHandle, ReplicaFault, StreamsHandle, SubscriptionHandle, TopicHandle, WaitQueue,
 };
 use crate::error::AdminError;
-use crate::maintenance::{PartitionMaintenance, QueueMaintenance, Relocator};
+use crate::maintenance::{Cleaner, PartitionMaintenance, QueueMaintenance, Relocator};
 use crate::metrics::Metrics;
 use crate::replicas::{self, LeaderTask};
 use crate::route::{GroupHandle as _, Router};
@@ -49,6 +49,7 @@ pub(crate) struct Reconciler {
     max_waiters: usize,
     webhooks: Arc<Webhooks>,
     relocator: Arc<Relocator>,
+    cleaner: Arc<Cleaner>,
     backup_sessions: Arc<Sessions>,
     /// Groups whose replicas could not be started or removed.
     failed: BTreeSet<GroupId>,
@@ -65,7 +66,7 @@ impl Reconciler {
         metrics: Metrics,
         max_waiters: usize,
         webhooks: Arc<Webhooks>,
-        relocator: Arc<Relocator>,
+        cleaner: Arc<Cleaner>,
         backup_sessions: Arc<Sessions>,
     ) -> Self {
         Self {
@@ -74,7 +75,8 @@ impl Reconciler {
             metrics,
             max_waiters,
             webhooks,
-            relocator,
+            relocator: cleaner.relocator.clone(),
+            cleaner,
             backup_sessions,
             failed: BTreeSet::new(),
             stray: BTreeSet::new(),
@@ -428,6 +430,7 @@ impl Reconciler {
         let router = self.router.clone();
         let webhooks = self.webhooks.clone();
         let relocator = self.relocator.clone();
+        let cleaner = self.cleaner.clone();
         async move {
             match handle {
                 AnyGroup::Queue(queue) => {
@@ -435,7 +438,8 @@ impl Reconciler {
                     start_replica(&router, queue, &placement, start_mode, new_task).await
                 }
                 AnyGroup::Partition(partition) => {
-                    let new_task = move || PartitionMaintenance::new(&webhooks, &relocator);
+                    let new_task =
+                        move || PartitionMaintenance::new(&webhooks, &relocator, &cleaner);
                     start_replica(&router, partition, &placement, start_mode, new_task).await
                 }
                 AnyGroup::Streams(streams) => {

@@ -95,6 +95,11 @@ pub(crate) fn timestamp(envelope: &Envelope) -> Option<i64> {
     envelope.attribute(TIMESTAMP)?.parse().ok()
 }
 
+/// Returns true if a message deletes its key in a compacted topic. A Kafka producer's empty value does not.
+pub(crate) fn is_tombstone(Record { envelope, body }: &Record) -> bool {
+    body.is_empty() && (timestamp(envelope).is_none() || envelope.attribute(NULL) == Some("true"))
+}
+
 /// Returns `None` if the attribute [`HEADERS`] is absent or malformed.
 fn stored_headers(envelope: &Envelope) -> Option<Vec<(String, Option<Vec<u8>>)>> {
     let pairs: Vec<(String, Option<String>)> =

@@ -4,13 +4,16 @@
 //! often, releases messages that did not reach their consumer, and applies retention while no
 //! client publishes. It sleeps until it is notified or work is due, so an idle group costs nothing.
 //! Dead-lettering and redrives depend on other groups, so the task starts separate jobs for them.
-//! Relocation has a job too, because a pass can take minutes.
+//! Relocation and the cleaner have jobs too, because a pass can take minutes.
 
+mod cleaner;
 mod dead_letter;
+mod entries;
 mod partition;
 mod queue;
 mod relocation;
 
+pub(crate) use cleaner::Cleaner;
 pub(crate) use partition::PartitionMaintenance;
 pub(crate) use queue::QueueMaintenance;
 pub(crate) use relocation::Relocator;

@@ -1,5 +1,5 @@
-//! Leader maintenance of a partition: retention, subscription progress, dead letters, webhooks and
-//! relocation.
+//! Leader maintenance of a partition: retention, subscription progress, dead letters, webhooks,
+//! relocation and cleaning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use messaging::partition::PartitionCommand;
 use messaging::relocation::MessageStore;
 use messaging::subscription::Delivered;
 
-use super::{DEAD_LETTERING, MAX_PROGRESS, Relocator, dead_letter};
+use super::{Cleaner, DEAD_LETTERING, MAX_PROGRESS, Relocator, dead_letter};
 use crate::catalog::configure::configure_partition;
 use crate::catalog::upgrade;
 use crate::directory::{Directory, PartitionHandle};
@@ -28,15 +28,52 @@ pub(crate) struct PartitionMaintenance {
     relocator: Arc<Relocator>,
     /// Starts when the partition is first sparse.
     relocation: Option<TransferJob>,
+    cleaner: Arc<Cleaner>,
+    /// Exists while the topic is compacted and the partition is not keyed.
+    cleaning: Option<TransferJob>,
+    /// The state at which that job was last woken.
+    cleaning_state: Option<CleaningState>,
+}
+
+/// The state of a converted partition, whose change the cleaner must examine.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct CleaningState {
+    settings_version: u64,
+    clean_until: u64,
+    is_dirty: bool,
 }
 
 impl PartitionMaintenance {
-    pub(crate) fn new(webhooks: &Arc<Webhooks>, relocator: &Arc<Relocator>) -> Self {
+    pub(crate) fn new(
+        webhooks: &Arc<Webhooks>,
+        relocator: &Arc<Relocator>,
+        cleaner: &Arc<Cleaner>,
+    ) -> Self {
         Self {
             pushers: Pushers::new(webhooks),
             dead_lettering: BTreeMap::new(),
             relocator: relocator.clone(),
             relocation: None,
+            cleaner: cleaner.clone(),
+            cleaning: None,
+            cleaning_state: None,
+        }
+    }
+
+    /// Starts, wakes or stops the cleaner's job if `state` has changed.
+    fn reconcile_cleaning(
+        &mut self,
+        ctx: &OpContext<PartitionHandle>,
+        state: Option<CleaningState>,
+    ) {
+        if std::mem::replace(&mut self.cleaning_state, state) == state {
+            return;
+        }
+        let topic = Self::entry(&ctx.handle, &ctx.node().directory());
+        if state.is_some() && topic.is_some_and(|topic| topic.compacted) {
+            self.cleaning.get_or_insert_with(|| self.cleaner.spawn(ctx)).wake();
+        } else {
+            self.cleaning = None;
         }
     }
 
@@ -69,6 +106,8 @@ impl LeaderTask for PartitionMaintenance {
     async fn configure(&mut self, ctx: &OpContext<PartitionHandle>) -> Result<(), MessageError> {
         configure_partition(ctx).await?;
         self.pushers.reconcile(ctx);
+        // The catalog of a new leader can lag behind the settings in the partition's log.
+        self.cleaning_state = None;
         Ok(())
     }
 
@@ -117,6 +156,7 @@ impl LeaderTask for PartitionMaintenance {
         if work.is_sparse {
             self.relocation.get_or_insert_with(|| self.relocator.spawn(ctx)).wake();
         }
+        self.reconcile_cleaning(ctx, work.cleaning);
         if work.trim {
             ctx.propose(&PartitionCommand::Trim, OnFullDisk::Allow).await?;
         }
@@ -139,6 +179,7 @@ struct DueWork {
     trim: bool,
     is_sparse: bool,
     needs_upgrade: bool,
+    cleaning: Option<CleaningState>,
 }
 
 /// Logs a subscription's delivery progress. Returns true if more is due.
@@ -183,5 +224,19 @@ fn collect_due_work(machine: &mut PartitionMachine, now: Millis) -> DueWork {
     let needs_upgrade =
         !machine.state.is_upgraded() && machine.state.subscriptions().next().is_some();
     let is_sparse = MessageStore::Partition(&machine.state).is_sparse();
-    DueWork { subscriptions, progress, with_dead_letters, next_due, trim, is_sparse, needs_upgrade }
+    let cleaning = machine.state.is_converted().then(|| CleaningState {
+        settings_version: machine.state.version(),
+        clean_until: machine.state.clean_until(),
+        is_dirty: machine.state.is_dirty(),
+    });
+    DueWork {
+        subscriptions,
+        progress,
+        with_dead_letters,
+        next_due,
+        trim,
+        is_sparse,
+        needs_upgrade,
+        cleaning,
+    }
 }

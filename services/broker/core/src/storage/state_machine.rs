@@ -101,8 +101,12 @@ impl StateMachine for PartitionMachine {
 
     fn apply(&mut self, entry: &Entry) -> PartitionReply {
         let due = self.state.next_trim();
+        let was_dirty = self.state.is_dirty();
         let reply = self.state.apply(entry.index, &entry.payload);
         self.waker.wake_if_earlier(due, self.state.next_trim());
+        if !was_dirty && self.state.is_dirty() {
+            self.waker.wake();
+        }
         self.waiters.notify_applied(entry.index, self.state.sole_changed_subscription());
         self.captures.observe_partition(entry, &self.state);
         reply

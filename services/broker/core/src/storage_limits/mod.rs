@@ -153,6 +153,19 @@ impl StorageLimiter {
         Ok(permit)
     }
 
+    /// Returns true if a limit that covers `name` rejects writes.
+    pub(crate) async fn is_reached(&self, name: &str) -> bool {
+        let directory = self.router.node.directory();
+        for (prefix, limit) in directory.storage_limits.covering(name) {
+            if let Decision::Reject { .. } =
+                self.decide(prefix, &self.meter(prefix), limit, 0).await
+            {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Admits or rejects a write under one limit, and measures the usage first if necessary.
     async fn decide(&self, prefix: &str, meter: &Meter, limit: u64, bytes: u64) -> Decision {
         let arrival = meter.account().next_measurement();

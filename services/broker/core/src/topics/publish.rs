@@ -1,9 +1,11 @@
 //! Publish: splits a batch by partition and proposes one command to each.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use messaging::catalog::KeyHash;
+use messaging::cleaner;
 use messaging::frame::{self, RecordSize, Records};
 use messaging::ids::{Offset, stable_hash};
 use messaging::partition::keyed::MAX_KEYS;
@@ -15,7 +17,7 @@ use telemetry::trace::TraceContext;
 
 use super::Topics;
 use crate::catalog::configure::confirm_gap;
-use crate::directory::{RouteTarget, TopicHandle};
+use crate::directory::{PartitionHandle, RouteTarget, TopicHandle};
 use crate::encoding::kafka::key_bytes;
 use crate::encoding::message::{Creator, NewMessage};
 use crate::error::{LogError, MessageError, NotFound};
@@ -286,6 +288,9 @@ impl Topics {
         {
             Box::pin(confirm_gap(&self.router, handle, gap)).await?;
         }
+        // Only these topics can have a partition that rejects the kind of the publish.
+        let may_need_conversion = topic.entry.compacted || topic.settings.has_kafka_settings();
+        let repeated_payload = may_need_conversion.then(|| payload.clone());
         let reply = match retry {
             Retry::Here(deduplication) => {
                 self.router.propose_messages(handle, payload, deduplication, served_by).await
@@ -298,8 +303,37 @@ impl Topics {
                 self.router.propose(handle, payload, OnFullDisk::Reject, served_by).await
             }
         };
-        published(partition, reply?)
+        let mut reply = reply?;
+        if let Some(payload) = repeated_payload
+            && matches!(reply, PartitionReply::TooManyKeys | PartitionReply::NotUnderstood)
+            && let Some(repeated) = Box::pin(self.convert_and_repeat(handle, payload)).await?
+        {
+            reply = repeated;
+        }
+        published(partition, reply)
     }
+
+    /// Converts a partition to spans, which accept publishes of both kinds and any number of keys, and
+    /// proposes a rejected publish again. Returns `None` if a broker does not support the conversion.
+    async fn convert_and_repeat(
+        &self,
+        partition: &Arc<PartitionHandle>,
+        payload: bytes::Bytes,
+    ) -> Result<Option<PartitionReply>, MessageError> {
+        if self.node.require_version(cleaner::VERSION).await.is_err() {
+            return Ok(None);
+        }
+        let conversion = cleaner::conversion(self.node.now_ms());
+        self.router.propose(partition, conversion, OnFullDisk::Allow, &mut ServedBy::None).await?;
+        let reply =
+            self.router.propose(partition, payload, OnFullDisk::Reject, &mut ServedBy::None).await;
+        reply.map(Some)
+    }
+}
+
+/// Returns true if publishes carry the hashes of their keys, which a keyed partition needs.
+pub(super) fn uses_keyed_index(topic: &TopicHandle) -> bool {
+    topic.entry.compacted && !topic.settings.has_kafka_settings()
 }
 
 /// Builds the publish of records with these sizes. `keys` has their compaction keys, if they need any.
@@ -310,7 +344,7 @@ pub(crate) fn command(
     idempotency_key: Option<String>,
     producer: Option<Producer>,
 ) -> PartitionCommand {
-    if topic.entry.compacted {
+    if uses_keyed_index(topic) {
         let records = keys.into_iter().zip(sizes).map(|(key, size)| KeyedRecord { key, size });
         PartitionCommand::PublishKeyed { idempotency_key, producer, records: records.collect() }
     } else if let Some(producer) = producer {
@@ -432,7 +466,7 @@ fn split(
             }
         };
         let part = &mut parts[index];
-        if topic.entry.compacted
+        if uses_keyed_index(topic)
             && let Some(key) = &envelope.key
         {
             part.keys.push(compaction_key(&key_bytes(key, &envelope.attributes)));

@@ -1,4 +1,4 @@
-//! Limits relocation on a full disk, where the copies take the space that is reserved for acks.
+//! Limits relocation and cleaning on a full disk, where the copies take the space that is reserved for acks.
 
 use messaging::relocation::DiskSpace;
 
@@ -18,16 +18,22 @@ impl FullDiskBudget {
         self.copied_bytes += copied_bytes;
     }
 
-    /// Returns `None` if the disk is full and the copies so far have freed nothing.
-    pub(super) fn disk_space(&mut self, is_full: bool, log_bytes: u64) -> Option<DiskSpace> {
+    /// Returns the bytes that may still be copied, or `None` if the disk is not full.
+    pub(super) fn allowance(&mut self, is_full: bool, log_bytes: u64) -> Option<u64> {
         if !is_full || log_bytes < self.log_bytes {
             self.copied_bytes = 0;
         }
         self.log_bytes = log_bytes;
-        if !is_full {
-            return Some(DiskSpace::Available);
+        is_full.then(|| MAX_BYTES.saturating_sub(self.copied_bytes))
+    }
+
+    /// Returns `None` if the disk is full and the copies so far have freed nothing.
+    pub(super) fn disk_space(&mut self, is_full: bool, log_bytes: u64) -> Option<DiskSpace> {
+        match self.allowance(is_full, log_bytes) {
+            None => Some(DiskSpace::Available),
+            Some(0) => None,
+            Some(_) => Some(DiskSpace::Full),
         }
-        (self.copied_bytes < MAX_BYTES).then_some(DiskSpace::Full)
     }
 }
 

@@ -13,12 +13,13 @@ use chassis::operation_span::OperationSpan;
 use futures_util::future::join_all;
 use messaging::ids::{Millis, Name};
 use messaging::relocation::{self, Candidates, DiskSpace, MessageStore, Pass, Relocation};
-use raft_node::{Group, StateMachine};
 use telemetry::metrics::{Counter, Registry};
 use tokio::sync::Semaphore;
 
+use super::entries::for_each_entry;
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::{LogError, MessageError};
+use crate::node::Node;
 use crate::replicas::{NextRun, TransferJob};
 use crate::route::{GroupHandle, OnFullDisk, OpContext, propose_leading};
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
@@ -27,8 +28,6 @@ use full_disk::FullDiskBudget;
 
 /// Maximum number of concurrent steps on one broker, which bounds their memory and I/O.
 const CONCURRENT_STEPS: usize = 2;
-/// Maximum size of one read from the log.
-const READ_BYTES: usize = 1 << 20;
 
 /// A group whose messages can be relocated.
 pub(super) trait RelocationTarget: GroupHandle {
@@ -175,11 +174,22 @@ impl Relocator {
         if let Ok(copied) = &result {
             self.relocated_messages.add(copied.messages);
             self.relocated_bytes.add(copied.bytes);
-            self.full_disk().count(copied.bytes);
+            self.count_copy(copied.bytes);
             trace::relocated(&mut span, copied.messages, copied.bytes);
         }
         trace::finish(span, &result);
         result.map(drop)
+    }
+
+    /// Returns the bytes that the leaders on this broker may still copy, if its disk is full.
+    pub(super) fn full_disk_allowance(&self, node: &Node) -> Option<u64> {
+        let log = node.groups.wal().stats();
+        self.full_disk().allowance(log.disk_full, log.disk_bytes)
+    }
+
+    /// Subtracts a committed copy from that allowance.
+    pub(super) fn count_copy(&self, bytes: u64) {
+        self.full_disk().count(bytes);
     }
 
     fn full_disk(&self) -> MutexGuard<'_, FullDiskBudget> {
@@ -198,7 +208,10 @@ async fn copy_and_propose<H: RelocationTarget>(
         if space == DiskSpace::Full { OnFullDisk::Allow } else { OnFullDisk::Reject };
     let mut proposals = Vec::new();
     for mut relocation in relocations {
-        copy_sources(&ctx.group, &mut relocation).await?;
+        for sources in relocation.sources() {
+            for_each_entry(&ctx.group, sources, |index, payload| relocation.copy(index, payload))
+                .await?;
+        }
         let messages = relocation.copied_messages() as u64;
         let Some(payload) = relocation.finish(ctx.node().now_ms()) else { continue };
         let copied = Copied { messages, bytes: payload.len() as u64 };
@@ -220,26 +233,4 @@ async fn copy_and_propose<H: RelocationTarget>(
         }
     }
     Ok(total)
-}
-
-async fn copy_sources<M: StateMachine>(
-    group: &Group<M>,
-    relocation: &mut Relocation,
-) -> Result<(), LogError> {
-    for sources in relocation.sources() {
-        let mut next = *sources.start();
-        while sources.contains(&next) {
-            // A read returns at least one entry.
-            let max_bytes = if next == *sources.end() { 1 } else { READ_BYTES };
-            let read = group.read(next, max_bytes).await?;
-            if read.next == next {
-                break;
-            }
-            next = read.next;
-            for entry in read.entries.iter().filter(|entry| sources.contains(&entry.index)) {
-                relocation.copy(entry.index, &entry.payload);
-            }
-        }
-    }
-    Ok(())
 }

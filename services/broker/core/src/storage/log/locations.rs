@@ -1,5 +1,6 @@
 //! The locations of a partition's messages in the log: spans, or single entries if it is compacted.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -70,7 +71,7 @@ impl Locations {
         let mut count = 0;
         let page = spans.into_iter().take_while(|span| {
             let is_needed = count < max as u64;
-            count += span.end() - span.first.0.max(first);
+            count += machine.state.spans().count(span.first.0.max(first)..span.end());
             is_needed && fits(span.bytes)
         });
         Page { from, locations: Self::Spans(page.collect()) }
@@ -185,9 +186,19 @@ async fn read_relocated(
     loop {
         let look_up = move |machine: &mut PartitionMachine| {
             let published = machine.state.keyed().and_then(|keyed| keyed.get(Offset(offset)));
-            published.copied().or_else(|| redriven::locate(machine, offset))
+            let location = published.copied().or_else(|| redriven::locate(machine, offset));
+            (location, machine.state.spans().at(Offset(offset)))
         };
-        let current = group.local(look_up).await?;
+        let (current, span) = group.local(look_up).await?;
+        // The partition was converted after the lookup.
+        if let Some(span) = span.filter(|span| span.first.0 <= offset) {
+            let select = |candidate: u64| match candidate.cmp(&offset) {
+                Ordering::Less => Selection::Skip,
+                Ordering::Equal => Selection::Take,
+                Ordering::Greater => Selection::Stop,
+            };
+            return Ok(read_spans(group, &[span], select).await?.pop());
+        }
         let Some(location) = current.filter(|location| location.index != missing) else {
             return Ok(None);
         };
