@@ -20,6 +20,7 @@ mod request_reply;
 mod settle;
 mod storage_limits;
 mod subscriptions;
+mod topic_settings;
 mod topics;
 mod transactions;
 mod webhooks;
@@ -62,6 +63,7 @@ pub use subscriptions::{
     Condition, DeliveryPause, Retry, SeekRequest, Sought, SubscriptionList, SubscriptionSpec,
     SubscriptionStats, SubscriptionView,
 };
+pub use topic_settings::{TopicListResponse, TopicPutRequest};
 pub use topics::{
     KeyHash, PartitionView, Retention, TopicList, TopicPurgeRequest, TopicPurgeResponse, TopicSpec,
     TopicView,
@@ -196,7 +198,7 @@ pub const MAX_REASON_BYTES: usize = 256;
 /// Maximum number of ack IDs in one request.
 pub const MAX_ACK_IDS: usize = 10_000;
 /// Maximum number of partitions of a topic.
-pub const MAX_PARTITIONS: u32 = 64;
+pub const MAX_PARTITIONS: u32 = 1_024;
 
 /// Deserializes a payload field so that `null` becomes `Some`: it is a valid JSON payload.
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {

@@ -1,5 +1,7 @@
 //! Topics and queues with the log space that their messages pin.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -40,12 +42,16 @@ pub struct TopicResponse {
     /// 0.2.0 or earlier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned_bytes: Option<u64>,
+    /// The further settings of the topic, under the names of Kafka's topic settings. Absent if all have
+    /// their defaults.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
 }
 
 impl TopicResponse {
     /// Creates a response from its fields.
     #[must_use]
     pub const fn new(topic: TopicView, pinned_bytes: Option<u64>) -> Self {
-        Self { topic, pinned_bytes }
+        Self { topic, pinned_bytes, settings: BTreeMap::new() }
     }
 }

@@ -8,12 +8,12 @@ use crate::extensible::extensible;
 
 extensible! {
     /// Topic settings. With `PUT`, omitted fields take their defaults. With `PATCH`, omitted fields
-    /// keep their values.
+    /// keep their values. [`TopicPutRequest`](crate::broker::TopicPutRequest) has further fields.
     #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
     #[serde(default, deny_unknown_fields)]
     #[schema(example = json!({"partitions": 3, "retention": {"seconds": 604800}}))]
     pub struct TopicSpec {
-        /// Number of partitions, 1 to 64. Default: 1 for a new topic, unchanged for an existing one.
+        /// Number of partitions, 1 to 1,024. Default: 1 for a new topic, unchanged for an existing one.
         /// The number can only grow, and consumers read added partitions from their start. Adding
         /// partitions remaps keys, idempotency keys and producer ids: a retry of an earlier publish may
         /// be stored twice, and an idempotent producer must start a new epoch.
@@ -28,10 +28,9 @@ extensible! {
         /// compacted, and an existing topic keeps its own.
         #[serde(skip_serializing_if = "Retention::is_unlimited")]
         pub retention: Retention,
-        /// If true, the topic keeps the latest message of each key and removes older ones 1 minute
-        /// after they are superseded. Every message then needs a key, and a message without a body
-        /// deletes its key. This setting, and the partition count of a compacted topic, are fixed at
-        /// creation. Default: false for a new topic, unchanged for an existing one.
+        /// If true, the topic keeps the latest message of each key and removes older ones. Every message
+        /// then needs a key, a message without a body deletes its key, and `partitions` cannot grow.
+        /// Default: false for a new topic, unchanged for an existing one.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub compact_by_key: Option<bool>,
     } added {

@@ -17,8 +17,8 @@ use crate::outage::{is_outage, retry};
 use crate::request::{Opaque, Request};
 use crate::{Error, Outcome, idempotency_key};
 
-/// The most partitions that a topic can have.
-const MAX_CONCURRENT_PARTS: usize = api::broker::MAX_PARTITIONS as usize;
+/// Maximum number of concurrent requests for one batch. Each may need a connection of its own.
+const MAX_CONCURRENT_PARTS: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Destination {
