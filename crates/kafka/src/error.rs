@@ -100,6 +100,7 @@ error_codes! {
     TransactionCoordinatorFenced = 52 "TRANSACTION_COORDINATOR_FENCED",
     SecurityDisabled = 54 "SECURITY_DISABLED",
     OperationNotAttempted = 55 "OPERATION_NOT_ATTEMPTED",
+    LogDirNotFound = 57 "LOG_DIR_NOT_FOUND",
     UnknownProducerId = 59 "UNKNOWN_PRODUCER_ID",
     ReassignmentInProgress = 60 "REASSIGNMENT_IN_PROGRESS",
     FetchSessionIdNotFound = 70 "FETCH_SESSION_ID_NOT_FOUND",

@@ -25,6 +25,12 @@ impl ServedApis {
         self.0.iter().any(|(served, versions)| *served == api && versions.contains(&version))
     }
 
+    /// Returns `None` if no version of the API is served.
+    #[must_use]
+    pub fn versions(&self, api: ApiKey) -> Option<RangeInclusive<i16>> {
+        self.0.iter().find(|(served, _)| *served == api).map(|(_, versions)| versions.clone())
+    }
+
     /// Decodes a request of a served version, or any `ApiVersions` request. `frame` has no length
     /// prefix.
     pub fn decode(&self, frame: &Bytes) -> Result<(RequestHeader, Request), DecodeError> {

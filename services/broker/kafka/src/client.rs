@@ -21,6 +21,10 @@ pub(crate) struct Client {
     /// The address that it has connected to.
     pub(crate) local_address: SocketAddr,
     pub(crate) caller: Caller,
+    /// The `client.id` of its first request.
+    pub(crate) id: Option<Arc<str>>,
+    /// The name and the version of its library, if it has sent them.
+    pub(crate) software: Option<Arc<str>>,
     /// It has identified itself as Kafka's Java client.
     pub(crate) is_java: bool,
     pub(crate) read_ahead: ReadAhead,

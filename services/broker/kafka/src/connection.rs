@@ -13,11 +13,12 @@ use chassis::budget::{Charge, SMALL_BYTES};
 use chassis::connections::{Listing, Resource};
 use chassis::rate_limit::Pause;
 use chassis::wire::{self, CloseReason, Frame, Input, Protocol, Reply};
+use kafka::protocol::apis::api_versions::ApiVersionsRequest;
 use kafka::protocol::apis::produce::{NO_ACKS, ProduceRequest};
 use kafka::protocol::apis::sasl_authenticate::SaslAuthenticateResponse;
 use kafka::protocol::apis::sasl_handshake::SaslHandshakeResponse;
-use kafka::protocol::{Request, RequestHeader, Response, ResponseCode};
-use kafka::{Error, ErrorCode};
+use kafka::protocol::{Request, RequestHeader, Response, ResponseCode, Uuid};
+use kafka::{DecodeError, Error, ErrorCode};
 use telemetry::metrics::Histogram;
 use tokio::time::Instant;
 
@@ -28,7 +29,8 @@ use crate::requests::Producer;
 use crate::sasl::Sasl;
 use crate::server::Server;
 use crate::throttle::Throttle;
-use crate::trace::{self, Tracer};
+use crate::trace::{self, Tracer, shortened};
+use crate::unserved::{self, Reason};
 use crate::versions::SERVED;
 
 /// Maximum size of a request.
@@ -50,8 +52,6 @@ pub(crate) struct Connection {
     /// `None` until the client has authenticated, and for an anonymous client.
     throttle: Option<Throttle>,
     listing: Listing,
-    /// `listing` has the `client.id` of the first request.
-    is_named: bool,
 }
 
 /// A request that has no response yet.
@@ -96,7 +96,8 @@ impl Protocol for Connection {
         // A client that has not authenticated must not be able to take much memory.
         let max = if self.is_admitted() { MAX_FRAME_BYTES } else { SMALL_BYTES as usize };
         if len > max {
-            let message = format_args!("the request has {len} bytes, but the limit is {max}");
+            let message = format!("the request has {len} bytes, but the limit is {max}");
+            self.client.report_unserved(peek_header(input).as_ref(), Reason::TooLarge, &message);
             self.report_fatal(&ErrorCode::InvalidRequest.with(message));
             return Err(CloseReason::FrameTooLarge);
         }
@@ -110,9 +111,7 @@ impl Protocol for Connection {
         }
         let (header, mut request) = match SERVED.decode(&bytes) {
             Ok(decoded) => decoded,
-            Err(error) => {
-                return self.reject(&ErrorCode::InvalidRequest.with(error), CloseReason::Malformed);
-            }
+            Err(error) => return self.reject_undecoded(&bytes, error),
         };
         self.list_client(&header, &request);
         let throttle = self.apply_rate_limit(&mut request, bytes.len()).await;
@@ -151,6 +150,8 @@ impl Connection {
                 address: accepted.address,
                 local_address: accepted.local_address,
                 caller: Caller::default(),
+                id: None,
+                software: None,
                 is_java: false,
                 read_ahead: ReadAhead::default(),
                 last_commit: LastCommit::default(),
@@ -160,7 +161,6 @@ impl Connection {
             common_name: accepted.common_name.clone(),
             throttle: None,
             listing: accepted.listing.clone(),
-            is_named: false,
         }
     }
 
@@ -175,9 +175,10 @@ impl Connection {
 
     /// Adds the client's ID, and what the request consumes, to the list of connections.
     fn list_client(&mut self, header: &RequestHeader, request: &Request) {
-        if !self.is_named {
-            self.listing.set_name(header.client_id.as_deref().unwrap_or_default().as_bytes());
-            self.is_named = true;
+        if self.client.id.is_none() {
+            let id = header.client_id.as_deref().unwrap_or_default();
+            self.listing.set_name(id.as_bytes());
+            self.client.id = Some(shortened(id).into());
         }
         // A client must not appear as a consumer of a resource outside its prefixes.
         let list = |kind, name: &str| {
@@ -188,12 +189,44 @@ impl Connection {
         match request {
             Request::Fetch(fetch) => {
                 for requested in &fetch.topics {
-                    list("topic", &requested.topic);
+                    if requested.topic_id == Uuid::ZERO {
+                        list("topic", &requested.topic);
+                    } else if let Some(topic) = self.client.known_topic_by_id(requested.topic_id) {
+                        list("topic", topic.name.as_str());
+                    }
                 }
             }
             Request::Heartbeat(heartbeat) => list("consumer-group", &heartbeat.group_id),
+            Request::ConsumerGroupHeartbeat(heartbeat) => {
+                list("consumer-group", &heartbeat.group_id)
+            }
             _ => (),
         }
+    }
+
+    fn record_software(&mut self, request: &ApiVersionsRequest) {
+        let name = shortened(&request.client_software_name);
+        if !name.is_empty() {
+            let version = shortened(&request.client_software_version);
+            self.client.software = Some(format!("{name} {version}").into());
+            self.client.is_java = name == JAVA_CLIENT;
+        }
+    }
+
+    /// Responds with `UNSUPPORTED_VERSION` if the request's version has an encoding, and otherwise
+    /// closes the connection, as Kafka does.
+    fn reject_undecoded(&self, frame: &Bytes, error: DecodeError) -> Reply {
+        let header = RequestHeader::decode(frame).ok();
+        self.client.report_unserved(header.as_ref(), Reason::of(error), &error.to_string());
+        if self.is_admitted()
+            && matches!(error, DecodeError::Unsupported { .. })
+            && let Ok((header, request)) = Request::decode(frame)
+            && let Some(response) = unserved::unsupported_version(request)
+        {
+            self.client.report(&ErrorCode::UnsupportedVersion.with(error));
+            return Reply::parts(header.encode_response(&response));
+        }
+        self.reject(&ErrorCode::InvalidRequest.with(error), CloseReason::Malformed)
     }
 
     /// Counts and traces an error that ends the connection.
@@ -229,10 +262,9 @@ impl Connection {
         let version = exchange.header.request_api_version;
         match request {
             Request::ApiVersions(request) => {
-                if request.client_software_name == JAVA_CLIENT {
-                    self.client.is_java = true;
-                }
-                exchange.respond(SERVED.api_versions_response(version).into())
+                self.record_software(&request);
+                let response = self.client.api_versions(&request, version).await;
+                exchange.respond(response.into())
             }
             Request::SaslHandshake(request) => {
                 let result =
@@ -251,8 +283,9 @@ impl Connection {
                 self.finish_sasl_step(exchange, response.into(), result.map(drop))
             }
             _ if !self.is_admitted() => {
-                let error = ErrorCode::IllegalSaslState.with("the client has not authenticated");
-                self.reject(&error, CloseReason::LoginFailed)
+                let cause = "the client has not authenticated";
+                self.client.report_unserved(Some(&exchange.header), Reason::Unauthenticated, cause);
+                self.reject(&ErrorCode::IllegalSaslState.with(cause), CloseReason::LoginFailed)
             }
             Request::Produce(request) => self.produce(request, exchange).await,
             request => self.defer(request, exchange),
@@ -315,10 +348,26 @@ impl Connection {
             let responding = Box::pin(client.execute(request, exchange.tracer(&client)));
             match client.server.budget.scoped(responding).await {
                 Ok(response) => exchange.respond(response),
-                Err(reason) => Reply::close(reason),
+                Err(reason) => {
+                    if reason == CloseReason::Malformed {
+                        let cause = "the request has an invalid field";
+                        client.report_unserved(Some(&exchange.header), Reason::Malformed, cause);
+                    }
+                    Reply::close(reason)
+                }
             }
         })
     }
+}
+
+/// Returns the API and the version of a request that will not be read, if they have arrived.
+fn peek_header(input: &Input) -> Option<RequestHeader> {
+    let [.., key_high, key_low, version_high, version_low] =
+        input.peek::<{ LENGTH_BYTES + 4 }>()?;
+    let header = RequestHeader::default()
+        .request_api_key(i16::from_be_bytes([key_high, key_low]))
+        .request_api_version(i16::from_be_bytes([version_high, version_low]));
+    Some(header)
 }
 
 impl Drop for Connection {

@@ -4,7 +4,8 @@
 //! A request takes this path:
 //!
 //! 1. [`chassis::wire`] owns the socket, and passes each frame to `connection`.
-//! 2. `connection` decodes it if `versions` lists it, and applies `sasl` and `throttle`.
+//! 2. `connection` decodes it if `versions` lists it, and applies `sasl` and `throttle`. It reports
+//!    any other request to `unserved`.
 //! 3. `requests` dispatches it to the module of its API, which calls the core and builds the response.
 //! 4. `trace` records its spans, with the errors that `results` finds in the response.
 //!
@@ -20,6 +21,7 @@ mod config;
 mod connection;
 mod errors;
 mod last_commit;
+mod operations;
 mod producer_ids;
 mod read_ahead;
 mod rebalances;
@@ -30,6 +32,7 @@ mod sasl;
 mod server;
 mod throttle;
 mod trace;
+mod unserved;
 mod versions;
 
 use std::sync::Arc;

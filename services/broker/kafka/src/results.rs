@@ -104,7 +104,93 @@ fn for_each_item<'a>(response: &'a Response, visit: Visit<'a, '_>) {
         _ => {
             group_items(response, visit);
             admin_items(response, visit);
+            cluster_items(response, visit);
+            replica_items(response, visit);
         }
+    }
+}
+
+fn cluster_items<'a>(response: &'a Response, visit: Visit<'a, '_>) {
+    let mut add = |code, message: &'a Option<String>| {
+        visit(ItemResult::new(code).with_message(message.as_deref()));
+    };
+    match response {
+        Response::DescribeCluster(response) => add(response.error_code, &response.error_message),
+        Response::DescribeQuorum(response) => add(response.error_code, &response.error_message),
+        Response::DescribeAcls(response) => add(response.error_code, &response.error_message),
+        Response::DescribeLogDirs(response) => add(response.error_code, &None),
+        Response::ListConfigResources(response) => add(response.error_code, &None),
+        Response::CreateAcls(response) => {
+            for item in &response.results {
+                add(item.error_code, &item.error_message);
+            }
+        }
+        Response::DeleteAcls(response) => {
+            for item in &response.filter_results {
+                add(item.error_code, &item.error_message);
+            }
+        }
+        Response::AlterClientQuotas(response) => {
+            for item in &response.entries {
+                add(item.error_code, &item.error_message);
+            }
+        }
+        _ => (),
+    }
+}
+
+fn replica_items<'a>(response: &'a Response, visit: Visit<'a, '_>) {
+    match response {
+        Response::DescribeTopicPartitions(response) => {
+            for item in &response.topics {
+                visit(ItemResult::of_topic(
+                    item.error_code,
+                    item.name.as_deref().unwrap_or_default(),
+                ));
+            }
+        }
+        Response::OffsetForLeaderEpoch(response) => {
+            for topic in &response.topics {
+                for item in &topic.partitions {
+                    visit(ItemResult::of_partition(item.error_code, &topic.topic, item.partition));
+                }
+            }
+        }
+        Response::AlterReplicaLogDirs(response) => {
+            for topic in &response.results {
+                for item in &topic.partitions {
+                    let index = item.partition_index;
+                    visit(ItemResult::of_partition(item.error_code, &topic.topic_name, index));
+                }
+            }
+        }
+        Response::ElectLeaders(response) => {
+            visit(ItemResult::new(response.error_code));
+            for topic in &response.replica_election_results {
+                for item in &topic.partition_result {
+                    let result =
+                        ItemResult::of_partition(item.error_code, &topic.topic, item.partition_id);
+                    visit(result.with_message(item.error_message.as_deref()));
+                }
+            }
+        }
+        Response::AlterPartitionReassignments(response) => {
+            visit(
+                ItemResult::new(response.error_code)
+                    .with_message(response.error_message.as_deref()),
+            );
+            for topic in &response.responses {
+                for item in &topic.partitions {
+                    let result = ItemResult::of_partition(
+                        item.error_code,
+                        &topic.name,
+                        item.partition_index,
+                    );
+                    visit(result.with_message(item.error_message.as_deref()));
+                }
+            }
+        }
+        _ => (),
     }
 }
 

@@ -5,9 +5,13 @@
 
 use std::sync::Arc;
 
-use broker_core::directory::{BrokerView, KafkaAddress, NodeId, PartitionHandle, TopicHandle};
+use broker_core::directory::{
+    BrokerView, KafkaAddress, NodeId, PartitionHandle, TopicHandle, is_coordinator_topic,
+};
 use broker_core::error::NotFound;
+use kafka::protocol::Uuid;
 use kafka::{Error, ErrorCode};
+use messaging::catalog::Placement;
 use messaging::ids::Name;
 
 use crate::client::Client;
@@ -18,6 +22,26 @@ pub(crate) struct Endpoint {
     /// The broker's Kafka ID.
     pub(crate) id: i32,
     pub(crate) address: KafkaAddress,
+}
+
+/// A broker that has the client's listener.
+pub(crate) struct ListedBroker {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) rack: Option<String>,
+    pub(crate) is_up: bool,
+}
+
+pub(crate) fn topic_id(topic: &TopicHandle) -> Uuid {
+    Uuid::from_bytes(topic.kafka_id())
+}
+
+/// Returns the replicas in Kafka's order, in which the first is the preferred leader.
+pub(crate) fn replicas(placement: &Placement) -> Vec<NodeId> {
+    let mut nodes: Vec<_> = placement.nodes().collect();
+    if let Some(position) = nodes.iter().position(|node| *node == placement.preferred) {
+        nodes.rotate_left(position);
+    }
+    nodes
 }
 
 pub(crate) fn topic_name(text: &str) -> Result<Name, Error> {
@@ -40,6 +64,63 @@ impl Client {
             }
             found => found.map_err(errors::of_read),
         }
+    }
+
+    /// Like [`Self::topic`], by ID.
+    pub(crate) async fn topic_by_id(&self, id: Uuid) -> Result<Arc<TopicHandle>, Error> {
+        if let Some(topic) = self.known_topic_by_id(id) {
+            return Ok(topic);
+        }
+        self.broker().node.current_directory().await.map_err(errors::of_read)?;
+        self.known_topic_by_id(id).ok_or_else(|| ErrorCode::UnknownTopicId.into())
+    }
+
+    /// Returns `None` also for a topic that another broker has just created.
+    pub(crate) fn known_topic_by_id(&self, id: Uuid) -> Option<Arc<TopicHandle>> {
+        let topic = self.broker().node.directory().topic_by_kafka_id(id.to_bytes())?;
+        (!is_coordinator_topic(topic.name.as_str())).then_some(topic)
+    }
+
+    /// Returns the topic that a request names by `id`, or by `name` if the ID is zero.
+    ///
+    /// `authorize` checks a name before the lookup, so that a client cannot learn whether a forbidden
+    /// topic exists.
+    pub(crate) async fn requested_topic(
+        &self,
+        name: &str,
+        id: Uuid,
+        authorize: impl Fn(&str) -> Result<(), Error>,
+    ) -> Result<Arc<TopicHandle>, Error> {
+        if id == Uuid::ZERO {
+            authorize(name)?;
+            return self.topic(name).await;
+        }
+        let topic = self.topic_by_id(id).await?;
+        // The message of the error would reveal the name.
+        authorize(topic.name.as_str()).map_err(|error| error.code)?;
+        Ok(topic)
+    }
+
+    /// Returns the brokers that have this client's listener, by ID.
+    pub(crate) fn listed_brokers(&self) -> Vec<ListedBroker> {
+        let mut brokers = Vec::new();
+        for (node, view) in self.broker().node.directory().brokers.iter() {
+            let Some(endpoint) = self.endpoint(*node, view) else { continue };
+            let rack = Some(view.zone.clone()).filter(|zone| !zone.is_empty());
+            let is_up = self.broker().cluster.is_up(*node, view);
+            brokers.push(ListedBroker { endpoint, rack, is_up });
+        }
+        brokers.sort_by_key(|broker| broker.endpoint.id);
+        brokers
+    }
+
+    /// A broker has an ID even if it has no listener.
+    pub(crate) fn kafka_id(&self, node: NodeId) -> Option<i32> {
+        Some(self.broker().node.directory().brokers.get(&node)?.kafka.id)
+    }
+
+    pub(crate) fn kafka_ids(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<i32> {
+        nodes.into_iter().filter_map(|node| self.kafka_id(node)).collect()
     }
 
     /// Returns `None` if the broker lacks this client's listener.

@@ -1,6 +1,8 @@
 //! The state of the Kafka listeners.
 
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use broker_core::Broker;
 use broker_core::config::Settings;
@@ -15,12 +17,17 @@ use telemetry::metrics::{Counter, Family, Gauge, Histogram, SECONDS};
 use crate::config::KafkaSettings;
 use crate::producer_ids::ProducerIds;
 use crate::rebalances::Rebalances;
+use crate::unserved::UnservedRequests;
 
 /// The state that the connections of all listeners share.
 pub(crate) struct Server {
     pub(crate) broker: Arc<Broker>,
     pub(crate) settings: KafkaSettings,
     pub(crate) cluster_id: String,
+    /// An absolute path.
+    pub(crate) data_dir: PathBuf,
+    /// Set once every broker is known to support the consumer protocol, which is permanent.
+    pub(crate) has_consumer_protocol: AtomicBool,
     /// The cluster time at which this broker started.
     pub(crate) started_ms: Millis,
     pub(crate) producer_ids: ProducerIds,
@@ -31,6 +38,7 @@ pub(crate) struct Server {
     pub(crate) connections: Gauge,
     pub(crate) durations: Family<Histogram>,
     pub(crate) errors: Family<Counter>,
+    pub(crate) unserved: UnservedRequests,
     pub(crate) rebalances: Arc<Rebalances>,
     pub(crate) correlation: Correlation,
 }
@@ -42,10 +50,13 @@ impl Server {
         broker: &Arc<Broker>,
     ) -> Self {
         let metrics = &context.metrics;
+        let data_dir = &context.config.base.data_dir;
         Self {
             broker: broker.clone(),
             settings: settings.clone(),
             cluster_id: format!("quartet-{:x}", context.config.cluster.members.id()),
+            data_dir: std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.clone()),
+            has_consumer_protocol: AtomicBool::new(false),
             started_ms: broker.node.now_ms(),
             producer_ids: ProducerIds::new(),
             tokens: context.token_verifier(),
@@ -64,6 +75,7 @@ impl Server {
                 "Failed Kafka requests by error code; `Produce` and `Fetch` count each failed partition",
                 &["error"],
             ),
+            unserved: UnservedRequests::register(metrics),
             rebalances: Rebalances::register(metrics),
             correlation: context.config.base.telemetry.messaging.correlation,
         }

@@ -14,6 +14,7 @@ pub(crate) mod catch_up;
 pub(crate) mod copies;
 pub(crate) mod copy_limit;
 mod force;
+mod inspection;
 mod kafka_address;
 mod leader_transfer;
 mod lost;
@@ -37,6 +38,7 @@ use crate::node::Node;
 use crate::route::Router;
 
 pub(crate) use force::recover_groups;
+pub use inspection::{CatalogQuorum, QuorumMember};
 pub use kafka_address::KafkaAddresses;
 pub(crate) use leader_transfer::TransferLeadership;
 pub use leader_transfer::TransferSummary;

@@ -157,7 +157,7 @@ pub struct TopicHandle {
 pub struct PartitionHandle {
     pub(crate) route: Arc<GroupRoute<PartitionMachine>>,
     pub topic: Name,
-    pub(crate) number: u32,
+    pub number: u32,
     /// Undelivered messages that the maintenance task must release.
     pub(crate) returned: Arc<ReturnedDeliveries<DeliveryScope>>,
     /// The time at which this broker noticed that the partition is down, while it is.

@@ -2,6 +2,7 @@
 
 use api::auth::Role;
 use broker_core::topics::batches::FindOffset;
+use futures_util::{StreamExt as _, stream};
 use kafka::protocol::ResponseCode;
 use kafka::protocol::apis::NO_OFFSET;
 use kafka::protocol::apis::delete_records::{
@@ -14,6 +15,9 @@ use messaging::config::Start;
 use crate::client::Client;
 use crate::{errors, routing};
 
+/// Maximum number of partitions that are purged together.
+const CONCURRENCY: usize = 16;
+
 impl Client {
     pub(super) async fn delete_records(
         &self,
@@ -21,20 +25,27 @@ impl Client {
     ) -> DeleteRecordsResponse {
         let mut response = DeleteRecordsResponse::default();
         for topic in request.topics {
-            let mut results = Vec::new();
-            for partition in &topic.partitions {
-                let purged = self.purge_partition(&topic.name, partition).await;
-                self.audit("DeleteRecords", &topic.name, &purged);
-                let result = DeleteRecordsPartitionResult::default()
-                    .partition_index(partition.partition_index)
-                    .error_code(ResponseCode::of(&purged))
-                    .low_watermark(purged.unwrap_or(NO_OFFSET));
-                results.push(result);
-            }
+            let name = &topic.name;
+            let results =
+                topic.partitions.into_iter().map(|partition| self.purge_result(name, partition));
+            let results: Vec<_> = stream::iter(results).buffered(CONCURRENCY).collect().await;
             let topic = DeleteRecordsTopicResult::default().name(topic.name).partitions(results);
             response.topics.push(topic);
         }
         response
+    }
+
+    async fn purge_result(
+        &self,
+        topic: &str,
+        partition: DeleteRecordsPartition,
+    ) -> DeleteRecordsPartitionResult {
+        let purged = self.purge_partition(topic, &partition).await;
+        self.audit("DeleteRecords", topic, &purged);
+        DeleteRecordsPartitionResult::default()
+            .partition_index(partition.partition_index)
+            .error_code(ResponseCode::of(&purged))
+            .low_watermark(purged.unwrap_or(NO_OFFSET))
     }
 
     /// Returns the first remaining offset.

@@ -9,20 +9,41 @@ use chassis::wire::CloseReason;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use kafka::ErrorCode;
+use kafka::protocol::Uuid;
 use kafka::protocol::apis::NO_NODE;
 use kafka::protocol::apis::create_topics::{
     CreatableTopic, DEFAULT_PARTITIONS, DEFAULT_REPLICATION_FACTOR,
 };
 use kafka::protocol::apis::metadata::{
-    MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
-    MetadataResponseTopic,
+    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
+    MetadataResponsePartition, MetadataResponseTopic,
 };
 
 use super::topics::Mode;
 use crate::client::Client;
+use crate::routing::{self, ListedBroker};
 
 /// Maximum number of topics whose leaders are searched together.
 const CONCURRENCY: usize = 16;
+/// Versions 10 and 11 have a field for the ID in the request, but Kafka rejects its use.
+const FIRST_VERSION_WITH_LOOKUP_BY_ID: i16 = 12;
+
+/// A topic as the request names it.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum TopicKey {
+    Name(String),
+    Id(Uuid),
+}
+
+impl From<MetadataRequestTopic> for TopicKey {
+    fn from(topic: MetadataRequestTopic) -> Self {
+        if topic.topic_id == Uuid::ZERO {
+            Self::Name(topic.name.unwrap_or_default())
+        } else {
+            Self::Id(topic.topic_id)
+        }
+    }
+}
 
 /// The treatment of a requested topic that does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,8 +58,7 @@ impl Client {
         request: MetadataRequest,
         version: i16,
     ) -> Result<MetadataResponse, CloseReason> {
-        // These versions have no error for the whole response. A closed connection makes the client
-        // try another broker until this one is registered.
+        // A closed connection makes the client try another broker until this one is registered.
         let own_id = self.own_id().ok_or(CloseReason::Finished)?;
 
         // Version 0 has no null, and requests all topics with an empty array.
@@ -47,27 +67,34 @@ impl Client {
             && request.allow_auto_topic_creation
             && self.server.settings.auto_create_topics;
         let if_missing = if may_create { IfMissing::Create } else { IfMissing::Report };
-        let names: BTreeSet<String> = match requested {
-            Some(topics) => {
-                topics.into_iter().map(|topic| topic.name.unwrap_or_default()).collect()
-            }
-            None => self.visible_topics(),
+        let keys: BTreeSet<TopicKey> = match requested {
+            Some(topics) => topics.into_iter().map(TopicKey::from).collect(),
+            None => self.visible_topics().into_iter().map(TopicKey::Name).collect(),
         };
-        let topics = names.into_iter().map(|name| self.describe_topic(name, if_missing));
-        let topics: Vec<_> = stream::iter(topics).buffered(CONCURRENCY).collect().await;
+        let topics = keys.into_iter().map(|key| self.describe_topic(key, if_missing, version));
+        let mut topics: Vec<_> = stream::iter(topics).buffered(CONCURRENCY).collect().await;
+        if request.include_topic_authorized_operations {
+            for topic in &mut topics {
+                if let Some(name) = &topic.name {
+                    topic.topic_authorized_operations = self.topic_operations(name);
+                }
+            }
+        }
 
         // Every broker forwards administrative requests, so each names itself as the controller.
-        Ok(MetadataResponse::default()
+        let mut response = MetadataResponse::default()
             .brokers(self.describe_brokers(&topics))
             .cluster_id(Some(self.server.cluster_id.clone()))
             .controller_id(own_id)
-            .topics(topics))
+            .topics(topics);
+        if request.include_cluster_authorized_operations {
+            response.cluster_authorized_operations = self.cluster_operations();
+        }
+        Ok(response)
     }
 
-    fn visible_topics(&self) -> BTreeSet<String> {
-        let directory = self.broker().node.directory();
-        let names = directory.user_topics().map(|topic| topic.name.to_string());
-        names.filter(|name| self.caller.knows(name)).collect()
+    pub(super) fn visible_topics(&self) -> BTreeSet<String> {
+        self.known_topics().iter().map(|topic| topic.name.to_string()).collect()
     }
 
     /// Lists the brokers that are up. It also lists every leader in `topics`, because clients reject
@@ -76,36 +103,52 @@ impl Client {
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let leaders: BTreeSet<i32> = partitions.map(|partition| partition.leader_id).collect();
         let mut brokers = Vec::new();
-        for (node, view) in self.broker().node.directory().brokers.iter() {
-            let Some(endpoint) = self.endpoint(*node, view) else { continue };
-            if self.broker().cluster.is_up(*node, view) || leaders.contains(&endpoint.id) {
+        for ListedBroker { endpoint, rack, is_up } in self.listed_brokers() {
+            if is_up || leaders.contains(&endpoint.id) {
                 let broker = MetadataResponseBroker::default()
                     .node_id(endpoint.id)
                     .host(endpoint.address.host)
                     .port(endpoint.address.port.into())
-                    .rack(Some(view.zone.clone()).filter(|zone| !zone.is_empty()));
+                    .rack(rack);
                 brokers.push(broker);
             }
         }
-        brokers.sort_by_key(|broker| broker.node_id);
         brokers
     }
 
-    async fn describe_topic(&self, name: String, if_missing: IfMissing) -> MetadataResponseTopic {
-        let found = self.find_or_create_topic(&name, if_missing).await;
-        let response = MetadataResponseTopic::default().name(Some(name));
-        match found {
+    async fn describe_topic(
+        &self,
+        key: TopicKey,
+        if_missing: IfMissing,
+        version: i16,
+    ) -> MetadataResponseTopic {
+        let found = match &key {
+            TopicKey::Name(name) => self.find_or_create_topic(name, if_missing).await,
+            TopicKey::Id(_) if version < FIRST_VERSION_WITH_LOOKUP_BY_ID => {
+                Err(ErrorCode::InvalidRequest)
+            }
+            TopicKey::Id(id) => {
+                let found = self.requested_topic("", *id, |name| self.may_describe(name)).await;
+                found.map_err(|error| error.code)
+            }
+        };
+        let response = MetadataResponseTopic::default();
+        let code = match found {
             Ok(topic) => {
-                let partitions = (0..).zip(&topic.partitions);
-                let described =
-                    partitions.map(|(index, partition)| self.describe_partition(index, partition));
-                response.partitions(join_all(described).await)
+                return response
+                    .name(Some(topic.name.to_string()))
+                    .topic_id(routing::topic_id(&topic))
+                    .partitions(self.describe_partitions(&topic.partitions).await);
             }
             // This is the error of a topic after which clients request the metadata again.
             Err(ErrorCode::NotLeaderOrFollower | ErrorCode::RequestTimedOut) => {
-                response.error_code(ErrorCode::LeaderNotAvailable.into())
+                ErrorCode::LeaderNotAvailable
             }
-            Err(code) => response.error_code(code.into()),
+            Err(code) => code,
+        };
+        match key {
+            TopicKey::Name(name) => response.name(Some(name)).error_code(code.into()),
+            TopicKey::Id(id) => response.topic_id(id).error_code(code.into()),
         }
     }
 
@@ -131,19 +174,26 @@ impl Client {
         }
     }
 
-    /// The response has no leader epoch, so clients never ask where a log was truncated.
+    pub(super) async fn describe_partitions(
+        &self,
+        partitions: &[Arc<PartitionHandle>],
+    ) -> Vec<MetadataResponsePartition> {
+        join_all(partitions.iter().map(|partition| self.describe_partition(partition))).await
+    }
+
+    /// The response has no [leader epoch](super::leader_epochs).
     async fn describe_partition(
         &self,
-        index: i32,
         partition: &Arc<PartitionHandle>,
     ) -> MetadataResponsePartition {
+        let index = partition.number.cast_signed();
         let response = MetadataResponsePartition::default().partition_index(index);
         let mut response = match self.serving_broker(partition).await {
             Some(leader) => response.leader_id(leader.id),
             None => response.leader_id(NO_NODE).error_code(ErrorCode::LeaderNotAvailable.into()),
         };
         let directory = self.broker().node.directory();
-        for node in partition.replica_nodes() {
+        for node in routing::replicas(&partition.placement()) {
             let Some(view) = directory.brokers.get(&node) else { continue };
             response.replica_nodes.push(view.kafka.id);
             // Raft has no set of in-sync replicas, so every replica that is up counts as one.

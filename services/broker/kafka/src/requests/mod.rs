@@ -1,15 +1,19 @@
 //! The handlers of the APIs. Each takes the request of the protocol, and returns its response.
 
+mod api_versions;
+mod cluster;
 mod configs;
 mod delete_records;
 mod fetch;
 mod group_offsets;
 mod groups;
 mod init_producer_id;
+mod leader_epochs;
 mod list_offsets;
 mod metadata;
 mod produce;
 mod scram_credentials;
+mod topic_partitions;
 mod topics;
 
 use chassis::wire::CloseReason;
@@ -77,6 +81,34 @@ impl Client {
             Request::IncrementalAlterConfigs(request) => {
                 self.incremental_alter_configs(request).await?.into()
             }
+
+            Request::DescribeTopicPartitions(request) => {
+                self.describe_topic_partitions(request).await.into()
+            }
+            Request::OffsetForLeaderEpoch(request) => {
+                self.offset_for_leader_epoch(request).await.into()
+            }
+            Request::DescribeCluster(request) => self.describe_cluster(&request)?.into(),
+            Request::DescribeQuorum(request) => self.describe_quorum(request).await.into(),
+            Request::ListConfigResources(request) => {
+                self.list_config_resources(&request, version).into()
+            }
+            Request::DescribeLogDirs(request) => self.describe_log_dirs(request).await.into(),
+            Request::AlterReplicaLogDirs(request) => {
+                self.alter_replica_log_dirs(request).await.into()
+            }
+            Request::ElectLeaders(request) => self.elect_leaders(request).await.into(),
+            Request::ListPartitionReassignments(request) => {
+                self.list_partition_reassignments(&request).into()
+            }
+            Request::AlterPartitionReassignments(request) => {
+                self.alter_partition_reassignments(request).await.into()
+            }
+            Request::DescribeAcls(_) => cluster::describe_acls().into(),
+            Request::CreateAcls(request) => cluster::create_acls(&request).into(),
+            Request::DeleteAcls(request) => cluster::delete_acls(&request).into(),
+            Request::DescribeClientQuotas(_) => cluster::describe_client_quotas().into(),
+            Request::AlterClientQuotas(request) => cluster::alter_client_quotas(request).into(),
             // The callers handle the remaining served APIs.
             _ => return Err(CloseReason::Malformed),
         })

@@ -92,6 +92,6 @@ fn fail(span: &mut ActiveSpan, error: &Error) {
     }
 }
 
-fn shortened(name: &str) -> &str {
+pub(crate) fn shortened(name: &str) -> &str {
     &name[..name.floor_char_boundary(MAX_NAME_BYTES)]
 }

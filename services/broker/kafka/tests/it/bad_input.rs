@@ -2,7 +2,9 @@
 
 use kafka::ErrorCode;
 use kafka::protocol::apis::api_versions::ApiVersionsRequest;
+use kafka::protocol::apis::end_txn::EndTxnRequest;
 use kafka::protocol::{ApiKey, Request, Response};
+use telemetry::metrics::Format;
 
 use crate::brokers::{Auth, SingleBroker, single_broker};
 use crate::client::Client;
@@ -42,6 +44,31 @@ async fn malformed_request_closes_only_its_connection_after_earlier_responses() 
         sender.assert_closed().await;
     }
     assert_eq!(values(&client.fetch("orders", 0).await).len(), cases.len());
+
+    let metrics = broker.running.context.metrics.encode(Format::Prometheus);
+    for (api, reason, count) in [
+        ("unknown", "malformed", 1),
+        ("unknown", "unsupported_api", 1),
+        ("Fetch", "unsupported_version", 1),
+        ("Metadata", "malformed", 3),
+    ] {
+        let labels = format!(r#"api="{api}",reason="{reason}""#);
+        let line = format!("kafka_server_unserved_requests_total{{{labels}}} {count}\n");
+        assert!(metrics.contains(&line), "{line} is not in {metrics}");
+    }
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn known_but_unserved_version_gets_error_and_connection_continues() {
+    let SingleBroker { broker, mut client, .. } = single_broker(Auth::Off).await;
+    let version = *ApiKey::EndTxn.versions().end();
+    let request = Request::from(EndTxnRequest::default());
+    client.write(&request.encode(&request.header(version)).concat()).await;
+    let decoded = Response::decode(&client.read_frame().await.unwrap(), ApiKey::EndTxn, version);
+    let Ok((_, Response::EndTxn(rejection))) = decoded else { panic!("{decoded:?}") };
+    assert_eq!(rejection.error_code, ErrorCode::UnsupportedVersion);
+    assert_eq!(client.call(metadata_request("orders")).await.brokers.len(), 1);
     broker.stop().await;
 }
 

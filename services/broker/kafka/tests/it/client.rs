@@ -36,6 +36,19 @@ macro_rules! calls {
 }
 
 calls! {
+    AlterClientQuotas: alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse},
+    AlterPartitionReassignments: alter_partition_reassignments::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse},
+    CreateAcls: create_acls::{CreateAclsRequest, CreateAclsResponse},
+    DescribeAcls: describe_acls::{DescribeAclsRequest, DescribeAclsResponse},
+    DescribeClientQuotas: describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse},
+    DescribeCluster: describe_cluster::{DescribeClusterRequest, DescribeClusterResponse},
+    DescribeLogDirs: describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse},
+    DescribeQuorum: describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse},
+    DescribeTopicPartitions: describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse},
+    ElectLeaders: elect_leaders::{ElectLeadersRequest, ElectLeadersResponse},
+    ListConfigResources: list_config_resources::{ListConfigResourcesRequest, ListConfigResourcesResponse},
+    ListPartitionReassignments: list_partition_reassignments::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse},
+    OffsetForLeaderEpoch: offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse},
     Produce: produce::{ProduceRequest, ProduceResponse},
     Fetch: fetch::{FetchRequest, FetchResponse},
     ListOffsets: list_offsets::{ListOffsetsRequest, ListOffsetsResponse},

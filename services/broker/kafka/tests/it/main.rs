@@ -7,6 +7,7 @@ mod auth;
 mod bad_input;
 mod brokers;
 mod client;
+mod cluster;
 mod groups;
 mod idempotence;
 mod listeners;
