@@ -20,6 +20,7 @@ mod error;
 #[cfg(test)]
 mod fuzz;
 pub mod group;
+pub mod marker;
 pub mod messages;
 #[cfg(feature = "mutants")]
 pub mod mutants;

@@ -31,11 +31,9 @@ impl Spans {
         self.cleaning.absent.within(offsets)
     }
 
-    /// Hides the messages at `offsets` from all readers of single messages. They stay in the log.
-    pub(crate) fn mark_absent(&mut self, offsets: Range<u64>) {
-        if !offsets.is_empty() {
-            self.cleaning.absent.insert(&[offsets]);
-        }
+    /// Hides the messages in ascending `runs` from all readers of single messages. They stay in the log.
+    pub(crate) fn mark_absent(&mut self, runs: &[Range<u64>]) {
+        self.cleaning.absent.insert(runs);
     }
 
     /// Adds the offsets between the spans to the absent ones. Snapshots before version 11 do not list

@@ -10,7 +10,9 @@ use crate::ids::Offset;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offsets<'a> {
     pub(crate) earliest: u64,
+    /// The last stable offset. Open transactions hold back the messages from here on.
     pub(crate) next: u64,
+    pub(crate) log_end: u64,
     keyed: Option<&'a Keyed>,
     /// Has the gaps of a partition that is not keyed.
     cleaning: &'a Cleaning,
@@ -18,11 +20,10 @@ pub(crate) struct Offsets<'a> {
 
 impl<'a> Offsets<'a> {
     pub(crate) fn new(spans: &'a Spans, keyed: Option<&'a Keyed>) -> Self {
-        let (earliest, next) = match keyed {
-            Some(keyed) => (keyed.earliest(), keyed.next()),
-            None => (spans.earliest(), spans.next()),
-        };
-        Self { earliest: earliest.0, next: next.0, keyed, cleaning: &spans.cleaning }
+        let Offset(earliest) = keyed.map_or_else(|| spans.earliest(), Keyed::earliest);
+        let Offset(next) = keyed.map_or_else(|| spans.stable_end(), Keyed::next);
+        let Offset(log_end) = keyed.map_or_else(|| spans.next(), Keyed::next);
+        Self { earliest, next, log_end, keyed, cleaning: &spans.cleaning }
     }
 
     /// Returns true if there is a message at `offset`, which must not be below `earliest`.

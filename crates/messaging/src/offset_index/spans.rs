@@ -74,6 +74,9 @@ pub struct Spans {
     /// Set by the first relocation. It selects snapshot version 10.
     #[serde(skip)]
     pub(crate) has_relocated: bool,
+    /// The first offset of the oldest open transaction. Derived from the partition's transactions.
+    #[serde(skip)]
+    pub(crate) first_unstable: Option<u64>,
 }
 
 /// The messages of the oldest span that a purge has removed.
@@ -115,6 +118,15 @@ impl Spans {
     #[must_use]
     pub fn next(&self) -> Offset {
         self.next
+    }
+
+    /// Returns the first remaining offset of the oldest open transaction, or else [`Self::next`].
+    #[must_use]
+    pub fn stable_end(&self) -> Offset {
+        let Some(first) = self.first_unstable else { return self.next };
+        // A purge or a salvage may have removed its first records.
+        let first = first.max(self.earliest().0);
+        Offset(self.cleaning.absent.run_at(first).map_or(first, |gap| gap.end))
     }
 
     /// Bytes of all messages.

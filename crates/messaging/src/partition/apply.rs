@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::batch::LogCommand;
 use super::producers::{Fenced, Producer, SequenceCheck};
+use super::transactions;
 use super::{
     AppendBatch, CleanerCommand, IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord, Offsets, Partition,
     PartitionCommand, RecordSequence, RetentionRules, State, Times,
@@ -85,7 +86,7 @@ pub(super) enum Batch<'a> {
 }
 
 impl Batch<'_> {
-    const fn count(self) -> u64 {
+    pub(super) const fn count(self) -> u64 {
         match self {
             Self::Plain(sizes) => sizes.len() as u64,
             Self::Keyed { records, .. } => records.len() as u64,
@@ -199,6 +200,9 @@ impl Partition {
         if let Some(entry) = CleanerCommand::decode(payload) {
             return self.apply_cleaner_command(index, &entry);
         }
+        if let Some(entry) = transactions::decode_open(payload) {
+            return self.open_transaction(entry.command, entry.stamp);
+        }
         if let Some(relocation) = Relocate::decode(payload) {
             self.relocate(index, &relocation);
             return PartitionReply::Done;
@@ -311,7 +315,7 @@ impl Partition {
     }
 
     /// Appends a batch if it has passed the check of its sequence number.
-    fn append_checked(
+    pub(super) fn append_checked(
         &mut self,
         index: Index,
         check: SequenceCheck,
@@ -330,7 +334,11 @@ impl Partition {
     }
 
     /// Appends a batch. One of the wrong kind is rejected until the partition is converted to spans.
-    fn append(&mut self, index: Index, batch: Batch<'_>) -> Result<Published, PartitionReply> {
+    pub(super) fn append(
+        &mut self,
+        index: Index,
+        batch: Batch<'_>,
+    ) -> Result<Published, PartitionReply> {
         match batch {
             Batch::Plain(sizes) if self.keyed.is_none() => Ok(self.append_plain(index, sizes)),
             Batch::Keyed { records, .. } if self.is_converted() => {
@@ -455,7 +463,7 @@ impl Partition {
 
     /// Applies retention and compaction. Each subscription counts the removed messages that it had
     /// not settled, and then treats them as settled.
-    fn trim(&mut self) {
+    pub(super) fn trim(&mut self) {
         if self.keyed.is_some() {
             self.trim_keyed();
         } else {
@@ -495,7 +503,12 @@ impl Partition {
         let surplus = if mutants::is(Mutant::TrimsTooMuch) { 40 } else { 0 };
         let earliest = spans.earliest();
         let count_before = spans.len();
+        let stable_end = spans.stable_end();
         spans.trim(|span, total_bytes| {
+            // A transaction could otherwise commit without its first records.
+            if span.end() > stable_end.0 {
+                return false;
+            }
             let is_expired = rules.expiry_ms(span).is_some_and(|expiry_ms| *now >= expiry_ms);
             let later_bytes = total_bytes.saturating_sub(span.bytes);
             is_expired || rules.exceeds_size(total_bytes + surplus, later_bytes)
@@ -550,7 +563,9 @@ fn count_removals(subscription: &mut Subscription, removed: &[(u64, Removal)]) {
 
 /// Resolves a position to the offset of a retained message, or to the end offset.
 fn resolve(position: Position, offsets: Offsets<'_>) -> u64 {
-    offsets.at_or_after(position.resolve(offsets.earliest, offsets.next))
+    // An offset may name a message that an open transaction holds back, but `latest` must not skip one.
+    let end = if position == Position::Latest { offsets.next } else { offsets.log_end };
+    offsets.at_or_after(position.resolve(offsets.earliest, end))
 }
 
 /// Limits a span to 1/8 of the retention limits, so that retention stays precise when they are

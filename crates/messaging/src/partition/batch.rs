@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::Batch;
 use super::time_index::Times;
-use super::{Partition, PartitionReply, Producer, Published, RecordSequence};
+use super::{Marker, Partition, PartitionReply, Producer, Published, RecordSequence};
 use crate::dedup::IdempotencyKey;
 use crate::frame::{self, Decoded};
 use crate::ids::Millis;
@@ -79,6 +79,8 @@ pub enum BatchOrigin {
     Sequence(RecordSequence),
     /// A Kafka producer within a transaction.
     Transactional(RecordSequence),
+    /// The coordinator of a transaction, which ends it with this control batch.
+    Marker(Marker),
 }
 
 /// Appends the batch that follows the command. The reply is that of a publish.
@@ -205,9 +207,11 @@ impl Partition {
                 self.publish(index, Some(key), batch)
             }
             BatchOrigin::Producer(producer) => self.publish_request(index, producer, batch),
-            BatchOrigin::Sequence(sequence) | BatchOrigin::Transactional(sequence) => {
-                self.publish_sequence(index, *sequence, batch)
+            BatchOrigin::Sequence(sequence) => self.append_idempotent(index, *sequence, batch),
+            BatchOrigin::Transactional(sequence) => {
+                self.append_transactional(index, *sequence, batch)
             }
+            BatchOrigin::Marker(marker) => self.apply_marker(index, *marker, batch),
         }
     }
 

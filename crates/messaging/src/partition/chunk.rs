@@ -2,13 +2,11 @@
 
 use bytes::Bytes;
 
+use super::transactions::decode_open;
 use super::{AppendBatch, BatchInfo, Partition, PartitionCommand, Rewrite, Span};
 use crate::frame::{self, DecodeError, Decoded, RecordSize};
 use crate::ids::{Millis, Offset};
 use crate::sparse::{Details, MovedMessage, Relocate, Relocated};
-
-/// The tag of the entries that open a transaction. They lie within spans, but hold no message.
-const TRANSACTION_TAG: u8 = 118;
 
 /// A record or a stored batch within a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,7 +165,8 @@ impl ChunkScanner {
         if let Some(Decoded { command, records, .. }) = Relocate::decode(payload) {
             return self.scan_relocated(&command.messages, records, chunks);
         }
-        (frame::decode::<u8>(payload).ok()?.command == TRANSACTION_TAG).then_some(())
+        // The opening of a transaction lies within a span, but holds no message.
+        decode_open(payload).map(drop)
     }
 
     /// Scans a relocation whose records start at byte `at`.

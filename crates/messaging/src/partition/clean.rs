@@ -93,6 +93,10 @@ impl Partition {
     }
 
     fn checkpoint(&mut self, checkpoint: &Checkpoint) -> bool {
-        self.state.spans.cleaning.progress.advance(checkpoint, self.state.now)
+        let is_applied = self.state.spans.cleaning.progress.advance(checkpoint, self.state.now);
+        // No aborted record is left below this offset.
+        let clean_until = self.clean_until();
+        self.log_state_mut().transactions.forget_aborted_before(clean_until);
+        is_applied
     }
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Partition;
 use super::batch::LogCommand;
 use super::time_index::TimeIndex;
+use super::transactions::Transactions;
 use crate::ids::{Millis, Offset};
 
 /// The section of snapshot version 11.
@@ -20,6 +21,7 @@ pub(super) struct LogState {
     /// it. It is `None` while unknown, because an earlier release has removed the oldest messages.
     start: Option<u64>,
     pub(super) times: TimeIndex,
+    pub(super) transactions: Transactions,
 }
 
 impl LogState {
@@ -27,6 +29,7 @@ impl LogState {
     pub(super) fn raise_start(&mut self, offset: u64) {
         self.start = self.start.max(Some(offset));
         self.times.remove_before(offset);
+        self.transactions.forget_aborted_before(offset);
     }
 }
 

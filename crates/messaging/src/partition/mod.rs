@@ -21,6 +21,7 @@ mod sequence;
 mod skip;
 mod snapshot;
 mod time_index;
+mod transactions;
 mod visible;
 
 use std::collections::BTreeMap;
@@ -56,6 +57,9 @@ use retention::RetentionRules;
 pub use sequence::RecordSequence;
 use snapshot::PartitionSnapshot;
 pub use time_index::{TimeRange, Times};
+pub use transactions::{
+    MAX_OPEN_TRANSACTIONS, Marker, ProducerSummary, TransactionId, TransactionOutcome,
+};
 pub use visible::Visible;
 
 /// The time for which the result of a publish is stored under its `Idempotency-Key`.
@@ -246,7 +250,7 @@ impl Partition {
     /// Offset the next message will get.
     #[must_use]
     pub fn next(&self) -> Offset {
-        Offset(self.offsets().next)
+        self.log_end()
     }
 
     /// The index of a regular partition.
@@ -261,7 +265,7 @@ impl Partition {
         self.keyed.as_deref()
     }
 
-    /// Returns the number of retained messages.
+    /// Returns the number of retained messages below the [stable end](Self::stable_end).
     #[must_use]
     pub fn messages(&self) -> u64 {
         let offsets = self.offsets();
@@ -289,7 +293,12 @@ impl Partition {
     pub fn oldest_ms(&self) -> Option<Millis> {
         match &self.keyed {
             Some(keyed) => keyed.from(Offset(0)).next().map(|(_, record)| record.at_ms),
-            None => self.state.spans.oldest_ms(),
+            None => {
+                let spans = &self.state.spans;
+                let span = spans.at(self.first_visible(Offset(0))?)?;
+                // A purge may have removed the first messages of the oldest span.
+                spans.oldest_ms().max(Some(span.first_ms))
+            }
         }
     }
 
@@ -304,7 +313,7 @@ impl Partition {
     pub fn published_by(&self, offset: Offset) -> Option<Millis> {
         match &self.keyed {
             Some(keyed) => keyed.from(offset).next().map(|(_, record)| record.at_ms),
-            None => self.state.spans.published_by(offset),
+            None => self.state.spans.published_by(self.first_visible(offset)?),
         }
     }
 
@@ -317,6 +326,10 @@ impl Partition {
         }
         retention.age_ms?;
         let oldest = self.state.spans.at(Offset(0))?;
+        // The marker that ends the transaction applies retention.
+        if oldest.end() > self.stable_end().0 {
+            return None;
+        }
         RetentionRules::new(retention, self.log.as_deref()).expiry_ms(&oldest)
     }
 
@@ -400,6 +413,7 @@ impl Partition {
         self.log = log;
         self.requests = requests;
         self.state.spans.find_gaps();
+        self.update_stable_end();
         self.has_skipped = has_skipped;
         self.skipped_by_ms = self.state.now;
         self.keyed = keyed.map(|messages| Box::new(messages.into()));

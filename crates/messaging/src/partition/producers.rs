@@ -10,8 +10,8 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use super::sequence::MODULUS;
-use super::{Published, RecordSequence};
+use super::sequence::{MODULUS, name_of, producer_id_of};
+use super::{ProducerSummary, Published, RecordSequence};
 use crate::ids::Millis;
 
 /// Maximum number of producers tracked per partition.
@@ -217,6 +217,28 @@ impl Producers {
         let seq = (u64::from(sequence.first) + MODULUS + published.count - 1) % MODULUS;
         let producer = Producer { id: sequence.id(), epoch: sequence.epoch.into(), seq };
         self.record(&producer, published, now.saturating_sub(PRODUCER_WINDOW_MS));
+    }
+
+    /// Orders a Kafka producer for eviction as if its last batch had been at `time`.
+    pub(super) fn set_last_use(&mut self, producer_id: u64, time: Millis) {
+        let id: Arc<str> = name_of(producer_id).into();
+        let Some(state) = self.by_id.get_mut(&id) else { return };
+        self.used.remove(&(state.used, Arc::clone(&id)));
+        state.used = time.saturating_sub(PRODUCER_WINDOW_MS);
+        self.used.insert((state.used, id));
+    }
+
+    /// Iterates over the producers that number their records, without their transactions.
+    pub(super) fn kafka_producers(&self) -> impl Iterator<Item = ProducerSummary> + '_ {
+        self.by_id.iter().filter_map(|(name, state)| {
+            Some(ProducerSummary {
+                producer_id: producer_id_of(name)?,
+                epoch: state.epoch.try_into().ok()?,
+                last_sequence: state.seq.try_into().ok(),
+                last_ms: state.used.saturating_add(PRODUCER_WINDOW_MS),
+                ..ProducerSummary::default()
+            })
+        })
     }
 
     /// Returns true if a new producer can be tracked.

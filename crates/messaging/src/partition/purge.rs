@@ -8,8 +8,9 @@ impl Partition {
     /// Applies a [`Purge`]. Each subscription counts the removed messages that it had not settled as
     /// skipped, and then treats them as settled.
     pub(super) fn purge(&mut self, purge: Purge) -> PartitionReply {
-        let messages = self.messages();
         let before = purge.before.min(self.next());
+        let later_messages = self.messages_from(before);
+        let messages = self.messages();
         if before > self.earliest() {
             self.remove_before(PurgedPrefix {
                 end: before,
@@ -19,7 +20,9 @@ impl Partition {
         }
         self.raise_log_start(before);
         let first = self.earliest();
-        let count = messages - self.messages();
+        // A keyed partition removes a limited number of messages per entry.
+        let remaining = if self.keyed.is_some() { self.messages() } else { later_messages };
+        let count = messages - remaining;
         PartitionReply::Published(Published { first, count })
     }
 

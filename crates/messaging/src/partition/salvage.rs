@@ -55,6 +55,7 @@ impl Partition {
 
     /// Applies an entry even if the previous request of its producer is lost.
     pub(crate) fn apply_after_loss(&mut self, index: Index, payload: &Bytes) {
+        self.assume_lost_opening(payload);
         let mut reply = self.apply(index, payload);
         // The entry that converted the partition may be among the lost ones.
         if reply == PartitionReply::NotUnderstood
@@ -165,6 +166,7 @@ impl Partition {
             }
             parts
         });
+        self.find_lost_markers();
         for subscription in self.state.subscriptions.values_mut() {
             for offset in subscription.remove_redriven(is_lost) {
                 lost.push(offset.0..offset.0 + 1);

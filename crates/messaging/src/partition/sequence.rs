@@ -25,6 +25,16 @@ pub struct RecordSequence {
     pub(super) may_start: bool,
 }
 
+/// Returns the name under which a partition tracks a Kafka producer.
+pub(super) fn name_of(producer_id: u64) -> String {
+    format!("{ID_PREFIX}{producer_id:x}")
+}
+
+/// Returns `None` unless `name` is that of a Kafka producer.
+pub(super) fn producer_id_of(name: &str) -> Option<u64> {
+    u64::from_str_radix(name.strip_prefix(ID_PREFIX)?, 16).ok()
+}
+
 impl RecordSequence {
     /// A partition that does not know the producer accepts the batch if `first` is 0 or `may_start`
     /// is set. Set it only if the partition may have lost the producer's state, and no earlier batch
@@ -51,19 +61,19 @@ impl RecordSequence {
     }
 
     pub(super) fn id(self) -> String {
-        format!("{ID_PREFIX}{:x}", self.producer_id)
+        name_of(self.producer_id)
     }
 
     /// Returns `None` for a producer whose sequence numbers count requests.
     pub(super) fn of(producer: &Producer, payload: &[u8]) -> Option<Self> {
-        let id = producer.id.strip_prefix(ID_PREFIX)?;
+        let producer_id = producer_id_of(&producer.id)?;
         // In an entry of an earlier version, the prefix is part of an ordinary producer ID.
         let entry_version = payload[0];
         if entry_version < KafkaCommand::VERSION {
             return None;
         }
         Some(Self {
-            producer_id: u64::from_str_radix(id, 16).ok()?,
+            producer_id,
             epoch: producer.epoch.try_into().ok()?,
             first: (producer.seq % MODULUS).try_into().ok()?,
             may_start: producer.seq >= MODULUS,

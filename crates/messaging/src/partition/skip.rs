@@ -18,6 +18,9 @@ impl Partition {
             None => spans.skip_to(next),
         }
         self.has_skipped = true;
+        if let Some(log) = &mut self.log {
+            log.transactions.interrupt();
+        }
         let is_empty = spans.is_empty() && self.keyed.as_ref().is_none_or(|keyed| keyed.is_empty());
         if is_empty && let Some(log) = &mut self.log {
             log.raise_start(next.0);

@@ -56,16 +56,9 @@ impl Partition {
         (first < offsets.next).then_some(Offset(first))
     }
 
-    /// Returns the first offset of the oldest open transaction, or else the end of the log.
-    #[must_use]
-    pub fn stable_end(&self) -> Offset {
-        self.log_end()
-    }
-
-    /// Returns the producer ID and the first offset of each aborted transaction that overlaps
-    /// `offsets`.
-    #[must_use]
-    pub fn aborted_in(&self, _offsets: Range<u64>) -> Vec<(u64, u64)> {
-        Vec::new()
+    /// Iterates over the spans that have a visible message at or after `from`.
+    pub fn visible_spans(&self, from: Offset) -> impl Iterator<Item = Span> + '_ {
+        let span_from = |offset| self.state.spans.at(self.first_visible(offset)?);
+        std::iter::successors(span_from(from), move |span| span_from(Offset(span.end())))
     }
 }

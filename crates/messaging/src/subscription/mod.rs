@@ -210,7 +210,8 @@ impl Subscription {
     pub(crate) fn lag(&self, offsets: Offsets<'_>) -> u64 {
         let redriven = self.extension.redriven.len() as u64;
         if !offsets.has_gaps() {
-            return (offsets.next - self.floor) - self.settled_above + redriven;
+            // A seek can put the floor behind an open transaction.
+            return offsets.next.saturating_sub(self.floor) - self.settled_above + redriven;
         }
         self.unsettled_in(0..offsets.next, |from, to| offsets.count(from, to)) + redriven
     }
@@ -347,6 +348,12 @@ impl Subscription {
         let exists = |offset: u64| offset >= offsets.earliest && offsets.has(offset);
         self.progress.retain(|id, _| *id >= FIRST_REDRIVEN_ID || exists(*id));
         self.raise_floor(offsets.earliest, offsets);
+    }
+
+    /// Lifts the floor over the offsets that the end of a transaction has made absent. None of them
+    /// was ever delivered.
+    pub(crate) fn skip_absent(&mut self, offsets: Offsets<'_>) {
+        self.raise_floor(self.floor, offsets);
     }
 
     /// Forgets a message that compaction has removed, even if it is in flight.

@@ -27,3 +27,4 @@ mod salvage;
 mod simulation;
 mod stream_model;
 mod subscription_drops;
+mod transaction_model;

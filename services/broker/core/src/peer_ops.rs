@@ -110,6 +110,9 @@ impl PeerOps {
             OpKind::WaitOnLeader => self.run::<batches::WaitOnLeader>(group, op).await,
             OpKind::FindOffset => self.run::<batches::FindOffset>(group, op).await,
             OpKind::FindLeader => self.run::<batches::FindLeader>(group, op).await,
+            OpKind::DescribeProducers => {
+                self.run::<topics::transactions::DescribeProducers>(group, op).await
+            }
             OpKind::CountFrom => self.run::<CountFrom>(group, op).await,
             OpKind::GroupCall => {
                 self.run_with::<_, GroupCall>(group, op, self.shards.clone()).await

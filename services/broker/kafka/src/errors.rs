@@ -32,6 +32,7 @@ pub(crate) fn of_partition(error: impl Into<MessageError>) -> Error {
             ErrorCode::InvalidProducerEpoch
         }
         MessageError::Fenced { .. } => ErrorCode::OutOfOrderSequenceNumber,
+        MessageError::TransactionState { .. } => ErrorCode::InvalidTxnState,
         MessageError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
         _ => ErrorCode::PolicyViolation,
     };

@@ -93,6 +93,14 @@ fn for_each_item<'a>(response: &'a Response, visit: Visit<'a, '_>) {
                 }
             }
         }
+        Response::DescribeProducers(response) => {
+            for topic in &response.topics {
+                for item in &topic.partitions {
+                    let index = item.partition_index;
+                    visit(ItemResult::of_partition(item.error_code, &topic.name, index));
+                }
+            }
+        }
         Response::DeleteRecords(response) => {
             for topic in &response.topics {
                 for item in &topic.partitions {

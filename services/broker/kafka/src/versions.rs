@@ -44,6 +44,7 @@ pub(crate) const SERVED: ServedApis = ServedApis::new(&[
     (ApiKey::DescribeConfigs, 1..=3),
     (ApiKey::AlterConfigs, 0..=1),
     (ApiKey::SaslAuthenticate, 0..=2),
+    (ApiKey::DescribeProducers, 0..=0),
     (ApiKey::DescribeUserScramCredentials, 0..=0),
     (ApiKey::CreatePartitions, 0..=1),
     (ApiKey::DeleteGroups, 0..=1),

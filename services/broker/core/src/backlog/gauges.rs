@@ -20,6 +20,8 @@ pub(super) struct Gauges {
     subscription_dropped: Family<Gauge>,
     queue_pinned_bytes: Family<Gauge>,
     topic_pinned_bytes: Family<Gauge>,
+    open_transactions: Family<Gauge>,
+    transaction_age: Family<Gauge>,
 }
 
 /// The gauges that both queues and subscriptions have.
@@ -83,6 +85,17 @@ impl Gauges {
                  messages and the removed messages, acks and duplicates between them",
                 &["messaging_destination_name"],
             ),
+            open_transactions: registry.gauges(
+                "messaging_quartet_topic_open_transactions",
+                "Open Kafka transactions of a topic, summed over the partitions that this broker leads",
+                &["messaging_destination_name"],
+            ),
+            transaction_age: registry.gauges(
+                "messaging_quartet_topic_oldest_transaction_age_seconds",
+                "Time since the oldest open Kafka transaction of a topic was opened, in the partitions \
+                 that this broker leads",
+                &["messaging_destination_name"],
+            ),
         }
     }
 
@@ -135,6 +148,13 @@ impl Gauges {
         let pinned = sample.topic_pinned_bytes.iter();
         let pinned = pinned.map(|(topic, bytes)| ([topic.as_str()], *bytes as f64));
         self.topic_pinned_bytes.set_all(pinned, Overflow::Sum);
+
+        let transactions = || sample.transactions.iter();
+        let counts = transactions().map(|(topic, open)| ([topic.as_str()], open.count as f64));
+        self.open_transactions.set_all(counts, Overflow::Sum);
+        let ages =
+            transactions().map(|(topic, open)| ([topic.as_str()], open.age_ms as f64 / 1_000.0));
+        self.transaction_age.set_all(ages, Overflow::Max);
     }
 }
 

@@ -60,6 +60,16 @@ pub(super) struct Sample {
     pub(super) subscriptions: BTreeMap<(Name, Name), Backlog>,
     /// The size of each topic, over the partitions that this broker leads.
     pub(super) topic_bytes: BTreeMap<Name, u64>,
+    /// The open transactions of each topic that has any in the partitions that this broker leads.
+    pub(super) transactions: BTreeMap<Name, OpenTransactions>,
+}
+
+/// The open Kafka transactions of a partition, or of several. Each partition counts a transaction.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct OpenTransactions {
+    pub(super) count: usize,
+    /// Age of the oldest one.
+    pub(super) age_ms: u64,
 }
 
 #[derive(Debug, Default)]
@@ -88,6 +98,7 @@ struct PartitionSample {
     backlogs: BTreeMap<SubscriptionId, Backlog>,
     publish_times: PublishTimes,
     pinned_bytes: u64,
+    transactions: OpenTransactions,
 }
 
 impl Sampler {
@@ -117,6 +128,7 @@ impl Sampler {
             dead_letter_queues: directory.dead_letter_queues().cloned().collect(),
             subscriptions: BTreeMap::new(),
             topic_bytes: BTreeMap::new(),
+            transactions: BTreeMap::new(),
         };
         self.publish_times.clear();
         for (topic, partition) in partitions.into_iter().flatten() {
@@ -125,6 +137,11 @@ impl Sampler {
             *sample.topic_bytes.entry(topic.name.clone()).or_default() += partition.bytes;
             *sample.topic_pinned_bytes.entry(topic.name.clone()).or_default() +=
                 partition.pinned_bytes;
+            if partition.transactions.count > 0 {
+                let open = sample.transactions.entry(topic.name.clone()).or_default();
+                open.count += partition.transactions.count;
+                open.age_ms = open.age_ms.max(partition.transactions.age_ms);
+            }
             for (name, subscription) in &topic.subscriptions {
                 let key = (topic.name.clone(), name.clone());
                 let backlog = partition.backlogs.get(&subscription.entry.id).copied();
@@ -148,7 +165,12 @@ impl Sampler {
         let read = group.local(move |machine| {
             let bytes = machine.state.bytes();
             let pinned_bytes = MessageStore::Partition(&machine.state).pinned_bytes();
-            let sample = PartitionSample { bytes, pinned_bytes, ..PartitionSample::default() };
+            let transactions = OpenTransactions {
+                count: machine.state.open_transactions().count(),
+                age_ms: age_ms(now, machine.state.oldest_transaction_ms()),
+            };
+            let sample =
+                PartitionSample { bytes, pinned_bytes, transactions, ..PartitionSample::default() };
             (positions(machine, now), sample)
         });
         // The scrape omits a group that is busy or has stopped.

@@ -27,7 +27,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct CountFrom(u64);
 
-/// The end offset of a partition, and the number of messages between a committed offset and that.
+/// The last stable offset of a partition, and the number of messages between a committed offset and that.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Lag {
     pub end: u64,
@@ -43,7 +43,7 @@ impl Op for CountFrom {
 
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Lag, MessageError> {
         let count = move |PartitionMachine { state, .. }: &PartitionMachine| Lag {
-            end: state.next().0,
+            end: state.stable_end().0,
             messages: state.messages_from(Offset(self.0)),
         };
         Ok(ctx.group.query(count).await?)

@@ -302,6 +302,12 @@ pub enum MessageError {
          used; consume or purge messages, lower a topic's retention, or raise the limit, then retry"
     )]
     StorageLimit { prefix: String, limit: u64, used_bytes: u64 },
+    /// Not applied: a transactional batch is outside an open transaction, or another batch is within one.
+    #[error(
+        "partition {partition} has no open transaction that matches the batch: it has ended, or the \
+         partition was not added to it; abort the transaction"
+    )]
+    TransactionState { partition: u32 },
 }
 
 /// The partition or queue in which an error occurred. It displays as the prefix of a message.

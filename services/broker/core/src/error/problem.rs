@@ -117,7 +117,9 @@ impl MessageError {
             | Self::TooManyKeys { .. }
             | Self::StorageLimit { .. }
             | Self::Fenced { fenced: Fenced::TooMany, .. } => Code::LimitReached,
-            Self::Fenced { fenced: Fenced::Stale { .. }, .. } => Code::ProducerFenced,
+            Self::Fenced { fenced: Fenced::Stale { .. }, .. } | Self::TransactionState { .. } => {
+                Code::ProducerFenced
+            }
             Self::Fenced { fenced: Fenced::Gap { .. }, .. } => Code::ProducerGap,
             Self::OffsetOutOfRange { .. } => Code::RangeNotSatisfiable,
             Self::RedriveRunning { .. } | Self::Stream(_) | Self::NoSuchPosition => Code::Conflict,

@@ -130,6 +130,7 @@ pub(crate) enum OpKind {
     ProducerHorizon,
     StorageUsage,
     Copies,
+    DescribeProducers,
 }
 
 /// The replica that can execute an operation.

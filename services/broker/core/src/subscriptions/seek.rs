@@ -10,7 +10,7 @@ use crate::catalog::configure::position;
 use crate::directory::PartitionHandle;
 use crate::error::{LogError, MessageError, NotFound};
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, wire};
-use crate::topics::read::{Locate, ReadPosition, offset_in};
+use crate::topics::read::{Locate, ReadPosition, check_offset, offset_in};
 
 impl Subscriptions {
     /// Moves a subscription and returns its new position in each partition.
@@ -27,10 +27,8 @@ impl Subscriptions {
             // A cursor beyond the end is from another history, and would skip the whole backlog.
             for &(partition, offset) in offsets {
                 let handle = topic.partition(partition)?;
-                let next = self.router.run(handle, Locate { from: Start::Latest }).await?;
-                if offset > next {
-                    return Err(MessageError::OffsetOutOfRange { offset, next, partition });
-                }
+                let latest = self.router.run(handle, Locate { from: Start::Latest }).await?;
+                check_offset(&self.router, handle, offset, latest).await?;
             }
         }
         let mut positions = Vec::with_capacity(topic.partitions.len());

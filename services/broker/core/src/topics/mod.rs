@@ -11,6 +11,7 @@ pub mod publish;
 pub(crate) mod purge;
 pub mod read;
 pub mod stats;
+pub(crate) mod transactions;
 pub mod wildcard;
 
 use std::sync::Arc;

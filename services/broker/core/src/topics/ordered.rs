@@ -68,7 +68,7 @@ impl Topics {
     }
 
     /// Returns `None` if the partition has no initial gap, or if the gap is already confirmed.
-    fn confirm_initial_gap<'a>(
+    pub(super) fn confirm_initial_gap<'a>(
         &'a self,
         partition: &'a Arc<PartitionHandle>,
     ) -> Option<BoxFuture<'a, Result<(), MessageError>>> {

@@ -10,7 +10,7 @@ use messaging::frame::{self, RecordSize, Records};
 use messaging::ids::{Offset, stable_hash};
 use messaging::partition::keyed::MAX_KEYS;
 use messaging::partition::{
-    Key, KeyedRecord, PartitionCommand, PartitionReply, Producer, Published,
+    Fenced, Key, KeyedRecord, PartitionCommand, PartitionReply, Producer, Published,
 };
 use sha2::{Digest as _, Sha256};
 use telemetry::trace::TraceContext;
@@ -369,6 +369,9 @@ pub(super) fn published(
             Ok(PartitionReceipt { appended: appended(result), repeated: Some(highest) })
         }
         PartitionReply::OtherMessages => Err(MessageError::IdempotencyMismatch),
+        PartitionReply::Fenced(Fenced::TRANSACTION_STATE) => {
+            Err(MessageError::TransactionState { partition })
+        }
         PartitionReply::Fenced(fenced) => Err(MessageError::Fenced { partition, fenced }),
         PartitionReply::TooManyKeys => Err(MessageError::TooManyKeys { partition, max: MAX_KEYS }),
         _ => Err(LogError::UnexpectedReply.into()),

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::Topics;
 use super::outage::{self, Grace};
+use super::stats::PartitionStatsQuery;
 use crate::delivery::long_poll::{
     self, MessageSource, POLL_TIMEOUT_MS, PollResult, RETRY_DELAY, WaitLimit,
 };
@@ -146,10 +147,11 @@ impl Topics {
         let now = Start::Time(self.node.skew().to_wall(self.node.now_ms()));
         let located = self.router.run_unless_down(handle, Locate { from }, Grace::Failover).await;
         match (located, start) {
-            (Ok(next), Start::Offset(offset)) if offset > next => {
-                Err(MessageError::OffsetOutOfRange { offset, next, partition })
+            (Ok(latest), Start::Offset(offset)) => {
+                check_offset(&self.router, handle, offset, latest).await?;
+                Ok(resolved(offset))
             }
-            (Ok(_), Start::Offset(offset)) | (Ok(offset), _) => Ok(resolved(offset)),
+            (Ok(offset), _) => Ok(resolved(offset)),
             (Err(error), _) if mode == ReadMode::Live && error.is_retryable() => Ok(match start {
                 Start::Offset(offset) => Position { deferred: Some(start), ..resolved(offset) },
                 // The later end of the partition would skip the messages that arrive until then.
@@ -215,16 +217,33 @@ impl Topics {
             let Start::Offset(offset) = start else {
                 return self.router.run(handle, Locate { from: start }).await;
             };
-            let next = self.router.run(handle, Locate { from: Start::Latest }).await?;
-            if offset > next {
-                return Err(MessageError::OffsetOutOfRange { offset, next, partition });
-            }
+            let latest = self.router.run(handle, Locate { from: Start::Latest }).await?;
+            check_offset(&self.router, handle, offset, latest).await?;
             Ok(offset)
         })
     }
 }
 
-/// Resolves a start position to an offset, on any replica.
+/// Rejects an offset beyond the end of the log. An offset above `latest` is valid while an open
+/// transaction holds its message back.
+pub(crate) async fn check_offset(
+    router: &Arc<Router>,
+    partition: &Arc<PartitionHandle>,
+    offset: u64,
+    latest: u64,
+) -> Result<(), MessageError> {
+    if offset <= latest {
+        return Ok(());
+    }
+    let stats = Box::pin(router.run(partition, PartitionStatsQuery)).await?;
+    let next = stats.log_end.unwrap_or(stats.next);
+    if offset > next {
+        return Err(MessageError::OffsetOutOfRange { offset, next, partition: partition.number });
+    }
+    Ok(())
+}
+
+/// Resolves a start position to an offset, on any replica. `latest` is the last stable offset.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Locate {
     pub(crate) from: Start,
@@ -244,7 +263,7 @@ impl Op for Locate {
             Start::Time(time) => {
                 log::offset_at(&ctx.group, ctx.node().skew().to_service(time)).await?.0
             }
-            Start::Latest => ctx.group.query(|machine| machine.state.next()).await?.0,
+            Start::Latest => ctx.group.query(|machine| machine.state.stable_end()).await?.0,
         })
     }
 }

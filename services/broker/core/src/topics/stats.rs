@@ -16,13 +16,16 @@ use crate::storage::state_machine::PartitionMachine;
 pub struct PartitionStats {
     /// Offset of the oldest message.
     pub earliest: u64,
-    /// Offset of the next message.
+    /// The offset at which the next message appears: the last stable offset.
     pub next: u64,
     pub messages: u64,
     pub bytes: u64,
-    /// Must stay last: 0.2.0 does not have it.
+    /// 0.2.0 ends its reply before this field.
     #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
     pub pinned_bytes: Option<u64>,
+    /// The end of the log, which is above `next` while an open transaction holds messages back.
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
+    pub log_end: Option<u64>,
 }
 
 impl Topics {
@@ -62,10 +65,11 @@ impl Op for PartitionStatsQuery {
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<PartitionStats, MessageError> {
         let query = |machine: &PartitionMachine| PartitionStats {
             earliest: machine.state.earliest().0,
-            next: machine.state.next().0,
+            next: machine.state.stable_end().0,
             messages: machine.state.messages(),
             bytes: machine.state.bytes(),
             pinned_bytes: Some(MessageStore::Partition(&machine.state).pinned_bytes()),
+            log_end: Some(machine.state.log_end().0),
         };
         Ok(ctx.group.query(query).await?)
     }

@@ -4,6 +4,7 @@ mod api_versions;
 mod cluster;
 mod configs;
 mod delete_records;
+mod describe_producers;
 mod fetch;
 mod group_offsets;
 mod groups;
@@ -55,6 +56,7 @@ impl Client {
         Ok(match request {
             Request::Metadata(request) => self.metadata(request, version).await?.into(),
             Request::InitProducerId(request) => self.init_producer_id(&request).into(),
+            Request::DescribeProducers(request) => self.describe_producers(request).await.into(),
             Request::ListOffsets(request) => self.list_offsets(request).await.into(),
 
             Request::FindCoordinator(request) => self.find_coordinator(request).await.into(),

@@ -108,6 +108,7 @@ impl From<MessageError> for Fault {
             MessageError::QueueFull { rejection: SendRejection::Priority { .. }, .. }
             | MessageError::Priority(_)
             | MessageError::Fenced { .. }
+            | MessageError::TransactionState { .. }
             | MessageError::SeveralPartitions
             | MessageError::NoKey(_)
             | MessageError::TooManyKeys { .. }

@@ -63,15 +63,12 @@ impl Locations {
             let page = page.map(|(offset, location)| (offset.0, *location));
             return Page { from, locations: Self::Single(page.collect()) };
         }
-        let Some(Offset(first)) = machine.state.first_visible(Offset(from)) else {
-            return Page { from, locations: Self::Spans(Vec::new()) };
-        };
-        let spans = machine.state.spans().from(Offset(first), PAGE_SPANS);
-        // Counts messages instead of offsets, because retention and restores leave gaps.
+        let spans = machine.state.visible_spans(Offset(from)).take(PAGE_SPANS);
+        // Counts messages instead of offsets, because compaction, transactions and restores leave gaps.
         let mut count = 0;
-        let page = spans.into_iter().take_while(|span| {
+        let page = spans.take_while(|span| {
             let is_needed = count < max as u64;
-            count += machine.state.spans().count(span.first.0.max(first)..span.end());
+            count += machine.state.spans().count(span.first.0.max(from)..span.end());
             is_needed && fits(span.bytes)
         });
         Page { from, locations: Self::Spans(page.collect()) }
@@ -91,9 +88,9 @@ impl Locations {
             let within = within.take_while(|(offset, _)| offset.0 < range.end);
             return Self::Single(within.map(|(offset, location)| (offset.0, *location)).collect());
         }
-        let mut spans = machine.state.spans().from(Offset(range.start), RANGE_SPANS);
-        spans.retain(|span| span.first.0 < range.end);
-        Self::Spans(spans)
+        // An aborted transaction can fill more spans than the limit, so those must not count.
+        let spans = machine.state.visible_spans(Offset(range.start)).take(RANGE_SPANS);
+        Self::Spans(spans.take_while(|span| span.first.0 < range.end).collect())
     }
 
     /// Locates the messages at ascending `offsets`. Spans also include their neighbours.

@@ -16,7 +16,7 @@ use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::node::Node;
 use crate::storage::log::record_bytes;
-use crate::topics::read::{Locate, ReadMessage, ReadPage, Reader};
+use crate::topics::read::{Locate, ReadMessage, ReadPage, Reader, check_offset};
 use crate::topics::stats::PartitionStatsQuery;
 
 /// Maximum number of messages in a page that a lagging subscriber reads from the log.
@@ -206,12 +206,10 @@ impl PartitionSubscriber {
     async fn resolve(&self, start: Start) -> Result<u64, MessageError> {
         let locate =
             |from| self.fanout.router.run_until_available(&self.partition, Locate { from });
-        let Start::Offset(offset) = start else { return locate(start).await };
-        let next = locate(Start::Latest).await?;
-        let partition = self.partition.number;
-        if offset > next {
-            return Err(MessageError::OffsetOutOfRange { offset, next, partition });
-        }
+        let latest = locate(Start::Latest).await?;
+        // The time may stand for `latest`, which includes the transactions that are still open.
+        let Start::Offset(offset) = start else { return Ok(locate(start).await?.min(latest)) };
+        check_offset(&self.fanout.router, &self.partition, offset, latest).await?;
         Ok(offset)
     }
 
