@@ -9,8 +9,12 @@ use utoipa::ToSchema;
 pub struct ConsumerGroup {
     /// The `group.id`.
     pub name: String,
-    /// `Stable`, `PreparingRebalance`, `CompletingRebalance` or `Empty`.
+    /// `Stable` or `Empty`. During a rebalance, `PreparingRebalance` or `CompletingRebalance` in the
+    /// classic protocol, and `Assigning` or `Reconciling` in the consumer protocol.
     pub state: String,
+    /// The `group.protocol`: `classic`, or `consumer` if the broker assigns the partitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<String>,
     /// The assignment strategy, such as `range`. Empty while the group has no members.
     pub strategy: String,
     /// Messages after the committed offsets, summed over the partitions that are up.
@@ -25,7 +29,7 @@ pub struct ConsumerGroup {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct GroupMember {
-    /// The ID that the broker has assigned.
+    /// The member ID.
     pub id: String,
     /// The `group.instance.id` of a static member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
