@@ -48,6 +48,10 @@ pub enum Mutant {
     AnyProtocolAdmitted,
     /// The offsets of a group that has members expire.
     ExpiresActiveGroup,
+    /// A member gets a partition before its previous owner has confirmed that it gave it up.
+    AssignsUnreleasedPartition,
+    /// A member's new partitions are not stored, so the next coordinator assigns them again.
+    AssignmentNotStored,
 }
 
 ::mutants::switch!(Mutant);

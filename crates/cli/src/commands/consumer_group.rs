@@ -45,6 +45,7 @@ pub(crate) async fn run(session: &Session, command: ConsumerGroupCommand) -> any
                 .column("STATE", |group| &group.state)
                 .column("MEMBERS", |group| group.members.len())
                 .column("LAG", |group| group.lag)
+                .column("PROTOCOL", |group| group.protocol.as_deref().unwrap_or("classic"))
                 .print();
             Ok(())
         }

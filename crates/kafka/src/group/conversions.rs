@@ -2,7 +2,13 @@
 //!
 //! The functions for requests ignore `group_id`, which selects the coordinator.
 
-use super::{Description, GroupReply, GroupRequest, Join, Joined, MemberRef, Outcome};
+pub use super::consumer::conversions::{
+    consumer_heartbeat_request, consumer_heartbeat_response, described_consumer_group,
+};
+use super::{
+    Description, ExpectedProtocol, GroupReply, GroupRequest, Join, JoinFeatures, Joined, MemberRef,
+    Outcome,
+};
 use crate::protocol::apis::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
 use crate::protocol::apis::describe_groups::{DescribedGroup, DescribedGroupMember};
 use crate::protocol::apis::heartbeat::{HeartbeatRequest, HeartbeatResponse};
@@ -11,6 +17,7 @@ use crate::protocol::apis::join_group::{
 };
 use crate::protocol::apis::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberResponse};
 use crate::protocol::apis::offset_commit::OffsetCommitRequest;
+use crate::protocol::apis::offset_fetch::OffsetFetchRequestGroup;
 use crate::protocol::apis::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use crate::protocol::{RequestHeader, ResponseCode};
 use crate::{Error, ErrorCode};
@@ -19,6 +26,8 @@ use crate::{Error, ErrorCode};
 const JOIN_WITH_REBALANCE_TIMEOUT: i16 = 1;
 /// The first version of `JoinGroup` whose clients retry after MEMBER_ID_REQUIRED (KIP-394).
 const JOIN_WITH_REQUIRED_ID: i16 = 4;
+/// The first version of `JoinGroup` whose leader can skip the assignment (KIP-814).
+const JOIN_WITH_SKIP_ASSIGNMENT: i16 = 9;
 /// The first version of `LeaveGroup` with an array of members.
 const LEAVE_WITH_MEMBERS: i16 = 3;
 
@@ -38,6 +47,24 @@ pub fn join_request(
     header: &RequestHeader,
     client_host: String,
 ) -> GroupRequest {
+    GroupRequest::Join(join(request, header, client_host))
+}
+
+/// Like [`join_request`], for all versions. If the coordinator assigns the partitions, the member gets
+/// only topics that have one of the `topic_prefixes`, if any.
+#[must_use]
+pub fn join_request_with_features(
+    request: JoinGroupRequest,
+    header: &RequestHeader,
+    client_host: String,
+    topic_prefixes: Vec<String>,
+) -> GroupRequest {
+    let can_skip_assignment = header.request_api_version >= JOIN_WITH_SKIP_ASSIGNMENT;
+    let features = JoinFeatures { can_skip_assignment, topic_prefixes };
+    GroupRequest::JoinWith(join(request, header, client_host), features)
+}
+
+fn join(request: JoinGroupRequest, header: &RequestHeader, client_host: String) -> Box<Join> {
     let version = header.request_api_version;
     let rebalance_timeout_ms = if version >= JOIN_WITH_REBALANCE_TIMEOUT {
         request.rebalance_timeout_ms
@@ -45,7 +72,7 @@ pub fn join_request(
         request.session_timeout_ms
     };
     let protocols = request.protocols.into_iter();
-    GroupRequest::Join(Box::new(Join {
+    Box::new(Join {
         member_id: request.member_id,
         instance_id: non_empty(request.group_instance_id),
         client_id: header.client_id.clone().unwrap_or_default(),
@@ -55,7 +82,7 @@ pub fn join_request(
         protocol_type: request.protocol_type,
         protocols: protocols.map(|protocol| (protocol.name, protocol.metadata)).collect(),
         can_repeat_with_id: version >= JOIN_WITH_REQUIRED_ID,
-    }))
+    })
 }
 
 #[must_use]
@@ -63,7 +90,13 @@ pub fn sync_request(request: SyncGroupRequest) -> GroupRequest {
     let sender = member(request.generation_id, request.member_id, request.group_instance_id);
     let assignments = request.assignments.into_iter();
     let assignments = assignments.map(|assigned| (assigned.member_id, assigned.assignment));
-    GroupRequest::Sync(sender, assignments.collect())
+    let expected =
+        ExpectedProtocol { protocol_type: request.protocol_type, name: request.protocol_name };
+    if expected == ExpectedProtocol::default() {
+        GroupRequest::Sync(sender, assignments.collect())
+    } else {
+        GroupRequest::SyncWith(sender, assignments.collect(), expected)
+    }
 }
 
 #[must_use]
@@ -90,6 +123,13 @@ pub fn committing_member(request: &OffsetCommitRequest) -> MemberRef {
     member(generation, request.member_id.clone(), request.group_instance_id.clone())
 }
 
+/// Returns the member that fetches its offsets, or `None` if the client names none.
+#[must_use]
+pub fn fetching_member(request: &OffsetFetchRequestGroup) -> Option<MemberRef> {
+    let id = request.member_id.clone().unwrap_or_default();
+    Some(member(request.member_epoch, id, None)).filter(|sender| !sender.is_anonymous())
+}
+
 fn response_code(error: Option<ErrorCode>) -> ResponseCode {
     error.map_or(ResponseCode::NONE, ResponseCode::from)
 }
@@ -98,6 +138,7 @@ fn response_code(error: Option<ErrorCode>) -> ResponseCode {
 pub fn join_response(outcome: Outcome) -> JoinGroupResponse {
     match outcome {
         Ok(GroupReply::Joined(joined)) => joined_response(joined),
+        Ok(GroupReply::ResumedAsLeader(joined)) => joined_response(joined).skip_assignment(true),
         Ok(GroupReply::MemberIdRequired(member_id)) => JoinGroupResponse::default()
             .error_code(ErrorCode::MemberIdRequired.into())
             .member_id(member_id),
@@ -178,7 +219,7 @@ pub fn described_group(group_id: String, result: Result<Description, Error>) -> 
         .members(members.collect())
 }
 
-/// Rejects the group protocol of KIP-848, which the coordinator does not implement.
+/// Rejects the group protocol of KIP-848, for a server that serves only the classic one.
 #[must_use]
 pub fn consumer_protocol_rejection() -> ConsumerGroupHeartbeatResponse {
     ConsumerGroupHeartbeatResponse::default()

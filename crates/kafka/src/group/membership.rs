@@ -1,4 +1,4 @@
-//! The members of one group, and their rebalances.
+//! The members of one classic group, and their rebalances.
 //!
 //! ```text
 //! Stable ──a member joins, leaves or expires──▶ Joining ──all have joined──▶ Syncing ─▶ Stable
@@ -7,26 +7,29 @@
 //! Only a stable generation is stored. After a failover in a rebalance, the members of the previous
 //! generation join again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::embedded::{CONSUMER_PROTOCOL_TYPE, EmbeddedSubscription};
+use super::stored::{self, Key, Record};
 use super::types::{
-    Description, GroupReply, Join, Joined, MemberDescription, MemberRef, Outcome, State,
+    Description, ExpectedProtocol, GroupReply, Join, JoinFeatures, Joined, MemberDescription,
+    MemberRef, Outcome, State,
 };
 use super::{MAX_NAME_BYTES, Ticket};
 use crate::ErrorCode;
 use crate::mutants::{self, Mutant};
 
-const MAX_MEMBERS: usize = 1_000;
+pub(super) const MAX_MEMBERS: usize = 1_000;
 /// Maximum size of the subscriptions of a group, and of its assignments.
 const MAX_METADATA_BYTES: usize = 4 << 20;
 const MAX_PROTOCOLS: usize = 32;
 const MIN_SESSION_TIMEOUT_MS: i32 = 1_000;
 const MAX_SESSION_TIMEOUT_MS: i32 = 1_800_000;
 /// The memory of a member besides its names and metadata.
-const MEMBER_BYTES: usize = 512;
+pub(super) const MEMBER_BYTES: usize = 512;
 
 /// The time, and the effects of one step of a group.
 #[derive(Debug, Default)]
@@ -35,7 +38,19 @@ pub(super) struct Step {
     pub(super) replies: Vec<(Ticket, Outcome)>,
     /// The replies that must wait until the group's current generation is durable.
     pub(super) durable_replies: Vec<(Ticket, Outcome)>,
+    /// The current generation of a classic group must be stored.
     pub(super) must_store: bool,
+    /// Further records, which are stored atomically with it.
+    pub(super) records: Vec<Record>,
+}
+
+/// A member of a group that changes its type.
+#[derive(Clone, Debug)]
+pub(super) struct ClassicMember {
+    pub(super) id: String,
+    pub(super) join: Join,
+    pub(super) assignment: Bytes,
+    pub(super) last_contact_ms: u64,
 }
 
 /// The coordinator's contribution to a join.
@@ -44,6 +59,7 @@ pub(super) struct JoinOptions {
     pub(super) new_member_id: String,
     /// The time for which the first member of an empty group waits for others.
     pub(super) initial_delay_ms: u64,
+    pub(super) features: JoinFeatures,
 }
 
 /// The relation of a joining client to the members of the current generation.
@@ -73,9 +89,9 @@ enum Phase {
 /// Its encoding is part of the stored format.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Membership {
-    generation: i32,
+    pub(super) generation: i32,
     pub(super) protocol_type: String,
-    protocol: String,
+    pub(super) protocol: String,
     leader: String,
     members: BTreeMap<String, Member>,
     /// The time at which the last member left.
@@ -100,17 +116,46 @@ struct Member {
 }
 
 impl Join {
-    fn size(&self) -> usize {
+    /// Checks the fields that do not depend on the group.
+    pub(super) fn validate(&self) -> Result<(), ErrorCode> {
+        if !(MIN_SESSION_TIMEOUT_MS..=MAX_SESSION_TIMEOUT_MS).contains(&self.session_timeout_ms) {
+            return Err(ErrorCode::InvalidSessionTimeout);
+        }
+        if self.instance_id.as_ref().is_some_and(|id| id.len() > MAX_NAME_BYTES) {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        if self.protocol_type.is_empty() || self.protocols.len() > MAX_PROTOCOLS {
+            return Err(ErrorCode::InconsistentGroupProtocol);
+        }
+        Ok(())
+    }
+
+    /// Returns true if the client first learns its ID, and then joins with that (KIP-394). Otherwise
+    /// each retry of a join whose reply was lost would leave another member behind.
+    pub(super) const fn needs_offered_id(&self) -> bool {
+        self.member_id.is_empty() && self.instance_id.is_none() && self.can_repeat_with_id
+    }
+
+    /// Returns `None` if the member is not a consumer.
+    pub(super) fn subscription(&self) -> Option<EmbeddedSubscription> {
+        let (_, metadata) = self.protocols.first()?;
+        if self.protocol_type != CONSUMER_PROTOCOL_TYPE {
+            return None;
+        }
+        EmbeddedSubscription::decode(metadata)
+    }
+
+    pub(super) fn size(&self) -> usize {
         let names = [&self.client_id, &self.client_host, &self.protocol_type].map(String::len);
         let protocols = self.protocols.iter().map(|(name, metadata)| name.len() + metadata.len());
         MEMBER_BYTES + names.into_iter().chain(protocols).sum::<usize>()
     }
 
-    fn metadata(&self, protocol: &str) -> Option<&Bytes> {
+    pub(super) fn metadata(&self, protocol: &str) -> Option<&Bytes> {
         self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, metadata)| metadata)
     }
 
-    fn session_timeout_ms(&self) -> u64 {
+    pub(super) fn session_timeout_ms(&self) -> u64 {
         self.session_timeout_ms.unsigned_abs().into()
     }
 }
@@ -149,13 +194,83 @@ impl Membership {
     }
 
     /// Gives the members of a loaded group a full session.
-    pub(super) fn restart_sessions(&mut self, now_ms: u64) {
+    pub(super) fn resume(&mut self, step: &mut Step) {
         if mutants::is(Mutant::SessionsNotRestarted) {
             return;
         }
         for member in self.members.values_mut() {
-            member.last_contact_ms = now_ms;
+            member.last_contact_ms = step.now_ms;
         }
+        // Only a group that has just left the consumer protocol is stored without a leader.
+        if self.has_members() && self.leader.is_empty() {
+            self.start_rebalance(0, step);
+        }
+    }
+
+    /// Returns the reply that makes a client repeat its join with `member_id`.
+    pub(super) fn offer_id(
+        &mut self,
+        member_id: String,
+        join: &Join,
+        now_ms: u64,
+    ) -> Result<GroupReply, ErrorCode> {
+        if self.offered_ids.len() >= MAX_MEMBERS {
+            return Err(ErrorCode::GroupMaxSizeReached);
+        }
+        self.offered_ids.insert(member_id.clone(), now_ms + join.session_timeout_ms());
+        Ok(GroupReply::MemberIdRequired(member_id))
+    }
+
+    /// Returns true if the ID was offered to a client, which now uses it.
+    pub(super) fn take_offered_id(&mut self, member_id: &str) -> bool {
+        self.offered_ids.remove(member_id).is_some()
+    }
+
+    pub(super) fn export_members(&self) -> Vec<ClassicMember> {
+        let members = self.members.iter().map(|(id, member)| ClassicMember {
+            id: id.clone(),
+            join: member.join.clone(),
+            assignment: member.assignment.clone(),
+            last_contact_ms: member.last_contact_ms,
+        });
+        members.collect()
+    }
+
+    /// Forgets the members and the generation, and makes the waiting members join again.
+    pub(super) fn clear(&mut self, step: &mut Step) {
+        for member in self.members.values_mut() {
+            member.interrupt(ErrorCode::RebalanceInProgress, step);
+        }
+        *self = Self { offered_ids: std::mem::take(&mut self.offered_ids), ..Self::default() };
+    }
+
+    /// Takes over the members of a group that leaves the consumer protocol. Their rebalance elects a
+    /// leader, whose assignor then applies.
+    pub(super) fn import_members(
+        &mut self,
+        generation: i32,
+        members: Vec<ClassicMember>,
+        step: &mut Step,
+    ) {
+        self.clear(step);
+        for ClassicMember { id, join, assignment, last_contact_ms } in members {
+            self.members.insert(id, Member { join, assignment, last_contact_ms, waiting: None });
+        }
+        self.generation = generation;
+        CONSUMER_PROTOCOL_TYPE.clone_into(&mut self.protocol_type);
+        self.protocol = self.select_protocol();
+        // The rest of the step can start a generation, which must not be stored before its sync.
+        step.records.push((Key::Generation, stored::encode(self)));
+        self.start_rebalance(0, step);
+    }
+
+    /// Returns the topics of the members, or `None` if a subscription has an unknown format.
+    pub(super) fn subscribed_topics(&self) -> Option<BTreeSet<String>> {
+        let mut topics = BTreeSet::new();
+        for member in self.members.values() {
+            topics.extend(member.join.subscription()?.topics);
+        }
+        Some(topics)
     }
 
     /// Handles a join. The reply waits for the next generation, unless the current one can continue.
@@ -167,16 +282,13 @@ impl Membership {
         step: &mut Step,
     ) -> Result<(), ErrorCode> {
         let previous_id = self.admit(&join)?;
-        let has_id = !join.member_id.is_empty();
-        if !has_id && join.instance_id.is_none() && join.can_repeat_with_id {
-            // The client first learns its ID, and joins with that (KIP-394). Otherwise each retry of
-            // a join whose reply was lost would leave another member behind.
-            let expiry_ms = step.now_ms + join.session_timeout_ms();
-            self.offered_ids.insert(options.new_member_id.clone(), expiry_ms);
-            step.replies.push((ticket, Ok(GroupReply::MemberIdRequired(options.new_member_id))));
+        if join.needs_offered_id() {
+            let reply = self.offer_id(options.new_member_id, &join, step.now_ms)?;
+            step.replies.push((ticket, Ok(reply)));
             return Ok(());
         }
 
+        let has_id = !join.member_id.is_empty();
         // The ID is the member's key, so the stored join does not repeat it.
         let member_id =
             if has_id { std::mem::take(&mut join.member_id) } else { options.new_member_id };
@@ -184,10 +296,18 @@ impl Membership {
         let delay_ms = if self.has_members() { 0 } else { options.initial_delay_ms };
         let arrival = self.put_member(&member_id, previous_id.as_deref(), join, step);
 
+        let was_leader = previous_id.as_ref() == Some(&self.leader);
         if self.can_keep_generation(&member_id, arrival) {
-            // This reply precedes the change of the leader below. A static member that replaces the
-            // leader thus sees the old ID as the leader's, and computes no assignment.
-            let reply = GroupReply::Joined(self.joined(&member_id));
+            let replaces_leader = was_leader && arrival == Arrival::Replacement;
+            let reply = if replaces_leader && options.features.can_skip_assignment {
+                // Only a client that knows that it leads watches the topics for new partitions.
+                self.leader.clone_from(&member_id);
+                GroupReply::ResumedAsLeader(self.joined(&member_id))
+            } else {
+                // This reply precedes the change of the leader below. An older client that replaces
+                // the leader thus sees the old ID as the leader's, and computes no assignment.
+                GroupReply::Joined(self.joined(&member_id))
+            };
             step.durable_replies.push((ticket, Ok(reply)));
             // After a failover, the predecessor must stay fenced.
             if arrival == Arrival::Replacement && !mutants::is(Mutant::ReplacementNotStored) {
@@ -200,7 +320,7 @@ impl Membership {
                 member.waiting = Some(ticket);
             }
         }
-        if previous_id.as_ref() == Some(&self.leader) {
+        if was_leader {
             self.leader = member_id;
         }
         Ok(())
@@ -254,12 +374,7 @@ impl Membership {
 
     /// Validates a join. Returns the ID under which the client is a member already.
     fn admit(&self, join: &Join) -> Result<Option<String>, ErrorCode> {
-        if !(MIN_SESSION_TIMEOUT_MS..=MAX_SESSION_TIMEOUT_MS).contains(&join.session_timeout_ms) {
-            return Err(ErrorCode::InvalidSessionTimeout);
-        }
-        if join.instance_id.as_ref().is_some_and(|id| id.len() > MAX_NAME_BYTES) {
-            return Err(ErrorCode::InvalidRequest);
-        }
+        join.validate()?;
         let previous_id = match join.member_id.as_str() {
             "" => self.static_member(join.instance_id.as_ref()).cloned(),
             id if self.offered_ids.contains_key(id) && join.instance_id.is_none() => None,
@@ -276,16 +391,11 @@ impl Membership {
             |(name, _): &(String, Bytes)| others().all(|other| other.metadata(name).is_some());
         let shares_protocol =
             join.protocols.iter().any(is_shared) || mutants::is(Mutant::AnyProtocolAdmitted);
-        if join.protocol_type.is_empty()
-            || join.protocols.len() > MAX_PROTOCOLS
-            || !shares_protocol
-            || others().any(|other| other.protocol_type != join.protocol_type)
-        {
+        if !shares_protocol || others().any(|other| other.protocol_type != join.protocol_type) {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
-        let offered = if join.member_id.is_empty() { self.offered_ids.len() } else { 0 };
         let size = others().chain([join]).map(Join::size).sum::<usize>();
-        if others().count().max(offered) >= MAX_MEMBERS || size > MAX_METADATA_BYTES {
+        if others().count() >= MAX_MEMBERS || size > MAX_METADATA_BYTES {
             return Err(ErrorCode::GroupMaxSizeReached);
         }
         Ok(previous_id)
@@ -349,15 +459,29 @@ impl Membership {
         }
     }
 
+    /// As in Kafka, a producer may commit in every phase, and need not name a member (KIP-447).
+    pub(super) fn check_transactional_commit(
+        &mut self,
+        sender: &MemberRef,
+        now_ms: u64,
+    ) -> Result<(), ErrorCode> {
+        if sender.is_anonymous() || (sender.generation < 0 && !self.has_members()) {
+            return Ok(());
+        }
+        self.contact(sender, now_ms).map(drop)
+    }
+
     /// Handles a sync. All members wait for the leader's, which has their assignments.
     pub(super) fn sync(
         &mut self,
         ticket: Ticket,
         sender: &MemberRef,
         assignments: Vec<(String, Bytes)>,
+        expected: &ExpectedProtocol,
         step: &mut Step,
     ) -> Result<(), ErrorCode> {
         self.heartbeat(sender, step.now_ms)?;
+        expected.check(&self.protocol_type, &self.protocol)?;
         let size: usize = assignments.iter().map(|(_, assignment)| assignment.len()).sum();
         if size > MAX_METADATA_BYTES {
             return Err(ErrorCode::GroupMaxSizeReached);
@@ -535,13 +659,17 @@ impl Membership {
         }
     }
 
-    pub(super) fn describe(&self) -> Description {
-        let state = match self.phase {
+    pub(super) fn state(&self) -> State {
+        match self.phase {
             Phase::Stable if self.has_members() => State::Stable,
             Phase::Stable => State::Empty,
             Phase::Joining { .. } => State::PreparingRebalance,
             Phase::Syncing { .. } => State::CompletingRebalance,
-        };
+        }
+    }
+
+    pub(super) fn describe(&self) -> Description {
+        let state = self.state();
         let members =
             self.members.iter().map(|(id, Member { join, assignment, .. })| MemberDescription {
                 id: id.clone(),

@@ -1,102 +1,8 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use super::fixture::{Fixture, REBALANCE_MS, SESSION_MS, commit, join};
 use super::*;
-
-const SESSION_MS: u64 = 10_000;
-const REBALANCE_MS: u64 = 30_000;
-
-/// A coordinator of the group `g`, with its log.
-#[derive(Default)]
-struct Fixture {
-    coordinator: Coordinator,
-    log: Vec<StoredRecord>,
-    replies: BTreeMap<Ticket, Outcome>,
-    tickets: Ticket,
-    now_ms: u64,
-}
-
-impl Fixture {
-    fn start(&mut self, request: GroupRequest) -> Ticket {
-        self.tickets += 1;
-        self.coordinator.handle(self.tickets, "g", request, self.now_ms);
-        self.tickets
-    }
-
-    fn flush(&mut self) {
-        for write in self.coordinator.take_writes() {
-            self.log.extend_from_slice(write.records());
-            self.coordinator.complete(write, self.now_ms);
-        }
-        for (ticket, outcome) in self.coordinator.take_replies() {
-            assert_eq!(self.replies.insert(ticket, outcome), None, "a second reply");
-        }
-    }
-
-    fn reply(&mut self, ticket: Ticket) -> Option<Outcome> {
-        self.flush();
-        self.replies.get(&ticket).cloned()
-    }
-
-    fn call(&mut self, request: GroupRequest) -> Outcome {
-        let ticket = self.start(request);
-        self.reply(ticket).unwrap()
-    }
-
-    fn advance(&mut self, ms: u64) {
-        self.now_ms += ms;
-        self.coordinator.tick(self.now_ms);
-        self.flush();
-    }
-
-    fn fail_over(&mut self) {
-        self.coordinator = Coordinator::new(self.tickets, 0);
-        for (key, value) in &self.log {
-            self.coordinator.load(key, value, self.now_ms).unwrap();
-        }
-    }
-
-    fn member(&mut self, join: Ticket) -> MemberRef {
-        let Some(Ok(GroupReply::Joined(joined))) = self.reply(join) else { panic!("not joined") };
-        MemberRef { generation: joined.generation, id: joined.member_id, instance_id: None }
-    }
-
-    /// Makes a member the only one of the group, with the assignment `all`.
-    fn sole_member(&mut self, instance_id: Option<&str>) -> MemberRef {
-        let ticket = self.start(join("", instance_id));
-        let member = MemberRef { instance_id: instance_id.map(Into::into), ..self.member(ticket) };
-        let sync = GroupRequest::Sync(member.clone(), vec![(member.id.clone(), "all".into())]);
-        assert_eq!(self.call(sync), assigned("all"));
-        member
-    }
-
-    fn offsets(&mut self) -> Vec<i64> {
-        let Ok(GroupReply::Offsets(offsets)) = self.call(GroupRequest::Offsets) else { panic!() };
-        offsets.iter().map(|(_, committed)| committed.offset).collect()
-    }
-
-    fn state(&mut self) -> State {
-        let Ok(GroupReply::Described(group)) = self.call(GroupRequest::Describe) else { panic!() };
-        group.state
-    }
-}
-
-fn join(member_id: &str, instance_id: Option<&str>) -> GroupRequest {
-    GroupRequest::Join(Box::new(Join {
-        member_id: member_id.into(),
-        instance_id: instance_id.map(Into::into),
-        session_timeout_ms: SESSION_MS.try_into().unwrap(),
-        rebalance_timeout_ms: REBALANCE_MS.try_into().unwrap(),
-        protocol_type: "consumer".into(),
-        protocols: vec![("range".into(), "topics".into())],
-        ..Join::default()
-    }))
-}
-
-fn commit(member: &MemberRef, offset: i64) -> GroupRequest {
-    let committed = Committed { offset, ..Committed::default() };
-    GroupRequest::Commit(member.clone(), vec![(("t".into(), 0), committed)])
-}
 
 fn heartbeat(member: &MemberRef) -> GroupRequest {
     GroupRequest::Heartbeat(member.clone())
@@ -318,5 +224,7 @@ mod mutants {
             by fails(member_without_shared_protocol_is_rejected);
         expires_active_group: ExpiresActiveGroup
             by fails(expiry_spares_group_with_members_but_not_its_deleted_topics);
+        assigns_unreleased_partition: AssignsUnreleasedPartition by consumer::model::find_violation();
+        assignment_not_stored: AssignmentNotStored by consumer::model::find_violation();
     }
 }

@@ -37,6 +37,12 @@ impl Client {
         self.caller.may(Role::Read, group).or_else(|_| self.may_use_group(group))
     }
 
+    /// The prefixes of a token also apply to transactional IDs.
+    pub(crate) fn may_use_transactional_id(&self, id: &str) -> Result<(), Error> {
+        let allowed = self.caller.may(Role::Write, id);
+        allowed.map_err(denied(ErrorCode::TransactionalIdAuthorizationFailed))
+    }
+
     /// Writes an administrative change to the audit log, as the middleware does for HTTP.
     pub(crate) fn audit<T>(&self, action: &str, name: &str, result: &Result<T, Error>) {
         if let Some(principal) = self.caller.name() {

@@ -29,6 +29,10 @@ pub struct KafkaSettings {
     pub initial_rebalance_delay_ms: u32,
     /// The time after which a group without members and commits is deleted.
     pub offsets_retention_seconds: u32,
+    /// The time without a heartbeat after which a member of the consumer protocol is removed.
+    pub consumer_session_timeout_ms: u32,
+    /// The interval at which such a member sends heartbeats, and so learns of a new assignment.
+    pub consumer_heartbeat_interval_ms: u32,
 }
 
 impl Default for KafkaSettings {
@@ -42,6 +46,8 @@ impl Default for KafkaSettings {
             default_partitions: 1,
             initial_rebalance_delay_ms: groups.initial_rebalance_delay_ms,
             offsets_retention_seconds: groups.offsets_retention_seconds,
+            consumer_session_timeout_ms: groups.consumer_session_timeout_ms,
+            consumer_heartbeat_interval_ms: 5_000,
         }
     }
 }
@@ -62,6 +68,7 @@ impl KafkaSettings {
         ConsumerGroupSettings {
             initial_rebalance_delay_ms: self.initial_rebalance_delay_ms,
             offsets_retention_seconds: self.offsets_retention_seconds,
+            consumer_session_timeout_ms: self.consumer_session_timeout_ms,
         }
     }
 
@@ -72,6 +79,11 @@ impl KafkaSettings {
         }
         if self.offsets_retention_seconds == 0 {
             return Err("kafka.offsets_retention_seconds must be at least 1".to_owned());
+        }
+        if !(1..self.consumer_session_timeout_ms).contains(&self.consumer_heartbeat_interval_ms) {
+            return Err("kafka.consumer_heartbeat_interval_ms must be at least 1, and less than \
+                        kafka.consumer_session_timeout_ms"
+                .to_owned());
         }
         if self.listen.is_empty() && !self.advertise.trim().is_empty() {
             return Err("kafka.advertise needs an address in kafka.listen".to_owned());

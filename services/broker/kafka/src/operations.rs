@@ -36,7 +36,6 @@ impl Client {
             | granted(self.may(Role::Admin, topic), CREATE | DELETE | ALTER | ALTER_CONFIGS)
     }
 
-    #[allow(dead_code)]
     pub(crate) fn group_operations(&self, group: &str) -> i32 {
         granted(self.may_describe_group(group), DESCRIBE | DESCRIBE_CONFIGS)
             | granted(self.may_use_group(group), READ)

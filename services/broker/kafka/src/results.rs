@@ -45,8 +45,10 @@ impl<'a> ItemResult<'a> {
 
     fn error_code(&self) -> Option<ErrorCode> {
         match ErrorCode::from_number(self.code.number())? {
-            // These are steps of every rebalance.
-            ErrorCode::MemberIdRequired | ErrorCode::RebalanceInProgress => None,
+            // These are steps of a rebalance.
+            ErrorCode::MemberIdRequired
+            | ErrorCode::RebalanceInProgress
+            | ErrorCode::UnstableOffsetCommit => None,
             code => Some(code),
         }
     }
@@ -111,6 +113,7 @@ fn for_each_item<'a>(response: &'a Response, visit: Visit<'a, '_>) {
         }
         _ => {
             group_items(response, visit);
+            offset_items(response, visit);
             admin_items(response, visit);
             cluster_items(response, visit);
             replica_items(response, visit);
@@ -217,6 +220,9 @@ fn group_items<'a>(response: &'a Response, visit: Visit<'a, '_>) {
         Response::FindCoordinator(response) => {
             let message = response.error_message.as_deref();
             visit(ItemResult::new(response.error_code).with_message(message));
+            for item in &response.coordinators {
+                visit(ItemResult::new(item.error_code).with_message(item.error_message.as_deref()));
+            }
         }
         Response::ConsumerGroupHeartbeat(response) => {
             let message = response.error_message.as_deref();
@@ -232,6 +238,30 @@ fn group_items<'a>(response: &'a Response, visit: Visit<'a, '_>) {
                 visit(ItemResult::new(member.error_code));
             }
         }
+        Response::ConsumerGroupDescribe(response) => {
+            // An administrator's client tries this API first, also for a classic group.
+            for item in
+                response.groups.iter().filter(|item| item.error_code != ErrorCode::GroupIdNotFound)
+            {
+                visit(ItemResult::of_group(item.error_code, &item.group_id));
+            }
+        }
+        Response::DescribeGroups(response) => {
+            for item in &response.groups {
+                visit(ItemResult::of_group(item.error_code, &item.group_id));
+            }
+        }
+        Response::DeleteGroups(response) => {
+            for item in &response.results {
+                visit(ItemResult::of_group(item.error_code, &item.group_id));
+            }
+        }
+        _ => (),
+    }
+}
+
+fn offset_items<'a>(response: &'a Response, visit: Visit<'a, '_>) {
+    match response {
         Response::OffsetCommit(response) => {
             for topic in &response.topics {
                 for item in &topic.partitions {
@@ -248,15 +278,31 @@ fn group_items<'a>(response: &'a Response, visit: Visit<'a, '_>) {
                     visit(ItemResult::of_partition(item.error_code, &topic.name, index));
                 }
             }
-        }
-        Response::DescribeGroups(response) => {
-            for item in &response.groups {
-                visit(ItemResult::of_group(item.error_code, &item.group_id));
+            for group in &response.groups {
+                visit(ItemResult::of_group(group.error_code, &group.group_id));
+                for topic in &group.topics {
+                    for item in &topic.partitions {
+                        let index = item.partition_index;
+                        visit(ItemResult::of_partition(item.error_code, &topic.name, index));
+                    }
+                }
             }
         }
-        Response::DeleteGroups(response) => {
-            for item in &response.results {
-                visit(ItemResult::of_group(item.error_code, &item.group_id));
+        Response::TxnOffsetCommit(response) => {
+            for topic in &response.topics {
+                for item in &topic.partitions {
+                    let index = item.partition_index;
+                    visit(ItemResult::of_partition(item.error_code, &topic.name, index));
+                }
+            }
+        }
+        Response::OffsetDelete(response) => {
+            visit(ItemResult::new(response.error_code));
+            for topic in &response.topics {
+                for item in &topic.partitions {
+                    let index = item.partition_index;
+                    visit(ItemResult::of_partition(item.error_code, &topic.name, index));
+                }
             }
         }
         _ => (),

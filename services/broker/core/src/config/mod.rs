@@ -35,11 +35,17 @@ pub struct ConsumerGroupSettings {
     pub initial_rebalance_delay_ms: u32,
     /// The time after which a group without members and commits is deleted.
     pub offsets_retention_seconds: u32,
+    /// The time without a heartbeat after which a member of the consumer protocol is removed.
+    pub consumer_session_timeout_ms: u32,
 }
 
 impl Default for ConsumerGroupSettings {
     fn default() -> Self {
-        Self { initial_rebalance_delay_ms: 500, offsets_retention_seconds: 7 * 24 * 60 * 60 }
+        Self {
+            initial_rebalance_delay_ms: 500,
+            offsets_retention_seconds: 7 * 24 * 60 * 60,
+            consumer_session_timeout_ms: kafka::group::DEFAULT_CONSUMER_SESSION_TIMEOUT_MS,
+        }
     }
 }
 

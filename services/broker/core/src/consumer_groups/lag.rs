@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
-use kafka::group::{Committed, GroupReply, GroupRequest, Partition};
+use kafka::group::{Committed, Partition};
 use messaging::ids::Offset;
 use serde::{Deserialize, Serialize};
 use telemetry::metrics::{Overflow, Registry};
@@ -130,8 +130,7 @@ impl ConsumerGroups {
                 let sum = sample.lag.entry((group.clone(), topic.clone())).or_default();
                 *sum += lag.map_or(0, |lag| lag.messages);
             }
-            let reply = self.call(partition, &group, GroupRequest::Describe).await?;
-            if let Ok(GroupReply::Described(description)) = reply {
+            if let Ok((_, description)) = self.describe(partition, &group).await? {
                 sample.members.push((group, description.members.len()));
             }
         }

@@ -5,12 +5,18 @@
 
 pub(crate) mod lag;
 mod shard;
+mod topics;
+mod transactions;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
 use kafka::ErrorCode;
-use kafka::group::{Committed, GroupReply, GroupRequest, Outcome, Partition};
+use kafka::group::{
+    Committed, Description, FetchedOffsets, GroupReply, GroupRequest, GroupSummary, GroupType,
+    MemberRef, Offset, Outcome, Partition,
+};
 use messaging::catalog::Catalog;
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +25,12 @@ use crate::config::ConsumerGroupSettings;
 use crate::coordinator::{self, CoordinatorTopic};
 use crate::directory::{GROUPS_TOPIC, PartitionHandle};
 use crate::error::{AdminError, LogError, MessageError};
+use crate::node::require_version;
 use crate::route::served_by::ServedBy;
 use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
+
+/// The entry version of the brokers that know all requests and stored records of the coordinator.
+const CONSUMER_PROTOCOL_VERSION: u8 = 11;
 
 /// The running group coordinators of this broker.
 pub(crate) type Shards = coordinator::Shards<shard::GroupShard>;
@@ -31,6 +41,8 @@ pub struct ConsumerGroups {
     router: Arc<Router>,
     topic: CoordinatorTopic,
     pub(crate) shards: Arc<Shards>,
+    /// Set once every broker supports [`CONSUMER_PROTOCOL_VERSION`], which is final.
+    is_upgraded: Arc<AtomicBool>,
 }
 
 impl ConsumerGroups {
@@ -40,7 +52,8 @@ impl ConsumerGroups {
         settings: &ConsumerGroupSettings,
     ) -> Self {
         let topic = CoordinatorTopic::new(GROUPS_TOPIC, &router.node, catalog);
-        Self { router: router.clone(), topic, shards: Arc::new(Shards::new(*settings)) }
+        let shards = Arc::new(Shards::new(*settings));
+        Self { router: router.clone(), topic, shards, is_upgraded: Arc::default() }
     }
 
     /// Returns the partitions of the internal topic. There are none before the first group.
@@ -63,6 +76,9 @@ impl ConsumerGroups {
 
     /// Executes a request on the leader of the group's `partition`. An error other than an
     /// [`ErrorCode`] means that no coordinator has replied.
+    ///
+    /// While a broker runs an older release, the request is [reduced](GroupRequest::for_older_release)
+    /// to what that release knows, or fails with [`ErrorCode::UnsupportedVersion`].
     pub fn call<'a>(
         &'a self,
         partition: &'a Arc<PartitionHandle>,
@@ -70,9 +86,39 @@ impl ConsumerGroups {
         request: GroupRequest,
     ) -> BoxFuture<'a, Result<Outcome, MessageError>> {
         Box::pin(async move {
+            let Some(request) = self.compatible(request).await? else {
+                return Ok(Err(ErrorCode::UnsupportedVersion));
+            };
             let call = GroupCall { group: group.to_owned(), request };
             self.router.run_with(partition, call, self.shards.clone(), &mut ServedBy::None).await
         })
+    }
+
+    /// Returns true if this broker has learned that all brokers run the current release.
+    async fn is_upgraded(&self) -> Result<bool, MessageError> {
+        if self.is_upgraded.load(Ordering::Relaxed) {
+            return Ok(true);
+        }
+        let catalog = self.router.node.local_catalog().await?;
+        let is_upgraded = require_version(&catalog, CONSUMER_PROTOCOL_VERSION).is_ok();
+        self.is_upgraded.fetch_or(is_upgraded, Ordering::Relaxed);
+        Ok(is_upgraded)
+    }
+
+    /// Returns the request in a form that every broker can decode, if it has one.
+    async fn compatible(
+        &self,
+        request: GroupRequest,
+    ) -> Result<Option<GroupRequest>, MessageError> {
+        if self.is_upgraded().await? {
+            return Ok(Some(request));
+        }
+        if let Some(reduced) = request.clone().for_older_release() {
+            return Ok(Some(reduced));
+        }
+        // The rejection ends a client, so it must not rest on a catalog that lags.
+        self.router.node.current_directory().await?;
+        Ok(self.is_upgraded().await?.then_some(request))
     }
 
     /// Returns the name and the protocol type of each group of one partition.
@@ -86,20 +132,80 @@ impl ConsumerGroups {
         }
     }
 
-    /// Returns the committed offsets of a group, without those of deleted topics.
+    /// Like [`Self::list`], with the state and the type of each group.
+    pub fn summaries<'a>(
+        &'a self,
+        partition: &'a Arc<PartitionHandle>,
+    ) -> BoxFuture<'a, Result<Vec<GroupSummary>, MessageError>> {
+        Box::pin(async move {
+            let listed = match self.call(partition, "", GroupRequest::ListSummaries).await? {
+                Ok(GroupReply::Summaries(summaries)) => return Ok(summaries),
+                Ok(GroupReply::Listed(listed)) => listed,
+                _ => return Err(LogError::UnexpectedReply.into()),
+            };
+            // The list of an older release lacks the states.
+            let mut summaries = Vec::new();
+            for (name, _protocol_type) in listed {
+                if let Ok((group_type, description)) = self.describe(partition, &name).await? {
+                    summaries.push(GroupSummary::new(name, group_type, description));
+                }
+            }
+            Ok(summaries)
+        })
+    }
+
+    /// Returns the members of a group in the form that both types of groups share.
+    pub async fn describe(
+        &self,
+        partition: &Arc<PartitionHandle>,
+        group: &str,
+    ) -> Result<Result<(GroupType, Description), ErrorCode>, MessageError> {
+        match self.call(partition, group, GroupRequest::Describe).await? {
+            Ok(reply) => Ok(Ok(reply.into_description().ok_or(LogError::UnexpectedReply)?)),
+            Err(code) => Ok(Err(code)),
+        }
+    }
+
+    /// Returns the offsets of a group, without those of deleted topics. `sender` is the member that
+    /// requests them.
+    pub fn fetch_offsets<'a>(
+        &'a self,
+        partition: &'a Arc<PartitionHandle>,
+        group: &'a str,
+        sender: Option<MemberRef>,
+    ) -> BoxFuture<'a, Result<Result<FetchedOffsets, ErrorCode>, MessageError>> {
+        Box::pin(async move {
+            let mut fetched = FetchedOffsets::default();
+            match self.call(partition, group, GroupRequest::FetchOffsets(sender)).await? {
+                Ok(GroupReply::FetchedOffsets(offsets)) => fetched = offsets,
+                Ok(GroupReply::Offsets(offsets)) => {
+                    for (partition, committed) in offsets {
+                        fetched
+                            .committed
+                            .push((partition, Offset::without_leader_epoch(committed)));
+                    }
+                }
+                Ok(_) => return Err(LogError::UnexpectedReply.into()),
+                Err(code) => return Ok(Err(code)),
+            }
+            let catalog = self.router.node.local_catalog().await?;
+            fetched.committed.retain(|((topic, _), offset)| {
+                !is_topic_deleted(&catalog, topic, &offset.committed)
+            });
+            Ok(Ok(fetched))
+        })
+    }
+
+    /// Returns only the committed offsets of [`Self::fetch_offsets`].
     pub async fn offsets(
         &self,
         partition: &Arc<PartitionHandle>,
         group: &str,
     ) -> Result<Result<Vec<(Partition, Committed)>, ErrorCode>, MessageError> {
-        let mut offsets = match self.call(partition, group, GroupRequest::Offsets).await? {
-            Ok(GroupReply::Offsets(offsets)) => offsets,
-            Ok(_) => return Err(LogError::UnexpectedReply.into()),
-            Err(code) => return Ok(Err(code)),
-        };
-        let catalog = self.router.node.local_catalog().await?;
-        offsets.retain(|((topic, _), committed)| !is_topic_deleted(&catalog, topic, committed));
-        Ok(Ok(offsets))
+        Ok(self.fetch_offsets(partition, group, None).await?.map(|fetched| {
+            let offsets = fetched.committed.into_iter();
+            offsets.map(|(partition, offset)| (partition, offset.committed)).collect()
+        }))
     }
 }
 
@@ -131,10 +237,7 @@ impl Op<Arc<Shards>> for GroupCall {
         let OpContext { router, handle, group, led, state: shards } = ctx;
         let ctx = OpContext::new(&router, &handle, group, led, ());
         // A deposed leader would return older offsets, or none.
-        if matches!(
-            self.request,
-            GroupRequest::Offsets | GroupRequest::Describe | GroupRequest::List
-        ) {
+        if self.request.is_read() {
             ctx.confirm().await?;
         }
         Ok(shards.call(&ctx, self).await?)
@@ -143,10 +246,6 @@ impl Op<Arc<Shards>> for GroupCall {
     /// A member waits for the others during a rebalance, for the longest timeout among them.
     fn wait_ms(&self) -> u64 {
         const REBALANCE_MS: u64 = 30 * 60 * 1_000;
-        if matches!(self.request, GroupRequest::Join(_) | GroupRequest::Sync(..)) {
-            REBALANCE_MS
-        } else {
-            0
-        }
+        if self.request.awaits_members() { REBALANCE_MS } else { 0 }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kafka::group::{self, Outcome, StoredRecord, Ticket, Write};
+use kafka::group::{self, Outcome, StoredRecord, Ticket, Topics, Write};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, interval_at};
 
 use super::{GroupCall, is_topic_deleted};
@@ -18,6 +18,8 @@ use crate::route::OpContext;
 const TICK: Duration = Duration::from_millis(100);
 /// The longest interval between two searches for expired groups.
 const MAX_EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
+/// The time for which an ended transaction is remembered, to reject its requests that arrive late.
+const ENDED_TRANSACTION_RETENTION_MS: u64 = 15 * 60 * 1_000;
 
 /// The coordinator of the groups of one partition.
 pub(crate) struct GroupShard {
@@ -50,7 +52,8 @@ impl Coordinator for GroupShard {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         expiry.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let delay_ms = settings.initial_rebalance_delay_ms.into();
-        let coordinator = group::Coordinator::new(rand::random(), delay_ms);
+        let coordinator = group::Coordinator::new(rand::random(), delay_ms)
+            .with_consumer_session_ms(settings.consumer_session_timeout_ms.into());
         Self { node: leader.router.node.clone(), coordinator, retention, tick, expiry }
     }
 
@@ -60,7 +63,11 @@ impl Coordinator for GroupShard {
     }
 
     async fn handle(&mut self, ticket: Ticket, call: GroupCall) {
-        self.coordinator.handle(ticket, &call.group, call.request, self.node.now_ms());
+        // A directory that still lacks topics would take their partitions from the members.
+        let directory = self.node.complete_directory().ok();
+        let topics = directory.as_deref().map(|directory| directory as &dyn Topics);
+        let now_ms = self.node.now_ms();
+        self.coordinator.handle_with_topics(ticket, &call.group, call.request, topics, now_ms);
     }
 
     async fn next_event(&mut self, writes: Writes) -> Timer {
@@ -101,5 +108,7 @@ impl GroupShard {
         let before_ms = self.node.now_ms().saturating_sub(self.retention.as_secs() * 1_000);
         self.coordinator
             .expire(before_ms, |topic, committed| is_topic_deleted(&catalog, topic, committed));
+        let ended_before_ms = self.node.now_ms().saturating_sub(ENDED_TRANSACTION_RETENTION_MS);
+        self.coordinator.forget_transactions(ended_before_ms);
     }
 }

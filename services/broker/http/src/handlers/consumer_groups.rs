@@ -12,7 +12,7 @@ use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
 use broker_core::directory::TopicHandle;
-use broker_core::error::{LogError, MessageError};
+use broker_core::error::MessageError;
 use broker_core::handlers::params::RetryKeyHeader;
 use broker_core::handlers::retry_key::RetryKey;
 use broker_core::topics::batches::FindOffset;
@@ -25,7 +25,7 @@ use chassis::routing::{MethodRouterExt as _, get, post};
 use futures_util::FutureExt as _;
 use http::StatusCode;
 use kafka::ErrorCode;
-use kafka::group::{self, Committed, GroupReply, GroupRequest, MemberDescription, MemberRef};
+use kafka::group::{self, Committed, GroupRequest, MemberDescription, MemberRef};
 use messaging::config::Start;
 use messaging::ids::Name;
 
@@ -98,7 +98,7 @@ async fn show(
     responses(
         (status = 204, description = "The group was deleted."),
         (status = 404, description = "`not-found`"),
-        (status = 409, description = "`conflict`: the group has members.")))]
+        (status = 409, description = "`conflict`: the group has members, or offsets in an open transaction.")))]
 async fn delete(
     State(broker): State<Arc<Broker>>,
     Path(group): Path<String>,
@@ -189,6 +189,14 @@ fn problem(code: ErrorCode) -> Problem {
             Code::Conflict,
             "too many offsets are stored; delete unused consumer groups",
         ),
+        ErrorCode::CoordinatorNotAvailable => Problem::new(
+            Code::Unavailable,
+            "the coordinator of the consumer group is still starting; retry shortly",
+        ),
+        ErrorCode::NonEmptyGroup => Problem::new(
+            Code::Conflict,
+            "the consumer group has members, or offsets in an open transaction; stop its clients and retry",
+        ),
         _ => Problem::new(Code::Conflict, "the consumer group has members; stop them and retry"),
     }
 }
@@ -201,19 +209,16 @@ async fn view(
 ) -> Result<Option<ConsumerGroup>, Problem> {
     let groups = &broker.consumer_groups;
     let Some(partition) = groups.find(name).await? else { return Ok(None) };
-    let described =
-        match groups.call(&partition, name, GroupRequest::Describe).await?.map_err(problem)? {
-            GroupReply::Described(described) if described.state == group::State::Dead => {
-                return Ok(None);
-            }
-            GroupReply::Described(described) => described,
-            _ => return Err(MessageError::from(LogError::UnexpectedReply).into()),
-        };
+    let (group_type, described) = groups.describe(&partition, name).await?.map_err(problem)?;
+    if described.state == group::State::Dead {
+        return Ok(None);
+    }
     let mut offsets = groups.offsets(&partition, name).await?.map_err(problem)?;
     offsets.retain(|((topic, _), _)| caller.knows(topic));
     let mut view = ConsumerGroup::default();
     view.name = name.into();
     view.state = described.state.name().into();
+    view.protocol = Some(group_type.name().into());
     view.strategy = described.protocol;
     view.members =
         described.members.into_iter().map(|member| member_view(caller, member)).collect();

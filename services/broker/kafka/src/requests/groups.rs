@@ -1,33 +1,40 @@
-//! The membership and the administration of consumer groups.
+//! The requests of the members of consumer groups, in the classic and the consumer protocol.
 //!
 //! A hash of a group's ID selects a partition of a hidden topic. The leader of that partition runs the
 //! group's coordinator.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::auth::Role;
 use broker_core::directory::PartitionHandle;
-use kafka::group::{GroupReply, GroupRequest, MAX_NAME_BYTES, Outcome, conversions};
-use kafka::protocol::apis::delete_groups::{
-    DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
+use kafka::group::{
+    ConsumerHeartbeatReply, GroupReply, GroupRequest, MAX_NAME_BYTES, Outcome, conversions,
 };
-use kafka::protocol::apis::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
-use kafka::protocol::apis::find_coordinator::{
-    FindCoordinatorRequest, FindCoordinatorResponse, GROUP_KEY_TYPE,
+use kafka::protocol::apis::consumer_group_heartbeat::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
 };
 use kafka::protocol::apis::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use kafka::protocol::apis::join_group::{JoinGroupRequest, JoinGroupResponse};
 use kafka::protocol::apis::leave_group::{LeaveGroupRequest, LeaveGroupResponse};
-use kafka::protocol::apis::list_groups::{ListGroupsResponse, ListedGroup};
 use kafka::protocol::apis::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use kafka::protocol::apis::{NO_NODE, NO_PORT};
 use kafka::protocol::{RequestHeader, ResponseCode};
 use kafka::{Error, ErrorCode};
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::routing::Endpoint;
+
+/// The first version of `SyncGroup` whose response names the group's protocol (KIP-559).
+const SYNC_WITH_PROTOCOL: i16 = 5;
+/// Maximum length of a client's reason for a rebalance in the log.
+const MAX_REASON_BYTES: usize = 255;
+
+/// Logs the reason that a client gives for joining or leaving (KIP-800).
+fn log_reason(group: &str, reason: Option<&str>) {
+    if let Some(reason) = reason.filter(|reason| !reason.is_empty()) {
+        let reason = &reason[..reason.floor_char_boundary(MAX_REASON_BYTES)];
+        tracing::debug!(group, reason, "a member has joined or left a consumer group");
+    }
+}
 
 /// After this error, a client looks for the coordinator again and retries.
 pub(super) fn unavailable(error: impl std::fmt::Display) -> Error {
@@ -35,7 +42,7 @@ pub(super) fn unavailable(error: impl std::fmt::Display) -> Error {
 }
 
 impl Client {
-    async fn group_partition(&self, group: &str) -> Result<Arc<PartitionHandle>, Error> {
+    pub(super) async fn group_partition(&self, group: &str) -> Result<Arc<PartitionHandle>, Error> {
         self.may_describe_group(group)?;
         if !(1..=MAX_NAME_BYTES).contains(&group.len()) {
             let message = format_args!("a group ID must have 1 to {MAX_NAME_BYTES} bytes");
@@ -76,29 +83,9 @@ impl Client {
         self.call_group(group, request).await.map_err(|error| error.code)
     }
 
-    pub(super) async fn find_coordinator(
-        &self,
-        request: FindCoordinatorRequest,
-    ) -> FindCoordinatorResponse {
-        match self.coordinator(&request).await {
-            Ok(endpoint) => FindCoordinatorResponse::default()
-                .node_id(endpoint.id)
-                .host(endpoint.address.host)
-                .port(endpoint.address.port.into()),
-            Err(error) => FindCoordinatorResponse::default()
-                .error_code(error.code.into())
-                .error_message(error.message)
-                .node_id(NO_NODE)
-                .port(NO_PORT),
-        }
-    }
-
-    async fn coordinator(&self, request: &FindCoordinatorRequest) -> Result<Endpoint, Error> {
-        if request.key_type != GROUP_KEY_TYPE {
-            return Err(self.no_transactions());
-        }
-        let partition = self.group_partition(&request.key).await?;
-        self.serving_broker(&partition).await.ok_or_else(|| unavailable("the group has no leader"))
+    /// Kafka's tools expect the format in which Java prints an address.
+    fn member_host(&self) -> String {
+        format!("/{}", self.address.ip().to_canonical())
     }
 
     pub(super) async fn join_group(
@@ -107,12 +94,19 @@ impl Client {
         header: &RequestHeader,
     ) -> JoinGroupResponse {
         let group = std::mem::take(&mut request.group_id);
-        // Kafka's tools expect the format in which Java prints an address.
-        let client_host = format!("/{}", self.address.ip().to_canonical());
-        let join = conversions::join_request(request, header, client_host);
-        let response = conversions::join_response(self.call_as_member(&group, join).await);
+        let protocol_type = request.protocol_type.clone();
+        let reason = request.reason.take();
+        let prefixes = self.caller.prefixes().to_vec();
+        let join =
+            conversions::join_request_with_features(request, header, self.member_host(), prefixes);
+        let mut response = conversions::join_response(self.call_as_member(&group, join).await);
+        if response.error_code == ResponseCode::NONE {
+            // All members of a group have the same protocol type.
+            response.protocol_type = Some(protocol_type);
+            log_reason(&group, reason.as_deref());
+        }
         // Of all members, only the leader gets the list of members, once in each rebalance.
-        if !response.members.is_empty() {
+        if !response.members.is_empty() && !response.skip_assignment {
             let generation = response.generation_id;
             let members = response.members.len();
             tracing::info!(group, generation, members, "consumer group has rebalanced");
@@ -121,10 +115,28 @@ impl Client {
         response
     }
 
-    pub(super) async fn sync_group(&self, mut request: SyncGroupRequest) -> SyncGroupResponse {
+    pub(super) async fn sync_group(
+        &self,
+        mut request: SyncGroupRequest,
+        version: i16,
+    ) -> SyncGroupResponse {
         let group = std::mem::take(&mut request.group_id);
+        let mut protocol_type = request.protocol_type.clone();
+        let mut protocol_name = request.protocol_name.clone();
         let sync = conversions::sync_request(request);
-        conversions::sync_response(self.call_as_member(&group, sync).await)
+        let response = conversions::sync_response(self.call_as_member(&group, sync).await);
+        if version < SYNC_WITH_PROTOCOL || response.error_code != ResponseCode::NONE {
+            return response;
+        }
+        // The coordinator has checked the values that the client has stated, and few clients omit one.
+        if (protocol_type.is_none() || protocol_name.is_none())
+            && let Ok(GroupReply::Described(described)) =
+                self.call_group(&group, GroupRequest::Describe).await
+        {
+            protocol_type.get_or_insert(described.protocol_type);
+            protocol_name.get_or_insert(described.protocol);
+        }
+        response.protocol_type(protocol_type).protocol_name(protocol_name)
     }
 
     pub(super) async fn heartbeat(&self, mut request: HeartbeatRequest) -> HeartbeatResponse {
@@ -139,71 +151,45 @@ impl Client {
         version: i16,
     ) -> LeaveGroupResponse {
         let group = std::mem::take(&mut request.group_id);
-        let leave = conversions::leave_request(request, version);
-        conversions::leave_response(self.call_as_member(&group, leave).await, version)
+        let reason = request.members.first_mut().and_then(|member| member.reason.take());
+        let outcome =
+            self.call_as_member(&group, conversions::leave_request(request, version)).await;
+        if outcome.is_ok() {
+            log_reason(&group, reason.as_deref());
+        }
+        conversions::leave_response(outcome, version)
     }
 
-    pub(super) async fn describe_groups(
+    pub(super) async fn consumer_group_heartbeat(
         &self,
-        request: DescribeGroupsRequest,
-    ) -> DescribeGroupsResponse {
-        let mut response = DescribeGroupsResponse::default();
-        let mut seen = BTreeSet::new();
-        for group in request.groups {
-            // A group that is named twice gets one result, which bounds the size of the response.
-            if !seen.insert(group.clone()) {
-                continue;
-            }
-            let description = match self.call_group(&group, GroupRequest::Describe).await {
-                Ok(GroupReply::Described(description)) => Ok(description),
-                Ok(_) => Err(ErrorCode::UnknownServerError.into()),
-                Err(error) => Err(error),
-            };
-            response.groups.push(conversions::described_group(group, description));
-        }
-        response
+        request: ConsumerGroupHeartbeatRequest,
+        header: &RequestHeader,
+    ) -> ConsumerGroupHeartbeatResponse {
+        let result = self.try_consumer_group_heartbeat(request, header).await;
+        let interval_ms = self.server.settings.consumer_heartbeat_interval_ms;
+        conversions::consumer_heartbeat_response(result, interval_ms.try_into().unwrap_or(i32::MAX))
     }
 
-    pub(super) async fn list_groups(&self) -> ListGroupsResponse {
-        let listed = self.own_groups().await;
-        ListGroupsResponse::default()
-            .error_code(ResponseCode::of(&listed))
-            .groups(listed.unwrap_or_default())
-    }
-
-    /// Clients merge the lists of all brokers, so each lists only the groups that it serves.
-    async fn own_groups(&self) -> Result<Vec<ListedGroup>, Error> {
-        let groups = &self.broker().consumer_groups;
-        let mut listed = Vec::new();
-        for partition in groups.partitions().await.map_err(unavailable)? {
-            let coordinator =
-                self.serving_broker(&partition).await.ok_or(ErrorCode::CoordinatorNotAvailable)?;
-            if Some(coordinator.id) != self.own_id() {
-                continue;
-            }
-            for (group, protocol_type) in groups.list(&partition).await.map_err(unavailable)? {
-                if self.may_describe_group(&group).is_ok() {
-                    listed
-                        .push(ListedGroup::default().group_id(group).protocol_type(protocol_type));
-                }
-            }
+    async fn try_consumer_group_heartbeat(
+        &self,
+        request: ConsumerGroupHeartbeatRequest,
+        header: &RequestHeader,
+    ) -> Result<ConsumerHeartbeatReply, Error> {
+        let group = request.group_id.clone();
+        self.may_use_group(&group)?;
+        for topic in request.subscribed_topic_names.iter().flatten() {
+            self.may(Role::Consume, topic)?;
         }
-        Ok(listed)
-    }
-
-    pub(super) async fn delete_groups(&self, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
-        let mut response = DeleteGroupsResponse::default();
-        for group in request.groups_names {
-            let deleted = match self.caller.may(Role::Admin, &group) {
-                Ok(()) => self.call_group(&group, GroupRequest::Delete).await,
-                Err(_) => Err(ErrorCode::GroupAuthorizationFailed.into()),
-            };
-            self.audit("DeleteGroups", &group, &deleted);
-            let result = DeletableGroupResult::default()
-                .group_id(group)
-                .error_code(ResponseCode::of(&deleted));
-            response.results.push(result);
+        let prefixes = self.caller.prefixes().to_vec();
+        let heartbeat =
+            conversions::consumer_heartbeat_request(request, header, self.member_host(), prefixes)?;
+        let GroupReply::ConsumerHeartbeat(reply) = self.call_group(&group, heartbeat).await? else {
+            return Err(ErrorCode::UnknownServerError.into());
+        };
+        if let Some(epoch) = reply.new_group_epoch {
+            tracing::info!(group, epoch, "consumer group has a new target assignment");
+            self.server.rebalances.count(&group, Instant::now());
         }
-        response
+        Ok(reply)
     }
 }

@@ -6,19 +6,22 @@ mod configs;
 mod delete_records;
 mod describe_producers;
 mod fetch;
-mod group_offsets;
+mod find_coordinator;
+mod group_admin;
 mod groups;
 mod init_producer_id;
 mod leader_epochs;
 mod list_offsets;
 mod metadata;
+mod offset_commit;
+mod offset_delete;
+mod offset_fetch;
 mod produce;
 mod scram_credentials;
 mod topic_partitions;
 mod topics;
 
 use chassis::wire::CloseReason;
-use kafka::group::conversions::consumer_protocol_rejection;
 use kafka::protocol::{Request, RequestHeader, Response};
 
 use crate::client::Client;
@@ -30,12 +33,15 @@ impl Client {
     /// Executes a request that needs no state of the connection. An error closes the connection.
     pub(crate) async fn execute(
         &self,
-        request: Request,
+        mut request: Request,
         tracer: Tracer<'_>,
     ) -> Result<Response, CloseReason> {
         // A fetch reports each of its partitions by itself.
         if let Request::Fetch(request) = request {
             return Ok(self.fetch(request, tracer).await.into());
+        }
+        if let Request::OffsetCommit(request) = &mut request {
+            self.add_topic_names(request);
         }
         let span = tracer.request_span(&request);
         let response = span.instrument(self.respond(request, tracer.header)).await?;
@@ -59,16 +65,25 @@ impl Client {
             Request::DescribeProducers(request) => self.describe_producers(request).await.into(),
             Request::ListOffsets(request) => self.list_offsets(request).await.into(),
 
-            Request::FindCoordinator(request) => self.find_coordinator(request).await.into(),
+            Request::FindCoordinator(request) => {
+                self.find_coordinator(request, version).await.into()
+            }
             Request::JoinGroup(request) => self.join_group(request, header).await.into(),
-            Request::SyncGroup(request) => self.sync_group(request).await.into(),
+            Request::SyncGroup(request) => self.sync_group(request, version).await.into(),
             Request::Heartbeat(request) => self.heartbeat(request).await.into(),
             Request::LeaveGroup(request) => self.leave_group(request, version).await.into(),
-            Request::ConsumerGroupHeartbeat(_) => consumer_protocol_rejection().into(),
-            Request::OffsetCommit(request) => self.offset_commit(request).await.into(),
-            Request::OffsetFetch(request) => self.offset_fetch(request).await.into(),
-            Request::DescribeGroups(request) => self.describe_groups(request).await.into(),
-            Request::ListGroups(_) => self.list_groups().await.into(),
+            Request::ConsumerGroupHeartbeat(request) => {
+                self.consumer_group_heartbeat(request, header).await.into()
+            }
+            Request::OffsetCommit(request) => self.offset_commit(request, version).await.into(),
+            Request::TxnOffsetCommit(request) => self.txn_offset_commit(request).await.into(),
+            Request::OffsetDelete(request) => self.offset_delete(request).await.into(),
+            Request::OffsetFetch(request) => self.offset_fetch(request, version).await.into(),
+            Request::DescribeGroups(request) => self.describe_groups(request, version).await.into(),
+            Request::ConsumerGroupDescribe(request) => {
+                self.consumer_group_describe(request).await.into()
+            }
+            Request::ListGroups(request) => self.list_groups(&request).await.into(),
             Request::DeleteGroups(request) => self.delete_groups(request).await.into(),
 
             Request::CreateTopics(request) => self.create_topics(request).await.into(),

@@ -120,24 +120,38 @@ fn add_offset_events(span: &mut ActiveSpan, request: &OffsetCommitRequest) {
 fn group(request: &Request) -> Option<&str> {
     match request {
         Request::FindCoordinator(request) if request.key_type == GROUP_KEY_TYPE => {
-            Some(&request.key)
+            match &request.coordinator_keys[..] {
+                [] => Some(&request.key),
+                [key] => Some(key),
+                _ => None,
+            }
         }
         Request::JoinGroup(request) => Some(&request.group_id),
         Request::SyncGroup(request) => Some(&request.group_id),
         Request::Heartbeat(request) => Some(&request.group_id),
         Request::LeaveGroup(request) => Some(&request.group_id),
         Request::ConsumerGroupHeartbeat(request) => Some(&request.group_id),
-        Request::OffsetFetch(request) => Some(&request.group_id),
+        Request::TxnOffsetCommit(request) => Some(&request.group_id),
+        Request::OffsetDelete(request) => Some(&request.group_id),
+        Request::OffsetFetch(request) => match &request.groups[..] {
+            [] => Some(&request.group_id),
+            [group] => Some(&group.group_id),
+            _ => None,
+        },
         _ => None,
     }
 }
 
 /// Returns false for heartbeats, and for the lookups that clients and monitoring tools repeat.
 fn is_change(request: &Request) -> bool {
+    // In the consumer protocol, a heartbeat without a positive epoch joins or leaves.
+    if let Request::ConsumerGroupHeartbeat(request) = request {
+        return request.member_epoch <= 0;
+    }
     !matches!(
         request,
         Request::Heartbeat(_)
-            | Request::ConsumerGroupHeartbeat(_)
+            | Request::ConsumerGroupDescribe(_)
             | Request::Metadata(_)
             | Request::DescribeTopicPartitions(_)
             | Request::OffsetForLeaderEpoch(_)

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use kafka::ErrorCode;
 use kafka::protocol::ResponseCode;
-use kafka::protocol::apis::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use kafka::protocol::apis::delete_groups::DeleteGroupsRequest;
 use kafka::protocol::apis::describe_groups::DescribeGroupsRequest;
 use kafka::protocol::apis::heartbeat::HeartbeatRequest;
@@ -81,7 +80,7 @@ pub(crate) async fn commit(
         .generation_id_or_member_epoch(member.generation_id)
         .member_id(member.member_id.clone())
         .topics(vec![topic]);
-    let results = client.call(request).await.topics.remove(0).partitions;
+    let results = client.call_version(request, 7).await.topics.remove(0).partitions;
     results.iter().map(|result| result.error_code).collect()
 }
 
@@ -90,8 +89,9 @@ pub(crate) async fn committed(client: &mut Client, partitions: Option<Vec<i32>>)
     let topics = partitions.map(|indexes| {
         vec![OffsetFetchRequestTopic::default().name("orders".into()).partition_indexes(indexes)]
     });
-    let response =
-        client.call(OffsetFetchRequest::default().group_id(GROUP.into()).topics(topics)).await;
+    let response = client
+        .call_version(OffsetFetchRequest::default().group_id(GROUP.into()).topics(topics), 5)
+        .await;
     assert_eq!(response.error_code, ResponseCode::NONE);
     let results = response.topics.iter().flat_map(|topic| &topic.partitions);
     results.map(|result| result.committed_offset).collect()
@@ -160,14 +160,5 @@ async fn offsets_outlive_member_until_group_is_deleted() {
 
     assert_eq!(client.call(delete).await.results[0].error_code, ResponseCode::NONE);
     assert_eq!(committed(&mut client, None).await, [0; 0]);
-    broker.stop().await;
-}
-
-#[tokio::test]
-async fn consumer_protocol_is_rejected_with_advice() {
-    let SingleBroker { broker, mut client, .. } = single_broker(Auth::Off).await;
-    let response = client.call(ConsumerGroupHeartbeatRequest::default()).await;
-    assert_eq!(response.error_code, ErrorCode::UnsupportedVersion);
-    assert!(response.error_message.unwrap().contains("group.protocol=classic"));
     broker.stop().await;
 }

@@ -8,6 +8,7 @@ mod bad_input;
 mod brokers;
 mod client;
 mod cluster;
+mod consumer_protocol;
 mod groups;
 mod idempotence;
 mod listeners;

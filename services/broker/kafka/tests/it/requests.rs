@@ -115,7 +115,8 @@ impl Client {
 
     pub(crate) async fn find_coordinator(&mut self, group: &str) -> FindCoordinatorResponse {
         eventually("the group has a coordinator", async || {
-            let found = self.call(FindCoordinatorRequest::default().key(group.to_owned())).await;
+            let found =
+                self.call_version(FindCoordinatorRequest::default().key(group.to_owned()), 3).await;
             if found.error_code == ResponseCode::NONE {
                 Ok(found)
             } else {

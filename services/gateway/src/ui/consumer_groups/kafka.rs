@@ -50,7 +50,9 @@ fn state(group: &ConsumerGroup) -> Markup {
         "Stable" => format::badge(Tone::Good, "stable"),
         "Empty" if group.lag > 0 => format::badge(Tone::Warning, "no members"),
         "Empty" => format::badge(Tone::Neutral, "no members"),
-        "PreparingRebalance" | "CompletingRebalance" => format::badge(Tone::Warning, "rebalancing"),
+        "PreparingRebalance" | "CompletingRebalance" | "Assigning" | "Reconciling" => {
+            format::badge(Tone::Warning, "rebalancing")
+        }
         other => format::badge(Tone::Neutral, other),
     }
 }
@@ -89,6 +91,7 @@ pub(in crate::ui) async fn page(
             (format::fact("State", &row.state))
             (format::fact("Lag", &html! { @if row.is_lag_partial { "≥ " } (format::maybe(row.lag, format::count)) }))
             (format::fact("Members", &html! { (group.members.len()) }))
+            (format::fact("Protocol", &notation::optional_name(group.protocol.as_ref())))
             (format::fact("Assignment strategy", &notation::optional_name(Some(&group.strategy).filter(|name| !name.is_empty()))))
         }
     };
