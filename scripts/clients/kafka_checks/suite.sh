@@ -8,6 +8,7 @@
 #   java    the Java client, also at a stalled leader, its command-line tools and Kafka Streams; needs Java 17 and Maven
 #   go      franz-go; needs Go
 #   node    KafkaJS; needs npm
+#   groups  the consumer protocol with librdkafka, the Java client and franz-go under faults; needs Java, Maven and Go
 #   mirror  MirrorMaker 2 from Kafka to the brokers, back, and between two clusters; needs Java 17 and Maven
 #   streams a Kafka Streams application with exactly_once_v2 moves from Kafka, and survives faults; needs the same
 #   upgrade a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
@@ -15,7 +16,7 @@
 # The benchmark measures the brokers' Kafka listener and Kafka 4.4 with the same Java client; see scripts/bench-kafka.
 
 services=(broker)
-all_parts=(python quotas faults java go node mirror streams ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(python quotas faults java go node groups mirror streams ${OTHER_VERSION_BIN:+upgrade})
 
 ci_steps() {
     concurrent_step default kafka-client "programs openssl clients:kafka:python" \
@@ -32,6 +33,7 @@ install_tool() {
         java) install_jars java ;;
         mirror | streams) install_jars java && install_jars mirrormaker ;;
         go) go build -C "$suite/go" -o "$tools/franz" . ;;
+        groups) install_jars java && go build -C "$suite/go" -o "$tools/franz-member" ./member ;;
         node) install_node_packages "$tools" kafkajs@2.2.4 ;;
     esac
 }
