@@ -19,7 +19,7 @@ const MAX_BYTES_FOR_NEW_ID: usize = MAX_STATE_BYTES / 2;
 enum Attempt {
     /// A write has taken over the reply.
     Accepted,
-    /// The request must wait for markers, or for the end of a hold.
+    /// The request must wait for markers, for a write, or for the end of a hold.
     Blocked,
 }
 
@@ -136,6 +136,7 @@ impl Coordinator {
         match record.state {
             State::Prepare(_) => return Ok(Attempt::Blocked),
             State::Ongoing => (),
+            _ if self.skips.contains_key(id) => return Ok(Attempt::Blocked),
             State::Empty | State::Complete(_) => record.begin(now_ms),
         }
         let size_before = record.participants.size();

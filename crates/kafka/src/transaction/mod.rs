@@ -19,6 +19,7 @@
 //!
 //! **Invariant:** no marker is sent, and no reply shows a state, before that state is durable.
 //! **Invariant:** a transaction starts only after every participant has the marker of the previous one.
+//! **Invariant:** the number of an opening exceeds the durable number by at most 1.
 //! **Invariant:** every request gets exactly one reply.
 
 mod changes;
@@ -80,6 +81,8 @@ enum AfterWrite {
     /// Sends the markers, and replies to the producer's request.
     End(Ending, Option<Ticket>),
     FinishRecovery,
+    /// Lets the ID start a transaction after the skipped number.
+    FinishSkip(String, u64),
 }
 
 /// A change that is blocked.
@@ -106,6 +109,9 @@ pub struct Coordinator {
     completed: BTreeSet<String>,
     waiters: BTreeMap<String, Vec<Waiter>>,
     adds: BTreeMap<Ticket, PendingAdd>,
+    /// The IDs that skip the number of an orphan, while that is not durable. An opening with the next
+    /// number would abort the transaction to which another coordinator gives the skipped one.
+    skips: BTreeMap<String, u64>,
     holds: Holds,
     /// No other write may start until the record of a recovery is durable, because a later write can
     /// succeed although an earlier one fails.
@@ -188,7 +194,8 @@ impl Coordinator {
         if verdict != Verdict::InProgress && transaction.number > record.number {
             let id = id.to_owned();
             let record = Record { number: transaction.number, ..record.clone() };
-            self.store(&id, record, AfterWrite::Nothing);
+            self.skips.insert(id.clone(), transaction.number);
+            self.store(&id, record, AfterWrite::FinishSkip(id.clone(), transaction.number));
         }
         verdict
     }
@@ -212,7 +219,10 @@ impl Coordinator {
     /// Returns true while the caller must call [`tick`](Self::tick) regularly.
     #[must_use]
     pub fn has_timers(&self) -> bool {
-        self.table.has_open() || !self.completed.is_empty() || self.holds.is_active()
+        self.table.has_open()
+            || !self.completed.is_empty()
+            || !self.waiters.is_empty()
+            || self.holds.is_active()
     }
 
     /// Aborts the transactions that have timed out, ends waits, and stores completions.
@@ -264,6 +274,11 @@ impl Coordinator {
             AfterWrite::FinishRecovery => {
                 self.is_recovering = false;
                 self.start();
+            }
+            AfterWrite::FinishSkip(id, number) => {
+                if self.skips.get(&id) == Some(&number) {
+                    self.skips.remove(&id);
+                }
             }
         }
     }

@@ -348,6 +348,20 @@ fn orphans_get_outcome_and_their_numbers_are_not_reused() {
 }
 
 #[test]
+fn opening_waits_until_skipped_number_is_durable() {
+    let mut fixture = Fixture::default();
+    fixture.change(init(None, 7)).unwrap();
+    fixture.coordinator.handle(98, Request::Resolve(vec![TransactionRef::new(7, 0, 1)]), 0);
+    let change = add(Producer::new(7, 0));
+    fixture.coordinator.handle(99, Request::Change { id: ID.to_owned(), change }, 0);
+    assert!(fixture.coordinator.take_openings().is_empty());
+    fixture.flush();
+    assert!(fixture.coordinator.has_timers());
+    fixture.advance(1);
+    assert_eq!(fixture.replies[&99], Ok(Reply::Done));
+}
+
+#[test]
 fn hold_waits_for_markers_and_delays_commits_until_release_or_expiry() {
     for is_released in [true, false] {
         let (mut fixture, producer) = Fixture::ongoing();

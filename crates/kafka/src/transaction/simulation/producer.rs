@@ -66,9 +66,7 @@ impl ModelProducer {
         let Surroundings { rng, history, participants, step } = surroundings;
         self.awaited = None;
         match (self.phase, outcome) {
-            (_, Err(ErrorCode::ConcurrentTransactions | ErrorCode::CoordinatorLoadInProgress)) => {
-                ()
-            }
+            (_, Err(ErrorCode::ConcurrentTransactions | ErrorCode::CoordinatorLoadInProgress)) => {}
             (Phase::Init, Ok(Reply::Initialized(producer))) => {
                 self.producer = Some(producer);
                 self.begin(rng.index(participants.len()), history);
