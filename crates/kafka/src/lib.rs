@@ -27,6 +27,7 @@ pub mod mutants;
 #[cfg(not(feature = "mutants"))]
 mod mutants;
 mod partitioner;
+mod pattern;
 pub mod produced_batch;
 pub mod protocol;
 pub mod stored_batch;
@@ -35,4 +36,5 @@ mod wire;
 
 pub use error::{Error, ErrorCode};
 pub use partitioner::partition_for_key;
+pub use pattern::NamePattern;
 pub use wire::DecodeError;

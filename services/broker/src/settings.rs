@@ -100,6 +100,7 @@ impl Settings {
             broker: limits,
             cluster: self.cluster.clone(),
             consumer_groups: self.kafka.consumer_groups(),
+            transactions: self.kafka.transactions(),
         }
     }
 }

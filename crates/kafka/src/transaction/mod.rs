@@ -39,7 +39,7 @@ use crate::ErrorCode;
 use crate::group::{Marker, StoredRecord, Ticket, TransactionRef};
 pub use holds::HOLD_LEASE_MS;
 use holds::Holds;
-pub use participants::{Participant, Participants, TopicRef};
+pub use participants::{Participants, TopicRef};
 pub use record::UnknownFormat;
 use record::{Decoded, Record};
 use table::Table;

@@ -24,15 +24,6 @@ impl TopicRef {
     }
 }
 
-/// One member of [`Participants`].
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum Participant {
-    Partition(TopicRef, u32),
-    /// A consumer group whose offsets the transaction commits.
-    Group(String),
-}
-
 /// A set of participants. It stores the name of each topic once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -42,30 +33,6 @@ pub struct Participants {
 }
 
 impl Participants {
-    pub fn insert(&mut self, participant: Participant) {
-        match participant {
-            Participant::Partition(topic, number) => {
-                self.topics.entry(topic).or_default().insert(number);
-            }
-            Participant::Group(group) => {
-                self.groups.insert(group);
-            }
-        }
-    }
-
-    /// Returns the partitions, and then the groups.
-    #[must_use]
-    pub fn to_vec(&self) -> Vec<Participant> {
-        let mut all = Vec::new();
-        for (topic, numbers) in &self.topics {
-            for number in numbers {
-                all.push(Participant::Partition(topic.clone(), *number));
-            }
-        }
-        all.extend(self.groups.iter().cloned().map(Participant::Group));
-        all
-    }
-
     pub(super) fn merge(&mut self, other: &Self) {
         for (topic, numbers) in &other.topics {
             self.topics.entry(topic.clone()).or_default().extend(numbers);

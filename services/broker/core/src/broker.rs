@@ -24,6 +24,7 @@ use crate::storage_limits::StorageLimiter;
 use crate::streams::Streams;
 use crate::subscriptions::Subscriptions;
 use crate::topics::Topics;
+use crate::transactions::Transactions;
 use crate::webhooks::Webhooks;
 
 /// One instance of each feature. No feature depends on this type.
@@ -39,6 +40,7 @@ pub struct Broker {
     pub topics: Topics,
     pub subscriptions: Subscriptions,
     pub consumer_groups: ConsumerGroups,
+    pub transactions: Transactions,
     pub queues: Queues,
     pub request_reply: RequestReply,
     pub streams: Arc<Streams>,
@@ -82,11 +84,22 @@ impl Broker {
         let queues = Queues::new(&router, correlation, storage_limiter.clone());
         let streams =
             Streams::new(&router, catalog.clone(), limits.max_waiters, storage_limiter.clone());
+        let topics = Topics::new(&router, storage_limiter.clone());
+        let consumer_groups =
+            ConsumerGroups::new(&router, catalog.clone(), &config.consumer_groups);
+        let transactions = Transactions::new(
+            &router,
+            catalog.clone(),
+            topics.clone(),
+            consumer_groups.clone(),
+            &config.transactions,
+            &context.metrics,
+        );
         Self {
             idempotency: Idempotency::new(&node),
-            topics: Topics::new(&router, storage_limiter.clone()),
+            topics,
             subscriptions: Subscriptions::new(&router, correlation),
-            consumer_groups: ConsumerGroups::new(&router, catalog.clone(), &config.consumer_groups),
+            consumer_groups,
             request_reply: RequestReply::new(&router, catalog.clone(), queues.clone(), correlation),
             streams: Arc::new(streams),
             webhooks: Arc::new(Webhooks::new(&router, catalog.clone(), webhook_caller, config)),
@@ -95,7 +108,8 @@ impl Broker {
                 member.local.data_dir.clone(),
                 config.cluster.move_mib_per_second,
             ),
-            backups: Backups::new(&router),
+            backups: Backups::new(&router, transactions.clone()),
+            transactions,
             storage_limiter,
             queues,
             catalog,
@@ -114,6 +128,7 @@ impl Broker {
             backup_sessions: self.backups.sessions.clone(),
             endpoints: self.webhooks.endpoints.clone(),
             shards: self.consumer_groups.shards.clone(),
+            transaction_shards: self.transactions.shards.clone(),
         }
     }
 }

@@ -29,6 +29,7 @@
 //! - `backlog`: the backlog gauges.
 //! - `maintenance`: the leader tasks of queues and partitions, including dead-lettering.
 //! - `webhooks`: push delivery of subscriptions.
+//! - `transactions`: the coordinators of Kafka's transactions.
 //! - `consumer_groups`: the coordinators of Kafka's consumer groups.
 //! - `coordinator`: runs a Kafka coordinator on the partitions of a hidden topic.
 //! - `streams`: Durable Streams.
@@ -90,6 +91,7 @@ pub mod subscriptions;
 pub mod time;
 pub mod topics;
 pub mod trace;
+pub mod transactions;
 pub mod webhooks;
 
 pub use broker::Broker;

@@ -26,6 +26,7 @@ use crate::subscriptions::stats::SubscriptionStatsQuery;
 use crate::topics::batches;
 use crate::topics::producer_horizon::ProducerHorizonQuery;
 use crate::topics::stats::PartitionStatsQuery;
+use crate::transactions::{self, TransactionCall};
 use crate::webhooks::{self, Endpoints};
 use crate::{queues, request_reply, streams, subscriptions, topics, trace};
 
@@ -36,6 +37,7 @@ pub(crate) struct PeerOps {
     pub(crate) backup_sessions: Arc<Sessions>,
     pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) shards: Arc<Shards>,
+    pub(crate) transaction_shards: Arc<transactions::Shards>,
 }
 
 fn undecodable(part: &str) -> Problem {
@@ -53,6 +55,7 @@ impl PeerOps {
     }
 
     /// Returns `None` if the operation cannot be decoded.
+    #[expect(clippy::too_many_lines, reason = "one exhaustive match lists every operation")]
     async fn execute(&self, kind: OpKind, group: GroupId, op: &[u8]) -> Option<Vec<u8>> {
         match kind {
             OpKind::ProposeToQueue => self.run::<Propose<QueueHandle>>(group, op).await,
@@ -116,6 +119,10 @@ impl PeerOps {
             OpKind::CountFrom => self.run::<CountFrom>(group, op).await,
             OpKind::GroupCall => {
                 self.run_with::<_, GroupCall>(group, op, self.shards.clone()).await
+            }
+            OpKind::TransactionCall => {
+                self.run_with::<_, TransactionCall>(group, op, self.transaction_shards.clone())
+                    .await
             }
             OpKind::ProducerHorizon => self.run::<ProducerHorizonQuery>(group, op).await,
             OpKind::Copies => self.copies(op).await,

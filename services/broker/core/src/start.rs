@@ -73,6 +73,7 @@ pub fn start(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, Start
         // A broker without a Kafka listener also coordinates consumer groups.
         let report = broker.consumer_groups.clone().report(context.metrics.clone());
         context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(report));
+        broker.transactions.spawn_jobs();
         Ok(started)
     })
 }

@@ -162,6 +162,15 @@ pub(crate) fn dead_letter<'a>(
     span
 }
 
+/// The span of the markers of a transaction that its producer has not ended. It has no parent.
+pub(crate) fn abort_transaction(transactional_id: &str, reason: &'static str) -> OperationSpan {
+    let span = Span::internal("abort transaction")
+        .attr("messaging.system", Value::constant("kafka"))
+        .attr("quartet.kafka.transactional_id", transactional_id)
+        .attr("quartet.kafka.transaction.outcome", Value::constant(reason));
+    OperationSpan::start(span)
+}
+
 /// The span of one step of a relocation. No request causes it, so it has no parent.
 pub(crate) fn relocate(destination: &Name) -> Span {
     Span::internal("relocate")

@@ -43,6 +43,10 @@ impl Client {
         allowed.map_err(denied(ErrorCode::TransactionalIdAuthorizationFailed))
     }
 
+    pub(crate) fn may_describe_transactional_id(&self, id: &str) -> Result<(), Error> {
+        self.caller.may(Role::Read, id).or_else(|_| self.may_use_transactional_id(id))
+    }
+
     /// Writes an administrative change to the audit log, as the middleware does for HTTP.
     pub(crate) fn audit<T>(&self, action: &str, name: &str, result: &Result<T, Error>) {
         if let Some(principal) = self.caller.name() {

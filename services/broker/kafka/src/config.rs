@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use broker_core::config::ConsumerGroupSettings;
+use broker_core::config::{ConsumerGroupSettings, TransactionSettings};
 use broker_core::directory::KafkaAddress;
 use chassis::config::{Listener, NamedListeners, ProtocolListener, resolve_address};
 use messaging::catalog::MAX_PARTITIONS;
@@ -33,6 +33,10 @@ pub struct KafkaSettings {
     pub consumer_session_timeout_ms: u32,
     /// The interval at which such a member sends heartbeats, and so learns of a new assignment.
     pub consumer_heartbeat_interval_ms: u32,
+    /// The longest `transaction.timeout.ms` that a producer may have.
+    pub max_transaction_timeout_ms: u32,
+    /// The time after which a transactional ID without a transaction is deleted.
+    pub transactional_id_retention_seconds: u32,
 }
 
 impl Default for KafkaSettings {
@@ -46,6 +50,8 @@ impl Default for KafkaSettings {
             default_partitions: 1,
             initial_rebalance_delay_ms: groups.initial_rebalance_delay_ms,
             offsets_retention_seconds: groups.offsets_retention_seconds,
+            max_transaction_timeout_ms: 15 * 60 * 1_000,
+            transactional_id_retention_seconds: TransactionSettings::default().id_retention_seconds,
             consumer_session_timeout_ms: groups.consumer_session_timeout_ms,
             consumer_heartbeat_interval_ms: 5_000,
         }
@@ -72,6 +78,11 @@ impl KafkaSettings {
         }
     }
 
+    /// Returns the settings that the core needs, because it coordinates the transactions.
+    pub const fn transactions(&self) -> TransactionSettings {
+        TransactionSettings { id_retention_seconds: self.transactional_id_retention_seconds }
+    }
+
     /// `node_address` is the setting `advertise` of the broker.
     pub fn validate(&self, node_address: &str) -> Result<(), String> {
         if !(1..=MAX_PARTITIONS).contains(&self.default_partitions) {
@@ -84,6 +95,12 @@ impl KafkaSettings {
             return Err("kafka.consumer_heartbeat_interval_ms must be at least 1, and less than \
                         kafka.consumer_session_timeout_ms"
                 .to_owned());
+        }
+        if self.max_transaction_timeout_ms == 0 {
+            return Err("kafka.max_transaction_timeout_ms must be at least 1".to_owned());
+        }
+        if self.transactional_id_retention_seconds == 0 {
+            return Err("kafka.transactional_id_retention_seconds must be at least 1".to_owned());
         }
         if self.listen.is_empty() && !self.advertise.trim().is_empty() {
             return Err("kafka.advertise needs an address in kafka.listen".to_owned());

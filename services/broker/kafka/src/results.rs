@@ -113,6 +113,7 @@ fn for_each_item<'a>(response: &'a Response, visit: Visit<'a, '_>) {
         }
         _ => {
             group_items(response, visit);
+            transaction_items(response, visit);
             offset_items(response, visit);
             admin_items(response, visit);
             cluster_items(response, visit);
@@ -303,6 +304,40 @@ fn offset_items<'a>(response: &'a Response, visit: Visit<'a, '_>) {
                     let index = item.partition_index;
                     visit(ItemResult::of_partition(item.error_code, &topic.name, index));
                 }
+            }
+        }
+        _ => (),
+    }
+}
+
+fn transaction_items<'a>(response: &'a Response, visit: Visit<'a, '_>) {
+    match response {
+        Response::AddOffsetsToTxn(response) => visit(ItemResult::new(response.error_code)),
+        Response::EndTxn(response) => visit(ItemResult::new(response.error_code)),
+        Response::ListTransactions(response) => visit(ItemResult::new(response.error_code)),
+        Response::AddPartitionsToTxn(response) => {
+            for topic in &response.results_by_topic_v3_and_below {
+                // The partition that has kept the others out has the informative error.
+                let attempted = topic.results_by_partition.iter();
+                for item in attempted
+                    .filter(|item| item.partition_error_code != ErrorCode::OperationNotAttempted)
+                {
+                    let index = item.partition_index;
+                    visit(ItemResult::of_partition(item.partition_error_code, &topic.name, index));
+                }
+            }
+        }
+        Response::WriteTxnMarkers(response) => {
+            for topic in response.markers.iter().flat_map(|marker| &marker.topics) {
+                for item in &topic.partitions {
+                    let index = item.partition_index;
+                    visit(ItemResult::of_partition(item.error_code, &topic.name, index));
+                }
+            }
+        }
+        Response::DescribeTransactions(response) => {
+            for item in &response.transaction_states {
+                visit(ItemResult::new(item.error_code));
             }
         }
         _ => (),

@@ -40,7 +40,15 @@ pub(crate) const SERVED: ServedApis = ServedApis::new(&[
     (ApiKey::CreateTopics, 2..=4),
     (ApiKey::DeleteTopics, 1..=3),
     (ApiKey::DeleteRecords, 0..=2),
-    (ApiKey::InitProducerId, 0..=1),
+    (ApiKey::InitProducerId, 0..=5),
+    // Only brokers send the later versions.
+    (ApiKey::AddPartitionsToTxn, 0..=3),
+    (ApiKey::AddOffsetsToTxn, 0..=4),
+    // Version 5 belongs to the feature `transaction.version` 2.
+    (ApiKey::EndTxn, 0..=4),
+    (ApiKey::WriteTxnMarkers, 1..=2),
+    (ApiKey::DescribeTransactions, 0..=0),
+    (ApiKey::ListTransactions, 0..=2),
     (ApiKey::DescribeConfigs, 1..=3),
     (ApiKey::AlterConfigs, 0..=1),
     (ApiKey::SaslAuthenticate, 0..=2),

@@ -1,11 +1,11 @@
 //! Converts the messages of the consumer protocol.
 
 use super::assignors::Assignor;
-use super::subscription::compile_pattern;
 use super::types::{
     ConsumerDescription, ConsumerGroupDescription, ConsumerHeartbeat, ConsumerHeartbeatReply,
     JOIN_EPOCH, PAUSE_EPOCH, PartitionSet, TopicAssignment, TopicPartition, by_topic,
 };
+use crate::NamePattern;
 use crate::codec::Uuid;
 use crate::group::{GroupRequest, MAX_NAME_BYTES};
 use crate::protocol::RequestHeader;
@@ -80,7 +80,7 @@ pub fn consumer_heartbeat_request(
     }
     let assignor = request.server_assignor.as_deref().map(assignor_named).transpose()?;
     if let Some(pattern) = &request.subscribed_topic_regex
-        && let Err(reason) = compile_pattern(pattern)
+        && let Err(reason) = NamePattern::compile(pattern)
     {
         let message = format_args!("the subscribed pattern is invalid ({reason}): {pattern}");
         return Err(ErrorCode::InvalidRegularExpression.with(message));

@@ -9,7 +9,7 @@ use super::Attempt;
 use super::participant::ModelParticipant;
 use crate::ErrorCode;
 use crate::group::Marker;
-use crate::transaction::{Change, Outcome, Participant, Participants, Producer, Reply};
+use crate::transaction::{Change, Outcome, Participants, Producer, Reply};
 
 const TIMEOUT_MS: u32 = 4_000;
 
@@ -54,7 +54,7 @@ impl ModelProducer {
             }
             Phase::Add(index) => {
                 let mut participants = Participants::default();
-                participants.insert(Participant::Group(index.to_string()));
+                participants.groups.insert(index.to_string());
                 Change::Add { producer: self.producer?, participants }
             }
             Phase::End(marker) => Change::End { producer: self.producer?, marker },

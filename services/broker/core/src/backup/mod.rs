@@ -9,6 +9,8 @@
 //! **Invariant:** every group is opened before any group is sealed. A backup has the removals until
 //! the first step and the messages until the second, so a message that moves between groups is in
 //! at least one of them.
+//! **Invariant:** no Kafka transaction commits between the first and the last seal, unless the backup is
+//! stale. Each is therefore in the backup with all its records and offsets, or is aborted by a restore.
 //! **Invariant:** the log entries of a captured state stay on disk until the backup has read them.
 //! **Invariant:** an interrupted backup never appears complete: it has no checksum, and its response
 //! body is aborted.
@@ -29,6 +31,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::LogError;
 use crate::node::Node;
 use crate::route::Router;
+use crate::transactions::{TransactionError, Transactions};
 
 pub use plan::Freshness;
 pub(crate) use sessions::Sessions;
@@ -39,14 +42,16 @@ pub(crate) use source::SourceRequest;
 pub struct Backups {
     node: Arc<Node>,
     router: Arc<Router>,
+    transactions: Transactions,
     /// The replicas that this broker holds for backups, whichever broker coordinates them.
     pub(crate) sessions: Arc<Sessions>,
 }
 
 impl Backups {
-    pub(crate) fn new(router: &Arc<Router>) -> Self {
+    pub(crate) fn new(router: &Arc<Router>, transactions: Transactions) -> Self {
         let node = router.node.clone();
-        Self { sessions: Arc::new(Sessions::new(node.clone())), node, router: router.clone() }
+        let sessions = Arc::new(Sessions::new(node.clone()));
+        Self { node, router: router.clone(), transactions, sessions }
     }
 }
 
@@ -67,6 +72,11 @@ pub enum BackupError {
          with `?stale=true` (`--stale`)"
     )]
     Group { group: String, cause: SourceError },
+    #[error(
+        "cannot delay the commits of Kafka transactions while the backup starts ({0}); retry, or \
+         request a stale backup with `?stale=true` (`--stale`)"
+    )]
+    Transactions(TransactionError),
     #[error("topics or queues were created or deleted faster than they could be captured; retry")]
     Unstable,
     #[error("the client disconnected or stopped reading")]
@@ -82,6 +92,7 @@ impl From<BackupError> for Problem {
             BackupError::NoQuorum => Code::NoLeader,
             BackupError::Catalog(_)
             | BackupError::Group { .. }
+            | BackupError::Transactions(_)
             | BackupError::Unstable
             | BackupError::ClientGone
             | BackupError::Draining => Code::Unavailable,

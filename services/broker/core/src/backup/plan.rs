@@ -23,7 +23,8 @@ const GROUP_TIMEOUT: Duration = Duration::from_secs(5);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of catalog reads in one attempt.
 const MAX_ROUNDS: usize = 8;
-/// Attempts at a plan. One fails if a replica is replaced between opening and sealing it.
+/// Attempts at a plan. One fails if a replica is replaced between opening and sealing it, or if a
+/// transaction coordinator changes while the groups are sealed.
 const MAX_ATTEMPTS: usize = 3;
 
 /// The consistency guarantee that the client requests.
@@ -48,6 +49,13 @@ pub(super) enum Origin {
     Deleted,
 }
 
+impl Origin {
+    /// Returns true if the content may lack acknowledged writes.
+    const fn is_unconfirmed(&self) -> bool {
+        matches!(self, Self::Log(_) | Self::Missing)
+    }
+}
+
 pub(super) struct Plan {
     pub(super) lease: Lease,
     pub(super) catalog: Catalog,
@@ -68,9 +76,10 @@ impl Plan {
         let mut attempts = 1;
         loop {
             let planner = planner();
-            let (catalog, origins) = planner.open_all().await?;
-            match planner.seal_all(catalog, origins).await {
-                Err(error) if attempts < MAX_ATTEMPTS => {
+            let (catalog, origins) = planner.open_all(Origins::new()).await?;
+            let is_last = attempts == MAX_ATTEMPTS;
+            match Box::pin(planner.seal_between_commits(catalog, origins, is_last)).await {
+                Err(error) if !is_last => {
                     tracing::info!(%error, "restarting the capture of a backup");
                     attempts += 1;
                 }
@@ -98,10 +107,9 @@ struct RankedLog {
 }
 
 impl Planner {
-    /// Opens every group. The catalog is read again afterwards, because a group may have moved
-    /// messages to a queue that was created in between.
-    async fn open_all(&self) -> Result<(Catalog, Origins), BackupError> {
-        let mut origins = Origins::new();
+    /// Opens every group that has no origin yet. The catalog is read again afterwards, because a group
+    /// may have moved messages to a queue that was created in between.
+    async fn open_all(&self, mut origins: Origins) -> Result<(Catalog, Origins), BackupError> {
         for round in 0..MAX_ROUNDS {
             let catalog = self.lease.backups().node.current_catalog();
             let catalog = catalog.await.map_err(|_| BackupError::NoQuorum)?;
@@ -138,12 +146,44 @@ impl Planner {
         }
     }
 
+    /// Seals every group while the transaction coordinators delay their commits. If they cannot, the
+    /// last attempt at a backup that may be stale goes on without them.
+    async fn seal_between_commits(
+        self,
+        catalog: Catalog,
+        opened: Origins,
+        is_last_attempt: bool,
+    ) -> Result<Plan, BackupError> {
+        let may_be_stale = self.freshness == Freshness::AllowStale
+            && (is_last_attempt || opened.values().any(Origin::is_unconfirmed));
+        let hold = match self.lease.backups().transactions.hold_commits().await {
+            Ok(hold) => hold,
+            Err(_) if may_be_stale => {
+                return Ok(Plan { is_stale: true, ..self.seal_all(catalog, opened).await? });
+            }
+            Err(cause) => return Err(BackupError::Transactions(cause)),
+        };
+        let seal = async {
+            if hold.is_empty() {
+                return self.seal_all(catalog, opened).await;
+            }
+            // A transaction that has committed since the catalog was read may include a new topic.
+            let (catalog, opened) = self.open_all(opened).await?;
+            self.seal_all(catalog, opened).await
+        };
+        let plan = hold.keep_during(seal).await?;
+        match hold.release().await {
+            Ok(()) => Ok(plan),
+            Err(_) if may_be_stale => Ok(Plan { is_stale: true, ..plan }),
+            Err(cause) => Err(BackupError::Transactions(cause)),
+        }
+    }
+
     async fn seal_all(self, mut catalog: Catalog, opened: Origins) -> Result<Plan, BackupError> {
         let ids = catalog.groups().keys().copied().collect();
         let origins = for_each(ids, |id| self.seal(&catalog, id, opened[&id])).await?;
         remove_deleted(&self.lease.backups().node, &mut catalog, &origins)?;
-        let is_stale =
-            origins.values().any(|origin| matches!(origin, Origin::Log(_) | Origin::Missing));
+        let is_stale = origins.values().any(Origin::is_unconfirmed);
         Ok(Plan { lease: self.lease, catalog, origins, is_stale })
     }
 

@@ -26,6 +26,8 @@ pub struct Settings {
     pub cluster: Cluster,
     /// The coordination of consumer groups.
     pub consumer_groups: ConsumerGroupSettings,
+    /// The coordination of transactions.
+    pub transactions: TransactionSettings,
 }
 
 /// The settings of the group coordinators. They are keys of `[kafka]`.
@@ -46,6 +48,19 @@ impl Default for ConsumerGroupSettings {
             offsets_retention_seconds: 7 * 24 * 60 * 60,
             consumer_session_timeout_ms: kafka::group::DEFAULT_CONSUMER_SESSION_TIMEOUT_MS,
         }
+    }
+}
+
+/// The settings of the transaction coordinators. They are keys of `[kafka]`.
+#[derive(Clone, Copy, Debug)]
+pub struct TransactionSettings {
+    /// The time after which a transactional ID without a transaction is deleted.
+    pub id_retention_seconds: u32,
+}
+
+impl Default for TransactionSettings {
+    fn default() -> Self {
+        Self { id_retention_seconds: 7 * 24 * 60 * 60 }
     }
 }
 
@@ -145,6 +160,7 @@ impl Default for Settings {
             broker: Limits::default(),
             cluster: Cluster::default(),
             consumer_groups: ConsumerGroupSettings::default(),
+            transactions: TransactionSettings::default(),
         }
     }
 }

@@ -34,6 +34,10 @@ impl ConsumerGroups {
         marker: Marker,
     ) -> BoxFuture<'a, Result<(), ErrorCode>> {
         Box::pin(async move {
+            // The opening may have failed to create the hidden topic, as it does on a full disk.
+            if self.find(group).await.map_err(unavailable)?.is_none() {
+                return Ok(());
+            }
             match self.write(group, GroupRequest::EndTransaction(transaction, marker)).await {
                 // No transaction can be open in such a group.
                 Err(ErrorCode::InvalidGroupId) => Ok(()),

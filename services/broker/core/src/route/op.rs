@@ -130,6 +130,7 @@ pub(crate) enum OpKind {
     ProducerHorizon,
     StorageUsage,
     Copies,
+    TransactionCall,
     DescribeProducers,
 }
 

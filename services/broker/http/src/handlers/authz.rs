@@ -10,7 +10,7 @@ use api::broker::{
     QUEUE_NACK, QUEUE_PULL, QUEUES, RECEIVE, REDRIVE, REDRIVE_TASK, REDRIVES, REPLIES, REQUESTS,
     SEEK, STORAGE_LIMIT, STORAGE_LIMITS, SUBJECTS, SUBSCRIPTION, SUBSCRIPTION_ACK,
     SUBSCRIPTION_EXTEND, SUBSCRIPTION_NACK, SUBSCRIPTION_RECEIVE, SUBSCRIPTIONS, TOPIC,
-    TOPIC_MESSAGES, TOPIC_PURGE, TOPICS,
+    TOPIC_MESSAGES, TOPIC_PURGE, TOPICS, TRANSACTION, TRANSACTION_ABORT, TRANSACTIONS,
 };
 use broker_core::Broker;
 use broker_core::directory::INTERNAL_QUEUES;
@@ -51,6 +51,9 @@ pub const RULES: &[Rule] = &[
     rule(CONSUMER_GROUP, Named(Read), Named(Admin)),
     // The handler also authorizes the topic.
     rule(CONSUMER_GROUP_RESET, Named(Consume), Named(Consume)),
+    rule(TRANSACTIONS, Below(Read, "prefix"), All(Admin)),
+    rule(TRANSACTION, Named(Read), Named(Admin)),
+    rule(TRANSACTION_ABORT, Named(Admin), Named(Admin)),
     rule(QUEUES, Below(Read, "prefix"), All(Admin)),
     rule(QUEUE, Named(Read), Named(Admin)),
     rule(PEEK, Named(Read), Named(Read)).internal(INTERNAL_QUEUES),

@@ -1,4 +1,4 @@
-//! The parts that the lists of topics, queues, subscriptions and consumer groups share.
+//! The parts that the lists of topics, queues, subscriptions, consumer groups and transactions share.
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};

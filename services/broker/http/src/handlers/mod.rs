@@ -26,6 +26,7 @@ mod storage_limits;
 mod subjects;
 mod subscriptions;
 mod topics;
+mod transactions;
 mod webhooks;
 
 use std::sync::Arc;
@@ -61,10 +62,11 @@ const DESCRIPTION: &str = "Durable topics, subscriptions and queues over HTTP. A
     use the error formats of their protocols.";
 
 /// The native API's sections of the API reference, in order.
-const TAGS: [(&str, &str); 5] = [
+const TAGS: [(&str, &str); 6] = [
     ("topics", "Partitioned, append-only logs that any number of clients can read by offset."),
     ("subscriptions", "Durable consumer groups of a topic, with pull or webhook delivery."),
     ("consumer-groups", "The members, offsets and lag of the groups of Kafka clients."),
+    ("transactions", "The open transactions of Kafka producers."),
     ("queues", "Work queues with priorities, delays, dead letters and request-reply."),
     ("storage-limits", "Limits of the total size of the messages under a name prefix."),
 ];
@@ -78,6 +80,7 @@ pub fn public(broker: Arc<Broker>, other_apis: Vec<Router<Arc<Broker>>>) -> (Rou
         .merge(subscriptions::router())
         .merge(webhooks::router())
         .merge(consumer_groups::router())
+        .merge(transactions::router())
         .merge(queues::router())
         .merge(patch::router())
         .merge(plan::router())
@@ -113,6 +116,7 @@ pub fn openapi() -> OpenApi {
     document.merge(subscriptions::Api::openapi());
     document.merge(webhooks::Api::openapi());
     document.merge(consumer_groups::Api::openapi());
+    document.merge(transactions::Api::openapi());
     document.merge(queues::Api::openapi());
     document.merge(patch::Api::openapi());
     document.merge(plan::Api::openapi());

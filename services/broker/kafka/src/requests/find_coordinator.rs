@@ -67,7 +67,7 @@ impl Client {
     ) -> Coordinator {
         match key_type {
             GROUP_KEY_TYPE => self.group_coordinator(key, found).await,
-            TRANSACTION_KEY_TYPE => entry(Err(self.no_transactions())),
+            TRANSACTION_KEY_TYPE => entry(self.transaction_coordinator(key).await),
             _ => entry(Err(ErrorCode::InvalidRequest
                 .with("the broker coordinates only consumer groups and transactions"))),
         }

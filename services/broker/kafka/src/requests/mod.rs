@@ -20,6 +20,7 @@ mod produce;
 mod scram_credentials;
 mod topic_partitions;
 mod topics;
+mod transactions;
 
 use chassis::wire::CloseReason;
 use kafka::protocol::{Request, RequestHeader, Response};
@@ -61,7 +62,6 @@ impl Client {
         let version = header.request_api_version;
         Ok(match request {
             Request::Metadata(request) => self.metadata(request, version).await?.into(),
-            Request::InitProducerId(request) => self.init_producer_id(&request).into(),
             Request::DescribeProducers(request) => self.describe_producers(request).await.into(),
             Request::ListOffsets(request) => self.list_offsets(request).await.into(),
 
@@ -85,6 +85,22 @@ impl Client {
             }
             Request::ListGroups(request) => self.list_groups(&request).await.into(),
             Request::DeleteGroups(request) => self.delete_groups(request).await.into(),
+
+            Request::InitProducerId(request) => {
+                self.init_producer_id(&request, version).await.into()
+            }
+            Request::AddPartitionsToTxn(request) => {
+                self.add_partitions_to_txn(request, version).await.into()
+            }
+            Request::AddOffsetsToTxn(request) => {
+                self.add_offsets_to_txn(request, version).await.into()
+            }
+            Request::EndTxn(request) => self.end_txn(request, version).await.into(),
+            Request::WriteTxnMarkers(request) => self.write_txn_markers(request).await.into(),
+            Request::DescribeTransactions(request) => {
+                self.describe_transactions(request).await.into()
+            }
+            Request::ListTransactions(request) => self.list_transactions(request).await.into(),
 
             Request::CreateTopics(request) => self.create_topics(request).await.into(),
             Request::DeleteTopics(request) => self.delete_topics(request).await.into(),

@@ -10,6 +10,8 @@ use super::{DESTINATION, OFFSET, OPERATION_TYPE, PARTITION, Tracer, fail, shorte
 use crate::results::ItemResult;
 
 const GROUP: &str = "messaging.consumer.group.name";
+const TRANSACTIONAL_ID: &str = "quartet.kafka.transactional_id";
+const TRANSACTION_OUTCOME: &str = "quartet.kafka.transaction.outcome";
 
 /// The span of a request that has no response yet.
 pub(crate) enum RequestSpan {
@@ -69,6 +71,13 @@ impl Tracer<'_> {
         if let Some(group) = group(request) {
             span = span.attr(GROUP, shortened(group));
         }
+        if let Some(id) = transactional_id(request) {
+            span = span.attr(TRANSACTIONAL_ID, shortened(id));
+        }
+        if let Request::EndTxn(request) = request {
+            let outcome = if request.committed { "committed" } else { "aborted" };
+            span = span.attr(TRANSACTION_OUTCOME, Value::constant(outcome));
+        }
         if is_change(request) {
             RequestSpan::Started(OperationSpan::start(span))
         } else {
@@ -126,6 +135,7 @@ fn group(request: &Request) -> Option<&str> {
                 _ => None,
             }
         }
+        Request::AddOffsetsToTxn(request) => Some(&request.group_id),
         Request::JoinGroup(request) => Some(&request.group_id),
         Request::SyncGroup(request) => Some(&request.group_id),
         Request::Heartbeat(request) => Some(&request.group_id),
@@ -142,8 +152,23 @@ fn group(request: &Request) -> Option<&str> {
     }
 }
 
+/// Returns the transactional ID of a producer's request.
+fn transactional_id(request: &Request) -> Option<&str> {
+    match request {
+        Request::InitProducerId(request) => request.transactional_id.as_deref(),
+        Request::AddPartitionsToTxn(request) => Some(&request.v3_and_below_transactional_id),
+        Request::AddOffsetsToTxn(request) => Some(&request.transactional_id),
+        Request::TxnOffsetCommit(request) => Some(&request.transactional_id),
+        Request::EndTxn(request) => Some(&request.transactional_id),
+        _ => None,
+    }
+}
+
 /// Returns false for heartbeats, and for the lookups that clients and monitoring tools repeat.
 fn is_change(request: &Request) -> bool {
+    if let Request::InitProducerId(request) = request {
+        return request.transactional_id.is_some();
+    }
     // In the consumer protocol, a heartbeat without a positive epoch joins or leaves.
     if let Request::ConsumerGroupHeartbeat(request) = request {
         return request.member_epoch <= 0;
@@ -162,7 +187,8 @@ fn is_change(request: &Request) -> bool {
             | Request::DescribeClientQuotas(_)
             | Request::ListPartitionReassignments(_)
             | Request::ListConfigResources(_)
-            | Request::InitProducerId(_)
+            | Request::DescribeTransactions(_)
+            | Request::ListTransactions(_)
             | Request::FindCoordinator(_)
             | Request::ListOffsets(_)
             | Request::OffsetFetch(_)

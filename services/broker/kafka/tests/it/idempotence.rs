@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use kafka::ErrorCode;
 use kafka::protocol::ResponseCode;
-use kafka::protocol::apis::find_coordinator::FindCoordinatorRequest;
 use kafka::protocol::apis::init_producer_id::InitProducerIdRequest;
 
 use crate::brokers::{Auth, SingleBroker, single_broker};
@@ -70,16 +69,5 @@ async fn second_batch_of_new_producer_cannot_overtake_first() {
     assert_eq!(early.error_code, ErrorCode::OutOfOrderSequenceNumber);
     assert_eq!(client.produce("orders", producer.batch(0, &["a"])).await.base_offset, 0);
     assert_eq!(client.produce("orders", producer.batch(1, &["b"])).await.base_offset, 1);
-    broker.stop().await;
-}
-
-#[tokio::test]
-async fn transactional_producer_gets_fatal_error() {
-    let SingleBroker { broker, mut client, .. } = single_broker(Auth::Off).await;
-    let init = InitProducerIdRequest::default().transactional_id(Some("payments".into()));
-    assert_eq!(client.call(init).await.error_code, ErrorCode::TransactionalIdAuthorizationFailed);
-    let find = FindCoordinatorRequest::default().key("payments".into()).key_type(1);
-    let message = client.call(find).await.error_message.unwrap();
-    assert!(message.contains("does not support transactions"), "{message}");
     broker.stop().await;
 }

@@ -15,3 +15,4 @@ mod listeners;
 mod records;
 mod requests;
 mod scram_login;
+mod transactions;

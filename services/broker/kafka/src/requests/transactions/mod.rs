@@ -1,0 +1,199 @@
+//! The requests of transactional producers.
+//!
+//! A hash of the transactional ID selects a partition of a hidden topic. The leader of that partition
+//! runs the ID's coordinator.
+
+mod admin;
+
+use std::sync::Arc;
+
+use api::auth::Role;
+use broker_core::directory::{PartitionHandle, TopicHandle};
+use broker_core::error::AdminError;
+use broker_core::transactions::TransactionError;
+use kafka::group::{MAX_NAME_BYTES, Marker};
+use kafka::protocol::ResponseCode;
+use kafka::protocol::apis::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+use kafka::protocol::apis::add_partitions_to_txn::{
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
+    AddPartitionsToTxnTopicResult,
+};
+use kafka::protocol::apis::end_txn::{EndTxnRequest, EndTxnResponse};
+use kafka::transaction::{Change, MAX_ID_BYTES, Participants, Producer, Reply, TopicRef};
+use kafka::{Error, ErrorCode};
+
+use crate::client::Client;
+use crate::routing::{self, Endpoint};
+
+/// The first version of `AddPartitionsToTxn`, `AddOffsetsToTxn` and `EndTxn` that has `PRODUCER_FENCED`.
+const FIRST_VERSION_WITH_FENCED: i16 = 2;
+
+/// Replaces `PRODUCER_FENCED` if the client's version is older than `first_with_fenced`.
+pub(super) fn code_for_version(error: &Error, version: i16, first_with_fenced: i16) -> ErrorCode {
+    match error.code {
+        ErrorCode::ProducerFenced if version < first_with_fenced => ErrorCode::InvalidProducerEpoch,
+        code => code,
+    }
+}
+
+fn response_code(result: &Result<Reply, Error>, version: i16) -> ResponseCode {
+    match result {
+        Ok(_) => ResponseCode::NONE,
+        Err(error) => code_for_version(error, version, FIRST_VERSION_WITH_FENCED).into(),
+    }
+}
+
+/// After `COORDINATOR_NOT_AVAILABLE`, a client looks for the coordinator again and retries.
+fn of_coordinator(error: impl Into<TransactionError>) -> Error {
+    match error.into() {
+        TransactionError::Rejected(code) => code.into(),
+        TransactionError::Unavailable(error) => ErrorCode::CoordinatorNotAvailable.with(error),
+    }
+}
+
+impl Client {
+    /// Returns the broker to which the client must send the requests for a transactional ID.
+    pub(super) async fn transaction_coordinator(&self, id: &str) -> Result<Endpoint, Error> {
+        self.may_describe_transactional_id(id)?;
+        let partition = self.transaction_partition(id).await?;
+        let no_leader = || ErrorCode::CoordinatorNotAvailable.with("the coordinator has no leader");
+        self.serving_broker(&partition).await.ok_or_else(no_leader)
+    }
+
+    async fn transaction_partition(&self, id: &str) -> Result<Arc<PartitionHandle>, Error> {
+        if !(1..=MAX_ID_BYTES).contains(&id.len()) {
+            let message = format_args!("a transactional ID must have 1 to {MAX_ID_BYTES} bytes");
+            return Err(ErrorCode::InvalidRequest.with(message));
+        }
+        self.broker().transactions.find_or_create(id).await.map_err(|error| match error {
+            AdminError::Outdated { broker } => self.upgrade_required(&broker),
+            error => ErrorCode::CoordinatorNotAvailable.with(error),
+        })
+    }
+
+    /// Returns an error that the client does not retry. The Java client shows the message only for
+    /// the first code, and librdkafka stops only at the second.
+    fn upgrade_required(&self, broker: &str) -> Error {
+        let code = if self.is_java {
+            ErrorCode::UnsupportedVersion
+        } else {
+            ErrorCode::TransactionalIdAuthorizationFailed
+        };
+        code.with(format_args!(
+            "broker `{broker}` runs an older release that does not support transactions; upgrade it"
+        ))
+    }
+
+    /// Fails unless the client must reach the coordinator of `id` through this broker.
+    async fn check_coordinates(&self, id: &str) -> Result<(), Error> {
+        let partition = self.transaction_partition(id).await?;
+        if self.serves(&partition).await { Ok(()) } else { Err(ErrorCode::NotCoordinator.into()) }
+    }
+
+    /// Sends a change to the coordinator of `id`. The caller has authorized it.
+    pub(super) async fn change_transaction(
+        &self,
+        id: &str,
+        change: Change,
+    ) -> Result<Reply, Error> {
+        self.check_coordinates(id).await?;
+        self.broker().transactions.change(id, change).await.map_err(of_coordinator)
+    }
+
+    /// As in Kafka, one rejected partition keeps the others out of the transaction.
+    pub(super) async fn add_partitions_to_txn(
+        &self,
+        request: AddPartitionsToTxnRequest,
+        version: i16,
+    ) -> AddPartitionsToTxnResponse {
+        let id = &request.v3_and_below_transactional_id;
+        let authorized = self.may_use_transactional_id(id);
+        let mut participants = Participants::default();
+        let mut results = Vec::new();
+        let mut has_rejection = authorized.is_err();
+        for requested in request.v3_and_below_topics {
+            let topic = match &authorized {
+                Ok(()) => self.writable_topic(&requested.name).await,
+                Err(denied) => Err(denied.code),
+            };
+            let mut result = AddPartitionsToTxnTopicResult::default().name(requested.name);
+            for index in requested.partitions {
+                let mut item = AddPartitionsToTxnPartitionResult::default().partition_index(index);
+                let added =
+                    topic.clone().and_then(|topic| add_partition(&mut participants, &topic, index));
+                if let Err(code) = added {
+                    item.partition_error_code = code.into();
+                    has_rejection = true;
+                }
+                result.results_by_partition.push(item);
+            }
+            results.push(result);
+        }
+        let shared_code = if has_rejection {
+            ErrorCode::OperationNotAttempted.into()
+        } else {
+            let producer = Producer::new(
+                request.v3_and_below_producer_id,
+                request.v3_and_below_producer_epoch,
+            );
+            let added = self.change_transaction(id, Change::Add { producer, participants }).await;
+            response_code(&added, version)
+        };
+        for item in results.iter_mut().flat_map(|topic| &mut topic.results_by_partition) {
+            if item.partition_error_code == ResponseCode::NONE {
+                item.partition_error_code = shared_code;
+            }
+        }
+        AddPartitionsToTxnResponse::default().results_by_topic_v3_and_below(results)
+    }
+
+    async fn writable_topic(&self, name: &str) -> Result<Arc<TopicHandle>, ErrorCode> {
+        self.may(Role::Write, name).map_err(|denied| denied.code)?;
+        // Clients retry this code, also while this broker cannot read the catalog.
+        self.topic(name).await.map_err(|_| ErrorCode::UnknownTopicOrPartition)
+    }
+
+    pub(super) async fn add_offsets_to_txn(
+        &self,
+        request: AddOffsetsToTxnRequest,
+        version: i16,
+    ) -> AddOffsetsToTxnResponse {
+        let added = self.add_group(request).await;
+        AddOffsetsToTxnResponse::default().error_code(response_code(&added, version))
+    }
+
+    async fn add_group(&self, request: AddOffsetsToTxnRequest) -> Result<Reply, Error> {
+        self.may_use_transactional_id(&request.transactional_id)?;
+        self.may_use_group(&request.group_id)?;
+        if !(1..=MAX_NAME_BYTES).contains(&request.group_id.len()) {
+            return Err(ErrorCode::InvalidGroupId.into());
+        }
+        let producer = Producer::new(request.producer_id, request.producer_epoch);
+        let mut participants = Participants::default();
+        participants.groups.insert(request.group_id);
+        let change = Change::Add { producer, participants };
+        self.change_transaction(&request.transactional_id, change).await
+    }
+
+    pub(super) async fn end_txn(&self, request: EndTxnRequest, version: i16) -> EndTxnResponse {
+        let producer = Producer::new(request.producer_id, request.producer_epoch);
+        let marker = if request.committed { Marker::Commit } else { Marker::Abort };
+        let id = &request.transactional_id;
+        let ended = match self.may_use_transactional_id(id) {
+            Ok(()) => self.change_transaction(id, Change::End { producer, marker }).await,
+            Err(denied) => Err(denied),
+        };
+        EndTxnResponse::default().error_code(response_code(&ended, version))
+    }
+}
+
+fn add_partition(
+    participants: &mut Participants,
+    topic: &TopicHandle,
+    index: i32,
+) -> Result<(), ErrorCode> {
+    routing::partition(topic, index).map_err(|_| ErrorCode::UnknownTopicOrPartition)?;
+    let topic = TopicRef::new(topic.name.to_string(), topic.entry.created_ms);
+    participants.topics.entry(topic).or_default().insert(index.cast_unsigned());
+    Ok(())
+}
