@@ -9,6 +9,7 @@
 #   go      franz-go; needs Go
 #   node    KafkaJS; needs npm
 #   groups  the consumer protocol with librdkafka, the Java client and franz-go under faults; needs Java, Maven and Go
+#   transactions  librdkafka, the Java client and franz-go, under faults, in backups and on a full disk; needs Java and Go
 #   mirror  MirrorMaker 2 from Kafka to the brokers, back, and between two clusters; needs Java 17 and Maven
 #   streams a Kafka Streams application with exactly_once_v2 moves from Kafka, and survives faults; needs the same
 #   upgrade a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
@@ -16,7 +17,7 @@
 # The benchmark measures the brokers' Kafka listener and Kafka 4.4 with the same Java client; see scripts/bench-kafka.
 
 services=(broker)
-all_parts=(python quotas faults java go node groups mirror streams ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(python quotas faults java go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
 
 ci_steps() {
     concurrent_step default kafka-client "programs openssl clients:kafka:python" \
@@ -34,6 +35,7 @@ install_tool() {
         mirror | streams) install_jars java && install_jars mirrormaker ;;
         go) go build -C "$suite/go" -o "$tools/franz" . ;;
         groups) install_jars java && go build -C "$suite/go" -o "$tools/franz-member" ./member ;;
+        transactions) install_jars java && go build -C "$suite/go" -o "$tools/franz-copier" ./copier ;;
         node) install_node_packages "$tools" kafkajs@2.2.4 ;;
     esac
 }
