@@ -871,6 +871,23 @@ tests:
               summary: "Kafka consumer group billing is 20000 messages behind in topic orders"
               description: "See docs/operations/troubleshooting.md#consumer-group-lag-grows."
 
+  - name: QuartetKafkaTransactionOld fires for a transaction that stays open, and not for one that times out
+    interval: 1m
+    input_series:
+      - series: 'kafka_server_oldest_transaction_age_seconds{instance="a"}'
+        values: 0+60x10
+      - series: 'kafka_server_oldest_transaction_age_seconds{instance="b"}'
+        values: 0 60 0x9
+    alert_rule_test:
+      - { eval_time: 5m, alertname: QuartetKafkaTransactionOld }
+      - eval_time: 8m
+        alertname: QuartetKafkaTransactionOld
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: "A Kafka transaction on a has been open for 480 s, and holds back the readers of its partitions"
+              description: "See docs/operations/troubleshooting.md#a-transaction-holds-back-readers."
+
   - name: QuartetConsumerGroupRebalances fires for lasting rebalances, and not for a rolling restart
     interval: 1m
     input_series:

@@ -235,6 +235,14 @@ groups:
           summary: "The {{ $labels.service }} keeps closing connections on {{ $labels.listener }} ({{ $labels.reason }})"
           description: "The warning `closed a connection` in the node's log has the client's address."
 
+      - alert: QuartetKafkaTransactionOld
+        expr: kafka_server_oldest_transaction_age_seconds > 300
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "A Kafka transaction on {{ $labels.instance }} has been open for {{ $value }} s, and holds back the readers of its partitions"
+          description: "See docs/operations/troubleshooting.md#a-transaction-holds-back-readers."
+
       - alert: QuartetKafkaMisrouted
         # Every leader change causes these errors for a moment.
         expr: sum by (instance) (rate(kafka_server_errors_total{error=~"NotLeaderOrFollower|NotCoordinator"}[2m])) > 0
