@@ -44,17 +44,6 @@ class Java(ClusterTest):
             self.produce("text", [{"key": str(number), "value": "a b a"} for number in range(100)])
             self.assertIn(expected, self.java(SOURCES / "java/WordCount.java", self.cluster.bootstrap, expected))
 
-    def test_unsupported_features_fail(self):
-        consume = "--topic t --timeout-ms 60000 --command-property group.protocol=consumer"
-        self.assertIn("group.protocol=classic", self.failure("consumer.ConsoleConsumer", consume))
-        produce = "--topic t --num-records 1 --record-size 1 --throughput -1 --transactional-id t"
-        self.assertIn("does not support transactions", self.failure("ProducerPerformance", produce))
-
-    def failure(self, name, arguments):
-        """Returns the messages of a tool, whose exit status does not always show an error."""
-        command = f'java -cp "{TOOLS}/java/*" org.apache.kafka.tools.{name} --bootstrap-server {self.cluster.bootstrap}'
-        return self.cluster.run("sh", "-c", f"{command} {arguments} 2>&1 || true")
-
 
 class StalledLeader(ClusterTest):
     def test_second_batch_at_new_leader_does_not_overtake_first(self):

@@ -141,11 +141,17 @@ class Records(ClusterTest):
                 connection.sendall(frame)
                 self.assertEqual(connection.recv(1), b"")
 
-    def test_unsupported_features_fail(self):
-        with self.assertRaisesRegex(KafkaException, "does not support transactions"):
-            Producer(self.config(transactional_id="t")).init_transactions(60)
-        consumer = self.consumer("new", "table", group_protocol="consumer")
-        self.assertIn("not supported", consumer.poll(20).error().str())
+    def test_consumer_receives_only_committed_transactions(self):
+        self.create("transfers", 1)
+        producer = Producer(self.config(transactional_id="transfers"))
+        producer.init_transactions(60)
+        for value, end in [("aborted", producer.abort_transaction), ("committed", producer.commit_transaction)]:
+            producer.begin_transaction()
+            producer.produce("transfers", value)
+            producer.flush(60)
+            end(60)
+        (message,) = self.consume(self.consumer("transfers", "transfers"), 1)
+        self.assertEqual((message.offset(), message.value()), (2, b"committed"))
 
     def test_topic_administration(self):
         admin, resource = self.admin(), ConfigResource("topic", "managed")

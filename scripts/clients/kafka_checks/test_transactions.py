@@ -159,6 +159,26 @@ class Rules(TransactionTest):
         self.assertEqual(self.read("app.stuck"), [[]] * PARTITIONS)
         self.assert_fenced(producer)
 
+    def test_rest_needs_roles_and_retried_abort_spares_next_transaction(self):
+        self.create("app.retried", PARTITIONS)
+        self.begin(self.producer("app.a/b"), "app.retried", "first")
+        port = self.cluster.nodes[0].port
+        path = "/v1/transactions/app.a%2Fb"
+        application = {"authorization": f"Bearer {self.tokens['app']}"}
+        self.assertEqual(request(port, "POST", f"{path}/abort", headers=application).status, 403)
+        self.assertEqual(request(port, "GET", "/v1/transactions/unknown", headers=self.headers()).status, 404)
+
+        with_key = self.headers() | {"idempotency-key": "once"}
+        aborted = succeed(port, "POST", f"{path}/abort", headers=with_key).json()
+        producer = self.producer("app.a/b")
+        self.begin(producer, "app.retried", "second")
+        self.assertEqual(succeed(port, "POST", f"{path}/abort", headers=with_key).json(), aborted)
+        (listed,) = self.rest("GET", "transactions?prefix=app.a/")["transactions"]
+        self.assertEqual(listed["partitions"], [f"app.retried:{number}" for number in range(PARTITIONS)])
+        producer.commit_transaction(TIMEOUT_SECONDS)
+        self.assertEqual(request(port, "POST", f"{path}/abort", headers=self.headers()).status, 409)
+        self.assertEqual(self.read("app.retried"), [["second"]] * PARTITIONS)
+
     def test_operator_aborts_and_terminates_with_kafka_tool(self):
         self.create("app.hanging", PARTITIONS)
         module = "org.apache.kafka.common.security.plain.PlainLoginModule"
