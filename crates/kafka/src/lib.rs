@@ -3,7 +3,7 @@
 //! - [`protocol`]: requests and responses as named structs, which it decodes and encodes.
 //! - [`batch`]: record batches of format version 2.
 //! - [`produced_batch`], [`stored_batch`], [`compression`]: their validation, expansion and codecs.
-//! - [`group`]: the coordinator of consumer groups, for the classic group protocol.
+//! - [`group`]: the coordinator of consumer groups, for the classic and the consumer protocol.
 //! - [`transaction`]: the coordinator of transactions.
 //! - [`messages`]: a simpler view of [`protocol`], fixed at the versions in [`messages::APIS`].
 //!

@@ -108,15 +108,10 @@ impl Members {
         step: &mut Step,
     ) -> Result<GroupReply, ErrorCode> {
         if !self.consumers.is_used() {
-            if request.is_join() {
-                self.become_consumer_type(environment, step)?;
-            } else if self.classic.has_members() {
-                // The member has expired, and the others have gone back to the classic type. Unlike
-                // the error for a missing group, this one makes the client join again.
-                return Err(ErrorCode::UnknownMemberId);
-            } else {
+            if !request.is_join() {
                 return Err(ErrorCode::GroupIdNotFound);
             }
+            self.become_consumer_type(environment, step)?;
         }
         let reply = self.consumers.heartbeat(request, environment, step.now_ms)?;
         self.become_classic_if_possible(environment, step);

@@ -142,8 +142,7 @@ impl ConsumerGroup {
         let topics = environment.topics().ok()?;
         let mut members = Vec::new();
         for (id, member) in &self.members {
-            let held: PartitionSet =
-                member.assigned.keys().chain(member.revoking.keys()).copied().collect();
+            let held = member.held();
             members.push(ClassicMember {
                 id: id.clone(),
                 join: member.profile.classic.clone()?,

@@ -27,7 +27,6 @@ fn fault(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Option<&'stat
     let is_join = request.member_epoch == JOIN_EPOCH;
     let needs_member_id = !is_join || version >= HEARTBEAT_WITH_OWN_ID;
     let instance_id = request.instance_id.as_deref();
-    // The coordinator itself issues no longer ID in this protocol.
     let longest_id = request.member_id.len().max(instance_id.map_or(0, str::len));
     let has_subscription =
         request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
@@ -105,8 +104,8 @@ pub fn consumer_heartbeat_request(
 const fn advice(code: ErrorCode) -> Option<&'static str> {
     match code {
         ErrorCode::GroupIdNotFound => Some(
-            "the group does not exist, or its classic members are not consumers with a standard \
-             assignor; stop them, or use another group ID",
+            "the group does not use the consumer protocol; if it has classic members with a custom \
+             assignor, stop them or use another group ID",
         ),
         ErrorCode::UnreleasedInstanceId => Some(
             "another member has this group.instance.id; stop it, or wait until its session expires",

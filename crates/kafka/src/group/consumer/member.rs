@@ -126,6 +126,11 @@ impl Member {
         self.assigned.get(partition).or(revoking).copied()
     }
 
+    /// Returns the partitions that the member may still own.
+    pub(super) fn held(&self) -> PartitionSet {
+        self.assigned.keys().chain(self.revoking.keys()).copied().collect()
+    }
+
     /// The target changes only with the epoch, and a member of that epoch has nothing beyond it.
     pub(super) fn is_reconciled(&self, target_epoch: i32) -> bool {
         self.epoch == target_epoch

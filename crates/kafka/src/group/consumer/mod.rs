@@ -309,8 +309,9 @@ impl ConsumerGroup {
         Ok(())
     }
 
+    /// As in Kafka, epoch 1 is that of a new group before its first member.
     fn raise_epoch(&mut self) {
-        self.header.epoch = self.header.epoch.saturating_add(1);
+        self.header.epoch = self.header.epoch.max(1).saturating_add(1);
         self.is_header_changed = true;
     }
 
@@ -504,7 +505,7 @@ impl ConsumerGroup {
             client_host: member.profile.client_host.clone(),
             topic_names: member.profile.subscription.names.clone().into(),
             pattern: member.profile.subscription.pattern.clone(),
-            assigned: TopicAssignment::all(member.assigned.keys(), topics),
+            assigned: TopicAssignment::all(&member.held(), topics),
             target: TopicAssignment::all(&member.target, topics),
             is_classic: member.is_classic(),
         });

@@ -125,7 +125,7 @@ fn partition_moves_only_after_its_owner_has_released_it() {
     let mut second = group.join_as("b");
     group.poll(&mut first);
     assert_eq!(first.numbers(), [0, 1]);
-    assert_eq!(first.epoch, 1);
+    assert_eq!(first.epoch, 2);
 
     group.fail_over();
     group.poll(&mut first);
@@ -371,8 +371,8 @@ fn group_beyond_its_limits_rejects_member_and_frees_its_memory() {
 fn stored_member_format_is_stable() {
     let mut group = group_with_topic(1);
     group.try_join(static_join("a")).unwrap();
-    let member = b"\x01\x01\x03pod\x00\x00\x00\xb0\xea\x01\x00\x01\x01t\x00\x00\x00\x02\x00\
-        \x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x00\x02\x00";
-    let expected = [("c/g", &b"\x01\x02\x00"[..]), ("m/1/a/g", member)];
+    let member = b"\x01\x01\x03pod\x00\x00\x00\xb0\xea\x01\x00\x01\x01t\x00\x00\x00\x04\x00\
+        \x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x00\x04\x00";
+    let expected = [("c/g", &b"\x01\x04\x00"[..]), ("m/1/a/g", member)];
     assert_eq!(group.log, expected.map(|(key, value)| (key.to_owned(), value.to_vec())));
 }

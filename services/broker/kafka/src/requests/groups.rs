@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 
-/// The first version of `SyncGroup` whose response names the group's protocol (KIP-559).
+/// The first version of `SyncGroup` that names the group's protocol (KIP-559).
 const SYNC_WITH_PROTOCOL: i16 = 5;
 /// Maximum length of a client's reason for a rebalance in the log.
 const MAX_REASON_BYTES: usize = 255;
@@ -95,6 +95,7 @@ impl Client {
     ) -> JoinGroupResponse {
         let group = std::mem::take(&mut request.group_id);
         let protocol_type = request.protocol_type.clone();
+        let member_id = request.member_id.clone();
         let reason = request.reason.take();
         let prefixes = self.caller.prefixes().to_vec();
         let join =
@@ -104,6 +105,8 @@ impl Client {
             // All members of a group have the same protocol type.
             response.protocol_type = Some(protocol_type);
             log_reason(&group, reason.as_deref());
+        } else if response.member_id.is_empty() {
+            response.member_id = member_id;
         }
         // Of all members, only the leader gets the list of members, once in each rebalance.
         if !response.members.is_empty() && !response.skip_assignment {
@@ -121,21 +124,17 @@ impl Client {
         version: i16,
     ) -> SyncGroupResponse {
         let group = std::mem::take(&mut request.group_id);
-        let mut protocol_type = request.protocol_type.clone();
-        let mut protocol_name = request.protocol_name.clone();
+        let protocol_type = request.protocol_type.clone();
+        let protocol_name = request.protocol_name.clone();
+        if version >= SYNC_WITH_PROTOCOL && (protocol_type.is_none() || protocol_name.is_none()) {
+            return conversions::sync_response(Err(ErrorCode::InconsistentGroupProtocol));
+        }
         let sync = conversions::sync_request(request);
         let response = conversions::sync_response(self.call_as_member(&group, sync).await);
-        if version < SYNC_WITH_PROTOCOL || response.error_code != ResponseCode::NONE {
+        if response.error_code != ResponseCode::NONE {
             return response;
         }
-        // The coordinator has checked the values that the client has stated, and few clients omit one.
-        if (protocol_type.is_none() || protocol_name.is_none())
-            && let Ok(GroupReply::Described(described)) =
-                self.call_group(&group, GroupRequest::Describe).await
-        {
-            protocol_type.get_or_insert(described.protocol_type);
-            protocol_name.get_or_insert(described.protocol);
-        }
+        // The coordinator has checked that these are the values of the group.
         response.protocol_type(protocol_type).protocol_name(protocol_name)
     }
 

@@ -255,7 +255,9 @@ async fn restarted_static_leader_learns_that_it_leads_and_skips_assignment() {
     let sync = SyncGroupRequest::default()
         .group_id(GROUP.into())
         .generation_id(old.generation_id)
-        .member_id(old.member_id);
+        .member_id(old.member_id)
+        .protocol_type(old.protocol_type)
+        .protocol_name(old.protocol_name);
     let other_protocol = sync.clone().protocol_name(Some("sticky".into()));
     assert_eq!(client.call(other_protocol).await.error_code, ErrorCode::InconsistentGroupProtocol);
     assert_eq!(client.call(sync).await.protocol_name.as_deref(), Some("range"));

@@ -52,6 +52,8 @@ fn sync_request(joined: &JoinGroupResponse) -> SyncGroupRequest {
         .group_id(GROUP.into())
         .generation_id(joined.generation_id)
         .member_id(joined.member_id.clone())
+        .protocol_type(joined.protocol_type.clone())
+        .protocol_name(joined.protocol_name.clone())
         .assignments(assignments.collect())
 }
 
