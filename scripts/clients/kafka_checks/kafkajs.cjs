@@ -2,7 +2,9 @@
 const { CompressionTypes, Kafka, logLevel } = require("kafkajs");
 
 async function main() {
-  const kafka = new Kafka({ brokers: process.argv[2].split(","), logLevel: logLevel.ERROR });
+  const { SCRAM_MECHANISM: mechanism, SCRAM_USER: username, SCRAM_PASSWORD: password } = process.env;
+  const sasl = mechanism && { mechanism, username, password };
+  const kafka = new Kafka({ brokers: process.argv[2].split(","), sasl, logLevel: logLevel.ERROR });
   const [admin, producer, consumer] = [kafka.admin(), kafka.producer(), kafka.consumer({ groupId: "kafkajs" })];
   await Promise.all([admin.connect(), producer.connect(), consumer.connect()]);
   await admin.createTopics({ topics: [{ topic: "numbers", numPartitions: 3 }] });

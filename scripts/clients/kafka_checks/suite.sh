@@ -4,6 +4,8 @@
 # Parts:
 #   python  librdkafka and kafka-python: records, groups, administration, TLS and tokens
 #   quotas  librdkafka with a default retention and at a storage limit
+#   scram   SCRAM with librdkafka and kafka-python, also while the tokens file changes
+#   visibility  REST, SSE, subscriptions and webhooks beside the transactions of librdkafka
 #   faults  an idempotent producer and a group while brokers are killed and paused, and after a restore
 #   java    the Java client, also at a stalled leader, its command-line tools and Kafka Streams; needs Java 17 and Maven
 #   go      franz-go; needs Go
@@ -17,7 +19,7 @@
 # The benchmark measures the brokers' Kafka listener and Kafka 4.4 with the same Java client; see scripts/bench-kafka.
 
 services=(broker)
-all_parts=(python quotas faults java go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(python quotas scram visibility faults java go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
 
 ci_steps() {
     concurrent_step default kafka-client "programs openssl clients:kafka:python" \

@@ -7,6 +7,7 @@ from qa.servers import request, wait_until
 
 from .cluster import JAVA, SOURCES, TOOLS
 from .fixture import ClusterTest
+from .scram_fixture import MECHANISMS, USER, ScramTest
 
 
 class Java(ClusterTest):
@@ -82,3 +83,17 @@ class StalledLeader(ClusterTest):
 
     def has_rejected(self, node):
         return b'error="OutOfOrderSequenceNumber"' in request(node.port, "GET", "/metrics").body
+
+
+class Scram(ScramTest):
+    def test_tool_logs_in_and_lists_users(self):
+        module = "org.apache.kafka.common.security.scram.ScramLoginModule"
+        for mechanism in MECHANISMS:
+            (self.cluster.directory / "client.properties").write_text(
+                f"security.protocol=SASL_PLAINTEXT\nsasl.mechanism={mechanism}\n"
+                f'sasl.jaas.config={module} required username="{USER}" password="{self.token}";\n'
+            )
+            arguments = "--command-config client.properties --describe --entity-type users --entity-name app"
+            server = ("--bootstrap-server", self.cluster.bootstrap)
+            listed = self.cluster.run(*JAVA, "org.apache.kafka.tools.ConfigCommand", *server, *arguments.split())
+            self.assertIn("SCRAM-SHA-256=iterations=4096, SCRAM-SHA-512=iterations=4096", listed)

@@ -9,12 +9,13 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
 const records = 1000
 
 func main() {
-	client, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(os.Args[1], ",")...),
+	client, err := kgo.NewClient(login(), kgo.SeedBrokers(strings.Split(os.Args[1], ",")...),
 		kgo.DefaultProduceTopic("numbers"), kgo.ConsumeTopics("numbers"), kgo.ConsumerGroup("franz"))
 	check(err)
 	defer client.Close()
@@ -30,6 +31,18 @@ func main() {
 		fetches.EachRecord(func(record *kgo.Record) { keys[string(record.Key)] = true })
 	}
 	check(client.CommitUncommittedOffsets(ctx))
+}
+
+// login returns the SCRAM settings from the environment, if it has any.
+func login() kgo.Opt {
+	auth := scram.Auth{User: os.Getenv("SCRAM_USER"), Pass: os.Getenv("SCRAM_PASSWORD")}
+	switch os.Getenv("SCRAM_MECHANISM") {
+	case "SCRAM-SHA-256":
+		return kgo.SASL(auth.AsSha256Mechanism())
+	case "SCRAM-SHA-512":
+		return kgo.SASL(auth.AsSha512Mechanism())
+	}
+	return kgo.SASL()
 }
 
 func check(err error) {

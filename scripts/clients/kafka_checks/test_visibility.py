@@ -1,0 +1,166 @@
+"""The other APIs of the broker while librdkafka has open, aborted and committed transactions."""
+
+import http.client
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from confluent_kafka import Producer, TopicPartition
+from qa.servers import TIMEOUT_SECONDS, request, succeed, wait_until
+
+from .fixture import ClusterTest
+
+
+class Webhook(BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.server.bodies.append(self.rfile.read(int(self.headers["content-length"])).decode())
+        self.send_response(204)
+        self.end_headers()
+
+    def log_message(self, *arguments):
+        pass
+
+
+class Visibility(ClusterTest):
+    def transactional(self, name, **settings):
+        producer = Producer(self.config(transactional_id=name, transaction_timeout_ms=600_000, **settings))
+        producer.init_transactions(TIMEOUT_SECONDS)
+        return producer
+
+    def write(self, producer, topic, *values):
+        """Starts a transaction, and leaves it open once its records are stored."""
+        producer.begin_transaction()
+        for value in values:
+            producer.produce(topic, key="key", value=value, headers={"kind": "wanted"})
+        self.assertEqual(producer.flush(TIMEOUT_SECONDS), 0)
+
+    def publish(self, topic, value):
+        headers = {"x-key": "key", "x-attr-kind": "wanted", "content-type": "text/plain"}
+        self.cluster.rest("POST", f"topics/{topic}/messages", value.encode(), headers)
+
+    def read(self, topic, query="from=earliest"):
+        return [message["data"] for message in self.cluster.rest("GET", f"topics/{topic}/messages?{query}")["messages"]]
+
+    def subscribe(self, topic, name, **settings):
+        self.cluster.rest("PUT", f"topics/{topic}/subscriptions/{name}", settings)
+
+    def lag(self, topic, name):
+        return self.cluster.rest("GET", f"topics/{topic}/subscriptions/{name}")["stats"]["lag"]
+
+    def drain(self, topic, name):
+        """Pulls and acks until the subscription has no lag."""
+        path, values = f"topics/{topic}/subscriptions/{name}", []
+
+        def is_drained():
+            messages = self.cluster.rest("POST", f"{path}/pull", {"max": 100})["messages"]
+            if messages:
+                self.cluster.rest("POST", f"{path}/ack", {"ack_ids": [message["ack_id"] for message in messages]})
+            values.extend(message["data"] for message in messages)
+            return self.lag(topic, name) == 0
+
+        wait_until(f"{name} has no lag", is_drained)
+        return values
+
+    def stream(self, path):
+        """Opens an SSE stream, and returns a function that reads the data of its next events."""
+        connection = http.client.HTTPConnection("127.0.0.1", self.cluster.nodes[0].port, timeout=TIMEOUT_SECONDS)
+        self.addCleanup(connection.close)
+        connection.request("GET", f"/v1/{path}", headers={"accept": "text/event-stream"})
+        response = connection.getresponse()
+        self.assertEqual(response.status, 200)
+        events = (json.loads(line[5:]) for line in response if line.startswith(b"data:"))
+        values = (event["data"] for event in events if "offset" in event)
+        return lambda count: [next(values) for _ in range(count)]
+
+    def webhook(self, topic):
+        server = ThreadingHTTPServer(("127.0.0.1", 0), Webhook)
+        server.bodies = []
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.server_close)
+        self.addCleanup(server.shutdown)
+        self.subscribe(topic, "hook", start="earliest", push={"url": f"http://127.0.0.1:{server.server_port}/"})
+        return server.bodies
+
+    def open_transactions(self, topic):
+        series = f'messaging_quartet_topic_open_transactions{{messaging_destination_name="{topic}"}}'
+        texts = [succeed(node.port, "GET", "/metrics").body.decode() for node in self.cluster.nodes]
+        return sum(float(line.split()[1]) for text in texts for line in text.splitlines() if line.startswith(series))
+
+    def test_every_reader_sees_committed_records_only(self):
+        topic = "shop.orders"
+        self.create(topic, 1)
+        self.subscribe(topic, "all", start="earliest")
+        self.subscribe(topic, "filtered", start="earliest", filter={"kind": {"prefix": "want"}}, ordered_by_key=True)
+        pushed = self.webhook(topic)
+        from_start = self.stream(f"topics/{topic}/messages?from=earliest")
+        self.publish(topic, "before")
+        self.consumer("lagging").commit(offsets=[TopicPartition(topic, 0, 0)], asynchronous=False)
+        committing, aborting = self.transactional("committing"), self.transactional("aborting", compression_type="zstd")
+        self.write(committing, topic, "committed 1", "committed 2")
+        self.write(aborting, topic, "aborted 1", "aborted 2")
+        self.publish(topic, "behind")
+        aborting.abort_transaction(TIMEOUT_SECONDS)
+
+        self.assertEqual(self.read(topic), ["before"])
+        self.assertEqual(self.read(topic, "from=0:5"), [])
+        beyond_end = request(self.cluster.nodes[0].port, "GET", f"/v1/topics/{topic}/messages?from=0:99")
+        self.assertEqual(beyond_end.status, 416)
+        (stats,) = self.cluster.rest("GET", f"topics/{topic}")["partition_stats"]
+        self.assertEqual((stats["next"], stats["messages"]), (1, 1))
+        self.assertEqual(self.cluster.rest("GET", "consumer-groups/lagging")["lag"], 1)
+        self.assertEqual([self.drain(topic, name) for name in ("all", "filtered")], [["before"]] * 2)
+        wait_until("the webhook has the first message", lambda: self.lag(topic, "hook") == 0)
+        self.assertEqual(pushed, ["before"])
+        wait_until("one transaction is open", lambda: self.open_transactions(topic) == 1)
+
+        self.subscribe(topic, "latest", start="latest")
+        self.subscribe(topic, "sought", start="earliest")
+        self.cluster.rest("POST", f"topics/{topic}/subscriptions/sought/seek", {"to": "latest"})
+        from_latest = self.stream(f"topics/{topic}/messages?from=latest")
+        wildcard = self.stream("subjects?match=shop.*")
+        committing.commit_transaction(TIMEOUT_SECONDS)
+        self.publish(topic, "after")
+
+        later = ["committed 1", "committed 2", "behind", "after"]
+        self.assertEqual(from_start(5), ["before", *later])
+        self.assertEqual((from_latest(4), wildcard(4)), (later, later))
+        self.assertEqual(self.read(topic), ["before", *later])
+        self.assertEqual(self.read(topic, "from=0:5"), ["behind", "after"])
+        for name in ("all", "filtered", "latest", "sought"):
+            self.assertEqual(self.drain(topic, name), later, name)
+        wait_until("the webhook has all messages", lambda: self.lag(topic, "hook") == 0)
+        self.assertEqual(set(pushed), {"before", *later})
+        self.assertEqual(self.cluster.rest("GET", f"topics/{topic}")["messages"], 5)
+        self.assertEqual(self.cluster.rest("GET", "consumer-groups/lagging")["lag"], 5)
+        self.assertEqual(self.open_transactions(topic), 0)
+        consumer = self.consumer("reading", topic, isolation_level="read_committed")
+        self.assertEqual([message.value().decode() for message in self.consume(consumer, 5)], ["before", *later])
+
+    def test_readers_pass_aborted_transaction_of_many_spans(self):
+        self.cluster.rest("PUT", "topics/large", {"partitions": 1})
+        self.subscribe("large", "filtered", start="earliest", filter={"kind": {"prefix": "want"}})
+        live = self.stream("topics/large/messages?from=earliest")
+        self.publish("large", "before")
+        producer = self.transactional("large")
+        self.write(producer, "large", *["x" * 300_000] * 40)
+        producer.abort_transaction(TIMEOUT_SECONDS)
+        self.publish("large", "after")
+        self.assertEqual(live(2), ["before", "after"])
+        self.assertEqual(self.read("large", "from=0:1&limit=1"), ["after"])
+        self.assertEqual(self.drain("large", "filtered"), ["before", "after"])
+
+    def test_open_transaction_stays_hidden_across_restart_of_all_brokers(self):
+        self.create("restarted", 1)
+        producer = self.transactional("restarted")
+        self.write(producer, "restarted", "aborted")
+        producer.abort_transaction(TIMEOUT_SECONDS)
+        self.write(producer, "restarted", "committed")
+        self.publish("restarted", "behind")
+        self.cluster.kill()
+        self.cluster.start()
+        port = self.cluster.nodes[-1].port
+        path = "/v1/topics/restarted/messages"
+        wait_until("the topic has a leader", lambda: request(port, "GET", path).status == 200)
+        self.assertEqual(self.read("restarted"), [])
+        producer.commit_transaction(TIMEOUT_SECONDS)
+        self.assertEqual(self.read("restarted", "from=earliest&wait_seconds=30"), ["committed", "behind"])
