@@ -888,6 +888,23 @@ tests:
               summary: "A Kafka transaction on a has been open for 480 s, and holds back the readers of its partitions"
               description: "See docs/operations/troubleshooting.md#a-transaction-holds-back-readers."
 
+  - name: QuartetTopicHeldBack fires for a transaction that outlasts the maximum timeout
+    interval: 1m
+    input_series:
+      - series: 'messaging_quartet_topic_oldest_transaction_age_seconds{messaging_destination_name="orders"}'
+        values: 0+60x20
+      - series: 'messaging_quartet_topic_oldest_transaction_age_seconds{messaging_destination_name="counts"}'
+        values: 0+60x15 stale
+    alert_rule_test:
+      - { eval_time: 15m, alertname: QuartetTopicHeldBack }
+      - eval_time: 17m
+        alertname: QuartetTopicHeldBack
+        exp_alerts:
+          - exp_labels: { severity: page, messaging_destination_name: orders }
+            exp_annotations:
+              summary: "A Kafka transaction has held back the readers of topic orders for 1020 s"
+              description: "See docs/operations/troubleshooting.md#a-transaction-holds-back-readers."
+
   - name: QuartetConsumerGroupRebalances fires for lasting rebalances, and not for a rolling restart
     interval: 1m
     input_series:

@@ -243,6 +243,14 @@ groups:
           summary: "A Kafka transaction on {{ $labels.instance }} has been open for {{ $value }} s, and holds back the readers of its partitions"
           description: "See docs/operations/troubleshooting.md#a-transaction-holds-back-readers."
 
+      - alert: QuartetTopicHeldBack
+        # A coordinator aborts each transaction within kafka.max_transaction_timeout_ms, which is 15 minutes by default.
+        expr: max by (messaging_destination_name) (messaging_quartet_topic_oldest_transaction_age_seconds) > 960
+        labels: { severity: page }
+        annotations:
+          summary: "A Kafka transaction has held back the readers of topic {{ $labels.messaging_destination_name }} for {{ $value }} s"
+          description: "See docs/operations/troubleshooting.md#a-transaction-holds-back-readers."
+
       - alert: QuartetKafkaMisrouted
         # Every leader change causes these errors for a moment.
         expr: sum by (instance) (rate(kafka_server_errors_total{error=~"NotLeaderOrFollower|NotCoordinator"}[2m])) > 0
