@@ -18,7 +18,7 @@ use crate::http;
 pub(super) type Flags = &'static [(&'static str, &'static str)];
 
 /// Flags whose setting is a map.
-const MAPS: [&str; 2] = ["filter", "meta"];
+const MAPS: [&str; 3] = ["filter", "meta", "setting"];
 
 /// A JSON merge patch. `null` resets a setting to its default.
 #[derive(Debug)]

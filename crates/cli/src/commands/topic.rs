@@ -99,7 +99,7 @@ pub(crate) enum TopicCommand {
 pub(crate) struct CreateArgs {
     /// Topic name.
     topic: Segment,
-    /// Number of partitions, 1 to 64. It can be increased later, but not decreased.
+    /// Number of partitions, 1 to 1,024. It can be increased later, but not decreased.
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
     /// Number of brokers that store each partition.
@@ -114,7 +114,8 @@ pub(crate) struct CreateArgs {
     /// Keep messages forever, even if the broker has a default retention.
     #[arg(long, conflicts_with_all = ["retention_seconds", "retention_bytes"])]
     unlimited_retention: bool,
-    /// Keep only the latest message of each key. Cannot be changed after the topic is created.
+    /// Keep only the latest message of each key. To switch an existing topic, use --setting
+    /// cleanup.policy=compact or --setting cleanup.policy=delete.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
     compact_by_key: Option<bool>,
@@ -122,7 +123,15 @@ pub(crate) struct CreateArgs {
     /// Cannot be changed after the topic is created.
     #[arg(long, value_name = "HASH", value_parser = ["fnv", "murmur2"])]
     key_hash: Option<String>,
+    /// Codec with which the broker stores the messages; producer keeps that of a Kafka producer.
+    #[arg(long, value_name = "CODEC",
+          value_parser = ["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"])]
+    compression: Option<String>,
+    /// A setting under its name in Kafka (repeatable), as in --setting min.compaction.lag.ms=60000.
+    #[arg(long = "setting", value_name = "NAME=VALUE", value_parser = pair)]
+    settings: Vec<(String, String)>,
     /// Reset settings to their defaults, by flag name (comma-separated), as in --unset retention-bytes.
+    /// setting.NAME resets one entry of --setting.
     #[arg(long, value_name = "SETTING", value_delimiter = ',')]
     unset: Vec<String>,
 }
@@ -134,7 +143,13 @@ const FLAGS: Flags = &[
     ("retention-bytes", "/retention/bytes"),
     ("compact-by-key", "/compact_by_key"),
     ("key-hash", "/key_hash"),
+    ("compression", "/settings/compression.type"),
+    ("setting", "/settings"),
 ];
+
+/// The fields of a topic that a `PUT` takes.
+pub(super) const PUT_FIELDS: &[&str] =
+    &["partitions", "replicas", "retention", "compact_by_key", "key_hash", "settings"];
 
 async fn create(session: &Session, args: &CreateArgs) -> anyhow::Result<()> {
     let mut patch = Patch::new(FLAGS);
@@ -144,6 +159,8 @@ async fn create(session: &Session, args: &CreateArgs) -> anyhow::Result<()> {
     patch.set("retention-bytes", args.retention_bytes);
     patch.set("compact-by-key", args.compact_by_key);
     patch.set("key-hash", args.key_hash.as_deref());
+    patch.insert("setting", args.settings.clone());
+    patch.set("compression", args.compression.as_deref());
     if args.unlimited_retention {
         patch.set_empty("retention");
     }
@@ -151,9 +168,7 @@ async fn create(session: &Session, args: &CreateArgs) -> anyhow::Result<()> {
     let resource = Resource {
         requests: session.broker()?.topic(&args.topic),
         label: format!("topic {}", args.topic),
-        settings: |view| {
-            only(view, &["partitions", "replicas", "retention", "compact_by_key", "key_hash"])
-        },
+        settings: |view| only(view, PUT_FIELDS),
         required: &[],
     };
     show(session, &resource.apply(&patch, None).await?)
@@ -223,6 +238,11 @@ fn show(session: &Session, response: &Response<TopicView>) -> anyhow::Result<()>
     let messages = count(topic.messages, "message");
     let bytes = count(topic.bytes, "byte");
     say!("topic {}: {messages}, {bytes}{oldest}{compaction}", topic.name);
+    if let Some(settings) = http::json_value(response)?["settings"].as_object() {
+        for (name, value) in settings {
+            say!("{name}={}", value.as_str().unwrap_or_default());
+        }
+    }
     Listing::of(&topic.partition_stats)
         .column("PARTITION", |stats| stats.partition)
         .column("EARLIEST", |stats| stats.earliest)

@@ -106,7 +106,7 @@ impl Node {
     }
 
     /// Returns the catalog as this node has applied it, without a read barrier.
-    pub(crate) async fn local_catalog(&self) -> Result<Catalog, QueryError> {
+    pub async fn local_catalog(&self) -> Result<Catalog, QueryError> {
         self.catalog.local(|machine| machine.state.clone()).await
     }
 

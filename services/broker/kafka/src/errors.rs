@@ -50,14 +50,16 @@ pub(crate) fn of_read(error: impl Into<MessageError>) -> Error {
 
 /// Converts the error of a change of the catalog.
 pub(crate) fn of_admin(error: AdminError) -> Error {
-    use CatalogRejection::{FewerPartitions, KeysWouldMove, Partitions, Replicas, TooFewBrokers};
+    use CatalogRejection::{FewerPartitions, Partitions, Replicas, TooFewBrokers};
     let specific = match &error {
-        AdminError::Catalog(Partitions | FewerPartitions { .. } | KeysWouldMove { .. }) => {
+        AdminError::Catalog(Partitions | FewerPartitions { .. }) => {
             Some(ErrorCode::InvalidPartitions)
         }
         AdminError::Catalog(Replicas | TooFewBrokers { .. }) => {
             Some(ErrorCode::InvalidReplicationFactor)
         }
+        // The client retries after this code.
+        AdminError::Stale => Some(ErrorCode::RequestTimedOut),
         _ => None,
     };
     let problem = Problem::from(error);

@@ -93,8 +93,7 @@ impl Document {
         }
         for topic in list(broker.topics(), &Kind::TOPIC).await? {
             let name = name_of(&topic);
-            let settings = ["partitions", "replicas", "retention", "compact_by_key", "key_hash"];
-            let mut settings = portable(only(topic.clone(), &settings));
+            let mut settings = portable(only(topic.clone(), crate::commands::topic::PUT_FIELDS));
             // With a default retention, an omitted `retention` would not mean unlimited.
             if settings["retention"] == json!({}) && limits.default_retention.is_unlimited() {
                 settings = except(settings, &["retention"]);

@@ -9,6 +9,16 @@ pub mod config_source {
     pub const DEFAULT_CONFIG: i8 = 5;
 }
 
+/// The types of a setting's value.
+pub mod config_type {
+    pub const BOOLEAN: i8 = 1;
+    pub const STRING: i8 = 2;
+    pub const INT: i8 = 3;
+    pub const LONG: i8 = 5;
+    pub const DOUBLE: i8 = 6;
+    pub const LIST: i8 = 7;
+}
+
 structs! {
     pub struct DescribeConfigsRequest {
         resources: Vec<DescribeConfigsResource>,
@@ -45,6 +55,7 @@ structs! {
         config_source: i8 { versions: 1.., default: -1 },
         is_sensitive: bool,
         synonyms: Vec<DescribeConfigsSynonym> { versions: 1.. },
+        /// One of [`config_type`].
         config_type: i8 { versions: 3.. },
         documentation: Option<String> { versions: 3.. },
     }

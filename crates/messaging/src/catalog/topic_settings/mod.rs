@@ -5,7 +5,7 @@
 
 mod schema;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -14,6 +14,9 @@ use serde::{Deserialize, Serialize};
 use crate::config::Retention;
 pub use schema::{SettingError, SettingSchema, SettingType, TOPIC_SETTINGS};
 use schema::{elements, excerpt};
+
+/// The settings of Kafka 3 that Kafka 4 has removed. They are accepted and not stored.
+const OBSOLETE: [&str; 2] = ["message.downconversion.enable", "message.format.version"];
 
 /// The settings of one topic. Clones share their memory. The order of the fields is part of the format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +140,7 @@ impl TopicSettings {
                 Arc::make_mut(&mut self.values).remove(name);
                 return Ok(());
             }
+            SettingChange::Set(_) if OBSOLETE.contains(&name) => return Ok(()),
             SettingChange::Set(value) => value.to_owned(),
             SettingChange::Append(operand) | SettingChange::Subtract(operand) => {
                 let schema = find()?;
@@ -154,7 +158,8 @@ impl TopicSettings {
                         }
                     }
                 } else {
-                    list.retain(|element| !elements(operand).any(|other| other == *element));
+                    let removed: BTreeSet<_> = elements(operand).collect();
+                    list.retain(|element| !removed.contains(element));
                 }
                 list.join(",")
             }

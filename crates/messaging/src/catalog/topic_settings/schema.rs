@@ -18,8 +18,6 @@ pub enum SettingType {
     Ratio,
     /// One of these words.
     Choice(&'static [&'static str]),
-    /// Any text of at most 64 bytes.
-    Text,
     /// A comma-separated list of these words, which may be empty.
     List(&'static [&'static str]),
     /// `*`, or a comma-separated list of `PARTITION:BROKER` pairs.
@@ -56,8 +54,8 @@ pub enum SettingError {
     RemoteStorage,
 }
 
-/// Maximum length of a [`SettingType::Text`], and of the input that an error repeats.
-const MAX_TEXT_BYTES: usize = 64;
+/// Maximum length of the input that an error repeats.
+const MAX_EXCERPT_CHARS: usize = 64;
 /// Maximum length of a value. It suffices for a list of three replicas of each partition.
 const MAX_VALUE_BYTES: usize = 30_000;
 
@@ -65,7 +63,6 @@ const NEVER: &str = "9223372036854775807";
 const GZIP_LEVEL: &str = "compression.gzip.level";
 const FILES: &str = "No effect: all partitions of a broker share one log.";
 const FLUSH: &str = "No effect: the broker syncs every record before it acknowledges it.";
-const FORMAT: &str = "No effect: Kafka 4 has removed this setting.";
 const THROTTLE: &str = "No effect: the cluster's copy limit applies to all replicas.";
 const TIERED: &str = "No effect: the broker has no tiered storage.";
 
@@ -153,8 +150,6 @@ pub const TOPIC_SETTINGS: &[SettingSchema] = &[
     setting("max.message.bytes", int(0), "The maximum size of a batch, after compression.")
         .or("1048588")
         .inherits("message.max.bytes"),
-    setting("message.downconversion.enable", SettingType::Boolean, FORMAT),
-    setting("message.format.version", SettingType::Text, FORMAT),
     setting(
         "message.timestamp.after.max.ms",
         long(0),
@@ -298,7 +293,6 @@ impl SettingType {
                 (0.0..=1.0).contains(&ratio).then(|| java_double(ratio))
             }
             Self::Choice(words) => words.contains(&value).then(|| value.to_owned()),
-            Self::Text => (value.len() <= MAX_TEXT_BYTES).then(|| value.to_owned()),
             Self::List(words) => {
                 let mut distinct = Vec::new();
                 for element in elements(value) {
@@ -327,7 +321,6 @@ impl SettingType {
             Self::Long { min } => format!("a 64-bit integer of at least {min}"),
             Self::Ratio => "a number from 0 to 1".to_owned(),
             Self::Choice(words) => format!("one of {}", words.join(", ")),
-            Self::Text => format!("at most {MAX_TEXT_BYTES} bytes long"),
             Self::List(words) => format!("a comma-separated list of {}", words.join(" and ")),
             Self::ReplicaList => "* or a comma-separated list of PARTITION:BROKER".to_owned(),
         }
@@ -342,7 +335,7 @@ pub(super) fn elements(list: &str) -> impl Iterator<Item = &str> {
 
 /// Shortens a client's text for an error message.
 pub(super) fn excerpt(text: &str) -> String {
-    text.chars().take(MAX_TEXT_BYTES).collect()
+    text.chars().take(MAX_EXCERPT_CHARS).collect()
 }
 
 /// Kafka also admits empty elements in a list of replicas.

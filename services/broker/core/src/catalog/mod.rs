@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::problem::Code;
-use bytes::Bytes;
 use consensus::GroupId;
 use futures_util::future::{BoxFuture, try_join_all};
 use messaging::catalog::{
@@ -183,11 +182,6 @@ impl CatalogAdmin {
             }
             Ok(changed)
         })
-    }
-
-    /// Returns the effect that a log entry would have on the catalog.
-    pub fn dry_run<'a>(&'a self, payload: &'a Bytes) -> BoxFuture<'a, Result<Changed, AdminError>> {
-        Box::pin(async move { Ok(self.node.current_catalog().await?.apply(payload)?) })
     }
 
     async fn configure_topic(&self, name: &Name, revision: u64) -> Result<(), MessageError> {

@@ -6,9 +6,10 @@
 
 use std::sync::Arc;
 
-use api::broker::latest::{SubscriptionView, TopicSpec};
+use api::broker::latest::SubscriptionView;
 use api::broker::{
-    QUEUE, QueueResponse, QueueSpec, Retry, SUBSCRIPTION, SubscriptionSpec, TOPIC, TopicResponse,
+    QUEUE, QueueResponse, QueueSpec, Retry, SUBSCRIPTION, SubscriptionSpec, TOPIC, TopicPutRequest,
+    TopicResponse,
 };
 use axum::Router;
 use axum::extract::State;
@@ -26,7 +27,7 @@ use messaging::ids::Name;
 use super::authz::may_send_to;
 use super::params::{QueueParam, SubscriptionParam, TopicParam};
 use super::subscriptions::{self, NewSettings};
-use super::topic_request::TopicRequest;
+use super::topic_request::{TopicRequest, current_spec};
 use super::{position, queues, settings, topics};
 
 pub(super) fn router() -> Router<Arc<Broker>> {
@@ -40,10 +41,10 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 ///
 /// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically. Omitted fields keep
 /// their values, and `null` has the effect of omitting the field from a `PUT`. A `null` for
-/// `retention`, or for one of its limits, always means unlimited.
+/// `retention`, or for one of its limits, always means unlimited, and one for `settings` resets them.
 #[utoipa::path(patch, path = "/v1/topics/{topic}", tag = "topics",
     operation_id = "patch", params(TopicParam),
-    request_body(content((TopicSpec = "application/merge-patch+json",
+    request_body(content((TopicPutRequest = "application/merge-patch+json",
         example = json!({"retention": {"seconds": 86400}})))),
     responses((status = 200, body = TopicResponse, description = "The updated topic."),
         (status = 404, description = "`topic-not-found`"),
@@ -55,19 +56,10 @@ async fn patch_topic(
     patch: MergePatch,
 ) -> Result<Json<TopicResponse>, Problem> {
     let edit = |catalog: &Catalog| {
-        let topic = catalog.topics().get(&name).ok_or_else(|| NotFound::Topic(name.clone()))?;
-        let spec = patch.apply(&TopicSpec {
-            partitions: Some(topic.partition_count()),
-            replicas: Some(topic.replicas.into()),
-            retention: settings::retention_spec(topic.retention),
-            compact_by_key: None,
-            key_hash: None,
-        })?;
-        let request = TopicRequest::of_patch(&broker, &name, spec);
-        request.creation(catalog)?;
-        request.command(catalog)
+        let current = current_spec(catalog, &name).ok_or_else(|| NotFound::Topic(name.clone()))?;
+        TopicRequest::of_patch(&broker, &name, current, &patch)?.definition(catalog)
     };
-    broker.catalog.update(edit).await?;
+    broker.catalog.define_topic(edit).await?;
     topics::view(&broker, &name).await.map(Json)
 }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use api::auth::Role;
-use api::broker::latest::TopicSpec;
 use api::broker::{QueueSpec, StorageLimitSpec};
 use api::plan::{
     HIDDEN, PLAN, PlanRequest, PlanResponse, PlanResult, PlannedResource, ResourceKind,
@@ -12,7 +11,7 @@ use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
-use broker_core::catalog::check_queue_type;
+use broker_core::catalog::{check_name, check_queue_type, try_definition};
 use broker_core::error::AdminError;
 use broker_core::handlers::params::RetryHeader;
 use broker_core::node::require_version;
@@ -26,9 +25,9 @@ use serde_json::{Value, json};
 
 use super::authz::may_send_to;
 use super::settings::{self, invalid};
+use super::storage_limits;
 use super::subscriptions::NewSettings;
-use super::topic_request::TopicRequest;
-use super::{storage_limits, topics};
+use super::topic_request::{TopicRequest, current_spec};
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new().route(PLAN, post(plan))
@@ -79,27 +78,12 @@ fn put(
     if let Some(before) = before.as_ref().filter(|before| is_restated(before, json)) {
         return Ok(PlanResult::accepted(Some(before), before));
     }
-    let command = target.command(broker, caller, catalog, json)?;
-    broker_core::catalog::check_name(catalog, &command)?;
-    if let Target::Topic(name) = &target
-        && let Some(create) = topic_request(broker, name, json)?.creation(catalog)?
-    {
-        catalog.apply(&create.payload(broker.node.now_ms())).map_err(AdminError::Catalog)?;
-    }
-    catalog.apply(&broker.node.payload(&command)).map_err(AdminError::Catalog)?;
+    target.apply(broker, caller, catalog, json)?;
     let mut after = target.settings(catalog).unwrap_or_default();
     if target.secret(catalog).is_some_and(|secret| Some(secret) != old_secret) {
         after["push"]["secret"] = HIDDEN.into();
     }
     Ok(PlanResult::accepted(before.as_ref(), &after))
-}
-
-fn topic_request<'a>(
-    broker: &'a Broker,
-    name: &'a Name,
-    json: &[u8],
-) -> Result<TopicRequest<'a>, Problem> {
-    Ok(TopicRequest::of_put(broker, name, decode_json(json)?, &decode_json(json)?))
 }
 
 fn put_storage_limit(
@@ -150,14 +134,15 @@ impl Target {
         }
     }
 
-    fn command(
+    /// Applies the `PUT` to the private catalog.
+    fn apply(
         &self,
         broker: &Broker,
         caller: &Caller,
-        catalog: &Catalog,
+        catalog: &mut Catalog,
         json: &[u8],
-    ) -> Result<CatalogCommand, Problem> {
-        match self {
+    ) -> Result<(), Problem> {
+        let command = match self {
             Self::Queue(name) => {
                 let spec: QueueSpec = decode_json(json)?;
                 let copies = broker.catalog.replica_request(settings::replicas(spec.replicas)?);
@@ -167,15 +152,24 @@ impl Target {
                 if let Some(current) = current {
                     check_queue_type(name, &current.config, &config).map_err(AdminError::from)?;
                 }
-                Ok(CatalogCommand::PutQueue { name: name.clone(), config, copies })
+                CatalogCommand::PutQueue { name: name.clone(), config, copies }
             }
-            Self::Topic(name) => topic_request(broker, name, json)?.command(catalog),
+            Self::Topic(name) => {
+                let spec = decode_json(json)?;
+                let request = TopicRequest::of_put(broker, name, spec, &decode_json(json)?);
+                let definition = request.definition(catalog)?;
+                try_definition(catalog, &definition)?;
+                return Ok(());
+            }
             Self::Subscription { topic, name } => {
                 settings::check_name(name)?;
                 let new = NewSettings::validate(broker, caller, decode_json(json)?)?;
-                Ok(new.into_command(topic.clone(), name.clone()))
+                new.into_command(topic.clone(), name.clone())
             }
-        }
+        };
+        check_name(catalog, &command)?;
+        catalog.apply(&broker.node.payload(&command)).map_err(AdminError::Catalog)?;
+        Ok(())
     }
 
     fn settings(&self, catalog: &Catalog) -> Option<Value> {
@@ -185,16 +179,7 @@ impl Target {
                 let replicas = Some(queue.replicas.into());
                 json!(QueueSpec { replicas, ..settings::queue_spec(&queue.config) })
             }
-            Self::Topic(name) => {
-                let topic = catalog.topics().get(name)?;
-                json!(TopicSpec {
-                    partitions: Some(topic.partition_count()),
-                    replicas: Some(topic.replicas.into()),
-                    retention: settings::retention_spec(topic.retention),
-                    compact_by_key: Some(topic.compacted),
-                    key_hash: topics::key_hash_field(catalog.key_hash(name)),
-                })
-            }
+            Self::Topic(name) => json!(current_spec(catalog, name)?),
             Self::Subscription { .. } => {
                 json!(settings::subscription_spec(self.subscription(catalog)?))
             }

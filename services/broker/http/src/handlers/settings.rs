@@ -107,7 +107,9 @@ pub(super) fn retention(spec: Retention) -> Result<config::Retention, Problem> {
 }
 
 pub(super) fn retention_spec(retention: config::Retention) -> Retention {
-    Retention { seconds: retention.age_ms.map(|ms| ms / 1_000), bytes: retention.bytes }
+    // A Kafka client can set an age of less than a second.
+    let seconds = retention.age_ms.map(|ms| (ms / 1_000).max(1));
+    Retention { seconds, bytes: retention.bytes }
 }
 
 pub(super) fn subscription(spec: SubscriptionSpec) -> Result<SubscriptionConfig, Problem> {

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use api::broker::latest::{TopicList, TopicSpec, TopicView};
-use api::broker::{PartitionView, TOPIC, TOPICS, TopicResponse};
+use api::broker::latest::TopicView;
+use api::broker::{
+    PartitionView, TOPIC, TOPICS, TopicListResponse, TopicPutRequest, TopicResponse,
+};
 use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
@@ -16,13 +18,13 @@ use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, put as put_method};
 use futures_util::FutureExt as _;
 use http::StatusCode;
-use messaging::catalog::{CatalogCommand, KeyHash};
+use messaging::catalog::CatalogCommand;
 use messaging::ids::Name;
 use serde_json::Value;
 
 use super::lists::{PrefixQuery, read_all};
 use super::params::TopicParam;
-use super::topic_request::TopicRequest;
+use super::topic_request::{TopicRequest, key_hash_field, settings_field};
 use super::{age_seconds, put_status, settings};
 
 /// The fields that `GET` adds to the settings.
@@ -46,26 +48,26 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// Create or replace a topic
 ///
 /// Omitted fields take their defaults; use `PATCH` to change individual settings. The exceptions
-/// are `partitions`, `replicas` and `compact_by_key`, which keep their values. So does `retention`
-/// if `broker.default_retention` is set. The body may also be an edited response to `GET`.
+/// are `partitions`, `replicas`, `compact_by_key` and `settings`, which keep their values. So does
+/// `retention` if `broker.default_retention` is set. The body may also be an edited response to `GET`.
 #[utoipa::path(put, path = "/v1/topics/{topic}", tag = "topics",
     params(
         ("topic" = String, Path, description = "Topic name: 1 to 249 characters from A-Z, a-z, 0-9, \
             `.`, `_` and `-`.", example = "orders")),
-    request_body = TopicSpec,
+    request_body = TopicPutRequest,
     responses(
         (status = 201, body = TopicResponse, description = "The topic was created."),
         (status = 200, body = TopicResponse,
             description = "The topic existed and now has these settings."),
-        (status = 409, description = "`conflict`: partitions cannot be removed, and compaction and \
-            the key hash are fixed at creation.")))]
+        (status = 409, description = "`conflict`: partitions cannot be removed, `compact_by_key` and \
+            the key hash cannot be changed, or a broker runs an older release.")))]
 async fn put(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
     body: Replacement,
 ) -> Result<(StatusCode, Json<TopicResponse>), Problem> {
     let identity = [("name", topic.as_str())];
-    let spec: TopicSpec = body.settings(&identity, READ_ONLY)?;
+    let spec: TopicPutRequest = body.settings(&identity, READ_ONLY)?;
     let document: Value = body.settings(&identity, READ_ONLY)?;
     let request = TopicRequest::of_put(&broker, &topic, spec, &document);
     let changed = request.execute().await?;
@@ -93,15 +95,15 @@ async fn show(
 /// `partition_stats`, `messages` and `bytes` omit partitions that are down.
 #[utoipa::path(get, path = "/v1/topics", tag = "topics", params(PrefixQuery, PageQuery),
     responses(
-        (status = 200, body = Paged<TopicList>, description = "The topics, ordered by name."),
+        (status = 200, body = Paged<TopicListResponse>, description = "The topics, ordered by name."),
         (status = 503,
             description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
 async fn list(
     State(broker): State<Arc<Broker>>,
     Query(filter): Query<PrefixQuery>,
     Query(query): Query<PageQuery>,
-) -> Result<Json<Paged<TopicList>>, Problem> {
-    let mut topics = Vec::new();
+) -> Result<Json<Paged<TopicListResponse>>, Problem> {
+    let mut list = TopicListResponse::default();
     let directory = broker.node.complete_directory()?;
     let mut page: Vec<_> = directory.user_topics().collect();
     page.retain(|topic| filter.selects(topic.name.as_str()));
@@ -113,9 +115,9 @@ async fn list(
     let reads = page.iter().map(|topic| broker.topics.topic_stats(topic).boxed()).collect();
     let all_stats = read_all(reads).await;
     for (topic, stats) in page.into_iter().zip(all_stats) {
-        topics.push(describe(&broker, topic, stats)?);
+        list.topics.push(describe(&broker, topic, stats)?);
     }
-    Ok(Json(Paged::new(TopicList { topics }, cursor)))
+    Ok(Json(Paged::new(list, cursor)))
 }
 
 /// Delete a topic
@@ -133,11 +135,6 @@ async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Returns the field `key_hash` of a response, which omits the default.
-pub(super) fn key_hash_field(hash: KeyHash) -> Option<api::broker::KeyHash> {
-    (hash == KeyHash::Murmur2).then_some(api::broker::KeyHash::Murmur2)
-}
-
 pub(super) async fn view(broker: &Broker, topic: &Name) -> Result<TopicResponse, Problem> {
     let topic = broker.node.directory().topic(topic)?;
     let mut stats = broker.topics.topic_stats(&topic).await;
@@ -148,18 +145,19 @@ pub(super) async fn view(broker: &Broker, topic: &Name) -> Result<TopicResponse,
     }
     let pinned_bytes: Option<u64> =
         stats.iter().flatten().map(|partition| partition.pinned_bytes).sum();
-    let mut view = describe(broker, &topic, stats)?;
+    let mut response = describe(broker, &topic, stats)?;
     let groups: Vec<_> = topic.partitions.iter().map(|partition| partition.id()).collect();
-    view.placement = broker.cluster.placements(&groups).await?;
-    view.oldest_age_seconds = age_seconds(broker, broker.topics.oldest_ms(&topic).await);
-    Ok(TopicResponse::new(view, pinned_bytes.filter(|bytes| *bytes > 0)))
+    response.topic.placement = broker.cluster.placements(&groups).await?;
+    response.topic.oldest_age_seconds = age_seconds(broker, broker.topics.oldest_ms(&topic).await);
+    response.pinned_bytes = pinned_bytes.filter(|bytes| *bytes > 0);
+    Ok(response)
 }
 
 fn describe(
     broker: &Broker,
     topic: &TopicHandle,
     stats: Vec<Result<PartitionStats, MessageError>>,
-) -> Result<TopicView, Problem> {
+) -> Result<TopicResponse, Problem> {
     let mut partition_stats = Vec::new();
     for (partition, stats) in (0..).zip(stats) {
         if !stats.as_ref().is_err_and(MessageError::is_outage) {
@@ -167,7 +165,7 @@ fn describe(
             partition_stats.push(PartitionView { partition, earliest, next, messages, bytes });
         }
     }
-    Ok(TopicView {
+    let view = TopicView {
         name: topic.name.to_string(),
         partitions: topic.partition_count(),
         replicas: topic.entry.replicas.into(),
@@ -181,9 +179,12 @@ fn describe(
         partition_stats,
         oldest_age_seconds: None,
         placement: Vec::new(),
-    })
+    };
+    let mut response = TopicResponse::new(view, None);
+    response.settings = settings_field(&topic.settings);
+    Ok(response)
 }
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(put, show, list, delete), components(schemas(TopicList)))]
+#[openapi(paths(put, show, list, delete), components(schemas(TopicListResponse)))]
 pub(super) struct Api;

@@ -41,7 +41,7 @@ pub(in crate::ui) async fn page(
         h2 { "Create a topic" }
         form.row method="post" {
             label { "New topic" input name="name" required autocomplete="off"; }
-            label { "Partitions" input name="partitions" type="number" min="1" max="64" value="1"; }
+            label { "Partitions" input name="partitions" type="number" min="1" max=(api::broker::MAX_PARTITIONS) value="1"; }
             button { "Create" }
         }
         (limits)

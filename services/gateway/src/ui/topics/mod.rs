@@ -8,6 +8,8 @@ pub(super) mod publish;
 mod recent;
 pub(super) mod search;
 
+use std::collections::BTreeMap;
+
 use api::broker::latest::SubscriptionList;
 use api::broker::{KeyHash, TopicView};
 use axum::response::Response;
@@ -42,6 +44,8 @@ struct TopicDetail {
     topic: TopicView,
     pinned_bytes: Option<u64>,
     key_hash: Option<KeyHash>,
+    #[serde(default, rename = "settings")]
+    kafka_settings: BTreeMap<String, String>,
 }
 
 pub(super) async fn detail(
@@ -51,7 +55,7 @@ pub(super) async fn detail(
     Query(TopicQuery { before }): Query<TopicQuery>,
 ) -> Result<Response, Problem> {
     let broker = context.reader(SERVICE).await?;
-    let TopicDetail { topic, pinned_bytes, key_hash } =
+    let TopicDetail { topic, pinned_bytes, key_hash, kafka_settings } =
         broker.get(&paths::topic_api(&name)).await?;
     let subscriptions = format!("{}/subscriptions", paths::topic_api(&name));
     let reader = PartitionReader::new(&broker, &name, None);
@@ -83,7 +87,7 @@ pub(super) async fn detail(
             a href="#settings" { "Settings" } a href="#partitions" { "Partitions" } a href="#subscriptions" { "Consumers" }
             a href="#find" { "Messages" } a href="#publish" { "Publish" }
         }
-        (live("settings", "Settings", &settings(&topic, key_hash)))
+        (live("settings", "Settings", &settings(&topic, key_hash, &kafka_settings)))
         (live("partitions", "Partitions", &partitions(&topic, pinned_bytes, &series)))
         (live("subscriptions", "Subscriptions", &subscriptions))
         (groups)
@@ -97,7 +101,11 @@ pub(super) async fn detail(
     Ok(render_page(&format!("Topics: {name}"), &flash, &main))
 }
 
-fn settings(topic: &TopicView, key_hash: Option<KeyHash>) -> Markup {
+fn settings(
+    topic: &TopicView,
+    key_hash: Option<KeyHash>,
+    kafka_settings: &BTreeMap<String, String>,
+) -> Markup {
     let size = |bytes| format!("{} ({} bytes)", format::bytes(bytes), format::count(bytes));
     let facts = [
         ("Partitions", topic.partitions.to_string()),
@@ -108,7 +116,12 @@ fn settings(topic: &TopicView, key_hash: Option<KeyHash>) -> Markup {
         ("Key hash", if key_hash == Some(KeyHash::Murmur2) { "murmur2" } else { "fnv" }.to_owned()),
         ("Created", topic.created_at.clone()),
     ];
-    html! { dl { @for (name, value) in &facts { (format::fact(name, &html! { (value) })) } } }
+    html! {
+        dl {
+            @for (name, value) in &facts { (format::fact(name, &html! { (value) })) }
+            @for (name, value) in kafka_settings { (format::fact(name, &html! { code { (value) } })) }
+        }
+    }
 }
 
 fn partitions(topic: &TopicView, pinned_bytes: Option<u64>, series: &Series) -> Markup {
