@@ -93,6 +93,16 @@ impl SubscriptionLeader<'_> {
         Ok(Pulled { epoch, taken, feed, next_due })
     }
 
+    /// Returns true if a pull is certain to find nothing to deliver or to scan.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        let LocalState { dispatcher, deferred, scan, .. } = &self.subscription.local;
+        self.epoch.is_some()
+            && dispatcher.depth().ready == 0
+            && deferred.is_empty()
+            && (*scan).max(self.offsets.earliest) >= self.offsets.next
+    }
+
     /// Adds the messages `found`, in order, in the range that [`Pulled::feed`] requested.
     pub fn feed(&mut self, scanned: Range<u64>, found: &[ScannedMessage]) {
         let scan = self.subscription.local.scan;

@@ -6,8 +6,9 @@ use api::problem::Code;
 use chassis::operation_span::OperationSpan;
 use chassis::problem::{Problem, chain};
 use consensus::GroupId;
+use futures_util::FutureExt as _;
 use messaging::catalog::CATALOG;
-use telemetry::trace::{Span, Value};
+use telemetry::trace::{Span, Value, WithContext as _};
 
 use crate::backup::{Sessions, SourceRequest};
 use crate::catalog::{CatalogAdmin, CatalogWrite, configure};
@@ -20,6 +21,7 @@ use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::replicas::CompletenessQuery;
 use crate::route::peer_probe::TimeResponse;
+use crate::route::scatter::CombinedCall;
 use crate::route::{GroupHandle as _, Op, OpKind, Propose, Router, wire};
 use crate::storage_limits::UsageQuery;
 use crate::subscriptions::stats::SubscriptionStatsQuery;
@@ -51,7 +53,24 @@ impl PeerOps {
         let reject = |detail| Problem::new(Code::InvalidRequest, detail);
         let (header, op) = wire::decode_header(body).ok_or_else(|| undecodable("request"))?;
         self.router.check_header(&header).map_err(reject)?;
-        self.execute(header.kind, header.group, op).await.ok_or_else(|| undecodable("operation"))
+        let reply = match header.kind {
+            OpKind::Combined => self.combined(op).await,
+            kind => self.execute(kind, header.group, op).await,
+        };
+        reply.ok_or_else(|| undecodable("operation"))
+    }
+
+    async fn combined(&self, call: &[u8]) -> Option<Vec<u8>> {
+        let call: CombinedCall = wire::decode(call)?;
+        let mut executions = Vec::with_capacity(call.ops.len());
+        for (group, op) in &call.ops {
+            // A span for each of up to 1,024 partitions would bury the trace.
+            executions.push(self.execute(call.kind, *group, op).untraced().boxed());
+        }
+        let span = peer_span(OpKind::Combined, CATALOG);
+        let outcomes = span.instrument(call.gather(executions)).await;
+        span.succeed();
+        Some(wire::encode_reply(&Ok::<_, MessageError>(outcomes)))
     }
 
     /// Returns `None` if the operation cannot be decoded.
@@ -125,6 +144,11 @@ impl PeerOps {
                     .await
             }
             OpKind::ProducerHorizon => self.run::<ProducerHorizonQuery>(group, op).await,
+            OpKind::ProbeSubscription => {
+                self.run::<subscriptions::probe::ProbeSubscription>(group, op).await
+            }
+            // A combined call does not contain another one.
+            OpKind::Combined => None,
             OpKind::Copies => self.copies(op).await,
             OpKind::WriteCatalog => self.write_catalog(op).await,
             OpKind::StorageUsage => self.storage_usage(op).await,

@@ -209,7 +209,8 @@ pub const TOPIC_SETTINGS: &[SettingSchema] = &[
         .inherits("log.retention.ms"),
     setting(
         "segment.bytes",
-        int(1 << 20),
+        // The minimum is that of Kafka 3, whose topics must be able to move here. Kafka 4 demands 1 MiB.
+        int(14),
         "The amount of new data after which compaction considers a partition's newest records.",
     )
     .or("1073741824")
@@ -392,7 +393,7 @@ mod tests {
             ("retention.ms", " +060 ", Some("60")),
             ("retention.ms", "-2", None),
             ("retention.ms", "", None),
-            ("segment.bytes", "1048575", None),
+            ("segment.bytes", "13", None),
         ] {
             let normalized = SettingSchema::find(name).unwrap().normalize(value).ok();
             assert_eq!(normalized.as_deref(), expected, "{name}={value}");

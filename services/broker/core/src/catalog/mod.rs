@@ -42,6 +42,8 @@ const PUT_RETRY_DELAY: Duration = Duration::from_millis(25);
 /// number of concurrent updates that are sure to succeed.
 const MAX_UPDATE_ATTEMPTS: u32 = 64;
 
+/// Maximum number of partitions of one topic that receive new settings concurrently.
+const CONFIGURE_CONCURRENCY: usize = 64;
 /// Maximum number of concurrent catalog changes through this broker.
 const MAX_PENDING_CHANGES: usize = 256;
 
@@ -187,7 +189,10 @@ impl CatalogAdmin {
     async fn configure_topic(&self, name: &Name, revision: u64) -> Result<(), MessageError> {
         let Some(topic) = self.node.directory().topics.get(name).cloned() else { return Ok(()) };
         let configure = |partition| self.router.run(partition, ConfigurePartition { revision });
-        try_join_all(topic.partitions.iter().map(configure)).await.map(drop)
+        for partitions in topic.partitions.chunks(CONFIGURE_CONCURRENCY) {
+            try_join_all(partitions.iter().map(configure)).await?;
+        }
+        Ok(())
     }
 
     /// Waits until the groups that `command` affects have applied the new settings.

@@ -27,6 +27,7 @@ mod op;
 mod peer;
 pub(crate) mod peer_probe;
 mod propose;
+pub(crate) mod scatter;
 mod serve;
 pub mod served_by;
 pub(crate) mod wire;

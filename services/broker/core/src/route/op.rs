@@ -132,6 +132,8 @@ pub(crate) enum OpKind {
     Copies,
     TransactionCall,
     DescribeProducers,
+    Combined,
+    ProbeSubscription,
 }
 
 /// The replica that can execute an operation.

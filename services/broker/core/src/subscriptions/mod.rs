@@ -1,5 +1,6 @@
 //! Subscriptions, the durable consumer groups of a topic: pull, settle, seek and statistics.
 
+pub(crate) mod probe;
 pub mod pull;
 pub(crate) mod seek;
 pub(crate) mod settle;

@@ -4,27 +4,28 @@
 //! change. That long poll leases nothing, so cancelling it is harmless. Partitions that are down
 //! are skipped, so a pull fails only if none responds.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use futures_util::future::select_all;
 use messaging::ack::AckId;
 use messaging::dispatch::{LeasedMessage, NotLeading, PerGroup};
 use messaging::frame::Record;
 use messaging::ids::{Millis, Name, SubscriptionId, stable_hash};
 use messaging::subscription::{Pulled, ScannedMessage};
 use serde::{Deserialize, Serialize};
-use telemetry::trace::WithContext as _;
 
 use super::Subscriptions;
+use super::probe::ProbeSubscription;
 use crate::delivery::guard::DeliveryGuard;
 use crate::delivery::long_poll::{
-    self, MessageSource, POLL_TIMEOUT_MS, PollResult, RETRY_DELAY, ReceiveOptions,
+    self, MessageSource, POLL_TIMEOUT_MS, PollResult, ReceiveOptions,
 };
 use crate::directory::{
     DeliveryScope, GroupVersion, PartitionHandle, SubscriptionHandle, TopicHandle,
 };
 use crate::error::{LogError, MessageError, NotFound};
+use crate::route::scatter::{PartitionCall, is_wide};
 use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
 use crate::storage::log::{
     self, Locations, MAX_RESPONSE_BYTES, PartitionMessage, RedrivenMessages, Selection,
@@ -32,7 +33,8 @@ use crate::storage::log::{
 };
 use crate::storage::partition_waiters::Audience;
 use crate::storage::state_machine::PartitionMachine;
-use crate::topics::outage::{self, Grace};
+use crate::topics::all_partitions::EMPTY_BEFORE_PROBE;
+use crate::topics::outage::Grace;
 use crate::trace::{self, Destination};
 
 /// A message of a subscription that is leased to a consumer.
@@ -106,6 +108,8 @@ impl MessageSource for SubscriptionSource {
         let mut result = PollResult::default();
         let mut bytes = 0;
         let mut skipped = 0;
+        let mut empty = 0;
+        let mut probed = BTreeMap::new();
         for number in self.subscription.order(self.topic.partition_count()) {
             let remaining = self.options.max - result.messages.len();
             if remaining == 0 || bytes > MAX_RESPONSE_BYTES / 2 {
@@ -117,7 +121,9 @@ impl MessageSource for SubscriptionSource {
             let per_group = PerGroup::Many;
             let pull = PullPartition { subscription, max: remaining, ack_timeout_ms, per_group };
             let may_skip = skipped + 1 < self.topic.partitions.len();
-            let reply = if may_skip {
+            let reply = if let Some(reply) = probed.remove(&number) {
+                Ok(Some(reply))
+            } else if may_skip {
                 self.router.run_unless_down(partition, pull, Grace::Transfer).await
             } else {
                 self.router.run(partition, pull).await
@@ -126,6 +132,12 @@ impl MessageSource for SubscriptionSource {
                 Ok(None) => return Err(self.not_found().into()),
                 Ok(Some(reply)) => {
                     self.seen[number as usize] = reply.seen;
+                    if reply.messages.is_empty() {
+                        empty += 1;
+                        if empty == EMPTY_BEFORE_PROBE && is_wide(self.seen.len()) {
+                            probed = Box::pin(self.drained_partitions()).await;
+                        }
+                    }
                     for message in &reply.messages {
                         bytes += record_bytes(&message.record);
                     }
@@ -152,23 +164,34 @@ impl MessageSource for SubscriptionSource {
     }
 
     async fn changed(&mut self) {
-        let partitions = self.topic.partitions.iter().zip(&self.seen);
-        let changes = partitions.map(|(partition, seen)| {
-            let router = &self.router;
-            let subscription = Some(self.subscription.entry.id);
-            let request = WaitForMessages { seen: *seen, wait_ms: POLL_TIMEOUT_MS, subscription };
-            Box::pin(async move {
-                outage::recovered(partition).await;
-                if router.run(partition, request).untraced().await.is_err() {
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-            })
-        });
-        select_all(changes).await;
+        let subscription = Some(self.subscription.entry.id);
+        let mut calls = Vec::new();
+        for (partition, seen) in self.topic.partitions.iter().zip(&self.seen) {
+            let op = WaitForMessages { seen: *seen, wait_ms: POLL_TIMEOUT_MS, subscription };
+            calls.push(PartitionCall { partition, op });
+        }
+        self.router.wait_for_any(&calls).await;
     }
 }
 
 impl SubscriptionSource {
+    /// Returns the empty reply of each partition that has nothing to deliver.
+    async fn drained_partitions(&self) -> BTreeMap<u32, PullReply> {
+        let op = ProbeSubscription { id: self.subscription.entry.id };
+        let mut calls = Vec::new();
+        for partition in &self.topic.partitions {
+            calls.push(PartitionCall { partition, op });
+        }
+        let outcomes = self.router.query_each(&self.topic, &calls, Grace::Transfer).await;
+        let mut drained = BTreeMap::new();
+        for (number, outcome) in (0..).zip(outcomes) {
+            if let Ok(Some(reply)) = outcome {
+                drained.insert(number, reply);
+            }
+        }
+        drained
+    }
+
     fn not_found(&self) -> NotFound {
         let topic = self.topic.name.clone();
         let name = self.subscription.name.clone();

@@ -1,5 +1,6 @@
 //! Seek: moves a subscription to another position in each partition.
 
+use futures_util::future::join_all;
 use messaging::config::Start;
 use messaging::ids::{Name, RequestId, SubscriptionId};
 use messaging::partition::{PartitionCommand, PartitionReply};
@@ -11,6 +12,9 @@ use crate::directory::PartitionHandle;
 use crate::error::{LogError, MessageError, NotFound};
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, wire};
 use crate::topics::read::{Locate, ReadPosition, check_offset, offset_in};
+
+/// Maximum number of partitions in which a seek runs concurrently.
+const CONCURRENCY: usize = 64;
 
 impl Subscriptions {
     /// Moves a subscription and returns its new position in each partition.
@@ -32,13 +36,16 @@ impl Subscriptions {
             }
         }
         let mut positions = Vec::with_capacity(topic.partitions.len());
-        for number in 0..topic.partition_count() {
-            let partition = topic.partition(number)?;
-            let seek = Seek { id, to: start_in(to, number), request };
-            let offset = self.router.run(partition, seek).await?;
-            let deleted =
-                || NotFound::Subscription { topic: topic.name.clone(), name: name.clone() };
-            positions.push(offset.ok_or_else(deleted)?);
+        let deleted = || NotFound::Subscription { topic: topic.name.clone(), name: name.clone() };
+        for partitions in topic.partitions.chunks(CONCURRENCY) {
+            let mut seeks = Vec::new();
+            for partition in partitions {
+                let seek = Seek { id, to: start_in(to, partition.number), request };
+                seeks.push(self.router.run(partition, seek));
+            }
+            for offset in join_all(seeks).await {
+                positions.push(offset?.ok_or_else(deleted)?);
+            }
         }
         Ok(positions)
     }

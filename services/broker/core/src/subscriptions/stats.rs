@@ -1,6 +1,5 @@
 //! Subscription statistics, summed over the leaders of all partitions.
 
-use futures_util::future::join_all;
 use messaging::dispatch::Depth;
 use messaging::ids::{Millis, Name, Offset, SubscriptionId};
 use messaging::subscription::{self, DropCounters};
@@ -12,7 +11,6 @@ use crate::error::MessageError;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::log::{self, Locations};
 use crate::storage::state_machine::PartitionMachine;
-use crate::topics::outage::Grace;
 
 /// The statistics of a subscription, in one partition or summed over all.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -54,13 +52,8 @@ impl Subscriptions {
         name: &Name,
     ) -> Result<SubscriptionStats, MessageError> {
         let id = topic.subscription(name)?.entry.id;
-        let query = SubscriptionStatsQuery { id };
-        let queries = topic
-            .partitions
-            .iter()
-            .map(|partition| self.router.run_unless_down(partition, query, Grace::Failover));
         let mut sum = SubscriptionStats::default();
-        for reply in join_all(queries).await {
+        for reply in self.router.query_all(topic, SubscriptionStatsQuery { id }).await {
             sum.add(&reply?.unwrap_or_default());
         }
         Ok(sum)

@@ -1,5 +1,6 @@
 //! Topics: publish, paged reads, SSE fan-out, purge and statistics.
 
+pub(crate) mod all_partitions;
 pub mod batches;
 mod dry_run;
 pub mod fanout;

@@ -420,7 +420,7 @@ pub(super) fn partition_of(topic: &TopicHandle, message: &NewMessage) -> Option<
 
 pub(crate) fn partition_for_key(key: impl AsRef<[u8]>, partitions: u32) -> u32 {
     let partition = stable_hash(key.as_ref()) % u64::from(partitions);
-    u32::try_from(partition).expect("at most 64 partitions")
+    u32::try_from(partition).expect("at most 1,024 partitions")
 }
 
 /// Returns the digest under which a compacted partition stores a key. It must never change.

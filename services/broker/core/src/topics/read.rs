@@ -1,5 +1,6 @@
 //! Reads a topic by offset, without a subscription: pages and long polls.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::broker::Message;
@@ -9,20 +10,19 @@ use futures_util::future::join_all;
 use messaging::config::Start;
 use messaging::ids::{Name, Offset};
 use serde::{Deserialize, Serialize};
-use telemetry::trace::WithContext as _;
 use tokio::time::Instant;
 
 use super::Topics;
-use super::outage::{self, Grace};
+use super::all_partitions::EMPTY_BEFORE_PROBE;
+use super::outage::Grace;
 use super::stats::PartitionStatsQuery;
-use crate::delivery::long_poll::{
-    self, MessageSource, POLL_TIMEOUT_MS, PollResult, RETRY_DELAY, WaitLimit,
-};
+use crate::delivery::long_poll::{self, MessageSource, POLL_TIMEOUT_MS, PollResult, WaitLimit};
 use crate::directory::{GroupVersion, PartitionHandle, TopicHandle};
 use crate::encoding::kafka::key_bytes;
 use crate::encoding::outgoing::Parts;
 use crate::encoding::timestamp::rfc3339;
 use crate::error::{LogError, MessageError, NotFound};
+use crate::route::scatter::{PartitionCall, is_wide};
 use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
 use crate::storage::log::{
     self, Locations, MAX_RESPONSE_BYTES, Page, PartitionMessage, Selection, record_bytes,
@@ -355,6 +355,8 @@ impl MessageSource for Reader {
         let mut bytes = 0;
         let mut skipped = 0;
         let mut outage = None;
+        let mut empty = 0;
+        let mut probed = BTreeMap::new();
         self.has_more = false;
         for step in 0..count {
             // After a full page, an empty read only finds out whether more messages follow.
@@ -369,7 +371,9 @@ impl MessageSource for Reader {
             let handle = self.topic.partition(position.partition)?;
             let may_skip = skipped + 1 < count;
             let grace = if remaining == 0 { Grace::Transfer } else { Grace::Failover };
-            let reply = if may_skip {
+            let reply = if let Some(reply) = probed.remove(&number) {
+                Ok(reply)
+            } else if may_skip {
                 self.router.run_unless_down(handle, page, grace).await
             } else {
                 self.router.run(handle, page).await
@@ -393,6 +397,12 @@ impl MessageSource for Reader {
                 read_to.push((number, last.offset + 1));
             }
             let partition = position.partition;
+            if messages.is_empty() {
+                empty += 1;
+                if empty == EMPTY_BEFORE_PROBE && is_wide(count) {
+                    probed = Box::pin(self.exhausted_positions()).await;
+                }
+            }
             let messages = messages.into_iter();
             result.messages.extend(messages.map(|message| ReadMessage { partition, message }));
         }
@@ -406,23 +416,36 @@ impl MessageSource for Reader {
     }
 
     async fn changed(&mut self) {
-        let router = &self.router;
-        let topic = &self.topic;
-        let changes = self.positions.iter().map(|position| {
-            Box::pin(async move {
-                let request = WaitForAppend { seen: position.seen, wait_ms: POLL_TIMEOUT_MS };
-                let Ok(partition) = topic.partition(position.partition) else { return };
-                outage::recovered(partition).await;
-                if router.run(partition, request).untraced().await.is_err() {
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-            })
-        });
-        futures_util::future::select_all(changes).await;
+        let calls =
+            self.calls(|position| WaitForAppend { seen: position.seen, wait_ms: POLL_TIMEOUT_MS });
+        self.router.wait_for_any(&calls).await;
     }
 }
 
 impl Reader {
+    /// Pairs each position with an operation on its partition. The partitions of a reader exist.
+    fn calls<O>(&self, op: fn(&Position) -> O) -> Vec<PartitionCall<'_, O>> {
+        let mut calls = Vec::with_capacity(self.positions.len());
+        for position in &self.positions {
+            let partition = &self.topic.partitions[position.partition as usize];
+            calls.push(PartitionCall { partition, op: op(position) });
+        }
+        calls
+    }
+
+    /// Returns the empty page of each position that is at the end of its partition, by its index.
+    async fn exhausted_positions(&self) -> BTreeMap<usize, PageReply> {
+        let calls = self.calls(|position| ReadPage { from: position.offset, max: 0 });
+        let outcomes = self.router.query_each(&self.topic, &calls, Grace::Transfer).await;
+        let mut exhausted = BTreeMap::new();
+        for (index, outcome) in outcomes.into_iter().enumerate() {
+            if let Ok(reply @ PageReply { is_end: true, .. }) = outcome {
+                exhausted.insert(index, reply);
+            }
+        }
+        exhausted
+    }
+
     /// Waits until `end` for the next messages.
     async fn next(&mut self, end: Instant) -> Result<Vec<ReadMessage>, MessageError> {
         loop {

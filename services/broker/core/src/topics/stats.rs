@@ -1,12 +1,10 @@
 //! Partition statistics, read from any replica.
 
-use futures_util::future::join_all;
 use messaging::ids::Millis;
 use messaging::relocation::MessageStore;
 use serde::{Deserialize, Serialize};
 
 use super::Topics;
-use super::outage::Grace;
 use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::MessageError;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
@@ -34,19 +32,14 @@ impl Topics {
         &self,
         topic: &TopicHandle,
     ) -> Vec<Result<PartitionStats, MessageError>> {
-        let queries = topic.partitions.iter().map(|partition| {
-            self.router.run_unless_down(partition, PartitionStatsQuery, Grace::Failover)
-        });
-        join_all(queries).await
+        self.router.query_all(topic, PartitionStatsQuery).await
     }
 
     /// Returns the publish time of a topic's oldest message. Also returns `None` if a partition
     /// fails, because older releases do not support [`OldestMessageQuery`].
     pub async fn oldest_ms(&self, topic: &TopicHandle) -> Option<Millis> {
-        let queries = topic.partitions.iter().map(|partition| {
-            self.router.run_unless_down(partition, OldestMessageQuery, Grace::Failover)
-        });
-        let oldest: Result<Vec<_>, _> = join_all(queries).await.into_iter().collect();
+        let replies = self.router.query_all(topic, OldestMessageQuery).await;
+        let oldest: Result<Vec<_>, _> = replies.into_iter().collect();
         oldest.ok()?.into_iter().flatten().min()
     }
 }

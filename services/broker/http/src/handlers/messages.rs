@@ -1,6 +1,5 @@
 //! Publishing to a topic, and reading it without a subscription.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::broker::{
@@ -13,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use broker_core::Broker;
 use broker_core::delivery::long_poll::WaitLimit;
 use broker_core::handlers::params::{BinaryPayload, JsonPayload};
-use broker_core::topics::fanout::PartitionEvents;
+use broker_core::topics::fanout::{PartitionEvents, TopicSubscriber};
 use broker_core::topics::publish::{Batch, Receipt};
 use broker_core::topics::read::{ReadMode, ReadPosition};
 use chassis::connections::{HttpConsumer, Resource};
@@ -22,7 +21,7 @@ use chassis::extract::{HeadersAndBody, Json, Path, Query};
 use chassis::paging::{self, Paged};
 use chassis::problem::Problem;
 use chassis::routing::get;
-use chassis::sse::{self, Chunk, Event};
+use chassis::sse::{self, Chunk};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use messaging::ids::Name;
@@ -30,6 +29,7 @@ use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 
 use super::params::TopicParam;
+use super::sse_cursor::SseCursor;
 use super::{incoming, node_header, position, settings, stored_response};
 
 /// Carries the cursor of the next page for NDJSON, whose body has no field for it.
@@ -277,51 +277,43 @@ async fn live(
     let cursor = SseCursor { offsets: reader.positions().collect() };
     let first = stream::iter([sse::resume_point(cursor.text())]);
     let live = broker.topics.subscribe(&reader)?;
-    // The state is `None` once the stream has reached its `limit`.
-    let chunks = stream::unfold(Some((live, cursor, query.limit)), |state| async {
-        let (mut live, mut cursor, remaining) = state?;
-        let log_end = |error: &_| tracing::debug!(%error, "SSE stream of a topic ended");
-        let mut events = live.next().await.inspect_err(log_end).ok()?;
-        events.truncate(remaining);
-        let remaining = remaining.map(|remaining| remaining - events.range.len() as u32);
-        let chunks = cursor.encode(&events);
-        let more = (remaining != Some(0)).then_some((live, cursor, remaining));
-        Some((stream::iter(chunks), more))
+    let stream = LiveStream { live, cursor, remaining: query.limit, unsent: None };
+    let chunks = stream::unfold(stream, |mut stream| async {
+        let chunks = stream.next().await?;
+        Some((stream::iter(chunks), stream))
     });
     Ok(sse::response(first.chain(chunks.flatten()), &broker.node.progress.serving()))
 }
 
-/// The position of an SSE stream: the next offset in each partition.
-struct SseCursor {
-    offsets: BTreeMap<u32, u64>,
+/// The state of an SSE stream.
+struct LiveStream {
+    live: TopicSubscriber,
+    cursor: SseCursor,
+    /// The number of messages that `limit` still allows.
+    remaining: Option<u32>,
+    /// The rest of the last events.
+    unsent: Option<PartitionEvents>,
 }
 
-impl SseCursor {
-    /// Encodes events with their ids. With one partition, the id is the message's offset, so all
-    /// streams share the encoded bytes. With several, it lists the next offset of each partition.
-    fn encode(&mut self, events: &PartitionEvents) -> Vec<Chunk> {
-        let PartitionEvents { partition, batch, range } = events;
-        if let Some(start) = events.resolved_start() {
-            self.offsets.insert(*partition, start);
-            return vec![sse::resume_point(self.text())];
-        }
-        if self.offsets.keys().eq([partition]) {
-            self.offsets.extend(
-                range.clone().next_back().map(|index| (*partition, batch.offset(index) + 1)),
-            );
-            return vec![Chunk::Written(batch.events().written(range.clone()))];
-        }
-        let event = |index| {
-            self.offsets.insert(*partition, batch.offset(index) + 1);
-            Event::from(batch.events().encoded(index)).id(self.text()).into()
+impl LiveStream {
+    /// Returns `None` at the end of the stream.
+    async fn next(&mut self) -> Option<Vec<Chunk>> {
+        let mut events = match self.unsent.take() {
+            Some(events) => events,
+            None if self.remaining == Some(0) => return None,
+            None => {
+                let log_end = |error: &_| tracing::debug!(%error, "SSE stream of a topic ended");
+                let mut events = self.live.next().await.inspect_err(log_end).ok()?;
+                events.truncate(self.remaining);
+                if let Some(remaining) = &mut self.remaining {
+                    *remaining -= events.range.len() as u32;
+                }
+                events
+            }
         };
-        range.clone().map(event).collect()
-    }
-
-    /// Formats the cursor as `partition:offset,…`.
-    fn text(&self) -> String {
-        let next = self.offsets.iter().map(|(partition, next)| format!("{partition}:{next}"));
-        next.collect::<Vec<_>>().join(",")
+        let chunks = self.cursor.encode(&mut events);
+        self.unsent = Some(events).filter(|events| !events.range.is_empty());
+        Some(chunks)
     }
 }
 

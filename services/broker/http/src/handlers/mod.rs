@@ -22,6 +22,7 @@ mod purge;
 mod queues;
 mod redrives;
 mod request_reply;
+mod sse_cursor;
 mod storage_limits;
 mod subjects;
 mod subscriptions;

@@ -29,6 +29,9 @@ use super::page::{Flash, live, render_page};
 use super::{Dashboard, chart, format, paths};
 
 const SERVICE: &str = "broker";
+/// The page of a topic with more partitions lists no messages. That takes a request per partition, which
+/// the page would repeat at every refresh.
+const MAX_LISTED_PARTITIONS: u32 = 64;
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct TopicQuery {
@@ -59,13 +62,18 @@ pub(super) async fn detail(
         broker.get(&paths::topic_api(&name)).await?;
     let subscriptions = format!("{}/subscriptions", paths::topic_api(&name));
     let reader = PartitionReader::new(&broker, &name, None);
+    let is_listed = topic.partitions <= MAX_LISTED_PARTITIONS;
+    let listed_partitions = if is_listed { &topic.partition_stats[..] } else { &[] };
     let (groups, subscriptions, consumers, messages) = tokio::join!(
         Box::pin(kafka::topic_section(&context, &name)),
         Box::pin(broker.get::<SubscriptionList>(&subscriptions)),
         Box::pin(consumers::section(&context, ConsumedBy::Topic(&name))),
-        Box::pin(recent::read(&reader, &topic.partition_stats, &before)),
+        Box::pin(recent::read(&reader, listed_partitions, &before)),
     );
     let messages = match &messages {
+        Ok(_) if !is_listed => html! {
+            p { a href={ (paths::topic(&name)) "/messages" } { "Read the newest messages of all " (topic.partitions) " partitions" } }
+        },
         Ok(MessagePage { messages, next }) => html! {
             @if messages.is_empty() { p.quiet { "No messages in this range." } }
             @else { (context.dashboard.topic_messages(&name, messages)) }

@@ -1,0 +1,59 @@
+//! The event ids of a topic's SSE stream.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use broker_core::topics::fanout::PartitionEvents;
+use chassis::sse::{self, Chunk, Event};
+use messaging::catalog::MAX_PARTITIONS_BEFORE_V11;
+
+/// Maximum number of offsets in the ids of the events that are encoded together. It bounds the memory
+/// of a stream, because one id can have 20 KB.
+const MAX_ENCODED_OFFSETS: usize = 16_384;
+
+/// The position of an SSE stream: the next offset in each partition.
+pub(super) struct SseCursor {
+    pub(super) offsets: BTreeMap<u32, u64>,
+}
+
+impl SseCursor {
+    /// Encodes the first events with their ids, and removes them from `events`.
+    ///
+    /// With one partition, the id is the message's offset, so all streams share the encoded bytes.
+    /// With several, it lists the next offset of each partition.
+    pub(super) fn encode(&mut self, events: &mut PartitionEvents) -> Vec<Chunk> {
+        if let Some(start) = events.resolved_start() {
+            self.offsets.insert(events.partition, start);
+            return vec![sse::resume_point(self.text())];
+        }
+        let PartitionEvents { partition, batch, range } = events;
+        if self.offsets.keys().eq([&*partition]) {
+            let range = std::mem::take(range);
+            if let Some(last) = range.clone().next_back() {
+                self.offsets.insert(*partition, batch.offset(last) + 1);
+            }
+            return vec![Chunk::Written(batch.events().written(range))];
+        }
+        let max_events = MAX_ENCODED_OFFSETS / self.offsets.len().max(1);
+        let event = |index| {
+            self.offsets.insert(*partition, batch.offset(index) + 1);
+            Event::from(batch.events().encoded(index)).id(self.text()).into()
+        };
+        range.take(max_events).map(event).collect()
+    }
+
+    /// Formats the cursor as `partition:offset,…`. That of a wide topic omits the further partitions at
+    /// offset 0, which a resumed stream reads from their start anyway.
+    pub(super) fn text(&self) -> String {
+        let is_wide = self.offsets.len() > MAX_PARTITIONS_BEFORE_V11 as usize;
+        let mut text = String::new();
+        for (partition, next) in &self.offsets {
+            if is_wide && *next == 0 && !text.is_empty() {
+                continue;
+            }
+            let comma = if text.is_empty() { "" } else { "," };
+            write!(text, "{comma}{partition}:{next}").expect("writing to a String cannot fail");
+        }
+        text
+    }
+}
