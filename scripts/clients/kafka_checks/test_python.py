@@ -160,7 +160,7 @@ class Records(ClusterTest):
         for topic, error in [
             (NewTopic("managed", 1), "TOPIC_ALREADY_EXISTS"),
             (NewTopic("a b", 1), "TOPIC_EXCEPTION"),
-            (NewTopic("other", 65), "INVALID_PARTITIONS"),
+            (NewTopic("other", 1025), "INVALID_PARTITIONS"),
             (NewTopic("other", 1, 4), "INVALID_REPLICATION_FACTOR"),
             (NewTopic("other", 1, config={"retention.hours": "1"}), "INVALID_CONFIG"),
         ]:

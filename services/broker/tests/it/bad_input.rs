@@ -31,7 +31,7 @@ const CASES: &[Case] = &[
     ("PUT", "/v1/topics/a", JSON, b"{\"partitions\":-1}", 400, "invalid-json"),
     ("PUT", "/v1/topics/a", JSON, b"{\"partition\":2}", 400, "invalid-json"),
     ("PUT", "/v1/topics/a", JSON, b"{\"partitions\":0}", 400, "invalid-request"),
-    ("PUT", "/v1/topics/a", JSON, b"{\"partitions\":65}", 400, "invalid-request"),
+    ("PUT", "/v1/topics/a", JSON, b"{\"partitions\":1025}", 400, "invalid-request"),
     ("PUT", "/v1/topics/a", JSON, b"{\"replicas\":3}", 400, "invalid-request"),
     ("PUT", "/v1/topics/a", JSON, b"{\"retention\":{\"seconds\":0}}", 400, "invalid-request"),
     ("PUT", "/v1/topics/a", JSON, b"{\"retention\":{\"bytes\":0}}", 400, "invalid-request"),

@@ -1,16 +1,10 @@
-//! The metadata, the creation and the settings of topics.
+//! The metadata, the creation and the deletion of topics.
 
 use kafka::ErrorCode;
-use kafka::protocol::apis::alter_configs::{self, AlterConfigsRequest};
 use kafka::protocol::apis::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use kafka::protocol::apis::create_topics::{CreatableTopicConfig, CreateTopicsRequest};
+use kafka::protocol::apis::create_topics::CreateTopicsRequest;
 use kafka::protocol::apis::delete_topics::DeleteTopicsRequest;
-use kafka::protocol::apis::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use kafka::protocol::apis::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest, config_operation,
-};
 use kafka::protocol::apis::metadata::MetadataRequest;
-use kafka::protocol::apis::resource_type;
 use kafka::protocol::{ApiKey, ResponseCode};
 
 use crate::brokers::{Auth, SingleBroker, single_broker};
@@ -75,63 +69,11 @@ async fn topic_is_validated_created_grown_and_deleted() {
     assert_eq!(client.call(grow).await.results[0].error_code, ErrorCode::InvalidPartitions);
     assert_eq!(client.wait_for_leaders("orders").await.topics[0].partitions.len(), 3);
 
-    let delete = DeleteTopicsRequest::default().topic_names(vec!["orders".into(); 2]);
-    let deleted = client.call(delete).await.responses;
-    assert_eq!(deleted[0].error_code, ResponseCode::NONE);
-    assert_eq!(deleted[1].error_code, ErrorCode::UnknownTopicOrPartition);
+    let delete = DeleteTopicsRequest::default().topic_names(vec!["orders".into()]);
+    for expected in [ResponseCode::NONE, ErrorCode::UnknownTopicOrPartition.into()] {
+        // Later versions have another field for the names.
+        assert_eq!(client.call_version(delete.clone(), 5).await.responses[0].error_code, expected);
+    }
     assert_eq!(topic_names(&mut client).await, [""; 0]);
-    broker.stop().await;
-}
-
-/// Returns `retention.ms` and `retention.bytes` of the topic `orders`.
-async fn retention(client: &mut Client) -> Vec<String> {
-    let resource = DescribeConfigsResource::default()
-        .resource_type(resource_type::TOPIC)
-        .resource_name("orders".into())
-        .configuration_keys(Some(vec!["retention.ms".into(), "retention.bytes".into()]));
-    let mut described =
-        client.call(DescribeConfigsRequest::default().resources(vec![resource])).await;
-    described.results.remove(0).configs.into_iter().map(|entry| entry.value.unwrap()).collect()
-}
-
-fn change(name: &str, operation: i8, value: &str) -> IncrementalAlterConfigsRequest {
-    let config = AlterableConfig::default()
-        .name(name.into())
-        .config_operation(operation)
-        .value(Some(value.into()));
-    let resource = AlterConfigsResource::default()
-        .resource_type(resource_type::TOPIC)
-        .resource_name("orders".into())
-        .configs(vec![config]);
-    IncrementalAlterConfigsRequest::default().resources(vec![resource])
-}
-
-#[tokio::test]
-async fn incremental_change_keeps_other_settings_and_full_change_resets_them() {
-    let SingleBroker { broker, mut client, .. } = single_broker(Auth::Off).await;
-    let age =
-        CreatableTopicConfig::default().name("retention.ms".into()).value(Some("60000".into()));
-    client.try_create(new_topic("orders", 1).configs(vec![age])).await;
-    client.call(change("retention.bytes", config_operation::SET, "5000000")).await;
-    assert_eq!(retention(&mut client).await, ["60000", "5000000"]);
-
-    let compact = client.call(change("cleanup.policy", config_operation::APPEND, "compact")).await;
-    assert_eq!(compact.responses[0].error_code, ErrorCode::InvalidConfig);
-    client.call(change("retention.ms", config_operation::DELETE, "")).await;
-    assert_eq!(retention(&mut client).await, ["-1", "5000000"]);
-
-    let age = alter_configs::AlterableConfig::default()
-        .name("retention.ms".into())
-        .value(Some("90000".into()));
-    let resource = alter_configs::AlterConfigsResource::default()
-        .resource_type(resource_type::TOPIC)
-        .resource_name("orders".into())
-        .configs(vec![age]);
-    client.call(AlterConfigsRequest::default().resources(vec![resource])).await;
-    assert_eq!(retention(&mut client).await, ["90000", "-1"]);
-
-    let unknown_operation = 9;
-    client.send(change("retention.ms", unknown_operation, "1")).await;
-    client.assert_closed().await;
     broker.stop().await;
 }

@@ -16,3 +16,4 @@ mod records;
 mod requests;
 mod scram_login;
 mod transactions;
+mod topic_settings;

@@ -31,7 +31,7 @@ use tail::Tail;
 
 pub(crate) use feed::Feed;
 pub use subscriber::PartitionEvents;
-pub(crate) use subscriber::TopicSubscriber;
+pub use subscriber::TopicSubscriber;
 
 /// Maximum total size of all rings. Above it, each ring keeps only its newest batch.
 const MAX_BYTES: usize = 64 << 20;

@@ -1,0 +1,155 @@
+"""Topic settings and wide topics, with librdkafka, REST and the CLI."""
+
+import json
+import time
+
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
+from qa.servers import succeed, wait_until
+
+from .fixture import ClusterTest, result
+
+HOUR_MS = 3_600_000
+NDJSON = {"content-type": "application/x-ndjson"}
+
+
+class SettingsTest(ClusterTest):
+    def alter(self, topic, settings):
+        changes = [ConfigEntry(*setting, incremental_operation=AlterConfigOpType.SET) for setting in settings.items()]
+        result(self.admin().incremental_alter_configs([ConfigResource("topic", topic, incremental_configs=changes)]))
+
+    def own_settings(self, topic):
+        entries = result(self.admin().describe_configs([ConfigResource("topic", topic)]))
+        return {name: entry.value for name, entry in entries.items() if not entry.is_default}
+
+    def stored(self, topic, field="messages"):
+        return self.cluster.rest("GET", f"topics/{topic}")[field]
+
+    def rejection(self, topic, record, **settings):
+        (report,) = self.produce(topic, [record], **settings)
+        return report.error() and report.error().name()
+
+
+class Settings(SettingsTest):
+    def test_kafka_rest_and_cli_show_same_settings(self):
+        self.create("shared", 1, {"cleanup.policy": "compact", "retention.ms": "1500", "segment.ms": "60000"})
+        self.assertEqual(self.stored("shared", "retention"), {})
+        self.cluster.quartet("topic", "create", "shared", "--compression", "zstd", "--unset", "setting.segment.ms")
+        self.alter("shared", {"cleanup.policy": "compact,delete"})
+        self.cluster.rest("PATCH", "topics/shared", {"retention": {"bytes": 9_000_000}})
+        expected = {
+            "cleanup.policy": "compact,delete",
+            "compression.type": "zstd",
+            "retention.bytes": "9000000",
+            "retention.ms": "1500",
+        }
+        self.assertEqual(self.own_settings("shared"), expected)
+        self.assertIn("compression.type=zstd", self.cluster.quartet("topic", "show", "shared"))
+
+    def test_retention_applies_only_while_policy_has_delete(self):
+        self.create("dormant", 1, {"cleanup.policy": "", "retention.ms": str(HOUR_MS)})
+        self.create("active", 1, {"retention.ms": str(HOUR_MS)})
+        old = {"key": "k", "value": "v", "timestamp": int(time.time() * 1000) - 2 * HOUR_MS}
+        self.produce("dormant", [old])
+        self.produce("active", [old])
+        wait_until("retention has deleted the record", lambda: self.stored("active") == 0)
+        self.assertEqual(self.stored("dormant"), 1)
+        self.alter("dormant", {"cleanup.policy": "delete"})
+        wait_until("retention has deleted the record", lambda: self.stored("dormant") == 0)
+
+    def test_rest_topic_switches_to_compaction_and_back(self):
+        self.cluster.rest("PUT", "topics/switched", {})
+        self.produce("switched", [{"key": str(number % 5), "value": str(number)} for number in range(100)])
+        self.alter("switched", {"cleanup.policy": "compact", "max.compaction.lag.ms": "100"})
+        wait_until("the topic is compacted", lambda: self.stored("switched") == 5)
+        self.assertEqual(self.rejection("switched", {"value": "no key"}), "INVALID_RECORD")
+        self.alter("switched", {"cleanup.policy": "delete"})
+        self.produce("switched", [{"value": "no key"}, {"key": "4", "value": "again"}])
+        values = [message.value().decode() for message in self.consume(self.consumer("switched", "switched"), 7)]
+        self.assertEqual(values, ["95", "96", "97", "98", "99", "no key", "again"])
+
+    def test_compacted_rest_topic_switches_to_deletion(self):
+        self.cluster.rest("PUT", "topics/keyed", {"compact_by_key": True})
+        self.cluster.rest("POST", "topics/keyed/messages", b"first", {"x-key": "k"})
+        self.alter("keyed", {"cleanup.policy": "delete"})
+        self.cluster.rest("POST", "topics/keyed/messages", b"no key")
+        self.cluster.rest("POST", "topics/keyed/messages", b"second", {"x-key": "k"})
+        values = [message.value() for message in self.consume(self.consumer("keyed", "keyed"), 3)]
+        self.assertEqual(values, [b"first", b"no key", b"second"])
+
+    def test_limits_of_topic_reject_records(self):
+        limits = {
+            "max.message.bytes": "2000",
+            "max.decompressed.message.bytes": "5000",
+            "message.timestamp.before.max.ms": str(HOUR_MS),
+        }
+        self.create("limited", 1, limits)
+        now = int(time.time() * 1000)
+        for record, codec, expected in [
+            ({"value": "x" * 3000}, "none", "MSG_SIZE_TOO_LARGE"),
+            ({"value": "x" * 3000}, "zstd", None),
+            ({"value": "x" * 6000}, "zstd", "INVALID_RECORD"),
+            ({"value": "x", "timestamp": now - 2 * HOUR_MS}, "none", "INVALID_TIMESTAMP"),
+            ({"value": "x", "timestamp": now + 2 * HOUR_MS}, "none", "INVALID_TIMESTAMP"),
+        ]:
+            self.assertEqual(self.rejection("limited", record, compression_type=codec), expected)
+        self.alter("limited", {"message.timestamp.type": "LogAppendTime"})
+        self.assertIsNone(self.rejection("limited", {"value": "x", "timestamp": 1}))
+        appended = self.consume(self.consumer("limited", "limited"), 2)[1]
+        self.assertGreater(appended.timestamp()[1], now - HOUR_MS)
+
+    def test_compression_applies_to_rest_publishes_and_kafka_batches(self):
+        self.cluster.rest("PUT", "topics/packed", {"settings": {"compression.type": "zstd"}})
+        line = json.dumps({"data": "x" * 1000}) + "\n"
+        self.cluster.rest("POST", "topics/packed/messages", (line * 100).encode(), NDJSON)
+        self.produce("packed", [{"value": "x" * 1000}] * 100, linger_ms=100)
+        self.assertEqual(self.stored("packed"), 200)
+        self.assertLess(self.stored("packed", "bytes"), 20_000)
+
+
+class MinInSyncReplicas(SettingsTest):
+    def test_write_with_acks_all_needs_that_many_replicas(self):
+        result(self.admin().create_topics([NewTopic("strict", 1, 2, config={"min.insync.replicas": "3"})]))
+        self.assertEqual(self.stored("strict", "replicas"), 3)
+        self.assertIsNone(self.rejection("strict", {"value": "x"}))
+        self.cluster.kill(self.cluster.nodes[0])
+        wait_until(
+            "the write is rejected",
+            lambda: self.rejection("strict", {"value": "x"}, retries=0) == "NOT_ENOUGH_REPLICAS",
+        )
+        self.assertIsNone(self.rejection("strict", {"value": "x"}, acks=1))
+
+
+class WideTopic(SettingsTest):
+    PARTITIONS = 1024
+
+    def test_records_of_every_partition_reach_kafka_and_rest_consumers(self):
+        admin = self.admin()
+        result(admin.create_topics([NewTopic("wide", 70)]))
+        result(admin.create_partitions([NewPartitions("wide", self.PARTITIONS)]))
+        self.cluster.rest("PUT", "topics/wide/subscriptions/s", {"ack_deadline_seconds": 600})
+        partitions = list(range(self.PARTITIONS))
+        reports = self.produce("wide", [{"value": "x", "partition": number} for number in partitions])
+        self.assertEqual([report.error() for report in reports if report.error()], [])
+
+        consumer = self.consumer("wide")
+        consumer.assign([TopicPartition("wide", number, 0) for number in partitions])
+        self.assertEqual(sorted(message.partition() for message in self.consume(consumer, len(partitions))), partitions)
+
+        read, cursor = [], "earliest"
+        while len(read) < len(partitions):
+            page = self.cluster.rest("GET", f"topics/wide/messages?limit=400&from={cursor}")
+            read += [message["partition"] for message in page["messages"]]
+            cursor = page["next"]
+        self.assertEqual(sorted(read), partitions)
+
+        pulled = []
+        while len(pulled) < len(partitions):
+            reply = self.cluster.rest("POST", "topics/wide/subscriptions/s/pull", {"max": 400, "wait_seconds": 30})
+            self.assertNotEqual(reply["messages"], [])
+            pulled += [message["partition"] for message in reply["messages"]]
+        self.assertEqual(sorted(pulled), partitions)
+
+        result(admin.delete_topics(["wide"]))
+        port = self.cluster.nodes[0].port
+        wait_until("the topic is gone", lambda: succeed(port, "GET", "/v1/topics").json()["topics"] == [])
