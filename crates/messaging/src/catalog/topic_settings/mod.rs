@@ -41,6 +41,7 @@ pub struct CleanupPolicy {
 
 /// The value of `compression.type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum TopicCompression {
     /// Batches keep the codec that their producer chose.
     Producer,
@@ -53,6 +54,7 @@ pub enum TopicCompression {
 
 /// The value of `message.timestamp.type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum TimestampType {
     /// A record has its producer's timestamp.
     CreateTime,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kafka::group::MAX_OFFSET_METADATA_BYTES;
 use kafka::protocol::ResponseCode;
 use kafka::protocol::apis::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
@@ -11,7 +12,6 @@ use kafka::protocol::apis::describe_configs::{
 use kafka::protocol::apis::resource_type;
 use kafka::{Error, ErrorCode};
 use messaging::catalog::{SettingSchema, SettingType, TOPIC_SETTINGS, TopicSettings};
-use messaging::config::Retention;
 
 use crate::client::Client;
 
@@ -118,7 +118,7 @@ impl Client {
             let source = config_source::DYNAMIC_TOPIC_CONFIG;
             let own = settings.get(schema.name);
             let own = own.map(|value| synonym(schema.name, value.to_owned(), source));
-            let default = self.default_of(schema, settings.default_retention());
+            let default = self.default_of(schema, settings);
             let Some(origin) = own.as_ref().or(default.as_ref()) else { continue };
             let mut entry = entry(origin, type_code(schema.value_type))
                 .name(schema.name.to_owned())
@@ -136,16 +136,23 @@ impl Client {
     fn default_of(
         &self,
         schema: &SettingSchema,
-        retention: Retention,
+        settings: &TopicSettings,
     ) -> Option<DescribeConfigsSynonym> {
-        let built_in = schema.default?;
+        let built_in = match schema.name {
+            // Other topics accept any timestamp, as in 0.2.0.
+            "message.timestamp.after.max.ms" if !settings.follows_kafka_rules() => {
+                i64::MAX.to_string()
+            }
+            _ => schema.default?.to_owned(),
+        };
+        let retention = settings.default_retention();
         let configured = match schema.name {
             TopicSettings::RETENTION_MS => retention.age_ms,
             TopicSettings::RETENTION_BYTES => retention.bytes,
             "max.message.bytes" => Some(self.default_max_message_bytes()),
             _ => None,
         };
-        let value = configured.map_or_else(|| built_in.to_owned(), |number| number.to_string());
+        let value = configured.map_or_else(|| built_in.clone(), |number| number.to_string());
         let source = if value == built_in {
             config_source::DEFAULT_CONFIG
         } else {
@@ -159,9 +166,19 @@ impl Client {
         self.broker().limits.max_message_bytes + BATCH_FRAMING_BYTES
     }
 
+    /// Returns the client's listener as `NAME://HOST:PORT`.
+    fn advertised_listener(&self) -> Option<String> {
+        let node = &self.broker().node;
+        let address = self.endpoint(node.id(), node.directory().brokers.get(&node.id())?)?.address;
+        let name = self.listener.as_deref().unwrap_or("default").to_ascii_uppercase();
+        let is_ipv6 = address.host.contains(':');
+        let host = if is_ipv6 { format!("[{}]", address.host) } else { address.host };
+        Some(format!("{name}://{host}:{}", address.port))
+    }
+
     /// Returns this broker's settings under the names of their counterparts in Kafka.
     fn broker_entries(&self, id: i32) -> Vec<Entry> {
-        use config_type::{BOOLEAN, INT};
+        use config_type::{BOOLEAN, INT, LIST};
         let settings = &self.server.settings;
         let limits = &self.broker().limits;
         let own = |name: &str, value: &dyn ToString, config_type: i8| {
@@ -173,14 +190,25 @@ impl Client {
             own("broker.id", &id, INT),
             own("default.replication.factor", &limits.default_replicas, INT),
             own("delete.topic.enable", &true, BOOLEAN),
+            own(
+                "group.consumer.heartbeat.interval.ms",
+                &settings.consumer_heartbeat_interval_ms,
+                INT,
+            ),
+            own("group.consumer.session.timeout.ms", &settings.consumer_session_timeout_ms, INT),
             own("group.initial.rebalance.delay.ms", &settings.initial_rebalance_delay_ms, INT),
             own("log.cleaner.enable", &true, BOOLEAN),
             own("node.id", &id, INT),
             own("num.partitions", &settings.default_partitions, INT),
+            own("offset.metadata.max.bytes", &MAX_OFFSET_METADATA_BYTES, INT),
             own("offsets.retention.minutes", &(settings.offsets_retention_seconds / 60), INT),
         ];
+        if let Some(listener) = self.advertised_listener() {
+            entries.push(own("advertised.listeners", &listener, LIST));
+        }
+        let new_topic = TopicSettings::with_kafka_rules(limits.default_retention.limits());
         for schema in TOPIC_SETTINGS.iter().filter(|schema| schema.broker_name.is_some()) {
-            if let Some(origin) = self.default_of(schema, limits.default_retention.limits()) {
+            if let Some(origin) = self.default_of(schema, &new_topic) {
                 let documentation = Some(schema.documentation.to_owned());
                 let config_type = type_code(schema.value_type);
                 entries.push(broker_entry(origin, config_type).documentation(documentation));

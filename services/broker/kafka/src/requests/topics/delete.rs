@@ -1,7 +1,6 @@
 //! `DeleteTopics`, by name or by ID.
 
 use api::auth::Role;
-use broker_core::directory::is_coordinator_topic;
 use futures_util::future::join_all;
 use kafka::protocol::apis::delete_topics::{
     DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,
@@ -13,6 +12,7 @@ use messaging::catalog::CatalogCommand;
 use super::{CONCURRENCY, distinct, duplicates};
 use crate::client::Client;
 use crate::errors;
+use crate::routing::topic_id;
 
 fn identity(topic: &DeleteTopicState) -> (Option<&str>, Uuid) {
     (topic.name.as_deref(), topic.topic_id)
@@ -61,15 +61,12 @@ impl Client {
             (Some(name), true) => {
                 self.may(Role::Admin, name)?;
                 let found = self.topic(name).await?;
-                topic.topic_id = Uuid::from_bytes(found.kafka_id());
+                topic.topic_id = topic_id(&found);
                 let command = CatalogCommand::DeleteTopic { name: found.name.clone() };
                 broker.catalog.change(command).await.map(drop).map_err(errors::of_admin)
             }
             (None, false) => {
-                let directory = broker.node.current_directory().await.map_err(errors::of_read)?;
-                let found = directory.topic_by_kafka_id(topic.topic_id.to_bytes());
-                let found = found.filter(|found| !is_coordinator_topic(found.name.as_str()));
-                let found = found.ok_or(ErrorCode::UnknownTopicId)?;
+                let found = self.topic_by_id(topic.topic_id).await?;
                 let name = found.name.as_str();
                 // The message of the error would reveal the name.
                 self.may_describe(name).map_err(|error| error.code)?;

@@ -10,6 +10,7 @@ mod replicas;
 use std::collections::BTreeSet;
 
 use broker_core::catalog::{supports_definitions, try_definition};
+use broker_core::directory::is_coordinator_topic;
 use broker_core::error::AdminError;
 use kafka::{Error, ErrorCode};
 use messaging::catalog::{Catalog, TopicDefinition};
@@ -84,7 +85,7 @@ impl Client {
             let message = format_args!("The topic '{name}' does not exist.");
             ErrorCode::UnknownTopicOrPartition.with(message)
         };
-        if broker_core::directory::is_coordinator_topic(name.as_str()) {
+        if is_coordinator_topic(name.as_str()) {
             return Err(missing());
         }
         let define = |catalog: &Catalog| {
