@@ -358,11 +358,12 @@ impl Subscription {
 
     /// Forgets a message that compaction has removed, even if it is in flight.
     pub(crate) fn drop_one(&mut self, offset: u64, offsets: Offsets<'_>) {
+        self.progress.remove(&offset);
+        self.local.dispatcher.forget(offset);
+        // The removal of its neighbor may have settled the whole gap.
         if self.is_settled(offset) {
             return;
         }
-        self.progress.remove(&offset);
-        self.local.dispatcher.forget(offset);
         let (first, last) = offsets.with_gaps(offset, offset);
         // Merge the gap with adjacent settled ranges, which would otherwise stay separate forever.
         if self.settled.meets(first.saturating_sub(1), last + 1) {
