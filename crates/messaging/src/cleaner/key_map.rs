@@ -4,6 +4,8 @@
 //! would remove the earlier one. The probability of that is below 10^-14 for a pass over 100 million
 //! records with a full map.
 
+#![expect(clippy::disallowed_types, reason = "the map is local to the leader, and never iterated")]
+
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 

@@ -3,6 +3,8 @@
 mod host;
 mod model;
 
+use std::io::Write as _;
+
 use bytes::Bytes;
 use consensus::Index;
 use messaging::catalog::Kind;
@@ -90,6 +92,18 @@ fn large_partition_waits_for_dirty_ratio_size_delay_or_maximum_lag() {
     assert_eq!(host.spans()[1..], before[1..], "only the first span has changed");
     host.compact_log();
     assert!(!host.log.contains_key(&before[0].first_index));
+}
+
+#[test]
+fn delay_ends_when_a_segment_of_data_follows() {
+    let mut host = Host::converted();
+    host.policy.segment_bytes = 500 << 10;
+    for _ in 0..4 {
+        host.produce(&large_messages(0..300));
+        host.now += 1;
+    }
+    host.clean_after(0);
+    assert_eq!(host.offsets(), (300..1_200).collect::<Vec<_>>());
 }
 
 #[test]
@@ -189,7 +203,7 @@ fn salvage_without_snapshot_keeps_rewritten_messages_before_later_ones() {
     let kind = Kind::Partition { topic: "t".parse().unwrap(), number: 0 };
     let mut snapshot = Vec::new();
     let export = salvage::group(&kind, &host, 0).unwrap().export;
-    export.encode(&mut |part| Ok(snapshot.extend(part.into_bytes()))).unwrap();
+    export.encode(&mut |part| snapshot.write_all(&part.into_bytes())).unwrap();
     host.partition = Partition::new();
     host.partition.restore(&snapshot).unwrap();
     assert_eq!(host.messages().into_values().collect::<Vec<_>>(), expected);

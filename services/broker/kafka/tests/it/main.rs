@@ -9,6 +9,7 @@ mod brokers;
 mod client;
 mod cluster;
 mod consumer_protocol;
+mod compaction;
 mod groups;
 mod idempotence;
 mod listeners;
