@@ -1,6 +1,6 @@
 //! A partition with its log, a simple batch format, and a driver for the cleaner.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use consensus::Index;
@@ -13,7 +13,7 @@ use messaging::frame::{self, Envelope, Records};
 use messaging::ids::{Millis, Offset};
 use messaging::partition::{
     AppendBatch, BatchInfo, BatchOrigin, Chunk, Content, Key, KeyedRecord, Partition,
-    PartitionCommand, PartitionReply, Span,
+    PartitionCommand, PartitionReply, Span, TransactionOutcome,
 };
 use messaging::relocation::{Candidates, DiskSpace, MessageStore};
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,7 @@ pub(super) struct TestBatch {
     pub(super) timestamp: i64,
     /// The producer of a transaction.
     pub(super) producer: Option<i64>,
-    pub(super) is_marker: bool,
+    pub(super) marker: Option<TransactionOutcome>,
     /// By offset delta.
     pub(super) records: BTreeMap<u32, Message>,
 }
@@ -68,7 +68,7 @@ impl ChunkRecords for TestBatch {
 
     fn role(&self) -> TransactionRole {
         match self.producer {
-            Some(producer) if self.is_marker => TransactionRole::Marker(producer),
+            Some(producer) if self.marker.is_some() => TransactionRole::Marker(producer),
             Some(producer) => TransactionRole::Records(producer),
             None => TransactionRole::None,
         }
@@ -190,7 +190,7 @@ impl Host {
         decoded
     }
 
-    /// Returns the messages that a reader sees, by offset.
+    /// Returns the messages by offset, including those of open transactions.
     pub(super) fn messages(&self) -> BTreeMap<u64, Message> {
         let mut messages = BTreeMap::new();
         for (offset, record) in
@@ -205,7 +205,7 @@ impl Host {
             for (chunk, batch) in self.chunks(&span) {
                 for (offset_delta, message) in batch.records {
                     let offset = chunk.first.0 + u64::from(offset_delta);
-                    if visible.contains(offset) {
+                    if !visible.is_absent(offset) {
                         messages.insert(offset, message);
                     } else if offset >= visible.start && batch.producer.is_none() {
                         // Kafka consumers get a batch as it is stored.
@@ -215,6 +215,38 @@ impl Host {
             }
         }
         messages
+    }
+
+    /// Returns the offsets that a Kafka consumer with `read_committed` gets in one response.
+    pub(super) fn read_committed(&self) -> Vec<u64> {
+        let readable = self.partition.log_start().0..self.partition.stable_end().0;
+        let mut aborted = self.partition.aborted_in(readable.clone());
+        let mut dropped_producers = BTreeSet::new();
+        let mut offsets = Vec::new();
+        for span in self.spans() {
+            let visible = self.partition.visible_in(&span);
+            for (chunk, batch) in self.chunks(&span) {
+                let started = aborted.extract_if(.., |(_, first)| *first < chunk.end());
+                dropped_producers.extend(started.map(|(producer, _)| producer.cast_signed()));
+                let is_dropped = match batch.producer {
+                    Some(producer) if batch.marker == Some(TransactionOutcome::Abort) => {
+                        dropped_producers.remove(&producer)
+                    }
+                    Some(producer) => dropped_producers.contains(&producer),
+                    None => {
+                        matches!(chunk.content, Content::Record(_))
+                            && visible.is_absent(chunk.first.0)
+                    }
+                };
+                if !is_dropped {
+                    offsets.extend(
+                        batch.records.keys().map(|delta| chunk.first.0 + u64::from(*delta)),
+                    );
+                }
+            }
+        }
+        offsets.retain(|offset| readable.contains(offset));
+        offsets
     }
 
     pub(super) fn offsets(&self) -> Vec<u64> {

@@ -1,5 +1,6 @@
-//! Random publishes, batches, passes, conversions, purges, relocations and snapshots, compared with a
-//! list of all published messages. Other entries overtake those of the cleaner.
+//! Random publishes, batches, transactions, passes, conversions, purges, relocations and snapshots,
+//! compared with a list of all published messages.
+//! Other entries overtake those of the cleaner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,24 +11,38 @@ use messaging::dispatch::PerGroup;
 use messaging::extension::ExtensionCommand;
 use messaging::frame::Records;
 use messaging::ids::{Epoch, Millis, SubscriptionId};
-use messaging::partition::{Partition, PartitionCommand, PartitionReply};
+use messaging::partition::{
+    BatchOrigin, Marker, Partition, PartitionCommand, PartitionReply, RecordSequence,
+    TransactionId, TransactionOutcome,
+};
 use messaging::skip::SkipIds;
 use messaging::subscription::{Position, Settle, SettleReason, SettleReply};
 use sim::Rng;
 
-use super::host::{Host, Message};
+use super::host::{Host, Message, TestBatch};
 
 const ID: SubscriptionId = SubscriptionId(1);
 const HOUR_MS: u64 = 3_600_000;
 
+/// A transactional producer.
+#[derive(Default)]
+struct Producer {
+    /// The number of its open transaction, or else of its last one.
+    number: u64,
+    sequence: u32,
+    /// The offsets of its open transaction.
+    open: Option<Vec<u64>>,
+}
+
 struct World {
     rng: Rng,
     host: Host,
-    /// Every message, with its publish time.
+    /// Every message that is not aborted, with its publish time.
     published: BTreeMap<u64, (Message, Millis)>,
     /// The offsets that a reader saw at the last check, and those published since.
     visible: BTreeSet<u64>,
     acked: BTreeSet<u64>,
+    producers: [Producer; 2],
     pass: Option<Pass>,
     /// The entries of the pass's last step, which are not applied yet.
     proposed: Vec<Bytes>,
@@ -55,6 +70,7 @@ impl World {
             published: BTreeMap::new(),
             visible: BTreeSet::new(),
             acked: BTreeSet::new(),
+            producers: Default::default(),
             pass: None,
             proposed: Vec::new(),
             delayed: Vec::new(),
@@ -65,14 +81,24 @@ impl World {
     /// The partition stays keyed during the first steps.
     fn step(&mut self, may_convert: bool) {
         match self.rng.range(0..100) {
-            0..30 => self.publish(may_convert),
+            0..26 => self.publish(may_convert),
+            26..30 => {
+                let producer = self.rng.index(self.producers.len());
+                let outcome =
+                    self.rng.one_of(&[TransactionOutcome::Commit, TransactionOutcome::Abort]);
+                self.end_transaction(producer, outcome);
+            }
             30..60 if self.host.partition.is_converted() => self.advance_pass(),
             60..70 => self.host.now += self.rng.range(0..90_000),
             70..72 => self.host.now += self.rng.range(0..20 * HOUR_MS),
             72..80 => self.consume(),
             80..85 => self.host.compact_log(),
             85..87 => {
-                if let Some(before) = self.visible.iter().nth(self.rng.range(0..5) as usize) {
+                if let Some(before) = self
+                    .visible
+                    .range(..self.host.partition.stable_end().0)
+                    .nth(self.rng.range(0..5) as usize)
+                {
                     self.host.purge(*before);
                 }
             }
@@ -94,7 +120,7 @@ impl World {
     }
 
     fn publish(&mut self, may_convert: bool) {
-        let kind = if may_convert { self.rng.range(0..3) } else { 0 };
+        let kind = if may_convert { self.rng.range(0..4) } else { 0 };
         let mut messages = Vec::new();
         for _ in 0..self.rng.range(1..7) {
             let has_key = kind == 0 || self.rng.range(0..20) > 0;
@@ -105,15 +131,50 @@ impl World {
         }
         let reply = match kind {
             2 => self.host.produce(&messages),
+            3 => self.produce_in_transaction(&messages),
             _ => self.host.publish(&messages, kind == 0),
         };
         let PartitionReply::Published(published) = reply else {
-            assert!(kind < 2 && !self.host.partition.is_converted(), "{reply:?}");
+            // A skip of offsets interrupts the open transactions.
+            assert!(kind == 3 || !self.host.partition.is_converted(), "{reply:?}");
             return;
         };
         for (offset, message) in (published.first.0..).zip(messages) {
             self.published.insert(offset, (message, self.host.now));
             self.visible.insert(offset);
+        }
+    }
+
+    fn produce_in_transaction(&mut self, messages: &[Message]) -> PartitionReply {
+        let id = self.rng.index(self.producers.len());
+        let producer = &mut self.producers[id];
+        if producer.open.is_none() {
+            producer.number += 1;
+            let transaction = TransactionId::new(id as u64, 0, producer.number);
+            self.host.apply(transaction.open_payload(self.host.now));
+        }
+        let open = producer.open.get_or_insert_default();
+        let batch =
+            TestBatch { producer: Some(id as i64), ..TestBatch::new(messages, self.host.now) };
+        let sequence = RecordSequence::new(id as u64, 0, producer.sequence, true);
+        let reply = self.host.append(&batch, BatchOrigin::Transactional(sequence));
+        if let PartitionReply::Published(published) = reply {
+            open.extend(published.first.0..published.first.0 + published.count);
+            producer.sequence += batch.count;
+        }
+        reply
+    }
+
+    fn end_transaction(&mut self, id: usize, outcome: TransactionOutcome) {
+        let Some(offsets) = self.producers[id].open.take() else { return };
+        let marker =
+            Marker::new(TransactionId::new(id as u64, 0, self.producers[id].number), outcome);
+        let producer = Some(id as i64);
+        let batch = TestBatch { count: 1, producer, marker: Some(outcome), ..TestBatch::default() };
+        self.host.append(&batch, BatchOrigin::Marker(marker));
+        if outcome == TransactionOutcome::Abort {
+            self.published.retain(|offset, _| !offsets.contains(offset));
+            self.visible.retain(|offset| !offsets.contains(offset));
         }
     }
 
@@ -181,12 +242,17 @@ impl World {
         self.visible = messages.into_keys().collect();
 
         let partition = &self.host.partition;
-        assert_eq!(partition.messages(), self.visible.len() as u64);
-        let lag = self.visible.difference(&self.acked).count() as u64;
+        let stable_end = partition.stable_end().0;
+        let stable: Vec<u64> = self.visible.range(..stable_end).copied().collect();
+        assert_eq!(partition.messages(), stable.len() as u64);
+        if partition.is_converted() {
+            assert_eq!(self.host.read_committed(), stable);
+        }
+        let lag = stable.iter().filter(|offset| !self.acked.contains(offset)).count() as u64;
         assert_eq!(partition.lag(ID), Some(lag));
         let drops = partition.subscription(ID).unwrap().drops();
         let settled = self.acked.len() as u64 + drops.compaction + drops.retention + drops.seek;
-        assert_eq!(lag + settled, self.published.len() as u64);
+        assert_eq!(lag + settled, self.published.range(..stable_end).count() as u64);
     }
 
     fn may_be_removed(&self, offset: u64, remaining: &BTreeMap<u64, Message>) -> bool {
@@ -195,7 +261,8 @@ impl World {
         if offset < partition.log_start().0 || message.key.is_none() {
             return true;
         }
-        let mut later = self.published.range(offset + 1..).map(|(_, later)| later);
+        let stable = self.published.range(offset..partition.stable_end().0);
+        let mut later = stable.skip(1).map(|(_, later)| later);
         if later.any(|(later, at_ms)| later.key == message.key && at_ms + policy.delay_ms <= *now) {
             return true;
         }
@@ -207,8 +274,10 @@ impl World {
 
     /// Cleans everything, after which only the latest value of each key remains.
     fn finish(&mut self) {
+        self.end_transaction(0, TransactionOutcome::Commit);
+        self.end_transaction(1, TransactionOutcome::Abort);
         self.host.convert();
-        for _ in 0..8 {
+        for _ in 0..3 {
             self.host.clean_after(25 * HOUR_MS);
             self.check();
         }
@@ -220,13 +289,26 @@ impl World {
         assert_eq!(self.visible, latest.into_values().map(|(offset, _)| offset).collect());
         self.host.compact_log();
         self.check();
+        self.assert_markers_remain_with_records();
+    }
+
+    fn assert_markers_remain_with_records(&self) {
+        let mut with_records = BTreeSet::new();
+        for (chunk, batch) in self.host.spans().iter().flat_map(|span| self.host.chunks(span)) {
+            match (batch.producer, batch.marker) {
+                (Some(producer), None) => with_records.extend([producer]),
+                (Some(producer), Some(_)) => assert!(with_records.remove(&producer), "{chunk:?}"),
+                (None, _) => (),
+            }
+        }
+        assert!(with_records.is_empty(), "the markers of {with_records:?} are removed");
     }
 }
 
 #[test]
 fn cleaner_never_loses_or_resurrects_a_key() {
     let mut outdated_rewrites = 0;
-    for seed in 0..12 {
+    for seed in sim::seeds(12) {
         let mut world = World::new(seed);
         for step in 0..350 {
             world.step(step >= seed % 3 * 50);
