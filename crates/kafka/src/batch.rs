@@ -305,6 +305,12 @@ impl BatchWriter {
         true
     }
 
+    /// Returns the size of the batches so far.
+    #[must_use]
+    pub fn written_bytes(&self) -> usize {
+        self.writer.bytes.len()
+    }
+
     /// Appends a batch without records, which moves a consumer past the offset `last`.
     pub fn skip_through(&mut self, last: i64) {
         self.start(last, NO_TIMESTAMP);

@@ -1,10 +1,11 @@
 //! The codecs of record batches. Decompression stops at a limit.
 
+use std::cell::Cell;
 use std::io::{Read, Write as _};
 
 use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
-use ruzstd::decoding::StreamingDecoder;
 use serde::{Deserialize, Serialize};
+use zstd::zstd_safe::{DCtx, InBuffer, OutBuffer, ResetDirective, get_error_name};
 
 use crate::{Error, ErrorCode};
 
@@ -20,8 +21,8 @@ const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
 /// The version of that framing, and the oldest version that can read it.
 const XERIAL_VERSIONS: [u8; 8] = [0, 0, 0, 1, 0, 0, 0, 1];
 const XERIAL_HEADER_BYTES: usize = XERIAL_MAGIC.len() + XERIAL_VERSIONS.len();
-/// A Zstandard decoder holds its whole window in memory. Levels up to 20 stay within this size.
-const MAX_ZSTD_WINDOW_BYTES: u64 = 32 << 20;
+/// A thread keeps its Zstandard decoder for the next batch unless the window has grown beyond this size.
+const MAX_REUSED_ZSTD_BYTES: usize = 8 << 20;
 /// The size of the blocks in that framing, as in the Java client.
 const XERIAL_BLOCK_BYTES: usize = 32 << 10;
 /// The flag of an LZ4 frame whose blocks do not refer to earlier ones, and its position.
@@ -30,6 +31,11 @@ const LZ4_FLAGS_AT: usize = 4;
 /// The first size of the output, as a multiple of the input and in bytes.
 const EXPECTED_RATIO: usize = 8;
 const MIN_OUTPUT_BYTES: usize = 4 << 10;
+
+thread_local! {
+    /// Creating a decoder costs more than decompressing a small batch.
+    static ZSTD_DECODER: Cell<Option<DCtx<'static>>> = const { Cell::new(None) };
+}
 
 /// A compression codec.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,8 +161,8 @@ fn try_compress(
             output = encoder.finish()?;
         }
         Codec::Zstd => {
-            let level = ruzstd::encoding::CompressionLevel::Fastest;
-            ruzstd::encoding::compress(plain, &mut output, level);
+            let level = compression.level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL);
+            output.extend_from_slice(&zstd::bulk::compress(plain, level)?);
         }
     }
     Ok(output)
@@ -166,7 +172,7 @@ pub(crate) fn decompress(codec: i16, input: &[u8], max_bytes: usize) -> Result<V
     decompress_into(codec, input, Output::new(input, max_bytes, &mut |_| Ok(())))
 }
 
-fn decompress_into(codec: i16, mut input: &[u8], mut output: Output<'_>) -> Result<Vec<u8>, Error> {
+fn decompress_into(codec: i16, input: &[u8], mut output: Output<'_>) -> Result<Vec<u8>, Error> {
     match codec {
         UNCOMPRESSED => output.read(input)?,
         GZIP => output.read(flate2::bufread::MultiGzDecoder::new(input))?,
@@ -182,11 +188,13 @@ fn decompress_into(codec: i16, mut input: &[u8], mut output: Output<'_>) -> Resu
         SNAPPY => output.snappy(input)?,
         LZ4 => output.read(lz4_flex::frame::FrameDecoder::new(input))?,
         ZSTD => {
-            while !input.is_empty() {
-                let frame =
-                    StreamingDecoder::new_with_max_window_size(&mut input, MAX_ZSTD_WINDOW_BYTES);
-                output.read(frame.map_err(invalid)?)?;
+            let mut decoder = ZSTD_DECODER.take().unwrap_or_else(DCtx::create);
+            let result = output.zstd(&mut decoder, input);
+            let is_reset = decoder.reset(ResetDirective::SessionOnly).is_ok();
+            if is_reset && decoder.sizeof() <= MAX_REUSED_ZSTD_BYTES {
+                ZSTD_DECODER.set(Some(decoder));
             }
+            result?;
         }
         _ => return Err(ErrorCode::UnsupportedCompressionType.into()),
     }
@@ -235,6 +243,28 @@ impl<'a> Output<'a> {
         }
     }
 
+    /// Decodes any number of frames.
+    fn zstd(&mut self, decoder: &mut DCtx<'_>, input: &[u8]) -> Result<(), Error> {
+        let mut source = InBuffer::around(input);
+        loop {
+            let len = self.bytes.len();
+            self.grow_to(len + 1)?;
+            let mut target = OutBuffer::around_pos(&mut self.bytes, len);
+            let step = decoder.decompress_stream(&mut target, &mut source);
+            let is_frame_complete = step.map_err(|code| invalid(get_error_name(code)))? == 0;
+            self.check(self.bytes.len())?;
+            if source.pos() < input.len() {
+                continue;
+            }
+            if is_frame_complete {
+                return Ok(());
+            }
+            if self.bytes.len() < self.bytes.capacity() {
+                return Err(truncated());
+            }
+        }
+    }
+
     fn snappy(&mut self, block: &[u8]) -> Result<(), Error> {
         let start = self.bytes.len();
         let end = start + snap::raw::decompress_len(block).map_err(invalid)?;
@@ -278,9 +308,8 @@ mod tests {
         for block in plain.chunks(1000).map(snappy) {
             xerial.extend(u32::try_from(block.len()).unwrap().to_be_bytes().iter().chain(&block));
         }
-        let level = ruzstd::encoding::CompressionLevel::Fastest;
         let zstd_frames =
-            plain.chunks(3000).flat_map(|chunk| ruzstd::encoding::compress_to_vec(chunk, level));
+            plain.chunks(3000).flat_map(|chunk| zstd::bulk::compress(chunk, 1).unwrap());
         vec![
             (GZIP, gzip.finish().unwrap()),
             (SNAPPY, snappy(plain)),
@@ -288,6 +317,25 @@ mod tests {
             (LZ4, lz4.finish().unwrap()),
             (ZSTD, zstd_frames.collect()),
         ]
+    }
+
+    #[test]
+    fn output_of_every_codec_grows_only_after_its_reservation() {
+        let plain = b"0123456789".repeat(50_000);
+        for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+            let input = Compression::from(codec).compress(&plain);
+            assert!(input.len() < plain.len() / 10 && codec.is_portable(&input), "{codec:?}");
+            let mut reserved = 0;
+            let mut reserve = |bytes| {
+                reserved = bytes;
+                Ok(())
+            };
+            let output = codec.decompress_reserving(&input, plain.len(), &mut reserve).unwrap();
+            assert!(output == plain && output.capacity() == reserved, "{codec:?}");
+            let mut reject = |_| Err(ErrorCode::NotEnoughReplicas.into());
+            let error = codec.decompress_reserving(&input, plain.len(), &mut reject).unwrap_err();
+            assert_eq!(error.code, ErrorCode::NotEnoughReplicas);
+        }
     }
 
     #[test]

@@ -73,6 +73,8 @@ impl From<Error> for Rejection {
 pub struct ValidBatch {
     /// The batch to store.
     pub bytes: Bytes,
+    /// The codec with which it is stored.
+    pub codec: Codec,
     /// The number of records.
     pub count: u32,
     /// The largest timestamp, or -1.
@@ -129,6 +131,12 @@ impl ProducedBatch {
         self.codec
     }
 
+    /// The size in which it was sent.
+    #[must_use]
+    pub const fn sent_bytes(&self) -> usize {
+        self.batch.bytes.len()
+    }
+
     /// Checks the records, and passes each to `visit`.
     ///
     /// `reserve` gets the size of the decompressed records before each allocation for them.
@@ -180,7 +188,7 @@ impl ProducedBatch {
         };
         check_size(&bytes, rules)?;
         let expanded_bytes = expanded.record_bytes().len() as u32;
-        Ok(ValidBatch { bytes, count, max_timestamp, expanded_bytes })
+        Ok(ValidBatch { bytes, codec: compression.codec, count, max_timestamp, expanded_bytes })
     }
 }
 

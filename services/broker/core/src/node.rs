@@ -130,6 +130,12 @@ impl Node {
         require_version(&self.local_catalog().await?, version)
     }
 
+    /// Returns true if every broker is known to support this command version, which is then permanent.
+    pub(crate) async fn supports(&self, version: u8) -> bool {
+        // A catalog that lags may not list every broker yet.
+        self.directory().check_caught_up().is_ok() && self.require_version(version).await.is_ok()
+    }
+
     /// Commits a cluster management command to the catalog, even if the disk is full.
     pub(crate) async fn manage(&self, command: &CatalogCommand) -> Result<Changed, AdminError> {
         Ok(self.catalog.propose_freeing(self.payload(command)).await?.reply?)

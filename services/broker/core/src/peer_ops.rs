@@ -129,12 +129,15 @@ impl PeerOps {
             OpKind::OldestLook => self.run::<topics::stats::OldestMessageQuery>(group, op).await,
             OpKind::Purge => self.run::<topics::purge::PurgePartition>(group, op).await,
             OpKind::ReadBatches => self.run::<batches::ReadBatches>(group, op).await,
-            OpKind::WaitOnLeader => self.run::<batches::WaitOnLeader>(group, op).await,
+            OpKind::WaitOnLeader => self.run::<topics::fetch::WaitOnLeader>(group, op).await,
+            OpKind::FetchBatches => self.run::<topics::fetch::FetchBatches>(group, op).await,
+            OpKind::ListOffset => self.run::<topics::offsets::OffsetQuery>(group, op).await,
+            OpKind::ReplicaStates => self.replica_states(op),
             OpKind::FindOffset => self.run::<batches::FindOffset>(group, op).await,
-            OpKind::FindLeader => self.run::<batches::FindLeader>(group, op).await,
             OpKind::DescribeProducers => {
                 self.run::<topics::transactions::DescribeProducers>(group, op).await
             }
+            OpKind::FindLeader => self.run::<topics::leader::FindLeader>(group, op).await,
             OpKind::CountFrom => self.run::<CountFrom>(group, op).await,
             OpKind::GroupCall => {
                 self.run_with::<_, GroupCall>(group, op, self.shards.clone()).await
@@ -225,6 +228,14 @@ impl PeerOps {
         let reply = span.instrument(query.execute(&self.router.node)).await;
         span.succeed();
         Some(wire::encode_reply(&Ok::<_, MessageError>(reply)))
+    }
+
+    fn replica_states(&self, query: &[u8]) -> Option<Vec<u8>> {
+        let query: topics::offsets::ReplicaStatesQuery = wire::decode(query)?;
+        let span = peer_span(OpKind::ReplicaStates, CATALOG);
+        let states = query.execute(&self.router.node);
+        span.succeed();
+        Some(wire::encode_reply(&Ok::<_, MessageError>(states)))
     }
 
     async fn recover_replica(&self, group: GroupId, request: &[u8]) -> Option<Vec<u8>> {

@@ -16,6 +16,7 @@
 //! change them.
 
 mod auth;
+mod batch_sizes;
 mod client;
 mod config;
 mod connection;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use broker_core::directory::{GroupId, PartitionHandle};
-use broker_core::topics::batches::{Batches, ReadBatches};
+use broker_core::topics::fetch::{FetchBatches, Fetched};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -21,9 +21,9 @@ const MAX_PARTITIONS: usize = 8;
 /// A read that is running or complete. Its task owns the batches, so that they are freed after
 /// [`KEEP`] even if the connection stays idle.
 struct StartedRead {
-    read: ReadBatches,
+    read: FetchBatches,
     /// Gives the task the channel on which to send its batches. It closes when the task ends.
-    claim: oneshot::Sender<oneshot::Sender<Batches>>,
+    claim: oneshot::Sender<oneshot::Sender<Fetched>>,
 }
 
 /// The reads of one connection, by partition. Clones share them.
@@ -42,7 +42,7 @@ impl ReadAhead {
         &self,
         server: &Server,
         partition: &Arc<PartitionHandle>,
-        read: ReadBatches,
+        read: FetchBatches,
     ) {
         let mut reads = self.lock();
         reads.retain(|_, started| !started.claim.is_closed());
@@ -57,7 +57,7 @@ impl ReadAhead {
         let task = async move {
             let _charge = charge;
             // After an error, the fetch reads for itself and reports it.
-            if let Ok(batches) = broker.topics.read_batches(&partition, read).await
+            if let Ok(batches) = broker.topics.fetch(&partition, read).await
                 && let Ok(Ok(fetch)) = timeout(KEEP, claimed).await
             {
                 let _ = fetch.send(batches);
@@ -68,16 +68,17 @@ impl ReadAhead {
     }
 
     /// Returns the batches that were read ahead for `read`. Their bounds are out of date.
-    pub(crate) async fn take(&self, partition: GroupId, read: ReadBatches) -> Option<Batches> {
+    pub(crate) async fn take(&self, partition: GroupId, read: FetchBatches) -> Option<Fetched> {
         let started = self.lock().remove(&partition)?;
-        if started.read.from != read.from || started.read.max_bytes > read.max_bytes {
+        let is_same = started.read.from == read.from && started.read.isolation == read.isolation;
+        if !is_same || started.read.max_bytes > read.max_bytes {
             return None;
         }
         let (sender, receiver) = oneshot::channel();
         // Both fail only if the task has ended without batches.
         started.claim.send(sender).ok()?;
         let batches = receiver.await.ok()?;
-        // A record that exceeds the limit leaves the result empty, and only a fetch may exceed it.
-        (batches.messages > 0).then_some(batches)
+        // A batch that exceeds the limit leaves the result empty, and only a fetch may exceed it.
+        (!batches.records.parts.is_empty()).then_some(batches)
     }
 }

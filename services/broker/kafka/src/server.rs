@@ -14,6 +14,7 @@ use chassis::rate_limit::RateLimits;
 use messaging::ids::Millis;
 use telemetry::metrics::{Counter, Family, Gauge, Histogram, SECONDS};
 
+use crate::batch_sizes::BatchSizes;
 use crate::config::KafkaSettings;
 use crate::producer_ids::ProducerIds;
 use crate::rebalances::Rebalances;
@@ -39,6 +40,7 @@ pub(crate) struct Server {
     pub(crate) durations: Family<Histogram>,
     pub(crate) errors: Family<Counter>,
     pub(crate) unserved: UnservedRequests,
+    pub(crate) batch_sizes: BatchSizes,
     pub(crate) rebalances: Arc<Rebalances>,
     pub(crate) correlation: Correlation,
 }
@@ -76,6 +78,7 @@ impl Server {
                 &["error"],
             ),
             unserved: UnservedRequests::register(metrics),
+            batch_sizes: BatchSizes::register(metrics),
             rebalances: Rebalances::register(metrics),
             correlation: context.config.base.telemetry.messaging.correlation,
         }

@@ -22,9 +22,9 @@ pub(crate) const SERVED: ServedApis = ServedApis::new(&[
     (ApiKey::DescribeTopicPartitions, 0..=0),
     // The batch formats of versions 0 to 2 are rejected. If those versions are not listed, librdkafka
     // stops compressing.
-    (ApiKey::Produce, 0..=8),
-    (ApiKey::Fetch, 4..=11),
-    (ApiKey::ListOffsets, 1..=5),
+    (ApiKey::Produce, 0..=13),
+    (ApiKey::Fetch, 4..=18),
+    (ApiKey::ListOffsets, 1..=11),
     (ApiKey::Metadata, 0..=13),
     (ApiKey::OffsetCommit, 2..=10),
     (ApiKey::OffsetFetch, 1..=10),

@@ -6,6 +6,14 @@ use crate::codec::{ResponseCode, structs};
 pub const LATEST_TIMESTAMP: i64 = -1;
 /// Requests the first offset of the partition.
 pub const EARLIEST_TIMESTAMP: i64 = -2;
+/// Requests the first record with the largest timestamp, from version 7 on.
+pub const MAX_TIMESTAMP: i64 = -3;
+/// Requests the first offset on the broker's own disk, from version 8 on.
+pub const EARLIEST_LOCAL_TIMESTAMP: i64 = -4;
+/// Requests the last offset in tiered storage, from version 9 on.
+pub const LATEST_TIERED_TIMESTAMP: i64 = -5;
+/// Requests the first offset that waits for its upload to tiered storage, from version 11 on.
+pub const EARLIEST_PENDING_UPLOAD_TIMESTAMP: i64 = -6;
 
 structs! {
     pub struct ListOffsetsRequest {

@@ -107,6 +107,7 @@ pub(crate) async fn configure_partition(
     if !is_upgraded && !entry.subscriptions.is_empty() {
         upgrade::propose(ctx).await?;
     }
+    upgrade::propose_log_state(ctx).await?;
     convert_if_needed(ctx, &topic).await?;
     if version < entry.version {
         let version = entry.version;

@@ -98,6 +98,11 @@ impl Creator {
     }
 }
 
+/// Returns true if an attribute with this name can hold the creation context of its message.
+pub fn is_trace_attribute(name: &[u8]) -> bool {
+    name == api::headers::TRACEPARENT.as_bytes() || name == CE_TRACEPARENT.as_bytes()
+}
+
 /// The `traceparent` of the span that created a message, as stored in its attributes.
 pub fn creation_traceparent(attributes: &[(String, String)]) -> Option<&str> {
     let find = |name: &str| attributes.iter().find(|(key, _)| key == name);

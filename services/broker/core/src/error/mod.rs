@@ -308,6 +308,12 @@ pub enum MessageError {
          partition was not added to it; abort the transaction"
     )]
     TransactionState { partition: u32 },
+    /// Not applied.
+    #[error(
+        "topic `{topic}` stores at most {max} bytes in one batch, but the request has {bytes} for one \
+         partition, including attributes; publish a smaller batch or raise max.message.bytes"
+    )]
+    ExceedsBatchSize { topic: Name, bytes: u64, max: u64 },
 }
 
 /// The partition or queue in which an error occurred. It displays as the prefix of a message.

@@ -127,7 +127,9 @@ impl MessageError {
             Self::IdempotencyMismatch => Code::IdempotencyMismatch,
             Self::TooManyWaiting { .. } => Code::Overloaded,
             Self::QueueFull { .. } => Code::QueueFull,
-            Self::ExceedsCapacity { .. } | Self::ExceedsRetention { .. } => Code::TooLarge,
+            Self::ExceedsCapacity { .. }
+            | Self::ExceedsRetention { .. }
+            | Self::ExceedsBatchSize { .. } => Code::TooLarge,
         }
     }
 }
@@ -151,6 +153,9 @@ impl From<MessageError> for Problem {
             }
             MessageError::ExceedsRetention { bytes, max, .. } => {
                 problem.with("limit", "retention.bytes").with("max", max).with("value", bytes)
+            }
+            MessageError::ExceedsBatchSize { bytes, max, .. } => {
+                problem.with("limit", "max.message.bytes").with("max", max).with("value", bytes)
             }
             MessageError::StorageLimit { prefix, limit, used_bytes } => problem
                 .with("limit", "storage")

@@ -157,10 +157,16 @@ impl LeaderTask for PartitionMaintenance {
             self.relocation.get_or_insert_with(|| self.relocator.spawn(ctx)).wake();
         }
         self.reconcile_cleaning(ctx, work.cleaning);
+        let mut upgrade_due = None;
+        if work.lacks_log_start {
+            upgrade_due = upgrade::propose_log_state(ctx).await?;
+        }
         if work.trim {
             ctx.propose(&PartitionCommand::Trim, OnFullDisk::Allow).await?;
         }
-        let upgrade_due = if work.needs_upgrade { upgrade::propose(ctx).await? } else { None };
+        if work.needs_upgrade {
+            upgrade_due = upgrade::propose(ctx).await?.or(upgrade_due);
+        }
         if more {
             return Ok(NextRun::Now);
         }
@@ -179,6 +185,8 @@ struct DueWork {
     trim: bool,
     is_sparse: bool,
     needs_upgrade: bool,
+    /// The partition is keyed, and does not know the start of its log.
+    lacks_log_start: bool,
     cleaning: Option<CleaningState>,
 }
 
@@ -237,6 +245,7 @@ fn collect_due_work(machine: &mut PartitionMachine, now: Millis) -> DueWork {
         trim,
         is_sparse,
         needs_upgrade,
+        lacks_log_start: machine.state.keyed().is_some() && !machine.state.has_log_state(),
         cleaning,
     }
 }

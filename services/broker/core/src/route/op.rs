@@ -134,6 +134,9 @@ pub(crate) enum OpKind {
     DescribeProducers,
     Combined,
     ProbeSubscription,
+    FetchBatches,
+    ListOffset,
+    ReplicaStates,
 }
 
 /// The replica that can execute an operation.

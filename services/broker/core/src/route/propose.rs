@@ -47,11 +47,11 @@ pub(crate) async fn propose_leading<M: StateMachine>(
     Ok(applied.map_err(|error| retryable_if_upgraded(error, version))?.reply)
 }
 
-/// Converts the error of an entry that needs `version`. A broker proposes a request ID only after every
-/// broker has announced its version, so the Raft membership can only lag behind that briefly.
+/// Converts the error of an entry that needs `version`. A broker proposes an entry of version 10 or
+/// later only after every broker has announced it, so the Raft membership can only lag behind that briefly.
 pub(crate) fn retryable_if_upgraded(error: ProposeError, version: u32) -> ProposeError {
     match error {
-        ProposeError::Outdated { .. } if version == u32::from(RequestId::VERSION) => {
+        ProposeError::Outdated { .. } if version >= u32::from(RequestId::VERSION) => {
             ProposeError::NotLeader { leader: None }
         }
         other => other,

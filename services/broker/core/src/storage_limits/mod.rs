@@ -34,7 +34,7 @@ pub(crate) use gauges::register_gauges;
 pub(crate) use usage::UsageQuery;
 
 /// Maximum size of the key and attributes of a tombstone that is accepted at the limit.
-const MAX_EXEMPT_TOMBSTONE_BYTES: u32 = 4_096;
+pub(crate) const MAX_EXEMPT_TOMBSTONE_BYTES: u32 = 4_096;
 /// Number of limits that a listing measures concurrently.
 const CONCURRENCY: usize = 16;
 

@@ -1,7 +1,7 @@
-//! Reads a partition for Kafka consumers: record batches, and the offsets at its ends and at a time.
+//! The operations with which 0.2.0 reads a partition for Kafka consumers.
 //!
-//! The reads run on the leader, because a consumer resets its position if a stale replica reports
-//! its offset as out of range.
+//! They serve until every broker supports [`fetch`](super::fetch) and [`offsets`](super::offsets), and
+//! they encode single messages as uncompressed batches. A keyed partition is always read in this way.
 
 use std::sync::Arc;
 
@@ -12,14 +12,13 @@ use messaging::ids::Offset;
 use serde::{Deserialize, Serialize};
 
 use super::Topics;
-use crate::delivery::long_poll::{self, POLL_TIMEOUT_MS, RETRY_DELAY};
+use super::fetch::{Bounds, Fetched, FetchedRecords, Isolation};
+use super::offsets::{OffsetQuery, OffsetTarget};
 use crate::directory::{GroupVersion, PartitionHandle};
-use crate::encoding::kafka::{timestamp, with_record};
+use crate::encoding::kafka::with_record;
 use crate::error::{LogError, MessageError};
-use crate::route::served_by::ServedBy;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::log::{self, Locations, PartitionMessage, Selection};
-use crate::storage::partition_waiters::Audience;
 use crate::storage::state_machine::PartitionMachine;
 
 /// Maximum number of messages in one read, whose decoded envelopes are in memory together.
@@ -29,35 +28,7 @@ const MAX_ATTEMPTS: usize = 5;
 /// The estimated size of a record besides its key, value and headers.
 const RECORD_OVERHEAD_BYTES: u64 = 64;
 
-/// Maximum size of the batches in one response.
-pub const MAX_FETCH_BYTES: usize = log::MAX_RESPONSE_BYTES as usize;
-
 impl Topics {
-    /// Reads record batches on the leader of a partition.
-    pub fn read_batches<'a>(
-        &'a self,
-        partition: &'a Arc<PartitionHandle>,
-        read: ReadBatches,
-    ) -> BoxFuture<'a, Result<Batches, MessageError>> {
-        Box::pin(self.router.run(partition, read))
-    }
-
-    /// Resolves when the partition may have changed since the read that returned [`Batches::seen`], or
-    /// after [`POLL_TIMEOUT_MS`]. If the leader is unreachable, it resolves after a short delay.
-    pub fn wait_for_batches<'a>(
-        &'a self,
-        partition: &'a Arc<PartitionHandle>,
-        seen: GroupVersion,
-    ) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            let wait = WaitOnLeader(seen);
-            let outcome = self.router.try_once(partition, &wait, (), 0, &mut ServedBy::None).await;
-            if outcome.is_err() {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-        })
-    }
-
     /// Finds an offset on the leader of a partition.
     pub fn find_offset<'a>(
         &'a self,
@@ -70,30 +41,40 @@ impl Topics {
 
 /// Reads the messages from an offset on as record batches.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct ReadBatches {
-    pub from: u64,
-    pub max_bytes: usize,
+pub(crate) struct ReadBatches {
+    pub(super) from: u64,
+    pub(super) max_bytes: usize,
     /// Returns the first message even if it exceeds `max_bytes`.
-    pub needs_one: bool,
+    pub(super) needs_one: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Batches {
-    /// The bounds of the partition.
-    pub start: u64,
-    pub end: u64,
+pub(crate) struct Batches {
+    /// The bounds of the partition. It ends at its oldest open transaction.
+    start: u64,
+    end: u64,
     /// The offset at which the next read continues, or `None` if `from` is out of range.
-    pub next: Option<u64>,
-    pub bytes: Bytes,
-    pub messages: u64,
-    pub seen: GroupVersion,
+    next: Option<u64>,
+    bytes: Bytes,
+    messages: u64,
+    seen: GroupVersion,
+}
+
+impl From<Batches> for Fetched {
+    fn from(batches: Batches) -> Self {
+        let Batches { start, end, next, bytes, messages, seen } = batches;
+        let parts = if bytes.is_empty() { Vec::new() } else { vec![bytes] };
+        let records = FetchedRecords { parts, record_count: messages, ..FetchedRecords::default() };
+        Self { bounds: Bounds { start, stable_end: end, end }, next, records, seen }
+    }
 }
 
 /// The state of a partition at the time of a lookup.
 struct Lookup {
     start: u64,
     end: u64,
-    is_compacted: bool,
+    is_in_range: bool,
+    is_keyed: bool,
     locations: Locations,
 }
 
@@ -107,9 +88,11 @@ impl Lookup {
     ) -> Result<(Self, Vec<PartitionMessage>), LogError> {
         for _ in 0..MAX_ATTEMPTS {
             let look_up = move |machine: &mut PartitionMachine| Self {
-                start: machine.state.earliest().0,
-                end: machine.state.next().0,
-                is_compacted: machine.state.keyed().is_some(),
+                start: machine.state.log_start().0,
+                end: machine.state.stable_end().0,
+                is_in_range: from <= machine.state.log_end().0
+                    && !machine.state.is_before_start(Offset(from)),
+                is_keyed: machine.state.keyed().is_some(),
                 locations: Locations::page_of(machine, from, max, max_bytes as u64).locations,
             };
             let lookup = ctx.group.local(look_up).await?;
@@ -140,60 +123,47 @@ impl Op for ReadBatches {
     type Reply = Batches;
 
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Batches, MessageError> {
-        let Self { from, max_bytes, needs_one } = self;
-        let seen = ctx.handle.route.version(&ctx.group);
-        let max = if needs_one || max_bytes > 0 { MAX_MESSAGES } else { 0 };
-        let (Lookup { start, end, is_compacted, .. }, messages) =
-            Lookup::read(&ctx, from, max, max_bytes).await?;
-        // Compaction also raises the start, and must not reset a consumer.
-        if from > end || from < start && !is_compacted {
-            ctx.confirm().await?;
-            return Ok(Batches { start, end, seen, ..Batches::default() });
-        }
-        let sizes = messages
-            .iter()
-            .map(|message| log::record_bytes(&message.record) + RECORD_OVERHEAD_BYTES);
-        let mut writer = BatchWriter::with_capacity(max_bytes.min(sizes.sum::<u64>() as usize));
-        let skew = ctx.node().skew();
-        let mut next = from;
-        let mut count = 0;
-        for PartitionMessage { offset, at_ms, record } in &messages {
-            let limit = if needs_one && count == 0 { usize::MAX } else { max_bytes };
-            let push = |record: &Record<'_>| writer.try_push(offset.cast_signed(), record, limit);
-            if !with_record(record, skew.to_wall(*at_ms), is_compacted, push) {
-                break;
-            }
-            next = offset + 1;
-            count += 1;
-        }
-        // A consumer that waits for the end offset would otherwise never reach it.
-        if messages.is_empty() && from < end && max > 0 {
-            writer.skip_through(end.cast_signed() - 1);
-            next = end;
-        }
-        Ok(Batches { start, end, next: Some(next), bytes: writer.finish(), messages: count, seen })
+        Ok(read_messages(&ctx, self).await?)
     }
 }
 
-/// Waits until the leader of a partition has another version than [`Batches::seen`].
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct WaitOnLeader(pub(crate) GroupVersion);
-
-impl Op for WaitOnLeader {
-    const KIND: OpKind = OpKind::WaitOnLeader;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
-    const IDEMPOTENT: bool = true;
-    type On = PartitionHandle;
-    type Reply = ();
-
-    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<(), MessageError> {
-        long_poll::wait_for_change(&ctx, Some(Audience::Readers), self.0, POLL_TIMEOUT_MS).await;
-        Ok(())
+/// Runs a read on the local leader.
+pub(super) async fn read_messages(
+    ctx: &OpContext<PartitionHandle>,
+    read: ReadBatches,
+) -> Result<Batches, LogError> {
+    let ReadBatches { from, max_bytes, needs_one } = read;
+    let seen = ctx.handle.route.version(&ctx.group);
+    let max = if needs_one || max_bytes > 0 { MAX_MESSAGES } else { 0 };
+    let (Lookup { start, end, is_in_range, is_keyed, .. }, messages) =
+        Lookup::read(ctx, from, max, max_bytes).await?;
+    if !is_in_range {
+        ctx.confirm().await?;
+        return Ok(Batches { start, end, seen, ..Batches::default() });
     }
-
-    fn wait_ms(&self) -> u64 {
-        POLL_TIMEOUT_MS
+    let sizes =
+        messages.iter().map(|message| log::record_bytes(&message.record) + RECORD_OVERHEAD_BYTES);
+    let mut writer = BatchWriter::with_capacity(max_bytes.min(sizes.sum::<u64>() as usize));
+    let is_compacted = is_keyed
+        || ctx.node().directory().topic(&ctx.handle.topic).is_ok_and(|topic| topic.entry.compacted);
+    let skew = ctx.node().skew();
+    let mut next = from;
+    let mut count = 0;
+    for PartitionMessage { offset, at_ms, record } in &messages {
+        let limit = if needs_one && count == 0 { usize::MAX } else { max_bytes };
+        let push = |record: &Record<'_>| writer.try_push(offset.cast_signed(), record, limit);
+        if !with_record(record, skew.to_wall(*at_ms), is_compacted, push) {
+            break;
+        }
+        next = offset + 1;
+        count += 1;
     }
+    // A consumer that waits for the end offset would otherwise never reach it.
+    if messages.is_empty() && from < end && max > 0 {
+        writer.skip_through(end.cast_signed() - 1);
+        next = end;
+    }
+    Ok(Batches { start, end, next: Some(next), bytes: writer.finish(), messages: count, seen })
 }
 
 /// Finds an offset, and for a time also the timestamp of its message.
@@ -201,7 +171,7 @@ impl Op for WaitOnLeader {
 pub enum FindOffset {
     Start,
     End,
-    /// The first message that the broker has stored at or after this Unix time.
+    /// The first record whose timestamp is at least this Unix time.
     Time(u64),
 }
 
@@ -217,6 +187,12 @@ pub struct FoundOffset {
 impl FoundOffset {
     /// The value of a timestamp or an offset that does not exist.
     pub const ABSENT: i64 = -1;
+    /// The result of a search that has found no record.
+    pub(super) const NONE: Self = Self { timestamp: Self::ABSENT, offset: Self::ABSENT };
+
+    pub(super) const fn at(offset: u64) -> Self {
+        Self { timestamp: Self::ABSENT, offset: offset.cast_signed() }
+    }
 }
 
 impl Op for FindOffset {
@@ -227,44 +203,11 @@ impl Op for FindOffset {
     type Reply = FoundOffset;
 
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<FoundOffset, MessageError> {
-        let Self::Time(time) = self else {
-            ctx.confirm().await?;
-            let bound = move |machine: &mut PartitionMachine| match self {
-                Self::Start => machine.state.earliest(),
-                _ => machine.state.next(),
-            };
-            let Offset(offset) = ctx.group.local(bound).await?;
-            return Ok(FoundOffset {
-                timestamp: FoundOffset::ABSENT,
-                offset: offset.cast_signed(),
-            });
+        let target = match self {
+            Self::Start => OffsetTarget::Start,
+            Self::End => OffsetTarget::End,
+            Self::Time(unix_ms) => OffsetTarget::Time(unix_ms),
         };
-        let skew = ctx.node().skew();
-        let Offset(from) = log::offset_at(&ctx.group, skew.to_service(time)).await?;
-        let (_, messages) = Lookup::read(&ctx, from, 1, 0).await?;
-        let Some(message) = messages.first() else {
-            return Ok(FoundOffset { timestamp: FoundOffset::ABSENT, offset: FoundOffset::ABSENT });
-        };
-        let published_ms = skew.to_wall(message.at_ms).cast_signed();
-        Ok(FoundOffset {
-            timestamp: timestamp(&message.record.envelope).unwrap_or(published_ms),
-            offset: message.offset.cast_signed(),
-        })
-    }
-}
-
-/// Reaches the leader of a partition, so that the route knows it.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct FindLeader;
-
-impl Op for FindLeader {
-    const KIND: OpKind = OpKind::FindLeader;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
-    const IDEMPOTENT: bool = true;
-    type On = PartitionHandle;
-    type Reply = ();
-
-    async fn run(self, _: OpContext<PartitionHandle>) -> Result<(), MessageError> {
-        Ok(())
+        OffsetQuery { target, isolation: Isolation::ReadUncommitted }.run(ctx).await
     }
 }

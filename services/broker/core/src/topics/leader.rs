@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use consensus::NodeId;
 use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 
 use super::Topics;
-use super::batches::FindLeader;
 use crate::directory::{PartitionHandle, RouteTarget};
 use crate::error::MessageError;
+use crate::route::{Op, OpContext, OpKind, RunsOn};
 
 /// The longest search for the leader of a partition that has no replica on this broker.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,5 +38,21 @@ impl Topics {
         partition: &'a Arc<PartitionHandle>,
     ) -> BoxFuture<'a, Result<(), MessageError>> {
         Box::pin(self.router.run(partition, FindLeader))
+    }
+}
+
+/// Reaches the leader of a partition, so that the route knows it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct FindLeader;
+
+impl Op for FindLeader {
+    const KIND: OpKind = OpKind::FindLeader;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
+    type On = PartitionHandle;
+    type Reply = ();
+
+    async fn run(self, _: OpContext<PartitionHandle>) -> Result<(), MessageError> {
+        Ok(())
     }
 }

@@ -2,9 +2,12 @@
 
 pub(crate) mod all_partitions;
 pub mod batches;
+pub mod compression;
 mod dry_run;
 pub mod fanout;
-mod leader;
+pub mod fetch;
+pub(crate) mod leader;
+pub mod offsets;
 pub mod ordered;
 pub(crate) mod outage;
 pub(crate) mod producer_horizon;
@@ -16,6 +19,9 @@ pub(crate) mod transactions;
 pub mod wildcard;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use messaging::partition::AppendBatch;
 
 use crate::directory::TopicHandle;
 use crate::error::MessageError;
@@ -32,12 +38,31 @@ pub struct Topics {
     router: Arc<Router>,
     fanout: Arc<Fanout>,
     storage_limiter: Arc<StorageLimiter>,
+    /// Set once [`Self::stores_batches`] has returned true.
+    stores_batches: Arc<AtomicBool>,
 }
 
 impl Topics {
     pub(crate) fn new(router: &Arc<Router>, storage_limiter: Arc<StorageLimiter>) -> Self {
         let fanout = Arc::new(Fanout::new(router));
-        Self { node: router.node.clone(), router: router.clone(), fanout, storage_limiter }
+        Self {
+            node: router.node.clone(),
+            router: router.clone(),
+            fanout,
+            storage_limiter,
+            stores_batches: Arc::default(),
+        }
+    }
+
+    /// Returns true once every broker can read stored batches. Until then, the broker stores and serves
+    /// Kafka's records as 0.2.0 does.
+    pub async fn stores_batches(&self) -> bool {
+        if self.stores_batches.load(Ordering::Relaxed) {
+            return true;
+        }
+        let is_supported = Box::pin(self.node.supports(AppendBatch::VERSION)).await;
+        self.stores_batches.fetch_or(is_supported, Ordering::Relaxed);
+        is_supported
     }
 
     /// Starts the grace period of each partition of the topic that has no reachable leader.

@@ -11,8 +11,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
+use kafka::produced_batch::ValidBatch;
 use messaging::frame::{self, Records};
-use messaging::partition::{Fenced, Key, PartitionReply, RecordSequence};
+use messaging::partition::{
+    AppendBatch, BatchInfo, BatchOrigin, Fenced, Key, PartitionReply, RecordSequence,
+};
 
 use super::Topics;
 use super::publish::{Appended, PartitionReceipt, command, published};
@@ -21,9 +24,35 @@ use crate::directory::{PartitionHandle, RouteTarget, TopicHandle};
 use crate::error::MessageError;
 use crate::route::served_by::ServedBy;
 use crate::route::{OnFullDisk, propose_in_order};
-use crate::storage_limits::StoragePermit;
+use crate::storage_limits::{MAX_EXEMPT_TOMBSTONE_BYTES, StoragePermit};
 
-/// The records of a batch, encoded for the log.
+/// A Kafka producer's batch in the form in which the log stores it.
+pub enum NewBatch {
+    Stored(ProducerBatch),
+    /// The form of 0.2.0, which serves until [`Topics::stores_batches`] holds.
+    Expanded(EncodedBatch),
+}
+
+impl NewBatch {
+    /// Returns its size in the log.
+    pub fn stored_bytes(&self) -> usize {
+        match self {
+            Self::Stored(batch) => batch.valid.bytes.len(),
+            Self::Expanded(batch) => batch.records.len(),
+        }
+    }
+}
+
+/// A batch that the log stores as its producer has encoded it.
+pub struct ProducerBatch {
+    pub valid: ValidBatch,
+    pub is_transactional: bool,
+    /// No record has a value.
+    pub has_only_tombstones: bool,
+    pub largest_record_bytes: usize,
+}
+
+/// The single records of a batch, encoded for the log.
 pub struct EncodedBatch {
     pub records: Records,
     /// The compaction key of each record, if the topic is compacted.
@@ -40,7 +69,7 @@ impl AsRef<Records> for EncodedBatch {
 pub struct AdmittedBatch {
     topic: Arc<TopicHandle>,
     partition: Arc<PartitionHandle>,
-    batch: EncodedBatch,
+    batch: NewBatch,
     storage_permit: StoragePermit,
     /// The start of the publish on the local clock, for the duration metric.
     started: Instant,
@@ -55,11 +84,24 @@ impl Topics {
         &self,
         topic: Arc<TopicHandle>,
         partition: Arc<PartitionHandle>,
-        batch: EncodedBatch,
+        batch: NewBatch,
     ) -> Result<AdmittedBatch, MessageError> {
         let started = self.node.clock.now();
-        let storage_permit =
-            self.storage_limiter.admit_to_topic(&topic, slice::from_ref(&batch)).await?;
+        let limiter = &self.storage_limiter;
+        let storage_permit = match &batch {
+            NewBatch::Expanded(batch) => {
+                limiter.admit_to_topic(&topic, slice::from_ref(batch)).await?
+            }
+            // Tombstones delete keys, so a client can use them to get below the limit.
+            NewBatch::Stored(stored)
+                if topic.entry.compacted
+                    && stored.has_only_tombstones
+                    && stored.largest_record_bytes <= MAX_EXEMPT_TOMBSTONE_BYTES as usize =>
+            {
+                StoragePermit::default()
+            }
+            NewBatch::Stored(_) => limiter.admit(topic.name.as_str(), batch.stored_bytes()).await?,
+        };
         // The gap of a re-created topic decides which producers may start at any sequence number.
         if let Some(confirmation) = self.confirm_initial_gap(&partition) {
             confirmation.await?;
@@ -88,15 +130,9 @@ impl Topics {
         sequence: Option<RecordSequence>,
     ) -> PendingAppend {
         let AdmittedBatch { topic, partition, batch, storage_permit, started } = admitted;
-        let EncodedBatch { mut records, keys } = batch;
-        let sizes = std::mem::take(&mut records.sizes);
-        let publish = |producer| command(&topic, keys, sizes, None, producer);
-        let now_ms = self.node.now_ms();
-        let payload = match sequence {
-            Some(sequence) => {
-                sequence.payload(now_ms, |producer| publish(Some(producer)), &records)
-            }
-            None => frame::encode(now_ms, &publish(None), &records),
+        let payload = match batch {
+            NewBatch::Stored(batch) => self.stored_payload(&batch, sequence),
+            NewBatch::Expanded(batch) => self.expanded_payload(&topic, batch, sequence),
         };
         let proposal = self.propose_batch(&partition, payload).await;
         let clock = self.node.clock.clone();
@@ -109,6 +145,42 @@ impl Topics {
             }
             Ok(appended)
         })
+    }
+
+    fn stored_payload(&self, batch: &ProducerBatch, sequence: Option<RecordSequence>) -> Bytes {
+        let origin = match sequence {
+            Some(sequence) if batch.is_transactional => BatchOrigin::Transactional(sequence),
+            Some(sequence) => BatchOrigin::Sequence(sequence),
+            None => BatchOrigin::Anonymous,
+        };
+        let valid = &batch.valid;
+        let info = BatchInfo::kafka(valid.count, valid.max_timestamp, valid.expanded_bytes);
+        let command = AppendBatch::new(info, origin, self.node.skew().ms());
+        command.payload(self.node.now_ms(), &valid.bytes)
+    }
+
+    fn expanded_payload(
+        &self,
+        topic: &TopicHandle,
+        batch: EncodedBatch,
+        sequence: Option<RecordSequence>,
+    ) -> Bytes {
+        let EncodedBatch { mut records, keys } = batch;
+        let sizes = std::mem::take(&mut records.sizes);
+        let publish = |producer| command(topic, keys, sizes, None, producer);
+        let now_ms = self.node.now_ms();
+        match sequence {
+            Some(sequence) => {
+                sequence.payload(now_ms, |producer| publish(Some(producer)), &records)
+            }
+            None => frame::encode(now_ms, &publish(None), &records),
+        }
+    }
+
+    /// Returns the start of a partition's log, if this broker has a replica of it.
+    pub async fn local_log_start(&self, partition: &PartitionHandle) -> Option<u64> {
+        let group = partition.route.group()?;
+        group.local(|machine| machine.state.log_start().0).await.ok()
     }
 
     /// Returns once the entry has its position in the log. The result resolves to its reply.

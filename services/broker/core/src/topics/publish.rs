@@ -16,6 +16,7 @@ use sha2::{Digest as _, Sha256};
 use telemetry::trace::TraceContext;
 
 use super::Topics;
+use super::compression::{PackedPublish, check_batch_size};
 use crate::catalog::configure::confirm_gap;
 use crate::directory::{PartitionHandle, RouteTarget, TopicHandle};
 use crate::encoding::kafka::key_bytes;
@@ -131,9 +132,9 @@ impl Topics {
         let is_unpinned = topic.partitions.len() > 1
             && dedup_key.is_none()
             && messages.iter().all(|message| message.key.is_none());
-        let parts = split(topic, messages, keyless, creator);
-        for part in &parts {
-            check_retention(topic, part.records.len())?;
+        let mut parts = split(topic, messages, keyless, creator);
+        for part in &mut parts {
+            part.prepare(topic)?;
         }
         if producer.is_some() && parts.len() != 1 {
             return Err(MessageError::SeveralPartitions);
@@ -146,7 +147,10 @@ impl Topics {
             if dedup_key.is_some() { Deduplication::Keyed } else { Deduplication::None };
         let now = self.node.now_ms();
         let mut payloads = parts.into_iter().map(|part| {
-            let Part { partition, mut records, keys } = part;
+            let Part { partition, mut records, keys, packed } = part;
+            if let Some(packed) = packed {
+                return (partition, packed.payload(now, idempotency_key.clone(), producer.clone()));
+            }
             let sizes = std::mem::take(&mut records.sizes);
             let command = command(topic, keys, sizes, idempotency_key.clone(), producer.clone());
             (partition, frame::encode(now, &command, &records))
@@ -388,23 +392,23 @@ pub(super) fn check_keys(topic: &TopicHandle, messages: &[NewMessage]) -> Result
 pub fn check_retention(topic: &TopicHandle, bytes: usize) -> Result<(), MessageError> {
     let bytes = bytes as u64;
     match topic.entry.retention.bytes {
-        Some(max) if bytes > max => {
+        // Under Kafka's rules the limit is a minimum, so the newest batch always stays.
+        Some(max) if bytes > max && !topic.settings.follows_kafka_rules() => {
             Err(MessageError::ExceedsRetention { topic: topic.name.clone(), bytes, max })
         }
         _ => Ok(()),
     }
 }
 
-/// Checks retention for a dry run, in which messages without a key go to the partition `keyless`.
+/// Checks the sizes for a dry run, in which messages without a key go to the partition `keyless`.
 pub(super) fn check_retention_of(
     topic: &TopicHandle,
     messages: &[NewMessage],
     keyless: u32,
 ) -> Result<(), MessageError> {
     let creator = Creator { traceparent: TraceContext::random().text(), tracestate: None };
-    let parts = split(topic, messages.to_vec(), keyless, &creator);
-    for part in &parts {
-        check_retention(topic, part.records.len())?;
+    for mut part in split(topic, messages.to_vec(), keyless, &creator) {
+        part.prepare(topic)?;
     }
     Ok(())
 }
@@ -435,6 +439,21 @@ struct Part {
     records: Records,
     /// The compaction key of each record, if the topic is compacted.
     keys: Vec<Key>,
+    /// The form in which the records are stored, if the topic compresses them.
+    packed: Option<Box<PackedPublish>>,
+}
+
+impl Part {
+    /// Compresses the records if the topic requires that, and checks their stored size.
+    fn prepare(&mut self, topic: &TopicHandle) -> Result<(), MessageError> {
+        let mut bytes = self.records.len();
+        if topic.settings.has_kafka_settings() {
+            self.packed = PackedPublish::new(topic, &self.records);
+            bytes = self.packed.as_ref().map_or(bytes, |packed| packed.stored_bytes());
+            check_batch_size(topic, bytes)?;
+        }
+        check_retention(topic, bytes)
+    }
 }
 
 impl AsRef<Records> for Part {
@@ -464,7 +483,7 @@ fn split(
             Ok(index) => index,
             Err(index) => {
                 let records = Records::with_capacity(capacity);
-                parts.insert(index, Part { partition, records, keys: Vec::new() });
+                parts.insert(index, Part { partition, records, keys: Vec::new(), packed: None });
                 index
             }
         };

@@ -63,7 +63,7 @@ impl Client {
         Ok(match request {
             Request::Metadata(request) => self.metadata(request, version).await?.into(),
             Request::DescribeProducers(request) => self.describe_producers(request).await.into(),
-            Request::ListOffsets(request) => self.list_offsets(request).await.into(),
+            Request::ListOffsets(request) => self.list_offsets(request, version).await.into(),
 
             Request::FindCoordinator(request) => {
                 self.find_coordinator(request, version).await.into()

@@ -1,14 +1,14 @@
 //! The spans of `Produce` and `Fetch`: `publish` and `receive`, for the records of one partition.
 
 use broker_core::encoding::kafka::envelope;
-use broker_core::encoding::message::{creation_context, creation_traceparent};
+use broker_core::encoding::message::{creation_context, creation_traceparent, is_trace_attribute};
+use broker_core::topics::fetch::FetchedRecords;
 use broker_core::trace::child_of_message;
 use bytes::Bytes;
 use chassis::config::Correlation;
 use chassis::operation_span::OperationSpan;
 use kafka::Error;
-use kafka::batch::{self, Batch};
-use kafka::protocol::Records;
+use kafka::stored_batch::{RecordView, StoredBatch};
 use messaging::frame::Envelope;
 use telemetry::trace::{self, ActiveSpan, InContext, MAX_LINKS, Span, TraceContext, Value};
 
@@ -20,6 +20,8 @@ const MESSAGE_COUNT: &str = "messaging.batch.message_count";
 pub(crate) const MAX_PARTITION_SPANS: usize = 128;
 /// Maximum size of a rejected batch that is decompressed only to find its trace context.
 const MAX_REJECTED_BATCH_BYTES: usize = 64 << 10;
+/// The size of the first batches of a fetch, with and without compression, whose records get links.
+const MAX_LINKED_BYTES: usize = 2 << 20;
 
 /// A partition as the client names it. It may not exist.
 #[derive(Clone, Copy)]
@@ -49,14 +51,25 @@ impl BatchSummary {
         }
     }
 
+    /// Like [`Self::add`], but builds an envelope only for a record that the span needs.
+    pub(crate) fn add_view(&mut self, record: &RecordView<'_>) {
+        let needs_key = self.count == 0 && trace::records_keys();
+        if needs_key || (self.traced.len() < MAX_LINKS && has_trace_context(record)) {
+            self.add(envelope(&record.to_record()));
+        } else {
+            self.count += 1;
+        }
+    }
+
     /// Summarizes a batch as far as it is valid.
     fn of_rejected(records: &Bytes) -> Self {
         let mut summary = Self::default();
-        if let Ok(batch) = Batch::decode(records, MAX_REJECTED_BATCH_BYTES) {
-            let _malformed = batch.for_each(|record| {
-                summary.add(envelope(&record));
-                Ok(())
-            });
+        let batch =
+            StoredBatch::new(records).and_then(|batch| batch.expand(MAX_REJECTED_BATCH_BYTES));
+        if let Ok(batch) = batch {
+            for record in batch.records().flatten() {
+                summary.add_view(&record);
+            }
         }
         summary
     }
@@ -66,6 +79,39 @@ impl BatchSummary {
         let is_sampled =
             |envelope: &&Envelope| context(envelope).is_some_and(|creation| creation.sampled);
         self.traced.iter().find(is_sampled).or(self.traced.first())
+    }
+}
+
+fn has_trace_context(record: &RecordView<'_>) -> bool {
+    record.headers().any(|(name, _)| is_trace_attribute(name))
+}
+
+/// Passes the first [`MAX_LINKS`] records of a fetch from the offset `from` to `visit`, with their offsets.
+fn visit_first_records(parts: &[Bytes], from: i64, mut visit: impl FnMut(i64, &RecordView<'_>)) {
+    let mut prefix = Vec::new();
+    for part in parts {
+        prefix.extend_from_slice(&part[..part.len().min(MAX_LINKED_BYTES - prefix.len())]);
+    }
+    let mut rest = Bytes::from(prefix);
+    let mut remaining = MAX_LINKS;
+    while remaining > 0
+        && let Ok(batch) = StoredBatch::new(&rest)
+    {
+        rest = rest.slice(batch.bytes().len()..);
+        if batch.is_control() {
+            continue;
+        }
+        let Ok(expanded) = batch.expand(MAX_LINKED_BYTES) else { return };
+        for record in expanded.records().flatten() {
+            let offset = batch.base_offset() + i64::from(record.offset_delta);
+            if offset >= from {
+                visit(offset, &record);
+                remaining -= 1;
+                if remaining == 0 {
+                    return;
+                }
+            }
+        }
     }
 }
 
@@ -130,22 +176,25 @@ impl Tracer<'_> {
         contexts.into_iter().fold(span, Span::link)
     }
 
-    /// Records the `count` records that a fetch returns from one partition, with links to their
+    /// Records the batches that a fetch from `from` returns from one partition, with links to their
     /// producers. With [`Correlation::Parent`], it also adds a span to the trace of each producer.
-    pub(crate) fn received(self, partition: Partition<'_>, records: &Records, count: u64) {
+    pub(crate) fn received(self, partition: Partition<'_>, from: i64, records: &FetchedRecords) {
         let span = Span::server("receive");
         if !span.is_recorded() {
             return;
         }
-        let mut span = self.describe_receive(span, partition).attr(MESSAGE_COUNT, count).start();
+        let span = self.describe_receive(span, partition).attr(MESSAGE_COUNT, records.record_count);
+        let mut span = span.start();
         let mut is_first = true;
         let mut last_link = None;
-        let batches = records.clone().into_bytes();
-        let linked = batch::read_written(&batches, MAX_LINKS, |offset, record| {
+        visit_first_records(&records.parts, from, |offset, record| {
             if std::mem::take(&mut is_first) {
                 span.set(OFFSET, offset);
             }
-            let envelope = envelope(&record);
+            if !has_trace_context(record) {
+                return;
+            }
+            let envelope = envelope(&record.to_record());
             if let Some(creation) = context(&envelope)
                 && last_link.replace(creation) != Some(creation)
             {
@@ -153,7 +202,6 @@ impl Tracer<'_> {
                 self.join_producer(&span, partition, offset, &envelope);
             }
         });
-        debug_assert!(linked.is_ok(), "the broker has encoded these batches");
     }
 
     fn join_producer(

@@ -144,10 +144,14 @@ impl Client {
         self.in_flight.push_back(header);
     }
 
-    /// Sends a request in the highest version that the broker serves.
+    /// Sends a request in the highest version that the broker serves. `Produce` and `Fetch` use the
+    /// highest one that names topics.
     pub(crate) async fn send(&mut self, request: impl Into<Request>) {
         let request = request.into();
-        let version = *self.versions(request.api()).end();
+        let version = match request.api() {
+            ApiKey::Produce | ApiKey::Fetch => 12,
+            api => *self.versions(api).end(),
+        };
         self.send_version(request, version).await;
     }
 

@@ -27,19 +27,23 @@ async fn offset_at(client: &mut Client, timestamp: i64, version: i16) -> i64 {
 #[tokio::test]
 async fn records_of_every_produce_version_reach_every_fetch_version() {
     let SingleBroker { broker, mut client, .. } = single_broker(Auth::Off).await;
-    client.create("orders", 1).await;
+    let topic_id = client.create("orders", 1).await.topics[0].topic_id;
     let mut produced = Vec::new();
     // The batches are pipelined, and must be stored in order.
     for version in client.versions(ApiKey::Produce) {
         let value = format!("v{version}");
-        client.send_version(produce_request("orders", 0, batch(&[&value])), version).await;
+        let mut request = produce_request("orders", 0, batch(&[&value]));
+        request.topic_data[0].topic_id = topic_id;
+        client.send_version(request, version).await;
         produced.push(value);
     }
     for offset in 0..produced.len() as i64 {
         assert_eq!(client.receive_produced().await.base_offset, offset);
     }
     for version in client.versions(ApiKey::Fetch) {
-        client.send_version(fetch_request("orders", 0, 2), version).await;
+        let mut request = fetch_request("orders", 0, 2);
+        request.topics[0].topic_id = topic_id;
+        client.send_version(request, version).await;
         let fetched = client.receive_fetched().await;
         assert_eq!(values(&fetched), produced[2..], "version {version}");
         assert_eq!(fetched.high_watermark, produced.len() as i64);
@@ -67,13 +71,14 @@ async fn waiting_fetch_returns_record_of_producer_without_acks() {
 }
 
 #[tokio::test]
-async fn fetch_exceeds_its_limit_only_with_first_record() {
+async fn fetch_exceeds_its_limit_only_with_first_batch() {
     let SingleBroker { broker, mut client, .. } = single_broker(Auth::Off).await;
     client.create("orders", 1).await;
     client.produce("orders", batch(&["a", "b", "c"])).await;
-    for (offset, expected) in (0..).zip(["a", "b", "c"]) {
+    client.produce("orders", batch(&["d"])).await;
+    for (offset, expected) in [(0, &["a", "b", "c"][..]), (2, &["a", "b", "c"]), (3, &["d"])] {
         client.send(fetch_request("orders", 0, offset).max_bytes(1)).await;
-        assert_eq!(values(&client.receive_fetched().await), [expected]);
+        assert_eq!(values(&client.receive_fetched().await), expected);
     }
     broker.stop().await;
 }

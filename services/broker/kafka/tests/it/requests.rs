@@ -1,7 +1,7 @@
 //! The requests that several tests send. Each concerns one topic, and at most one partition.
 
 use bytes::Bytes;
-use kafka::batch::{Batch, BatchWriter, Record};
+use kafka::batch::{BatchWriter, Record};
 use kafka::protocol::ResponseCode;
 use kafka::protocol::apis::create_topics::{
     CreatableTopic, CreateTopicsRequest, DEFAULT_REPLICATION_FACTOR,
@@ -12,6 +12,7 @@ use kafka::protocol::apis::metadata::{MetadataRequest, MetadataRequestTopic, Met
 use kafka::protocol::apis::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
 };
+use kafka::stored_batch::{MAX_EXPANDED_BYTES, StoredBatch};
 use testkit::eventually;
 
 use crate::client::Client;
@@ -29,17 +30,27 @@ pub(crate) fn batch(values: &[&str]) -> Bytes {
     writer.finish()
 }
 
-/// Returns the values of a fetch that has at most one batch.
-pub(crate) fn values(fetched: &PartitionData) -> Vec<String> {
+/// Returns the batches of a fetch.
+pub(crate) fn fetched_batches(fetched: &PartitionData) -> Vec<StoredBatch> {
     assert_eq!(fetched.error_code, ResponseCode::NONE);
-    let bytes = fetched.records.clone().unwrap().into_bytes();
+    let mut rest = fetched.records.clone().unwrap().into_bytes();
+    let mut batches = Vec::new();
+    while !rest.is_empty() {
+        let batch = StoredBatch::new(&rest).unwrap();
+        let bytes = rest.split_to(batch.bytes().len());
+        assert_eq!(bytes[17..21], crc32c::crc32c(&bytes[21..]).to_be_bytes(), "the checksum");
+        batches.push(batch);
+    }
+    batches
+}
+
+/// Returns the values in all batches of a fetch, other than the markers of transactions.
+pub(crate) fn values(fetched: &PartitionData) -> Vec<String> {
     let mut values = Vec::new();
-    if !bytes.is_empty() {
-        let visited = Batch::decode(&bytes, usize::MAX).unwrap().for_each(|record| {
-            values.push(String::from_utf8(record.value.unwrap().to_vec()).unwrap());
-            Ok(())
-        });
-        visited.unwrap();
+    for batch in fetched_batches(fetched).iter().filter(|batch| !batch.is_control()) {
+        for record in batch.expand(MAX_EXPANDED_BYTES).unwrap().records() {
+            values.push(String::from_utf8(record.unwrap().value.unwrap().to_vec()).unwrap());
+        }
     }
     values
 }

@@ -1,9 +1,11 @@
-//! Converts a producer's batch into the records of a log entry.
+//! Converts a producer's batch into single records, as 0.2.0 does. This serves until every broker
+//! supports stored batches.
 
 use broker_core::directory::TopicHandle;
 use broker_core::encoding::kafka::envelope;
 use broker_core::topics::ordered::EncodedBatch;
 use broker_core::topics::publish::{check_retention, compaction_key};
+use bytes::Bytes;
 use kafka::batch::{Batch, Record};
 use kafka::{Error, ErrorCode};
 use messaging::frame::{Envelope, Records};
@@ -12,7 +14,7 @@ use crate::errors;
 use crate::trace::BatchSummary;
 
 /// Maximum size of a batch after decompression, and of the records in its log entry.
-pub(super) const MAX_BATCH_BYTES: usize = 12 << 20;
+const MAX_BATCH_BYTES: usize = 12 << 20;
 /// Maximum number of records in a batch.
 const MAX_BATCH_RECORDS: usize = 150_000;
 /// The size of a Kafka record without a key, a value and headers.
@@ -26,11 +28,12 @@ fn too_large(quantity: &str, max: u64) -> Error {
 
 /// Also adds each record to `summary`.
 pub(super) fn convert(
-    batch: &Batch,
+    sent: &Bytes,
     topic: &TopicHandle,
     max_message_bytes: u64,
     summary: &mut BatchSummary,
 ) -> Result<EncodedBatch, Error> {
+    let batch = Batch::decode(sent, MAX_BATCH_BYTES)?;
     if batch.count() > MAX_BATCH_RECORDS {
         return Err(too_large("the record count of the batch", MAX_BATCH_RECORDS as u64));
     }

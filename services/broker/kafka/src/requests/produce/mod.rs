@@ -6,20 +6,24 @@
 
 mod convert;
 mod sequences;
+mod validate;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use api::auth::Role;
-use broker_core::directory::TopicHandle;
+use broker_core::directory::{PartitionHandle, TopicHandle};
 use broker_core::error::LogError;
-use broker_core::topics::ordered::{AdmittedBatch, PendingAppend};
+use broker_core::topics::ordered::{AdmittedBatch, NewBatch, PendingAppend};
 use bytes::Bytes;
 use chassis::budget::Charge;
-use kafka::batch::Batch;
+use kafka::compression::Codec;
+use kafka::produced_batch::{ProducedBatch, Rejection};
+use kafka::protocol::Uuid;
 use kafka::protocol::apis::NO_OFFSET;
 use kafka::protocol::apis::produce::{
-    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
+    BatchIndexAndErrorMessage, PartitionProduceResponse, ProduceRequest, ProduceResponse,
+    TopicProduceData, TopicProduceResponse,
 };
 use kafka::{Error, ErrorCode};
 use messaging::partition::RecordSequence;
@@ -28,11 +32,17 @@ use telemetry::trace::WithContext as _;
 use crate::client::Client;
 use crate::trace::{BatchSummary, MAX_PARTITION_SPANS, Partition, PublishSpan, Tracer};
 use crate::{errors, routing};
-use convert::{MAX_BATCH_BYTES, convert};
+use convert::convert;
 use sequences::{OldestBatches, TrackedBatch};
 
 /// All in-sync replicas, no response, and the leader.
 const VALID_ACKS: RangeInclusive<i16> = -1..=1;
+/// The first version whose producers may use Zstandard.
+const ZSTD_VERSION: i16 = 7;
+/// The first version that names topics by their IDs.
+const TOPIC_ID_VERSION: i16 = 13;
+/// The `log_append_time_ms` of a topic that keeps the producer's timestamps.
+const NO_APPEND_TIME: i64 = -1;
 
 /// The state of a connection's idempotent producer.
 #[derive(Default)]
@@ -47,18 +57,21 @@ pub(crate) struct ProposedRequest {
 
 struct ProposedTopic {
     name: String,
+    id: Uuid,
     partitions: Vec<ProposedPartition>,
 }
 
 struct ProposedPartition {
     index: i32,
-    batch: Result<ProposedBatch, Error>,
+    batch: Result<ProposedBatch, Rejection>,
 }
 
 /// A batch that has passed all checks.
-struct ValidBatch {
+struct AcceptedBatch {
     admitted: AdmittedBatch,
+    partition: Arc<PartitionHandle>,
     summary: BatchSummary,
+    append_time: Option<i64>,
     /// Both are `None` unless the producer is idempotent.
     tracked: Option<TrackedBatch>,
     sequence: Option<RecordSequence>,
@@ -66,21 +79,60 @@ struct ValidBatch {
 
 struct ProposedBatch {
     append: PendingAppend,
+    partition: Arc<PartitionHandle>,
     span: PublishSpan,
+    /// The timestamp of all records, if the topic replaces those of the producer.
+    append_time: Option<i64>,
     /// `None` unless the producer is idempotent.
     tracked: Option<TrackedBatch>,
 }
 
-/// The memory of the log entries of one request, which decompression can make much larger than it.
-struct EntryMemory<'a> {
+/// The facts about a request that apply to all of its batches.
+struct RequestContext<'a> {
+    client: &'a Client,
+    version: i16,
+    acks: i16,
+    transactional_id: Option<&'a str>,
+    /// It changes from the size of the request to that of the log entries.
     charge: &'a mut Charge,
-    bytes: u64,
+    entry_bytes: u64,
 }
 
-impl EntryMemory<'_> {
-    fn add(&mut self, bytes: usize) -> Result<(), Error> {
-        self.bytes += bytes as u64;
-        if !self.charge.try_overdraw(self.bytes) {
+impl RequestContext<'_> {
+    async fn writable_topic(
+        &self,
+        requested: &TopicProduceData,
+    ) -> Result<Arc<TopicHandle>, Error> {
+        if !VALID_ACKS.contains(&self.acks) {
+            return Err(ErrorCode::InvalidRequiredAcks.into());
+        }
+        if self.version >= TOPIC_ID_VERSION && requested.topic_id == Uuid::ZERO {
+            return Err(ErrorCode::UnknownTopicId.into());
+        }
+        let authorize = |name: &str| self.client.may(Role::Write, name);
+        self.client.requested_topic(&requested.name, requested.topic_id, authorize).await
+    }
+
+    /// Checks the header of a batch against the request.
+    fn decode(&self, records: &Bytes) -> Result<ProducedBatch, Error> {
+        let batch = ProducedBatch::decode(records)?;
+        if batch.codec() == Codec::Zstd && self.version < ZSTD_VERSION {
+            let message = format_args!("Zstandard needs version {ZSTD_VERSION} of Produce");
+            return Err(ErrorCode::UnsupportedCompressionType.with(message));
+        }
+        if batch.is_transactional() {
+            let Some(id) = self.transactional_id else {
+                let message = "a transactional batch needs a transactional ID";
+                return Err(ErrorCode::TransactionalIdAuthorizationFailed.with(message));
+            };
+            self.client.may_use_transactional_id(id)?;
+        }
+        Ok(batch)
+    }
+
+    fn charge_entry(&mut self, bytes: usize) -> Result<(), Error> {
+        self.entry_bytes += bytes as u64;
+        if !self.charge.try_overdraw(self.entry_bytes) {
             return Err(errors::of_partition(LogError::Overloaded));
         }
         Ok(())
@@ -96,51 +148,56 @@ impl Producer {
         request: ProduceRequest,
         charge: &mut Charge,
     ) -> ProposedRequest {
-        let client = tracer.client;
-        let mut memory = EntryMemory { charge, bytes: 0 };
+        let mut context = RequestContext {
+            client: tracer.client,
+            version: tracer.header.request_api_version,
+            acks: request.acks,
+            transactional_id: request.transactional_id.as_deref(),
+            charge,
+            entry_bytes: 0,
+        };
         let mut rejected_count = 0;
         let mut topics = Vec::with_capacity(request.topic_data.len());
         for requested in request.topic_data {
-            let topic = writable_topic(client, &requested.name, request.acks).untraced().await;
+            let topic = context.writable_topic(&requested).untraced().await;
+            let name = topic.as_ref().map_or(requested.name.as_str(), |topic| topic.name.as_str());
             let mut partitions = Vec::with_capacity(requested.partition_data.len());
             for data in requested.partition_data {
                 let index = data.index;
                 let records = data.records.unwrap_or_default().into_bytes();
-                let validated = match &topic {
-                    Ok(topic) => {
-                        self.validate(client, topic, index, &records, &mut memory).untraced().await
-                    }
-                    Err(error) => Err(error.clone()),
+                let accepted = match &topic {
+                    Ok(topic) => self.accept(&mut context, topic, index, &records).untraced().await,
+                    Err(error) => Err(error.clone().into()),
                 };
-                let partition = Partition { topic: &requested.name, index };
-                let batch = match validated {
+                let partition = Partition { topic: name, index };
+                let batch = match accepted {
                     Ok(batch) => Ok(batch.propose(tracer, partition).await),
-                    Err(error) => {
+                    Err(rejection) => {
                         rejected_count += 1;
                         if rejected_count <= MAX_PARTITION_SPANS {
-                            tracer.publish_rejected(partition, &records, &error);
+                            tracer.publish_rejected(partition, &records, &rejection.error);
                         }
-                        Err(error)
+                        Err(rejection)
                     }
                 };
                 partitions.push(ProposedPartition { index, batch });
             }
-            topics.push(ProposedTopic { name: requested.name, partitions });
+            topics.push(ProposedTopic { name: requested.name, id: requested.topic_id, partitions });
         }
         ProposedRequest { topics }
     }
 
-    async fn validate(
+    async fn accept(
         &mut self,
-        client: &Client,
+        context: &mut RequestContext<'_>,
         topic: &Arc<TopicHandle>,
         index: i32,
         records: &Bytes,
-        memory: &mut EntryMemory<'_>,
-    ) -> Result<ValidBatch, Error> {
+    ) -> Result<AcceptedBatch, Rejection> {
+        let client = context.client;
         let broker = client.broker();
-        let batch = Batch::decode(records, MAX_BATCH_BYTES)?;
         let partition = routing::partition(topic, index)?;
+        let batch = context.decode(records)?;
         // Tracking precedes every error that the client retries. A later batch must not overtake
         // this one if it is rejected below.
         let mut tracked = None;
@@ -150,35 +207,44 @@ impl Producer {
         client.check_serves(partition).await?;
 
         let mut summary = BatchSummary::default();
-        let encoded = convert(&batch, topic, broker.limits.max_message_bytes, &mut summary)?;
-        memory.add(encoded.records.len())?;
-        let admission = broker.topics.admit_batch(topic.clone(), partition.clone(), encoded);
+        let mut append_time = None;
+        // A topic has Kafka's settings, and a producer a transaction, only once all brokers store batches.
+        let is_stored = topic.settings.has_kafka_settings()
+            || batch.is_transactional()
+            || broker.topics.stores_batches().await;
+        let new_batch = if is_stored {
+            let validated = client.validate_batch(&batch, topic, &mut summary)?;
+            append_time = validated.append_time;
+            NewBatch::Stored(validated.batch)
+        } else {
+            NewBatch::Expanded(convert(
+                records,
+                topic,
+                broker.limits.max_message_bytes,
+                &mut summary,
+            )?)
+        };
+        context.charge_entry(new_batch.stored_bytes())?;
+        let admission = broker.topics.admit_batch(topic.clone(), partition.clone(), new_batch);
         let admitted = admission.await.map_err(errors::of_partition)?;
         let mut sequence = None;
         if let Some(tracked) = &tracked {
             let recorded = tracked.record_sequence(client, topic, partition).await;
             sequence = Some(recorded.map_err(errors::of_partition)?);
         }
-        Ok(ValidBatch { admitted, summary, tracked, sequence })
+        let partition = partition.clone();
+        Ok(AcceptedBatch { admitted, partition, summary, append_time, tracked, sequence })
     }
 }
 
-impl ValidBatch {
-    async fn propose(self, tracer: Tracer<'_>, partition: Partition<'_>) -> ProposedBatch {
-        let Self { admitted, summary, tracked, sequence } = self;
-        let span = tracer.publish_span(partition, &summary);
+impl AcceptedBatch {
+    async fn propose(self, tracer: Tracer<'_>, named: Partition<'_>) -> ProposedBatch {
+        let Self { admitted, partition, summary, append_time, tracked, sequence } = self;
+        let span = tracer.publish_span(named, &summary);
         let topics = &tracer.client.broker().topics;
         let append = span.instrument(topics.append_in_order(admitted, sequence)).await;
-        ProposedBatch { append, span, tracked }
+        ProposedBatch { append, partition, span, append_time, tracked }
     }
-}
-
-async fn writable_topic(client: &Client, name: &str, acks: i16) -> Result<Arc<TopicHandle>, Error> {
-    if !VALID_ACKS.contains(&acks) {
-        return Err(ErrorCode::InvalidRequiredAcks.into());
-    }
-    client.may(Role::Write, name)?;
-    client.topic(name).await
 }
 
 impl ProposedRequest {
@@ -187,30 +253,39 @@ impl ProposedRequest {
         let mut topics = Vec::with_capacity(self.topics.len());
         for topic in self.topics {
             let mut results = Vec::with_capacity(topic.partitions.len());
-            for partition in topic.partitions {
-                let result = PartitionProduceResponse::default().index(partition.index);
-                results.push(match partition.base_offset().await {
-                    Ok(base_offset) => result.base_offset(base_offset),
-                    Err(error) => {
-                        client.report(&error);
-                        result
-                            .base_offset(NO_OFFSET)
-                            .error_code(error.code.into())
-                            .error_message(error.message)
-                    }
-                });
+            for ProposedPartition { index, batch } in topic.partitions {
+                let outcome = match batch {
+                    Ok(batch) => batch.commit(client).await.map_err(Rejection::from),
+                    Err(rejection) => Err(rejection),
+                };
+                let result = outcome.unwrap_or_else(|rejection| rejected(client, rejection));
+                results.push(result.index(index));
             }
-            let topic = TopicProduceResponse::default().name(topic.name);
+            let topic = TopicProduceResponse::default().name(topic.name).topic_id(topic.id);
             topics.push(topic.partition_responses(results));
         }
         ProduceResponse::default().responses(topics)
     }
 }
 
-impl ProposedPartition {
-    /// Waits for the commit, and returns the offset of the batch's first record.
-    async fn base_offset(self) -> Result<i64, Error> {
-        let ProposedBatch { append, span, tracked } = self.batch?;
+fn rejected(client: &Client, rejection: Rejection) -> PartitionProduceResponse {
+    client.report(&rejection.error);
+    let records = rejection.records.into_iter().map(|(position, message)| {
+        BatchIndexAndErrorMessage::default()
+            .batch_index(position.cast_signed())
+            .batch_index_error_message(Some(message))
+    });
+    PartitionProduceResponse::default()
+        .base_offset(NO_OFFSET)
+        .error_code(rejection.error.code.into())
+        .error_message(rejection.error.message)
+        .record_errors(records.collect())
+}
+
+impl ProposedBatch {
+    /// Waits for the commit.
+    async fn commit(self, client: &Client) -> Result<PartitionProduceResponse, Error> {
+        let Self { append, partition, span, append_time, tracked } = self;
         let result = match span.instrument(append).await {
             Ok(appended) => Ok(appended.first.cast_signed()),
             Err(error) => Err(errors::of_partition(error)),
@@ -220,6 +295,10 @@ impl ProposedPartition {
         if let Some(tracked) = tracked {
             tracked.mark_stored();
         }
-        Ok(base_offset)
+        let log_start = client.broker().topics.local_log_start(&partition).await;
+        Ok(PartitionProduceResponse::default()
+            .base_offset(base_offset)
+            .log_append_time_ms(append_time.unwrap_or(NO_APPEND_TIME))
+            .log_start_offset(log_start.map_or(NO_OFFSET, u64::cast_signed)))
     }
 }
