@@ -188,26 +188,6 @@ impl From<DecodeError> for Error {
     }
 }
 
-/// Passes the first `max` records in the output of a [`BatchWriter`] to `visit`, each with its offset.
-pub fn read_written(
-    batches: &Bytes,
-    max: usize,
-    mut visit: impl FnMut(i64, Record<'_>),
-) -> Result<(), Error> {
-    let mut reader = Reader::new(batches);
-    let mut remaining = max;
-    while remaining > 0 && !reader.rest.is_empty() {
-        let header: BatchHeader = codec::read(&mut reader)?;
-        let count = usize::try_from(header.records_count).unwrap_or(0).min(remaining);
-        for _ in 0..count {
-            let (offset_delta, record) = read_record(&mut reader, header.base_timestamp)?;
-            visit(header.base_offset.wrapping_add(offset_delta), record);
-        }
-        remaining -= count;
-    }
-    Ok(())
-}
-
 /// Returns a record, after the distance of its offset from that of its batch.
 fn read_record<'a>(
     reader: &mut Reader<'a>,
@@ -382,6 +362,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::stored_batch::StoredBatch;
 
     fn encode(records: &[Record<'_>]) -> Bytes {
         let mut writer = BatchWriter::default();
@@ -406,12 +387,15 @@ mod tests {
             assert!(writer.try_push(offset, &sample(), usize::MAX));
         }
         writer.skip_through(1 << 41);
-        let batches = writer.finish();
-        for max in 0..5 {
-            let mut found = Vec::new();
-            read_written(&batches, max, |offset, _record| found.push(offset)).unwrap();
-            assert_eq!(found, offsets[..max.min(offsets.len())]);
+        let mut rest = writer.finish();
+        let mut found = Vec::new();
+        while let Ok(batch) = StoredBatch::new(&rest) {
+            rest = rest.slice(batch.bytes().len()..);
+            for record in batch.expand(0).unwrap().records() {
+                found.push(batch.base_offset() + i64::from(record.unwrap().offset_delta));
+            }
         }
+        assert_eq!((found, rest.len()), (offsets.to_vec(), 0));
     }
 
     proptest! {

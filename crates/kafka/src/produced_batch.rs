@@ -272,3 +272,154 @@ fn renumbered(batch: &ExpandedBatch) -> Result<ExpandedBatch, Error> {
     }
     written.expand(MAX_EXPANDED_BYTES)
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::batch::{ATTRIBUTES_AT, CONTROL_BIT, Record, TRANSACTIONAL_BIT, set_checksum};
+
+    const CODECS: [Codec; 5] =
+        [Codec::Uncompressed, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
+
+    /// Encodes a record with a key for each pair of an offset and a timestamp.
+    fn batch(records: &[(i64, i64)], codec: Codec, change: impl FnOnce(&mut BatchHeader)) -> Bytes {
+        let mut writer = BatchWriter::default();
+        for &(offset, timestamp) in records {
+            let key = (timestamp != 13).then_some(&b"key"[..]);
+            let headers = vec![("name", None)];
+            let record = Record { timestamp, key, value: Some(&[7; 200]), headers };
+            assert!(writer.try_push(offset, &record, usize::MAX));
+        }
+        let written = StoredBatch::new(&writer.finish()).unwrap();
+        let mut header = written.header.clone();
+        header.last_offset_delta = header.records_count - 1;
+        change(&mut header);
+        encode(header, codec.into(), &written.payload())
+    }
+
+    fn validate(bytes: &Bytes, rules: &BatchRules) -> Result<ValidBatch, Rejection> {
+        ProducedBatch::decode(bytes)?.validate(rules, &mut |_| Ok(()), |_| ())
+    }
+
+    /// Returns the offset delta and the timestamp of each record in a batch with a valid header.
+    fn contents(bytes: &Bytes) -> Vec<(u32, i64)> {
+        BatchHeader::verified(bytes).unwrap();
+        let batch = StoredBatch::new(bytes).unwrap().expand(MAX_EXPANDED_BYTES).unwrap();
+        let records = batch.records().map(Result::unwrap);
+        records.map(|record| (record.offset_delta, record.timestamp)).collect()
+    }
+
+    #[test]
+    fn batch_is_encoded_again_only_for_another_codec() {
+        for sent_codec in CODECS {
+            let sent = batch(&[(0, 9), (1, 5)], sent_codec, |_| ());
+            assert_eq!(validate(&sent, &BatchRules::default()).unwrap().bytes, sent);
+            for codec in CODECS {
+                let rules = BatchRules { compression: Some(codec.into()), ..BatchRules::default() };
+                let valid = validate(&sent, &rules).unwrap();
+                assert_eq!(StoredBatch::new(&valid.bytes).unwrap().codec().unwrap(), codec);
+                assert_eq!(valid.bytes.as_ptr() == sent.as_ptr(), codec == sent_codec);
+                assert_eq!(
+                    (contents(&valid.bytes), valid.max_timestamp),
+                    (vec![(0, 9), (1, 5)], 9)
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn wrong_offset_deltas_and_largest_timestamp_are_corrected() {
+        for records in [[(0, 5), (1, 9)], [(0, 5), (4, 9)]] {
+            let sent = batch(&records, Codec::Gzip, |header| header.max_timestamp = -1);
+            let valid = validate(&sent, &BatchRules::default()).unwrap();
+            assert_eq!(contents(&valid.bytes), [(0, 5), (1, 9)]);
+            assert_eq!(StoredBatch::new(&valid.bytes).unwrap().header.max_timestamp, 9);
+        }
+    }
+
+    #[test]
+    fn append_time_replaces_timestamps_and_their_bounds() {
+        let rules = BatchRules { append_time: Some(70), max_timestamp: 0, ..BatchRules::default() };
+        let valid = validate(&batch(&[(0, 5), (1, 900)], Codec::Lz4, |_| ()), &rules).unwrap();
+        assert_eq!(contents(&valid.bytes), [(0, 70), (1, 70)]);
+    }
+
+    #[test]
+    fn rejection_lists_invalid_records_and_prefers_timestamp_error() {
+        let rules = BatchRules {
+            needs_keys: true,
+            min_timestamp: 10,
+            max_timestamp: 20,
+            ..BatchRules::default()
+        };
+        let sent =
+            batch(&[(0, 10), (1, 13), (2, -1), (3, 21), (4, 9), (5, 20)], Codec::Zstd, |_| ());
+        let rejection = validate(&sent, &rules).unwrap_err();
+        let positions: Vec<_> = rejection.records.iter().map(|(position, _)| *position).collect();
+        assert_eq!((rejection.error.code, positions), (ErrorCode::InvalidTimestamp, vec![1, 3, 4]));
+    }
+
+    #[test]
+    fn header_that_contradicts_records_or_claims_broker_flags_is_rejected() {
+        let code = |change: fn(&mut BatchHeader)| {
+            let sent = batch(&[(0, 5), (1, 5)], Codec::Snappy, change);
+            validate(&sent, &BatchRules::default()).unwrap_err().error.code
+        };
+        let too_few = code(|header| *header = header.clone().records_count(1).last_offset_delta(0));
+        let too_many =
+            code(|header| *header = header.clone().records_count(3).last_offset_delta(2));
+        assert_eq!([too_few, too_many], [ErrorCode::InvalidRecord; 2]);
+        assert_eq!(code(|header| header.attributes = CONTROL_BIT), ErrorCode::InvalidRecord);
+        assert_eq!(code(|header| header.attributes = TRANSACTIONAL_BIT), ErrorCode::InvalidRecord);
+        assert_eq!(
+            code(|header| header.attributes = LOG_APPEND_TIME_BIT),
+            ErrorCode::InvalidTimestamp
+        );
+    }
+
+    #[test]
+    fn size_limit_applies_to_sent_and_to_stored_batch() {
+        let sent = batch(&[(0, 5), (1, 5)], Codec::Zstd, |_| ());
+        let exact = BatchRules { max_bytes: sent.len(), ..BatchRules::default() };
+        assert!(validate(&sent, &exact).is_ok());
+        let smaller = BatchRules { max_bytes: sent.len() - 1, ..exact };
+        let uncompressed = BatchRules { compression: Some(Codec::Uncompressed.into()), ..exact };
+        for rules in [smaller, uncompressed] {
+            assert_eq!(validate(&sent, &rules).unwrap_err().error.code, ErrorCode::MessageTooLarge);
+        }
+    }
+
+    #[test]
+    fn retained_records_keep_their_offsets_and_codec() {
+        let sent = batch(&[(0, 9), (1, 5), (2, 7)], Codec::Zstd, |_| ());
+        let expanded = StoredBatch::new(&sent).unwrap().expand(MAX_EXPANDED_BYTES).unwrap();
+        let rest = expanded.retain(|record| record.offset_delta == 1).unwrap();
+        assert_eq!(contents(&rest), [(1, 5)]);
+        let rest = StoredBatch::new(&rest).unwrap();
+        assert_eq!(rest.codec().unwrap(), Codec::Zstd);
+        assert_eq!((rest.header.last_offset_delta, rest.header.max_timestamp), (2, 5));
+    }
+
+    proptest! {
+        /// The checksum is corrected, so that the damage reaches the codecs and the records.
+        #[test]
+        fn damaged_batch_is_rejected_or_readable(
+            codec in 0..CODECS.len(),
+            changes in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
+        ) {
+            let mut bytes = batch(&[(0, 5), (1, 6)], CODECS[codec], |_| ()).to_vec();
+            let checked = &mut bytes[ATTRIBUTES_AT..];
+            for (position, byte) in changes {
+                *position.get_mut(checked) = byte;
+            }
+            set_checksum(&mut bytes);
+            if let Ok(valid) = validate(&bytes.into(), &BatchRules::default()) {
+                let deltas: Vec<_> = contents(&valid.bytes).iter().map(|(delta, _)| *delta).collect();
+                prop_assert_eq!(deltas, (0..valid.count).collect::<Vec<_>>());
+            }
+        }
+    }
+}

@@ -1,6 +1,7 @@
 """librdkafka and kafka-python."""
 
 import base64
+import os
 import socket
 import struct
 import time
@@ -22,7 +23,7 @@ RECORDS = [
         "headers": [("a", b"1"), ("a", b"\xff"), ("b", None)],
         "timestamp": 7,
     },
-    {"key": b"", "value": b"", "headers": [], "timestamp": 2**50},
+    {"key": b"", "value": b"", "headers": [], "timestamp": int(time.time() * 1000) + 600_000},
     {"key": None, "value": None, "headers": [("traceparent", TRACEPARENT.encode())], "timestamp": 1},
 ]
 
@@ -126,9 +127,11 @@ class Records(ClusterTest):
         self.create("table", 1, {"cleanup.policy": "compact"})
         for record, error in [
             ({"value": "v"}, "INVALID_RECORD"),
-            ({"key": "k", "value": "v" * 2**21}, "MSG_SIZE_TOO_LARGE"),
+            ({"key": "k", "value": os.urandom(2**21)}, "MSG_SIZE_TOO_LARGE"),
+            ({"key": "k", "value": "v" * 2**24}, "MSG_SIZE_TOO_LARGE"),
+            ({"key": "k", "value": "v", "timestamp": 2**50}, "INVALID_TIMESTAMP"),
         ]:
-            (report,) = self.produce("table", [record], compression_type="zstd", message_max_bytes=2**22)
+            (report,) = self.produce("table", [record], compression_type="zstd", message_max_bytes=2**25)
             self.assertEqual(report.error().name(), error)
         self.assertEqual(self.cluster.rest("GET", "topics/table")["messages"], 0)
         self.produce("table", [{"key": "a", "value": b""}, {"key": "b", "value": None}])

@@ -25,6 +25,7 @@ mod replay;
 mod request_ids;
 mod salvage;
 mod simulation;
+mod stored_batches;
 mod stream_model;
 mod subscription_drops;
 mod transaction_model;
