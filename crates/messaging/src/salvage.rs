@@ -20,7 +20,9 @@ use crate::catalog::{Catalog, Kind};
 use crate::export::Export;
 use crate::frame::{self, Decoded, RecordSize};
 use crate::ids::Millis;
-use crate::partition::{AppendBatch, CleanerCommand, Partition, PartitionCommand, Rewrite};
+use crate::partition::{
+    AppendBatch, BatchOrigin, CleanerCommand, Partition, PartitionCommand, Rewrite,
+};
 use crate::queue::{Queue, QueueCommand};
 use crate::ranges::Ranges;
 use crate::skip::SkipIds;
@@ -177,17 +179,19 @@ enum Step {
     AfterLoss,
 }
 
-/// A command with messages, whose record sizes add up to the length of its entry.
+/// A stored batch, or a command with messages whose record sizes add up to the length of its entry.
 struct SendCommand {
     records: Bytes,
-    /// True if a sequence number or an id decides whether its messages are duplicates.
-    is_numbered: bool,
+    /// False if its count is unconfirmed, or if a sequence number or an id decides whether its messages
+    /// are duplicates.
+    is_countable: bool,
 }
 
 impl SendCommand {
     fn new(records: Bytes, sizes: &[RecordSize], is_numbered: bool) -> Option<Self> {
         let len: u64 = sizes.iter().map(|size| size.total()).sum();
-        (len > 0 && len == records.len() as u64).then_some(Self { records, is_numbered })
+        (len > 0 && len == records.len() as u64)
+            .then_some(Self { records, is_countable: !is_numbered })
     }
 }
 
@@ -308,7 +312,7 @@ fn origin(payload: &[u8]) -> Option<Index> {
 /// Assigns ids to the messages of a corrupt entry. Returns false if their number is uncertain.
 fn count_messages<M: Machine>(machine: &mut M, log: &dyn DamagedLog, index: Index) -> bool {
     let payload = log.read(index);
-    let Some(SendCommand { records, is_numbered: false }) = M::send(&payload) else { return false };
+    let Some(SendCommand { records, is_countable: true }) = M::send(&payload) else { return false };
     // If the idempotency key is the corrupt part, a retry of the request would count as new.
     if stored(log).any(|other| other != index && log.read(other).ends_with(&records)) {
         return false;
@@ -339,15 +343,14 @@ impl Machine for Partition {
         if let Some(rewrite) = Rewrite::decode(payload) {
             return Some(SendCommand {
                 records: payload.slice(rewrite.records..),
-                is_numbered: true,
+                is_countable: false,
             });
         }
-        // No length confirms the count of a stored batch, so it is treated as uncertain.
-        if let Some(batch) = AppendBatch::decode(payload) {
-            return Some(SendCommand {
-                records: payload.slice(batch.records..),
-                is_numbered: true,
-            });
+        if let Some(Decoded { command, records, .. }) = AppendBatch::decode(payload) {
+            let records = payload.slice(records..);
+            let is_countable =
+                command.origin == BatchOrigin::Anonymous && command.info.is_confirmed_by(&records);
+            return Some(SendCommand { records, is_countable });
         }
         let Decoded { command, records, .. } = frame::decode::<PartitionCommand>(payload).ok()?;
         let (sizes, producer) = command.into_publish()?;

@@ -3,6 +3,7 @@
 #
 # Parts:
 #   python  librdkafka and kafka-python: records, groups, administration, TLS and tokens
+#   records librdkafka and kafka-python: compressed batches, timestamps, and the APIs that show single messages
 #   quotas  librdkafka with a default retention and at a storage limit
 #   scram   SCRAM with librdkafka and kafka-python, also while the tokens file changes
 #   visibility  REST, SSE, subscriptions and webhooks beside the transactions of librdkafka
@@ -19,7 +20,7 @@
 # The benchmark measures the brokers' Kafka listener and Kafka 4.4 with the same Java client; see scripts/bench-kafka.
 
 services=(broker)
-all_parts=(python quotas scram visibility faults java go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(python records quotas scram visibility faults java go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
 
 ci_steps() {
     concurrent_step default kafka-client "programs openssl clients:kafka:python" \

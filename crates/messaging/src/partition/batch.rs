@@ -17,6 +17,8 @@ use crate::ids::Millis;
 
 /// Replaces the variant index, so that no state machine's own command decodes from the entry.
 const TAG: u8 = 120;
+/// The position of the number of records in the header of a Kafka batch.
+const KAFKA_COUNT_AT: usize = 57;
 
 /// The encoding of a stored batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +59,12 @@ impl BatchInfo {
     #[must_use]
     pub const fn packed(codec: u8, count: u32, expanded_bytes: u32) -> Self {
         Self { format: BatchFormat::Packed { codec }, count, max_timestamp: -1, expanded_bytes }
+    }
+
+    /// Returns true if the header of `batch` states the same count, so that a salvage can trust it.
+    pub(crate) fn is_confirmed_by(&self, batch: &[u8]) -> bool {
+        let stated = batch.get(KAFKA_COUNT_AT..).and_then(<[u8]>::first_chunk);
+        self.format == BatchFormat::Kafka && stated == Some(&self.count.to_be_bytes())
     }
 }
 

@@ -52,12 +52,12 @@ pub(crate) fn in_partition(partition: &PartitionHandle, ids: &[AckId]) -> Option
             let chunk_offsets = chunk.to_vec();
             let locations =
                 group.local(move |machine| Locations::holding(machine, chunk_offsets)).await?;
-            let messages = log::read_published(&group, &locations, |offset| match offset {
+            let batch = log::read_batch(&group, &locations, |offset| match offset {
                 offset if chunk.contains(&offset) => Selection::Take,
                 offset if chunk.last().is_some_and(|last| offset < *last) => Selection::Skip,
                 _ => Selection::Stop,
             });
-            for message in messages.await? {
+            for message in batch.await?.messages {
                 bytes += message.record.body.len() as u64;
                 records.push(message.record);
             }

@@ -66,8 +66,8 @@ pub(super) async fn drain_subscription(
     };
     let batch = ctx.group.local(collect).await?.filter(|batch| !batch.pending.is_empty());
     let Some(batch) = batch else { return Ok(NextRun::Due(None)) };
-    batch.remove(&ctx, &job).await?;
-    Ok(after_batch(batch.pending.len()))
+    let removed = batch.remove(&ctx, &job).await?;
+    Ok(if removed < batch.pending.len() { NextRun::Now } else { after_batch(removed) })
 }
 
 const fn after_batch(len: usize) -> NextRun {
@@ -134,19 +134,30 @@ struct SubscriptionDeadLetters {
     target: Option<Name>,
 }
 
+/// The first of a subscription's pending dead letters, as many as fit into one read.
+struct ReadDeadLetters {
+    records: Vec<(PendingDeadLetter, Record)>,
+    redriven: RedrivenMessages,
+    /// The id from which on they were not read, if their size has ended the read.
+    end: Option<u64>,
+}
+
 impl SubscriptionDeadLetters {
+    /// Removes as many messages as fit into one read, and returns their number.
     async fn remove(
         &self,
         ctx: &OpContext<PartitionHandle>,
         job: &Job,
-    ) -> Result<(), MessageError> {
+    ) -> Result<usize, MessageError> {
         let OpContext { router, handle: partition, group, .. } = ctx;
         let Self { id, ref name, generation, ref target, .. } = *self;
         let mut partial_move = None;
+        let mut read_end = None;
         if let Some(target) = target {
             let topic = &partition.topic;
             let number = partition.number;
-            let (records, redriven) = self.records(group).await?;
+            let ReadDeadLetters { records, redriven, end } = self.records(group).await?;
+            read_end = end;
             let moves = records.into_iter().map(|(pending, record)| DeadLetterMove {
                 record,
                 from: Source::from_subscription(group.id().0, id, generation, pending.id),
@@ -162,7 +173,8 @@ impl SubscriptionDeadLetters {
             Some(_) => subscription::SettleReason::DeadLettered,
             None => subscription::SettleReason::Discarded,
         };
-        let pending: Vec<_> = self.pending.iter().collect();
+        let mut pending: Vec<_> = self.pending.iter().collect();
+        pending.retain(|pending| read_end.is_none_or(|end| pending.id < end));
         let pending = &pending[..stored_count(&pending, partial_move.as_ref())];
         if !pending.is_empty() {
             let items = pending.iter().map(|pending| (pending.id, pending.attempts)).collect();
@@ -179,14 +191,14 @@ impl SubscriptionDeadLetters {
         }
         match partial_move {
             Some(partial_move) => Err(partial_move.error),
-            None => Ok(()),
+            None => Ok(pending.len()),
         }
     }
 
     async fn records(
         &self,
         group: &Group<PartitionMachine>,
-    ) -> Result<(Vec<(PendingDeadLetter, Record)>, RedrivenMessages), MessageError> {
+    ) -> Result<ReadDeadLetters, MessageError> {
         let mut pending = self.pending.clone();
         pending.sort_unstable_by_key(|pending| pending.id);
         let offsets: Vec<_> = pending.iter().map(|pending| pending.id).collect();
@@ -196,18 +208,16 @@ impl SubscriptionDeadLetters {
             (RedrivenMessages::among(machine, id, &ids), Locations::holding(machine, ids))
         };
         let (redriven, locations) = group.local(locate).await?;
-        let messages = log::read_published(group, &locations, |offset| {
+        let batch = log::read_batch(group, &locations, |offset| {
             if offsets.binary_search(&offset).is_ok() { Selection::Take } else { Selection::Skip }
         });
-        let mut messages = messages.await?;
-        if let Some(locations) = redriven.locations() {
-            messages.extend(log::read_published(group, &locations, |_| Selection::Take).await?);
-        }
-        let messages = messages.into_iter().filter_map(|message| {
+        let batch = batch.await?.with_redriven(group, &redriven).await?;
+        let end = batch.truncated_at();
+        let messages = batch.messages.into_iter().filter_map(|message| {
             let index = offsets.binary_search(&message.offset).ok()?;
             Some((pending[index].clone(), message.record))
         });
-        Ok((messages.collect(), redriven))
+        Ok(ReadDeadLetters { records: messages.collect(), redriven, end })
     }
 }
 

@@ -119,6 +119,7 @@ impl From<MessageError> for Fault {
             | MessageError::IdempotencyMismatch
             | MessageError::Undeliverable { .. }
             | MessageError::ExceedsRetention { .. }
+            | MessageError::ExceedsBatchSize { .. }
             | MessageError::OffsetOutOfRange { .. } => {
                 Self::new(Code::InvalidParameterValue, error)
             }
