@@ -234,7 +234,7 @@ impl Model {
         let is_open = self.producer(producer_id).is_open;
         match self.rng.range(0..100) {
             0..55 if !is_open => self.begin(producer_id),
-            0..35 => self.produce(producer_id),
+            0..35 | 65..70 => self.produce(producer_id),
             35..45 => self.end(producer_id, Commit),
             45..50 => self.end(producer_id, Abort),
             50..53 => self.fence(producer_id),
@@ -243,7 +243,6 @@ impl Model {
                 let offsets = self.group.append(publish());
                 self.stored.push(Stored { offsets, producer_id: None, fate: Fate::Visible });
             }
-            65..70 => self.produce(producer_id),
             70..77 => self.send_late_entry(),
             77..90 => self.consume(),
             90..96 => self.group.restart(),

@@ -57,12 +57,16 @@ impl Client {
         self.may(Role::Admin, topic_name)?;
         let topic = self.topic(topic_name).await?;
         let partition = routing::partition(&topic, requested.partition_index)?;
+        let topics = &self.broker().topics;
         let first_kept = match requested.offset {
-            HIGH_WATERMARK => Start::Latest,
+            // `Start::Latest` would end at an open transaction.
+            HIGH_WATERMARK => {
+                let end = topics.find_offset(partition, FindOffset::End).await;
+                Start::Offset(end.map_err(errors::of_read)?.offset.cast_unsigned())
+            }
             offset @ 0.. => Start::Offset(offset.cast_unsigned()),
             _ => return Err(ErrorCode::OffsetOutOfRange.into()),
         };
-        let topics = &self.broker().topics;
         let positions = [(requested.partition_index.cast_unsigned(), first_kept)];
         let ends = topics.purge_ends(&topic, &positions).await.map_err(errors::of_admin)?;
         topics.purge(&topic, &ends, None).await.map_err(errors::of_admin)?;

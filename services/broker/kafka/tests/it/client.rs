@@ -81,6 +81,7 @@ calls! {
     AlterConfigs: alter_configs::{AlterConfigsRequest, AlterConfigsResponse},
     SaslAuthenticate: sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse},
     DescribeUserScramCredentials: describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse},
+    DescribeProducers: describe_producers::{DescribeProducersRequest, DescribeProducersResponse},
     CreatePartitions: create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse},
     DeleteGroups: delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse},
     IncrementalAlterConfigs: incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse},

@@ -17,5 +17,6 @@ mod listeners;
 mod records;
 mod requests;
 mod scram_login;
+mod stable_offset;
 mod transactions;
 mod topic_settings;

@@ -25,7 +25,7 @@ const CRC_AT: usize = 17;
 const ATTRIBUTES_AT: usize = 21;
 const PRODUCER_AT: usize = 43;
 const TRANSACTIONAL_BIT: u8 = 0x10;
-const READ_COMMITTED: i8 = 1;
+pub(crate) const READ_COMMITTED: i8 = 1;
 const OK: ResponseCode = ResponseCode::NONE;
 
 /// The errors after which a client sends the same request again.
@@ -55,7 +55,7 @@ async fn describe(client: &mut Client, id: &str) -> TransactionState {
     client.call(request).await.transaction_states.remove(0)
 }
 
-async fn wait_for_state(client: &mut Client, id: &str, state: &str) {
+pub(crate) async fn wait_for_state(client: &mut Client, id: &str, state: &str) {
     eventually("the transaction has the state", async || {
         let described = describe(client, id).await;
         if described.transaction_state == state { Ok(()) } else { Err(format!("{described:?}")) }
@@ -73,14 +73,14 @@ async fn stable_end_and_aborted(client: &mut Client, topic: &str) -> (i64, Vec<i
 }
 
 #[derive(Clone, Copy)]
-struct Producer {
+pub(crate) struct Producer {
     name: &'static str,
-    id: i64,
-    epoch: i16,
+    pub(crate) id: i64,
+    pub(crate) epoch: i16,
 }
 
 impl Producer {
-    async fn start(client: &mut Client, name: &'static str) -> Self {
+    pub(crate) async fn start(client: &mut Client, name: &'static str) -> Self {
         let response = init(client, init_request(name)).await;
         assert_eq!(response.error_code, OK);
         Self { name, id: response.producer_id, epoch: response.producer_epoch }
@@ -117,7 +117,7 @@ impl Producer {
             .group_id(group.into())
     }
 
-    fn end_request(self, committed: bool) -> EndTxnRequest {
+    pub(crate) fn end_request(self, committed: bool) -> EndTxnRequest {
         EndTxnRequest::default()
             .transactional_id(self.name.into())
             .producer_id(self.id)
@@ -140,7 +140,7 @@ impl Producer {
     }
 
     /// Adds the topics to the transaction, and writes one record to each.
-    async fn write(self, client: &mut Client, topics: &[&str], sequence: i32) {
+    pub(crate) async fn write(self, client: &mut Client, topics: &[&str], sequence: i32) {
         assert_eq!(self.add(client, topics, 3).await, vec![OK; topics.len()]);
         for topic in topics {
             assert_eq!(self.produce(client, topic, sequence).await, OK);
