@@ -14,12 +14,12 @@ class Scram(ScramTest):
     def first_error(self, **settings):
         """Returns the first error of a client that logs in with these settings."""
         errors = []
-        producer = Producer(self.config(log_level=0, **settings), error_cb=errors.append)
+        producer = Producer(self.config(**settings), error_cb=errors.append)
         wait_until("the client reports an error", lambda: producer.poll(0.1) >= 0 and bool(errors))
         return errors[0]
 
-    def brokers_have_logged(self, text):
-        return any(text in log.read_text() for log in self.cluster.directory.glob("log/*.log"))
+    def count_in_logs(self, text):
+        return sum(log.read_text().count(text) for log in self.cluster.directory.glob("log/*.log"))
 
     def test_librdkafka_produces_and_consumes_within_prefixes(self):
         for number, mechanism in enumerate(MECHANISMS):
@@ -59,18 +59,20 @@ class Scram(ScramTest):
 
         def fails_for_lack_of_keys():
             self.assertEqual(self.first_error(**old).code(), KafkaError._AUTHENTICATION)
-            return self.brokers_have_logged("add them with `quartet token add-scram`")
+            return self.count_in_logs("add them with `quartet token add-scram`") > 0
 
         wait_until("a broker logs the cause", fails_for_lack_of_keys)
         self.assertIsNone(self.produce("reloaded", [{"value": "v"}], sasl_mechanism="PLAIN", **old)[0].error())
 
         self.cluster.run("quartet", "token", "add-scram", "--file", "tokens", stdin=f"{token}\r\n")
-        errors, reports = [], []
-        producer = Producer(self.config(log_level=0, **old), error_cb=errors.append)
+        reports = []
+        producer = Producer(self.config(**old))
         producer.produce("reloaded", b"v", on_delivery=lambda error, _: reports.append(error))
         producer.flush(TIMEOUT_SECONDS)
         self.assertEqual(reports, [None])
 
+        unknown_user = "the user name is not the name of a token"
+        earlier_failures = self.count_in_logs(unknown_user)
         replacement = tokens.with_suffix(".new")
         replacement.write_text(without_token)
         replacement.replace(tokens)
@@ -78,8 +80,8 @@ class Scram(ScramTest):
         def is_rejected():
             producer.produce("reloaded", b"v")
             producer.poll(0.2)
-            return self.brokers_have_logged("the user name is not the name of a token")
+            return self.count_in_logs(unknown_user) > earlier_failures
 
         wait_until("the connection is closed, and the next login fails", is_rejected)
         producer.purge()
-        self.assertFalse(self.brokers_have_logged(token))
+        self.assertEqual(self.count_in_logs(token), 0)
