@@ -156,6 +156,15 @@ class Records(ClusterTest):
         (message,) = self.consume(self.consumer("transfers", "transfers"), 1)
         self.assertEqual((message.offset(), message.value()), (2, b"committed"))
 
+    def test_consumer_protocol_continues_from_offsets_of_classic_group(self):
+        self.create("switched", 1)
+        for protocol in ("classic", "consumer"):
+            self.produce("switched", [{"value": protocol}])
+            consumer = self.consumer("switching", "switched", group_protocol=protocol)
+            self.assertEqual(self.consume(consumer, 1)[0].value(), protocol.encode())
+            self.assertEqual(self.cluster.rest("GET", "consumer-groups/switching")["protocol"], protocol)
+            consumer.close()
+
     def test_topic_administration(self):
         admin, resource = self.admin(), ConfigResource("topic", "managed")
         result(admin.create_topics([NewTopic("managed", 1)], validate_only=True))

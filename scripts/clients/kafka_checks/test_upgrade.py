@@ -91,6 +91,56 @@ class Upgrade(fixture.ClusterTest):
         self.assertEqual([message.value() for message in consumed], [*self.sent, b"new"])
 
 
+@unittest.skipUnless(old_release_has_kafka(), "the old release has no consumer groups")
+class UpgradeWithGroups(fixture.ClusterTest):
+    """The groups are spread over the brokers, so both releases coordinate some, and read those of the other."""
+
+    GROUPS = tuple(f"group-{number}" for number in range(8))
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = Cluster()
+        cls.addClassCleanup(cls.cluster.close)
+        cls.count = 0
+
+    def roll(self, nodes, start):
+        for node in nodes:
+            self.cluster.kill(node)
+            start(node)
+
+    def assert_groups_continue(self, **settings):
+        value = str(self.count).encode()
+        self.produce("t", [{"value": value}], enable_idempotence=True)
+        self.count += 1
+        consumers = [self.consumer(group, "t", **settings) for group in self.GROUPS]
+        for consumer in consumers:
+            self.assertEqual(self.consume(consumer, 1)[0].value(), value)
+            consumer.commit(asynchronous=False)
+            consumer.close()
+        for node in self.cluster.nodes:
+            groups = request(node.port, "GET", "/v1/consumer-groups").json()["groups"]
+            self.assertEqual([group["offsets"][0]["committed"] for group in groups], [self.count] * len(self.GROUPS))
+        listed = self.admin().list_consumer_groups().result(60)
+        self.assertCountEqual([group.group_id for group in listed.valid], self.GROUPS)
+
+    def test_groups_survive_rollback_and_change_protocol_after_upgrade(self):
+        nodes = self.cluster.nodes
+        start_old(self.cluster, *nodes)
+        self.create("t", 1)
+        self.assert_groups_continue()
+
+        self.roll(nodes[:2], self.cluster.start)
+        self.assert_groups_continue()
+        rejected = self.consumer("early", "t", group_protocol="consumer")
+        self.assertIn("not supported", rejected.poll(60).error().str())
+        self.roll(nodes[:2], lambda node: start_old(self.cluster, node))
+        self.assert_groups_continue()
+
+        self.roll(nodes, self.cluster.start)
+        self.assert_groups_continue()
+        self.assert_groups_continue(group_protocol="consumer")
+
+
 class UpgradeWithIdempotencyKeys(unittest.TestCase):
     def setUp(self):
         self.cluster = Cluster(listeners=0)
