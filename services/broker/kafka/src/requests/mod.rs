@@ -96,6 +96,16 @@ impl Client {
                 self.add_offsets_to_txn(request, version).await.into()
             }
             Request::EndTxn(request) => self.end_txn(request, version).await.into(),
+            request => return Box::pin(self.respond_to_administrator(request, version)).await,
+        })
+    }
+
+    async fn respond_to_administrator(
+        &self,
+        request: Request,
+        version: i16,
+    ) -> Result<Response, CloseReason> {
+        Ok(match request {
             Request::WriteTxnMarkers(request) => self.write_txn_markers(request).await.into(),
             Request::DescribeTransactions(request) => {
                 self.describe_transactions(request).await.into()
