@@ -1,4 +1,4 @@
-"""Transactions of librdkafka, the Java client and franz-go, with tokens, under faults, in backups and on a full disk."""
+"""Transactions of librdkafka, the Java client and franz-go under faults, in backups and on a full disk."""
 
 import os
 import shutil

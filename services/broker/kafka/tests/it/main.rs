@@ -18,5 +18,5 @@ mod records;
 mod requests;
 mod scram_login;
 mod stable_offset;
-mod transactions;
 mod topic_settings;
+mod transactions;

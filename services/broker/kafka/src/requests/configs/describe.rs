@@ -202,6 +202,7 @@ impl Client {
             own("num.partitions", &settings.default_partitions, INT),
             own("offset.metadata.max.bytes", &MAX_OFFSET_METADATA_BYTES, INT),
             own("offsets.retention.minutes", &(settings.offsets_retention_seconds / 60), INT),
+            own("transaction.max.timeout.ms", &settings.max_transaction_timeout_ms, INT),
         ];
         if let Some(listener) = self.advertised_listener() {
             entries.push(own("advertised.listeners", &listener, LIST));
