@@ -132,6 +132,11 @@ fn cluster_items<'a>(response: &'a Response, visit: Visit<'a, '_>) {
         Response::DescribeAcls(response) => add(response.error_code, &response.error_message),
         Response::DescribeLogDirs(response) => add(response.error_code, &None),
         Response::ListConfigResources(response) => add(response.error_code, &None),
+        Response::AlterUserScramCredentials(response) => {
+            for item in &response.results {
+                add(item.error_code, &item.error_message);
+            }
+        }
         Response::CreateAcls(response) => {
             for item in &response.results {
                 add(item.error_code, &item.error_message);

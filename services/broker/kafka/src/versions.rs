@@ -16,6 +16,7 @@ pub(crate) const SERVED: ServedApis = ServedApis::new(&[
     (ApiKey::ListPartitionReassignments, 0..=0),
     (ApiKey::DescribeClientQuotas, 0..=1),
     (ApiKey::AlterClientQuotas, 0..=1),
+    (ApiKey::AlterUserScramCredentials, 0..=0),
     (ApiKey::DescribeQuorum, 0..=2),
     (ApiKey::DescribeCluster, 0..=2),
     (ApiKey::ListConfigResources, 0..=1),
@@ -69,11 +70,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codec_has_every_served_version() {
-        for served in SERVED.api_versions_response(0).api_keys {
-            let declared = ApiKey::from_number(served.api_key).unwrap().versions();
-            assert!(declared.contains(&served.min_version), "{served:?}");
-            assert!(declared.contains(&served.max_version), "{served:?}");
+    fn every_declared_version_is_served_except_for_later_transaction_protocol() {
+        for &api in ApiKey::ALL {
+            let expected = match api {
+                ApiKey::AddPartitionsToTxn => 0..=3,
+                ApiKey::EndTxn | ApiKey::TxnOffsetCommit => 0..=4,
+                _ => api.versions(),
+            };
+            assert_eq!(SERVED.versions(api), Some(expected), "{api:?}");
         }
     }
 }

@@ -148,6 +148,9 @@ impl Client {
                 self.alter_partition_reassignments(request).await.into()
             }
             Request::DescribeAcls(_) => cluster::describe_acls().into(),
+            Request::AlterUserScramCredentials(request) => {
+                cluster::alter_scram_credentials(request).into()
+            }
             Request::CreateAcls(request) => cluster::create_acls(&request).into(),
             Request::DeleteAcls(request) => cluster::delete_acls(&request).into(),
             Request::DescribeClientQuotas(_) => cluster::describe_client_quotas().into(),

@@ -1,8 +1,14 @@
-//! The APIs of ACLs and client quotas. The broker has neither, because tokens take their place.
+//! The APIs that manage ACLs, client quotas and passwords. The tokens file takes their place.
+
+use std::collections::BTreeSet;
 
 use kafka::ErrorCode;
 use kafka::protocol::apis::alter_client_quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, EntryResult,
+};
+use kafka::protocol::apis::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
+    AlterUserScramCredentialsResult,
 };
 use kafka::protocol::apis::create_acls::{
     AclCreationResult, CreateAclsRequest, CreateAclsResponse,
@@ -16,6 +22,8 @@ use kafka::protocol::apis::describe_client_quotas::DescribeClientQuotasResponse;
 /// Tools recognize `SECURITY_DISABLED`, with which Kafka responds if it has no authorizer.
 const NO_ACLS: &str = "the broker has no ACLs; set the roles and prefixes of the client's token";
 const NO_QUOTAS: &str = "the broker has no client quotas; set the rate limit of the client's token";
+const NO_PASSWORDS: &str =
+    "the broker reads credentials from its tokens file; run `quartet token new`";
 
 pub(crate) fn describe_acls() -> DescribeAclsResponse {
     DescribeAclsResponse::default()
@@ -50,4 +58,19 @@ pub(crate) fn alter_client_quotas(request: AlterClientQuotasRequest) -> AlterCli
             .entity(entry.entity)
     });
     AlterClientQuotasResponse::default().entries(rejected.collect())
+}
+
+pub(crate) fn alter_scram_credentials(
+    request: AlterUserScramCredentialsRequest,
+) -> AlterUserScramCredentialsResponse {
+    let deleted = request.deletions.into_iter().map(|deletion| deletion.name);
+    let changed = request.upsertions.into_iter().map(|upsertion| upsertion.name);
+    let users: BTreeSet<_> = deleted.chain(changed).collect();
+    let rejected = users.into_iter().map(|user| {
+        AlterUserScramCredentialsResult::default()
+            .user(user)
+            .error_code(ErrorCode::PolicyViolation.into())
+            .error_message(Some(NO_PASSWORDS.to_owned()))
+    });
+    AlterUserScramCredentialsResponse::default().results(rejected.collect())
 }

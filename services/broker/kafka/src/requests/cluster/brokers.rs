@@ -86,8 +86,9 @@ impl Client {
             response.topics.push(result.topic_name(topic.topic_name));
         }
         for broker in self.listed_brokers() {
+            // The Java client rejects the name of a listener unless it is in upper case.
             let listener = Listener::default()
-                .name(self.listener.as_deref().unwrap_or(DEFAULT_LISTENER).to_owned())
+                .name(self.listener.as_deref().unwrap_or(DEFAULT_LISTENER).to_uppercase())
                 .host(broker.endpoint.address.host)
                 .port(broker.endpoint.address.port);
             response

@@ -13,7 +13,8 @@ use broker_core::directory::{PartitionHandle, TopicHandle};
 
 use crate::client::Client;
 pub(super) use access::{
-    alter_client_quotas, create_acls, delete_acls, describe_acls, describe_client_quotas,
+    alter_client_quotas, alter_scram_credentials, create_acls, delete_acls, describe_acls,
+    describe_client_quotas,
 };
 
 /// The partitions that a request names, by topic and index. `None` selects all.
