@@ -36,8 +36,9 @@ parse_suite_arguments() {
     else
         parts=("${all_parts[@]}")
     fi
+    local known=("${all_parts[@]}" "${extra_parts[@]}")
     for part in "${parts[@]}"; do
-        [[ " ${all_parts[*]} " == *" $part "* ]] || die "unknown part '$part'; use any of: ${all_parts[*]}"
+        [[ " ${known[*]} " == *" $part "* ]] || die "unknown part '$part'; use any of: ${known[*]}"
     done
 }
 

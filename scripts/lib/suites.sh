@@ -22,7 +22,7 @@ load_suite() {
     suite="$root/scripts/clients/$1"
     [ -e "$suite/suite.sh" ] || suite+=_checks
     tools="$(realpath -m "$target")/tools/$1-clients"
-    services=() all_parts=() short_parts=() cluster="" original=""
+    services=() all_parts=() extra_parts=() short_parts=() cluster="" original=""
     install_tool() { :; }
     prepare_run() { :; }
     ci_steps() { :; }
