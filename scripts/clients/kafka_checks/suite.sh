@@ -7,6 +7,7 @@
 #   quotas  librdkafka with a default retention and at a storage limit
 #   scram   SCRAM with librdkafka and kafka-python, also while the tokens file changes
 #   visibility  REST, SSE, subscriptions and webhooks beside the transactions of librdkafka
+#   compaction  librdkafka and kafka-python with compacted topics, also while leaders are killed
 #   faults  an idempotent producer and a group while brokers are killed and paused, and after a restore
 #   java    the Java client, also at a stalled leader, its command-line tools and Kafka Streams; needs Java 17 and Maven
 #   tools   Kafka's tools for brokers, replicas and leaders; needs Java 17 and Maven
@@ -24,7 +25,7 @@
 # The benchmark measures the brokers' Kafka listener and Kafka 4.4 with the same Java client; see scripts/bench-kafka.
 
 services=(broker)
-all_parts=(python records quotas scram visibility faults java tools go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(python records quotas scram visibility compaction faults java tools go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
 extra_parts=(upstream)
 
 ci_steps() {
