@@ -5,6 +5,7 @@
 //! waits for the commits, while later requests are already being proposed.
 
 mod convert;
+mod in_sync;
 mod sequences;
 mod validate;
 
@@ -205,6 +206,7 @@ impl Producer {
             tracked = Some(self.oldest.track(partition.id(), sequence));
         }
         client.check_serves(partition).await?;
+        client.check_in_sync_replicas(topic, partition, context.acks)?;
 
         let mut summary = BatchSummary::default();
         let mut append_time = None;

@@ -15,8 +15,6 @@ use crate::client::Client;
 use crate::errors;
 use crate::trace::BatchSummary;
 
-/// The size of a batch's base offset and length, which Kafka's default limit adds to a mebibyte.
-const BATCH_PREFIX_BYTES: u64 = 12;
 /// The setting whose default applies only to the topics that follow Kafka's rules.
 const TIMESTAMP_AFTER_MAX: &str = "message.timestamp.after.max.ms";
 
@@ -99,7 +97,7 @@ impl Client {
         if follows_kafka_rules || settings.get(TIMESTAMP_AFTER_MAX).is_some() {
             rules.max_timestamp = now.saturating_add_unsigned(settings.timestamp_after_max_ms());
         }
-        let default_bytes = self.broker().limits.max_message_bytes + BATCH_PREFIX_BYTES;
+        let default_bytes = self.default_max_message_bytes();
         let max_bytes =
             settings.max_message_bytes().or(follows_kafka_rules.then_some(default_bytes));
         if let Some(max_bytes) = max_bytes {
