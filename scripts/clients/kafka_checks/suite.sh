@@ -4,6 +4,7 @@
 # Parts:
 #   python  librdkafka and kafka-python: records, groups, administration, TLS and tokens
 #   records librdkafka and kafka-python: compressed batches, timestamps, and the APIs that show single messages
+#   settings librdkafka, REST and the CLI: topic settings, and a topic with 1,024 partitions
 #   quotas  librdkafka with a default retention and at a storage limit
 #   scram   SCRAM with librdkafka and kafka-python, also while the tokens file changes
 #   visibility  REST, SSE, subscriptions and webhooks beside the transactions of librdkafka
@@ -25,7 +26,7 @@
 # The benchmark measures the brokers' Kafka listener and Kafka 4.4 with the same Java client; see scripts/bench-kafka.
 
 services=(broker)
-all_parts=(python records quotas scram visibility compaction faults java tools go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(python records settings quotas scram visibility compaction faults java tools go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
 extra_parts=(upstream)
 
 ci_steps() {

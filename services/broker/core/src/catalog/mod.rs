@@ -11,7 +11,7 @@ mod topics;
 pub(crate) mod upgrade;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::problem::Code;
 use consensus::GroupId;
@@ -24,9 +24,10 @@ use messaging::ids::Name;
 use tokio::sync::{RwLock, Semaphore};
 
 use crate::directory::is_coordinator_topic;
-use crate::error::{AdminError, MessageError, Rejection};
+use crate::error::{AdminError, LogError, MessageError, Rejection};
 use crate::node::{Node, require_version};
 use crate::route::Router;
+use crate::route::scatter::is_wide;
 use configure::{ConfigurePartition, ConfigureQueue};
 use sequencer::SettingsVersion;
 
@@ -44,6 +45,9 @@ const MAX_UPDATE_ATTEMPTS: u32 = 64;
 
 /// Maximum number of partitions of one topic that receive new settings concurrently.
 const CONFIGURE_CONCURRENCY: usize = 64;
+/// The time for which a change of a wide topic retries. Starting or removing its replicas can take a
+/// busy broker longer than the usual timeouts.
+const WIDE_TOPIC_TIMEOUT: Duration = Duration::from_secs(40);
 /// Maximum number of concurrent catalog changes through this broker.
 const MAX_PENDING_CHANGES: usize = 256;
 
@@ -154,14 +158,21 @@ impl CatalogAdmin {
             let Ok(_permit) = self.permits.try_acquire() else {
                 return Err(AdminError::Overloaded);
             };
-            check_name(&self.node.local_catalog().await?, &write.command)?;
+            let before = self.node.local_catalog().await?;
+            check_name(&before, &write.command)?;
             let applied = Box::pin(self.write_catalog(&write)).await;
             if let Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) = applied {
                 // The caller looks up the queue again, and must find the change that won.
                 self.node.current_directory().await?;
             }
             let applied = applied?;
-            self.node.wait_for_revision(applied.revision).await?;
+            let partitions = match &write.command {
+                CatalogCommand::DeleteTopic { name } => {
+                    before.topics().get(name).map_or(0, |topic| topic.partitions.len())
+                }
+                _ => 0,
+            };
+            self.wait_for_directory(applied.revision, partitions).await?;
             self.configure_groups(&write.command, applied.revision).await.map_err(incomplete)?;
             Ok(applied.changed)
         })
@@ -186,11 +197,37 @@ impl CatalogAdmin {
         })
     }
 
+    /// Returns the end of the retries of a change that affects this many partitions.
+    fn retry_deadline(&self, partitions: usize) -> Instant {
+        let timeout = if is_wide(partitions) { WIDE_TOPIC_TIMEOUT } else { Duration::ZERO };
+        self.node.clock.now() + timeout
+    }
+
+    /// Waits until the directory has a committed change that affects this many partitions.
+    async fn wait_for_directory(&self, revision: u64, partitions: usize) -> Result<(), AdminError> {
+        let deadline = self.retry_deadline(partitions);
+        loop {
+            match self.node.wait_for_revision(revision).await {
+                Ok(()) => return Ok(()),
+                Err(LogError::NotReady { .. }) if self.node.clock.now() < deadline => {}
+                // The change is committed, so the error must not report that nothing was done.
+                Err(error) => return Err(AdminError::Incomplete(error.into())),
+            }
+        }
+    }
+
     async fn configure_topic(&self, name: &Name, revision: u64) -> Result<(), MessageError> {
         let Some(topic) = self.node.directory().topics.get(name).cloned() else { return Ok(()) };
         let configure = |partition| self.router.run(partition, ConfigurePartition { revision });
+        let deadline = self.retry_deadline(topic.partitions.len());
         for partitions in topic.partitions.chunks(CONFIGURE_CONCURRENCY) {
-            try_join_all(partitions.iter().map(configure)).await?;
+            while let Err(error) = try_join_all(partitions.iter().map(configure)).await {
+                let is_over = self.node.clock.now() >= deadline || self.node.stop.is_cancelled();
+                if is_over || !error.is_outage() {
+                    return Err(error);
+                }
+                tokio::time::sleep(PUT_RETRY_DELAY).await;
+            }
         }
         Ok(())
     }

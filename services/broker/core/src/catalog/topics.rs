@@ -100,7 +100,7 @@ impl CatalogAdmin {
             // An unchanged topic is configured too, because the request may be the retry of an
             // incomplete one.
             let revision = self.node.local_catalog().await?.revision();
-            self.node.wait_for_revision(revision).await?;
+            self.wait_for_directory(revision, definition.partitions as usize).await?;
             self.configure_topic(&definition.name, revision).await.map_err(incomplete)?;
             Ok(changed)
         })
