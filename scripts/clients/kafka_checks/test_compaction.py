@@ -76,13 +76,6 @@ class Cleaner(CompactionTest):
         self.wait_for("codecs", expected)
 
         offsets = [offset for offset, _, _ in expected]
-        consumer = kafka.KafkaConsumer(bootstrap_servers=self.cluster.bootstrap, consumer_timeout_ms=60_000)
-        self.addCleanup(consumer.close)
-        partition = kafka.TopicPartition("codecs", 0)
-        consumer.assign([partition])
-        consumer.seek(partition, 0)
-        self.assertEqual([next(consumer).offset for _ in offsets], offsets)
-        self.assertEqual(consumer.beginning_offsets([partition]), {partition: 0})
         self.assertEqual(self.rest_offsets("codecs"), offsets)
         stats = self.cluster.rest("GET", "topics/codecs/subscriptions/audit")["stats"]
         self.assertEqual((stats["lag"], stats["compacted"]), (11, 10))
@@ -91,10 +84,25 @@ class Cleaner(CompactionTest):
 
     def test_old_tombstone_stays_for_its_retention_and_consumer_then_passes_gap(self):
         self.create("deletes", 1, PROMPT)
-        self.produce("deletes", records((b"kept", b""), (b"gone", b"1"), (b"gone", None), timestamp=1))
-        self.wait_for("deletes", [(0, b"kept", b""), (2, b"gone", None)])
+        for record in records((b"gone", b"1"), (b"kept", b""), (b"gone", None), timestamp=1):
+            self.produce("deletes", [record])
+        self.wait_for("deletes", [(1, b"kept", b""), (2, b"gone", None)])
         self.alter("deletes", {"delete.retention.ms": "0"})
-        self.wait_for("deletes", [(0, b"kept", b"")])
+        self.wait_for("deletes", [(1, b"kept", b"")])
+
+        consumer = kafka.KafkaConsumer(bootstrap_servers=self.cluster.bootstrap)
+        self.addCleanup(consumer.close)
+        partition = kafka.TopicPartition("deletes", 0)
+        consumer.assign([partition])
+        consumer.seek(partition, 0)
+        offsets = []
+
+        def is_at_end():
+            offsets.extend(record.offset for record in consumer.poll(100).get(partition, []))
+            return consumer.position(partition) == 3
+
+        wait_until("kafka-python is at the end offset", is_at_end)
+        self.assertEqual((offsets, consumer.beginning_offsets([partition])), ([1], {partition: 0}))
 
     def test_minimum_lag_protects_records_with_recent_timestamps(self):
         self.create("versions", 1, PROMPT | {"min.compaction.lag.ms": str(HOUR_MS)})
