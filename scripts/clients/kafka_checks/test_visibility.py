@@ -2,7 +2,10 @@
 
 import http.client
 import json
+import random
+import signal
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from confluent_kafka import Producer, TopicPartition
@@ -61,9 +64,10 @@ class Visibility(ClusterTest):
         wait_until(f"{name} has no lag", is_drained)
         return values
 
-    def stream(self, path):
+    def stream(self, path, node=None):
         """Opens an SSE stream, and returns a function that reads the data of its next events."""
-        connection = http.client.HTTPConnection("127.0.0.1", self.cluster.nodes[0].port, timeout=TIMEOUT_SECONDS)
+        port = (node or self.cluster.nodes[0]).port
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_SECONDS)
         self.addCleanup(connection.close)
         connection.request("GET", f"/v1/{path}", headers={"accept": "text/event-stream"})
         response = connection.getresponse()
@@ -148,6 +152,49 @@ class Visibility(ClusterTest):
         self.assertEqual(live(2), ["before", "after"])
         self.assertEqual(self.read("large", "from=0:1&limit=1"), ["after"])
         self.assertEqual(self.drain("large", "filtered"), ["before", "after"])
+
+    def run_transactions(self, topic, name):
+        """Commits or aborts 30 transactions, and returns the committed values."""
+        producer, decisions, committed = self.transactional(name), random.Random(name), []
+        for number in range(30):
+            values = [f"{name} {number} {index}" for index in range(decisions.randint(1, 30))]
+            self.write(producer, topic, *values)
+            if decisions.random() < 0.3:
+                producer.abort_transaction(TIMEOUT_SECONDS)
+            else:
+                producer.commit_transaction(TIMEOUT_SECONDS)
+                committed.extend(values)
+        return committed
+
+    def test_readers_agree_on_interleaved_transactions_while_leader_stalls(self):
+        topic = "interleaved"
+        self.create(topic, 1)
+        self.subscribe(topic, "filtered", start="earliest", filter={"kind": {"prefix": "want"}})
+        (placement,) = self.cluster.rest("GET", f"topics/{topic}")["placement"]
+        leader = self.cluster.processes[placement["leader"]]
+        survivor = next(node for node in self.cluster.nodes if node.name != placement["leader"])
+        live = self.stream(f"topics/{topic}/messages?from=earliest", survivor)
+
+        def has_other_leader():
+            response = request(survivor.port, "GET", f"/v1/topics/{topic}")
+            leaders = [group["leader"] for group in response.json().get("placement", [])]
+            return leaders not in ([], [None], [placement["leader"]])
+
+        with ThreadPoolExecutor() as pool:
+            runs = [pool.submit(self.run_transactions, topic, f"interleaved-{number}") for number in range(4)]
+            streamed = live(50)
+            leader.send_signal(signal.SIGSTOP)
+            try:
+                wait_until("another broker leads", has_other_leader)
+            finally:
+                leader.send_signal(signal.SIGCONT)
+            committed = [value for run in runs for value in run.result()]
+        streamed += live(len(committed) - 50)
+        self.assertCountEqual(streamed, committed)
+        consumer = self.consumer("interleaved", topic, isolation_level="read_committed")
+        self.assertEqual([message.value().decode() for message in self.consume(consumer, len(committed))], streamed)
+        # A change of the leader can redeliver a message.
+        self.assertEqual(set(self.drain(topic, "filtered")), set(streamed))
 
     def test_open_transaction_stays_hidden_across_restart_of_all_brokers(self):
         self.create("restarted", 1)
