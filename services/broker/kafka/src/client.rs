@@ -6,10 +6,12 @@ use std::sync::Arc;
 use broker_core::Broker;
 use chassis::Caller;
 use kafka::Error;
+use kafka::protocol::RequestHeader;
 
 use crate::last_commit::LastCommit;
 use crate::read_ahead::ReadAhead;
 use crate::server::Server;
+use crate::unserved::{Reason, Sender};
 
 /// One connection's client. Each request in flight has a clone.
 #[derive(Clone)]
@@ -34,6 +36,22 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn broker(&self) -> &Broker {
         &self.server.broker
+    }
+
+    /// Counts and logs a request that the broker cannot serve.
+    pub(crate) fn report_unserved(
+        &self,
+        header: Option<&RequestHeader>,
+        reason: Reason,
+        cause: &str,
+    ) {
+        let sender = Sender {
+            id: self.id.as_deref(),
+            software: self.software.as_deref(),
+            address: self.address,
+            principal: self.caller.name(),
+        };
+        self.server.unserved.report(&sender, header, reason, cause);
     }
 
     /// Counts an error in the metrics, and logs it.

@@ -24,12 +24,13 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::last_commit::LastCommit;
+use crate::names::shortened;
 use crate::read_ahead::ReadAhead;
 use crate::requests::Producer;
 use crate::sasl::Sasl;
 use crate::server::Server;
 use crate::throttle::Throttle;
-use crate::trace::{self, Tracer, shortened};
+use crate::trace::{self, Tracer};
 use crate::unserved::{self, Reason};
 use crate::versions::SERVED;
 

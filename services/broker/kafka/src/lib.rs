@@ -22,6 +22,7 @@ mod config;
 mod connection;
 mod errors;
 mod last_commit;
+mod names;
 mod operations;
 mod producer_ids;
 mod read_ahead;

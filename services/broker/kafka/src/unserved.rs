@@ -4,6 +4,7 @@
 //! closed connection. The broker's log is then the only place that names the cause.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -18,8 +19,7 @@ use kafka::{DecodeError, ErrorCode};
 use telemetry::metrics::{Counter, Family, Registry};
 use tokio::time::Instant;
 
-use crate::client::Client;
-use crate::trace::shortened;
+use crate::names::shortened;
 use crate::versions::SERVED;
 
 /// A client retries many times a second, so each kind of request has one warning in this interval.
@@ -57,6 +57,16 @@ impl Reason {
             Self::Unauthenticated => "unauthenticated",
         }
     }
+}
+
+/// The client that has sent a request.
+pub(crate) struct Sender<'a> {
+    /// The `client.id` of an earlier request.
+    pub(crate) id: Option<&'a str>,
+    pub(crate) software: Option<&'a str>,
+    pub(crate) address: SocketAddr,
+    /// The name of its token.
+    pub(crate) principal: Option<&'a str>,
 }
 
 /// Requests of the same kind share one warning.
@@ -111,32 +121,30 @@ impl UnservedRequests {
         );
         Self { count, warnings: Mutex::new(Warnings::new(Instant::now())) }
     }
-}
 
-impl Client {
     /// `header` is `None` if the request has no valid one.
-    pub(crate) fn report_unserved(
+    pub(crate) fn report(
         &self,
+        sender: &Sender<'_>,
         header: Option<&RequestHeader>,
         reason: Reason,
         cause: &str,
     ) {
-        let unserved = &self.server.unserved;
         let key = header.map(|header| header.request_api_key);
         let version = header.map(|header| header.request_api_version);
         let api = key.and_then(api_name).unwrap_or(UNKNOWN_API);
-        unserved.count.with(&[api, reason.label()]).inc();
+        self.count.with(&[api, reason.label()]).inc();
 
         let client_id = header.and_then(|header| header.client_id.as_deref());
-        let client_id = shortened(client_id.or(self.id.as_deref()).unwrap_or_default());
+        let client_id = shortened(client_id.or(sender.id).unwrap_or_default());
         let kind = RequestKind { reason, key, version, client_id: client_id.to_owned() };
-        let mut warnings = unserved.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(suppressed) = warnings.claim(kind, Instant::now()) else { return };
         drop(warnings);
 
         let served = key.and_then(ApiKey::from_number).and_then(|api| SERVED.versions(api));
         let served_versions = served.map(|range| format!("{}-{}", range.start(), range.end()));
-        let software = self.software.as_deref().map(|text| text.escape_debug().to_string());
+        let software = sender.software.map(|text| text.escape_debug().to_string());
         tracing::warn!(
             api,
             api_key = key,
@@ -146,8 +154,8 @@ impl Client {
             cause,
             client_id = %client_id.escape_debug(),
             software,
-            peer = %self.address,
-            principal = self.caller.name(),
+            peer = %sender.address,
+            principal = sender.principal,
             suppressed,
             "cannot serve a Kafka request"
         );

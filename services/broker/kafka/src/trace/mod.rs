@@ -16,15 +16,13 @@ use telemetry::trace::{ActiveSpan, PROBLEM_CODE, Span, Value};
 use tokio::time::Instant;
 
 use crate::client::Client;
+use crate::names::shortened;
 pub(crate) use records::{BatchSummary, MAX_PARTITION_SPANS, Partition, PublishSpan};
 
 const OPERATION_TYPE: &str = "messaging.operation.type";
 const DESTINATION: &str = "messaging.destination.name";
 const PARTITION: &str = "messaging.destination.partition.id";
 const OFFSET: &str = "messaging.kafka.offset";
-
-/// Maximum length of a name in an attribute. The client chooses it, and it may be invalid.
-const MAX_NAME_BYTES: usize = 255;
 
 /// Creates the spans of one request.
 #[derive(Clone, Copy)]
@@ -90,8 +88,4 @@ fn fail(span: &mut ActiveSpan, error: &Error) {
         Some(message) => span.fail_with(name, format_args!("{name}: {message}")),
         None => span.fail(name),
     }
-}
-
-pub(crate) fn shortened(name: &str) -> &str {
-    &name[..name.floor_char_boundary(MAX_NAME_BYTES)]
 }
