@@ -1,5 +1,6 @@
 """Stored batches with real clients: their size, their timestamps, and the APIs that show single messages."""
 
+import http.client
 import json
 import time
 
@@ -55,10 +56,56 @@ class Records(ClusterTest):
             pulled += self.cluster.rest("POST", "topics/cut/subscriptions/all/pull", body)["messages"]
         self.assertEqual([message["key"] for message in pulled], expected)
         self.assertEqual([message["key"] for message in self.read_pages("cut", 60)], expected)
-        self.assertEqual([message.key().decode() for message in self.consume(self.consumer("cut", "cut"), 60)], expected)
+        self.assertEqual(
+            [message.key().decode() for message in self.consume(self.consumer("cut", "cut"), 60)], expected
+        )
+
+    def test_live_stream_delivers_each_record_of_batches(self):
+        self.create("live", 1)
+        connection = http.client.HTTPConnection("127.0.0.1", self.cluster.nodes[0].port, timeout=TIMEOUT_SECONDS)
+        self.addCleanup(connection.close)
+        connection.request("GET", "/v1/topics/live/messages?from=earliest", headers={"accept": "text/event-stream"})
+        events = connection.getresponse()
+        # The messages of one batch exceed the size of one read of the stream.
+        keys = [str(number) for number in range(12_000)]
+        self.produce("live", [{"key": key} for key in keys], compression_type="lz4", linger_ms=500)
+        received = []
+        while len(received) < len(keys):
+            line = events.readline()
+            self.assertTrue(line, "the stream has ended")
+            if line.startswith(b"data:"):
+                received.append(json.loads(line.removeprefix(b"data:"))["key"])
+        self.assertEqual(received, keys)
+
+    def test_large_compressed_records_become_dead_letters_and_return(self):
+        self.create("large", 1)
+        self.cluster.rest("PUT", "queues/failed", {})
+        subscription = "topics/large/subscriptions/strict"
+        self.cluster.rest("PUT", subscription, {"dead_letter": "queue/failed", "max_deliveries": 1})
+        values = [str(number) * 5_000_000 for number in range(4)]
+        records = [{"value": value, "headers": {"content-type": "text/plain"}} for value in values]
+        self.produce("large", records, compression_type="zstd", message_max_bytes=6_000_000)
+
+        def pull_all():
+            messages = []
+            while len(messages) < len(values):
+                pulled = self.cluster.rest("POST", f"{subscription}/pull", {"wait_seconds": 20})["messages"]
+                self.assertTrue(pulled)
+                messages += pulled
+            self.assertTrue(sorted(message["data"] for message in messages) == values)
+            return [message["ack_id"] for message in messages]
+
+        self.cluster.rest("POST", f"{subscription}/nack", {"ack_ids": pull_all()})
+        wait_until(
+            "all are dead letters", lambda: self.cluster.rest("GET", subscription)["stats"]["dead_lettered"] == 4
+        )
+        self.cluster.rest("POST", "queues/failed/redrive")
+        pull_all()
 
     def test_topic_codec_compresses_rest_publishes_without_loss(self):
-        lines = [{"key": f"k{number}", "data": event(number), "attributes": {"n": str(number)}} for number in range(500)]
+        lines = [
+            {"key": f"k{number}", "data": event(number), "attributes": {"n": str(number)}} for number in range(500)
+        ]
         body = "".join(json.dumps(line) + "\n" for line in lines).encode()
         for codec in CODECS:
             with self.subTest(codec):
@@ -73,7 +120,9 @@ class Records(ClusterTest):
                     found = (message["key"], message["data"], message["attributes"]["n"], message["content_type"])
                     self.assertEqual(found, (line["key"], line["data"], line["attributes"]["n"], "application/json"))
                 consumed = self.consume(self.consumer(topic, topic, check_crcs=True), 500)
-                self.assertEqual([json.loads(message.value()) for message in consumed], [line["data"] for line in lines])
+                self.assertEqual(
+                    [json.loads(message.value()) for message in consumed], [line["data"] for line in lines]
+                )
 
         self.create("rest-plain", 1, {"max.message.bytes": "50000"})
         port = self.cluster.nodes[-1].port
@@ -86,7 +135,10 @@ class Records(ClusterTest):
             values = [b"%d" % number * 1000 for number in range(100)]
             self.produce(topic, [{"value": value} for value in values], compression_type="zstd")
             consumer = kafka.KafkaConsumer(
-                topic, bootstrap_servers=self.cluster.addresses, auto_offset_reset="earliest", consumer_timeout_ms=60_000
+                topic,
+                bootstrap_servers=self.cluster.addresses,
+                auto_offset_reset="earliest",
+                consumer_timeout_ms=60_000,
             )
             self.addCleanup(consumer.close)
             self.assertEqual([next(consumer).value for _ in values], values)
