@@ -27,17 +27,15 @@ PROGRAMS = {
 PARTITIONS = 6
 # No session may expire because the machine is slow.
 SETTINGS = """auth.tokens_file = "tokens"
-kafka.consumer_heartbeat_interval_ms = {}
+kafka.consumer_heartbeat_interval_ms = 500
 kafka.consumer_session_timeout_ms = 300000
 """
 
 
 class GroupTest(ClusterTest):
-    heartbeat_interval_ms = 500
-
     @classmethod
     def new_cluster(cls):
-        cluster = Cluster(settings=SETTINGS.format(cls.heartbeat_interval_ms))
+        cluster = Cluster(settings=SETTINGS)
         command = "quartet token new {} --file tokens --role {}"
         roles = {"admin": "admin", "app": "consume --prefix app."}
         cls.tokens = {name: cluster.run(*command.format(name, role).split()).strip() for name, role in roles.items()}
@@ -239,47 +237,3 @@ class PendingOffsets(GroupTest):
             stable_offset(timeout=3)
         producer.commit_transaction(TIMEOUT_SECONDS)
         self.assertEqual(stable_offset(), 5)
-
-
-class LargeGroup(GroupTest):
-    heartbeat_interval_ms = 2000
-
-    def test_100_members_share_1024_partitions(self):
-        self.create("app.wide", 1024)
-        owners = {}
-        overlaps = []
-
-        def on_assign(consumer, partitions):
-            overlaps.extend(partition for partition in partitions if partition.partition in owners)
-            owners.update({partition.partition: consumer for partition in partitions})
-
-        def on_revoke(_, partitions):
-            for partition in partitions:
-                del owners[partition.partition]
-
-        def has_shares(consumers, expected):
-            for consumer in consumers:
-                message = consumer.poll(0)
-                if message is not None and not message.error():
-                    received.append(message.value())
-            return len(owners) == 1024 and set(collections.Counter(map(id, owners.values())).values()) == expected
-
-        received = []
-        settings = {"token": "app", "group_protocol": "consumer", "fetch_wait_max_ms": 5000}
-        consumers = [self.consumer("app.large", **settings) for _ in range(100)]
-        for consumer in consumers:
-            consumer.subscribe(["app.wide"], on_assign=on_assign, on_revoke=on_revoke)
-        wait_until("every member has its share", lambda: has_shares(consumers, {10, 11}))
-
-        before = dict(owners)
-        for consumer in consumers[90:]:
-            consumer.close()
-        staying = consumers[:90]
-        wait_until("the others have taken over", lambda: has_shares(staying, {11, 12}))
-        self.assertEqual([number for number, old in before.items() if old in staying and owners[number] != old], [])
-
-        values = [str(number).encode() for number in range(1024)]
-        self.produce("app.wide", [{"value": value, "partition": int(value)} for value in values])
-        wait_until("all records arrive", lambda: has_shares(staying, {11, 12}) and len(received) >= len(values))
-        self.assertCountEqual(received, values)
-        self.assertEqual(overlaps, [])

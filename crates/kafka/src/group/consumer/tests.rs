@@ -161,6 +161,36 @@ fn stable_group_continues_after_failover_without_write() {
 }
 
 #[test]
+fn large_group_shares_partitions_and_moves_only_those_of_leaving_members() {
+    let mut group = group_with_topic(1_024);
+    let mut consumers: Vec<_> =
+        (0..100).map(|number| group.join_as(&format!("m{number}"))).collect();
+    for staying in [100, 90] {
+        for leaving in consumers.split_off(staying) {
+            group.try_join(ConsumerHeartbeat { epoch: LEAVE_EPOCH, ..leaving.request() }).unwrap();
+        }
+        let before = consumers.clone();
+        // A partition is released in the first round, and has its new owner in the second.
+        for _ in 0..2 {
+            for consumer in &mut consumers {
+                group.settle(consumer);
+            }
+        }
+        assert_eq!(group.state(), State::Stable);
+
+        let mut numbers = Vec::new();
+        for (old, new) in before.iter().zip(&consumers) {
+            let share = 1_024 / staying;
+            assert!((share..=share + 1).contains(&new.assignment.len()), "{new:?}");
+            assert!(staying == 100 || old.assignment.is_subset(&new.assignment), "{new:?}");
+            numbers.extend(new.numbers());
+        }
+        numbers.sort_unstable();
+        assert!(numbers.into_iter().eq(0..1_024));
+    }
+}
+
+#[test]
 fn assignment_is_not_shown_before_it_is_durable() {
     let mut group = group_with_topic(1);
     group.start(GroupRequest::ConsumerHeartbeat(Box::new(join_request("a"))));

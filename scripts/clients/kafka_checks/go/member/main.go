@@ -63,7 +63,9 @@ func main() {
 	}()
 	for ctx.Err() == nil {
 		fetches := client.PollFetches(ctx)
-		fetches.EachError(func(_ string, _ int32, err error) { log.Print(err) })
+		if err := fetches.Err(); err != nil && ctx.Err() == nil {
+			log.Print(err)
+		}
 		fetches.EachRecord(func(record *kgo.Record) {
 			fmt.Printf("%s record %s\n", name, record.Value)
 			client.MarkCommitRecords(record)
