@@ -1,13 +1,15 @@
 """Compacted topics with librdkafka and kafka-python."""
 
 import random
+import shutil
 import time
 
 import kafka
 from confluent_kafka import KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
-from qa.servers import TIMEOUT_SECONDS, wait_until
+from qa.servers import TIMEOUT_SECONDS, succeed, wait_until
 
+from .cluster import Cluster
 from .fixture import ClusterTest, result
 
 PROMPT = {"cleanup.policy": "compact", "segment.ms": "100"}
@@ -156,6 +158,40 @@ class Cleaner(CompactionTest):
         producer.commit_transaction(TIMEOUT_SECONDS)
         for level in ["read_uncommitted", "read_committed"]:
             self.wait_for("ledger", [*committed, (5, b"b", b"later")], isolation_level=level)
+
+
+class OneBroker(CompactionTest):
+    @classmethod
+    def new_cluster(cls):
+        return Cluster(size=1)
+
+    def test_storage_limit_starts_pass_whatever_the_dirty_ratio(self):
+        self.create("limited.state", 1, PROMPT | {"min.cleanable.dirty.ratio": "1"})
+        large, small = self.produce("limited.state", records((b"k", b"x" * 200_000), (b"k", b"small")))
+        self.assertEqual(self.rest_offsets("limited.state"), [large.offset(), small.offset()])
+        self.cluster.quartet("storage-limit", "set", "limited.", "100kB")
+        wait_until("the large value is removed", lambda: self.rest_offsets("limited.state") == [small.offset()])
+        self.assertIsNone(self.produce("limited.state", records((b"other", b"accepted")))[0].error())
+
+    def test_restored_partition_is_cleaned_across_its_gap(self):
+        self.create("restored", 1, PROMPT)
+        self.produce("restored", records((b"a", b"1"), (b"b", b"1"), (b"a", b"2")), compression_type="gzip")
+        cleaned = [(1, b"b", b"1"), (2, b"a", b"2")]
+        self.wait_for("restored", cleaned)
+        (node,) = self.cluster.nodes
+        backup = self.cluster.directory / "backup"
+        backup.write_bytes(succeed(node.port, "GET", "/v1/snapshot").body)
+        self.cluster.kill()
+        shutil.rmtree(self.cluster.directory / node.name)
+        self.cluster.run("quartet-broker", "restore", "--from", backup, "--data-dir", node.name)
+        node.settings = node.settings.partition("\n")[2]
+        self.cluster.start()
+
+        self.wait_for("restored", cleaned)
+        (report,) = self.produce("restored", records((b"b", b"2")))
+        self.wait_for("restored", [(2, b"a", b"2"), (report.offset(), b"b", b"2")])
+        metrics = succeed(node.port, "GET", "/metrics").body.decode()
+        self.assertRegex(metrics, r"messaging_quartet_cleaner_removed_messages_total [1-9]")
 
 
 class Failover(CompactionTest):
