@@ -174,7 +174,7 @@ class SteadyProducer:
                 self.next_number += 1
 
         try:
-            site.produce(topic, records())
+            site.produce(topic, records(), "lz4")
         except Exception as error:
             self.error = error
 

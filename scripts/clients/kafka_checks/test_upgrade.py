@@ -5,14 +5,21 @@ import re
 import subprocess
 import unittest
 import uuid
+from contextlib import closing
 from dataclasses import replace
 from unittest import mock
 
+from confluent_kafka import KafkaException, Producer
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions
 from qa.servers import request, wait_until
 
 from . import fixture
 from .cluster import Cluster
 from .raw_producer import OUT_OF_ORDER, RawProducer
+from .sites import WAIT_SECONDS, QuartetSite, SteadyProducer, results
+
+PARTITIONS = 3
+KEYS = 20
 
 
 def old_release_has_kafka():
@@ -20,10 +27,14 @@ def old_release_has_kafka():
     return not subprocess.check_output([program, "--version"], text=True).split()[1].startswith("0.1.")
 
 
+def old_programs():
+    return mock.patch.dict(os.environ, PATH=os.environ["OTHER_VERSION_BIN"])
+
+
 def start_old(cluster, *nodes):
     if not old_release_has_kafka():
         nodes = [replace(node, settings=re.sub("kafka.*", "", node.settings)) for node in nodes]
-    with mock.patch.dict(os.environ, PATH=os.environ["OTHER_VERSION_BIN"]):
+    with old_programs():
         cluster.start(*nodes)
 
 
@@ -139,6 +150,123 @@ class UpgradeWithGroups(fixture.ClusterTest):
         self.roll(nodes, self.cluster.start)
         self.assert_groups_continue()
         self.assert_groups_continue(group_protocol="consumer")
+
+
+def numbered_record(number):
+    return {"key": str(number % KEYS), "value": str(number), "partition": number % KEYS % PARTITIONS}
+
+
+@unittest.skipUnless(old_release_has_kafka(), "the old release has no Kafka listener")
+class UpgradeUnderKafkaTraffic(unittest.TestCase):
+    """Producers write to a plain and a compacted topic, and a group reads the plain one, throughout the upgrade."""
+
+    def setUp(self):
+        with old_programs():
+            self.site = QuartetSite()
+        self.addCleanup(self.site.close)
+        self.cluster = self.site.cluster
+        self.site.create("plain", PARTITIONS, {"retention.ms": "86400000"})
+        self.site.create("compacted", PARTITIONS, {"cleanup.policy": "compact"})
+        self.producers = {topic: SteadyProducer(self.site, topic, numbered_record) for topic in ("plain", "compacted")}
+        for producer in self.producers.values():
+            self.addCleanup(producer.stop)
+        self.consumer = self.site.consumer({"group.id": "readers", "auto.offset.reset": "earliest"})
+        self.addCleanup(self.consumer.close)
+        self.consumer.subscribe(["plain"])
+        self.received = set()
+
+    def receive(self, count):
+        def has_received():
+            for message in self.consumer.consume(1000, 0.1):
+                self.assertIsNone(message.error())
+                self.received.add(int(message.value()))
+            return self.received >= set(range(count))
+
+        wait_until(f"the group has received {count} records", has_received, WAIT_SECONDS)
+
+    def await_progress(self):
+        self.receive(self.producers["plain"].next_number + 50)
+
+    def roll(self, nodes, start):
+        for node in nodes:
+            self.cluster.kill(node)
+            self.await_progress()
+            start(node)
+            self.await_progress()
+
+    def test_old_topics_and_groups_get_new_features_after_upgrade(self):
+        nodes = self.cluster.nodes
+        self.await_progress()
+        self.roll(nodes[:2], self.cluster.start)
+        self.assert_new_formats_are_rejected()
+        self.roll(nodes[:2], lambda node: start_old(self.cluster, node))
+        self.roll(nodes, self.cluster.start)
+
+        wait_until("the brokers accept new settings", self.change_settings)
+        results(self.site.admin.create_partitions([NewPartitions("compacted", PARTITIONS + 1)]))
+        self.await_progress()
+        sent = {topic: producer.stop() for topic, producer in self.producers.items()}
+        self.receive(sent["plain"])
+        self.consumer.commit(asynchronous=False)
+        self.consumer.close()
+        self.write_transactions(sent)
+        self.assert_group_continues_with_consumer_protocol(sent["plain"])
+
+        # Each replica must have applied the same entries, whichever version wrote them.
+        for node in nodes:
+            self.cluster.kill(node)
+            self.assert_stored(sent["plain"] + KEYS, sent["compacted"] + KEYS)
+            self.cluster.start(node)
+
+    def assert_new_formats_are_rejected(self):
+        with self.assertRaises(KafkaException):
+            self.site.create("wide", 70)
+        with self.assertRaises(KafkaException):
+            Producer(self.site.config() | {"transactional.id": "early"}).init_transactions(5)
+
+    def change_settings(self):
+        settings = {"compression.type": "zstd", "max.compaction.lag.ms": "1000"}
+        entries = [ConfigEntry(*pair, incremental_operation=AlterConfigOpType.SET) for pair in settings.items()]
+        resources = [ConfigResource("topic", topic, incremental_configs=entries) for topic in self.producers]
+        try:
+            results(self.site.admin.incremental_alter_configs(resources))
+        except KafkaException:
+            return False
+        return all(self.site.settings(topic).items() >= settings.items() for topic in self.producers)
+
+    def write_transactions(self, sent):
+        """Commits one more record for each key of both topics, and then aborts another one."""
+        producer = Producer(self.site.config() | {"transactional.id": "late"})
+        producer.init_transactions(WAIT_SECONDS)
+        for index, end in enumerate((producer.commit_transaction, producer.abort_transaction)):
+            producer.begin_transaction()
+            for topic, count in sent.items():
+                for number in range(KEYS):
+                    producer.produce(topic, **numbered_record(count + index * KEYS + number))
+            producer.flush(WAIT_SECONDS)
+            end(WAIT_SECONDS)
+
+    def assert_group_continues_with_consumer_protocol(self, first_number):
+        settings = {"group.id": "readers", "group.protocol": "consumer", "auto.offset.reset": "error"}
+        numbers = []
+        with closing(self.site.consumer(settings)) as consumer:
+            consumer.subscribe(["plain"])
+
+            def has_received():
+                numbers.extend(int(message.value()) for message in consumer.consume(1000, 0.1))
+                return len(numbers) >= KEYS
+
+            wait_until("the group has received the transaction", has_received, WAIT_SECONDS)
+        self.assertEqual(sorted(numbers), list(range(first_number, first_number + KEYS)))
+
+    def assert_stored(self, plain_count, compacted_count):
+        for partition, records in self.site.read("plain").items():
+            expected = [number for number in range(plain_count) if numbered_record(number)["partition"] == partition]
+            self.assertEqual([int(record.value) for record in records.values()], expected)
+        latest = {}
+        for records in self.site.read("compacted").values():
+            latest |= {record.key: int(record.value) for record in records.values()}
+        self.assertEqual(sorted(latest.values()), list(range(compacted_count - KEYS, compacted_count)))
 
 
 class UpgradeWithIdempotencyKeys(unittest.TestCase):
