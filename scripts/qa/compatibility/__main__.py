@@ -1,4 +1,4 @@
-"""Checks the programs on PATH against every release that is recorded in `released/`."""
+"""Checks the programs on PATH against every release that is recorded in `released/`, and against newer fixtures."""
 
 import argparse
 import sys
@@ -8,15 +8,22 @@ from qa import ROOT, namespaces
 from qa.compatibility import fixtures, record, surface
 
 RELEASED = Path(__file__).parent / "released"
+UNRELEASED = ROOT / "services/broker/tests/fixtures/unreleased"
 
 
 def check(release: Path) -> list[str]:
     names = set((release / "names.txt").read_text(encoding="utf-8").splitlines())
     failures = [f"released name is missing: {name}" for name in surface.missing(names, ROOT)]
-    manifests = sorted(release.glob("*.json"))
+    print(f"{release.name}: {len(names)} names, {len(failures)} failures")
+    return failures + check_fixtures(release)
+
+
+def check_fixtures(directory: Path) -> list[str]:
+    failures = []
+    manifests = sorted(directory.glob("*.json"))
     for manifest in manifests:
         failures += [f"{manifest.stem}: {failure}" for failure in fixtures.check(manifest)]
-    print(f"{release.name}: {len(names)} names, {len(manifests)} fixtures, {len(failures)} failures")
+    print(f"{directory.name}: {len(manifests)} fixtures, {len(failures)} failures")
     return failures
 
 
@@ -28,13 +35,20 @@ def main() -> int:
         metavar=("COMMIT", "CHECKOUT"),
         help="record the programs on PATH, built from CHECKOUT, as the release COMMIT",
     )
+    parser.add_argument(
+        "--record-unreleased", action="store_true", help="record the fixtures of the formats that no release has yet"
+    )
     arguments = parser.parse_args()
     namespaces.enter_if_available()
     if arguments.record:
         commit, checkout = arguments.record
         record.release(RELEASED / commit, Path(checkout))
         return 0
+    if arguments.record_unreleased:
+        record.unreleased(UNRELEASED)
+        return 0
     failures = [failure for release in sorted(RELEASED.iterdir()) for failure in check(release)]
+    failures += check_fixtures(UNRELEASED)
     for failure in failures:
         print(failure, file=sys.stderr)
     return 1 if failures else 0

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from qa.compatibility.protocols import kafka, redis
+from qa.compatibility.protocols import kafka, kafka_consumer_protocol, kafka_transactions, redis
 from qa.compatibility.protocols.kafka_encoding import Record
 from qa.servers import TIMEOUT_SECONDS, request, wait_until
 
@@ -65,6 +65,16 @@ def call_kafka(read: Read) -> Any:
     match read.path:
         case "fetch":
             return [asdict(record) for record in kafka.fetch_all(read.port, partition)]
+        case "fetch-committed":
+            return [asdict(record) for record in kafka.fetch_all(read.port, partition, kafka.Isolation.READ_COMMITTED)]
+        case "offset-at":
+            return kafka.offset_at(read.port, partition, read.body["timestamp"])
+        case "settings":
+            return kafka.topic_settings(read.port, partition.topic, read.body["keys"])
+        case "group-type":
+            return kafka_consumer_protocol.group_type(read.port, read.body["group"])
+        case "replace-producer":
+            return kafka_transactions.replace_producer(read.port, read.body["transactional_id"], partition)
         case "committed":
             return kafka.committed(read.port, read.body["group"], partition)
         case "produce":

@@ -5,6 +5,7 @@ import os
 import subprocess
 import tempfile
 import uuid
+from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,7 @@ from typing import Any
 from qa.compatibility import surface, workloads
 from qa.compatibility.fixtures import Fixture, opened
 from qa.compatibility.reads import REJECTIONS, observe
+from qa.compatibility.workloads.common import Recorded
 
 # Fields that describe the running process or the present time, not the stored data.
 VOLATILE = {"header", "oldest_age_seconds", "oldest_unacked_seconds", "placement", "position", "remaining_seconds"}
@@ -23,11 +25,22 @@ def release(destination: Path, checkout: Path) -> None:
     names = sorted(surface.current(checkout))
     (destination / "names.txt").write_text("\n".join(names) + "\n", encoding="utf-8")
     for workload in workloads.ALL:
-        with tempfile.TemporaryDirectory() as directory:
-            for name, (fixture, files) in workload(Path(directory)):
-                archive = destination / f"{name}.tar.gz"
-                pack(Path(directory), files, archive)
-                save(fixture, archive, destination / f"{name}.json")
+        run(workload, destination)
+
+
+def unreleased(destination: Path) -> None:
+    hide_boot_id()
+    destination.mkdir(exist_ok=True)
+    for workload in workloads.UNRELEASED:
+        run(workload, destination)
+
+
+def run(workload: Callable[[Path], Recorded], destination: Path) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        for name, (fixture, files) in workload(Path(directory)):
+            archive = destination / f"{name}.tar.gz"
+            pack(Path(directory), files, archive)
+            save(fixture, archive, destination / f"{name}.json")
 
 
 def hide_boot_id() -> None:

@@ -6,6 +6,7 @@ from enum import Enum
 from typing import Any
 
 from qa.compatibility.protocols.kafka_encoding import (
+    CONTROL,
     NONE,
     Reader,
     Record,
@@ -24,7 +25,8 @@ TIMEOUT_MS = TIMEOUT_SECONDS * 1000
 MAX_FETCH_BYTES = 1 << 20
 ALL_REPLICAS = -1
 EARLIEST = -2
-READ_UNCOMMITTED = b"\0"
+# The key of the control record that aborts a transaction.
+ABORT_MARKER = "\0\0\0\0"
 # The longest session that the broker permits.
 SESSION_TIMEOUT_MS = 1_800_000
 
@@ -37,13 +39,31 @@ class Api(Enum):
     LIST_OFFSETS = (2, 1)
     METADATA = (3, 0)
     OFFSET_COMMIT = (8, 2)
+    FLEXIBLE_OFFSET_COMMIT = (8, 9)
     OFFSET_FETCH = (9, 1)
-    FIND_COORDINATOR = (10, 0)
+    FIND_COORDINATOR = (10, 1)
     JOIN_GROUP = (11, 0)
     LEAVE_GROUP = (13, 0)
     SYNC_GROUP = (14, 0)
+    LIST_GROUPS = (16, 5)
     CREATE_TOPICS = (19, 2)
     INIT_PRODUCER_ID = (22, 0)
+    ADD_PARTITIONS_TO_TXN = (24, 0)
+    ADD_OFFSETS_TO_TXN = (25, 0)
+    END_TXN = (26, 0)
+    TXN_OFFSET_COMMIT = (28, 0)
+    DESCRIBE_CONFIGS = (32, 1)
+    CONSUMER_GROUP_HEARTBEAT = (68, 0)
+
+
+class Isolation(Enum):
+    READ_UNCOMMITTED = b"\0"
+    READ_COMMITTED = b"\1"
+
+
+class CoordinatorType(Enum):
+    GROUP = b"\0"
+    TRANSACTION = b"\1"
 
 
 class KafkaError(Exception):
@@ -110,6 +130,28 @@ def create_topic(port: int, name: str, partitions: int, settings: dict[str, str]
     check_error(response)
 
 
+def topic_settings(port: int, name: str, keys: list[str]) -> dict[str, str]:
+    topic_resource = b"\2"
+    include_synonyms = b"\0"
+    resource = topic_resource + string(name) + array([string(key) for key in keys])
+    response = call(port, Api.DESCRIBE_CONFIGS, array([resource]) + include_synonyms)
+    _throttle_ms = response.int32()
+    _resource_count = response.int32()
+    check_error(response)
+    _message = response.string()
+    _resource_type = response.int8()
+    _name = response.string()
+    settings = {}
+    for _ in range(response.int32()):
+        key = response.string()
+        settings[key] = response.string()
+        _is_read_only = response.int8()
+        _source = response.int8()
+        _is_sensitive = response.int8()
+        _synonym_count = response.int32()
+    return settings
+
+
 def leader_port(port: int, partition: Partition) -> int:
     response = call(port, Api.METADATA, array([string(partition.topic)]))
     ports = {}
@@ -139,46 +181,71 @@ def produce(port: int, partition: Partition, records: list[Record]) -> None:
     _throttle_ms = response.int32()
     check_error(response)
     batch = encode_batch(records, producer_id=response.int64(), base_sequence=0)
-    request = transactional_id + int16(ALL_REPLICAS) + int32(TIMEOUT_MS) + partition.with_fields(blob(batch))
+    send_batch(port, partition, batch, transactional_id=None)
+
+
+def send_batch(port: int, partition: Partition, batch: bytes, transactional_id: str | None) -> None:
+    request = string(transactional_id) + int16(ALL_REPLICAS) + int32(TIMEOUT_MS) + partition.with_fields(blob(batch))
     response = call(port, Api.PRODUCE, request)
     enter_partition(response)
     check_error(response)
 
 
-def fetch_all(port: int, partition: Partition) -> list[Record]:
-    port = leader_port(port, partition)
+def offset_at(port: int, partition: Partition, timestamp: int) -> int:
     replica_id = int32(NONE)
-    response = call(port, Api.LIST_OFFSETS, replica_id + partition.with_fields(int64(EARLIEST)))
+    request = replica_id + partition.with_fields(int64(timestamp))
+    response = call(leader_port(port, partition), Api.LIST_OFFSETS, request)
     enter_partition(response)
     check_error(response)
     _timestamp = response.int64()
-    offset = response.int64()
+    return response.int64()
+
+
+def fetch_all(port: int, partition: Partition, isolation: Isolation = Isolation.READ_UNCOMMITTED) -> list[Record]:
+    """Returns the records, so that the result does not depend on how the broker batches or compresses them."""
+    offset = offset_at(port, partition, EARLIEST)
+    port = leader_port(port, partition)
     records: list[Record] = []
-    while fetched := fetch(port, partition, offset):
+    while True:
+        fetched, next_offset = fetch(port, partition, offset, isolation)
+        if next_offset == offset:
+            return records
         records += fetched
-        offset = fetched[-1].offset + 1
-    return records
+        offset = next_offset
 
 
-def fetch(port: int, partition: Partition, offset: int) -> list[Record]:
+def fetch(port: int, partition: Partition, offset: int, isolation: Isolation) -> tuple[list[Record], int]:
+    """Returns the records that a consumer would see, and the offset of the next fetch."""
     replica_id = int32(NONE)
     max_wait_ms = int32(0)
     min_bytes = int32(0)
-    request = replica_id + max_wait_ms + min_bytes + int32(MAX_FETCH_BYTES) + READ_UNCOMMITTED
+    request = replica_id + max_wait_ms + min_bytes + int32(MAX_FETCH_BYTES) + isolation.value
     response = call(port, Api.FETCH, request + partition.with_fields(int64(offset) + int32(MAX_FETCH_BYTES)))
     _throttle_ms = response.int32()
     enter_partition(response)
     check_error(response)
     _high_watermark = response.int64()
     _last_stable_offset = response.int64()
-    _aborted_transactions = response.array(lambda: (response.int64(), response.int64()))
-    # A batch may start before the requested offset.
-    return [record for record in decode_batches(response.blob()) if record.offset >= offset]
+    aborted = response.array(lambda: (response.int64(), response.int64()))
+    records = []
+    for batch in decode_batches(response.blob()):
+        started = [(producer, first) for producer, first in aborted if first <= batch.last_offset]
+        own_aborted = [(producer, first) for producer, first in started if producer == batch.producer_id]
+        if batch.attributes & CONTROL:
+            if any(record.key == ABORT_MARKER for record in batch.records):
+                aborted = [transaction for transaction in aborted if transaction not in own_aborted]
+        elif not own_aborted:
+            # A batch may start before the requested offset.
+            records += [record for record in batch.records if record.offset >= offset]
+        offset = max(offset, batch.last_offset + 1)
+    return records, offset
 
 
-def coordinator_port(port: int, group: str) -> int:
-    response = call(port, Api.FIND_COORDINATOR, string(group))
+def coordinator_port(port: int, key: str, key_type: CoordinatorType = CoordinatorType.GROUP) -> int:
+    response = call(port, Api.FIND_COORDINATOR, string(key) + key_type.value)
+    _throttle_ms = response.int32()
     check_error(response)
+    _message = response.string()
     _node_id = response.int32()
     _host = response.string()
     return response.int32()

@@ -15,6 +15,8 @@ CRC32C_POLYNOMIAL = 0x82F63B78
 FORMAT_VERSION = 2
 CODEC_MASK = 7
 GZIP = 1
+TRANSACTIONAL = 0x10
+CONTROL = 0x20
 NONE = -1
 
 
@@ -26,6 +28,14 @@ class Record:
     headers: list[list[str | None]] = field(default_factory=list)
     """Pairs of a name and a value."""
     offset: int = NONE
+
+
+@dataclass
+class Batch:
+    attributes: int
+    producer_id: int
+    last_offset: int
+    records: list[Record]
 
 
 def int16(number: int) -> bytes:
@@ -52,6 +62,16 @@ def array(items: Sequence[bytes]) -> bytes:
     return int32(len(items)) + b"".join(items)
 
 
+def compact_string(text: str | None) -> bytes:
+    """Encodes a string of a flexible version, of up to 126 bytes."""
+    return b"\0" if text is None else bytes([len(text.encode()) + 1]) + text.encode()
+
+
+def compact_array(items: Sequence[bytes]) -> bytes:
+    """Encodes an array of a flexible version, of up to 126 items."""
+    return bytes([len(items) + 1]) + b"".join(items)
+
+
 def varint(number: int) -> bytes:
     zigzag = (number << 1) ^ (number >> 63)
     encoded = bytearray()
@@ -74,8 +94,8 @@ def crc32c(data: bytes) -> int:
     return crc ^ 0xFFFFFFFF
 
 
-def encode_batch(records: list[Record], producer_id: int, base_sequence: int) -> bytes:
-    """Returns a gzip batch of an idempotent producer in its first epoch."""
+def encode_batch(records: list[Record], producer_id: int, base_sequence: int, epoch: int = 0, flags: int = 0) -> bytes:
+    """Returns a gzip batch of an idempotent producer. `flags` are further bits of the attributes."""
     base_timestamp = records[0].timestamp
     encoded = b""
     for offset_delta, record in enumerate(records):
@@ -86,9 +106,8 @@ def encode_batch(records: list[Record], producer_id: int, base_sequence: int) ->
         encoded += varint(len(body)) + body
     last_offset_delta = len(records) - 1
     max_timestamp = max(record.timestamp for record in records)
-    producer_epoch = 0
-    checked = int16(GZIP) + int32(last_offset_delta) + int64(base_timestamp) + int64(max_timestamp)
-    checked += int64(producer_id) + int16(producer_epoch) + int32(base_sequence)
+    checked = int16(GZIP | flags) + int32(last_offset_delta) + int64(base_timestamp) + int64(max_timestamp)
+    checked += int64(producer_id) + int16(epoch) + int32(base_sequence)
     checked += int32(len(records)) + gzip.compress(encoded)
     base_offset = 0
     leader_epoch = NONE
@@ -122,6 +141,13 @@ class Reader:
     def string(self) -> str:
         return self.stream.read(max(self.int16(), 0)).decode()
 
+    def compact_length(self) -> int:
+        """Reads the length of a string or array of a flexible version, which must be below 127."""
+        return max(self.int8() - 1, 0)
+
+    def compact_string(self) -> str:
+        return self.stream.read(self.compact_length()).decode()
+
     def blob(self) -> bytes:
         return self.stream.read(max(self.int32(), 0))
 
@@ -142,30 +168,29 @@ class Reader:
         return None if length == NONE else self.stream.read(length).decode(ENCODING)
 
 
-def decode_batches(data: bytes) -> list[Record]:
-    """Returns the records, so that the result does not depend on how the broker batches or compresses them."""
-    batches = Reader(data)
-    records = []
-    while not batches.is_done():
-        base_offset = batches.int64()
-        records += decode_batch(Reader(batches.blob()), base_offset)
-    return records
+def decode_batches(data: bytes) -> list[Batch]:
+    reader = Reader(data)
+    batches = []
+    while not reader.is_done():
+        base_offset = reader.int64()
+        batches.append(decode_batch(Reader(reader.blob()), base_offset))
+    return batches
 
 
-def decode_batch(batch: Reader, base_offset: int) -> list[Record]:
+def decode_batch(batch: Reader, base_offset: int) -> Batch:
     _leader_epoch = batch.int32()
     _format_version = batch.int8()
     _checksum = batch.int32()
-    codec = batch.int16() & CODEC_MASK
-    _last_offset_delta = batch.int32()
+    attributes = batch.int16()
+    last_offset_delta = batch.int32()
     base_timestamp = batch.int64()
     _max_timestamp = batch.int64()
-    _producer_id = batch.int64()
+    producer_id = batch.int64()
     _producer_epoch = batch.int16()
     _base_sequence = batch.int32()
     count = batch.int32()
     encoded = batch.stream.read()
-    reader = Reader(gzip.decompress(encoded) if codec == GZIP else encoded)
+    reader = Reader(gzip.decompress(encoded) if attributes & CODEC_MASK == GZIP else encoded)
     records = []
     for _ in range(count):
         _length = reader.varint()
@@ -176,4 +201,4 @@ def decode_batch(batch: Reader, base_offset: int) -> list[Record]:
         value = reader.record_field()
         headers = [[reader.record_field(), reader.record_field()] for _ in range(reader.varint())]
         records.append(Record(key, value, timestamp, headers, offset))
-    return records
+    return Batch(attributes, producer_id, base_offset + last_offset_delta, records)

@@ -1,6 +1,7 @@
 """Records and consumer groups that Kafka clients have stored in the broker."""
 
 from pathlib import Path
+from typing import Any
 
 from qa.compatibility.fixtures import Fixture
 from qa.compatibility.protocols import kafka
@@ -58,7 +59,7 @@ def produce(partition: kafka.Partition, records: list[Record]) -> None:
     until_served(lambda: kafka.produce(KAFKA, partition, records))
 
 
-def read(operation: str, partition: kafka.Partition, **arguments: str) -> Read:
+def read(operation: str, partition: kafka.Partition, **arguments: Any) -> Read:
     return Read(KAFKA, "KAFKA", operation, {"topic": partition.topic, "partition": partition.index, **arguments})
 
 
