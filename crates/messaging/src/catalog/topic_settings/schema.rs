@@ -94,9 +94,13 @@ pub const TOPIC_SETTINGS: &[SettingSchema] = &[
     setting(GZIP_LEVEL, SettingType::Int { min: -1, max: 9 }, "The level of gzip.")
         .or("-1")
         .inherits(GZIP_LEVEL),
-    setting("compression.lz4.level", SettingType::Int { min: 1, max: 17 }, "The level of lz4.")
-        .or("9")
-        .inherits("compression.lz4.level"),
+    setting(
+        "compression.lz4.level",
+        SettingType::Int { min: 1, max: 17 },
+        "No effect: the broker's LZ4 encoder has only one level.",
+    )
+    .or("9")
+    .inherits("compression.lz4.level"),
     setting(
         "compression.type",
         SettingType::Choice(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
