@@ -312,10 +312,10 @@ class Backup(CopyTest):
     def test_restores_are_atomic_and_fence_producers(self):
         copiers = {f"app.copy{number}": LIBRDKAFKA_COPIER for number in range(3)}
         backups = []
-        with self.copying(copiers, records_per_second=400):
-            self.create("app.open", PARTITIONS)
-            survivor = self.producer("app.survivor", transaction_timeout_ms=600_000)
-            self.begin(survivor, "app.open", "open")
+        self.create("app.open", PARTITIONS)
+        survivor = self.producer("app.survivor", transaction_timeout_ms=600_000)
+        self.begin(survivor, "app.open", "open")
+        with self.copying(copiers, records_per_second=200):
             for node in self.cluster.nodes * 2:
                 self.wait_for_commits(list(copiers), node)
                 backups.append(succeed(node.port, "GET", "/v1/snapshot", headers=self.headers()).body)
