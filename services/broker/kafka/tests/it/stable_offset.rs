@@ -18,11 +18,16 @@ use crate::requests::{batch, fetch_request, fetched_batches, values};
 use crate::transactions::{Producer, READ_COMMITTED, wait_for_state};
 
 const READ_UNCOMMITTED: i8 = 0;
+/// As in Kafka, `ListOffsets` applies the isolation level only with this `replica_id`.
+const CONSUMER: i32 = -1;
 
 async fn end_offset(client: &mut Client, isolation: i8) -> i64 {
     let partition = ListOffsetsPartition::default().timestamp(LATEST_TIMESTAMP);
     let topic = ListOffsetsTopic::default().name("orders".into()).partitions(vec![partition]);
-    let request = ListOffsetsRequest::default().isolation_level(isolation).topics(vec![topic]);
+    let request = ListOffsetsRequest::default()
+        .replica_id(CONSUMER)
+        .isolation_level(isolation)
+        .topics(vec![topic]);
     client.call(request).await.topics[0].partitions[0].offset
 }
 
