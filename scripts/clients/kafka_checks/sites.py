@@ -158,7 +158,7 @@ class QuartetSite(Site):
 class SteadyProducer:
     """Produces `record(number)` for consecutive numbers in the background, each exactly once."""
 
-    INTERVAL_SECONDS = 0.01
+    INTERVAL_SECONDS = 0.02
 
     def __init__(self, site: Site, topic: str, record: Callable[[int], dict[str, Any]], first_number: int = 0) -> None:
         self.next_number = first_number

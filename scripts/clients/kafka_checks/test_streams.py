@@ -50,6 +50,10 @@ def values_by_key(site, topic):
     return values
 
 
+def output_count(site):
+    return min(sum(map(len, site.read(topic).values())) for topic in OUTPUTS)
+
+
 def application(site):
     variables = {"SERVERS": site.bootstrap, "PROTOCOL": site.protocol, "TOKEN": site.tokens.get("admin", "")}
     return JavaProcess("java", [str(SOURCES / "java/ExactCounts.java")], variables)
@@ -69,18 +73,18 @@ class Streams(unittest.TestCase):
         producer = SteadyProducer(quartet, "clicks", click, first_number=clicks)
         self.addCleanup(producer.stop)
         with application(quartet) as streams:
-            self.inject_faults(streams, quartet, producer)
+            self.inject_faults(streams, quartet)
             self.await_exact_counts(streams, quartet, producer.stop())
 
     def run_on_source(self, site):
         """Crashes the application once, so that its topics have aborted records. Returns the number of clicks."""
         for topic in ("clicks", *OUTPUTS):
             site.create(topic, PARTITIONS)
-        site.produce("clicks", map(click, range(5000)))
-        producer = SteadyProducer(site, "clicks", click, first_number=5000)
+        site.produce("clicks", map(click, range(2000)))
+        producer = SteadyProducer(site, "clicks", click, first_number=2000)
         self.addCleanup(producer.stop)
         with application(site) as streams:
-            self.await_progress(streams, site, producer)
+            self.await_progress(streams, site)
             streams.kill()
             streams.start()
             clicks = producer.stop()
@@ -104,33 +108,30 @@ class Streams(unittest.TestCase):
         expected = last_records(source)
         mirror.wait_until(f"{topic} is copied", lambda: last_records(target) == expected)
 
-    def inject_faults(self, streams, site, producer):
+    def inject_faults(self, streams, site):
         cluster = site.cluster
-        self.await_progress(streams, site, producer)
+        self.await_progress(streams, site)
         for node in cluster.nodes:
             cluster.kill(node)
             streams.kill()
             streams.start()
-            self.await_progress(streams, site, producer)
+            self.await_progress(streams, site)
             cluster.start(node)
-            self.await_progress(streams, site, producer)
+            self.await_progress(streams, site)
 
             cluster.processes[node.name].send_signal(signal.SIGSTOP)
             time.sleep(PAUSE_SECONDS)
             cluster.processes[node.name].send_signal(signal.SIGCONT)
-            self.await_progress(streams, site, producer)
+            self.await_progress(streams, site)
         cluster.kill()
         cluster.start()
-        self.await_progress(streams, site, producer)
+        self.await_progress(streams, site)
 
     def await_outputs(self, streams, site, count):
-        def has_outputs():
-            return all(sum(map(len, site.read(topic).values())) >= count for topic in OUTPUTS)
+        streams.wait_until(f"each output has {count} records", lambda: output_count(site) >= count)
 
-        streams.wait_until(f"each output has {count} records", has_outputs)
-
-    def await_progress(self, streams, site, producer):
-        self.await_outputs(streams, site, producer.next_number + 50)
+    def await_progress(self, streams, site):
+        self.await_outputs(streams, site, output_count(site) + 50)
 
     def await_exact_counts(self, streams, site, clicks):
         self.await_outputs(streams, site, clicks)

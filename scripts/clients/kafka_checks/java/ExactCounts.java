@@ -60,6 +60,8 @@ public class ExactCounts {
         settings.put("default.value.serde", Serdes.StringSerde.class);
         // Without a cache, every update of a count is in the output.
         settings.put("statestore.cache.max.bytes", 0);
+        // With the default of 100 ms, the application does little but commit on a busy machine.
+        settings.put("commit.interval.ms", 1000);
         // A restarted application waits until the session of the killed one has ended.
         settings.put("session.timeout.ms", 6000);
         return settings;
