@@ -69,6 +69,7 @@ class Streams(unittest.TestCase):
         clicks = self.run_on_source(kafka)
         self.move(kafka, quartet)
         kafka.close()
+        self.assert_exact_so_far(quartet)
 
         producer = SteadyProducer(quartet, "clicks", click, first_number=clicks)
         self.addCleanup(producer.stop)
@@ -132,11 +133,20 @@ class Streams(unittest.TestCase):
 
     def await_progress(self, streams, site):
         self.await_outputs(streams, site, output_count(site) + 50)
+        self.assert_exact_so_far(site)
+
+    def assert_exact_so_far(self, site):
+        """The values of each key must be the first ones that all clicks will cause."""
+        actual = {topic: values_by_key(site, topic) for topic in OUTPUTS}
+        last_timestamp = max(record.timestamp for clicks in site.read("clicks").values() for record in clicks.values())
+        expected = expected_outputs((last_timestamp - FIRST_TIMESTAMP) // CLICK_INTERVAL_MS + 1)
+        for topic in OUTPUTS:
+            for key, values in actual[topic].items():
+                for index, value in enumerate(values):
+                    self.assertEqual([value], expected[topic][key][index : index + 1], f"{key} in {topic}")
 
     def await_exact_counts(self, streams, site, clicks):
         self.await_outputs(streams, site, clicks)
-        for topic, expected in expected_outputs(clicks).items():
-            actual = values_by_key(site, topic)
-            self.assertEqual(actual.keys(), expected.keys())
-            for key, values in expected.items():
-                self.assertEqual(actual[key], values, f"{key} in {topic}")
+        self.assert_exact_so_far(site)
+        for topic in OUTPUTS:
+            self.assertEqual(sum(map(len, site.read(topic).values())), clicks, topic)
