@@ -35,7 +35,7 @@ def send_kafka(port: int) -> None:
     member = kafka.join(port, NAME, partition)
     kafka.commit(member, partition, 0, "")
     kafka.leave(member)
-    if not is_rejected(lambda: kafka.fetch(port, partition, 1 << 40)):
+    if not is_rejected(lambda: kafka.fetch(port, partition, 1 << 40, kafka.Isolation.READ_UNCOMMITTED)):
         raise RuntimeError("a fetch beyond the end of the partition succeeded")
 
 
