@@ -171,7 +171,9 @@ impl ResponseWriter {
         self.append_shared(bytes.slice(PREFIX_BYTES..));
         self.records.has_zstd |= matches!(batch.codec(), Ok(Codec::Zstd));
         let record_count = if batch.is_control() { 0 } else { batch.record_count() };
-        self.advance(chunk.first.0..chunk.end(), record_count.into());
+        // The consumer skips the records of the first batch that precede its offset.
+        let requested_offsets = chunk.end().saturating_sub(self.offsets.start);
+        self.advance(chunk.first.0..chunk.end(), requested_offsets.min(record_count.into()));
         Ok(true)
     }
 
