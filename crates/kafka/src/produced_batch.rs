@@ -198,7 +198,8 @@ fn check_size(batch: &[u8], rules: &BatchRules) -> Result<(), Error> {
     if len <= max {
         return Ok(());
     }
-    let message = format_args!("the batch has {len} bytes, but max.message.bytes is {max}");
+    let limit = if max < MAX_EXPANDED_BYTES { "max.message.bytes" } else { "the broker's limit" };
+    let message = format_args!("the batch has {len} bytes, but {limit} is {max}");
     Err(ErrorCode::MessageTooLarge.with(message))
 }
 

@@ -98,6 +98,26 @@ class Settings(SettingsTest):
         appended = self.consume(self.consumer("limited", "limited"), 2)[1]
         self.assertGreater(appended.timestamp()[1], now - HOUR_MS)
 
+    def test_reported_default_limits_are_enforced_limits(self):
+        self.create("kafka-rules", 1)
+        self.cluster.rest("PUT", "topics/broker-rules", {})
+        # The producer sends these records in one batch of 1.8 MB.
+        records = [{"value": "x" * 600_000}] * 3
+        one_batch = {"batch_size": 2_000_000, "message_max_bytes": 2_000_000, "linger_ms": 10_000}
+        future = {"value": "x", "timestamp": int(time.time() * 1000) + 2 * HOUR_MS}
+        for topic, max_bytes, max_ahead_ms, timestamp_error in [
+            ("kafka-rules", 1_048_588, HOUR_MS, "INVALID_TIMESTAMP"),
+            ("broker-rules", 12 << 20, 2**63 - 1, None),
+        ]:
+            entries = result(self.admin().describe_configs([ConfigResource("topic", topic)]))
+            self.assertEqual(int(entries["max.message.bytes"].value), max_bytes)
+            self.assertEqual(int(entries["message.timestamp.after.max.ms"].value), max_ahead_ms)
+            self.assertEqual(self.own_settings(topic), {})
+            self.assertEqual(self.rejection(topic, future), timestamp_error)
+        self.assertEqual([report.error() for report in self.produce("broker-rules", records, **one_batch)], [None] * 3)
+        for topic in ["kafka-rules", "broker-rules"]:
+            self.assertEqual(self.rejection(topic, {"value": "x" * 1_100_000}, **one_batch), "MSG_SIZE_TOO_LARGE")
+
     def test_compression_applies_to_rest_publishes_and_kafka_batches(self):
         self.cluster.rest("PUT", "topics/packed", {"settings": {"compression.type": "zstd"}})
         line = json.dumps({"data": "x" * 1000}) + "\n"

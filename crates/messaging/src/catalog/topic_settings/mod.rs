@@ -79,6 +79,7 @@ impl TopicSettings {
     pub const CLEANUP_POLICY: &str = "cleanup.policy";
     pub const RETENTION_MS: &str = "retention.ms";
     pub const RETENTION_BYTES: &str = "retention.bytes";
+    pub const TIMESTAMP_AFTER_MAX_MS: &str = "message.timestamp.after.max.ms";
 
     /// Returns the settings of a topic that has only these two properties, as every topic of 0.2.0.
     #[must_use]
@@ -311,14 +312,14 @@ impl TopicSettings {
         }
     }
 
-    /// Returns the level of the topic's [codec](Self::compression), unless it has the default.
+    /// Returns the level of the topic's [codec](Self::compression), unless it has the default. The
+    /// encoders of Snappy and LZ4 have only one level.
     #[must_use]
     pub fn compression_level(&self) -> Option<i32> {
         match self.compression() {
             TopicCompression::Gzip => {
                 self.parsed("compression.gzip.level").filter(|level: &i32| *level > 0)
             }
-            TopicCompression::Lz4 => self.parsed("compression.lz4.level"),
             TopicCompression::Zstd => self.parsed("compression.zstd.level"),
             _ => None,
         }
@@ -349,9 +350,14 @@ impl TopicSettings {
         self.parsed_or_default("message.timestamp.before.max.ms")
     }
 
+    /// Kafka's default applies only under [Kafka's rules](Self::follows_kafka_rules). Other topics have
+    /// always accepted any timestamp, so it would stop their producers.
     #[must_use]
     pub fn timestamp_after_max_ms(&self) -> u64 {
-        self.parsed_or_default("message.timestamp.after.max.ms")
+        if self.follows_kafka_rules {
+            return self.parsed_or_default(Self::TIMESTAMP_AFTER_MAX_MS);
+        }
+        self.parsed(Self::TIMESTAMP_AFTER_MAX_MS).unwrap_or(i64::MAX.cast_unsigned())
     }
 
     #[must_use]
@@ -374,7 +380,7 @@ mod tests {
 
     #[test]
     fn getters_return_kafka_defaults() {
-        let settings = TopicSettings::default();
+        let settings = TopicSettings::with_kafka_rules(Retention::default());
         let never = i64::MAX.cast_unsigned();
         assert_eq!(settings.cleanup_policy(), CleanupPolicy { compact: false, delete: true });
         assert_eq!(settings.min_compaction_lag_ms(), 0);
@@ -385,6 +391,14 @@ mod tests {
         assert_eq!(settings.segment_bytes(), 1 << 30);
         assert_eq!(settings.timestamp_before_max_ms(), never);
         assert_eq!(settings.timestamp_after_max_ms(), 3_600_000);
+    }
+
+    #[test]
+    fn topic_without_kafka_rules_limits_timestamps_only_on_request() {
+        let settings = TopicSettings::default();
+        assert_eq!(settings.timestamp_after_max_ms(), i64::MAX.cast_unsigned());
+        let limited = settings.changed(&[(TopicSettings::TIMESTAMP_AFTER_MAX_MS, Set("5"))]);
+        assert_eq!(limited.unwrap().timestamp_after_max_ms(), 5);
     }
 
     #[test]

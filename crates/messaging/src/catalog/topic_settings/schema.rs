@@ -82,7 +82,8 @@ const fn setting(
     SettingSchema { name, value_type, default: None, broker_name: None, documentation }
 }
 
-/// All settings, ordered by name. The defaults are Kafka's, except that of `retention.ms`.
+/// All settings, ordered by name. The defaults are Kafka's, except that of `retention.ms`. Two limits
+/// have other defaults in a topic that does not follow Kafka's rules.
 pub const TOPIC_SETTINGS: &[SettingSchema] = &[
     setting(
         "cleanup.policy",
@@ -91,9 +92,13 @@ pub const TOPIC_SETTINGS: &[SettingSchema] = &[
     )
     .or("delete")
     .inherits("log.cleanup.policy"),
-    setting(GZIP_LEVEL, SettingType::Int { min: -1, max: 9 }, "The level of gzip.")
-        .or("-1")
-        .inherits(GZIP_LEVEL),
+    setting(
+        GZIP_LEVEL,
+        SettingType::Int { min: -1, max: 9 },
+        "The level if `compression.type` is gzip.",
+    )
+    .or("-1")
+    .inherits(GZIP_LEVEL),
     setting(
         "compression.lz4.level",
         SettingType::Int { min: 1, max: 17 },
@@ -111,7 +116,7 @@ pub const TOPIC_SETTINGS: &[SettingSchema] = &[
     setting(
         "compression.zstd.level",
         SettingType::Int { min: -131_072, max: 22 },
-        "The level of zstd.",
+        "The level if `compression.type` is zstd.",
     )
     .or("3")
     .inherits("compression.zstd.level"),
@@ -151,9 +156,13 @@ pub const TOPIC_SETTINGS: &[SettingSchema] = &[
     )
     .or("2147483639")
     .inherits("max.decompressed.message.bytes"),
-    setting("max.message.bytes", int(0), "The maximum size of a batch, after compression.")
-        .or("1048588")
-        .inherits("message.max.bytes"),
+    setting(
+        "max.message.bytes",
+        int(0),
+        "The maximum size of a batch, after compression. No batch can exceed 12 MiB.",
+    )
+    .or("1048588")
+    .inherits("message.max.bytes"),
     setting(
         "message.timestamp.after.max.ms",
         long(0),

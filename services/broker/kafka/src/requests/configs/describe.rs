@@ -10,6 +10,7 @@ use kafka::protocol::apis::describe_configs::{
     config_type,
 };
 use kafka::protocol::apis::resource_type;
+use kafka::stored_batch::MAX_EXPANDED_BYTES;
 use kafka::{Error, ErrorCode};
 use messaging::catalog::{SettingSchema, SettingType, TOPIC_SETTINGS, TopicSettings};
 
@@ -139,9 +140,12 @@ impl Client {
         settings: &TopicSettings,
     ) -> Option<DescribeConfigsSynonym> {
         let built_in = match schema.name {
-            // Other topics accept any timestamp, as in 0.2.0.
-            "message.timestamp.after.max.ms" if !settings.follows_kafka_rules() => {
-                i64::MAX.to_string()
+            TopicSettings::TIMESTAMP_AFTER_MAX_MS => {
+                settings.cleared().timestamp_after_max_ms().to_string()
+            }
+            // No setting of the broker changes this default.
+            "max.message.bytes" if !settings.follows_kafka_rules() => {
+                self.default_batch_limit(settings).to_string()
             }
             _ => schema.default?.to_owned(),
         };
@@ -149,7 +153,7 @@ impl Client {
         let configured = match schema.name {
             TopicSettings::RETENTION_MS => retention.age_ms,
             TopicSettings::RETENTION_BYTES => retention.bytes,
-            "max.message.bytes" => Some(self.default_max_message_bytes()),
+            "max.message.bytes" => Some(self.default_batch_limit(settings)),
             _ => None,
         };
         let value = configured.map_or_else(|| built_in.clone(), |number| number.to_string());
@@ -161,7 +165,17 @@ impl Client {
         Some(synonym(schema.broker_name.unwrap_or(schema.name), value, source))
     }
 
-    /// Returns the `max.message.bytes` of a topic that does not set it.
+    /// Returns the `max.message.bytes` of a topic that does not set it. Topics without Kafka's rules
+    /// have always accepted larger batches, and limit the size of each value instead.
+    pub(in crate::requests) fn default_batch_limit(&self, settings: &TopicSettings) -> u64 {
+        if settings.follows_kafka_rules() {
+            self.default_max_message_bytes()
+        } else {
+            MAX_EXPANDED_BYTES as u64
+        }
+    }
+
+    /// Returns the broker's `message.max.bytes`.
     pub(in crate::requests) fn default_max_message_bytes(&self) -> u64 {
         self.broker().limits.max_message_bytes + BATCH_FRAMING_BYTES
     }

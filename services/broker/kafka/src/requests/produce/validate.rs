@@ -15,9 +15,6 @@ use crate::client::Client;
 use crate::errors;
 use crate::trace::BatchSummary;
 
-/// The setting whose default applies only to the topics that follow Kafka's rules.
-const TIMESTAMP_AFTER_MAX: &str = "message.timestamp.after.max.ms";
-
 /// A batch that its partition can store.
 pub(super) struct Validated {
     pub(super) batch: ProducerBatch,
@@ -91,18 +88,9 @@ impl Client {
             rules.append_time = Some(now);
         }
         rules.min_timestamp = now.saturating_sub_unsigned(settings.timestamp_before_max_ms());
-        // Other topics have always accepted any timestamp and larger batches, so Kafka's defaults
-        // would stop their producers.
-        let follows_kafka_rules = settings.follows_kafka_rules();
-        if follows_kafka_rules || settings.get(TIMESTAMP_AFTER_MAX).is_some() {
-            rules.max_timestamp = now.saturating_add_unsigned(settings.timestamp_after_max_ms());
-        }
-        let default_bytes = self.default_max_message_bytes();
-        let max_bytes =
-            settings.max_message_bytes().or(follows_kafka_rules.then_some(default_bytes));
-        if let Some(max_bytes) = max_bytes {
-            rules.max_bytes = max_bytes as usize;
-        }
+        rules.max_timestamp = now.saturating_add_unsigned(settings.timestamp_after_max_ms());
+        let max_bytes = settings.max_message_bytes();
+        rules.max_bytes = max_bytes.unwrap_or_else(|| self.default_batch_limit(settings)) as usize;
         rules
     }
 
