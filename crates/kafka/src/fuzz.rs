@@ -1,4 +1,5 @@
-//! Fuzz tests of the decoders for requests, responses, record batches, compressed records and assignments.
+//! Fuzz tests of the decoders for requests, responses, record batches, compressed records and assignments,
+//! and of the validation of produced batches.
 
 use bytes::Bytes;
 use sim::given_anything;
@@ -7,11 +8,13 @@ use crate::batch::{
     ATTRIBUTES_AT, Batch, BatchHeader, BatchWriter, HEADER_BYTES, LENGTH_END, Record, set_checksum,
 };
 use crate::codec::Value as _;
-use crate::compression::{GZIP, LZ4, SNAPPY, ZSTD};
+use crate::compression::{Codec, GZIP, LZ4, SNAPPY, ZSTD};
 use crate::group::MemberDescription;
 use crate::messages::{self, APIS};
+use crate::produced_batch::{BatchRules, ProducedBatch, Rejection, ValidBatch};
 use crate::protocol::tests::without_length;
 use crate::protocol::{ApiKey, Request, RequestHeader, Response};
+use crate::stored_batch::{MAX_EXPANDED_BYTES, StoredBatch, encode};
 use crate::wire::Writer;
 use crate::{DecodeError, ErrorCode, compression};
 
@@ -97,6 +100,8 @@ given_anything! {
     decoded_flexible_message_survives_encoding: message, COMPACT_FIELDS;
     accepted_records_survive_encoding: records, RECORDS;
     batch_header_is_checked_before_its_records: batch_header, FIELDS;
+    stored_batch_has_produced_records: produced_records, RECORDS;
+    stored_batch_has_header_that_matches_its_records: produced_header, FIELDS;
     decompression_respects_limit: compressed, BLOCKS;
     assignment_is_no_larger_than_its_bytes: assignment, FIELDS;
 }
@@ -232,6 +237,74 @@ fn batch_header(checked: &[u8]) {
         }
         // The client would retry this error.
         Err(error) => assert_ne!(error.code, ErrorCode::CorruptMessage),
+    }
+}
+
+/// Returns the stored batch, and the records that the validation has seen.
+fn validate(sent: &Bytes, rules: &BatchRules) -> Result<(ValidBatch, Vec<String>), Rejection> {
+    let mut records = Vec::new();
+    let valid = ProducedBatch::decode(sent)?.validate(rules, &mut |_| Ok(()), |record| {
+        records.push(format!("{:?}", record.to_record()));
+    })?;
+    Ok((valid, records))
+}
+
+/// If the validation accepts `sent`, the stored batch must have the same records and obey the rules.
+fn check_validation(sent: &Bytes, rules: &BatchRules) {
+    let Ok((valid, produced)) = validate(sent, rules) else { return };
+    assert!(valid.bytes.len() <= rules.max_bytes);
+    let header = BatchHeader::verified(&valid.bytes).unwrap();
+    let stored = StoredBatch::new(&valid.bytes).unwrap();
+    assert!(!stored.is_control());
+    assert_eq!(stored.codec().unwrap(), valid.codec);
+    let expanded = stored.expand(MAX_EXPANDED_BYTES).unwrap();
+    let mut consumed = Vec::new();
+    let mut max_timestamp = -1;
+    for record in expanded.records() {
+        let record = record.unwrap();
+        assert_eq!(record.offset_delta as usize, consumed.len());
+        assert!(record.key.is_some() || !rules.needs_keys);
+        assert!(record.timestamp <= rules.max_timestamp);
+        max_timestamp = max_timestamp.max(record.timestamp);
+        consumed.push(format!("{:?}", record.to_record()));
+    }
+    assert_eq!(consumed, produced);
+    assert_eq!(header.produced_count().unwrap(), consumed.len());
+    assert_eq!(header.max_timestamp, max_timestamp);
+    // A mirror sends the stored batch to another broker.
+    let (mirrored, _) = validate(&valid.bytes, rules).unwrap();
+    assert_eq!(mirrored.bytes, valid.bytes);
+}
+
+fn produced_records(records: &[u8]) {
+    let strict = BatchRules {
+        max_bytes: 120,
+        compression: Some(Codec::Snappy.into()),
+        needs_keys: true,
+        max_timestamp: 1_002,
+        ..BatchRules::default()
+    };
+    for count in 1..=4 {
+        let plain = batch_of(count, records);
+        let header = BatchHeader::verified(&plain).unwrap();
+        for sent in [plain, encode(header, Codec::Lz4.into(), records)] {
+            check_validation(&sent, &BatchRules::default());
+            check_validation(&sent, &strict);
+        }
+    }
+}
+
+/// Overwrites a valid batch with `bytes`, at each position of the header that the checksum covers.
+fn produced_header(bytes: &[u8]) {
+    let valid = batch_of(2, RECORDS[..2].concat().as_bytes());
+    assert!(validate(&valid, &BatchRules::default()).is_ok());
+    for start in ATTRIBUTES_AT..HEADER_BYTES {
+        let mut sent = valid.to_vec();
+        for (target, byte) in sent[start..HEADER_BYTES].iter_mut().zip(bytes) {
+            *target = *byte;
+        }
+        set_checksum(&mut sent);
+        check_validation(&sent.into(), &BatchRules::default());
     }
 }
 

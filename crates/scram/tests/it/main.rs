@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
+mod fuzz;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use scram::{Challenge, ClientFirst, Credential, InvalidMessage, KeyLine, Mechanism, Salt};
