@@ -27,6 +27,7 @@ struct Sample {
 }
 
 /// The samples of one series, oldest first.
+#[derive(Default)]
 pub(super) struct Series(Vec<Point>);
 
 struct Point {

@@ -1,6 +1,8 @@
 //! Partition statistics, read from any replica.
 
+use messaging::cleaner::{Backlog, Policy};
 use messaging::ids::Millis;
+use messaging::partition::Partition;
 use messaging::relocation::MessageStore;
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +26,9 @@ pub struct PartitionStats {
     /// The end of the log, which is above `next` while an open transaction holds messages back.
     #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
     pub log_end: Option<u64>,
+    /// The size of the records that the cleaner has not examined, or 0 if the partition has no cleaner.
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
+    pub dirty_bytes: u64,
 }
 
 impl Topics {
@@ -56,16 +61,27 @@ impl Op for PartitionStatsQuery {
     type Reply = PartitionStats;
 
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<PartitionStats, MessageError> {
-        let query = |machine: &PartitionMachine| PartitionStats {
+        let topic = ctx.handle.topic_in(&ctx.node().directory());
+        let is_compacted = topic.is_some_and(|topic| topic.entry.compacted);
+        let query = move |machine: &PartitionMachine| PartitionStats {
             earliest: machine.state.earliest().0,
             next: machine.state.stable_end().0,
             messages: machine.state.messages(),
             bytes: machine.state.bytes(),
             pinned_bytes: Some(MessageStore::Partition(&machine.state).pinned_bytes()),
             log_end: Some(machine.state.log_end().0),
+            dirty_bytes: if is_compacted { dirty_bytes(&machine.state) } else { 0 },
         };
         Ok(ctx.group.query(query).await?)
     }
+}
+
+fn dirty_bytes(partition: &Partition) -> u64 {
+    if !partition.is_dirty() {
+        return 0;
+    }
+    // The size depends on neither the policy nor the time.
+    Backlog::of(partition, &Policy::default(), 0).dirty_bytes
 }
 
 /// Reads the publish time of a partition's oldest message on any replica.

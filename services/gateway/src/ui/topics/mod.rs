@@ -26,6 +26,7 @@ use super::consumer_groups::{kafka, subscription};
 use super::context::PageContext;
 use super::history::Series;
 use super::page::{Flash, live, render_page};
+use super::pager::Pager;
 use super::{Dashboard, chart, format, paths};
 
 const SERVICE: &str = "broker";
@@ -46,6 +47,7 @@ struct TopicDetail {
     #[serde(flatten)]
     topic: TopicView,
     pinned_bytes: Option<u64>,
+    dirty_bytes: Option<u64>,
     key_hash: Option<KeyHash>,
     #[serde(default, rename = "settings")]
     kafka_settings: BTreeMap<String, String>,
@@ -56,10 +58,11 @@ pub(super) async fn detail(
     Path(name): Path<String>,
     flash: Flash,
     Query(TopicQuery { before }): Query<TopicQuery>,
+    Query(pager): Query<Pager>,
 ) -> Result<Response, Problem> {
     let broker = context.reader(SERVICE).await?;
-    let TopicDetail { topic, pinned_bytes, key_hash, kafka_settings } =
-        broker.get(&paths::topic_api(&name)).await?;
+    let detail: TopicDetail = broker.get(&paths::topic_api(&name)).await?;
+    let topic = &detail.topic;
     let subscriptions = format!("{}/subscriptions", paths::topic_api(&name));
     let reader = PartitionReader::new(&broker, &name, None);
     let is_listed = topic.partitions <= MAX_LISTED_PARTITIONS;
@@ -84,7 +87,7 @@ pub(super) async fn detail(
         },
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
-    let series = context.dashboard.topic_series(&topic);
+    let series = context.dashboard.topic_series(topic);
     let subscriptions = match subscriptions {
         Ok(list) => subscription::topic_table(&name, list.subscriptions),
         Err(problem) => html! { p.problem { (problem.details().detail) } },
@@ -95,25 +98,22 @@ pub(super) async fn detail(
             a href="#settings" { "Settings" } a href="#partitions" { "Partitions" } a href="#subscriptions" { "Consumers" }
             a href="#find" { "Messages" } a href="#publish" { "Publish" }
         }
-        (live("settings", "Settings", &settings(&topic, key_hash, &kafka_settings)))
-        (live("partitions", "Partitions", &partitions(&topic, pinned_bytes, &series)))
+        (live("settings", "Settings", &settings(&detail)))
+        (live("partitions", "Partitions", &partitions(&detail, &pager, &series)))
         (live("subscriptions", "Subscriptions", &subscriptions))
         (groups)
         (consumers)
         h2 #find { "Find messages" }
-        (SearchQuery::default().form(&topic))
+        (SearchQuery::default().form(topic))
         (live("messages", "Messages, newest first", &messages))
         h2 #publish { "Publish" }
-        (publish::form(&topic))
+        (publish::form(topic))
     };
     Ok(render_page(&format!("Topics: {name}"), &flash, &main))
 }
 
-fn settings(
-    topic: &TopicView,
-    key_hash: Option<KeyHash>,
-    kafka_settings: &BTreeMap<String, String>,
-) -> Markup {
+fn settings(detail: &TopicDetail) -> Markup {
+    let TopicDetail { topic, key_hash, kafka_settings, .. } = detail;
     let size = |bytes| format!("{} ({} bytes)", format::bytes(bytes), format::count(bytes));
     let facts = [
         ("Partitions", topic.partitions.to_string()),
@@ -121,22 +121,37 @@ fn settings(
         ("Retention time", format::limit(topic.retention.seconds.map(format::exact_seconds))),
         ("Retention size per partition", format::limit(topic.retention.bytes.map(size))),
         ("Compacted", format::yes_or_no(topic.compact_by_key)),
-        ("Key hash", if key_hash == Some(KeyHash::Murmur2) { "murmur2" } else { "fnv" }.to_owned()),
+        (
+            "Key hash",
+            if *key_hash == Some(KeyHash::Murmur2) { "murmur2" } else { "fnv" }.to_owned(),
+        ),
         ("Created", topic.created_at.clone()),
     ];
     html! {
         dl {
             @for (name, value) in &facts { (format::fact(name, &html! { (value) })) }
-            @for (name, value) in kafka_settings { (format::fact(name, &html! { code { (value) } })) }
+        }
+        @if !kafka_settings.is_empty() {
+            dl { @for (name, value) in kafka_settings { (format::fact(name, &setting_value(name, value))) } }
         }
     }
 }
 
-fn partitions(topic: &TopicView, pinned_bytes: Option<u64>, series: &Series) -> Markup {
+/// A list can be empty, and a list of replicas can have thousands of elements.
+fn setting_value(name: &str, value: &str) -> Markup {
+    html! { @if value.is_empty() { span.quiet { "empty" } } @else { (format::expandable(name, value)) } }
+}
+
+fn partitions(detail: &TopicDetail, pager: &Pager, series: &Series) -> Markup {
+    let topic = &detail.topic;
+    let (rows, links) = pager.select_on(&paths::topic(&topic.name), &topic.partition_stats);
     html! {
         dl {
             (format::fact("Messages", &html! { (format::count(topic.messages)) " (" (format::bytes(topic.bytes)) ")" (partitions_down(topic)) }))
-            (format::fact("Pinned in the log", &html! { (format::maybe(pinned_bytes, format::bytes)) }))
+            (format::fact("Pinned in the log", &html! { (format::maybe(detail.pinned_bytes, format::bytes)) }))
+            @if topic.compact_by_key {
+                (format::fact("Awaiting compaction", &html! { (format::maybe(detail.dirty_bytes, format::bytes)) }))
+            }
             (format::fact("Oldest", &html! { (format::maybe(topic.oldest_age_seconds, format::seconds)) }))
         }
         table {
@@ -144,7 +159,7 @@ fn partitions(topic: &TopicView, pinned_bytes: Option<u64>, series: &Series) -> 
                 tr { th.number { "Partition" } th { "Leader" } th.number { "Term" } th { "Replicas" } th.number { "Earliest offset" } th.number { "Next offset" } th.number { "Messages" } th.number { "Size" } }
             }
             tbody {
-                @for partition in &topic.partition_stats {
+                @for partition in rows {
                     @let placement = topic.placement.iter().find(|group| group.partition == Some(partition.partition));
                     tr {
                         td.number { (partition.partition) }
@@ -157,6 +172,7 @@ fn partitions(topic: &TopicView, pinned_bytes: Option<u64>, series: &Series) -> 
                 }
             }
         }
+        (links)
         (chart::over_time("Messages per second", &[("published", series.rates(0))]))
     }
 }
@@ -182,5 +198,28 @@ impl Dashboard {
         let name =
             format!("topic/{}/{}/{}", topic.name, topic.created_at, topic.partition_stats.len());
         self.history.record(&name, self.clock.now(), &[next as f64])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::ui::pager::PAGE_ROWS;
+
+    #[test]
+    fn wide_compacted_topic_shows_backlog_and_one_page_of_partitions() {
+        let stats = |partition| json!({"partition": partition, "earliest": 0, "next": 0, "messages": 0, "bytes": 0});
+        let detail: TopicDetail = serde_json::from_value(json!({
+            "name": "wide", "partitions": 1_024, "replicas": 3, "retention": {}, "compact_by_key": true,
+            "created_at": "", "subscriptions": [], "messages": 0, "bytes": 0, "dirty_bytes": 2_048,
+            "partition_stats": (0..1_024).map(stats).collect::<Vec<_>>(),
+        }))
+        .unwrap();
+        let page = partitions(&detail, &Pager::default(), &Series::default()).into_string();
+        assert!(page.contains("Awaiting compaction</dt><dd>2.0 KiB"), "{page}");
+        assert!(page.contains("/ui/topics/wide?page=2"), "{page}");
+        assert_eq!(page.matches("<tr>").count(), 1 + PAGE_ROWS);
     }
 }
