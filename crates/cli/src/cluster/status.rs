@@ -1,5 +1,7 @@
 //! `quartet status`: the state and readiness of each process of a local cluster.
 
+use std::time::Duration;
+
 use rustix::process::Pid;
 use serde_json::{Value, json};
 
@@ -8,8 +10,10 @@ use super::{Cluster, Node, process, ready};
 use crate::http::Http;
 use crate::output::{Listing, Output, say};
 
+const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Lists the processes that `up` has started in this directory. For a cluster on the standard
-/// ports, it also lists any other process that responds on one of them.
+/// ports, it also lists any other process of a node's service that responds on that node's port.
 pub(crate) async fn run(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
     let mut nodes = NodeRecord::load_all(cluster);
     if nodes.iter().all(|node| node.origin == Origin::Flags) {
@@ -69,7 +73,10 @@ impl Row {
 /// Returns `None` if the node is not part of the cluster.
 async fn probe(http: &Http, node: NodeRecord) -> Option<Row> {
     let pid = process::running(&node.files);
-    let readiness = ready::status(http, &node).await;
+    let mut readiness = ready::status(http, &node).await;
+    if pid.is_none() && readiness.is_some() && is_other_service(http, &node).await {
+        readiness = None;
+    }
     let has_script = node.files.script().exists();
     let state = match (readiness, pid) {
         (Some(200), _) => "ready",
@@ -80,4 +87,16 @@ async fn probe(http: &Http, node: NodeRecord) -> Option<Row> {
     };
     let log = if has_script { node.files.log().display().to_string() } else { "-".to_owned() };
     Some(Row { node, state, pid, log })
+}
+
+/// Returns true if the process on the node's port is certainly not of the node's service.
+async fn is_other_service(http: &Http, node: &NodeRecord) -> bool {
+    match http.get(&format!("{}/version", node.url), VERSION_TIMEOUT).await {
+        Ok(reply) => {
+            let version: Value = reply.json().unwrap_or_default();
+            version["service"] != node.service.program()
+        }
+        // After any other error, the service may be starting or may require a token.
+        Err(error) => error.status == Some(404),
+    }
 }
