@@ -7,31 +7,29 @@ mod described;
 mod endpoints;
 mod literal;
 mod lock;
+mod ports;
 mod responses;
 mod settings;
 
-use std::net::UdpSocket;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
 use serde_json::Value;
-use testkit::{binary, eventually_blocking, free_port};
+use testkit::{binary, eventually_blocking};
 
+use self::ports::Reservation;
 use crate::node::{self, Node};
 
 /// A local cluster for one test, stopped on drop.
 struct Cluster {
     directory: tempfile::TempDir,
-    offset: String,
-    /// Keeps other tests from using the offset.
-    _reservation: UdpSocket,
+    ports: Reservation,
 }
 
 impl Cluster {
     fn new() -> Self {
-        let (offset, _reservation) = reserve_offset();
-        Self { directory: tempfile::tempdir().unwrap(), offset: offset.to_string(), _reservation }
+        Self { directory: tempfile::tempdir().unwrap(), ports: Reservation::new() }
     }
 
     /// A running cluster, started with these flags of `quartet up`.
@@ -43,12 +41,12 @@ impl Cluster {
     }
 
     fn port(&self, standard: u16) -> u16 {
-        standard + self.offset.parse::<u16>().unwrap()
+        standard + self.ports.offset
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(binary("quartet"));
-        command.args(["--port-offset", &self.offset]).args(arguments);
+        command.args(["--port-offset", &self.ports.offset.to_string()]).args(arguments);
         command.env_remove("OTEL_EXPORTER_OTLP_ENDPOINT").env_remove("QUARTET_ENDPOINT");
         command
     }
@@ -91,46 +89,6 @@ impl Cluster {
 
 /// Timeout of a wait for a cluster of several processes.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-
-/// The default client and peer ports of the five nodes that these tests start.
-const NODE_PORTS: [u16; 10] = [2379, 2380, 6300, 6301, 7070, 7071, 8080, 8081, 16_300, 16_301];
-const CONSUL_PORTS: [u16; 2] = [8500, 8600];
-
-/// The offsets of test clusters. No two of them share a port.
-fn offsets() -> impl Iterator<Item = u16> + Clone {
-    (11_508..16_400).step_by(27)
-}
-
-/// Reserves an offset at which all ports of a cluster are free. The reservation is the UDP port with
-/// the number of the coordinator's TCP port, so it also holds between test processes.
-fn reserve_offset() -> (u16, UdpSocket) {
-    // A listening probe could be inherited by a process that another test is spawning.
-    let is_free = |port: u16| {
-        let socket = tokio::net::TcpSocket::new_v4().unwrap();
-        socket.set_reuseaddr(true).unwrap();
-        socket.bind(([127, 0, 0, 1], port).into()).is_ok()
-    };
-    let reserve = |offset: u16| {
-        let reservation = UdpSocket::bind(("127.0.0.1", NODE_PORTS[0] + offset)).ok()?;
-        let mut ports = NODE_PORTS.iter().chain(&CONSUL_PORTS);
-        ports.all(|port| is_free(port + offset)).then_some((offset, reservation))
-    };
-    let count = offsets().count();
-    let candidates = offsets().cycle().skip(usize::from(free_port()) % count);
-    candidates.take(count).find_map(reserve).expect("an offset is free")
-}
-
-#[test]
-fn test_clusters_share_no_port() {
-    let mut used = std::collections::BTreeSet::new();
-    for offset in offsets() {
-        for port in NODE_PORTS.iter().chain(&CONSUL_PORTS).map(|port| port + offset) {
-            assert!(used.insert(port), "port {port} at offset {offset}");
-            assert!(port < 32_768, "port {port} is in the ephemeral range");
-        }
-        assert!(CONSUL_PORTS[0] + offset >= 20_000, "`free_ports` may return a Consul port");
-    }
-}
 
 impl Drop for Cluster {
     fn drop(&mut self) {

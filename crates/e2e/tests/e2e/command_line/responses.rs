@@ -62,3 +62,28 @@ fn failed_write_is_sent_once_and_reports_its_outcome() {
         assert_eq!(requests, ["POST /prefix/v1/leases HTTP/1.1"]);
     }
 }
+
+#[test]
+fn status_lists_foreign_process_only_as_node_of_its_service() {
+    let cluster = Cluster::new();
+    let broker = response(200, &json!({ "service": "quartet-broker" }));
+    let not_found = response(404, &json!({}));
+    let servers = [(7070, &broker), (8080, &broker), (6300, &not_found)];
+    let output = std::thread::scope(|scope| {
+        for (port, response) in servers {
+            let listener = TcpListener::bind(("127.0.0.1", cluster.port(port))).unwrap();
+            scope.spawn(move || {
+                listener.incoming().map_while(|stream| serve(&stream.unwrap(), response)).count()
+            });
+        }
+        let data = cluster.data().to_str().unwrap();
+        let output = cluster.run(&["--output", "json", "status", "--data", data]);
+        for (port, _) in servers {
+            drop(TcpStream::connect(("127.0.0.1", cluster.port(port))));
+        }
+        output
+    });
+    let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let names: Vec<_> = status.as_array().unwrap().iter().map(|row| &row["name"]).collect();
+    assert_eq!(names, ["broker-1"], "{status}");
+}
