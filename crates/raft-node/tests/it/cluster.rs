@@ -434,6 +434,13 @@ async fn member_slot_belongs_to_first_claimant() {
     assert_eq!((new.node(), new.host.groups.was_added()), (node, true));
     new.start(Journal::default(), Membership::default()).await;
     until("the new member has caught up", async || new.lines().await == ["first"]).await;
+    // A learner applies committed entries before it has synced and acknowledged them.
+    until("the leader has the acknowledgement", async || {
+        let status = nodes[0].group.as_ref().unwrap().status().await.unwrap();
+        let learner = status.peers.iter().find(|peer| peer.node == node);
+        learner.is_some_and(|learner| learner.reachable && learner.matched >= status.commit)
+    })
+    .await;
     new.members().change(&promote).await.unwrap();
     let again = nodes[2].members().change(&promote).await;
     assert_eq!(again, Err(MemberError::NotLearner { node }));
