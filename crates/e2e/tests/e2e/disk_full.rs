@@ -100,6 +100,39 @@ async fn full_broker_accepts_messages_after_one_of_two_queues_is_purged() {
     assert_eq!(queue["stats"]["messages"], stored.div_ceil(2));
 }
 
+/// With this dirty ratio, only the full disk starts a pass.
+#[tokio::test(flavor = "multi_thread")]
+async fn full_broker_cleans_compacted_topic_and_accepts_messages_again() {
+    const KEYS: usize = 3;
+    let mut broker = Node::prepared("broker", "");
+    let Some(_disk) = Disk::mount(&broker.data_dir(), DISK) else { return };
+    broker.restart().await;
+    let settings =
+        json!({ "cleanup.policy": "compact", "segment.ms": 1, "min.cleanable.dirty.ratio": 1 });
+    ok(broker.put("/v1/topics/t").json(&json!({ "settings": settings }))).await;
+    let publish = |number: usize| {
+        let request = broker.post("/v1/topics/t/messages").header("x-key", number % KEYS);
+        request.body(vec![b'x'; BODY_BYTES])
+    };
+    let stored = fill(publish).await;
+    eventually("the superseded messages are removed", async || {
+        let topic: Value = ok(broker.get("/v1/topics/t")).await.json().await.unwrap();
+        if topic["messages"] == KEYS { Ok(()) } else { Err(topic) }
+    })
+    .await;
+    // A new key supersedes nothing.
+    let new_key = || broker.post("/v1/topics/t/messages").header("x-key", "new").body("last");
+    accepted(new_key).await;
+
+    broker.kill().await;
+    broker.restart().await;
+    let page = ok(broker.get("/v1/topics/t/messages?from=earliest")).await;
+    let page: Value = page.json().await.unwrap();
+    let messages = page["messages"].as_array().unwrap();
+    let offsets: Vec<_> = messages.iter().map(|message| message["offset"].clone()).collect();
+    assert_eq!(offsets, (stored - KEYS..=stored).collect::<Vec<_>>());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn full_replica_accepts_puts_after_half_of_its_keys_are_deleted() {
     let mut node = Node::prepared("replica", "");

@@ -11,6 +11,16 @@ use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+/// The size of a digest, an offset and the control byte of the hash table.
+const SLOT_BYTES: u64 = size_of::<(KeyDigest, u32)>() as u64 + 1;
+
+/// Returns the capacity of the largest map that fits into `bytes`. The number of slots of a hash table is
+/// a power of two, and it fills 7/8 of them.
+pub(super) fn capacity_within(bytes: u64) -> usize {
+    let slots = 1_u64 << (bytes / SLOT_BYTES).max(8).ilog2();
+    usize::try_from(slots / 8 * 7).unwrap_or(usize::MAX)
+}
+
 /// A map of bounded size.
 #[derive(Debug)]
 pub(super) struct KeyMap {
@@ -57,6 +67,11 @@ impl KeyMap {
         Self { latest, base: None, max_keys, seed }
     }
 
+    /// Returns the size of the table.
+    pub(super) fn bytes(&self) -> u64 {
+        (self.latest.capacity() as u64).next_power_of_two() * SLOT_BYTES
+    }
+
     /// Adds a record whose offset is above all earlier ones. Returns false if the map cannot hold it.
     pub(super) fn insert(&mut self, key: &[u8], offset: u64) -> bool {
         let base = *self.base.get_or_insert(offset);
@@ -87,6 +102,14 @@ impl KeyMap {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn capacity_fills_more_than_half_of_given_bytes() {
+        for bytes in [1_000, 17 << 10, (17 << 10) - 1, 3 << 20] {
+            let map = KeyMap::new(capacity_within(bytes), 7);
+            assert!((bytes / 2..=bytes).contains(&map.bytes()), "{bytes}: {}", map.bytes());
+        }
+    }
 
     #[test]
     fn full_map_accepts_only_known_keys_within_32_bits() {

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::key_map::KeyMap;
+use super::key_map::{self, KeyMap};
 use super::merge::{Merger, Rewritten};
 use super::source::{LoadedChunk, producer_timestamp};
 use super::{ChunkRecords, Policy, RecordKey, SourceSpan, Step, TransactionRole};
@@ -31,6 +31,12 @@ impl PassOptions {
     #[must_use]
     pub const fn new(max_keys: usize, seed: u64) -> Self {
         Self { max_keys, seed, resume_at: None }
+    }
+
+    /// Returns the largest [`Self::max_keys`] whose map fits into `bytes`.
+    #[must_use]
+    pub fn max_keys_within(bytes: u64) -> usize {
+        key_map::capacity_within(bytes)
     }
 }
 
@@ -122,6 +128,12 @@ impl Pass {
             pass.start_filtering(start);
         }
         pass
+    }
+
+    /// Returns the memory of the key map, which is all that a pass needs between two steps.
+    #[must_use]
+    pub fn map_bytes(&self) -> u64 {
+        self.keys.bytes()
     }
 
     /// Returns the offsets for the next [`Step::locate`], or `None` if no step is left.

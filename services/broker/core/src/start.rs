@@ -150,8 +150,7 @@ fn reconciler(
     registration: BrokerRegistration,
 ) -> Reconciler {
     let relocator = Relocator::new(broker.limits.relocation_delay_seconds, &context.metrics);
-    let cleaner =
-        Cleaner::new(Arc::new(relocator), broker.storage_limiter.clone(), &context.metrics);
+    let cleaner = Cleaner::new(Arc::new(relocator), broker.storage_limiter.clone(), context);
     Reconciler::new(
         &broker.router,
         registration,

@@ -207,11 +207,11 @@ async fn until_log_is_compacted(cluster: &Cluster, node: usize) {
 }
 
 /// Bytes that a broker has appended to its log since it started.
-async fn accepted_bytes(cluster: &Cluster, node: usize) -> u64 {
+pub(crate) async fn accepted_bytes(cluster: &Cluster, node: usize) -> u64 {
     metric(cluster, node, "storage_accepted_bytes_total").await
 }
 
-async fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
+pub(crate) async fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
     let metrics = cluster.request(node, Method::GET, "/metrics").send().await.unwrap();
     let metrics = metrics.text().await.unwrap();
     let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));

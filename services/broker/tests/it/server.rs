@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use broker::Config;
+use chassis::Context;
 use chassis::clock::Clock;
 use chassis::testing::{Options, Running};
 use reqwest::{Client, Method, RequestBuilder, Response};
@@ -54,6 +55,10 @@ impl Broker {
         config.broker.max_batch_messages = 1_000;
         let running = Box::pin(chassis::testing::try_start(config, clock, broker::start)).await;
         Self { running: running.unwrap(), dir, client: Client::new() }
+    }
+
+    pub(crate) fn context(&self) -> &Context<Config> {
+        &self.running.context
     }
 
     pub(crate) fn advance(&self, by: Duration) {

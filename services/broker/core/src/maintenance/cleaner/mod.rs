@@ -1,8 +1,10 @@
 //! The leader's job that runs the [cleaner](messaging::cleaner) of a compacted partition.
 //!
 //! A broker runs at most two passes at a time, which bounds their memory: one with a large key map, and
-//! one with a small map, so that small partitions never wait for a large one.
+//! one with a small map, so that small partitions never wait for a large one. Both count against the
+//! [memory budget](memory).
 
+mod memory;
 mod metrics;
 mod pass;
 mod records;
@@ -11,13 +13,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chassis::Context;
+use chassis::budget::Budget;
 use chassis::jobs::Job;
 use chassis::operation_span::OperationSpan;
 use messaging::cleaner::{Backlog, PassOptions, Policy};
-use telemetry::metrics::Registry;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::Relocator;
+use crate::config::Settings;
 use crate::directory::PartitionHandle;
 use crate::error::MessageError;
 use crate::replicas::{NextRun, TransferJob};
@@ -28,7 +32,8 @@ use crate::trace;
 use metrics::{CleanerMetrics, DirtyBytes};
 use pass::{PassEnd, PassRunner};
 
-/// Maximum number of keys that one pass maps. They fill a table of 34 MiB.
+/// Maximum number of keys that one pass maps. They fill a table of 34 MiB. A memory budget below the
+/// default lowers it.
 const MAX_MAPPED_KEYS: usize = 1_835_008;
 /// The same for a pass over a small partition, in 2.1 MiB.
 const MAX_SMALL_MAPPED_KEYS: usize = 114_688;
@@ -45,6 +50,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Cleaner {
     large_pass: Mutex<()>,
     small_pass: Mutex<()>,
+    budget: Budget,
+    /// The capacity of the large key map.
+    max_mapped_keys: usize,
     /// Has the budget for copies on a full disk.
     pub(crate) relocator: Arc<Relocator>,
     storage_limiter: Arc<StorageLimiter>,
@@ -64,14 +72,18 @@ impl Cleaner {
     pub(crate) fn new(
         relocator: Arc<Relocator>,
         storage_limiter: Arc<StorageLimiter>,
-        registry: &Registry,
+        context: &Context<Settings>,
     ) -> Self {
+        let affordable_keys =
+            memory::affordable_keys(context.config.base.limits.max_buffered_bytes);
         Self {
             large_pass: Mutex::default(),
             small_pass: Mutex::default(),
+            budget: context.budget().clone(),
+            max_mapped_keys: affordable_keys.clamp(MAX_SMALL_MAPPED_KEYS, MAX_MAPPED_KEYS),
             relocator,
             storage_limiter,
-            metrics: CleanerMetrics::new(registry),
+            metrics: CleanerMetrics::new(&context.metrics),
         }
     }
 
@@ -121,7 +133,7 @@ impl Cleaner {
         let (turn, max_keys) = if is_small {
             (&self.small_pass, MAX_SMALL_MAPPED_KEYS)
         } else {
-            (&self.large_pass, MAX_MAPPED_KEYS)
+            (&self.large_pass, self.max_mapped_keys)
         };
         let _turn = wait_for_turn(turn, job).await;
         let mut options = PassOptions::new(max_keys, rand::random());

@@ -8,6 +8,7 @@ use messaging::cleaner::{Pass, PassOptions, Policy, Rewritten, Step, StepError};
 use messaging::partition::PartitionReply;
 
 use super::Cleaner;
+use super::memory::ChargedPass;
 use super::metrics::PassTotals;
 use super::records::StoredRecords;
 use crate::directory::PartitionHandle;
@@ -56,31 +57,35 @@ impl<'a> PassRunner<'a> {
         let now = ctx.node().now_ms();
         let plan =
             move |machine: &mut PartitionMachine| Pass::new(&machine.state, policy, now, options);
-        let mut pass = ctx.group.local(plan).await?;
+        let pass = ctx.group.local(plan).await?;
+        let mut charged = ChargedPass::new(pass, self.cleaner.budget.charge());
         let mut attempts = 0;
-        while let Some(offsets) = pass.remaining() {
+        while let Some(offsets) = charged.pass.remaining() {
             attempts += 1;
             // A purge states the size of a part of a span, which must not change meanwhile.
             let _excludes_purges = ctx.handle.route.relocation_lock.lock().await;
             let locate =
                 move |machine: &mut PartitionMachine| Step::locate(&machine.state, offsets);
-            let step = self.read(ctx.group.local(locate).await?).await?;
+            let located = ctx.group.local(locate).await?;
+            charged.charge_for(&located).await?;
+            let step = self.read(located).await?;
+            charged.charge_for(&step).await?;
             let allowance = self.cleaner.relocator.full_disk_allowance(ctx.node());
             let stamp = ctx.node().now_ms();
             let execute = move || {
-                let outcome = pass.execute::<StoredRecords>(step, stamp, allowance);
-                (pass, outcome)
+                let outcome = charged.pass.execute::<StoredRecords>(step, stamp, allowance);
+                (charged, outcome)
             };
             let executing = ctx.node().tasks.spawn_blocking(execute);
-            let (advanced_pass, outcome) = executing.await.map_err(|_| LogError::Stopped)?;
-            pass = advanced_pass;
+            let (advanced, outcome) = executing.await.map_err(|_| LogError::Stopped)?;
+            charged = advanced;
             match outcome {
                 Ok(rewritten) => {
                     if self.commit(rewritten, allowance.is_some()).await? {
                         attempts = 0;
                         self.job.progress();
                     } else {
-                        pass.repeat_step();
+                        charged.pass.repeat_step();
                     }
                 }
                 Err(StepError::SettingsChanged) => return Ok(PassEnd::SettingsChanged),
@@ -95,8 +100,8 @@ impl<'a> PassRunner<'a> {
                 return Ok(PassEnd::Partial { resume_at: None });
             }
         }
-        let Some(checkpoint) = pass.checkpoint(ctx.node().now_ms()) else {
-            return Ok(PassEnd::Partial { resume_at: pass.resume_at() });
+        let Some(checkpoint) = charged.pass.checkpoint(ctx.node().now_ms()) else {
+            return Ok(PassEnd::Partial { resume_at: charged.pass.resume_at() });
         };
         self.propose(checkpoint, OnFullDisk::Allow).await?;
         Ok(PassEnd::Complete)
