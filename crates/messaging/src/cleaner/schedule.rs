@@ -13,6 +13,9 @@ use crate::partition::{Partition, Span};
 const GATHER_MS: u64 = 10_000;
 /// The additional time for each MiB of a partition that has not reached its dirty ratio.
 const DELAY_PER_MIB_MS: u64 = 10_000;
+/// The number of dirty partitions above which that time grows, so that all their passes together read
+/// at most 3.2 MiB/s.
+const MAX_FULL_RATE_PARTITIONS: u64 = 32;
 /// Kafka's default. A topic with a higher ratio is not cleaned because of the delay alone.
 const DEFAULT_DIRTY_RATIO: f64 = 0.5;
 /// Minimum interval between two checks of a dirty partition.
@@ -38,6 +41,8 @@ pub struct Policy {
     pub min_dirty_ratio: f64,
     /// Cluster time minus Unix time.
     pub skew_ms: i64,
+    /// The number of dirty partitions that the broker leads.
+    pub dirty_partitions: u64,
     /// The publish time before which [`Self::segment_bytes`] has ended the delay.
     rolled_ms: Millis,
 }
@@ -53,6 +58,7 @@ impl Default for Policy {
             delete_retention_ms: TOMBSTONE_MS,
             min_dirty_ratio: DEFAULT_DIRTY_RATIO,
             skew_ms: 0,
+            dirty_partitions: 0,
             rolled_ms: 0,
         }
     }
@@ -73,6 +79,7 @@ impl Policy {
             delete_retention_ms: settings.delete_retention_ms(),
             min_dirty_ratio: settings.min_cleanable_dirty_ratio(),
             skew_ms,
+            dirty_partitions: 0,
             rolled_ms: 0,
         }
     }
@@ -99,6 +106,13 @@ impl Policy {
             return delayed_ms;
         }
         delayed_ms.max(times.timestamp_ms.saturating_add(self.min_lag_ms))
+    }
+
+    /// Returns the delay of a pass that reads `total_bytes` although few of them are dirty.
+    fn size_delay_ms(&self, total_bytes: u64) -> u64 {
+        let partitions = self.dirty_partitions.max(MAX_FULL_RATE_PARTITIONS);
+        let weighted_bytes = total_bytes.saturating_mul(partitions) / MAX_FULL_RATE_PARTITIONS;
+        (weighted_bytes >> 20) * DELAY_PER_MIB_MS
     }
 
     fn gather_ms(&self) -> u64 {
@@ -138,7 +152,7 @@ impl Backlog {
             total_bytes: spans.bytes(),
             ..Self::default()
         };
-        let size_delay_ms = (backlog.total_bytes >> 20) * DELAY_PER_MIB_MS;
+        let size_delay_ms = policy.size_delay_ms(backlog.total_bytes);
         if let Some(horizon_ms) = spans.cleaning.progress.oldest_horizon_ms() {
             let expired_ms = horizon_ms.saturating_add(policy.delete_retention_ms);
             backlog.add_work(expired_ms.saturating_add(policy.gather_ms()), size_delay_ms);

@@ -80,6 +80,10 @@ fn large_partition_waits_for_dirty_ratio_size_delay_or_maximum_lag() {
     host.produce(&large_messages(0..100));
     host.now += MINUTE_MS;
     assert_eq!(due_in(&host), Some(10_000 + 3 * 10_000));
+    // The partition has 3.2 MiB, and shares the cleaner with 32 times as many as run at the full rate.
+    host.policy.dirty_partitions = 1_024;
+    let weighted_mib = (host.partition.bytes() * 32) >> 20;
+    assert_eq!(due_in(&host), Some(10_000 + weighted_mib * 10_000));
     host.policy.min_dirty_ratio = 0.9;
     assert!(due_in(&host) > Some(1_000 * DAY_MS));
     host.policy.max_lag_ms = 5 * MINUTE_MS;

@@ -19,25 +19,32 @@ pub(super) struct CleanerMetrics {
     pub(super) removed_messages: Counter,
     pub(super) removed_bytes: Counter,
     pub(super) written_bytes: Counter,
-    dirty_bytes: Arc<AtomicU64>,
+    dirty: Arc<DirtyTotals>,
+}
+
+/// The sums over the partitions that have dirty records.
+#[derive(Default)]
+struct DirtyTotals {
+    bytes: AtomicU64,
+    partitions: AtomicU64,
 }
 
 /// One partition's part of the gauge of dirty bytes, which ends with the leader's term.
 pub(super) struct DirtyBytes {
-    total: Arc<AtomicU64>,
+    totals: Arc<DirtyTotals>,
     own: u64,
 }
 
 impl CleanerMetrics {
     pub(super) fn new(registry: &Registry) -> Self {
-        let dirty_bytes = Arc::<AtomicU64>::default();
-        let total = Arc::clone(&dirty_bytes);
+        let dirty = Arc::<DirtyTotals>::default();
+        let totals = Arc::clone(&dirty);
         let gauge = registry.gauge(
             "messaging_quartet_cleaner_dirty_bytes",
             "Size of the records that the cleaner has not examined yet, in the compacted partitions \
              that this broker leads",
         );
-        registry.before_encoding(move || gauge.set_count(total.load(Ordering::Relaxed)));
+        registry.before_encoding(move || gauge.set_count(totals.bytes.load(Ordering::Relaxed)));
         Self {
             passes: registry.counter(
                 "messaging_quartet_cleaner_passes",
@@ -55,19 +62,26 @@ impl CleanerMetrics {
                 "messaging_quartet_cleaner_written_bytes",
                 "Size of the log entries in which this broker's cleaner has stored surviving records",
             ),
-            dirty_bytes,
+            dirty,
         }
     }
 
     pub(super) fn dirty_bytes(&self) -> DirtyBytes {
-        DirtyBytes { total: Arc::clone(&self.dirty_bytes), own: 0 }
+        DirtyBytes { totals: Arc::clone(&self.dirty), own: 0 }
+    }
+
+    pub(super) fn dirty_partitions(&self) -> u64 {
+        self.dirty.partitions.load(Ordering::Relaxed)
     }
 }
 
 impl DirtyBytes {
     pub(super) fn set(&mut self, bytes: u64) {
-        self.total.fetch_add(bytes, Ordering::Relaxed);
-        self.total.fetch_sub(self.own, Ordering::Relaxed);
+        let totals = &self.totals;
+        totals.bytes.fetch_add(bytes, Ordering::Relaxed);
+        totals.bytes.fetch_sub(self.own, Ordering::Relaxed);
+        totals.partitions.fetch_add(u64::from(bytes > 0), Ordering::Relaxed);
+        totals.partitions.fetch_sub(u64::from(self.own > 0), Ordering::Relaxed);
         self.own = bytes;
     }
 }

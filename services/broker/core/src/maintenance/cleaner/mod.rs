@@ -114,7 +114,8 @@ impl Cleaner {
         if let Some(pause) = state.pause.take() {
             tokio::time::sleep(pause).await;
         }
-        let Some(policy) = policy(ctx) else { return Ok(NextRun::Due(None)) };
+        let Some(mut policy) = policy(ctx) else { return Ok(NextRun::Due(None)) };
+        policy.dirty_partitions = self.metrics.dirty_partitions();
         let now = ctx.node().now_ms();
         let measure = move |machine: &mut PartitionMachine| {
             let is_configured = machine.state.version() == policy.version;
