@@ -1,6 +1,7 @@
 //! A partition with its log, a simple batch format, and a driver for the cleaner.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use consensus::Index;
@@ -88,6 +89,13 @@ impl ChunkRecords for TestBatch {
         retained.records.retain(|offset_delta, _| offset_deltas.contains(offset_delta));
         Some(retained.encode())
     }
+}
+
+/// A fetch whose batches are not read yet.
+pub(super) struct FetchPlan {
+    pub(super) offsets: Range<u64>,
+    /// The producer and the first offset of each aborted transaction.
+    aborted: Vec<(u64, u64)>,
 }
 
 /// A leader and a follower that apply the same log.
@@ -219,13 +227,33 @@ impl Host {
 
     /// Returns the offsets that a Kafka consumer with `read_committed` gets in one response.
     pub(super) fn read_committed(&self) -> Vec<u64> {
-        let readable = self.partition.log_start().0..self.partition.stable_end().0;
-        let mut aborted = self.partition.aborted_in(readable.clone());
+        self.read_planned(
+            &self.plan_fetch(self.partition.log_start().0..self.partition.stable_end().0),
+        )
+    }
+
+    pub(super) fn plan_fetch(&self, offsets: Range<u64>) -> FetchPlan {
+        FetchPlan { aborted: self.partition.aborted_in(offsets.clone()), offsets }
+    }
+
+    /// Returns false if the broker would discard the response of a fetch that it has planned earlier.
+    pub(super) fn is_current(&self, plan: &FetchPlan) -> bool {
+        !self.partition.is_before_start(Offset(plan.offsets.start))
+            && self.partition.aborted_in(plan.offsets.clone()).len() >= plan.aborted.len()
+    }
+
+    /// Like [`Self::read_committed`], with the current batches and the planned list of transactions.
+    pub(super) fn read_planned(&self, plan: &FetchPlan) -> Vec<u64> {
+        let readable = &plan.offsets;
+        let mut aborted = plan.aborted.clone();
         let mut dropped_producers = BTreeSet::new();
         let mut offsets = Vec::new();
         for span in self.spans() {
             let visible = self.partition.visible_in(&span);
             for (chunk, batch) in self.chunks(&span) {
+                if chunk.end() <= readable.start {
+                    continue;
+                }
                 let started = aborted.extract_if(.., |(_, first)| *first < chunk.end());
                 dropped_producers.extend(started.map(|(producer, _)| producer.cast_signed()));
                 let is_dropped = match batch.producer {

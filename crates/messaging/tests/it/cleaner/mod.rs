@@ -11,7 +11,10 @@ use messaging::catalog::Kind;
 use messaging::cleaner::{Backlog, Pass, PassOptions};
 use messaging::config::Retention;
 use messaging::ids::Offset;
-use messaging::partition::{BatchOrigin, Partition, PartitionCommand, PartitionReply};
+use messaging::partition::{
+    BatchOrigin, Marker, Partition, PartitionCommand, PartitionReply, RecordSequence,
+    TransactionId, TransactionOutcome,
+};
 use messaging::salvage::{self, DamagedLog};
 
 use host::{Host, Message, TestBatch, message};
@@ -168,6 +171,33 @@ fn full_disk_frees_mostly_dead_spans_beyond_first_key_map() {
     assert_eq!(host.partition.messages(), 901);
     host.clean_after(0);
     assert_eq!(host.partition.messages(), 900);
+}
+
+#[test]
+fn fetch_plan_is_outdated_before_its_abort_marker_expires() {
+    let mut host = Host::converted();
+    host.policy.delete_retention_ms = 0;
+    for (sequence, outcome) in [(0, TransactionOutcome::Abort), (1, TransactionOutcome::Commit)] {
+        let id = TransactionId::new(7, 0, u64::from(sequence) + 1);
+        host.apply(id.open_payload(host.now));
+        let batch = TestBatch { producer: Some(7), ..TestBatch::new(&[message(1, "a")], host.now) };
+        host.append(&batch, BatchOrigin::Transactional(RecordSequence::new(7, 0, sequence, false)));
+        let marker = TestBatch {
+            count: 1,
+            producer: Some(7),
+            marker: Some(outcome),
+            ..TestBatch::default()
+        };
+        host.append(&marker, BatchOrigin::Marker(Marker::new(id, outcome)));
+    }
+    let plan = host.plan_fetch(0..4);
+    assert!(host.is_current(&plan));
+    host.clean_after(MINUTE_MS);
+    assert!(!host.is_current(&plan));
+    assert_eq!(host.read_planned(&plan), [2]);
+    host.clean_after(1);
+    assert!(host.read_planned(&plan).is_empty(), "the outdated list hides the committed record");
+    assert_eq!(host.read_committed(), [2]);
 }
 
 /// The log of a host that has lost its snapshot.

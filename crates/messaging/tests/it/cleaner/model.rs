@@ -1,6 +1,6 @@
-//! Random publishes, batches, transactions, passes, conversions, purges, relocations and snapshots,
-//! compared with a list of all published messages.
-//! Other entries overtake those of the cleaner.
+//! Random publishes, batches, transactions, passes, conversions, purges, retention, relocations and
+//! snapshots, compared with a list of all published messages.
+//! Other entries overtake those of the cleaner, and the cleaner overtakes a fetch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use messaging::skip::SkipIds;
 use messaging::subscription::{Position, Settle, SettleReason, SettleReply};
 use sim::Rng;
 
-use super::host::{Host, Message, TestBatch};
+use super::host::{FetchPlan, Host, Message, TestBatch};
 
 const ID: SubscriptionId = SubscriptionId(1);
 const HOUR_MS: u64 = 3_600_000;
@@ -48,6 +48,7 @@ struct World {
     proposed: Vec<Bytes>,
     /// Relocations, and the entries of former leaders.
     delayed: Vec<Bytes>,
+    fetch: Option<FetchPlan>,
 }
 
 impl World {
@@ -73,6 +74,7 @@ impl World {
             pass: None,
             proposed: Vec::new(),
             delayed: Vec::new(),
+            fetch: None,
         }
     }
 
@@ -179,7 +181,8 @@ impl World {
     fn configure(&mut self) {
         self.host.policy.version += 1;
         let bytes = (self.rng.range(0..2) == 0).then(|| self.rng.range(500..3_000));
-        let retention = Retention { bytes, age_ms: None };
+        let age_ms = self.rng.chance(1, 3).then(|| self.rng.range(HOUR_MS..40 * HOUR_MS));
+        let retention = Retention { bytes, age_ms };
         self.host.convert();
         self.host
             .run(&PartitionCommand::Configure { version: self.host.policy.version, retention });
@@ -250,6 +253,25 @@ impl World {
         let drops = partition.subscription(ID).unwrap().drops();
         let settled = self.acked.len() as u64 + drops.compaction + drops.retention + drops.seek;
         assert_eq!(lag + settled, self.published.range(..stable_end).count() as u64);
+        self.check_fetch();
+    }
+
+    /// Reads a random range as a Kafka consumer does, after each step for as long as its plan is current.
+    fn check_fetch(&mut self) {
+        let host = &self.host;
+        self.fetch.take_if(|plan| !host.is_current(plan) || self.rng.chance(1, 40));
+        let readable = host.partition.log_start().0..host.partition.stable_end().0;
+        if self.fetch.is_none() && host.partition.is_converted() {
+            let starts: Vec<u64> =
+                self.visible.iter().copied().filter(|offset| readable.contains(offset)).collect();
+            // The offset after a message can be that of an aborted record or of a marker.
+            let from = self.rng.pick(&starts).map(|offset| offset + 1);
+            self.fetch = from.map(|from| host.plan_fetch(from..readable.end));
+        }
+        if let Some(plan) = &self.fetch {
+            let expected: Vec<u64> = self.visible.range(plan.offsets.clone()).copied().collect();
+            assert_eq!(host.read_planned(plan), expected, "{:?}", plan.offsets);
+        }
     }
 
     fn may_be_removed(&self, offset: u64, remaining: &BTreeMap<u64, Message>) -> bool {

@@ -110,13 +110,12 @@ impl FetchedRecords {
         self.parts.iter().map(Bytes::len).sum()
     }
 
-    /// Adds the result of the read that has followed.
+    /// Adds the result of the read that has followed. No read may follow one that lists an aborted
+    /// transaction, whose marker it could lack.
     pub fn append(&mut self, mut later: Self) {
         self.parts.append(&mut later.parts);
         self.record_count += later.record_count;
         self.has_zstd |= later.has_zstd;
-        // Both reads list a transaction that spans them.
-        later.aborted.retain(|aborted| !self.aborted.contains(aborted));
         self.aborted.append(&mut later.aborted);
     }
 }
@@ -308,12 +307,22 @@ impl FetchBatches {
             }
         }
         let next = writer.next_offset();
+        let mut aborted = plan.aborted;
+        aborted.retain(|aborted| next > self.from && aborted.first_offset < next);
+        if !aborted.is_empty() {
+            let offsets = self.from..next;
+            let count_listed =
+                move |machine: &mut PartitionMachine| machine.state.aborted_in(offsets).len();
+            // The cleaner may have removed the marker of a transaction that it has forgotten since the
+            // plan. The consumer would then drop the producer's later batches too.
+            if ctx.group.local(count_listed).await? < aborted.len() {
+                fetched.next = Some(self.from);
+                return Ok(());
+            }
+        }
         fetched.next = Some(next);
         fetched.records = writer.finish()?;
-        if next > self.from {
-            fetched.records.aborted = plan.aborted;
-            fetched.records.aborted.retain(|aborted| aborted.first_offset < next);
-        }
+        fetched.records.aborted = aborted;
         Ok(())
     }
 }

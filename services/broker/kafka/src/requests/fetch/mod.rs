@@ -60,6 +60,9 @@ struct Fetch {
     has_error: bool,
     /// A size limit has ended a read, so waiting would only delay the consumer's backlog.
     has_backlog: bool,
+    /// A read has listed an aborted transaction. A consumer drops its producer's batches up to the
+    /// marker, so a further read must not add committed ones if that marker is missing.
+    has_aborted: bool,
 }
 
 /// A topic as the request names it.
@@ -80,7 +83,10 @@ struct PendingRead<'a> {
 impl Fetch {
     /// Returns true if the response must not wait for further records.
     const fn is_complete(&self) -> bool {
-        self.has_error || (self.has_backlog && self.bytes > 0) || self.bytes >= self.min_bytes
+        self.has_error
+            || self.has_aborted
+            || (self.has_backlog && self.bytes > 0)
+            || self.bytes >= self.min_bytes
     }
 
     /// Waits for a read, and adds its result to its partition.
@@ -92,6 +98,7 @@ impl Fetch {
             Ok(bytes) => {
                 self.bytes += bytes;
                 self.has_backlog |= cursor.has_backlog(self.isolation);
+                self.has_aborted |= !cursor.records.aborted.is_empty();
             }
             Err(error) => {
                 self.has_error = true;
@@ -159,6 +166,7 @@ impl Client {
             max_bytes: size(request.max_bytes).min(MAX_FETCH_BYTES),
             has_error: false,
             has_backlog: false,
+            has_aborted: false,
         };
         for topic in request.topics {
             self.open_topic(&mut fetch, topic).await;
