@@ -31,6 +31,15 @@ pub(crate) struct ListedBroker {
     pub(crate) is_up: bool,
 }
 
+/// The reason that a client sends the requests for a coordinator to this broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CoordinatorRole {
+    /// This broker leads the coordinator's partition, as far as it knows.
+    Leader,
+    /// The client cannot reach the leader.
+    Forwarder,
+}
+
 pub(crate) fn topic_id(topic: &TopicHandle) -> Uuid {
     Uuid::from_bytes(topic.kafka_id())
 }
@@ -147,6 +156,22 @@ impl Client {
         // The known leader may be out of date, so it is trusted only to accept a request.
         broker.topics.known_leader(partition).is_some_and(serves_for)
             || broker.topics.find_leader(partition).await.is_some_and(serves_for)
+    }
+
+    /// Returns how this broker serves the partition of a coordinator. Fails with the error that makes the
+    /// client look for the coordinator if it does not.
+    pub(crate) async fn coordinator_role(
+        &self,
+        partition: &Arc<PartitionHandle>,
+    ) -> Result<CoordinatorRole, Error> {
+        let broker = self.broker();
+        if broker.topics.known_leader(partition) == Some(broker.node.id()) {
+            Ok(CoordinatorRole::Leader)
+        } else if self.serves(partition).await {
+            Ok(CoordinatorRole::Forwarder)
+        } else {
+            Err(ErrorCode::NotCoordinator.into())
+        }
     }
 
     /// Fails with the error that makes the client look for the leader, unless this broker serves.

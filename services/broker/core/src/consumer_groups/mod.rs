@@ -94,6 +94,22 @@ impl ConsumerGroups {
         })
     }
 
+    /// Like [`Self::call`], but fails unless this broker leads the partition.
+    pub fn call_as_leader<'a>(
+        &'a self,
+        partition: &'a Arc<PartitionHandle>,
+        group: &'a str,
+        request: GroupRequest,
+    ) -> BoxFuture<'a, Result<Outcome, MessageError>> {
+        Box::pin(async move {
+            let Some(request) = self.compatible(request).await? else {
+                return Ok(Err(ErrorCode::UnsupportedVersion));
+            };
+            let call = GroupCall { group: group.to_owned(), request };
+            self.router.run_as_leader(partition, call, self.shards.clone()).await
+        })
+    }
+
     /// Returns true if this broker has learned that all brokers run the current release.
     async fn is_upgraded(&self) -> Result<bool, MessageError> {
         if self.is_upgraded.load(Ordering::Relaxed) {

@@ -107,6 +107,29 @@ impl Router {
         }
     }
 
+    /// Like [`Self::run_with`], but fails instead of forwarding the operation if this broker does not
+    /// lead. It only waits while this broker is elected and not ready yet.
+    pub(crate) async fn run_as_leader<S, O: Op<S>>(
+        self: &Arc<Self>,
+        on: &Arc<O::On>,
+        op: O,
+        state: S,
+    ) -> Result<O::Reply, MessageError> {
+        let until = self.node.clock.now() + ROUTE_TIMEOUT;
+        let route = on.route();
+        loop {
+            if let RouteTarget::Leader { group, led } = route.resolve()? {
+                return op.run(OpContext::new(self, on, group, Some(led), state)).await;
+            }
+            let hint = route.leader(self.node.id());
+            let has_time = self.node.clock.now() < until && !self.node.stop.is_cancelled();
+            if hint != Some(self.node.id()) || !has_time {
+                return Err(LogError::NoLeader { hint }.into());
+            }
+            Box::pin(route.wait_for_leader_change()).await;
+        }
+    }
+
     /// Like [`Self::run`], for live readers: retries until a replica is available, the group is
     /// deleted or this broker stops.
     pub(crate) async fn run_until_available<O: Op>(

@@ -122,6 +122,23 @@ impl Transactions {
         self.call_for_id(id, Request::Change { id: id.to_owned(), change }).await
     }
 
+    /// Like [`Self::change`], but fails unless this broker leads the ID's `partition`.
+    ///
+    /// A coordinator that has stalled can find a request that its producer has long retried elsewhere.
+    /// If it forwarded an `EndTxn`, that could commit a part of the producer's next transaction.
+    pub fn change_as_leader<'a>(
+        &'a self,
+        partition: &'a Arc<PartitionHandle>,
+        id: &'a str,
+        change: Change,
+    ) -> BoxFuture<'a, Result<Reply, TransactionError>> {
+        Box::pin(async move {
+            let call = TransactionCall(Request::Change { id: id.to_owned(), change });
+            let outcome = self.router.run_as_leader(partition, call, self.shards.clone()).await?;
+            outcome.map_err(TransactionError::Rejected)
+        })
+    }
+
     /// Returns a transactional ID with its latest transaction.
     pub async fn describe(&self, id: &str) -> Result<Description, TransactionError> {
         match self.call_for_id(id, Request::Describe { id: id.to_owned() }).await? {

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use api::auth::Role;
 use broker_core::directory::PartitionHandle;
 use kafka::group::{
-    ConsumerHeartbeatReply, GroupReply, GroupRequest, MAX_NAME_BYTES, Outcome, conversions,
+    Committer, ConsumerHeartbeatReply, GroupReply, GroupRequest, MAX_NAME_BYTES, Outcome,
+    conversions,
 };
 use kafka::protocol::apis::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
@@ -22,6 +23,7 @@ use kafka::{Error, ErrorCode};
 use tokio::time::Instant;
 
 use crate::client::Client;
+use crate::routing::CoordinatorRole;
 
 /// The first version of `SyncGroup` that names the group's protocol (KIP-559).
 const SYNC_WITH_PROTOCOL: i16 = 5;
@@ -66,9 +68,17 @@ impl Client {
         group: &str,
         request: GroupRequest,
     ) -> Result<GroupReply, Error> {
-        let partition = self.served_group(group).await?;
+        let partition = self.group_partition(group).await?;
+        let role = self.coordinator_role(&partition).await?;
         let broker = self.broker();
-        let call = broker.consumer_groups.call(&partition, group, request);
+        let is_transactional =
+            matches!(request, GroupRequest::CommitAs(Committer::Producer { .. }, ..));
+        // After a stall, forwarded offsets could replace those of the producer's next transaction.
+        let call = if is_transactional && role == CoordinatorRole::Leader {
+            broker.consumer_groups.call_as_leader(&partition, group, request)
+        } else {
+            broker.consumer_groups.call(&partition, group, request)
+        };
         // A join can wait for minutes, which must not delay a shutdown.
         match broker.node.draining.run_until_cancelled(call).await {
             Some(Ok(outcome)) => outcome.map_err(Error::from),

@@ -23,7 +23,7 @@ use kafka::transaction::{Change, MAX_ID_BYTES, Participants, Producer, Reply, To
 use kafka::{Error, ErrorCode};
 
 use crate::client::Client;
-use crate::routing::{self, Endpoint};
+use crate::routing::{self, CoordinatorRole, Endpoint};
 
 /// The first version of `AddPartitionsToTxn`, `AddOffsetsToTxn` and `EndTxn` that has `PRODUCER_FENCED`.
 const FIRST_VERSION_WITH_FENCED: i16 = 2;
@@ -96,8 +96,13 @@ impl Client {
         id: &str,
         change: Change,
     ) -> Result<Reply, Error> {
-        self.check_coordinates(id).await?;
-        self.broker().transactions.change(id, change).await.map_err(of_coordinator)
+        let partition = self.transaction_partition(id).await?;
+        let transactions = &self.broker().transactions;
+        let changed = match self.coordinator_role(&partition).await? {
+            CoordinatorRole::Leader => transactions.change_as_leader(&partition, id, change).await,
+            CoordinatorRole::Forwarder => transactions.change(id, change).await,
+        };
+        changed.map_err(of_coordinator)
     }
 
     /// As in Kafka, one rejected partition keeps the others out of the transaction.
