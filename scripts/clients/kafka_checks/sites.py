@@ -102,11 +102,11 @@ class Site:
         defaults = {"group.id": "reader", "enable.auto.commit": False, "isolation.level": "read_committed"}
         return Consumer(self.config() | defaults | {"fetch.wait.max.ms": 100} | (settings or {}))
 
-    def read(self, topic: str) -> Partitions:
-        """Returns the committed records of a topic, and no partitions if it does not exist."""
+    def read(self, topic: str, isolation: str = "read_committed") -> Partitions:
+        """Returns the records of a topic, and no partitions if it does not exist."""
         partitions: Partitions = {index: {} for index in range(self.partition_counts().get(topic, 0))}
         unfinished = set(partitions)
-        consumer = self.consumer({"enable.partition.eof": True})
+        consumer = self.consumer({"enable.partition.eof": True, "isolation.level": isolation})
         consumer.assign([TopicPartition(topic, index, OFFSET_BEGINNING) for index in partitions])
 
         def has_reached_ends() -> bool:

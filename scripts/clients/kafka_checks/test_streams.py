@@ -1,9 +1,13 @@
 """A Kafka Streams application with `exactly_once_v2` moves from Kafka to the brokers, and survives faults there."""
 
 import signal
+import tempfile
 import time
 import unittest
 from collections import defaultdict
+from pathlib import Path
+
+from qa import ROOT
 
 from .cluster import SOURCES
 from .java_process import JavaProcess, MirrorMaker
@@ -19,6 +23,7 @@ FIRST_TIMESTAMP = int(time.time() * 1000) - 6 * 3_600_000
 OUTPUTS = ("user-counts", "page-counts")
 # Longer than an election, so that the paused broker returns as a former leader.
 PAUSE_SECONDS = 5
+EVIDENCE = ROOT / "target/tmp"
 
 
 def click(number):
@@ -52,6 +57,32 @@ def values_by_key(site, topic):
 
 def output_count(site):
     return min(sum(map(len, site.read(topic).values())) for topic in OUTPUTS)
+
+
+def first_wrong_value(values, expected):
+    """Describes the first of the values that differs from the expected one, if any does."""
+    for index, value in enumerate(values):
+        if [value] != expected[index : index + 1]:
+            nearby = slice(max(index - 3, 0), index + 4)
+            return f"value {index} is wrong: {values[nearby]} instead of {expected[nearby]}"
+    return None
+
+
+def save_evidence(site):
+    """Writes the records of each topic to a file, in which a key can be searched. Returns the directory."""
+    EVIDENCE.mkdir(parents=True, exist_ok=True)
+    directory = Path(tempfile.mkdtemp(prefix="streams-", dir=EVIDENCE))
+    for topic in site.partition_counts():
+        if topic not in ("clicks", *OUTPUTS) and not topic.startswith(f"{APPLICATION}-"):
+            continue
+        committed = site.read(topic)
+        with (directory / topic).open("w") as file:
+            print(site.settings(topic), file=file)
+            for index, records in site.read(topic, "read_uncommitted").items():
+                for offset, record in records.items():
+                    state = "committed" if offset in committed[index] else "open or aborted"
+                    print(index, offset, record.timestamp, record.key, record.value, state, sep="\t", file=file)
+    return directory
 
 
 def application(site):
@@ -96,7 +127,8 @@ class Streams(unittest.TestCase):
     def move(self, source, target):
         changelogs = [topic for topic in source.partition_counts() if topic.endswith("-changelog")]
         self.assertEqual(len(changelogs), 2)
-        with MirrorMaker(source, target) as mirror:
+        # Otherwise a task that restarts, as it can on a busy machine, copies outputs and changelogs twice.
+        with MirrorMaker(source, target, "exactly-once.properties") as mirror:
             for topic in ("clicks", *OUTPUTS, *changelogs):
                 self.await_last_records(mirror, source, target, topic)
             ends = {index: max(records) + 1 for index, records in target.read("clicks").items() if records}
@@ -140,10 +172,17 @@ class Streams(unittest.TestCase):
         actual = {topic: values_by_key(site, topic) for topic in OUTPUTS}
         last_timestamp = max(record.timestamp for clicks in site.read("clicks").values() for record in clicks.values())
         expected = expected_outputs((last_timestamp - FIRST_TIMESTAMP) // CLICK_INTERVAL_MS + 1)
+        problems = []
         for topic in OUTPUTS:
             for key, values in actual[topic].items():
-                for index, value in enumerate(values):
-                    self.assertEqual([value], expected[topic][key][index : index + 1], f"{key} in {topic}")
+                if problem := first_wrong_value(values, expected[topic][key]):
+                    problems.append(f"{key} in {topic}: {problem}")
+        if problems:
+            # The problems are reported even if the records cannot be read.
+            try:
+                problems.append(f"The records of all topics are in {save_evidence(site)}.")
+            finally:
+                self.fail("\n".join(problems))
 
     def await_exact_counts(self, streams, site, clicks):
         self.await_outputs(streams, site, clicks)
