@@ -272,8 +272,10 @@ impl Cluster {
         self.client.request(method, format!("http://{}{path}", self.nodes[node].listen))
     }
 
+    /// The first election of a new group can outlast the request. The broker then returns a 504,
+    /// and a retry completes the change.
     pub(crate) async fn put(&self, node: usize, path: &str, body: Value) -> Value {
-        read(self.request(node, Method::PUT, path).json(&body).send_when_available().await).await
+        read(send_idempotent(self.request(node, Method::PUT, path).json(&body)).await).await
     }
 
     pub(crate) async fn post(&self, node: usize, path: &str, body: Value) -> Value {

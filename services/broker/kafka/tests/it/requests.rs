@@ -1,6 +1,7 @@
 //! The requests that several tests send. Each concerns one topic, and at most one partition.
 
 use bytes::Bytes;
+use kafka::ErrorCode;
 use kafka::batch::{BatchWriter, Record};
 use kafka::protocol::ResponseCode;
 use kafka::protocol::apis::create_topics::{
@@ -89,7 +90,14 @@ impl Client {
 
     /// Creates a topic, and waits until its partitions have leaders.
     pub(crate) async fn create(&mut self, name: &str, partitions: i32) -> MetadataResponse {
-        assert_eq!(self.try_create(new_topic(name, partitions)).await, ResponseCode::NONE);
+        let code = self.try_create(new_topic(name, partitions)).await;
+        // The first election of a partition can outlast the request, which has stored the topic.
+        if code == ErrorCode::RequestTimedOut {
+            let retried = self.try_create(new_topic(name, partitions)).await;
+            assert_eq!(retried, ErrorCode::TopicAlreadyExists);
+        } else {
+            assert_eq!(code, ResponseCode::NONE);
+        }
         self.wait_for_leaders(name).await
     }
 
