@@ -69,6 +69,7 @@
 //! Formats and value types:
 //!
 //! - [`frame`]: the encoding of log entries.
+//! - `entry_tag`: the framing of commands that were added to a released state machine.
 //! - [`extension`]: the commands of entry version 7.
 //! - [`skip`]: the command that skips ids after a restore.
 //! - [`snapshot`]: snapshot versions.
@@ -142,6 +143,7 @@ pub mod cleaner;
 mod compat;
 pub mod dedup;
 mod deleted_names;
+mod entry_tag;
 pub mod export;
 pub mod extension;
 #[cfg(feature = "mutants")]

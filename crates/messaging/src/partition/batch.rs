@@ -12,11 +12,11 @@ use super::apply::Batch;
 use super::time_index::Times;
 use super::{Marker, Partition, PartitionReply, Producer, Published, RecordSequence};
 use crate::dedup::IdempotencyKey;
-use crate::frame::{self, Decoded};
+use crate::entry_tag::EntryTag;
+use crate::frame::Decoded;
 use crate::ids::Millis;
 
-/// Replaces the variant index, so that no state machine's own command decodes from the entry.
-const TAG: u8 = 120;
+const TAG: EntryTag = EntryTag { tag: 120, version: AppendBatch::VERSION };
 /// The position of the number of records in the header of a Kafka batch.
 const KAFKA_COUNT_AT: usize = 57;
 
@@ -78,7 +78,7 @@ pub enum BatchOrigin {
     IdempotencyKey {
         /// The key.
         key: String,
-        /// The [digest](frame::digest) of the records before compression.
+        /// The [digest](crate::frame::digest) of the records before compression.
         digest: u64,
     },
     /// An idempotent producer that numbers its requests.
@@ -112,34 +112,16 @@ pub(super) enum LogCommand<A = AppendBatch> {
     },
 }
 
-#[derive(Serialize, Deserialize)]
-struct Tagged<C> {
-    tag: u8,
-    command: C,
-}
-
-impl frame::Command for Tagged<LogCommand<&AppendBatch>> {
-    fn since(&self) -> u8 {
-        AppendBatch::VERSION
-    }
-}
-
 impl LogCommand<&AppendBatch> {
     pub(super) fn payload(self, stamp: Millis, batch: &[u8]) -> Bytes {
-        frame::encode_with(stamp, &Tagged { tag: TAG, command: self }, batch)
+        TAG.encode(stamp, &self, batch)
     }
 }
 
 impl LogCommand {
     /// Returns `None` for any other entry.
     pub(super) fn decode(payload: &[u8]) -> Option<Decoded<Self>> {
-        if frame::needed(payload) < u32::from(AppendBatch::VERSION)
-            || frame::decode::<u8>(payload).ok()?.command != TAG
-        {
-            return None;
-        }
-        let Decoded { stamp, command, records } = frame::decode::<Tagged<Self>>(payload).ok()?;
-        Some(Decoded { stamp, command: command.command, records })
+        TAG.decode(payload)
     }
 }
 

@@ -6,14 +6,14 @@ use consensus::Index;
 use serde::{Deserialize, Serialize};
 
 use super::{BatchInfo, Chunk, Content, Span};
-use crate::frame::{self, Decoded, RecordSize};
+use crate::entry_tag::EntryTag;
+use crate::frame::{Decoded, RecordSize};
 use crate::ids::{Millis, Offset};
 use crate::offset_index::absent::AbsentOffsets;
 use crate::offset_index::progress::Checkpoint;
 use crate::offset_index::replace::Sources;
 
-/// Replaces the variant index, so that no state machine's own command decodes from the entry.
-const TAG: u8 = 119;
+const TAG: EntryTag = EntryTag { tag: 119, version: CleanerCommand::VERSION };
 
 /// A command of the cleaner. The reply is `Done`, or `NotUnderstood` if the command is outdated.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,40 +59,18 @@ enum StoredContent {
     Batch { info: BatchInfo, len: u32 },
 }
 
-#[derive(Serialize, Deserialize)]
-struct Tagged<C> {
-    tag: u8,
-    command: C,
-}
-
-impl frame::Command for Tagged<&CleanerCommand> {
-    fn since(&self) -> u8 {
-        CleanerCommand::VERSION
-    }
-}
-
 impl CleanerCommand {
     /// The entry version that introduced these commands.
     pub(crate) const VERSION: u8 = 11;
 
     /// Encodes the log entry.
     pub(crate) fn payload(&self, stamp: Millis, chunks: &[u8]) -> Bytes {
-        frame::encode_with(stamp, &Tagged { tag: TAG, command: self }, chunks)
-    }
-
-    /// Returns true if `payload` has the tag of these commands.
-    pub(crate) fn is_in(payload: &[u8]) -> bool {
-        frame::needed(payload) >= u32::from(Self::VERSION)
-            && frame::decode::<u8>(payload).is_ok_and(|decoded| decoded.command == TAG)
+        TAG.encode(stamp, self, chunks)
     }
 
     /// Returns `None` for any other entry.
     pub(crate) fn decode(payload: &[u8]) -> Option<Decoded<Self>> {
-        if !Self::is_in(payload) {
-            return None;
-        }
-        let Decoded { stamp, command, records } = frame::decode::<Tagged<Self>>(payload).ok()?;
-        Some(Decoded { stamp, command: command.command, records })
+        TAG.decode(payload)
     }
 }
 

@@ -5,11 +5,11 @@ use bytes::Bytes;
 use consensus::Index;
 use serde::{Deserialize, Serialize};
 
-use crate::frame::{self, Decoded, RecordSize};
+use crate::entry_tag::EntryTag;
+use crate::frame::{Decoded, RecordSize};
 use crate::ids::{Millis, Offset, SubscriptionId};
 
-/// Replaces the variant index, so that no state machine's own command decodes from the entry.
-const TAG: u8 = 123;
+const TAG: EntryTag = EntryTag { tag: 123, version: Relocate::VERSION };
 
 /// Changes the location of messages to the records that follow this command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -87,42 +87,25 @@ pub(crate) struct SpanRecord {
     pub(crate) size: RecordSize,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Tagged<C> {
-    tag: u8,
-    command: C,
-}
-
-impl frame::Command for Tagged<&Relocate> {
-    fn since(&self) -> u8 {
-        Relocate::VERSION
-    }
-}
-
 impl Relocate {
     /// The entry version that introduced this command.
     pub(crate) const VERSION: u8 = 10;
 
     /// Encodes the log entry.
     pub(crate) fn payload(&self, stamp: Millis, records: &[u8]) -> Bytes {
-        frame::encode_with(stamp, &Tagged { tag: TAG, command: self }, records)
+        TAG.encode(stamp, self, records)
     }
 
     /// Returns true if `payload` has the tag of a relocation.
     pub(crate) fn is_in(payload: &[u8]) -> bool {
-        frame::needed(payload) >= u32::from(Self::VERSION)
-            && frame::decode::<u8>(payload).is_ok_and(|decoded| decoded.command == TAG)
+        TAG.is_in(payload)
     }
 
     /// Returns `None` for any other entry, and for one whose records have the wrong length.
     pub(crate) fn decode(payload: &[u8]) -> Option<Decoded<Self>> {
-        if !Self::is_in(payload) {
-            return None;
-        }
-        let Decoded { stamp, command, records } = frame::decode::<Tagged<Self>>(payload).ok()?;
-        let command = command.command;
-        let is_complete = command.record_bytes() == (payload.len() - records) as u64;
-        is_complete.then_some(Decoded { stamp, command, records })
+        let entry: Decoded<Self> = TAG.decode(payload)?;
+        let is_complete = entry.command.record_bytes() == (payload.len() - entry.records) as u64;
+        is_complete.then_some(entry)
     }
 
     fn record_bytes(&self) -> u64 {

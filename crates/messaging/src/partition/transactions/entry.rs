@@ -4,12 +4,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{TransactionId, TransactionOutcome};
-use crate::frame::{self, Decoded};
+use crate::entry_tag::EntryTag;
+use crate::frame::Decoded;
 use crate::ids::Millis;
 use crate::partition::AppendBatch;
 
-/// Replaces the variant index, so that no state machine's own command decodes from the entry.
-const TAG: u8 = 118;
+const TAG: EntryTag = EntryTag { tag: 118, version: AppendBatch::VERSION };
 
 /// The origin of the control batch that ends a transaction.
 ///
@@ -39,18 +39,6 @@ enum TransactionCommand {
     Open(TransactionId),
 }
 
-#[derive(Serialize, Deserialize)]
-struct Tagged {
-    tag: u8,
-    command: TransactionCommand,
-}
-
-impl frame::Command for Tagged {
-    fn since(&self) -> u8 {
-        AppendBatch::VERSION
-    }
-}
-
 impl TransactionId {
     /// Encodes the entry that opens the transaction. The reply is `Done`, also for a duplicate, or
     /// `Fenced`.
@@ -59,20 +47,14 @@ impl TransactionId {
     /// no message and does not advance the partition's time, so a reader of the span skips it.
     #[must_use]
     pub fn open_payload(self, stamp: Millis) -> Bytes {
-        frame::encode_with(
-            stamp,
-            &Tagged { tag: TAG, command: TransactionCommand::Open(self) },
-            &[],
-        )
+        TAG.encode(stamp, &TransactionCommand::Open(self), &[])
     }
 }
 
 /// Returns `None` for any entry that does not open a transaction.
 pub(in crate::partition) fn decode_open(payload: &[u8]) -> Option<Decoded<TransactionId>> {
-    let Decoded { stamp, command, records } = frame::decode(payload).ok()?;
-    let Tagged { tag, command: TransactionCommand::Open(id) } = command;
-    let is_open = tag == TAG && frame::needed(payload) >= u32::from(AppendBatch::VERSION);
-    is_open.then_some(Decoded { stamp, command: id, records })
+    let Decoded { stamp, command: TransactionCommand::Open(id), records } = TAG.decode(payload)?;
+    Some(Decoded { stamp, command: id, records })
 }
 
 #[cfg(test)]
