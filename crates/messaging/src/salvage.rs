@@ -10,8 +10,10 @@
 //! because the record that superseded another one may be lost.
 //!
 //! **Invariant:** the bytes of a corrupt entry are never exported.
+//!
+//! **Invariant:** the records of a transaction whose outcome is lost are hidden and reported.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use consensus::{GroupId, Index};
@@ -21,7 +23,8 @@ use crate::export::Export;
 use crate::frame::{self, Decoded, RecordSize};
 use crate::ids::Millis;
 use crate::partition::{
-    AppendBatch, BatchOrigin, CleanerCommand, Partition, PartitionCommand, Rewrite,
+    AppendBatch, BatchOrigin, CleanerCommand, Gap, LostOutcomes, Partition, PartitionCommand,
+    Rewrite, TransactionSalvage, decode_open,
 };
 use crate::queue::{Queue, QueueCommand};
 use crate::ranges::Ranges;
@@ -49,6 +52,12 @@ pub trait DamagedLog {
 
     /// Returns the stored payload, which is empty if the entry is missing or is not a command.
     fn read(&self, index: Index) -> Bytes;
+
+    /// Returns the entries that log compaction has not released, ascending and disjoint, if they are
+    /// known. Otherwise every missing entry counts as damage.
+    fn live_entries(&self) -> Option<Vec<RangeInclusive<Index>>> {
+        None
+    }
 }
 
 /// The intact part of a group.
@@ -75,7 +84,8 @@ pub fn group(
     let mut lost = Vec::new();
     let export = match kind {
         Kind::Partition { .. } => {
-            let mut partition: Partition = replay(log, now, &mut lost)?;
+            let PartitionReplay { mut partition, transactions } = replay(log, now, &mut lost)?;
+            lost.extend(describe_outcomes(transactions.finish(&mut partition)));
             lost.extend(describe("offset", partition.remove_lost(&is_lost, &read)));
             partition.export(partition.draft())
         }
@@ -135,7 +145,7 @@ pub fn adopt(catalog: &mut Catalog, id: GroupId, log: &dyn DamagedLog) {
     }
     if let Some(queue) = identify::<Queue>(log) {
         catalog.adopt_queue(id, queue.version(), queue.config());
-    } else if let Some(partition) = identify::<Partition>(log) {
+    } else if let Some(PartitionReplay { partition, .. }) = identify(log) {
         catalog.adopt_partition(
             id,
             partition.version(),
@@ -167,6 +177,26 @@ fn describe(noun: &str, ids: Vec<Range<u64>>) -> Vec<String> {
         (first, last) => format!("{noun}s {first} to {last}"),
     });
     texts.collect()
+}
+
+/// Describes the transactions whose outcome is lost, with one text for each producer.
+fn describe_outcomes(outcomes: LostOutcomes) -> Vec<String> {
+    let mut texts = Vec::new();
+    for (producer_id, records) in outcomes.hidden {
+        let offsets = describe("offset", records).join(", ");
+        texts.push(format!(
+            "the outcome of transactions of producer {producer_id}; their records stay hidden: \
+             {offsets}"
+        ));
+    }
+    for (producer_id, records) in outcomes.undecided {
+        let offsets = describe("offset", records).join(", ");
+        texts.push(format!(
+            "possibly the outcome of the last transaction of producer {producer_id}; its records \
+             stay hidden unless its coordinator has stored a commit: {offsets}"
+        ));
+    }
+    texts
 }
 
 /// The circumstances under which an entry is applied.
@@ -210,7 +240,15 @@ trait Machine: Default {
     }
 
     /// Stores the messages of a relocation or a rewrite whose earlier entries are lost.
-    fn adopt(&mut self, _index: Index, _payload: &[u8], _log: &dyn DamagedLog) {}
+    fn adopt(&mut self, _index: Index, _payload: &[u8], _is_gone: &dyn Fn(Index) -> bool) {}
+
+    /// Returns true if an entry must not be applied once log compaction has released it.
+    fn expires_with_compaction(_payload: &Bytes) -> bool {
+        false
+    }
+
+    /// Passes over missing entries.
+    fn pass_gap(&mut self, _gap: Gap) {}
 
     /// Passes over the entry of a relocation or of the cleaner without applying it.
     fn skip_relocation(&mut self) {}
@@ -268,11 +306,22 @@ fn replay<M: Machine>(
 /// A relocation takes the place of the entry that first held its messages, which keeps them in order. If
 /// that entry is at or below `applied`, the state has these messages at their earlier locations.
 fn replay_after_loss<M: Machine>(machine: &mut M, log: &dyn DamagedLog, applied: Index) -> u64 {
+    // If only the snapshot is damaged, the live entries hold each message. The disk can still have a part
+    // of the released ones, which would take the place of a complete rewrite.
+    let live = intact_live_entries(log, applied);
+    let is_expired = |index| {
+        index > applied
+            && live.as_deref().is_some_and(|live| !contains(live, index))
+            && M::expires_with_compaction(&log.read(index))
+    };
+    let is_gone = |index| log.is_lost(index) || is_expired(index);
+    let gap = if live.is_some() { Gap::Compaction } else { Gap::Loss };
+
     // Pairs of the position at which an entry is applied and its index. A relocation can occur
     // twice: at its own index and at its origin.
     let mut order = Vec::new();
     let mut intact = 0;
-    for index in stored(log).filter(|index| *index > applied && !log.is_lost(*index)) {
+    for index in stored(log).filter(|index| *index > applied && !is_gone(*index)) {
         intact += 1;
         order.push((index, index));
         if let Some(origin) = origin(&log.read(index)).filter(|origin| *origin > applied) {
@@ -280,17 +329,50 @@ fn replay_after_loss<M: Machine>(machine: &mut M, log: &dyn DamagedLog, applied:
         }
     }
     order.sort_unstable();
+
+    machine.pass_gap(Gap::Loss);
+    let mut previous = applied;
     for (position, index) in order {
+        if position > previous.next() {
+            machine.pass_gap(gap);
+        }
+        previous = position;
         let payload = log.read(index);
         if position != index {
-            machine.adopt(index, &payload, log);
+            machine.adopt(index, &payload, &is_gone);
+            if let Some(Decoded { command: Rewrite { sources, .. }, .. }) =
+                Rewrite::decode(&payload)
+                && is_gone(sources.first_index)
+            {
+                // Its remaining sources follow, whose markers must not end its later transactions.
+                machine.pass_gap(if is_gone(sources.newest_index) { gap } else { Gap::Loss });
+            }
         } else if is_maintenance(&payload) {
             machine.skip_relocation();
         } else {
             machine.step(index, &payload, Step::AfterLoss);
         }
     }
+    if previous < log.last() {
+        machine.pass_gap(gap);
+    }
     intact
+}
+
+/// Returns the [live entries](DamagedLog::live_entries) if none of them above `applied` is lost.
+fn intact_live_entries(log: &dyn DamagedLog, applied: Index) -> Option<Vec<RangeInclusive<Index>>> {
+    let live = log.live_entries()?;
+    let is_intact = |range: &RangeInclusive<Index>| {
+        let first = applied.next().max(*range.start());
+        (first.0..=range.end().0).all(|index| !log.is_lost(Index(index)))
+    };
+    live.iter().all(is_intact).then_some(live)
+}
+
+/// Returns true if one of the ascending `ranges` contains `index`.
+fn contains(ranges: &[RangeInclusive<Index>], index: Index) -> bool {
+    let position = ranges.partition_point(|range| *range.end() < index);
+    ranges.get(position).is_some_and(|range| range.contains(&index))
 }
 
 /// Returns true for a relocation, and for a rewrite or checkpoint of the cleaner.
@@ -322,21 +404,32 @@ fn count_messages<M: Machine>(machine: &mut M, log: &dyn DamagedLog, index: Inde
     machine.position() != before
 }
 
-impl Machine for Partition {
+/// A partition during a salvage.
+#[derive(Default)]
+struct PartitionReplay {
+    partition: Partition,
+    transactions: TransactionSalvage,
+}
+
+impl Machine for PartitionReplay {
     fn load(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
-        self.restore(snapshot)
+        self.partition.restore(snapshot)
     }
 
     fn step(&mut self, index: Index, payload: &Bytes, step: Step) {
+        let Self { partition, transactions } = self;
         match step {
-            Step::Normal => drop(self.apply(index, payload)),
-            Step::Corrupt => self.apply_apart(index, payload),
-            Step::AfterLoss => self.apply_after_loss(index, payload),
+            Step::Normal => drop(partition.apply(index, payload)),
+            Step::Corrupt => partition.apply_apart(index, payload),
+            Step::AfterLoss => {
+                transactions.prepare(partition, payload);
+                partition.apply_after_loss(index, payload);
+            }
         }
     }
 
     fn position(&self) -> Option<String> {
-        Some(format!("offset {}", self.next().0))
+        Some(format!("offset {}", self.partition.next().0))
     }
 
     fn send(payload: &Bytes) -> Option<SendCommand> {
@@ -362,11 +455,19 @@ impl Machine for Partition {
     }
 
     fn skip_relocation(&mut self) {
-        self.close_span();
+        self.partition.close_span();
     }
 
-    fn adopt(&mut self, index: Index, payload: &[u8], log: &dyn DamagedLog) {
-        self.adopt_copy(index, payload, &|source| log.is_lost(source));
+    fn adopt(&mut self, index: Index, payload: &[u8], is_gone: &dyn Fn(Index) -> bool) {
+        self.partition.adopt_copy(index, payload, is_gone, &mut self.transactions);
+    }
+
+    fn expires_with_compaction(payload: &Bytes) -> bool {
+        Self::send(payload).is_some() || is_maintenance(payload) || decode_open(payload).is_some()
+    }
+
+    fn pass_gap(&mut self, gap: Gap) {
+        self.transactions.pass_gap(&mut self.partition, gap);
     }
 }
 
@@ -399,9 +500,9 @@ impl Machine for Queue {
         matches!(messages, Relocated::Single { owner: Owner::Queue, .. })
     }
 
-    fn adopt(&mut self, index: Index, payload: &[u8], log: &dyn DamagedLog) {
+    fn adopt(&mut self, index: Index, payload: &[u8], is_gone: &dyn Fn(Index) -> bool) {
         if let Some(entry) = Relocate::decode(payload) {
-            self.adopt_relocated(index, &entry, &|source| log.is_lost(source));
+            self.adopt_relocated(index, &entry, is_gone);
         }
     }
 }

@@ -9,6 +9,7 @@ use consensus::Index;
 use serde::{Deserialize, Serialize};
 
 use super::apply::Batch;
+use super::kafka_header;
 use super::time_index::Times;
 use super::{Marker, Partition, PartitionReply, Producer, Published, RecordSequence};
 use crate::dedup::IdempotencyKey;
@@ -17,8 +18,6 @@ use crate::frame::Decoded;
 use crate::ids::Millis;
 
 const TAG: EntryTag = EntryTag { tag: 120, version: AppendBatch::VERSION };
-/// The position of the number of records in the header of a Kafka batch.
-const KAFKA_COUNT_AT: usize = 57;
 
 /// The encoding of a stored batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,8 +62,7 @@ impl BatchInfo {
 
     /// Returns true if the header of `batch` states the same count, so that a salvage can trust it.
     pub(crate) fn is_confirmed_by(&self, batch: &[u8]) -> bool {
-        let stated = batch.get(KAFKA_COUNT_AT..).and_then(<[u8]>::first_chunk);
-        self.format == BatchFormat::Kafka && stated == Some(&self.count.to_be_bytes())
+        self.format == BatchFormat::Kafka && kafka_header::record_count(batch) == Some(self.count)
     }
 }
 

@@ -11,6 +11,7 @@ mod clean;
 mod cleaner_command;
 mod export;
 mod extension;
+mod kafka_header;
 mod log_state;
 mod producers;
 mod purge;
@@ -57,6 +58,7 @@ use retention::RetentionRules;
 pub use sequence::RecordSequence;
 use snapshot::PartitionSnapshot;
 pub use time_index::{TimeRange, Times};
+pub(crate) use transactions::{Gap, LostOutcomes, TransactionSalvage, decode_open};
 pub use transactions::{
     MAX_OPEN_TRANSACTIONS, Marker, ProducerSummary, TransactionId, TransactionOutcome,
 };

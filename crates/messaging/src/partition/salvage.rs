@@ -8,7 +8,7 @@ use consensus::Index;
 use super::{
     AppendBatch, BatchOrigin, Chunk, ChunkScanner, Fenced, Key, Keyed, KeyedRecord,
     MAX_IDEMPOTENCY_KEYS, Partition, PartitionCommand, PartitionReply, Producer, Published,
-    RecordSequence, Rewrite, Span,
+    RecordSequence, Rewrite, Span, TransactionSalvage,
 };
 use crate::dedup::Window;
 use crate::frame::{self, Decoded, RecordSize};
@@ -55,7 +55,6 @@ impl Partition {
 
     /// Applies an entry even if the previous request of its producer is lost.
     pub(crate) fn apply_after_loss(&mut self, index: Index, payload: &Bytes) {
-        self.assume_lost_opening(payload);
         let mut reply = self.apply(index, payload);
         // The entry that converted the partition may be among the lost ones.
         if reply == PartitionReply::NotUnderstood
@@ -64,7 +63,8 @@ impl Partition {
             self.convert_to_spans();
             reply = self.apply(index, payload);
         }
-        if let PartitionReply::Fenced(Fenced::Gap { .. }) = reply
+        if let PartitionReply::Fenced(fenced @ Fenced::Gap { .. }) = reply
+            && fenced != Fenced::TRANSACTION_STATE
             && let Some(origin) = origin_of(payload)
         {
             // An empty result stands in for the lost request, so that the entry comes next.
@@ -91,14 +91,17 @@ impl Partition {
         index: Index,
         payload: &[u8],
         is_gone: &dyn Fn(Index) -> bool,
+        transactions: &mut TransactionSalvage,
     ) {
-        if let Some(Decoded { command: rewrite, .. }) = Rewrite::decode(payload)
-            && is_gone(rewrite.sources.first_index)
-            && let Some(span) = rewrite.span(index)
+        if let Some(entry) = Rewrite::decode(payload)
+            && is_gone(entry.command.sources.first_index)
+            && let Some(span) = entry.command.span(index)
         {
             self.convert_to_spans();
             self.state.now = self.state.now.max(span.last_ms);
-            self.state.spans.append_rewritten(span, &rewrite.absent);
+            let first = self.log_end();
+            self.state.spans.append_rewritten(span, &entry.command.absent);
+            transactions.adopt(self, &entry, payload, first);
         }
         let Some(entry) = Relocate::decode(payload) else { return };
         match &entry.command.messages {

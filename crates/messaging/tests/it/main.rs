@@ -29,3 +29,4 @@ mod stored_batches;
 mod stream_model;
 mod subscription_drops;
 mod transaction_model;
+mod transaction_salvage;

@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::io::{self, Write};
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use broker_core::encoding::timestamp::rfc3339;
@@ -18,7 +19,7 @@ use messaging::ids::Millis;
 use messaging::salvage::{self, DamagedLog};
 use messaging::skip::SkipIds;
 use raft_node::{Importer, OfflineNode};
-use storage::OfflineGroup;
+use storage::{GroupState, OfflineGroup};
 
 use crate::restore::{count, import_catalog};
 
@@ -50,10 +51,12 @@ impl OfflineData for BrokerData {
 impl BrokerData {
     async fn write(mut self, to: &Path) -> Result<SalvageReport, OfflineError> {
         let entries = self.node.log.groups()?;
+        let states = self.node.log.states();
         let no_entries = OfflineGroup::default();
         let open = |id| {
             let entries = entries.get(&id).unwrap_or(&no_entries);
-            Ok(StoredGroup { snapshot: self.node.snapshot(id)?, entries, error: Cell::new(None) })
+            let snapshot = self.node.snapshot(id)?;
+            Ok(StoredGroup { snapshot, entries, state: states.get(&id), error: Cell::new(None) })
         };
         let mut report = SalvageReport::default();
         let mut stored = self.node.groups()?;
@@ -178,6 +181,8 @@ async fn import_group(
 struct StoredGroup<'a> {
     snapshot: Option<(Index, Bytes)>,
     entries: &'a OfflineGroup,
+    /// The state in which its log would start.
+    state: Option<&'a GroupState>,
     /// A failed read, which invalidates all results.
     error: Cell<Option<io::Error>>,
 }
@@ -223,5 +228,12 @@ impl DamagedLog for StoredGroup<'_> {
             Err(error) => self.error.set(Some(error)),
         }
         Bytes::new()
+    }
+
+    fn live_entries(&self) -> Option<Vec<RangeInclusive<Index>>> {
+        let state = self.state.filter(|state| state.faulty.is_none() && !state.filling)?;
+        let mut live = state.retained.clone();
+        live.push(state.first..=self.last());
+        Some(live)
     }
 }

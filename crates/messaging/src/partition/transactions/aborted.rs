@@ -50,6 +50,18 @@ impl AbortedIndex {
         }
     }
 
+    /// Sorts the entries, which a salvage adds in any order. No later transaction may have records below
+    /// `stable_end`.
+    pub(super) fn restore_order(&mut self, mut stable_end: u64) {
+        let mut entries: Vec<Aborted> = self.entries.iter().copied().collect();
+        entries.sort_by_key(|aborted| aborted.end);
+        for aborted in entries.iter_mut().rev() {
+            aborted.stable_end = stable_end;
+            stable_end = stable_end.min(aborted.first);
+        }
+        self.entries = entries.into_iter().collect();
+    }
+
     /// Returns the transactions that overlap `offsets`, in the order in which they ended.
     pub(super) fn overlapping(&self, offsets: Range<u64>) -> Vec<Aborted> {
         let mut found = Vec::new();

@@ -118,7 +118,7 @@ impl Partition {
     }
 
     /// Ends the open transaction of a producer, if it has one. `marker` is the offset of its marker.
-    fn end_transaction(
+    pub(super) fn end_transaction(
         &mut self,
         producer_id: u64,
         outcome: TransactionOutcome,
@@ -131,7 +131,7 @@ impl Partition {
         if outcome == TransactionOutcome::Abort
             && let Some(first) = open.first_offset()
         {
-            let end = self.log_end().0;
+            let end = marker.map_or(self.log_end().0, |marker| marker.0 + 1);
             let aborted = Aborted { producer_id, first, end, stable_end: self.stable_end().0 };
             let index = &mut self.transactions_mut().aborted;
             match marker {

@@ -52,7 +52,7 @@ impl TransactionId {
 }
 
 /// Returns `None` for any entry that does not open a transaction.
-pub(in crate::partition) fn decode_open(payload: &[u8]) -> Option<Decoded<TransactionId>> {
+pub(crate) fn decode_open(payload: &[u8]) -> Option<Decoded<TransactionId>> {
     let Decoded { stamp, command: TransactionCommand::Open(id), records } = TAG.decode(payload)?;
     Some(Decoded { stamp, command: id, records })
 }

@@ -29,8 +29,9 @@ use super::{Fenced, MAX_PRODUCERS, RecordSequence};
 use crate::ids::Millis;
 use aborted::AbortedIndex;
 pub use entry::Marker;
-pub(super) use entry::decode_open;
+pub(crate) use entry::decode_open;
 pub use inspect::ProducerSummary;
+pub(crate) use salvage::{Gap, LostOutcomes, TransactionSalvage};
 
 /// Maximum number of open transactions per partition. Their producers cannot be evicted, so it is below
 /// [`MAX_PRODUCERS`].
