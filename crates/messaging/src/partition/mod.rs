@@ -58,6 +58,7 @@ use retention::RetentionRules;
 pub use sequence::RecordSequence;
 use snapshot::PartitionSnapshot;
 pub use time_index::{TimeRange, Times};
+use transactions::StableHistory;
 pub(crate) use transactions::{Gap, LostOutcomes, TransactionSalvage, decode_open};
 pub use transactions::{
     MAX_OPEN_TRANSACTIONS, Marker, ProducerSummary, TransactionId, TransactionOutcome,
@@ -184,6 +185,7 @@ pub struct Partition {
     extension: Option<Extension>,
     /// Present once the partition has applied an entry of version 11. It selects that snapshot version.
     log: Option<Box<LogState>>,
+    stable_history: StableHistory,
     requests: RequestResults,
     /// The leader epoch, while this node leads.
     epoch: Option<Epoch>,
@@ -217,6 +219,7 @@ impl Partition {
             skipped_by_ms: 0,
             extension: None,
             log: None,
+            stable_history: StableHistory::default(),
             requests: RequestResults::default(),
             epoch: None,
             sole_changed_subscription: None,
@@ -416,6 +419,7 @@ impl Partition {
         self.requests = requests;
         self.state.spans.find_gaps();
         self.update_stable_end();
+        self.reset_stable_history();
         self.has_skipped = has_skipped;
         self.skipped_by_ms = self.state.now;
         self.keyed = keyed.map(|messages| Box::new(messages.into()));

@@ -461,6 +461,24 @@ fn subscription_from_latest_receives_transaction_that_commits_later() {
 }
 
 #[test]
+fn transaction_that_was_open_at_earlier_time_is_found_after_its_commit() {
+    let id = TransactionId::new(7, 0, 1);
+    let mut group = Group::default();
+    group.append(publish());
+    group.open(id);
+    group.append(transactional(id, 0, 2));
+    group.restart();
+    assert_eq!(group.partition.first_unstable_since(NOW + 5), Offset(1));
+    group.append(frame::restamp(marker(id, Commit), NOW + 10));
+    assert_eq!(group.partition.first_unstable_since(NOW + 5), Offset(1));
+    assert_eq!(group.partition.first_unstable_since(NOW + 11), Offset(4));
+    // The snapshot does not store where the transaction began.
+    group.restart();
+    assert_eq!(group.partition.first_unstable_since(NOW + 5), Offset(0));
+    assert_eq!(group.partition.first_unstable_since(NOW + 11), Offset(4));
+}
+
+#[test]
 fn seek_to_held_back_message_skips_earlier_ones() {
     let id = TransactionId::new(7, 0, 1);
     let mut group = Group::default();

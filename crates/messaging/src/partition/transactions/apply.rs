@@ -125,6 +125,10 @@ impl Partition {
         marker: Option<Offset>,
     ) {
         let Some(open) = self.transactions_mut().remove_open(producer_id) else { return };
+        if open.first_offset().is_some() {
+            let stable_end = self.stable_end();
+            self.stable_history.record(self.state.now, stable_end);
+        }
         self.state.producers.set_last_use(producer_id, self.state.now);
         self.update_stable_end();
         let mut hidden = Vec::new();

@@ -16,6 +16,7 @@
 mod aborted;
 mod apply;
 mod entry;
+mod history;
 mod inspect;
 mod salvage;
 
@@ -30,6 +31,7 @@ use crate::ids::Millis;
 use aborted::AbortedIndex;
 pub use entry::Marker;
 pub(crate) use entry::decode_open;
+pub(super) use history::StableHistory;
 pub use inspect::ProducerSummary;
 pub(crate) use salvage::{Gap, LostOutcomes, TransactionSalvage};
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use messaging::catalog::SubscriptionEntry;
 use messaging::cleaner;
 use messaging::config::Start;
 use messaging::ids::SubscriptionId;
@@ -25,6 +26,10 @@ use crate::route::{
 };
 use crate::storage::log;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
+
+/// The time after the creation of a subscription up to which `latest` can advance. It exceeds the
+/// differences between the brokers' clocks, so that the subscription gets no earlier message.
+const MAX_START_DELAY_MS: u64 = 500;
 
 /// Makes the leader of a queue apply the settings that it has at this catalog revision.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -116,7 +121,11 @@ pub(crate) async fn configure_partition(
     }
     for (name, subscription) in &entry.subscriptions {
         if applied.get(&subscription.id).is_none_or(|version| *version < subscription.version) {
-            let start = position(ctx, subscription.start_in(partition.number)).await?;
+            let is_new = !applied.contains_key(&subscription.id);
+            let start = match subscription.start_in(partition.number) {
+                Start::Latest if is_new => latest_at_creation(ctx, subscription).await?,
+                start => position(ctx, start).await?,
+            };
             let command = PartitionCommand::PutSubscription {
                 id: subscription.id,
                 name: name.clone(),
@@ -135,6 +144,27 @@ pub(crate) async fn configure_partition(
         ctx.propose(&PartitionCommand::DeleteSubscription { id }, OnFullDisk::Allow).await?;
     }
     Ok(())
+}
+
+/// Resolves `latest` for a new subscription. A partition that was down at its creation may have accepted
+/// publishes and commits since its return, which the subscription must not skip.
+async fn latest_at_creation(
+    ctx: &OpContext<PartitionHandle>,
+    subscription: &SubscriptionEntry,
+) -> Result<Position, LogError> {
+    let start_ms = subscription.created_ms + MAX_START_DELAY_MS;
+    if ctx.node().now_ms() <= start_ms {
+        return Ok(Position::Latest);
+    }
+    let skew = ctx.node().skew();
+    let skipped_until = move |machine: &mut PartitionMachine| {
+        machine.state.skipped_until(|unix_ms| skew.to_service(unix_ms))
+    };
+    // A restore or a salvage has lost the subscription's position, which may be long after its creation.
+    if ctx.group.local(skipped_until).await? > Some(start_ms) {
+        return Ok(Position::Latest);
+    }
+    Ok(Position::Offset(Box::pin(log::latest_at(&ctx.group, start_ms)).await?.0))
 }
 
 /// Converts a partition to spans if its topic has settings that the keyed index would not obey.

@@ -31,7 +31,7 @@ impl Subscriptions {
             // A cursor beyond the end is from another history, and would skip the whole backlog.
             for &(partition, offset) in offsets {
                 let handle = topic.partition(partition)?;
-                let latest = self.router.run(handle, Locate { from: Start::Latest }).await?;
+                let latest = self.router.run(handle, Locate::LATEST).await?;
                 check_offset(&self.router, handle, offset, latest).await?;
             }
         }

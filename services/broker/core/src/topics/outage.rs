@@ -7,7 +7,6 @@
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use messaging::config::Start;
 use tokio::time::{Instant, sleep};
 
 use super::read::Locate;
@@ -116,7 +115,7 @@ impl Router {
         let router = self.clone();
         let partition = partition.clone();
         let probe = async move {
-            let read = Locate { from: Start::Latest };
+            let read = Locate::LATEST;
             while !partition.route.deleted.is_cancelled()
                 && (router.try_replicas(&partition, &read, RequestScope).await.is_err()
                     || router.lacks_leader(&partition))

@@ -56,7 +56,7 @@ struct Position {
     /// The partition's version at the last read.
     seen: GroupVersion,
     /// The start of a live reader that is resolved only when the partition is up again.
-    deferred: Option<Start>,
+    deferred: Option<Locate>,
 }
 
 /// The use of a [`Reader`].
@@ -144,8 +144,8 @@ impl Topics {
             Start::Offset(_) | Start::Latest => Start::Latest,
             Start::Time(_) => start,
         };
-        let now = Start::Time(self.node.skew().to_wall(self.node.now_ms()));
-        let located = self.router.run_unless_down(handle, Locate { from }, Grace::Failover).await;
+        let opened_ms = self.node.skew().to_wall(self.node.now_ms());
+        let located = self.router.run_unless_down(handle, Locate::new(from), Grace::Failover).await;
         match (located, start) {
             (Ok(latest), Start::Offset(offset)) => {
                 check_offset(&self.router, handle, offset, latest).await?;
@@ -153,10 +153,14 @@ impl Topics {
             }
             (Ok(offset), _) => Ok(resolved(offset)),
             (Err(error), _) if mode == ReadMode::Live && error.is_retryable() => Ok(match start {
-                Start::Offset(offset) => Position { deferred: Some(start), ..resolved(offset) },
-                // The later end of the partition would skip the messages that arrive until then.
-                Start::Latest => Position { deferred: Some(now), ..resolved(0) },
-                _ => Position { deferred: Some(start), ..resolved(0) },
+                Start::Offset(offset) => {
+                    Position { deferred: Some(Locate::new(start)), ..resolved(offset) }
+                }
+                // The later end of the partition would skip the messages that appear until then.
+                Start::Latest => {
+                    Position { deferred: Some(Locate::latest_at(opened_ms)), ..resolved(0) }
+                }
+                _ => Position { deferred: Some(Locate::new(start)), ..resolved(0) },
             }),
             // The cursor keeps the offset, so the next request checks it.
             (Err(error), Start::Offset(offset)) if mode != ReadMode::Live && error.is_outage() => {
@@ -194,7 +198,7 @@ impl Reader {
     }
 
     /// Returns the start in `partition` if it could not be resolved yet.
-    pub(super) fn deferred(&self, partition: u32) -> Option<Start> {
+    pub(super) fn deferred(&self, partition: u32) -> Option<Locate> {
         self.positions.iter().find(|position| position.partition == partition)?.deferred
     }
 
@@ -215,9 +219,9 @@ impl Topics {
         Box::pin(async move {
             let handle = topic.partition(partition)?;
             let Start::Offset(offset) = start else {
-                return self.router.run(handle, Locate { from: start }).await;
+                return self.router.run(handle, Locate::new(start)).await;
             };
-            let latest = self.router.run(handle, Locate { from: Start::Latest }).await?;
+            let latest = self.router.run(handle, Locate::LATEST).await?;
             check_offset(&self.router, handle, offset, latest).await?;
             Ok(offset)
         })
@@ -247,6 +251,23 @@ pub(crate) async fn check_offset(
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Locate {
     pub(crate) from: Start,
+    /// A time stands for `latest` at that time. Must stay last: 0.2.0, which has no transactions,
+    /// ignores it.
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
+    includes_open_transactions: bool,
+}
+
+impl Locate {
+    pub(crate) const LATEST: Self = Self::new(Start::Latest);
+
+    const fn new(from: Start) -> Self {
+        Self { from, includes_open_transactions: false }
+    }
+
+    /// Resolves `latest` as of an earlier Unix time.
+    const fn latest_at(unix_ms: u64) -> Self {
+        Self { from: Start::Time(unix_ms), includes_open_transactions: true }
+    }
 }
 
 impl Op for Locate {
@@ -260,6 +281,10 @@ impl Op for Locate {
         Ok(match self.from {
             Start::Offset(offset) => offset,
             Start::Earliest => 0,
+            Start::Time(time) if self.includes_open_transactions => {
+                let time = ctx.node().skew().to_service(time);
+                Box::pin(log::latest_at(&ctx.group, time)).await?.0
+            }
             Start::Time(time) => {
                 log::offset_at(&ctx.group, ctx.node().skew().to_service(time)).await?.0
             }

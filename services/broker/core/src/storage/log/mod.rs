@@ -123,6 +123,16 @@ pub(crate) async fn offset_at(
     Ok(Offset(span.end()))
 }
 
+/// Returns the offset that `latest` had at `time`, or a lower one if the replica no longer knows it.
+pub(crate) async fn latest_at(
+    group: &Group<PartitionMachine>,
+    time: Millis,
+) -> Result<Offset, LogError> {
+    let log_end = offset_at(group, time).await?;
+    let query = move |machine: &PartitionMachine| machine.state.first_unstable_since(time);
+    Ok(log_end.min(group.query(query).await?))
+}
+
 #[cfg(test)]
 mod tests {
     use messaging::frame::{self, Envelope, Records};

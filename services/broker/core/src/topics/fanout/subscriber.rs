@@ -125,7 +125,7 @@ struct PartitionSubscriber {
     /// Messages to request with the next page, estimated from the sizes in the last one.
     page_len: usize,
     /// The start that is still to be resolved, because the partition was down.
-    deferred: Option<Start>,
+    deferred: Option<Locate>,
     /// Set once no message that was removed before the subscription started can follow.
     is_past_removed: bool,
 }
@@ -203,13 +203,13 @@ impl PartitionSubscriber {
     }
 
     /// Waits for the partition, and returns the offset of `start`.
-    async fn resolve(&self, start: Start) -> Result<u64, MessageError> {
-        let locate =
-            |from| self.fanout.router.run_until_available(&self.partition, Locate { from });
-        let latest = locate(Start::Latest).await?;
-        // The time may stand for `latest`, which includes the transactions that are still open.
-        let Start::Offset(offset) = start else { return Ok(locate(start).await?.min(latest)) };
-        check_offset(&self.fanout.router, &self.partition, offset, latest).await?;
+    async fn resolve(&self, start: Locate) -> Result<u64, MessageError> {
+        let router = &self.fanout.router;
+        let Start::Offset(offset) = start.from else {
+            return router.run_until_available(&self.partition, start).await;
+        };
+        let latest = router.run_until_available(&self.partition, Locate::LATEST).await?;
+        check_offset(router, &self.partition, offset, latest).await?;
         Ok(offset)
     }
 

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use messaging::config::Start;
 use tokio::sync::watch;
 
 use super::Fanout;
@@ -117,8 +116,7 @@ async fn follow(
     partition: &Arc<PartitionHandle>,
     tail: &Tail,
 ) -> Result<(), MessageError> {
-    let start =
-        fanout.router.run_until_available(partition, Locate { from: Start::Latest }).await?;
+    let start = fanout.router.run_until_available(partition, Locate::LATEST).await?;
     let mut from = LogCursor { offset: start, ..LogCursor::default() };
     tail.set_state(State::Running(Ring::new(start)));
     let number = partition.number;
