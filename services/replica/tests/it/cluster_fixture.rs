@@ -207,10 +207,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops a node without draining.
+    /// Stops a node without draining. No relay keeps its ports, which another test may get next.
     pub(crate) async fn kill(&mut self, node: usize) {
         self.public[node].point_to(None);
         self.peer[node].point_to(None);
+        for (_, relay) in self.dedicated_links.iter().filter(|((_, to), _)| *to == node) {
+            relay.point_to(None);
+        }
         self.nodes[node].take().expect("the process runs").abort().await;
     }
 
