@@ -22,6 +22,7 @@ mod force_new_cluster;
 mod idempotency_keys;
 mod json_input;
 mod large_responses;
+mod lists;
 mod long_copies;
 mod message_loss;
 mod metrics;

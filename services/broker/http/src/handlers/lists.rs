@@ -1,5 +1,7 @@
 //! The parts that the lists of topics, queues, subscriptions, consumer groups and transactions share.
 
+use api::problem::Code;
+use chassis::problem::Problem;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
@@ -24,4 +26,15 @@ impl PrefixQuery {
 /// Runs the reads of a list's items concurrently, and returns their results in order.
 pub(super) fn read_all<'a, T: Send + 'a>(reads: Vec<BoxFuture<'a, T>>) -> BoxFuture<'a, Vec<T>> {
     Box::pin(stream::iter(reads).buffered(CONCURRENCY).collect())
+}
+
+/// Returns `None` for an item that was deleted while its list was read. The list omits it.
+pub(super) fn unless_deleted<T>(read: Result<T, Problem>) -> Result<Option<T>, Problem> {
+    const DELETED: [Code; 3] =
+        [Code::TopicNotFound, Code::SubscriptionNotFound, Code::QueueNotFound];
+    match read {
+        Ok(item) => Ok(Some(item)),
+        Err(problem) if DELETED.contains(&problem.code()) => Ok(None),
+        Err(problem) => Err(problem),
+    }
 }

@@ -27,7 +27,7 @@ use messaging::catalog::CatalogCommand;
 use messaging::ids::Name;
 
 use super::authz::{may_redrive, may_send_to};
-use super::lists::{PrefixQuery, read_all};
+use super::lists::{PrefixQuery, read_all, unless_deleted};
 use super::messages::PublishQuery;
 use super::params::{DeliveryHeaders, QueueParam};
 use super::{age_seconds, incoming, put_status, redrives, settings, stored_response};
@@ -107,7 +107,9 @@ async fn list(
     let cursor = query.page(&mut page, |queue| queue.name.to_string())?;
     let reads = page.into_iter().map(|queue| describe(&broker, queue).boxed()).collect();
     for described in read_all(reads).await {
-        queues.push(described?.queue);
+        if let Some(described) = unless_deleted(described)? {
+            queues.push(described.queue);
+        }
     }
     Ok(Json(Paged::new(QueueList { queues }, cursor)))
 }

@@ -25,7 +25,7 @@ use messaging::config::{Start, SubscriptionConfig};
 use messaging::ids::Name;
 
 use super::authz::may_send_to;
-use super::lists::{PrefixQuery, read_all};
+use super::lists::{PrefixQuery, read_all, unless_deleted};
 use super::params::{SubscriptionParam, TopicParam};
 use super::{age_seconds, position, put_status, settings, webhooks};
 
@@ -104,7 +104,9 @@ async fn list(
     let cursor = query.page(&mut page, |name| name.as_str().to_owned())?;
     let reads = page.into_iter().map(|name| describe(&broker, &topic, name).boxed()).collect();
     for subscription in read_all(reads).await {
-        subscriptions.push(subscription?);
+        if let Some(subscription) = unless_deleted(subscription)? {
+            subscriptions.push(subscription);
+        }
     }
     Ok(Json(Paged::new(SubscriptionList { subscriptions }, cursor)))
 }
@@ -141,8 +143,9 @@ async fn list_all(
     }
     let results = read_all(reads).await;
     for ((topic, name), result) in selected.iter().zip(results) {
-        match result {
-            Ok(subscription) => page.subscriptions.push(subscription),
+        match unless_deleted(result) {
+            Ok(Some(subscription)) => page.subscriptions.push(subscription),
+            Ok(None) => (),
             Err(_) => page.unavailable.push(format!("{}/{name}", topic.name)),
         }
     }

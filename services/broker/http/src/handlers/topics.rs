@@ -22,7 +22,7 @@ use messaging::catalog::CatalogCommand;
 use messaging::ids::Name;
 use serde_json::Value;
 
-use super::lists::{PrefixQuery, read_all};
+use super::lists::{PrefixQuery, read_all, unless_deleted};
 use super::params::TopicParam;
 use super::topic_request::{TopicRequest, key_hash_field, settings_field};
 use super::{age_seconds, put_status, settings};
@@ -115,7 +115,9 @@ async fn list(
     let reads = page.iter().map(|topic| broker.topics.topic_stats(topic).boxed()).collect();
     let all_stats = read_all(reads).await;
     for (topic, stats) in page.into_iter().zip(all_stats) {
-        list.topics.push(describe(&broker, topic, stats)?);
+        if let Some(topic) = unless_deleted(describe(&broker, topic, stats))? {
+            list.topics.push(topic);
+        }
     }
     Ok(Json(Paged::new(list, cursor)))
 }
