@@ -20,14 +20,15 @@
 #   streams a Kafka Streams application with exactly_once_v2 moves from Kafka, and survives faults; needs the same
 #   upgrade a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
 #
-# This part runs only if `--only` names it:
+# These parts run only if `--only` names them:
+#   scale   10 million keys in a compacted partition, and a group of 100 members; needs optimized programs
 #   upstream the integration suites of kafka-python and kafka-go, against Kafka and the broker; needs Java, Maven and Go
 #
 # The benchmark measures the brokers' Kafka listener and Kafka 4.4 with the same Java client; see scripts/bench-kafka.
 
 services=(broker)
 all_parts=(python records settings quotas scram visibility compaction faults java tools go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
-extra_parts=(upstream)
+extra_parts=(scale upstream)
 
 ci_steps() {
     concurrent_step default kafka-client "programs openssl clients:kafka:python" \
