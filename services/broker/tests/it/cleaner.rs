@@ -1,6 +1,5 @@
 //! The cleaner of compacted topics, with an exhausted memory budget and with a lagging follower.
 
-use api::headers::SERVED_BY;
 use reqwest::Method;
 use serde_json::{Value, json};
 use telemetry::metrics::Format;
@@ -70,13 +69,17 @@ async fn until_replica_is_clean(cluster: &Cluster, node: usize, last_round: u64)
     eventually("the replica has the latest messages", async || {
         let request = cluster.request(node, Method::GET, &format!("{MESSAGES}?from=earliest"));
         let response = request.send_when_available().await;
-        let served_by = response.headers().get(SERVED_BY).cloned();
-        let is_local = served_by.is_some_and(|name| name == cluster.nodes[node].name);
+        let served_by = response.headers().get("x-quartet-node").cloned();
+        let is_local = served_by.as_ref().is_some_and(|name| *name == cluster.nodes[node].name);
         let page: Value = response.json().await.unwrap();
         let messages = page["messages"].as_array().into_iter().flatten();
         let actual: Vec<_> =
             messages.map(|message| json!([message["key"], message["data"]])).collect();
-        is_local && actual == expected
+        if is_local && actual == expected {
+            Ok(())
+        } else {
+            Err(format!("{served_by:?} returns {} messages", actual.len()))
+        }
     })
     .await;
 }

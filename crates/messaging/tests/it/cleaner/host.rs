@@ -248,7 +248,7 @@ impl Host {
         let mut aborted = plan.aborted.clone();
         let mut dropped_producers = BTreeSet::new();
         let mut offsets = Vec::new();
-        for span in self.spans() {
+        for span in self.partition.spans().from(Offset(readable.start), usize::MAX) {
             let visible = self.partition.visible_in(&span);
             for (chunk, batch) in self.chunks(&span) {
                 if chunk.end() <= readable.start {

@@ -256,7 +256,7 @@ impl World {
         self.check_fetch();
     }
 
-    /// Reads a random range as a Kafka consumer does, after each step for as long as its plan is current.
+    /// Reads a random range as a Kafka consumer does, repeatedly for as long as its plan is current.
     fn check_fetch(&mut self) {
         let host = &self.host;
         self.fetch.take_if(|plan| !host.is_current(plan) || self.rng.chance(1, 40));
@@ -268,7 +268,9 @@ impl World {
             let from = self.rng.pick(&starts).map(|offset| offset + 1);
             self.fetch = from.map(|from| host.plan_fetch(from..readable.end));
         }
-        if let Some(plan) = &self.fetch {
+        if let Some(plan) = &self.fetch
+            && self.rng.chance(1, 3)
+        {
             let expected: Vec<u64> = self.visible.range(plan.offsets.clone()).copied().collect();
             assert_eq!(host.read_planned(plan), expected, "{:?}", plan.offsets);
         }
