@@ -8,6 +8,7 @@
 #   quotas  librdkafka with a default retention and at a storage limit
 #   scram   SCRAM with librdkafka and kafka-python, also while the tokens file changes
 #   visibility  REST, SSE, subscriptions and webhooks beside the transactions of librdkafka
+#   salvage a salvage of compressed batches and of transactions
 #   compaction  librdkafka and kafka-python with compacted topics, also while leaders are killed
 #   faults  an idempotent producer and a group while brokers are killed and paused, and after a restore
 #   java    the Java client, also at a stalled leader, its command-line tools and Kafka Streams; needs Java 17 and Maven
@@ -26,8 +27,8 @@
 #
 # The benchmark measures the brokers' Kafka listener and Kafka 4.4 with the same Java client; see scripts/bench-kafka.
 
-services=(broker)
-all_parts=(python records settings quotas scram visibility compaction faults java tools go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
+services=(broker gateway)
+all_parts=(python records settings quotas scram visibility salvage compaction faults java tools go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
 extra_parts=(scale upstream)
 
 ci_steps() {

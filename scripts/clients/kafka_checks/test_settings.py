@@ -1,12 +1,15 @@
 """Topic settings and wide topics, with librdkafka, REST and the CLI."""
 
+import http.client
 import json
 import time
+from contextlib import closing
 
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
-from qa.servers import succeed, wait_until
+from qa.servers import TIMEOUT_SECONDS, Node, running, succeed, wait_until
 
+from .cluster import FIRST_PORT
 from .fixture import ClusterTest, result
 
 HOUR_MS = 3_600_000
@@ -142,6 +145,43 @@ class MinInSyncReplicas(SettingsTest):
 
 class WideTopic(SettingsTest):
     PARTITIONS = 1024
+
+    def stream(self, port, headers):
+        """Reads two events of the topic, and returns their messages and the last event id."""
+        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_SECONDS)) as connection:
+            path = "/v1/topics/long/messages?from=earliest&limit=2"
+            connection.request("GET", path, headers={"accept": "text/event-stream"} | headers)
+            response = connection.getresponse()
+            self.assertEqual(response.status, 200)
+            lines = response.read().decode().splitlines()
+        messages = [json.loads(line.removeprefix("data: ")) for line in lines if line.startswith("data: ")]
+        ids = [line.removeprefix("id: ") for line in lines if line.startswith("id: ")]
+        return messages, ids[-1]
+
+    def test_stream_resumes_from_longest_event_id_at_broker_and_gateway(self):
+        # The partitions of a re-created topic start at offsets with 16 digits.
+        self.cluster.rest("PUT", "topics/long", {})
+        self.cluster.rest("DELETE", "topics/long")
+        result(self.admin().create_topics([NewTopic("long", self.PARTITIONS, 1)]))
+        self.addCleanup(self.cluster.rest, "DELETE", "topics/long")
+        ends = []
+
+        def has_all_partitions():
+            ends[:] = self.stored("long", "partition_stats")
+            return len(ends) == self.PARTITIONS
+
+        wait_until("every partition has a leader", has_all_partitions)
+        last_id = ",".join(f"{end['partition']}:{end['next']}" for end in ends)
+        self.assertGreater(len(last_id), 21_000)
+
+        broker = self.cluster.nodes[0]
+        upstream = f'upstreams.broker.endpoints = ["http://127.0.0.1:{broker.port}"]'
+        gateway = Node("gateway", "gateway", FIRST_PORT + 50, upstream)
+        with running([gateway], self.cluster.directory):
+            for value, node in zip("abc", (broker, gateway, broker), strict=True):
+                self.produce("long", [{"key": value, "partition": number} for number in (0, self.PARTITIONS - 1)])
+                messages, last_id = self.stream(node.port, {"last-event-id": last_id})
+                self.assertEqual([message["key"] for message in messages], [value] * 2)
 
     def test_records_of_every_partition_reach_kafka_and_rest_consumers(self):
         admin = self.admin()

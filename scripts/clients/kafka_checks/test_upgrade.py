@@ -3,14 +3,15 @@
 import os
 import re
 import subprocess
+import time
 import unittest
 import uuid
 from contextlib import closing
 from dataclasses import replace
 from unittest import mock
 
-from confluent_kafka import KafkaException, Producer
-from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions
+from confluent_kafka import KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, OffsetSpec
 from qa.servers import request, wait_until
 
 from . import fixture
@@ -150,6 +151,49 @@ class UpgradeWithGroups(fixture.ClusterTest):
         self.roll(nodes, self.cluster.start)
         self.assert_groups_continue()
         self.assert_groups_continue(group_protocol="consumer")
+
+
+@unittest.skipUnless(old_release_has_kafka(), "the old release has no Kafka listener")
+class UpgradeWithTimestamps(fixture.ClusterTest):
+    """The records of the old release have no time index, and those of a compacted topic no spans."""
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = Cluster(size=1, listeners=1)
+        cls.addClassCleanup(cls.cluster.close)
+        cls.start_ms = int(time.time() * 1000) - 3_600_000
+
+    def write(self, topic, delays_ms):
+        records = [{"key": str(delay), "value": "v", "timestamp": self.start_ms + delay} for delay in delays_ms]
+        reports = self.produce(topic, records, compression_type="zstd")
+        self.assertEqual([report.error() for report in reports], [None] * len(records))
+
+    def assert_lookups(self, topic, delays_ms):
+        admin = self.admin()
+
+        def offset(spec):
+            return fixture.result(admin.list_offsets({TopicPartition(topic, 0): spec})).offset
+
+        for wanted in (0, *delays_ms, *(delay + 1 for delay in delays_ms)):
+            expected = next((index for index, delay in enumerate(delays_ms) if delay >= wanted), -1)
+            self.assertEqual(offset(OffsetSpec.for_timestamp(self.start_ms + wanted)), expected, (topic, wanted))
+        self.assertEqual(offset(OffsetSpec.max_timestamp()), delays_ms.index(max(delays_ms)), topic)
+
+    def test_lookup_by_time_finds_records_of_old_and_new_release(self):
+        old = [300, 100, 700, 200, 500]
+        new = [400, 900, 600]
+        policies = ("delete", "compact")
+        start_old(self.cluster, *self.cluster.nodes)
+        for policy in policies:
+            self.create(policy, 1, {"cleanup.policy": policy})
+            self.write(policy, old[:3])
+            self.write(policy, old[3:])
+        self.cluster.kill()
+        self.cluster.start()
+        for policy in policies:
+            self.assert_lookups(policy, old)
+            self.write(policy, new)
+            self.assert_lookups(policy, old + new)
 
 
 def numbered_record(number):

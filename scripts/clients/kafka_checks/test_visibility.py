@@ -16,8 +16,9 @@ from .fixture import ClusterTest
 
 class Webhook(BaseHTTPRequestHandler):
     def do_POST(self):
-        self.server.bodies.append(self.rfile.read(int(self.headers["content-length"])).decode())
-        self.send_response(204)
+        body = self.rfile.read(int(self.headers["content-length"])).decode()
+        self.server.bodies.append(body)
+        self.send_response(400 if body.startswith("poison") else 204)
         self.end_headers()
 
     def log_message(self, *arguments):
@@ -76,13 +77,14 @@ class Visibility(ClusterTest):
         values = (event["data"] for event in events if "offset" in event)
         return lambda count: [next(values) for _ in range(count)]
 
-    def webhook(self, topic):
+    def webhook(self, topic, **settings):
         server = ThreadingHTTPServer(("127.0.0.1", 0), Webhook)
         server.bodies = []
         threading.Thread(target=server.serve_forever, daemon=True).start()
         self.addCleanup(server.server_close)
         self.addCleanup(server.shutdown)
-        self.subscribe(topic, "hook", start="earliest", push={"url": f"http://127.0.0.1:{server.server_port}/"})
+        push = {"url": f"http://127.0.0.1:{server.server_port}/"}
+        self.subscribe(topic, "hook", start="earliest", push=push, **settings)
         return server.bodies
 
     def open_transactions(self, topic):
@@ -132,13 +134,76 @@ class Visibility(ClusterTest):
         self.assertEqual(self.read(topic, "from=0:5"), ["behind", "after"])
         for name in ("all", "filtered", "latest", "sought"):
             self.assertEqual(self.drain(topic, name), later, name)
-        wait_until("the webhook has all messages", lambda: self.lag(topic, "hook") == 0)
+        self.drain_webhook(topic)
         self.assertEqual(set(pushed), {"before", *later})
         self.assertEqual(self.cluster.rest("GET", f"topics/{topic}")["messages"], 5)
         self.assertEqual(self.cluster.rest("GET", "consumer-groups/lagging")["lag"], 5)
         self.assertEqual(self.open_transactions(topic), 0)
         consumer = self.consumer("reading", topic, isolation_level="read_committed")
         self.assertEqual([message.value().decode() for message in self.consume(consumer, 5)], ["before", *later])
+
+    def test_webhook_and_dead_letters_get_single_records_of_compressed_batches(self):
+        for codec in ("gzip", "snappy", "lz4", "zstd"):
+            with self.subTest(codec):
+                self.create(codec, 1)
+                self.cluster.rest("PUT", f"queues/{codec}", {})
+                pushed = self.webhook(codec, dead_letter=f"queue/{codec}", max_deliveries=1)
+                values = [f"{'poison' if number == 7 else 'order'} {number} {'x' * 500}" for number in range(20)]
+                producer = self.transactional(codec, compression_type=codec, linger_ms=200)
+                self.write(producer, codec, *[f"poison {'aborted' * 100}"] * 5)
+                producer.abort_transaction(TIMEOUT_SECONDS)
+                self.write(producer, codec, *values)
+                producer.commit_transaction(TIMEOUT_SECONDS)
+                (letter,) = self.cluster.rest("POST", f"queues/{codec}/receive", {"wait_seconds": 50})["messages"]
+                self.assertEqual((letter["data"], letter["attributes"]["kind"]), (values[7], "wanted"))
+                self.drain_webhook(codec)
+                self.assertEqual(set(pushed), set(values))
+                self.assertEqual(self.cluster.rest("GET", f"queues/{codec}")["stats"]["messages"], 1)
+                self.assertLess(self.cluster.rest("GET", f"topics/{codec}")["bytes"], sum(map(len, values)) / 2)
+
+    def drain_webhook(self, topic):
+        wait_until("the webhook has all messages", lambda: self.lag(topic, "hook") == 0)
+
+    def test_readers_that_start_at_latest_during_outage_receive_open_transaction(self):
+        topic = "outage"
+        self.cluster.rest("PUT", f"topics/{topic}", {"replicas": 1})
+        self.publish(topic, "before")
+        self.subscribe(topic, "sought", start="earliest")
+        producer = self.transactional(topic)
+        self.write(producer, topic, "committed")
+        (placement,) = self.cluster.rest("GET", f"topics/{topic}")["placement"]
+        (host,) = [node for node in self.cluster.nodes if node.name == placement["leader"]]
+        streaming, other = [node for node in self.cluster.nodes if node != host]
+        path = f"/v1/topics/{topic}"
+
+        self.cluster.kill(host)
+        try:
+            streams = [self.stream(url, streaming) for url in (f"topics/{topic}/messages", f"subjects?match={topic}")]
+            wait_until(
+                "the catalog has the subscription",
+                lambda: request(other.port, "PUT", f"{path}/subscriptions/late", {}).status == 504,
+            )
+            seek = request(other.port, "POST", f"{path}/subscriptions/sought/seek", {"to": "latest"})
+            self.assertIn(seek.status, (503, 504))
+            producer.commit_transaction(TIMEOUT_SECONDS)
+            # The streams must find their start only after the partition has the marker.
+            self.cluster.processes[streaming.name].send_signal(signal.SIGSTOP)
+        finally:
+            self.cluster.start(host)
+        try:
+            messages = f"{path}/messages"
+            wait_until("the commit is visible", lambda: b"committed" in request(host.port, "GET", messages).body)
+        finally:
+            self.cluster.processes[streaming.name].send_signal(signal.SIGCONT)
+
+        wait_until(
+            "the partition has the subscription",
+            lambda: request(self.cluster.nodes[-1].port, "GET", f"{path}/subscriptions/late").status == 200,
+        )
+        self.publish(topic, "after")
+        self.assertEqual([stream(1) for stream in streams], [["committed"]] * 2)
+        self.assertEqual(self.drain(topic, "late"), ["committed", "after"])
+        self.assertEqual(self.drain(topic, "sought"), ["before", "committed", "after"])
 
     def test_readers_pass_aborted_transaction_of_many_spans(self):
         self.cluster.rest("PUT", "topics/large", {"partitions": 1})
