@@ -11,7 +11,7 @@ use super::{
     RecordSequence, Rewrite, Span, TransactionSalvage,
 };
 use crate::dedup::Window;
-use crate::frame::{self, Decoded, RecordSize};
+use crate::frame::{self, RecordSize};
 use crate::ids::Offset;
 use crate::sparse::{Details, MovedMessage, Relocate, Relocated};
 
