@@ -176,13 +176,14 @@ class Visibility(ClusterTest):
         streaming, other = [node for node in self.cluster.nodes if node != host]
         path = f"/v1/topics/{topic}"
 
+        def creates_subscription():
+            request(other.port, "PUT", f"{path}/subscriptions/late", {})
+            return b'"late"' in request(other.port, "GET", "/v1/topics").body
+
         self.cluster.kill(host)
         try:
             streams = [self.stream(url, streaming) for url in (f"topics/{topic}/messages", f"subjects?match={topic}")]
-            wait_until(
-                "the catalog has the subscription",
-                lambda: request(other.port, "PUT", f"{path}/subscriptions/late", {}).status == 504,
-            )
+            wait_until("the catalog has the subscription", creates_subscription)
             seek = request(other.port, "POST", f"{path}/subscriptions/sought/seek", {"to": "latest"})
             self.assertIn(seek.status, (503, 504))
             producer.commit_transaction(TIMEOUT_SECONDS)
