@@ -905,6 +905,41 @@ tests:
               summary: "A Kafka transaction has held back the readers of topic orders for 1020 s"
               description: "See docs/operations/troubleshooting.md#a-transaction-holds-back-readers."
 
+  - name: QuartetKafkaTransactionalIds fires for the sum over all brokers
+    interval: 1m
+    input_series:
+      - series: 'kafka_server_transactional_ids{instance="a"}'
+        values: 200000x30
+      - series: 'kafka_server_transactional_ids{instance="b"}'
+        values: 0x14 200000x15
+    alert_rule_test:
+      - { eval_time: 14m, alertname: QuartetKafkaTransactionalIds }
+      - eval_time: 26m
+        alertname: QuartetKafkaTransactionalIds
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations:
+              summary: "The brokers store 400000 transactional IDs, and reject new ones at their limit"
+              description: "Find the application that creates an ID for each run, or lower kafka.transactional_id_retention_seconds."
+
+  - name: QuartetKafkaUnsupportedRequests fires for lasting requests, and not for probes or the negotiation of versions
+    interval: 1m
+    input_series:
+      - series: 'kafka_server_unserved_requests_total{api="Fetch", reason="unsupported_version"}'
+        values: 0+5x30
+      - series: 'kafka_server_unserved_requests_total{api="ApiVersions", reason="unsupported_version"}'
+        values: 0+5x30
+      - series: 'kafka_server_unserved_requests_total{api="Produce", reason="unsupported_version"}'
+        values: 0 1x29
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QuartetKafkaUnsupportedRequests
+        exp_alerts:
+          - exp_labels: { severity: ticket, api: Fetch, reason: unsupported_version }
+            exp_annotations:
+              summary: "A Kafka client keeps sending Fetch requests that the broker cannot serve (unsupported_version)"
+              description: "The broker's log has the client ID and the version."
+
   - name: QuartetConsumerGroupRebalances fires for lasting rebalances, and not for a rolling restart
     interval: 1m
     input_series:

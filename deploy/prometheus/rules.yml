@@ -251,6 +251,24 @@ groups:
           summary: "A Kafka transaction has held back the readers of topic {{ $labels.messaging_destination_name }} for {{ $value }} s"
           description: "See docs/operations/troubleshooting.md#a-transaction-holds-back-readers."
 
+      - alert: QuartetKafkaTransactionalIds
+        # A cluster holds about 700,000 IDs of 40 bytes, and fewer longer ones.
+        expr: sum(kafka_server_transactional_ids) > 350000
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The brokers store {{ $value }} transactional IDs, and reject new ones at their limit"
+          description: "Find the application that creates an ID for each run, or lower kafka.transactional_id_retention_seconds."
+
+      - alert: QuartetKafkaUnsupportedRequests
+        # A client may try a version of ApiVersions that is too new, and then falls back.
+        expr: sum by (api, reason) (rate(kafka_server_unserved_requests_total{reason=~"unsupported_.*", api!="ApiVersions"}[5m])) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "A Kafka client keeps sending {{ $labels.api }} requests that the broker cannot serve ({{ $labels.reason }})"
+          description: "The broker's log has the client ID and the version."
+
       - alert: QuartetKafkaMisrouted
         # Every leader change causes these errors for a moment.
         expr: sum by (instance) (rate(kafka_server_errors_total{error=~"NotLeaderOrFollower|NotCoordinator"}[2m])) > 0

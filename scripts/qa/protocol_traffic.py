@@ -11,6 +11,7 @@ from contextlib import suppress
 
 from qa.compatibility.protocols import kafka, redis
 from qa.compatibility.protocols.kafka_encoding import Record
+from qa.compatibility.protocols.kafka_transactions import TransactionalProducer
 from qa.servers import TIMEOUT_SECONDS, request, succeed, wait_until
 
 NAME = "protocols"
@@ -37,6 +38,12 @@ def send_kafka(port: int) -> None:
     kafka.leave(member)
     if not is_rejected(lambda: kafka.fetch(port, partition, 1 << 40, kafka.Isolation.READ_UNCOMMITTED)):
         raise RuntimeError("a fetch beyond the end of the partition succeeded")
+    wait_until("a transaction is open", lambda: not is_rejected(lambda: open_transaction(port, partition)))
+
+
+def open_transaction(port: int, partition: kafka.Partition) -> None:
+    """Replaces the transaction of the previous run. A topic has its gauges only while a transaction is open."""
+    TransactionalProducer.start(port, NAME).produce(partition, [Record("key", "value", 1)])
 
 
 def send_sqs(port: int) -> None:
