@@ -3,8 +3,9 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { connect } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Kafka, Partitioners, logLevel } from "kafkajs";
+import { Partitioners } from "kafkajs";
 import { base, bearer, broker, cluster, coordinator, expectError, follow, hasRow, node, open, send, shot, step, submit } from "./browser.mjs";
+import { kafkaClient } from "./kafka.mjs";
 
 // Repeats a long poll, or keeps a stream open, until the process exits.
 function keepConsuming(name, url, { method = "GET", headers = {}, body } = {}) {
@@ -41,13 +42,7 @@ async function startHttpConsumers() {
 
 // Produces 60 records to `events`. The group `billing/eu` consumes them, and `audit` has stopped at offset 5.
 async function startKafkaClients() {
-  const kafka = new Kafka({
-    clientId: "billing-1",
-    brokers: [node("broker-1").addresses["kafka.listen"]],
-    sasl: { mechanism: "plain", username: "app", password: cluster.tokens.app },
-    connectionTimeout: 30_000,
-    logLevel: logLevel.NOTHING,
-  });
+  const kafka = kafkaClient("billing-1");
   const producer = kafka.producer({ createPartitioner: Partitioners.DefaultPartitioner });
   await producer.connect();
   const keys = ["order:1", "order 2", Buffer.from([0xff, 0x00])];
