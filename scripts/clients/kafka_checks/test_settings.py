@@ -1,13 +1,11 @@
 """Topic settings and wide topics, with librdkafka, REST and the CLI."""
 
-import http.client
 import json
 import time
-from contextlib import closing
 
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
-from qa.servers import TIMEOUT_SECONDS, Node, running, succeed, wait_until
+from qa.servers import Node, request, running, succeed, wait_until
 
 from .cluster import FIRST_PORT
 from .fixture import ClusterTest, result
@@ -146,17 +144,26 @@ class MinInSyncReplicas(SettingsTest):
 class WideTopic(SettingsTest):
     PARTITIONS = 1024
 
-    def stream(self, port, headers):
-        """Reads two events of the topic, and returns their messages and the last event id."""
-        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_SECONDS)) as connection:
-            path = "/v1/topics/long/messages?from=earliest&limit=2"
-            connection.request("GET", path, headers={"accept": "text/event-stream"} | headers)
-            response = connection.getresponse()
-            self.assertEqual(response.status, 200)
-            lines = response.read().decode().splitlines()
-        messages = [json.loads(line.removeprefix("data: ")) for line in lines if line.startswith("data: ")]
-        ids = [line.removeprefix("id: ") for line in lines if line.startswith("id: ")]
-        return messages, ids[-1]
+    def resume(self, node, last_id):
+        """Reads two events after `last_id`, and returns their messages and the last event id."""
+        prefix = "/broker" if node.service == "gateway" else ""
+        messages = []
+
+        def has_messages():
+            nonlocal last_id
+            path = f"{prefix}/v1/topics/long/messages?limit={2 - len(messages)}"
+            response = request(node.port, "GET", path, None, {"accept": "text/event-stream", "last-event-id": last_id})
+            # A stalled broker rejects or ends a stream, and its client reconnects.
+            self.assertIn(response.status, (200, 503))
+            for line in response.body.decode().splitlines():
+                if line.startswith("id: "):
+                    last_id = line.removeprefix("id: ")
+                elif line.startswith("data: "):
+                    messages.append(json.loads(line.removeprefix("data: ")))
+            return len(messages) == 2
+
+        wait_until("the stream has sent two messages", has_messages)
+        return messages, last_id
 
     def test_stream_resumes_from_longest_event_id_at_broker_and_gateway(self):
         # The partitions of a re-created topic start at offsets with 16 digits.
@@ -178,9 +185,11 @@ class WideTopic(SettingsTest):
         upstream = f'upstreams.broker.endpoints = ["http://127.0.0.1:{broker.port}"]'
         gateway = Node("gateway", "gateway", FIRST_PORT + 50, upstream)
         with running([gateway], self.cluster.directory):
+            wait_until("the gateway forwards", lambda: request(gateway.port, "GET", "/broker/readyz").status == 200)
             for value, node in zip("abc", (broker, gateway, broker), strict=True):
-                self.produce("long", [{"key": value, "partition": number} for number in (0, self.PARTITIONS - 1)])
-                messages, last_id = self.stream(node.port, {"last-event-id": last_id})
+                for _ in range(2):
+                    self.cluster.rest("POST", "topics/long/messages", b"new", {"x-key": value})
+                messages, last_id = self.resume(node, last_id)
                 self.assertEqual([message["key"] for message in messages], [value] * 2)
 
     def test_records_of_every_partition_reach_kafka_and_rest_consumers(self):
