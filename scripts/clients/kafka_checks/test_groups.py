@@ -33,9 +33,11 @@ kafka.consumer_session_timeout_ms = 300000
 
 
 class GroupTest(ClusterTest):
+    BROKERS = 3
+
     @classmethod
     def new_cluster(cls):
-        cluster = Cluster(settings=SETTINGS)
+        cluster = Cluster(cls.BROKERS, cls.BROKERS, SETTINGS)
         command = "quartet token new {} --file tokens --role {}"
         roles = {"admin": "admin", "app": "consume --prefix app."}
         cls.tokens = {name: cluster.run(*command.format(name, role).split()).strip() for name, role in roles.items()}

@@ -1,4 +1,4 @@
-"""Large partitions and groups, on three brokers with tokens and the default memory budget."""
+"""Large partitions and groups, on brokers with tokens and the default memory budget."""
 
 import collections
 import json
@@ -170,3 +170,29 @@ class LargeGroup(ScaleTest):
         )
         self.assertCountEqual(received, values)
         self.assertEqual(overlaps, [])
+
+
+class FiveBrokers(ScaleTest):
+    """Each broker lacks a replica of many partitions, so it must query the others for their leaders."""
+
+    BROKERS = 5
+    PARTITIONS = 1024
+
+    def test_new_clients_reach_every_partition_while_broker_stalls(self):
+        self.create("wide", self.PARTITIONS)
+        self.produce_to_every_partition()
+        stalled = self.cluster.processes[self.cluster.nodes[0].name]
+        stalled.send_signal(signal.SIGSTOP)
+        self.addCleanup(stalled.send_signal, signal.SIGCONT)
+        running = {"bootstrap_servers": ",".join(self.cluster.addresses[1:]), "socket_timeout_ms": 10_000}
+        self.produce_to_every_partition(**running)
+
+        consumer = self.consumer("reader", enable_auto_commit=False, **running)
+        consumer.assign([TopicPartition("wide", number, 0) for number in range(self.PARTITIONS)])
+        counts = collections.Counter(message.partition() for message in self.consume(consumer, 2 * self.PARTITIONS))
+        self.assertEqual(counts, dict.fromkeys(range(self.PARTITIONS), 2))
+
+    def produce_to_every_partition(self, **settings):
+        records = [{"value": "x", "partition": number} for number in range(self.PARTITIONS)]
+        reports = self.produce("wide", records, enable_idempotence=True, **settings)
+        self.assertEqual([report.error() for report in reports if report.error()], [])

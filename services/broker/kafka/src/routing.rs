@@ -188,7 +188,11 @@ impl Client {
         &self,
         partition: &Arc<PartitionHandle>,
     ) -> Option<Endpoint> {
-        let leader = self.broker().topics.find_leader(partition).await?;
+        self.broker_for_leader(self.broker().topics.find_leader(partition).await?)
+    }
+
+    /// Returns the broker to which the client must send the requests for the partitions of `leader`.
+    pub(crate) fn broker_for_leader(&self, leader: NodeId) -> Option<Endpoint> {
         self.endpoint_of(leader).or_else(|| self.forwarding_broker())
     }
 

@@ -3,8 +3,8 @@
 //! A peer call occupies a connection, and cancelling a long poll closes it. With a call per partition,
 //! each wait on a topic of 1,024 partitions would open and close hundreds of connections.
 //!
-//! Only a [wide](is_wide) topic uses the combined call. Such a topic exists only if every broker
-//! supports that call.
+//! The queries of one topic use the combined call only if the topic is [wide](is_wide). Such a topic
+//! exists only if every broker supports that call.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

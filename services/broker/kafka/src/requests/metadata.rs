@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::auth::Role;
-use broker_core::directory::{PartitionHandle, TopicHandle};
+use broker_core::directory::{NodeId, PartitionHandle, TopicHandle};
 use chassis::wire::CloseReason;
-use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use kafka::ErrorCode;
 use kafka::protocol::Uuid;
@@ -23,7 +22,7 @@ use super::topics::Mode;
 use crate::client::Client;
 use crate::routing::{self, ListedBroker};
 
-/// Maximum number of topics whose leaders are searched together.
+/// Maximum number of topics that are looked up or created together.
 const CONCURRENCY: usize = 16;
 /// Versions 10 and 11 have a field for the ID in the request, but Kafka rejects its use.
 const FIRST_VERSION_WITH_LOOKUP_BY_ID: i16 = 12;
@@ -44,6 +43,9 @@ impl From<MetadataRequestTopic> for TopicKey {
         }
     }
 }
+
+/// A requested topic, or else its entry in the response, with the error.
+type TopicLookup = Result<Arc<TopicHandle>, MetadataResponseTopic>;
 
 /// The treatment of a requested topic that does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,8 +73,9 @@ impl Client {
             Some(topics) => topics.into_iter().map(TopicKey::from).collect(),
             None => self.visible_topics().into_iter().map(TopicKey::Name).collect(),
         };
-        let topics = keys.into_iter().map(|key| self.describe_topic(key, if_missing, version));
-        let mut topics: Vec<_> = stream::iter(topics).buffered(CONCURRENCY).collect().await;
+        let lookups = keys.into_iter().map(|key| self.look_up_topic(key, if_missing, version));
+        let found = stream::iter(lookups).buffered(CONCURRENCY).collect().await;
+        let mut topics = self.describe_topics(found).await;
         if request.include_topic_authorized_operations {
             for topic in &mut topics {
                 if let Some(name) = &topic.name {
@@ -116,12 +119,29 @@ impl Client {
         brokers
     }
 
-    async fn describe_topic(
+    /// Describes the partitions of all topics together, so that one search finds all leaders.
+    async fn describe_topics(&self, found: Vec<TopicLookup>) -> Vec<MetadataResponseTopic> {
+        let partitions = found.iter().flatten().flat_map(|topic| &topic.partitions).collect();
+        let mut described = self.describe_partitions(partitions).await.into_iter();
+        let mut topics = Vec::with_capacity(found.len());
+        for lookup in found {
+            topics.push(match lookup {
+                Ok(topic) => MetadataResponseTopic::default()
+                    .name(Some(topic.name.to_string()))
+                    .topic_id(routing::topic_id(&topic))
+                    .partitions(described.by_ref().take(topic.partitions.len()).collect()),
+                Err(failure) => failure,
+            });
+        }
+        topics
+    }
+
+    async fn look_up_topic(
         &self,
         key: TopicKey,
         if_missing: IfMissing,
         version: i16,
-    ) -> MetadataResponseTopic {
+    ) -> TopicLookup {
         let found = match &key {
             TopicKey::Name(name) => self.find_or_create_topic(name, if_missing).await,
             TopicKey::Id(_) if version < FIRST_VERSION_WITH_LOOKUP_BY_ID => {
@@ -132,24 +152,19 @@ impl Client {
                 found.map_err(|error| error.code)
             }
         };
-        let response = MetadataResponseTopic::default();
         let code = match found {
-            Ok(topic) => {
-                return response
-                    .name(Some(topic.name.to_string()))
-                    .topic_id(routing::topic_id(&topic))
-                    .partitions(self.describe_partitions(&topic.partitions).await);
-            }
+            Ok(topic) => return Ok(topic),
             // This is the error of a topic after which clients request the metadata again.
             Err(ErrorCode::NotLeaderOrFollower | ErrorCode::RequestTimedOut) => {
                 ErrorCode::LeaderNotAvailable
             }
             Err(code) => code,
         };
-        match key {
-            TopicKey::Name(name) => response.name(Some(name)).error_code(code.into()),
-            TopicKey::Id(id) => response.topic_id(id).error_code(code.into()),
-        }
+        let failure = MetadataResponseTopic::default().error_code(code.into());
+        Err(match key {
+            TopicKey::Name(name) => failure.name(Some(name)),
+            TopicKey::Id(id) => failure.topic_id(id),
+        })
     }
 
     async fn find_or_create_topic(
@@ -176,19 +191,22 @@ impl Client {
 
     pub(super) async fn describe_partitions(
         &self,
-        partitions: &[Arc<PartitionHandle>],
+        partitions: Vec<&Arc<PartitionHandle>>,
     ) -> Vec<MetadataResponsePartition> {
-        join_all(partitions.iter().map(|partition| self.describe_partition(partition))).await
+        let leaders = self.broker().topics.find_leaders(&partitions).await;
+        let with_leaders = partitions.into_iter().zip(leaders);
+        with_leaders.map(|(partition, leader)| self.describe_partition(partition, leader)).collect()
     }
 
     /// The response has no [leader epoch](super::leader_epochs).
-    async fn describe_partition(
+    fn describe_partition(
         &self,
-        partition: &Arc<PartitionHandle>,
+        partition: &PartitionHandle,
+        leader: Option<NodeId>,
     ) -> MetadataResponsePartition {
         let index = partition.number.cast_signed();
         let response = MetadataResponsePartition::default().partition_index(index);
-        let mut response = match self.serving_broker(partition).await {
+        let mut response = match leader.and_then(|leader| self.broker_for_leader(leader)) {
             Some(leader) => response.leader_id(leader.id),
             None => response.leader_id(NO_NODE).error_code(ErrorCode::LeaderNotAvailable.into()),
         };

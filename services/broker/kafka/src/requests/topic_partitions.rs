@@ -76,7 +76,7 @@ impl Client {
         topic: &TopicHandle,
         page: Range<usize>,
     ) -> Vec<DescribeTopicPartitionsResponsePartition> {
-        let described = self.describe_partitions(&topic.partitions[page]).await;
+        let described = self.describe_partitions(topic.partitions[page].iter().collect()).await;
         let converted = described.into_iter().map(|partition| {
             DescribeTopicPartitionsResponsePartition::default()
                 .partition_index(partition.partition_index)

@@ -33,7 +33,7 @@ use crate::brokers::{
     Auth, SingleBroker, WRITER, connect_when_ready, listening_on, single_broker, start_cluster,
 };
 use crate::client::Client;
-use crate::requests::{batch, metadata_request};
+use crate::requests::{batch, metadata_request, new_topic};
 
 /// The operations that Kafka 4.4 reports to a superuser.
 const ALL_TOPIC_OPERATIONS: i32 = 3576;
@@ -197,6 +197,40 @@ async fn cluster_has_identity_and_group_feature_but_no_acls_or_quotas() {
     let quota = AlterClientQuotasRequest::default().entries(vec![EntryData::default()]);
     assert_eq!(client.call(quota).await.entries[0].error_code, ErrorCode::PolicyViolation);
     broker.stop().await;
+}
+
+#[tokio::test]
+async fn metadata_finds_leaders_of_many_partitions_without_local_replica() {
+    const TOPICS: [&str; 3] = ["first", "second", "third"];
+    const PARTITIONS: i32 = 12;
+    let addresses = [(); 3].map(|()| free_address());
+    let brokers = start_cluster(&addresses.map(listening_on), Auth::Off).await;
+    let mut client = connect_when_ready(addresses[0], Auth::Off, 3).await;
+    for name in TOPICS {
+        let code = client.try_create(new_topic(name, PARTITIONS).replication_factor(1)).await;
+        // The first election of a partition can outlast the request, which has stored the topic.
+        assert!(code == ResponseCode::NONE || code == ErrorCode::RequestTimedOut, "{code:?}");
+    }
+    for address in addresses {
+        let mut client = connect_when_ready(address, Auth::Off, 3).await;
+        let topics = eventually("every partition has a leader", async || {
+            let topics = client.call(MetadataRequest::default().topics(None)).await.topics;
+            let partitions = topics.iter().flat_map(|topic| &topic.partitions);
+            let led_count = partitions.filter(|partition| partition.leader_id >= 0).count();
+            let is_complete = led_count == TOPICS.len() * PARTITIONS as usize;
+            if is_complete { Ok(topics) } else { Err(format!("{topics:?}")) }
+        })
+        .await;
+        for topic in topics {
+            for (index, partition) in (0..).zip(topic.partitions) {
+                assert_eq!(partition.partition_index, index);
+                assert!(partition.replica_nodes.contains(&partition.leader_id), "{partition:?}");
+            }
+        }
+    }
+    for broker in brokers {
+        broker.stop().await;
+    }
 }
 
 #[tokio::test]
