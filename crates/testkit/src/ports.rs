@@ -4,8 +4,9 @@
 //! A port is not reserved between its allocation and the server's `bind`. Three rules keep others
 //! from taking it:
 //!
-//! - Ports come from 10000..20000, below the kernel's ephemeral range. Otherwise an outgoing
+//! - Ports come from 10000..16000, below the kernel's ephemeral range. Otherwise an outgoing
 //!   connection could take the port, even that of a peer that is dialing it.
+//!   The tests of `quartet up` use the ports between the two ranges.
 //! - A process claims a block of ports by listening on the first one, which excludes other test
 //!   processes until it exits.
 //! - It hands out the rest of the block in sequence, so its own tests do not get the same port.
@@ -18,7 +19,7 @@ use std::sync::{Mutex, PoisonError};
 use tokio::net::TcpSocket;
 
 const FIRST_PORT: u16 = 10_000;
-const BLOCK_SIZE: u16 = 50;
+const BLOCK_SIZE: u16 = 30;
 const BLOCK_COUNT: u16 = 200;
 /// A process releases its oldest block beyond this number, so that a long run leaves some to others.
 const MAX_CLAIMS: usize = 80;
