@@ -60,6 +60,7 @@ export async function testKafkaPages(page) {
     const shown = await page.locator("#settings").innerText();
     assert.match(shown, /Compacted\s+yes[^]*compression\.type\s+zstd\s+follower\S+\s+empty\s+leader\S+\s+0:1,1:1,\S+…\s+min\.compaction\.lag\.ms\s+86400000/);
     await page.getByText("No messages in this range.").waitFor();
+    await page.locator("#partitions dl div", { hasText: /Awaiting compaction\s*\d+ B/ }).waitFor();
   });
 
   await step("a group with the consumer protocol shows its member and its assignment as text", async () => {

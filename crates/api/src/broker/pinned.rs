@@ -42,6 +42,10 @@ pub struct TopicResponse {
     /// 0.2.0 or earlier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned_bytes: Option<u64>,
+    /// Size of the messages of a compacted topic that the cleaner has not examined yet. Absent if
+    /// there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dirty_bytes: Option<u64>,
     /// The further settings of the topic, under the names of Kafka's topic settings. Absent if all have
     /// their defaults.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -52,6 +56,6 @@ impl TopicResponse {
     /// Creates a response from its fields.
     #[must_use]
     pub const fn new(topic: TopicView, pinned_bytes: Option<u64>) -> Self {
-        Self { topic, pinned_bytes, settings: BTreeMap::new() }
+        Self { topic, pinned_bytes, dirty_bytes: None, settings: BTreeMap::new() }
     }
 }

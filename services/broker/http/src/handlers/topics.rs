@@ -37,6 +37,7 @@ const READ_ONLY: &[&str] = &[
     "oldest_age_seconds",
     "placement",
     "pinned_bytes",
+    "dirty_bytes",
 ];
 
 pub(super) fn router() -> Router<Arc<Broker>> {
@@ -147,11 +148,13 @@ pub(super) async fn view(broker: &Broker, topic: &Name) -> Result<TopicResponse,
     }
     let pinned_bytes: Option<u64> =
         stats.iter().flatten().map(|partition| partition.pinned_bytes).sum();
+    let dirty_bytes: u64 = stats.iter().flatten().map(|partition| partition.dirty_bytes).sum();
     let mut response = describe(broker, &topic, stats)?;
     let groups: Vec<_> = topic.partitions.iter().map(|partition| partition.id()).collect();
     response.topic.placement = broker.cluster.placements(&groups).await?;
     response.topic.oldest_age_seconds = age_seconds(broker, broker.topics.oldest_ms(&topic).await);
     response.pinned_bytes = pinned_bytes.filter(|bytes| *bytes > 0);
+    response.dirty_bytes = (dirty_bytes > 0).then_some(dirty_bytes);
     Ok(response)
 }
 
