@@ -112,7 +112,7 @@ class TransactionalProducer:
 
 class Transactions:
     def __init__(self, settings: dict[str, Any]) -> None:
-        self.admin = AdminClient(settings)
+        self.settings = settings
         self.producers = [TransactionalProducer(settings, f"soak-transactions-{index}") for index in range(PRODUCERS)]
         self.followed: Log = [{} for _ in range(PARTITIONS)]
         threading.Thread(target=self.follow, args=(settings,), daemon=True).start()
@@ -129,7 +129,9 @@ class Transactions:
 
     def committed_offset(self, group: str, seconds: float) -> int:
         request = [ConsumerGroupTopicPartitions(group, [TopicPartition(TOPIC, 0)])]
-        futures = self.admin.list_consumer_group_offsets(request, require_stable=True, request_timeout=seconds)
+        # After an outage of all brokers, an older client keeps the closed connection to the group's coordinator.
+        admin = AdminClient(self.settings)
+        futures = admin.list_consumer_group_offsets(request, require_stable=True, request_timeout=seconds)
         return futures[group].result().topic_partitions[0].offset
 
     def suspend_and_check(self, read_log: Callable[[str], Log], seconds: float) -> str:
