@@ -189,6 +189,9 @@ impl Backlog {
 
 /// Returns the times of the first record that no pass has examined, unless it is at or after the last
 /// stable offset. They are estimated from its span if the last pass has not seen it.
+///
+/// A span can hold both old and recent timestamps, so the estimate assumes an old one. If that is wrong, the
+/// next pass stops at this record, and stores its times.
 fn first_dirty(partition: &Partition) -> Option<RecordTimes> {
     let spans = partition.spans();
     let progress = &spans.cleaning.progress;
@@ -201,7 +204,7 @@ fn first_dirty(partition: &Partition) -> Option<RecordTimes> {
         return progress.first_dirty;
     }
     let published_ms = if span.first.0 >= start { span.first_ms } else { span.last_ms };
-    Some(RecordTimes { published_ms, timestamp_ms: published_ms.min(partition.newest_ms(span)) })
+    Some(RecordTimes { published_ms, timestamp_ms: 0 })
 }
 
 /// The bytes that no pass has examined.

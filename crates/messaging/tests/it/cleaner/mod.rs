@@ -53,10 +53,23 @@ fn minimum_lag_counts_from_producer_timestamp() {
     for (value, timestamp) in [("a", 0), ("b", 1), ("c", host.now)] {
         host.append(&TestBatch::new(&[message(1, value)], timestamp), BatchOrigin::Anonymous);
     }
+    assert_eq!(due_in(&host), Some(MINUTE_MS + 10_000), "the recent record delays no other one");
     host.clean_after(MINUTE_MS);
     assert_eq!((host.offsets(), due_in(&host)), (vec![1, 2], Some(DAY_MS - MINUTE_MS + 10_000)));
     host.clean_after(DAY_MS - MINUTE_MS);
     assert_eq!(host.offsets(), [2]);
+}
+
+#[test]
+fn pass_that_finds_only_recent_records_is_not_repeated() {
+    let mut host = Host::converted();
+    host.now = 10 * DAY_MS;
+    host.policy.min_lag_ms = DAY_MS;
+    let batch = TestBatch::new(&[message(1, "a"), message(1, "b")], host.now);
+    host.append(&batch, BatchOrigin::Anonymous);
+    host.clean_after(2 * MINUTE_MS);
+    assert_eq!(host.offsets(), [0, 1]);
+    assert_eq!(due_in(&host), Some(DAY_MS - 2 * MINUTE_MS + 10_000));
 }
 
 #[test]
