@@ -132,6 +132,23 @@ async fn writes_resume_after_ack_purge_delete_or_higher_limit() {
 }
 
 #[tokio::test]
+async fn first_measurement_after_restart_counts_every_partition() {
+    let mut broker = Broker::start().await;
+    broker.put(LIMIT, json!({ "bytes": 1_000_000 })).await;
+    broker.put("/v1/topics/a.t", json!({ "partitions": 64 })).await;
+    for _ in 0..3 {
+        let publishes = (0..128).map(|_| post(&broker, "/v1/topics/a.t/messages", "x"));
+        for response in join_all(publishes).await {
+            assert_eq!(response.status(), 201);
+        }
+        let stored_bytes = broker.get("/v1/topics/a.t").await["bytes"].take();
+        broker = broker.restart().await;
+        assert_eq!(broker.get(LIMIT).await["used_bytes"], stored_bytes);
+    }
+    broker.stop().await;
+}
+
+#[tokio::test]
 async fn dead_letters_redrives_replies_and_tombstones_pass_reached_limit() {
     let broker = Broker::start().await;
     broker.put("/v1/queues/a.dead", json!({})).await;

@@ -187,8 +187,10 @@ impl StorageLimiter {
     /// Updates `sizes` and the account, and returns the stored bytes under the prefix.
     async fn measure(&self, prefix: &str, meter: &Meter, sizes: &mut GroupSizes) -> u64 {
         self.measurements.inc();
+        let scope = Scope::Prefix(prefix.to_owned());
+        usage::await_unmeasured_groups(&self.router.node, &scope, sizes).await;
         let start = meter.account().start_measurement(self.router.node.clock.now());
-        *sizes = usage::measure(&self.router, Scope::Prefix(prefix.to_owned()), sizes).await;
+        *sizes = usage::measure(&self.router, scope, sizes).await;
         let stored_bytes = sizes.values().sum();
         meter.account().finish_measurement(start, stored_bytes);
         stored_bytes

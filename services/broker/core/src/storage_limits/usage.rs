@@ -14,7 +14,7 @@ use messaging::ids::Name;
 use messaging::stream::{Lifetime, Streams};
 use raft_node::StateMachine;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::is_internal;
 use crate::directory::{AnyGroup, Directory, GroupRoute, RouteTarget, with_handle};
@@ -24,6 +24,8 @@ use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachi
 
 /// Maximum time to wait for the local replicas, and then for the other brokers.
 const TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum time to wait until the local replicas are up to date, before their first measurement.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The stored bytes of each group.
 pub(super) type GroupSizes = BTreeMap<GroupId, u64>;
@@ -136,6 +138,30 @@ async fn read_local<M: StateMachine>(
             group.local(read).await.ok()
         }
         RouteTarget::Remote => None,
+    }
+}
+
+/// Waits until the local replicas of the groups that `previous` lacks are up to date.
+///
+/// After a restart, a replica applies its last entries only once its group has a leader. Until
+/// then it reports too small a size, which would lift a limit.
+pub(super) async fn await_unmeasured_groups(node: &Node, scope: &Scope, previous: &GroupSizes) {
+    let directory = node.directory();
+    let ids = scope.groups(&directory);
+    let unmeasured = ids.iter().filter(|id| !previous.contains_key(id));
+    let barriers = unmeasured.filter_map(|id| directory.groups.get(id)).map(|group| async move {
+        with_handle!(group, |handle| await_leader(&handle.route).await);
+    });
+    if timeout(CATCH_UP_TIMEOUT, join_all(barriers)).await.is_err() {
+        tracing::debug!("measuring the storage usage before all replicas are up to date");
+    }
+}
+
+/// Waits until a local follower has applied what the leader has committed.
+async fn await_leader<M: StateMachine>(route: &GroupRoute<M>) {
+    if let Ok(RouteTarget::Follower { group, .. }) = route.resolve() {
+        // Without a leader, the local size is the best estimate.
+        let _ = group.barrier().await;
     }
 }
 
