@@ -271,8 +271,10 @@ impl<P: Protocol> Connection<P> {
         match (obstacle, self.reader.input.reserve(limit, retained)) {
             (Obstacle::Throttled(pause), _) => Ok(ReadPlan::AwaitEnd(pause.clone())),
             (_, Capacity::Available) => Ok(ReadPlan::Read),
-            (Obstacle::Backpressure, _) => Ok(ReadPlan::Nothing),
-            (Obstacle::NeedsInput, Capacity::LimitReached) => Err(CloseReason::FrameTooLarge),
+            (Obstacle::Backpressure, _) if !self.output.queue.is_blocked() => Ok(ReadPlan::Nothing),
+            // A blocked connection that stopped reading would not notice that its client has gone.
+            (Obstacle::Backpressure, Capacity::BudgetExhausted) => Err(CloseReason::MemoryBudget),
+            (_, Capacity::LimitReached) => Err(CloseReason::FrameTooLarge),
             (Obstacle::NeedsInput, Capacity::BudgetExhausted) => {
                 // Unsent replies may be what holds the memory.
                 let may_wait = self.settings.options.memory_policy == MemoryPolicy::Wait

@@ -74,9 +74,9 @@ impl Reply {
     /// Like [`Self::deferred`], but no later request is handled until `future` is complete.
     ///
     /// The future is dropped as soon as the connection starts to close for any reason, including the
-    /// drain and the end of the client's input, so that a dead consumer takes no message. The layer sees
-    /// that end only if the requests behind this one fit into its
-    /// [read-ahead](super::Listener::read_ahead_bytes).
+    /// drain and the end of the client's input, so that a dead consumer takes no message. The layer must
+    /// keep reading to see that end. It therefore closes the connection if the requests behind this one
+    /// exceed its [read-ahead](super::Listener::read_ahead_bytes) or the memory budget.
     pub fn blocking(future: impl Future<Output = Self> + Send + 'static) -> Self {
         Self::new(Content::Blocking(Box::pin(future)))
     }
