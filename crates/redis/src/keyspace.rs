@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use bytes::Bytes;
+use replication::Position;
 use replication::command::{Change, Record, Space};
 
 use crate::error::{Error, Result, excerpt};
@@ -59,6 +60,12 @@ pub trait Store {
         start: Bound<Bytes>,
         limit: usize,
     ) -> Result<(Vec<(Bytes, Record)>, bool)>;
+
+    /// Returns the position of the newest entry that reads see, if the store has a log. A record that
+    /// is written later has a higher version.
+    fn position(&self) -> Option<Position> {
+        None
+    }
 
     /// Returns a counter that each later put of `key` increments. Needs a writable store.
     fn watch(&mut self, key: &Bytes) -> Arc<AtomicU64>;
@@ -145,7 +152,8 @@ impl Layer {
     }
 }
 
-fn record_bytes(record: Option<&Record>) -> usize {
+/// Returns the size of the value and the content type.
+pub(crate) fn record_bytes(record: Option<&Record>) -> usize {
     let Some(record) = record else { return 0 };
     record.value.len() + record.content_type.as_ref().map_or(0, String::len)
 }
@@ -330,6 +338,15 @@ impl<'a> Keyspace<'a> {
         if result.is_ok() {
             self.innermost_layer().merge(layer);
         }
+        result
+    }
+
+    /// Runs `work` with the keys of `database`. The selected database stays, also after an error.
+    pub(crate) fn in_database<T>(&mut self, database: u8, work: impl FnOnce(&mut Self) -> T) -> T {
+        let other = Arc::new(Context { database, ..Context::clone(&self.context) });
+        let selected = std::mem::replace(&mut self.context, other);
+        let result = work(self);
+        self.context = selected;
         result
     }
 

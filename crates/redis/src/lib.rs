@@ -19,12 +19,14 @@
 mod arguments;
 mod batch;
 mod commands;
+mod cursors;
 mod error;
 #[cfg(test)]
 mod fuzz;
 mod glob;
 mod inline;
 mod keyspace;
+mod murmur;
 mod number;
 mod reply;
 mod request;

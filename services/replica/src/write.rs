@@ -70,6 +70,9 @@ pub(crate) trait State {
 
     fn list(&mut self, range: &Range) -> Result<Page, EngineError>;
 
+    /// Returns the position of the newest entry that reads see.
+    fn position(&self) -> Position;
+
     /// Returns a counter that increases with each later put of `key`, and with each new epoch.
     fn count_puts(&mut self, key: &Bytes) -> Arc<AtomicU64>;
 }

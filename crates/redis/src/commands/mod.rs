@@ -16,6 +16,7 @@ mod hashes;
 mod keys;
 mod lists;
 pub(crate) mod scan;
+mod scan_step;
 mod score_range;
 mod sets;
 mod sorted_sets;

@@ -1,24 +1,24 @@
 //! The commands that visit a range of keys, and the options of all scans.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
+use replication::Position;
+use replication::command::Record;
 
 use super::Command;
 use super::Effect::{Flush, Scan};
 use super::collection::Type;
+use super::scan_step::{self, PAGE_RECORDS, ScanSource};
 use crate::arguments::Arity::{AtLeast, Exactly};
 use crate::arguments::{Arguments, Keyword};
 use crate::error::{Error, Result};
 use crate::glob::{self, MAX_PATTERN_BYTES};
-use crate::keyspace::{Context, Keyspace};
+use crate::keyspace::{Keyspace, Page};
 use crate::number::integer;
 use crate::reply::{Reply, check_size};
 use crate::{DATABASES, ITEM_BYTES};
 
-/// Maximum number of keys in one read of the store.
-const PAGE_KEYS: usize = 1000;
 /// The number of keys that `SCAN` visits without the option `COUNT`.
 const DEFAULT_COUNT: usize = 10;
 /// Limits the time of one match against a long member of a collection.
@@ -82,7 +82,7 @@ impl<'a> ScanOptions<'a> {
                     let [count] = arguments.option_values()?;
                     options.count = match usize::try_from(integer(count)?) {
                         Ok(0) | Err(_) => return Err(Error::syntax()),
-                        Ok(count) => count.min(PAGE_KEYS),
+                        Ok(count) => count,
                     };
                 }
                 "type" if target == ScanTarget::Keys => {
@@ -150,23 +150,37 @@ fn matches(keyspace: &Keyspace<'_>, pattern: &[u8], text: &[u8]) -> Result<bool>
     Ok(glob::matches(pattern, text))
 }
 
+/// The keys of the selected database, as `SCAN` visits them.
+struct KeySource<'a, 'store> {
+    keyspace: &'a mut Keyspace<'store>,
+    options: &'a ScanOptions<'a>,
+}
+
+impl ScanSource for KeySource<'_, '_> {
+    fn page(&mut self, after: Option<&Bytes>, limit: usize) -> Result<Page> {
+        self.keyspace.page(glob::literal_prefix(self.options.pattern), after, limit)
+    }
+
+    fn selects(&self, name: &[u8], record: &Record) -> Result<bool> {
+        if !self.options.accepts_type(Type::of(record)) {
+            return Ok(false);
+        }
+        matches(self.keyspace, self.options.pattern, name)
+    }
+
+    fn position(&self) -> Option<Position> {
+        self.keyspace.store.position()
+    }
+}
+
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 fn scan(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let options = ScanOptions::parse(arguments, ScanTarget::Keys)?;
-    let after = keyspace.resources.last_key_of_cursor(options.cursor);
-    let prefix = glob::literal_prefix(options.pattern);
-    let page = keyspace.page(prefix, after.as_ref(), options.count)?;
-    let mut found = Vec::new();
-    for (key, record) in page.records {
-        if options.accepts_type(Type::of(&record)) && matches(keyspace, options.pattern, &key)? {
-            found.push(Reply::Bulk(key));
-        }
-    }
-    let next_cursor = match page.continue_after {
-        Some(last_key) => keyspace.resources.new_cursor(last_key),
-        None => 0,
-    };
-    Ok(scan_reply(next_cursor, found))
+    let resources = keyspace.resources;
+    let mut source = KeySource { keyspace, options: &options };
+    let step = scan_step::step(&mut source, resources, options.cursor, options.count)?;
+    let keys = step.records.into_iter().map(|(key, _)| key);
+    Ok(scan_reply(step.next_cursor, Reply::bulks(keys)))
 }
 
 /// `KEYS pattern`
@@ -202,7 +216,7 @@ fn for_each_key(
     let prefix = glob::literal_prefix(pattern);
     let mut after = None;
     loop {
-        let page = keyspace.page(prefix, after.as_ref(), PAGE_KEYS)?;
+        let page = keyspace.page(prefix, after.as_ref(), PAGE_RECORDS)?;
         for (key, _) in page.records {
             if matches(keyspace, pattern, &key)? {
                 visit(key)?;
@@ -235,7 +249,7 @@ pub(crate) fn delete_page(
     keyspace: &mut Keyspace<'_>,
     after: Option<&Bytes>,
 ) -> Result<Option<Bytes>> {
-    let page = keyspace.page(b"", after, PAGE_KEYS)?;
+    let page = keyspace.page(b"", after, PAGE_RECORDS)?;
     for (key, _) in &page.records {
         keyspace.delete(key)?;
     }
@@ -245,23 +259,16 @@ pub(crate) fn delete_page(
 /// `FLUSHDB` and `FLUSHALL` in a transaction or a script. Elsewhere they run in steps, as a
 /// [`Flush`](crate::Flush).
 fn flush_atomically(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
-    let databases = flushed_databases(arguments, keyspace.context.database)?;
-    let original = Arc::clone(&keyspace.context);
-    let result = delete_databases(keyspace, databases);
-    // The commands that follow use the selected database again, also after an error.
-    keyspace.context = original;
-    result?;
+    for database in flushed_databases(arguments, keyspace.context.database)? {
+        keyspace.in_database(database, delete_all_keys)?;
+    }
     Ok(Reply::OK)
 }
 
-/// Selects each of `databases` in turn, and deletes its keys.
-fn delete_databases(keyspace: &mut Keyspace<'_>, databases: Range<u8>) -> Result<()> {
-    for database in databases {
-        keyspace.context = Arc::new(Context { database, ..Context::clone(&keyspace.context) });
-        let mut after = delete_page(keyspace, None)?;
-        while after.is_some() {
-            after = delete_page(keyspace, after.as_ref())?;
-        }
+fn delete_all_keys(keyspace: &mut Keyspace<'_>) -> Result<()> {
+    let mut after = delete_page(keyspace, None)?;
+    while after.is_some() {
+        after = delete_page(keyspace, after.as_ref())?;
     }
     Ok(())
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use replication::Epoch;
 use replication::command::{Mutation, Record};
+use replication::{Epoch, Position};
 
 use super::Driver;
 use crate::store::engine::EngineError;
@@ -70,6 +70,10 @@ impl State for Appended<'_> {
         let visible = core.head().position;
         let view = View { overlay, visible, ..View::empty(Arc::clone(engine)) };
         Ok(view.list(range, self.now_ms)?.0)
+    }
+
+    fn position(&self) -> Position {
+        self.driver.core.head().position
     }
 
     fn count_puts(&mut self, key: &Bytes) -> Arc<AtomicU64> {

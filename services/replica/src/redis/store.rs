@@ -8,8 +8,8 @@ use bytes::Bytes;
 use chassis::budget::Charge;
 use chassis::clock_file::Skew;
 use redis::Error;
-use replication::Index;
 use replication::command::Record;
+use replication::{Index, Position};
 
 use crate::store::engine::{EngineError, Snapshot};
 use crate::time::GroupTime;
@@ -74,6 +74,10 @@ impl redis::Store for Store<'_> {
         self.check(page).map(|page| (page.records, page.more))
     }
 
+    fn position(&self) -> Option<Position> {
+        Some(self.state.position())
+    }
+
     fn watch(&mut self, key: &Bytes) -> Arc<AtomicU64> {
         self.state.count_puts(key)
     }
@@ -108,7 +112,11 @@ impl State for Published<'_> {
         Ok(self.view.list(range, self.now_ms)?.0)
     }
 
-    /// Commands watch keys only in the driver.
+    fn position(&self) -> Position {
+        self.view.visible
+    }
+
+    /// Only the driver counts puts. On a view, `WATCH` compares versions.
     fn count_puts(&mut self, _: &Bytes) -> Arc<AtomicU64> {
         Arc::default()
     }
