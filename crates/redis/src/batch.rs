@@ -46,7 +46,7 @@ impl Work {
                 let only_reads = queued.iter().all(|work| work.kind() <= Kind::Read);
                 if only_reads { Kind::Read } else { Kind::Write }
             }
-            // Only the primary runs scripts and counts the puts of watched keys.
+            // Only the driver of the primary counts the puts of watched keys, and runs scripts.
             Self::Script(_) | Self::Watch(_) | Self::Exec { .. } => Kind::Write,
         }
     }
@@ -64,9 +64,6 @@ impl Work {
     }
 
     fn run(&self, keyspace: &mut Keyspace<'_>, shared: &Shared) -> Result<Reply> {
-        if self.uses_watches() && !keyspace.store.is_writable() {
-            return Err(Error::read_only());
-        }
         match self {
             Self::Reply(reply) => Ok(reply.clone()),
             Self::Call(call) => call.run(keyspace),

@@ -442,7 +442,7 @@ fn replica_serves_only_reads() {
     let replies = server
         .send("get a; incr a; flushdb; watch a; unwatch; multi; del a; exec; eval 'return 1' 0");
     assert!(replies.starts_with("$1 1"), "{replies}");
-    assert_eq!(replies.matches("-READONLY").count(), 5);
+    assert_eq!(replies.matches("-READONLY").count(), 4);
 }
 
 #[test]

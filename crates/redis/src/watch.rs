@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use replication::Position;
 
 use crate::error::Result;
 use crate::keyspace::{Context, Keyspace};
@@ -19,12 +20,18 @@ pub(crate) struct WatchedKey {
 
 /// The state of a key at the time of `WATCH`.
 #[derive(Debug)]
-struct Baseline {
-    /// The store increments it with each put of the key.
-    put_counter: Arc<AtomicU64>,
-    put_count: u64,
-    /// Reveals a deletion or an expiry, neither of which is a put.
-    existed: bool,
+enum Baseline {
+    /// On the primary, where the transaction may write.
+    Puts {
+        /// The store increments it with each put of the key.
+        counter: Arc<AtomicU64>,
+        count: u64,
+        /// Reveals a deletion or an expiry, neither of which is a put.
+        existed: bool,
+    },
+    /// On another node, which counts no puts: the version of the record, if there is one. It misses
+    /// only a key that was created and removed again.
+    Version(Option<Position>),
 }
 
 impl WatchedKey {
@@ -35,14 +42,18 @@ impl WatchedKey {
     /// Records the state of the key. If a batch runs again, the state of its first run stays.
     pub(crate) fn start(&self, keyspace: &mut Keyspace<'_>) -> Result<()> {
         let stored_key = keyspace.locate(&self.name)?;
-        let existed = keyspace.get(&self.name)?.is_some();
-        let put_counter = match stored_key {
-            Some(stored_key) => keyspace.store.watch(&stored_key),
-            // No record can have this name, so it never changes.
-            None => Arc::default(),
+        let record = keyspace.get(&self.name)?;
+        let baseline = if keyspace.store.is_writable() {
+            let counter = match stored_key {
+                Some(stored_key) => keyspace.store.watch(&stored_key),
+                // No record can have this name, so it never changes.
+                None => Arc::default(),
+            };
+            Baseline::Puts { count: counter.load(Relaxed), counter, existed: record.is_some() }
+        } else {
+            Baseline::Version(record.map(|record| record.version))
         };
-        let put_count = put_counter.load(Relaxed);
-        self.baseline.get_or_init(|| Baseline { put_counter, put_count, existed });
+        self.baseline.get_or_init(|| baseline);
         Ok(())
     }
 
@@ -53,9 +64,13 @@ impl WatchedKey {
         let current_context = std::mem::replace(&mut keyspace.context, Arc::clone(&self.context));
         let record = keyspace.get(&self.name);
         keyspace.context = current_context;
-        if baseline.put_counter.load(Relaxed) != baseline.put_count {
-            return Ok(true);
+        match baseline {
+            Baseline::Puts { counter, count, existed } => {
+                Ok(counter.load(Relaxed) != *count || record?.is_some() != *existed)
+            }
+            // The node has become the primary, and a write must not depend on the weaker check.
+            Baseline::Version(_) if keyspace.store.is_writable() => Ok(true),
+            Baseline::Version(version) => Ok(record?.map(|record| record.version) != *version),
         }
-        Ok(record?.is_some() != baseline.existed)
     }
 }
