@@ -4,11 +4,17 @@ use crate::arguments::Keyword;
 use crate::error::{Error, excerpt};
 
 pub(crate) const PUB_SUB: &str = "Pub/Sub is not supported; use the topics of the Quartet broker";
+const MODULES: &str = "modules are not supported";
 
 /// Returns the error for the command `name`, which no table has.
 pub(crate) fn error(name: &[u8]) -> Error {
     match reason(Keyword::new(name).as_str()) {
         Some(reason) => Error::generic(reason),
+        // Modules name their commands like `JSON.GET`. Clients detect a missing module by the
+        // start of this error.
+        None if name.contains(&b'.') => {
+            Error::generic(format_args!("unknown command '{}'; {MODULES}", excerpt(name)))
+        }
         None => Error::generic(format_args!("unknown command '{}'", excerpt(name))),
     }
 }
@@ -29,9 +35,28 @@ fn reason(command: &str) -> Option<&'static str> {
             Some("This instance has cluster support disabled")
         }
         "replicaof" | "slaveof" | "failover" | "sync" | "psync" | "save" | "bgsave"
-        | "bgrewriteaof" | "shutdown" | "dump" | "restore" | "migrate" => Some(
+        | "bgrewriteaof" | "shutdown" => Some(
             "Redis's replication and files are not supported; use the command `quartet replica`",
         ),
+        "dump" | "restore" | "restore-asking" | "migrate" => Some(
+            "Redis's serialization format is not supported; use COPY, or the command \
+             `quartet replica import-redis`",
+        ),
+        "swapdb" => Some("SWAPDB is not supported; use MOVE for each key"),
+        "module" => Some(MODULES),
+        "function" | "fcall" | "fcall_ro" => {
+            Some("functions are not supported; use scripts with EVAL or EVALSHA")
+        }
+        "geoadd"
+        | "geodist"
+        | "geohash"
+        | "geopos"
+        | "geosearch"
+        | "geosearchstore"
+        | "georadius"
+        | "georadius_ro"
+        | "georadiusbymember"
+        | "georadiusbymember_ro" => Some("geospatial commands are not supported"),
         _ => None,
     }
 }
