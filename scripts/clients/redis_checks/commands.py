@@ -18,6 +18,15 @@ VALUES = {
     "SCORE": [0, 1, 2, -2, 0.5, 0.1, 1700000000.123, "1e17", "1e30", "1e-9", "inf", "-inf"] * 2 + ["x", "nan"],
     "BOUND": ["-inf", "+inf", 0, "(0", 1, "(1", 2, "(inf"] * 2 + ["x"],
     "LEX": ["-", "+", "[a", "(a", "[c", "(c", "a"],
+    "BITS": ["b1", "b2"] * 5 + ["s1", "h1"],
+    "OFFSET": [0, 1, 7, 8, 13, 64, 100] * 3 + [-1, "x", 2**32],
+    "POSITION": [0, 3, 8, 61, "#0", "#1", "#2"] * 3 + ["#-1", "#"],
+    "WIDTH": ["u1", "i1", "u4", "i5", "u8", "i8", "i16", "u63", "i64"] * 3 + ["u64", "i0", "x"],
+    "AMOUNT": [0, 1, -1, 7, -100, 200, 2**40, -(2**40), 2**62] * 2 + ["x"],
+    # Redis caches the count in the header of a HyperLogLog, so no other command may read these keys.
+    "HLL": ["p1", "p2", "p3"] * 5 + ["p4", "p5"],
+    "DIGIT": [1, 2, 3, 10, 25],
+    "SORTED": ["q1", "q2", "q3"] * 5 + ["h1"],
     "GLOB": ["*", "s*", "?1", "[a-h]*", "[^s]?", "\\s1", "*1*", "[1a", "a", "[z-l]1"],
 }
 
@@ -30,6 +39,18 @@ incr n1|STR; decr n1|STR; incrby n1|STR INT; decrby n1|STR INT; incrbyfloat f1|h
 del KEY KEY|; unlink KEY; exists KEY KEY; touch KEY; type KEY; rename KEY r1; renamenx r1|KEY r2|r1; persist KEY
 expire KEY SECONDS|SECONDS|-1|9223372036854775807 nx|xx|gt|lt|| xx|gt|x|||; pexpire KEY MILLIS nx|gt|lt|
 expireat KEY UNIX|UNIX|1 xx|gt|lt|; pexpireat KEY UNIXMS; ttl KEY; pttl KEY; expiretime KEY; pexpiretime KEY
+substr STR INDEX INDEX; lcs STR|BITS STR|BITS len|idx|idx|x|| minmatchlen+INDEX|withmatchlen|len||
+setbit BITS OFFSET 0|1|1|1|2; getbit BITS OFFSET; bitcount BITS INDEX+INDEX|INDEX+INDEX|0| bit|BYTE|x|||
+bitpos BITS 0|1|0|1|2 INDEX|INDEX+INDEX|INDEX+INDEX+bit|INDEX+OFFSET+bit|0+1+x|; get BITS
+bitop and|or|xor|NOT|x b1|b2 BITS BITS|none|; bitfield_ro BITS get+WIDTH+POSITION|set+u8+0+1|get+u8|
+bitfield BITS overflow+sat|overflow+fail|overflow+wrap|overflow+x| set|incrby WIDTH POSITION AMOUNT get+WIDTH+POSITION|
+pfadd HLL TEXT+SECONDS|FIELD|; pfcount HLL HLL|; pfmerge HLL HLL+HLL|HLL|; getrange p1|p2 16 -1
+set p4 TEXT; rpush p5 a
+copy KEY r1|r2|s1 replace|db+1|db+0+replace|db+16|x|; move KEY 0|1|15|16|x; randomkey
+object encoding|refcount KEY KEY|||; memory usage KEY samples+0|samples+-1|x||
+rpush q1 DIGIT DIGIT; sadd q2 DIGIT DIGIT; zadd q3 SCORE DIGIT; mset w1|w2|w3 FLOAT w10|w25 DIGIT; hset o1|o2 f DIGIT
+sort SORTED alpha|by+w*|by+o*->f| desc|asc| limit+INDEX+INDEX| get+#+get+w*|get+o*->f|get+x| store+r2|x|||
+sort_ro q1|q3|none by+nosort|by+w*| desc| limit+INDEX+INDEX| store+r2||||; sort LIST; sort LIST alpha store r1
 keys GLOB; dbsize; scan 0 count 1000 match+GLOB|type+string|type+zset|count+0|x|
 hset HASH FIELD TEXT FIELD+TEXT|FIELD|; hmset HASH FIELD TEXT; hsetnx HASH FIELD TEXT; hget HASH FIELD; hlen HASH
 hmget HASH FIELD FIELD; hgetall HASH; hkeys HASH; hvals HASH; hdel HASH FIELD FIELD; hexists HASH FIELD

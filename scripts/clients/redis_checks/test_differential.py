@@ -13,6 +13,8 @@ from .wire import Connection
 SEEDS = int(os.environ.get("REDIS_SEEDS", "2"))
 PIPELINES = 150
 UNORDERED = {"keys", "smembers", "sunion", "sinter", "sdiff", "spop", "srandmember"}
+# The replies of these depend on the storage or on chance, apart from errors and nulls.
+OPAQUE = {"memory", "object", "randomkey"}
 # The replies of these describe the server, and test_python.py checks them.
 NOT_COMPARED = (
     "auth command config hello info psubscribe punsubscribe quit role sentinel subscribe time unsubscribe wait"
@@ -35,6 +37,8 @@ def normalize(command, reply):
     name, (kind, value) = command[0], reply
     if kind == "-" and name.startswith("eval"):
         return kind, value.split()[0]
+    if name in OPAQUE and kind != "-":
+        return kind, value is None
     if name in UNORDERED and isinstance(value, list):
         return kind, sorted(value)
     if name in ("scan", "sscan") and kind == "*":
@@ -99,6 +103,23 @@ class Differential(ClusterTest):
 
     def test_decimal_fractions_add_as_in_redis(self):
         self.compare(self.pair(2), [["incrbyfloat", "sum", it] for it in ("0.1", "0.2", "10.3", "-10.6", "5.0e3")])
+
+    def test_hyperloglogs_have_same_counts_and_can_be_exchanged(self):
+        pair = self.pair(2)
+        for size in (0, 1, 100, 1500, 2000, 20000):
+            elements = [f"{size}:{number}" for number in range(size)]
+            self.compare(pair, [["del", "own"], ["pfadd", "own", *elements], ["pfmerge", "all", "own"]])
+            self.compare(pair, [["pfcount", "own"], ["pfcount", "all"]])
+            values = [connection.call("get", "own")[1] for connection in pair]
+            for connection, value in zip(pair, reversed(values), strict=True):
+                connection.call("set", "foreign", value)
+            self.compare(pair, [["pfcount", "foreign"], ["pfadd", "foreign", "a", "b"], ["pfcount", "foreign", "all"]])
+
+    def test_long_strings_have_same_common_subsequence(self):
+        pair, random = self.pair(2), Random(1)
+        for _ in range(20):
+            first, second = ("".join(random.choices("acgt", k=random.randrange(300))) for _ in range(2))
+            self.compare(pair, [["mset", "a", first, "b", second], ["lcs", "a", "b"], ["lcs", "a", "b", "idx"]])
 
     def test_every_command_is_compared(self):
         compared = {template[0] for template in templates(TEMPLATES) + templates(CONTROL)}

@@ -53,6 +53,16 @@ class Import(ClusterTest):
         piped = self.cluster.run("sh", "-c", f"seq -f 'set key%.0f 1' 5000 | {' '.join(cli)} --pipe")
         self.assertIn("errors: 0, replies: 5000", piped)
 
+    def test_hyperloglogs_keep_their_counts(self):
+        source = self.source()
+        source.pfadd("sparse", *range(100))
+        source.pfadd("dense", *range(50_000))
+        self.assertEqual(self.run_import(), ({}, 2))
+        for client in (source, self.client):
+            client.pfadd("sparse", "new")
+        for keys in (["sparse"], ["dense"], ["sparse", "dense"]):
+            self.assertEqual(self.client.pfcount(*keys), source.pfcount(*keys))
+
     def test_all_types_and_databases_are_copied(self):
         fill(self.source())
         self.source(5).mset({f"key{number}": number for number in range(3000)})

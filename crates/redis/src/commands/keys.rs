@@ -1,14 +1,17 @@
 //! The commands for keys of any type.
 
 use bytes::Bytes;
+use replication::command::Record;
 
 use super::Command;
 use super::Effect::{Read, ReadWrite, Write};
 use super::collection::Type;
+use crate::DATABASES;
 use crate::arguments::Arguments;
 use crate::arguments::Arity::{AtLeast, Exactly};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
+use crate::number::integer;
 use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -19,6 +22,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command { name: "type", arity: Exactly(1), effect: Read, run: type_of },
     Command { name: "rename", arity: Exactly(2), effect: ReadWrite, run: rename },
     Command { name: "renamenx", arity: Exactly(2), effect: ReadWrite, run: renamenx },
+    Command { name: "copy", arity: AtLeast(2), effect: ReadWrite, run: copy },
+    Command { name: "move", arity: Exactly(2), effect: ReadWrite, run: move_to_database },
 ];
 
 /// `DEL key [key ...]`
@@ -64,6 +69,58 @@ fn renamenx(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Rep
     Ok(has_moved.into())
 }
 
+/// `COPY source destination [DB database] [REPLACE]`
+fn copy(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [source, destination] = arguments.take()?;
+    let mut database = keyspace.context.database;
+    let mut if_exists = IfExists::Keep;
+    while let Some(option) = arguments.next_option() {
+        match option.as_str() {
+            "replace" => if_exists = IfExists::Replace,
+            "db" => {
+                let [number] = arguments.option_values()?;
+                database = parse_database(number)?;
+            }
+            _ => return Err(Error::syntax()),
+        }
+    }
+    if database == keyspace.context.database && source == destination {
+        return Err(same_key());
+    }
+    let Some(record) = keyspace.get(source)? else { return Ok(false.into()) };
+    let is_stored = keyspace
+        .in_database(database, |keyspace| store(keyspace, destination, record, if_exists))?;
+    Ok(is_stored.into())
+}
+
+/// `MOVE key database`
+fn move_to_database(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, database] = arguments.exactly()?;
+    let database = parse_database(database)?;
+    if database == keyspace.context.database {
+        return Err(same_key());
+    }
+    let Some(record) = keyspace.get(key)? else { return Ok(false.into()) };
+    let is_stored =
+        keyspace.in_database(database, |keyspace| store(keyspace, key, record, IfExists::Keep))?;
+    if is_stored {
+        keyspace.delete(key)?;
+    }
+    Ok(is_stored.into())
+}
+
+/// Parses the number of a database.
+fn parse_database(text: &[u8]) -> Result<u8> {
+    match u8::try_from(integer(text)?) {
+        Ok(database) if database < DATABASES => Ok(database),
+        _ => Err(Error::generic("DB index is out of range")),
+    }
+}
+
+fn same_key() -> Error {
+    Error::generic("source and destination objects are the same")
+}
+
 /// The treatment of a destination key that already exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfExists {
@@ -82,10 +139,23 @@ fn move_key(
     if source == destination {
         return Ok(false);
     }
-    if if_exists == IfExists::Keep && keyspace.get(destination)?.is_some() {
+    let is_stored = store(keyspace, destination, record, if_exists)?;
+    if is_stored {
+        keyspace.delete(source)?;
+    }
+    Ok(is_stored)
+}
+
+/// Stores the record of another key. Returns whether it is stored.
+fn store(
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
+    record: Record,
+    if_exists: IfExists,
+) -> Result<bool> {
+    if if_exists == IfExists::Keep && keyspace.get(key)?.is_some() {
         return Ok(false);
     }
-    keyspace.delete(source)?;
-    keyspace.put(destination, record)?;
+    keyspace.put(key, record)?;
     Ok(true)
 }

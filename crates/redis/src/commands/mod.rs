@@ -9,17 +9,26 @@
 //! A function validates its arguments in the same order as Redis does, because that order decides
 //! which error a request with several mistakes gets.
 
+mod bitfield;
+mod bitmaps;
 pub(crate) mod collection;
 mod conditions;
 mod expiry;
 mod hashes;
+mod hyperloglog;
 mod keys;
+mod lcs;
 mod lists;
+mod object;
+mod random_key;
 pub(crate) mod scan;
 mod scan_step;
 mod score_range;
 mod sets;
+mod sort;
 mod sorted_sets;
+#[cfg(test)]
+mod string_and_key_tests;
 mod strings;
 pub(crate) mod unsupported;
 
@@ -96,7 +105,14 @@ pub(crate) struct Command {
 static COMMANDS: LazyLock<BTreeMap<&str, &Command>> = LazyLock::new(|| {
     let tables = [
         strings::COMMANDS,
+        bitmaps::COMMANDS,
+        bitfield::COMMANDS,
+        hyperloglog::COMMANDS,
+        lcs::COMMANDS,
         keys::COMMANDS,
+        object::COMMANDS,
+        random_key::COMMANDS,
+        sort::COMMANDS,
         expiry::COMMANDS,
         scan::COMMANDS,
         hashes::COMMANDS,
@@ -142,7 +158,9 @@ impl Call {
     /// Returns `None` for a command that uses a range of keys.
     pub(crate) fn first_key(&self) -> Option<&Bytes> {
         let names_keys = matches!(self.command.effect.kind(), Kind::Read | Kind::Write);
-        self.request.get(1).filter(|_| names_keys)
+        let has_subcommand = matches!(self.command.name, "bitop" | "memory" | "object");
+        let index = if has_subcommand { 2 } else { 1 };
+        self.request.get(index).filter(|_| names_keys)
     }
 
     pub(crate) fn run(&self, keyspace: &mut Keyspace<'_>) -> Result<Reply> {

@@ -23,6 +23,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command { name: "mget", arity: AtLeast(1), effect: Read, run: mget },
     Command { name: "strlen", arity: Exactly(1), effect: Read, run: strlen },
     Command { name: "getrange", arity: Exactly(3), effect: Read, run: getrange },
+    Command { name: "substr", arity: Exactly(3), effect: Read, run: getrange },
     Command { name: "getex", arity: AtLeast(1), effect: ReadWrite, run: getex },
     Command { name: "getdel", arity: Exactly(1), effect: ReadWrite, run: getdel },
     Command { name: "getset", arity: Exactly(2), effect: ReadWrite, run: getset },
@@ -42,7 +43,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Returns the value of a key, which must be a string.
-fn read_value(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Option<Bytes>> {
+pub(super) fn read_value(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Option<Bytes>> {
     let record = Type::String.get(keyspace, key)?;
     Ok(record.map(|record| record.value))
 }
@@ -58,9 +59,19 @@ fn overwrite(
 }
 
 /// Returns the record of a string, or a new record with an empty value.
-fn read_or_empty(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Record> {
+pub(super) fn read_or_empty(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Record> {
     let record = Type::String.get(keyspace, key)?;
     Ok(record.unwrap_or_else(|| new_record(Bytes::new())))
+}
+
+/// Returns a copy of `value` with zeros appended up to `min_len`.
+pub(super) fn padded(value: &[u8], min_len: usize) -> Result<Vec<u8>> {
+    if min_len > MAX_VALUE_BYTES {
+        return Err(Error::too_large("the value", MAX_VALUE_BYTES));
+    }
+    let mut copy = vec![0; value.len().max(min_len)];
+    copy[..value.len()].copy_from_slice(value);
+    Ok(copy)
 }
 
 /// Returns the record of a counter, or a new record with the value 0.
@@ -103,7 +114,7 @@ fn strlen(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply
     Ok(value.len().into())
 }
 
-/// `GETRANGE key start end`
+/// `GETRANGE key start end`, and its former name `SUBSTR`
 fn getrange(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key, start, end] = arguments.exactly()?;
     let start = integer(start)?;
@@ -350,12 +361,8 @@ fn setrange(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Rep
         return Ok(record.value.len().into());
     }
     let end = start + part.len();
-    if end > MAX_VALUE_BYTES {
-        return Err(Error::too_large("the value", MAX_VALUE_BYTES));
-    }
-    let mut value = record.value.to_vec();
-    let new_len = value.len().max(end);
-    value.resize(new_len, 0);
+    let mut value = padded(&record.value, end)?;
+    let new_len = value.len();
     value[start..end].copy_from_slice(part);
     keyspace.put(key, Record { value: value.into(), ..record })?;
     Ok(new_len.into())

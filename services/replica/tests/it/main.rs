@@ -27,6 +27,7 @@ mod rate_limits;
 mod redis_addresses;
 mod redis_client;
 mod redis_commands;
+mod redis_every_node;
 mod redis_group;
 mod redis_protocol;
 mod redis_reads;
