@@ -55,13 +55,13 @@ fn changed_value_keeps_its_ttl_and_replaced_value_loses_it() {
         ("setbit k 200 0", ":9"),
         ("bitfield k incrby u8 200 1", ":9"),
         ("pfadd k b", ":9"),
-        ("pfmerge k", ":9"),
+        ("pfmerge k other", ":9"),
         ("bitop not k k", ":-1"),
         ("sort list store k", ":-1"),
         ("copy list k replace", ":-1"),
     ] {
         let mut server = server();
-        send(&mut server, "pfadd k a; expire k 9; rpush list 1");
+        send(&mut server, "pfadd k a; expire k 9; pfadd other b; rpush list 1");
         let before = server.records().clone();
         send(&mut server, command);
         assert!(*server.records() != before, "{command}");
