@@ -13,6 +13,7 @@ use crate::keyspace::{Context, Keyspace, Role, Store};
 use crate::reply::{Reply, check_size};
 use crate::script::ScriptCall;
 use crate::shared::Shared;
+use crate::wait::Wait;
 use crate::watch::WatchedKey;
 
 /// A run starts no further command after this time, or with this many bytes of changes or replies.
@@ -135,9 +136,28 @@ pub struct Output {
     pub changes: Vec<Change>,
     /// The errors among the replies.
     pub errors: Vec<Error>,
+    /// The run has ended after a change of a key for which a blocking command waits. That command must
+    /// run before the rest of the batch.
+    pub wakes_waiters: bool,
+    /// The keys and the timeout of a batch of [`Kind::Blocking`], unless it has failed early.
+    pub wait: Option<Box<Wait>>,
 }
 
 impl Output {
+    /// Returns whether it has enough replies to send them before further commands run.
+    #[must_use]
+    pub const fn is_full(&self) -> bool {
+        self.replies.len() >= RUN_BYTES
+    }
+
+    /// Adds the replies of the run that has followed this one. The changes of both must be logged.
+    pub fn extend(&mut self, next: Self) {
+        self.count += next.count;
+        self.replies.extend(next.replies);
+        self.errors.extend(next.errors);
+        self.wakes_waiters = next.wakes_waiters;
+    }
+
     /// Reserves the node's memory for `reply`, before the changes of its command are kept.
     fn reserve_for(&mut self, reply: &Reply, store: &mut dyn Store) -> Result<()> {
         let bytes = reply.bytes();
@@ -179,6 +199,13 @@ impl Batch {
         call.first_key()
     }
 
+    /// Returns the arguments of its command, if it has only one command.
+    #[must_use]
+    pub fn arguments(&self) -> &[Bytes] {
+        let [Unit { work: Work::Call(call), .. }] = &self.units[..] else { return &[] };
+        call.arguments().rest()
+    }
+
     /// Returns whether it reads at most one key, and so needs no snapshot of the store.
     #[must_use]
     pub fn reads_one_key(&self) -> bool {
@@ -194,8 +221,7 @@ impl Batch {
         let started = shared.resources.now();
         for unit in units {
             let now = if output.count == 0 { started } else { shared.resources.now() };
-            let is_full =
-                keyspace.changed_bytes() >= RUN_BYTES || output.replies.len() >= RUN_BYTES;
+            let is_full = keyspace.changed_bytes() >= RUN_BYTES || output.is_full();
             // The counters of watched keys see only changes that are logged.
             let needs_logged_changes = unit.work.uses_watches() && keyspace.changed_bytes() > 0;
             if now > started + RUN_TIME || is_full || needs_logged_changes {
@@ -213,6 +239,13 @@ impl Batch {
                 Ok(reply)
             });
             output.push(unit, &result.unwrap_or_else(Reply::Error));
+            if keyspace.wakes_waiters {
+                output.wakes_waiters = true;
+                break;
+            }
+        }
+        if self.kind == Kind::Blocking {
+            output.wait = keyspace.wait.take();
         }
         output.changes = keyspace.into_changes();
         output

@@ -14,6 +14,7 @@ use replication::command::{Change, Record, Space};
 use crate::error::{Error, Result, excerpt};
 use crate::reply::Protocol;
 use crate::resources::Resources;
+use crate::wait::Wait;
 use crate::{MAX_KEY_BYTES, MAX_VALUE_BYTES, MAX_WRITE_BYTES};
 
 /// The keys of databases other than 0 start with this. No token's prefix does, since it is not text.
@@ -69,6 +70,11 @@ pub trait Store {
 
     /// Returns a counter that each later put of `key` increments. Needs a writable store.
     fn watch(&mut self, key: &Bytes) -> Arc<AtomicU64>;
+
+    /// Returns whether a blocking command waits for `key`.
+    fn is_awaited(&self, _key: &Bytes) -> bool {
+        false
+    }
 
     /// Returns whether the node has memory for replies of this total size.
     fn reserve(&mut self, bytes: usize) -> bool;
@@ -171,6 +177,10 @@ pub(crate) struct Keyspace<'a> {
     reported_time_us: Option<u64>,
     /// The end of the time of the current command or transaction.
     pub(crate) deadline: Option<Instant>,
+    /// The keys and the timeout of the latest blocking command.
+    pub(crate) wait: Option<Box<Wait>>,
+    /// A command has changed a key for which a blocking command waits.
+    pub(crate) wakes_waiters: bool,
     /// The changes of the completed commands of the batch.
     complete: Layer,
     /// Those of each running transaction, script and command, outermost first.
@@ -205,6 +215,8 @@ impl<'a> Keyspace<'a> {
             wall_ms,
             reported_time_us: None,
             deadline: None,
+            wait: None,
+            wakes_waiters: false,
             complete: Layer::default(),
             running: Vec::new(),
         }
@@ -309,6 +321,7 @@ impl<'a> Keyspace<'a> {
 
     fn change(&mut self, name: &[u8], record: Option<Record>) -> Result<()> {
         let Some(key) = self.locate(name)? else { return Err(self.invalid_name(name)) };
+        self.wakes_waiters |= self.store.is_awaited(&key);
         self.innermost_layer().insert(key, record);
         let running_bytes: usize = self.running.iter().map(|layer| layer.bytes).sum();
         if running_bytes > MAX_WRITE_BYTES {

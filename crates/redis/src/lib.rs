@@ -36,6 +36,7 @@ mod session;
 mod shared;
 #[cfg(test)]
 mod tests;
+mod wait;
 mod watch;
 
 pub use batch::{Batch, Flush, Output};
@@ -47,6 +48,7 @@ pub use reply::{Protocol, Reply};
 pub use request::Violation;
 pub use session::{Member, Node, Session, Topology};
 pub use shared::Shared;
+pub use wait::{Unblock, Wait};
 
 /// The number of databases.
 pub const DATABASES: u8 = 16;

@@ -17,6 +17,9 @@ VALUES = {
     "FLOAT": [0, 1, -2, 0.5, 1.25, "1e2"] * 3 + ["x", "nan", "inf"],
     "SCORE": [0, 1, 2, -2, 0.5, 0.1, 1700000000.123, "1e17", "1e30", "1e-9", "inf", "-inf"] * 2 + ["x", "nan"],
     "BOUND": ["-inf", "+inf", 0, "(0", 1, "(1", 2, "(inf"] * 2 + ["x"],
+    "COUNT": [1, 2, 99] * 2 + [0, -1, "x"],
+    # Only one client sends commands, so a blocking command that finds nothing always times out.
+    "TIMEOUT": [0.001, 0.0001, "2e-3"] * 2 + [-1, "x", "1e300"],
     "LEX": ["-", "+", "[a", "(a", "[c", "(c", "a"],
     "BITS": ["b1", "b2"] * 5 + ["s1", "h1"],
     "OFFSET": [0, 1, 7, 8, 13, 64, 100] * 3 + [-1, "x", 2**32],
@@ -70,6 +73,10 @@ zrange ZSET BOUND BOUND byscore rev| withscores| limit+INDEX+INDEX|; zrangebysco
 zrevrangebyscore ZSET BOUND BOUND limit+INDEX+INDEX|; zadd x1 0 FIELD; zrangebylex x1 LEX LEX limit+1+2|
 zrange x1 LEX LEX bylex rev| withscores|||; zremrangebyrank ZSET INDEX INDEX; zremrangebyscore ZSET BOUND BOUND
 zpopmin ZSET 0|2|-1|; zpopmax ZSET 2|
+lmpop 2|2|2|1|0|x LIST LIST left|right|up count+COUNT|count|count+1+x||; zmpop 2|2|3 ZSET ZSET min|max|x count+COUNT|
+blpop LIST LIST| TIMEOUT; brpop LIST LIST| TIMEOUT; bzpopmin ZSET ZSET| TIMEOUT; bzpopmax ZSET ZSET| TIMEOUT
+blmove LIST LIST left|right left|right|up TIMEOUT; brpoplpush LIST LIST TIMEOUT
+blmpop TIMEOUT 2|2|0 LIST LIST left|right count+COUNT|; bzmpop TIMEOUT 2|2|1 ZSET ZSET min|max count+COUNT|
 ping TEXT|; echo TEXT; get; hset HASH; unwatch
 """
 

@@ -5,6 +5,8 @@ import os
 import re
 from random import Random
 
+from qa.servers import wait_until
+
 from .cluster import REDIS_PORT_OFFSET
 from .commands import CONTROL, SCRIPTS, TEMPLATES, expand, templates
 from .fixture import REDIS_PORT, ClusterTest
@@ -48,6 +50,11 @@ def normalize(command, reply):
     if name in TTL_TOLERANCES and kind == ":" and int(value) >= 0:
         return kind, Near(value, TTL_TOLERANCES[name])
     return reply
+
+
+def await_blocked_clients(connection, count):
+    line = b"blocked_clients:%d\r" % count
+    wait_until("the client is blocked", lambda: line in connection.call("info", "clients")[1])
 
 
 class Differential(ClusterTest):
@@ -100,6 +107,20 @@ class Differential(ClusterTest):
                     self.compare(pair, [["script", "flush"], ["evalsha", sha, *inputs], ["eval", script, *inputs]])
                     self.compare(pair, [["get", "key"], ["script", "exists", sha], ["evalsha", sha.upper(), *inputs]])
                     self.compare(pair, [["eval_ro", script, *inputs], ["evalsha_ro", sha, *inputs]])
+
+    def test_woken_commands_have_same_replies(self):
+        pushes = templates("set l 1; del l; zadd z 1 a 2.5 b 3 c 4 d; rpush l a b c d e f g; lrange l 0 -1; exists m")
+        waits = "blpop x l 0; blmove l m left left 0; blmpop 0 1 l right count 2; brpoplpush l z 0; brpop m 0"
+        waits = templates(f"{waits}; bzpopmax x z 0; bzmpop 0 1 z min count 2")
+        for protocol in (2, 3):
+            producers, workers = self.pair(protocol), [self.pair(protocol) for _ in waits]
+            for count, (pair, command) in enumerate(zip(workers, waits, strict=True), 1):
+                for worker, producer in zip(pair, producers, strict=True):
+                    worker.send(command)
+                    await_blocked_clients(producer, count)
+            self.compare(producers, pushes)
+            for pair, command in zip(workers, waits, strict=True):
+                self.assertEqual(*[worker.receive() for worker in pair], command)
 
     def test_decimal_fractions_add_as_in_redis(self):
         self.compare(self.pair(2), [["incrbyfloat", "sum", it] for it in ("0.1", "0.2", "10.3", "-10.6", "5.0e3")])

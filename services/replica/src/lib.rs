@@ -17,6 +17,7 @@
 //! - `salvage`, `data_dir`, `restore`: offline repair, startup, crash recovery and restore.
 //! - `peer`, `forward`: RPC between members, and request forwarding.
 //! - `update`: the read-modify-write operations that the driver runs.
+//! - `blocking_write`: the writes that wait in the driver until a key has something for them.
 //! - `view`, `write`: the state that the driver publishes, and the writes that it accepts.
 //! - `store`, `log`: the key-value state and the replication log.
 //! - `config_facade`: the released [`Config`], which [`start()`] converts into the settings.
@@ -36,6 +37,7 @@
 //! `docs/design/engine.md` explains the choice of fjall.
 
 mod blocking;
+mod blocking_write;
 mod config;
 mod config_facade;
 mod data_dir;

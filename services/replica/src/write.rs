@@ -75,9 +75,20 @@ pub(crate) trait State {
 
     /// Returns a counter that increases with each later put of `key`, and with each new epoch.
     fn count_puts(&mut self, key: &Bytes) -> Arc<AtomicU64>;
+
+    /// Returns whether a blocking write waits for `key`.
+    fn is_awaited(&self, key: &Bytes) -> bool;
+
+    /// Logs the effects so far as an entry of their own, and serves the blocking writes that they wake.
+    /// Returns whether the procedure may run a further step.
+    ///
+    /// The steps of a procedure share one WAL write. Once a step is logged, the procedure must not fail,
+    /// and must log all further changes in this way too.
+    fn append_step(&mut self, effects: Effects) -> Result<bool, WriteError>;
 }
 
 /// The result of a [`Procedure`].
+#[derive(Default)]
 pub(crate) struct Effects {
     pub(crate) changes: Vec<Change>,
     /// The result for the client. An idempotency record stores it, so its format must be stable.
@@ -248,6 +259,16 @@ pub(crate) enum WriteError {
     Engine(#[from] EngineError),
     #[error("the node is shutting down; retry on another node")]
     Stopped,
+}
+
+impl WriteError {
+    /// Returns whether the write has changed nothing, and this node will soon accept it.
+    pub(crate) const fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Self::NotOpen | Self::SwitchingOver | Self::Overloaded | Self::TailFull { .. }
+        )
+    }
 }
 
 /// The result of a successful write.

@@ -48,13 +48,13 @@ impl Collection for List {
 
 /// One end of a list.
 #[derive(Clone, Copy)]
-enum End {
+pub(super) enum End {
     Left,
     Right,
 }
 
 impl End {
-    fn parse(argument: &[u8]) -> Result<Self> {
+    pub(super) fn parse(argument: &[u8]) -> Result<Self> {
         match Keyword::new(argument).as_str() {
             "left" => Ok(Self::Left),
             "right" => Ok(Self::Right),
@@ -74,6 +74,10 @@ impl End {
             Self::Left => list.pop_front(),
             Self::Right => list.pop_back(),
         }
+    }
+
+    fn pop_up_to(self, list: &mut List, count: usize) -> Vec<Bytes> {
+        std::iter::from_fn(|| self.pop(list)).take(count).collect()
     }
 }
 
@@ -178,9 +182,18 @@ fn pop(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>, end: End) -> R
         if list.is_empty() {
             return Ok(Reply::NullArray);
         }
-        let popped = std::iter::from_fn(|| end.pop(list)).take(count);
-        Ok(Reply::Array(Reply::bulks(popped)))
+        Ok(Reply::Array(Reply::bulks(end.pop_up_to(list, count))))
     })
+}
+
+/// Removes up to `count` elements from one end of a list.
+pub(super) fn pop_elements(
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
+    end: End,
+    count: usize,
+) -> Result<Vec<Bytes>> {
+    List::update(keyspace, key, |list| Ok(end.pop_up_to(list, count)))
 }
 
 /// `LMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT>`
@@ -197,7 +210,7 @@ fn rpoplpush(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Re
     move_element(keyspace, source, End::Right, destination, End::Left)
 }
 
-fn move_element(
+pub(super) fn move_element(
     keyspace: &mut Keyspace<'_>,
     source: &Bytes,
     from: End,

@@ -11,6 +11,7 @@
 
 mod bitfield;
 mod bitmaps;
+mod blocking;
 pub(crate) mod collection;
 mod conditions;
 mod expiry;
@@ -56,6 +57,8 @@ pub enum Kind {
     Scan,
     /// It is one command that deletes a range of keys. See [`Batch::flush`](crate::Batch::flush).
     Flush,
+    /// It is one write that waits if it finds nothing. See [`Wait`](crate::Wait).
+    Blocking,
 }
 
 /// The effect of a command on the store. It decides where the command runs and which roles it needs.
@@ -67,6 +70,8 @@ pub(crate) enum Effect {
     Write,
     /// It changes keys, and returns values or moves them to another key.
     ReadWrite,
+    /// Like `ReadWrite`, but it waits for a value unless it is part of a transaction or a script.
+    Blocking,
     /// It reads a range of keys.
     Scan,
     /// It deletes a range of keys.
@@ -78,17 +83,18 @@ impl Effect {
         match self {
             Self::Read => Kind::Read,
             Self::Write | Self::ReadWrite => Kind::Write,
+            Self::Blocking => Kind::Blocking,
             Self::Scan => Kind::Scan,
             Self::Flush => Kind::Flush,
         }
     }
 
     const fn reads(self) -> bool {
-        matches!(self, Self::Read | Self::ReadWrite | Self::Scan)
+        matches!(self, Self::Read | Self::ReadWrite | Self::Blocking | Self::Scan)
     }
 
     pub(crate) const fn writes(self) -> bool {
-        matches!(self, Self::Write | Self::ReadWrite | Self::Flush)
+        matches!(self, Self::Write | Self::ReadWrite | Self::Blocking | Self::Flush)
     }
 }
 
@@ -104,6 +110,7 @@ pub(crate) struct Command {
 
 static COMMANDS: LazyLock<BTreeMap<&str, &Command>> = LazyLock::new(|| {
     let tables = [
+        blocking::COMMANDS,
         strings::COMMANDS,
         bitmaps::COMMANDS,
         bitfield::COMMANDS,
@@ -157,10 +164,13 @@ impl Call {
 
     /// Returns `None` for a command that uses a range of keys.
     pub(crate) fn first_key(&self) -> Option<&Bytes> {
-        let names_keys = matches!(self.command.effect.kind(), Kind::Read | Kind::Write);
-        let has_subcommand = matches!(self.command.name, "bitop" | "memory" | "object");
-        let index = if has_subcommand { 2 } else { 1 };
-        self.request.get(index).filter(|_| names_keys)
+        let position = match self.command.name {
+            "bitop" | "lmpop" | "memory" | "object" | "zmpop" => 2,
+            "blmpop" | "bzmpop" => 3,
+            _ => 1,
+        };
+        let uses_range = matches!(self.command.effect.kind(), Kind::Scan | Kind::Flush);
+        self.request.get(position).filter(|_| !uses_range)
     }
 
     pub(crate) fn run(&self, keyspace: &mut Keyspace<'_>) -> Result<Reply> {

@@ -62,7 +62,7 @@ impl Collection for SortedSet {
 
 /// The direction in which a command reads a sorted set.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Order {
+pub(super) enum Order {
     Ascending,
     Descending,
 }
@@ -328,13 +328,23 @@ fn zpopmax(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Repl
 fn pop(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>, order: Order) -> Result<Reply> {
     let [key] = arguments.take()?;
     let count = arguments.optional()?.map(|count| pop_count(count)).transpose()?;
+    let popped = pop_entries(keyspace, key, order, count.unwrap_or(1))?;
+    Ok(if count.is_some() { Reply::Pairs(popped) } else { Reply::Array(popped) })
+}
+
+/// Removes the first `count` entries in `order`, and returns their members and scores in turn.
+pub(super) fn pop_entries(
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
+    order: Order,
+    count: usize,
+) -> Result<Vec<Reply>> {
     SortedSet::update(keyspace, key, |set| {
-        let popped_len = count.unwrap_or(1).min(set.len());
-        let popped = match order {
+        let popped_len = count.min(set.len());
+        Ok(match order {
             Order::Ascending => with_scores(set.drain(..popped_len)),
             Order::Descending => with_scores(set.drain(set.len() - popped_len..).rev()),
-        };
-        Ok(if count.is_some() { Reply::Pairs(popped) } else { Reply::Array(popped) })
+        })
     })
 }
 

@@ -23,10 +23,6 @@ pub(crate) fn error(name: &[u8]) -> Error {
 fn reason(command: &str) -> Option<&'static str> {
     match command {
         "publish" | "spublish" | "ssubscribe" | "sunsubscribe" | "pubsub" => Some(PUB_SUB),
-        "blpop" | "brpop" | "brpoplpush" | "blmove" | "blmpop" | "bzpopmin" | "bzpopmax"
-        | "bzmpop" => {
-            Some("blocking commands are not supported; use the queues of the Quartet broker")
-        }
         "xadd" | "xread" | "xreadgroup" | "xrange" | "xrevrange" | "xlen" | "xtrim" | "xdel"
         | "xack" | "xgroup" | "xinfo" | "xpending" | "xclaim" | "xautoclaim" => {
             Some("streams are not supported; use the topics of the Quartet broker")

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::InMulti::{Immediate, Queued, Rejected};
 use super::server::VERSION;
+use super::unblock::unblock;
 use super::{LocalCommand, Node, Session};
 use crate::DATABASES;
 use crate::arguments::Arity::{AtLeast, Exactly};
@@ -163,8 +164,12 @@ fn unwatch(session: &mut Session, _: &mut dyn Node, _: Arguments<'_>) -> Result<
     Ok(Reply::OK)
 }
 
-/// `CLIENT <ID | GETNAME | SETNAME name | SETINFO attribute value>`
-fn client(session: &mut Session, _: &mut dyn Node, mut arguments: Arguments<'_>) -> Result<Reply> {
+/// `CLIENT <ID | GETNAME | SETNAME name | SETINFO attribute value | UNBLOCK id [reason]>`
+fn client(
+    session: &mut Session,
+    node: &mut dyn Node,
+    mut arguments: Arguments<'_>,
+) -> Result<Reply> {
     let [subcommand] = arguments.take()?;
     match (Keyword::new(subcommand).as_str(), arguments.rest()) {
         ("id", []) => Ok(Reply::Integer(session.id.cast_signed())),
@@ -175,6 +180,8 @@ fn client(session: &mut Session, _: &mut dyn Node, mut arguments: Arguments<'_>)
         }
         // The name and version of the library show only in `CLIENT LIST`, which does not exist here.
         ("setinfo", [_attribute, _value]) => Ok(Reply::OK),
+        ("unblock", [id]) => unblock(node, id, None),
+        ("unblock", [id, reason]) => unblock(node, id, Some(reason)),
         _ => Err(Error::subcommand("CLIENT", subcommand)),
     }
 }

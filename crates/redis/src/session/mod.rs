@@ -10,6 +10,7 @@ mod subscriptions;
 mod table;
 mod topology;
 mod transaction;
+mod unblock;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use crate::keyspace::{Access, Context};
 use crate::reply::Reply;
 use crate::request::{Parser, Violation};
 use crate::script::ScriptCall;
+use crate::wait::Unblock;
 use crate::watch::WatchedKey;
 use subscriptions::Subscription;
 use transaction::Transaction;
@@ -46,6 +48,11 @@ pub trait Node {
     fn authenticate(&mut self, token: &[u8]) -> Result<Access>;
 
     fn topology(&self) -> Topology;
+
+    /// Ends the wait of the connection `id`. Returns false if it is not in a blocking command.
+    fn unblock(&mut self, _id: u64, _reason: Unblock) -> Result<bool> {
+        Ok(false)
+    }
 }
 
 /// The treatment of a [`LocalCommand`] between `MULTI` and `EXEC`.
@@ -161,8 +168,8 @@ impl Session {
                 break;
             };
             let kind = unit.work.kind();
-            // A scan or a flush can take long, so it gets a batch of its own.
-            let runs_alone = matches!(kind, Kind::Scan | Kind::Flush);
+            // A command that can take long gets a batch of its own.
+            let runs_alone = matches!(kind, Kind::Scan | Kind::Flush | Kind::Blocking);
             if runs_alone && !batch.units.is_empty() {
                 self.postponed = Some(unit);
                 break;

@@ -61,7 +61,10 @@ fn info_sections(topology: &Topology) -> [InfoSection; 6] {
         "redis_mode:standalone".to_owned(),
         format!("uptime_in_seconds:{}", topology.uptime_seconds),
     ];
-    let clients = vec![format!("connected_clients:{}", topology.connections)];
+    let clients = vec![
+        format!("connected_clients:{}", topology.connections),
+        format!("blocked_clients:{}", topology.blocked_clients),
+    ];
     [
         InfoSection { title: "Server", lines: server },
         InfoSection { title: "Clients", lines: clients },

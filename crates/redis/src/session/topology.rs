@@ -31,6 +31,8 @@ pub struct Topology {
     pub acknowledging_replicas: usize,
     pub uptime_seconds: u64,
     pub connections: u64,
+    /// The number of connections that wait in a blocking command.
+    pub blocked_clients: u64,
 }
 
 impl Topology {

@@ -11,7 +11,7 @@ use replication::{Epoch, Position};
 use super::Driver;
 use crate::store::engine::EngineError;
 use crate::view::{Page, Range, View};
-use crate::write::State;
+use crate::write::{Effects, State, WriteError};
 
 /// Counts the puts of the keys that clients watch. A version would miss a key that came and went.
 #[derive(Default)]
@@ -55,8 +55,16 @@ fn increment(counter: &Arc<AtomicU64>) {
 }
 
 pub(super) struct Appended<'a> {
-    pub(super) driver: &'a mut Driver,
-    pub(super) now_ms: u64,
+    driver: &'a mut Driver,
+    now_ms: u64,
+    /// The procedure has logged changes through [`State::append_step`].
+    pub(super) has_steps: bool,
+}
+
+impl<'a> Appended<'a> {
+    pub(super) const fn new(driver: &'a mut Driver, now_ms: u64) -> Self {
+        Self { driver, now_ms, has_steps: false }
+    }
 }
 
 impl State for Appended<'_> {
@@ -78,6 +86,17 @@ impl State for Appended<'_> {
 
     fn count_puts(&mut self, key: &Bytes) -> Arc<AtomicU64> {
         self.driver.put_counters.counter(key)
+    }
+
+    fn is_awaited(&self, key: &Bytes) -> bool {
+        self.driver.waiters.is_awaited(key)
+    }
+
+    fn append_step(&mut self, effects: Effects) -> Result<bool, WriteError> {
+        let has_changes = !effects.changes.is_empty();
+        self.driver.append_effects(effects)?;
+        self.has_steps |= has_changes;
+        Ok(self.driver.serve_waiters_between_steps(self.now_ms))
     }
 }
 

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::{RoleChange, SlotCommand};
+use crate::blocking_write::BlockingWrite;
 use crate::log::pins::LogPin;
 use crate::store::engine::Engine;
 use crate::store::engine::generations::InstalledSnapshot;
@@ -58,6 +59,7 @@ pub(crate) enum Input {
 /// write, one frame per replica and one view.
 pub(crate) enum Proposal {
     Write(Write, WriteResponder),
+    Blocking(Box<BlockingWrite>),
     /// Acknowledged at the `quorum` level.
     Slots(Box<SlotCommand>, WriteResponder),
 }

@@ -10,6 +10,7 @@ use replication::{Index, Position};
 use super::disk_latency::DiskLatency;
 use super::retention::LogGrowth;
 use super::{Driver, Result};
+use crate::blocking_write::BlockingWrite;
 use crate::config::Store;
 use crate::log::lag_history::{LagHistory, LagSample};
 use crate::log::{self, GROUP, Log};
@@ -111,6 +112,7 @@ impl Driver {
         self.manage_disk_space()?;
         self.expire_fences();
         self.expire_conflict();
+        self.waiters.remove_matching(BlockingWrite::is_cancelled);
         self.follow_primary_time();
         // A replica reports a new applied index on the next tick, and sends a heartbeat every second.
         self.as_replica.report_due |= self.as_replica.reported != self.applied

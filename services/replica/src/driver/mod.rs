@@ -19,10 +19,12 @@ mod replica;
 mod retention;
 mod roles;
 mod slots;
+mod wait_queues;
+mod waiters;
 
 use std::collections::VecDeque;
 use std::future::ready;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,9 +35,10 @@ use replication::wire::FromReplica;
 use replication::{Effect, Entry, Epochs, Head, Index, IoToken};
 use storage::{Durable, SubmitError, WriteError as LogWriteError};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use crate::blocking_write::BlockingWrite;
 use crate::config::{Role, Settings};
 use crate::log::discarded::Discarded;
 use crate::log::growth_file::StoredPoint;
@@ -63,6 +66,7 @@ use self::replica::ReplicaState;
 pub(crate) use self::roles::{RoleChange, Switchover};
 use self::slots::SlotTables;
 pub(crate) use self::slots::{SlotCommand, claim_key, table_key};
+use self::wait_queues::WaitQueues;
 
 type Result<T, E = DriverError> = std::result::Result<T, E>;
 
@@ -107,6 +111,7 @@ pub(crate) struct Driver {
     writes: mpsc::Receiver<Proposal>,
     tail: Tail,
     put_counters: appended::PutCounters,
+    waiters: WaitQueues<BlockingWrite>,
     slots: Option<SlotTables>,
     pub(crate) tail_cache: TailCache,
     engine: Arc<dyn Engine>,
@@ -148,6 +153,15 @@ pub(crate) struct Driver {
     signals: watch::Sender<ViewSignals>,
 }
 
+/// Moves `timer` to `deadline`, and returns whether there is one.
+fn set_timer(timer: Pin<&mut Sleep>, deadline: Option<Instant>) -> bool {
+    let Some(deadline) = deadline else { return false };
+    if timer.deadline() != deadline {
+        timer.reset(deadline);
+    }
+    true
+}
+
 impl Driver {
     pub(crate) fn apply_activity(&self) -> ApplyActivity {
         self.apply.activity.clone()
@@ -165,41 +179,42 @@ impl Driver {
         // also wake another thread.
         let mut stopped = pin!(stop.cancelled());
         let mut batch_timer = pin!(sleep_until(self.last_batch_at));
+        let mut waiter_timer = pin!(sleep_until(self.last_batch_at));
         loop {
             let is_accepting = self.accepts_proposals();
-            let is_idle = proposals.is_empty();
-            if self.is_batch_delayed
-                && batch_timer.deadline() != self.last_batch_at + APPLY_INTERVAL
-            {
-                batch_timer.as_mut().reset(self.last_batch_at + APPLY_INTERVAL);
-            }
+            let is_idle = proposals.is_empty() && !self.has_waiter_to_serve();
+            let next_batch_at = self.is_batch_delayed.then(|| self.last_batch_at + APPLY_INTERVAL);
+            let has_batch_timer = set_timer(batch_timer.as_mut(), next_batch_at);
+            let has_waiter_timer = set_timer(waiter_timer.as_mut(), self.waiters.next_deadline());
             tokio::select! {
-                           () = &mut stopped => {
-            self.save_growth();
-            return Ok(());
+                () = &mut stopped => {
+                    self.save_growth();
+                    return Ok(());
+                }
+                _ = self.durable.changed() => (),
+                () = ready(()), if is_accepting && !is_idle => (),
+                received = self.writes.recv_many(&mut proposals, BURST_MAX), if is_accepting && is_idle => {
+                    if received == 0 {
+                        return Ok(());
+                    }
+                }
+                received = self.inbox.recv_many(&mut burst, BURST_MAX) => {
+                    if received == 0 {
+                        return Ok(());
+                    }
+                }
+                result = self.apply_results.recv() => self.on_apply_result(result.ok_or(DriverError::EngineGone)?)?,
+                () = &mut batch_timer, if has_batch_timer => (),
+                () = &mut waiter_timer, if has_waiter_timer => (),
+                _ = ticks.tick() => self.tick()?,
             }
-                           _ = self.durable.changed() => (),
-                           () = ready(()), if is_accepting && !is_idle => (),
-                           received = self.writes.recv_many(&mut proposals, BURST_MAX), if is_accepting && is_idle => {
-                               if received == 0 {
-                                   return Ok(());
-                               }
-                           }
-                           received = self.inbox.recv_many(&mut burst, BURST_MAX) => {
-                               if received == 0 {
-                                   return Ok(());
-                               }
-                           }
-                           result = self.apply_results.recv() => self.on_apply_result(result.ok_or(DriverError::EngineGone)?)?,
-                           () = &mut batch_timer, if self.is_batch_delayed => (),
-                           _ = ticks.tick() => self.tick()?,
-                       }
             self.drain_ready_events(&mut burst)?;
             for input in burst.drain(..) {
                 self.handle(input)?;
             }
             self.start_leadership_check();
             self.propose_burst(&mut proposals, &stop).await?;
+            self.end_waits();
             self.execute_effects(&stop).await?;
             self.change_roles(&stop).await?;
             // Publish before applying: the engine must not get ahead of the latest view.
@@ -207,13 +222,14 @@ impl Driver {
             self.as_primary.send_replies();
             self.send_apply_batch();
             self.send_report();
-            if !proposals.is_empty() {
+            if !proposals.is_empty() || self.waiters.has_candidates() {
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    /// Removes and evaluates proposals until none is left or [`BURST_TIME`] has passed.
+    /// Removes and evaluates proposals until none is left or [`BURST_TIME`] has passed. The waiters
+    /// that one has woken run before the next.
     async fn propose_burst(
         &mut self,
         proposals: &mut Vec<Proposal>,
@@ -221,9 +237,18 @@ impl Driver {
     ) -> Result<()> {
         let end = self.clock.now() + BURST_TIME;
         let mut rest = proposals.drain(..);
-        for next in &mut rest {
-            // A key that has expired for one proposal must not be live for the next.
-            self.propose(next, self.time.now_ms())?;
+        loop {
+            if self.has_waiter_to_serve() {
+                // One push can wake many waiters, whose entries must not overflow the WAL's queue.
+                if !self.accepts_proposals() {
+                    break;
+                }
+                self.serve_waiter();
+            } else {
+                let Some(next) = rest.next() else { break };
+                // A key that has expired for one proposal must not be live for the next.
+                self.propose(next, self.time.now_ms())?;
+            }
             if self.as_primary.unlogged_bytes >= BURST_BYTES {
                 self.execute_effects(stop).await?;
             }

@@ -13,6 +13,7 @@ use super::maintenance::Maintenance;
 use super::primary::PrimaryState;
 use super::retention::LogGrowth;
 use super::slots::{SlotTables, owned_slots};
+use super::wait_queues::WaitQueues;
 use super::{Core, Driver, INBOX_MAX, Input, Proposal};
 use crate::config::{Role, Settings};
 use crate::data_dir::recovery::{open_stores, reconcile, replay};
@@ -139,6 +140,7 @@ pub(crate) fn open(
         signals: watch::Sender::default(),
         pins: LogPins::new(clock.clone()),
         put_counters: Default::default(),
+        waiters: WaitQueues::new(),
         tail_cache: TailCache::default(),
         config,
         node,

@@ -22,7 +22,7 @@ use crate::store::idempotency::{self, RecordedOutcome};
 use crate::view::{RoleState, position_at};
 use crate::write::{
     AcceptedWrite, AckOutcome, Action, Effects, IdempotentRequest, LogRejection, Outcome, Write,
-    WriteError,
+    WriteError, WriteResponder,
 };
 
 #[derive(Default)]
@@ -124,17 +124,37 @@ impl Driver {
             Proposal::Slots(command, responder) => {
                 (self.slot_command(*command), AckLevel::Quorum, responder)
             }
+            Proposal::Blocking(write) => return self.propose_blocking(*write, now_ms),
         };
+        let result = match result {
+            Ok(accepted) => Ok(accepted),
+            Err(error) => Err(self.handle_corruption(error)?),
+        };
+        self.respond(result, level, responder);
+        Ok(())
+    }
+
+    /// Starts to replace the engine if `error` shows that it is corrupt. Returns the client's error.
+    pub(super) fn handle_corruption(&mut self, error: WriteError) -> Result<WriteError> {
+        match error {
+            WriteError::Engine(error) if error.is_corruption() => {
+                let target = Arc::clone(&self.engine);
+                let is_replaced = self.replace_corrupt(&target)?;
+                Ok(if is_replaced { WriteError::Quarantined } else { WriteError::Corrupt })
+            }
+            error => Ok(error),
+        }
+    }
+
+    /// Sends the error of a write, or registers the write for its ack level.
+    pub(super) fn respond(
+        &mut self,
+        result: Result<AcceptedWrite, WriteError>,
+        level: AckLevel,
+        responder: WriteResponder,
+    ) {
         match result {
             Err(error) => {
-                let error = match error {
-                    WriteError::Engine(error) if error.is_corruption() => {
-                        let target = Arc::clone(&self.engine);
-                        let is_replaced = self.replace_corrupt(&target)?;
-                        if is_replaced { WriteError::Quarantined } else { WriteError::Corrupt }
-                    }
-                    error => error,
-                };
                 let _ = responder.reply.send(Err(error));
             }
             Ok(accepted) => {
@@ -149,7 +169,6 @@ impl Driver {
                 }
             }
         }
-        Ok(())
     }
 
     fn write(&mut self, write: Write, now_ms: u64) -> Result<AcceptedWrite, WriteError> {
@@ -250,16 +269,28 @@ impl Driver {
 
     /// Computes and appends the changes of a write whose conditions hold.
     fn execute(&mut self, write: Write, now_ms: u64) -> Result<AcceptedWrite, WriteError> {
-        let Effects { mut changes, reply } = match write.action {
+        let mut effects = match write.action {
             Action::Apply(changes) => Effects { changes, reply: Bytes::new() },
             Action::Run(procedure) => {
-                procedure.run(&mut Appended { driver: self, now_ms }, now_ms)?
+                let mut state = Appended::new(self, now_ms);
+                let effects = procedure.run(&mut state, now_ms)?;
+                if state.has_steps {
+                    let outcome = Outcome::Written { replayed: false, reply: effects.reply };
+                    return Ok(AcceptedWrite { position: self.core.head().position, outcome });
+                }
+                effects
             }
         };
         if let Some(request) = &write.request {
-            let value = idempotency::encode_result(request.fingerprint, write.slot, &reply);
-            changes.push(self.idempotency_record(request, value, now_ms));
+            let value = idempotency::encode_result(request.fingerprint, write.slot, &effects.reply);
+            effects.changes.push(self.idempotency_record(request, value, now_ms));
         }
+        self.append_effects(effects)
+    }
+
+    /// Appends the changes of a write, if it has any.
+    pub(super) fn append_effects(&mut self, effects: Effects) -> Result<AcceptedWrite, WriteError> {
+        let Effects { changes, reply } = effects;
         if changes.is_empty() {
             // The reply may depend on any appended entry.
             let position = self.core.head().position;
@@ -311,6 +342,11 @@ impl Driver {
             slots.record(&decoded);
         }
         self.put_counters.count(&decoded.mutations);
+        if !self.waiters.is_empty() {
+            for (key, _) in &decoded.mutations {
+                self.waiters.wake(key);
+            }
+        }
         self.tail.push(decoded, bytes);
         self.as_primary.unlogged_bytes += bytes;
         Ok(position)
@@ -340,6 +376,8 @@ impl Driver {
             self.as_primary.queue_reply(ticket, AckOutcome::Rejected(failure));
         }
         self.truncate_tail(logged.index());
+        // The rejected entries may have removed elements, which are now back.
+        self.waiters.wake_all();
         Ok(())
     }
 

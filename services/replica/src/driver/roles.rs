@@ -137,6 +137,7 @@ impl Driver {
         }
         self.roles.switchover = None;
         self.tail_cache.clear();
+        self.end_waits();
         tracing::info!(epoch = %self.core.epoch(), "stepped down as primary");
     }
 

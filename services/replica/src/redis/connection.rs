@@ -14,11 +14,14 @@ use chassis::connections::Listing;
 use chassis::rate_limit::Pause;
 use chassis::wire::{self, CloseReason, Input, Reply};
 use futures_util::StreamExt as _;
-use redis::{Access, Batch, Error, Kind, Member, Node, Session, Topology, Violation};
+use redis::{
+    Access, Batch, Error, Kind, Member, Node, Output, Session, Topology, Unblock, Violation,
+};
 use telemetry::metrics::Counter;
 use tokio_stream::wrappers::WatchStream;
 
 use super::Server;
+use super::blocking::{BlockingCommand, Next, Worker};
 use super::read_promise::ReadPromise;
 use super::throttle::Throttle;
 use super::topology::LocalEndpoint;
@@ -81,6 +84,10 @@ impl Node for Client {
         }
         topology
     }
+
+    fn unblock(&mut self, id: u64, reason: Unblock) -> Result<bool, Error> {
+        self.server.blocked.unblock(id, reason, &self.caller)
+    }
 }
 
 impl Drop for Client {
@@ -98,10 +105,13 @@ pub(super) struct PendingCommands {
 }
 
 pub(super) struct Connection {
+    id: u64,
     client: Client,
     session: Session,
-    /// The rest of a batch whose replies were too large to be produced together.
+    /// The rest of a batch whose replies were too large to be produced together, or a blocking command.
     unfinished: Option<PendingCommands>,
+    /// The blocking command that waits, or whose wait has just ended.
+    blocked: Option<Arc<BlockingCommand>>,
     /// The node's role when the client connected.
     was_primary: bool,
     /// A command has failed because this node is no longer the primary.
@@ -132,8 +142,10 @@ impl Connection {
         let id = server.last_id.fetch_add(1, Relaxed) + 1;
         let anonymous_access = server.tokens.is_none().then(|| access(&client.caller));
         Self {
+            id,
             session: Session::new(id, anonymous_access),
             unfinished: None,
+            blocked: None,
             was_primary: server.is_primary(&view),
             is_demoted: false,
             primary: server.topology(&client.endpoint).primary_member().cloned(),
@@ -160,6 +172,66 @@ impl Connection {
             self.counters.entry(name).or_insert_with(|| commands.with(&[name])).inc();
         }
         Some(batch)
+    }
+
+    /// Records the `output` of `commands`, and keeps those that have no reply in it.
+    fn reply(&mut self, commands: PendingCommands, output: Output) -> Reply {
+        let PendingCommands { batch, from } = commands;
+        let Client { server, promise, throttle, .. } = &mut self.client;
+        // The poll misses a short term as the primary, and spares the clients of Sentinel.
+        if !output.errors.is_empty() && batch.kind() != Kind::Local {
+            self.is_demoted |= promise.is_broken_by(server.replica.view().role);
+        }
+        for error in &output.errors {
+            server.metrics.count_error(error);
+        }
+        throttle.charge_replies(output.replies.len());
+        let next = from + output.count;
+        if next < batch.names().len() {
+            throttle.pause_for_replies();
+            self.unfinished = Some(PendingCommands { batch, from: next });
+        }
+        Reply::bytes(output.replies)
+    }
+
+    /// Starts the wait of a blocking command. When it ends, the batch is handled again.
+    fn block(&mut self, batch: Arc<Batch>, command: Arc<BlockingCommand>) -> Reply {
+        self.unfinished = Some(PendingCommands { batch, from: 0 });
+        self.blocked = Some(Arc::clone(&command));
+        Reply::blocking(async move {
+            command.wait().await;
+            Reply::none()
+        })
+    }
+
+    /// Continues a blocking command whose wait has ended.
+    async fn resume(&mut self, batch: Arc<Batch>, command: Arc<BlockingCommand>) -> Reply {
+        match command.finish(&self.client.tracer).await {
+            Next::Reply(output) => self.reply(PendingCommands { batch, from: 0 }, output),
+            Next::ReplyAndClose(output) => {
+                let reply = self.reply(PendingCommands { batch, from: 0 }, output);
+                reply.then_close(CloseReason::Finished)
+            }
+            Next::WaitAgain => self.block(batch, command),
+            Next::Cancelled => Reply::close(CloseReason::Finished),
+        }
+    }
+
+    /// Returns the reply of the blocking command of a connection that is closing, if it has one.
+    async fn finish_blocked(&mut self, reason: CloseReason) -> Option<Reply> {
+        let command = self.blocked.take()?;
+        let output = match command.finish(&self.client.tracer).await {
+            Next::Reply(output) | Next::ReplyAndClose(output) => output,
+            // While a command waits, only a change of role closes the connection with this reason.
+            Next::WaitAgain | Next::Cancelled if reason == CloseReason::Finished => {
+                command.fail(Error::read_only(), &self.client.tracer)
+            }
+            Next::WaitAgain | Next::Cancelled => return None,
+        };
+        for error in &output.errors {
+            self.client.server.metrics.count_error(error);
+        }
+        Some(Reply::bytes(output.replies))
     }
 
     /// Copies the client's name to the list of connections if it has changed.
@@ -223,22 +295,18 @@ impl wire::Protocol for Connection {
 
     async fn handle(&mut self, commands: PendingCommands) -> Reply {
         let PendingCommands { batch, from } = commands;
-        let Client { server, promise, throttle, tracer, .. } = &mut self.client;
+        if let Some(command) = self.blocked.take() {
+            return Box::pin(self.resume(batch, command)).await;
+        }
+        let Client { server, promise, caller, tracer, .. } = &mut self.client;
+        if batch.kind() == Kind::Blocking && server.observe_role(promise) {
+            let worker =
+                Worker { id: self.id, caller: caller.clone(), listing: self.listing.clone() };
+            let command = BlockingCommand::new(Arc::clone(server), Arc::clone(&batch), worker);
+            return self.block(batch, Arc::new(command));
+        }
         let output = server.execute(&batch, from, promise, tracer).await;
-        // The poll misses a short term as the primary, and spares the clients of Sentinel.
-        if !output.errors.is_empty() && batch.kind() != Kind::Local {
-            self.is_demoted |= promise.is_broken_by(server.replica.view().role);
-        }
-        for error in &output.errors {
-            server.metrics.count_error(error);
-        }
-        throttle.charge_replies(output.replies.len());
-        let next = from + output.count;
-        if next < batch.names().len() {
-            throttle.pause_for_replies();
-            self.unfinished = Some(PendingCommands { batch, from: next });
-        }
-        Reply::bytes(output.replies)
+        self.reply(PendingCommands { batch, from }, output)
     }
 
     async fn next_event(&mut self) -> Reply {
@@ -256,10 +324,13 @@ impl wire::Protocol for Connection {
     }
 
     fn retained_bytes(&self) -> usize {
-        self.session.bytes()
+        self.session.bytes() + self.blocked.as_ref().map_or(0, |command| command.bytes)
     }
 
     async fn close(&mut self, reason: CloseReason) -> Reply {
+        if let Some(reply) = Box::pin(self.finish_blocked(reason)).await {
+            return reply;
+        }
         if reason != CloseReason::MemoryBudget {
             return Reply::none();
         }

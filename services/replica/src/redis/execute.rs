@@ -24,20 +24,22 @@ use crate::store::engine::EngineError;
 use crate::view::View;
 use crate::write::{Action, Effects, Procedure, State, Write, WriteError};
 
-const RETRY_DELAY: Duration = Duration::from_millis(5);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The error of a read that needs the primary, on a node that has lost that role.
 fn demoted() -> Error {
     Error::new("MASTERDOWN this node is no longer the primary; connect to the current primary")
 }
 
+pub(super) fn unconfirmed() -> Error {
+    Error::new("MASTERDOWN a quorum did not confirm the latest state in time")
+}
+
 fn read_error(error: ReadError) -> Error {
     match error {
         ReadError::NoPrimary => demoted(),
         ReadError::Fenced { .. } => Error::new(format_args!("MASTERDOWN {error}")),
-        ReadError::Unconfirmed { .. } => {
-            Error::new("MASTERDOWN a quorum did not confirm the latest state in time")
-        }
+        ReadError::Unconfirmed { .. } => unconfirmed(),
         ReadError::Quarantined(_) => Error::new(format_args!("TRYAGAIN {error}")),
         _ => Error::new(format_args!("ERR {error}")),
     }
@@ -47,7 +49,7 @@ fn indeterminate(what: &str) -> Error {
     Error::new(format_args!("INDETERMINATE {what}"))
 }
 
-fn write_error(error: WriteError) -> Error {
+pub(super) fn write_error(error: WriteError) -> Error {
     use WriteError as E;
     match error {
         E::Indeterminate { .. } => indeterminate(
@@ -85,10 +87,10 @@ struct ViewRead<T> {
 }
 
 /// The replies of one run of a batch.
-struct ChargedOutput {
-    output: Output,
+pub(super) struct ChargedOutput {
+    pub(super) output: Output,
     /// Keeps their memory counted until the connection has them.
-    _charge: Charge,
+    charge: Charge,
 }
 
 /// The commands of a batch from one index on, as a procedure of the driver.
@@ -117,19 +119,70 @@ impl Procedure for Commands {
     }
 
     fn run(&self, state: &mut dyn State, now_ms: u64) -> Result<Effects, WriteError> {
-        let mut store = Store { is_writable: true, ..self.server.store(state, now_ms) };
-        let mut output = self.batch.run(self.from, &mut store, &self.server.shared);
-        if let Some(failure) = store.failure {
-            return Err(failure.into());
+        let (mut output, mut effects) =
+            self.server.run_commands(&self.batch, self.from, state, now_ms)?;
+        if self.is_interrupted(&output.output) && state.append_step(std::mem::take(&mut effects))? {
+            self.run_further_steps(&mut output, state);
         }
-        let changes = std::mem::take(&mut output.changes);
-        let output = ChargedOutput { output, _charge: store.charge };
         *self.output.lock().unwrap_or_else(PoisonError::into_inner) = Some(output);
-        Ok(Effects { changes, reply: Bytes::new() })
+        Ok(effects)
+    }
+}
+
+impl Commands {
+    /// Returns whether the batch has stopped only to let the waiters of a key run.
+    fn is_interrupted(&self, output: &Output) -> bool {
+        output.wakes_waiters
+            && !output.is_full()
+            && self.from + output.count < self.batch.names().len()
+    }
+
+    /// Continues the batch after the waiters have run, so that a pipeline of pushes still shares one
+    /// fsync. A step that fails has changed nothing, and the connection submits it again.
+    fn run_further_steps(&self, charged: &mut ChargedOutput, state: &mut dyn State) {
+        let output = &mut charged.output;
+        loop {
+            let from = self.from + output.count;
+            let now_ms = self.server.replica.now_ms();
+            let Ok((step, effects)) = self.server.run_commands(&self.batch, from, state, now_ms)
+            else {
+                break;
+            };
+            let Ok(may_continue) = state.append_step(effects) else { break };
+            output.extend(step.output);
+            if !may_continue || !self.is_interrupted(output) {
+                break;
+            }
+        }
+        charged.charge.try_overdraw(output.replies.len() as u64);
     }
 }
 
 impl Server {
+    /// Runs commands against the driver's state, starting with that at the index `from`.
+    pub(super) fn run_commands(
+        &self,
+        batch: &Batch,
+        from: usize,
+        state: &mut dyn State,
+        now_ms: u64,
+    ) -> Result<(ChargedOutput, Effects), WriteError> {
+        let mut store = Store { is_writable: true, ..self.store(state, now_ms) };
+        let mut output = batch.run(from, &mut store, &self.shared);
+        if let Some(failure) = store.failure {
+            return Err(failure.into());
+        }
+        let effects = Effects { changes: std::mem::take(&mut output.changes), reply: Bytes::new() };
+        Ok((ChargedOutput { output, charge: store.charge }, effects))
+    }
+
+    /// Returns whether this node accepts writes, and records its role in the connection's promise.
+    pub(super) fn observe_role(&self, promise: &ReadPromise) -> bool {
+        let view = self.replica.shared.view.borrow();
+        promise.observe(view.role);
+        self.is_primary(&view)
+    }
+
     /// Runs at least one command of `batch`, starting with that at the index `from`.
     pub(super) async fn execute(
         self: &Arc<Self>,
@@ -160,16 +213,14 @@ impl Server {
         promise: &ReadPromise,
         deadline: Instant,
     ) -> Result<Output, Error> {
-        let is_primary = {
-            let view = self.replica.shared.view.borrow();
-            promise.observe(view.role);
-            self.is_primary(&view)
-        };
+        let is_primary = self.observe_role(promise);
         let level = promise.level(self.ack());
         match batch.kind() {
             Kind::Write if is_primary => self.run_in_driver(batch, from, deadline).await,
             Kind::Flush if is_primary => Box::pin(self.flush(batch, level)).await,
-            Kind::Write | Kind::Flush if level != ReadLevel::Replica => Err(Error::read_only()),
+            Kind::Write | Kind::Flush | Kind::Blocking if level != ReadLevel::Replica => {
+                Err(Error::read_only())
+            }
             Kind::Scan => {
                 let batch = Arc::clone(batch);
                 Box::pin(self.scan(level, move |store, shared| batch.run(from, store, shared)))
@@ -218,7 +269,7 @@ impl Server {
         }
     }
 
-    fn ack(&self) -> AckLevel {
+    pub(super) fn ack(&self) -> AckLevel {
         level(self.replica.shared.config.redis.ack)
     }
 
@@ -229,12 +280,9 @@ impl Server {
         let shared = &self.replica.shared;
         loop {
             match self.replica.write(write.clone(), deadline).await {
-                Err(
-                    WriteError::NotOpen
-                    | WriteError::SwitchingOver
-                    | WriteError::Overloaded
-                    | WriteError::TailFull { .. },
-                ) if shared.clock.now() + 2 * RETRY_DELAY < deadline => {
+                Err(error)
+                    if error.is_transient() && shared.clock.now() + 2 * RETRY_DELAY < deadline =>
+                {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 result => return result.map(drop).map_err(write_error),

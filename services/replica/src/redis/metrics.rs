@@ -6,7 +6,7 @@ use redis::{Error, Kind};
 use telemetry::metrics::{Counter, Family, Gauge, Histogram, Registry, SECONDS};
 
 /// A script can reply with any other code, which must not become a label or an attribute.
-const ERROR_CODES: &str = "ERR EXECABORT INDETERMINATE MASTERDOWN NOAUTH NOPERM NOSCRIPT OOM READONLY TRYAGAIN WRONGPASS WRONGTYPE";
+const ERROR_CODES: &str = "ERR EXECABORT INDETERMINATE MASTERDOWN NOAUTH NOPERM NOSCRIPT OOM READONLY TRYAGAIN UNBLOCKED WRONGPASS WRONGTYPE";
 
 /// Returns the code of an error if it is one that the server itself uses.
 pub(super) fn known_code(error: &Error) -> Option<&'static str> {
@@ -57,7 +57,7 @@ impl Metrics {
         let histogram = match kind {
             Kind::Local => return,
             Kind::Read => &self.read_duration,
-            Kind::Write => &self.write_duration,
+            Kind::Write | Kind::Blocking => &self.write_duration,
             _ => &self.scan_duration,
         };
         histogram.observe(duration.as_secs_f64());

@@ -3,8 +3,10 @@
 //!
 //! Commands that write run in the driver, as one [procedure](crate::write::Procedure) per pipeline.
 //! Commands that only read use the published view, at the level of their connection's
-//! [promise](read_promise).
+//! [promise](read_promise). A [blocking] command waits in the driver.
 
+mod blocked_clients;
+mod blocking;
 mod connection;
 mod execute;
 mod lanes;
@@ -26,9 +28,11 @@ use chassis::rate_limit::RateLimits;
 use chassis::wire::{self, MemoryPolicy};
 use chassis::{Context, StartError};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::config::{RedisAddresses, Settings};
 use crate::replica::ReplicaHandle;
+use blocked_clients::BlockedClients;
 use connection::Connection;
 use lanes::Lanes;
 use metrics::Metrics;
@@ -53,6 +57,8 @@ struct Server {
     tokens: Option<TokenVerifier>,
     rate_limits: RateLimits,
     budget: Budget,
+    draining: CancellationToken,
+    blocked: BlockedClients,
     /// The primary, as far as this node knows.
     primary: watch::Sender<Option<redis::Member>>,
     metrics: Metrics,
@@ -87,6 +93,8 @@ pub(crate) fn serve(
         tokens: context.token_verifier(),
         rate_limits: context.rate_limits().clone(),
         budget: context.budget().clone(),
+        draining: context.draining.clone(),
+        blocked: BlockedClients::new(&context.metrics),
         primary: watch::Sender::default(),
         metrics: Metrics::new(&context.metrics),
         last_id: AtomicU64::default(),

@@ -14,7 +14,7 @@ use replication::{Index, Position};
 use crate::store::engine::{EngineError, Snapshot};
 use crate::time::GroupTime;
 use crate::view::{Page, Range, View};
-use crate::write::State;
+use crate::write::{Effects, State, WriteError};
 
 /// Adapts a [`State`]. A failure of the engine fails the whole run.
 pub(super) struct Store<'a> {
@@ -82,6 +82,10 @@ impl redis::Store for Store<'_> {
         self.state.count_puts(key)
     }
 
+    fn is_awaited(&self, key: &Bytes) -> bool {
+        self.state.is_awaited(key)
+    }
+
     fn reserve(&mut self, bytes: usize) -> bool {
         self.charge.try_overdraw(bytes as u64)
     }
@@ -119,5 +123,13 @@ impl State for Published<'_> {
     /// Only the driver counts puts. On a view, `WATCH` compares versions.
     fn count_puts(&mut self, _: &Bytes) -> Arc<AtomicU64> {
         Arc::default()
+    }
+
+    fn is_awaited(&self, _: &Bytes) -> bool {
+        false
+    }
+
+    fn append_step(&mut self, _: Effects) -> Result<bool, WriteError> {
+        Err(WriteError::NoPrimary)
     }
 }

@@ -76,6 +76,7 @@ impl Server {
         topology.offset = view.commit.0;
         topology.uptime_seconds = self.replica.local_ms() / 1000;
         topology.connections = self.connections.load(Relaxed);
+        topology.blocked_clients = self.blocked.count();
         topology
     }
 

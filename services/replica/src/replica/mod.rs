@@ -130,19 +130,38 @@ impl ReplicaHandle {
     ) -> Result<WriteReceipt, WriteError> {
         let ack = write.ack;
         let (responder, pending) = WriteResponder::new();
-        self.shared.writes.try_send(Proposal::Write(write, responder)).map_err(
-            |error| match error {
-                mpsc::error::TrySendError::Full(_) => WriteError::Overloaded,
-                mpsc::error::TrySendError::Closed(_) => WriteError::Stopped,
-            },
-        )?;
-        if telemetry::trace::is_recorded()
-            && (self.shared.config.replication.members.len() > 1 || telemetry::trace::is_compact())
-        {
+        self.submit(Proposal::Write(write, responder))?;
+        if self.traces_followers() {
             // Boxed, to keep the future of an unrecorded write small.
             return Box::pin(self.traced_outcome(pending, ack, deadline)).await;
         }
         self.outcome(pending, ack, deadline).await
+    }
+
+    /// Passes a proposal to the driver.
+    pub(crate) fn submit(&self, proposal: Proposal) -> Result<(), WriteError> {
+        self.shared.writes.try_send(proposal).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => WriteError::Overloaded,
+            mpsc::error::TrySendError::Closed(_) => WriteError::Stopped,
+        })
+    }
+
+    /// Waits until a blocking write that the driver has claimed reaches its ack level.
+    pub(crate) async fn acknowledged(
+        &self,
+        pending: PendingWrite,
+        ack: AckLevel,
+        deadline: Instant,
+    ) -> Result<WriteReceipt, WriteError> {
+        if self.traces_followers() {
+            return Box::pin(self.traced_outcome(pending, ack, deadline)).await;
+        }
+        self.outcome(pending, ack, deadline).await
+    }
+
+    fn traces_followers(&self) -> bool {
+        telemetry::trace::is_recorded()
+            && (self.shared.config.replication.members.len() > 1 || telemetry::trace::is_compact())
     }
 
     /// Like [`Self::outcome`], with a span for each follower.

@@ -25,6 +25,8 @@ mod lease;
 mod prefix;
 mod rate_limits;
 mod redis_addresses;
+mod redis_blocking;
+mod redis_blocking_group;
 mod redis_client;
 mod redis_commands;
 mod redis_every_node;

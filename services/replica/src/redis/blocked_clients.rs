@@ -1,0 +1,77 @@
+//! The connections that wait in a blocking command, for the gauge, `INFO` and `CLIENT UNBLOCK`.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use api::auth::Role;
+use chassis::Caller;
+use redis::{Error, Unblock};
+use telemetry::metrics::{Gauge, Registry};
+use tokio::sync::oneshot;
+
+struct BlockedClient {
+    caller: Caller,
+    unblock: oneshot::Sender<Unblock>,
+}
+
+/// The blocked connections by their id.
+pub(super) struct BlockedClients {
+    clients: Mutex<BTreeMap<u64, BlockedClient>>,
+    gauge: Gauge,
+}
+
+/// Counts a connection as blocked until it is dropped.
+pub(super) struct Registration<'a> {
+    clients: &'a BlockedClients,
+    id: u64,
+    pub(super) unblocked: oneshot::Receiver<Unblock>,
+}
+
+impl BlockedClients {
+    pub(super) fn new(registry: &Registry) -> Self {
+        let gauge = registry.gauge(
+            "redis_server_blocked_clients",
+            "Redis clients that wait in a blocking command, such as BLPOP",
+        );
+        Self { clients: Mutex::default(), gauge }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, BlockedClient>> {
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.lock().len() as u64
+    }
+
+    pub(super) fn register(&self, id: u64, caller: Caller) -> Registration<'_> {
+        let (unblock, unblocked) = oneshot::channel();
+        self.lock().insert(id, BlockedClient { caller, unblock });
+        self.gauge.inc();
+        Registration { clients: self, id, unblocked }
+    }
+
+    /// Ends the wait of the connection `id` for `requester`. Returns false if it does not wait.
+    pub(super) fn unblock(
+        &self,
+        id: u64,
+        reason: Unblock,
+        requester: &Caller,
+    ) -> Result<bool, Error> {
+        let mut clients = self.lock();
+        let Some(client) = clients.get(&id) else { return Ok(false) };
+        if client.caller.name() != requester.name() && requester.may_all(Role::Admin).is_err() {
+            return Err(Error::new(
+                "NOPERM unblocking a client of another token needs the role `admin` without prefixes",
+            ));
+        }
+        Ok(clients.remove(&id).is_some_and(|client| client.unblock.send(reason).is_ok()))
+    }
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        self.clients.lock().remove(&self.id);
+        self.clients.gauge.dec();
+    }
+}
