@@ -6,6 +6,7 @@
 #   differential  compares every reply with that of Redis, for 20 seeds or with --short for 2; needs micromamba
 #   operations    redis-cli, `quartet replica import-redis` and a restore; needs micromamba
 #   frameworks    Django, django-redis, Flask-Session, Flask-Caching and limits
+#   queues        a reliable queue with 500 workers through a stall of the primary, Dramatiq and Django Channels
 #   node          ioredis, node-redis, connect-redis, redlock and two rate limiters; needs npm
 #   go            go-redis; needs Go
 #   upgrade       a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
@@ -13,7 +14,7 @@
 # The benchmark measures the replica's Redis listener and Redis 8.8; see scripts/bench-redis.
 
 services=(replica coordinator)
-all_parts=(python differential operations frameworks node go ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(python differential operations frameworks queues node go ${OTHER_VERSION_BIN:+upgrade})
 short_parts=("${all_parts[@]}")
 
 ci_steps() {
@@ -29,6 +30,7 @@ install_tool() {
         differential | operations) find_redis_server ;;
         frameworks) install_python_packages "$tools/frameworks" redis==8.2.1 django==5.2.20 django-redis==7.0.0 \
             flask==3.1.3 flask-caching==2.5.1 flask-session==0.8.0 limits==5.8.0 ;;
+        queues) install_python_packages "$tools/queues" redis==8.2.1 channels-redis==4.3.0 dramatiq==2.2.1 ;;
         go) go build -C "$suite/go" -o "$tools/go-redis" . ;;
         node) install_node_packages "$tools" connect-redis@9.0.0 express@5.3.0 express-rate-limit@8.7.6 \
             express-session@1.19.0 ioredis@6.2.0 rate-limit-redis@6.0.1 rate-limiter-flexible@11.7.1 redis@6.4.0 \
@@ -39,7 +41,7 @@ install_tool() {
 # Each test class starts its own cluster, with cluster.py.
 run_part() {
     local environment=python
-    [ "$1" != frameworks ] || environment=frameworks
+    case "$1" in frameworks | queues) environment=$1 ;; esac
     REDIS_SEEDS="$seeds" REDIS_TOOLS="$tools" TMPDIR="$work" isolated "$tools/$environment/bin/python3" \
         -m unittest --verbose "${test_flags[@]}" "clients.redis_checks.test_$1"
 }
