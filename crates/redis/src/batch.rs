@@ -43,12 +43,13 @@ impl Work {
         match self {
             Self::Reply(_) => Kind::Local,
             Self::Call(call) => call.command.effect.kind(),
+            Self::Script(call) => call.kind(),
             Self::Exec { queued, watched } if watched.is_empty() => {
                 let only_reads = queued.iter().all(|work| work.kind() <= Kind::Read);
                 if only_reads { Kind::Read } else { Kind::Write }
             }
-            // Only the driver of the primary counts the puts of watched keys, and runs scripts.
-            Self::Script(_) | Self::Watch(_) | Self::Exec { .. } => Kind::Write,
+            // Only the driver of the primary counts the puts of watched keys.
+            Self::Watch(_) | Self::Exec { .. } => Kind::Write,
         }
     }
 
@@ -62,6 +63,37 @@ impl Work {
 
     const fn uses_watches(&self) -> bool {
         matches!(self, Self::Watch(watched) | Self::Exec { watched, .. } if !watched.is_empty())
+    }
+
+    fn has_script(&self) -> bool {
+        match self {
+            Self::Script(_) => true,
+            Self::Exec { queued, .. } => queued.iter().any(Self::has_script),
+            _ => false,
+        }
+    }
+
+    /// Returns whether it has a script, and needs nothing but a snapshot of the store.
+    fn is_read_only_script(&self, shared: &Shared) -> bool {
+        match self {
+            Self::Script(call) => call.is_read_only(shared.scripts.as_ref()),
+            Self::Exec { queued, watched } if watched.is_empty() && self.has_script() => queued
+                .iter()
+                .all(|work| work.kind() <= Kind::Read || work.is_read_only_script(shared)),
+            _ => false,
+        }
+    }
+
+    /// Returns whether it may be part of the run that has started with `first`. A script that the
+    /// driver does not need to run gets a thread of its own, which it shares only with its kind.
+    fn may_follow(&self, first: &Self, store: &dyn Store, shared: &Shared) -> bool {
+        if store.is_writable() {
+            !self.is_read_only_script(shared)
+        } else if first.has_script() {
+            self.is_read_only_script(shared)
+        } else {
+            !self.has_script()
+        }
     }
 
     fn run(&self, keyspace: &mut Keyspace<'_>, shared: &Shared) -> Result<Reply> {
@@ -213,6 +245,18 @@ impl Batch {
         self.kind == Kind::Read && call.arguments().len() == 1
     }
 
+    /// Returns whether the command at `index` is a script, or a transaction with one.
+    #[must_use]
+    pub fn has_script_at(&self, index: usize) -> bool {
+        self.units[index].work.has_script()
+    }
+
+    /// Like [`Self::has_script_at`], for scripts whose command or flags rule out writes.
+    #[must_use]
+    pub fn has_read_only_script_at(&self, index: usize, shared: &Shared) -> bool {
+        self.units[index].work.is_read_only_script(shared)
+    }
+
     /// Runs at least one command, starting with that at the index `from`.
     pub fn run(&self, from: usize, store: &mut dyn Store, shared: &Shared) -> Output {
         let units = &self.units[from..];
@@ -228,6 +272,9 @@ impl Batch {
                 break;
             }
             if output.count > 0 {
+                if !unit.work.may_follow(&units[0].work, keyspace.store, shared) {
+                    break;
+                }
                 keyspace.advance_time();
             }
             keyspace.context = Arc::clone(&unit.context);

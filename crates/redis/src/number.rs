@@ -104,7 +104,9 @@ pub(crate) fn add_floats(left: &[u8], right: &[u8]) -> Result<Bytes> {
 /// Returns the shortest text that parses to the same score.
 pub(crate) fn score_text(score: f64) -> String {
     let scientific = format!("{score:e}");
-    let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific };
+    let Some((mantissa, exponent)) = scientific.split_once('e') else {
+        return scientific.to_lowercase();
+    };
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
     let exponent: i32 = exponent.parse().unwrap_or_default();
     // Redis omits the exponent unless that would take many zeros before or after the digits.

@@ -43,6 +43,14 @@ pub enum Reply {
     Pairs(Vec<Self>),
     /// Several replies to one command.
     Several(Vec<Self>),
+    Boolean(bool),
+    /// The digits of an integer of any size, without line breaks.
+    BigNumber(String),
+    /// A verbatim string in any format, such as `txt` or `mkd`.
+    Verbatim {
+        format: [u8; 3],
+        content: Bytes,
+    },
 }
 
 impl Reply {
@@ -63,8 +71,8 @@ impl Reply {
     /// Returns an upper bound of its size in memory and when encoded.
     pub(crate) fn bytes(&self) -> usize {
         let content_bytes = match self {
-            Self::Bulk(bytes) => bytes.len(),
-            Self::Text(text) => text.len(),
+            Self::Bulk(bytes) | Self::Verbatim { content: bytes, .. } => bytes.len(),
+            Self::Text(text) | Self::BigNumber(text) => text.len(),
             Self::Status(text) => text.len(),
             Self::Error(error) => error.message().len(),
             _ => self.items().unwrap_or_default().iter().map(Self::bytes).sum(),
@@ -93,9 +101,19 @@ impl Reply {
             Self::Status(text) => write_line(b'+', text, out),
             Self::Error(error) => write_line(b'-', error.message(), out),
             Self::Integer(number) => write_number(b':', *number, out),
-            Self::Bulk(bytes) => write_bulk(b'$', bytes, out),
+            Self::Boolean(is_true) if is_resp3 => {
+                write_line(b'#', if *is_true { "t" } else { "f" }, out)
+            }
+            Self::Boolean(is_true) => write_number(b':', u8::from(*is_true), out),
+            Self::Verbatim { format, content } if is_resp3 => {
+                write_bulk(b'=', &[&format[..], b":", &content[..]].concat(), out);
+            }
+            Self::Bulk(bytes) | Self::Verbatim { content: bytes, .. } => {
+                write_bulk(b'$', bytes, out)
+            }
+            Self::BigNumber(digits) if is_resp3 => write_line(b'(', digits, out),
             Self::Text(text) if is_resp3 => write_bulk(b'=', format!("txt:{text}").as_bytes(), out),
-            Self::Text(text) => write_bulk(b'$', text.as_bytes(), out),
+            Self::Text(text) | Self::BigNumber(text) => write_bulk(b'$', text.as_bytes(), out),
             Self::Double(score) if is_resp3 => write_line(b',', &score_text(*score), out),
             Self::Double(score) => write_bulk(b'$', score_text(*score).as_bytes(), out),
             Self::Null | Self::NullArray if is_resp3 => write_line(b'_', "", out),

@@ -1,6 +1,6 @@
 //! The state that the connections of one node share. None of it is replicated.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::resources::Resources;
@@ -10,7 +10,7 @@ use crate::script::ScriptEngine;
 pub struct Shared {
     pub(crate) resources: Resources,
     /// `None` if scripts are turned off.
-    pub(crate) scripts: Option<Mutex<ScriptEngine>>,
+    pub(crate) scripts: Option<ScriptEngine>,
 }
 
 impl Shared {
@@ -20,7 +20,7 @@ impl Shared {
         seed: u64,
         script_timeout: Option<Duration>,
     ) -> Self {
-        let scripts = script_timeout.map(|timeout| Mutex::new(ScriptEngine::new(timeout)));
+        let scripts = script_timeout.map(ScriptEngine::new);
         Self { resources: Resources::new(Arc::new(clock), seed), scripts }
     }
 }

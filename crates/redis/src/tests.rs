@@ -440,7 +440,7 @@ fn replica_serves_only_reads() {
     server.send("set a 1");
     server.store.is_replica = true;
     let replies = server
-        .send("get a; incr a; flushdb; watch a; unwatch; multi; del a; exec; eval 'return 1' 0");
+        .send(r#"get a; incr a; flushdb; watch a; unwatch; multi; del a; exec; eval "redis.call('del', 'a')" 0"#);
     assert!(replies.starts_with("$1 1"), "{replies}");
     assert_eq!(replies.matches("-READONLY").count(), 4);
 }
@@ -451,78 +451,6 @@ fn scan_returns_every_remaining_key_also_with_unknown_cursor() {
     server.send("mset a 1 b 1 c 1");
     assert_eq!(server.send("scan 0 count 1; del a"), "*2 $1 1 *1 $1 a :1");
     assert_eq!(server.send("scan 1; scan 77"), ["*2 $1 0 *2 $1 b $1 c"; 2].join(" "));
-}
-
-#[test]
-fn script_that_exceeds_its_time_changes_nothing() {
-    let mut server = Server::with_clock(Duration::from_millis(1));
-    let huge = "local t = setmetatable({}, {__index = function() return 1 end, __len = function() return 2^30 end})";
-    for endless in [
-        "while true do end",
-        "while true do pcall(function() while true do end end) end",
-        "xpcall(function() while true do end end, function() while true do end end)",
-        "pcall(string.find, ('a'):rep(5000), ('.-'):rep(30) .. 'b')",
-        "string.gsub(('a'):rep(5000), ('a*'):rep(30) .. 'b', '')",
-        "while true do string.rep('', 2^50) end",
-        &format!("{huge} table.insert(t, 1, 1)"),
-        &format!("{huge} table.sort(t, rawequal)"),
-    ] {
-        assert_contains(
-            &server.eval(&format!("redis.call('set', 'a', 1) {endless}")),
-            "time limit",
-        );
-        assert_eq!(server.send("exists a; eval 'return 1' 0"), ":0 :1");
-    }
-}
-
-#[test]
-fn script_that_exceeds_its_memory_changes_nothing() {
-    let mut server = Server::new();
-    for greedy in [
-        "local s = 'x' while true do s = s .. s end",
-        "pcall(string.rep, 'x', 2^30)",
-        "local t = {} while true do t[#t + 1] = ('x'):rep(1e6) end",
-        "redis.call('setrange', 'b', 4e6, 'x') local t = {} while true do t[#t + 1] = {pcall(redis.call, 'get', 'b')} end",
-        "local t, u = {}, {} for i = 1, 2e5 do t[i] = 'a' end for i = 1, 40 do u[i] = ('x'):rep(5e5) end \
-         redis.call('exists', unpack(t)) return ('x'):rep(2^30)",
-        "local t = {('x'):rep(1e5)} for i = 1, 40 do t = {t, t} end return t",
-    ] {
-        assert_contains(
-            &server.eval(&format!("redis.call('set', 'a', 1) {greedy}")),
-            "nothing was changed",
-        );
-        assert_eq!(server.send("exists a; eval 'return #(\"x\"):rep(8e6)' 0"), ":0 :8000000");
-    }
-}
-
-#[test]
-fn script_has_no_files_bytecode_or_shared_state() {
-    let mut server = Server::new();
-    for name in
-        "io os debug package require load loadstring loadfile dofile collectgarbage coroutine print"
-            .split(' ')
-    {
-        assert_contains(&server.eval(&format!("return {name}")), "nonexistent global");
-    }
-    for script in [
-        "\x1bLuaT",
-        "return string.dump(pcall)",
-        "return ('x').dump(pcall)",
-        "shared = 1",
-        "redis.call = nil",
-        "rawset(_G, 'shared', 1)",
-        "table.insert(math, 1)",
-        "setmetatable(_G, nil)",
-        "getmetatable('').__index = {}",
-        "setmetatable({}, {__gc = pcall})",
-        "local x < --[[ ]] close > = nil",
-        "local function f() return 1 + f() end return f()",
-        "return redis.call('eval', 'return 1', 0)",
-    ] {
-        assert_contains(&server.eval(script)[..4], "-ERR");
-    }
-    let rebinding = "local reply = redis.call('incr', 'n') _ENV = {} return reply";
-    assert_eq!([server.eval(rebinding), server.eval(rebinding)], [":1", ":2"]);
 }
 
 #[test]

@@ -260,7 +260,16 @@ impl View {
 
     /// Lists the records of `range` that are live at `now_ms`, consistent at the returned position.
     pub(crate) fn list(&self, range: &Range, now_ms: u64) -> Result<(Page, Position), EngineError> {
-        let snapshot = self.engine.snapshot()?;
+        self.list_in(&*self.engine.snapshot()?, range, now_ms)
+    }
+
+    /// Like [`Self::list`], with a snapshot of the engine that other reads share.
+    pub(crate) fn list_in(
+        &self,
+        snapshot: &dyn Snapshot,
+        range: &Range,
+        now_ms: u64,
+    ) -> Result<(Page, Position), EngineError> {
         let at = snapshot.applied().head.position;
         // The engine may have overtaken the overlay, and then takes precedence.
         let newer = self.overlay.range(&range.start, self.visible.index);

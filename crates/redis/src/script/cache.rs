@@ -35,8 +35,11 @@ impl ScriptCache {
         self.by_hash.get(hash)
     }
 
-    /// Adds a script that is not in the cache, and evicts the oldest scripts to make room for it.
+    /// Adds a script unless it is cached, and evicts the oldest scripts to make room for it.
     pub(super) fn insert(&mut self, hash: String, text: Bytes) {
+        if self.by_hash.contains_key(&hash) {
+            return;
+        }
         self.bytes += text.len() + ENTRY_BYTES;
         self.oldest_first.push_back(hash.clone());
         self.by_hash.insert(hash, text);

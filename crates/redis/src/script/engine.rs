@@ -1,146 +1,195 @@
-//! Runs the script commands, with a node's interpreter and its cache of scripts.
+//! Runs the script commands, with a node's interpreters and its cache of scripts.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::Action;
 use super::cache::{ScriptCache, normalize_hash, sha1};
-use super::interpreter::{Inputs, Interpreter, Script};
+use super::dispatch::Writes;
+use super::interpreter::{Interpreter, Run};
+use super::limits::{MAX_SCRIPT_BYTES, out_of_memory};
+use super::shebang::{self, Declaration};
 use crate::arguments::{Arguments, Keyword};
 use crate::commands::scan::is_flush_mode;
 use crate::error::{Error, Result};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, Role};
 use crate::number::integer;
 use crate::reply::Reply;
+use crate::resources::lock;
 
-/// Maximum size of a script. Compiling cannot be interrupted, and its time can be quadratic.
-const MAX_SCRIPT_BYTES: usize = 64 << 10;
-
-/// The scripts of a node.
+/// The scripts of a node. No lock is held while a script runs, so none waits for another.
 pub(crate) struct ScriptEngine {
     timeout: Duration,
-    /// Created for the first script.
-    interpreter: Option<Interpreter>,
-    cache: ScriptCache,
+    /// A script takes one of these, or creates one. The caller limits the concurrent scripts, and
+    /// thereby the number of interpreters.
+    idle_interpreters: Mutex<Vec<Interpreter>>,
+    cache: Mutex<ScriptCache>,
 }
 
 impl ScriptEngine {
     pub(crate) fn new(timeout: Duration) -> Self {
-        Self { timeout, interpreter: None, cache: ScriptCache::default() }
+        Self { timeout, idle_interpreters: Mutex::default(), cache: Mutex::default() }
+    }
+
+    /// Returns whether the script that `EVAL` or `EVALSHA` names has the flag `no-writes`.
+    pub(super) fn declares_no_writes(&self, action: Action, text_or_hash: &Bytes) -> bool {
+        let Ok(text) = self.text(action, text_or_hash) else { return false };
+        shebang::parse(&text).is_ok_and(|source| source.declaration == Declaration::NoWrites)
     }
 
     pub(super) fn run(
-        &mut self,
+        &self,
         action: Action,
         keyspace: &mut Keyspace<'_>,
         arguments: Arguments<'_>,
     ) -> Result<Reply> {
         match action {
-            Action::Manage => self.manage(arguments),
+            Action::Manage => self.manage(keyspace, arguments),
             _ => self.eval(action, keyspace, arguments),
         }
     }
 
+    /// Returns the script that the first argument of `action` contains or names.
+    fn text(&self, action: Action, text_or_hash: &Bytes) -> Result<Bytes> {
+        if !action.takes_hash() {
+            check_len(text_or_hash)?;
+            return Ok(text_or_hash.clone());
+        }
+        let text = lock(&self.cache).get(&normalize_hash(text_or_hash)).cloned();
+        text.ok_or_else(|| Error::new("NOSCRIPT No matching script. Please use EVAL."))
+    }
+
     /// `EVAL script key-count [key ...] [argument ...]`, and its variants with a hash or without writes
     fn eval(
-        &mut self,
+        &self,
         action: Action,
         keyspace: &mut Keyspace<'_>,
         mut arguments: Arguments<'_>,
     ) -> Result<Reply> {
+        let command = arguments.command();
         let [text_or_hash, key_count] = arguments.take()?;
-        let inputs = split_inputs(key_count, arguments.rest())?;
-        let hash = match action {
-            Action::EvalSha | Action::EvalShaReadOnly => normalize_hash(text_or_hash),
-            _ => self.load(text_or_hash)?,
-        };
-        let Some(text) = self.cache.get(&hash).cloned() else {
-            return Err(Error::new("NOSCRIPT No matching script. Please use EVAL."));
-        };
-        let mut script = self.interpreter()?.compile(&hash, &text)?;
-        if matches!(action, Action::EvalReadOnly | Action::EvalShaReadOnly) {
-            script.may_write = false;
+        let (keys, arguments) = split_keys(key_count, arguments.rest())?;
+        let text = self.text(action, text_or_hash)?;
+        let source = shebang::parse(&text)?;
+        let is_read_only = action.is_read_only() || source.declaration == Declaration::NoWrites;
+        if !is_read_only || delays_writes(keyspace) {
+            keyspace.context.access.require(Role::Write, command)?;
         }
-        match self.run_with_timeout(&script, inputs, keyspace) {
-            // As in Redis, a script that fails by itself keeps its earlier writes. An `Err` would
-            // discard them.
-            Err(error) if !error.is_fatal => Ok(Reply::Error(error)),
-            result => result,
+        let hash =
+            if action.takes_hash() { normalize_hash(text_or_hash) } else { self.load(&text)? };
+        if source.declaration == Declaration::Writes {
+            if is_read_only {
+                let message = "Can not execute a script with write flag using *_ro command.";
+                return Err(Error::generic(message));
+            }
+            if !keyspace.store.is_writable() {
+                return Err(Error::read_only());
+            }
         }
+        let writes = if is_read_only { Writes::Rejected } else { Writes::Allowed };
+        let run = Run { hash: &hash, code: source.code, keys, arguments, writes };
+        self.run_with_timeout(run, keyspace)
     }
 
     /// Runs a script until its own time limit, or until that of the enclosing transaction.
-    fn run_with_timeout(
-        &mut self,
-        script: &Script,
-        inputs: Inputs<'_>,
-        keyspace: &mut Keyspace<'_>,
-    ) -> Result<Reply> {
+    fn run_with_timeout(&self, run: Run<'_>, keyspace: &mut Keyspace<'_>) -> Result<Reply> {
         let outer_deadline = keyspace.deadline;
-        let own_deadline = keyspace.resources.now() + self.timeout;
-        let interpreter = self.interpreter()?;
-        keyspace.deadline = Some(outer_deadline.unwrap_or(own_deadline).min(own_deadline));
-        // mlua panics if the memory limit keeps it from growing its table of references.
-        let outcome = catch_unwind(AssertUnwindSafe(|| interpreter.run(script, inputs, keyspace)));
+        // A script can select another database for itself.
+        let outer_context = Arc::clone(&keyspace.context);
+        let result = self.with_interpreter(|interpreter| {
+            let own_deadline = keyspace.resources.now() + self.timeout;
+            keyspace.deadline = Some(outer_deadline.unwrap_or(own_deadline).min(own_deadline));
+            interpreter.run(run, keyspace)
+        });
         keyspace.deadline = outer_deadline;
-        outcome.unwrap_or_else(|_panic| {
-            self.interpreter = None;
-            Err(Error::fatal("ERR the interpreter failed; nothing was changed"))
-        })
+        keyspace.context = outer_context;
+        result
+    }
+
+    fn with_interpreter<T>(&self, work: impl FnOnce(&mut Interpreter) -> Result<T>) -> Result<T> {
+        let idle = lock(&self.idle_interpreters).pop();
+        let mut interpreter = match idle {
+            Some(interpreter) => interpreter,
+            None => Interpreter::new()?,
+        };
+        // mlua panics if the memory limit keeps it from growing its table of references.
+        let Ok(result) = catch_unwind(AssertUnwindSafe(|| work(&mut interpreter))) else {
+            return Err(Error::fatal("ERR the interpreter failed; nothing was changed"));
+        };
+        // A failed allocation can leave a table half resized, so no other script gets that state.
+        if !result.as_ref().is_err_and(|error| *error == out_of_memory()) {
+            lock(&self.idle_interpreters).push(interpreter);
+        }
+        result
     }
 
     /// `SCRIPT <LOAD script | EXISTS hash [hash ...] | FLUSH [SYNC | ASYNC] | KILL>`
-    fn manage(&mut self, mut arguments: Arguments<'_>) -> Result<Reply> {
+    fn manage(&self, keyspace: &Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         let [subcommand] = arguments.take()?;
-        match (Keyword::new(subcommand).as_str(), arguments.rest()) {
+        let keyword = Keyword::new(subcommand);
+        if keyword.as_str() == "flush" || delays_writes(keyspace) {
+            keyspace.context.access.require(Role::Write, arguments.command())?;
+        }
+        match (keyword.as_str(), arguments.rest()) {
             ("load", [text]) => self.load(text).map(Reply::text),
             ("exists", hashes) if !hashes.is_empty() => {
-                let exists = |hash: &Bytes| self.cache.get(&normalize_hash(hash)).is_some().into();
+                let exists = |hash: &Bytes| self.is_cached(&normalize_hash(hash)).into();
                 Ok(Reply::Array(hashes.iter().map(exists).collect()))
             }
             ("flush", []) => Ok(self.flush()),
             ("flush", [mode]) if is_flush_mode(mode) => Ok(self.flush()),
-            // This command runs between scripts, each of which ends at its time limit.
+            // No script needs to be killed, because each ends at its time limit.
             ("kill", []) => Err(Error::new("NOTBUSY No scripts in execution right now.")),
             _ => Err(Error::subcommand("SCRIPT", subcommand)),
         }
     }
 
-    fn flush(&mut self) -> Reply {
-        *self = Self::new(self.timeout);
+    fn flush(&self) -> Reply {
+        *lock(&self.cache) = ScriptCache::default();
+        // The interpreters are freed after the lock is released.
+        let interpreters = std::mem::take(&mut *lock(&self.idle_interpreters));
+        drop(interpreters);
         Reply::OK
     }
 
+    fn is_cached(&self, hash: &str) -> bool {
+        lock(&self.cache).get(hash).is_some()
+    }
+
     /// Compiles and caches a script, and returns its hash.
-    fn load(&mut self, text: &Bytes) -> Result<String> {
-        if text.len() > MAX_SCRIPT_BYTES {
-            return Err(Error::too_large("the script", MAX_SCRIPT_BYTES));
-        }
+    fn load(&self, text: &Bytes) -> Result<String> {
+        check_len(text)?;
         let hash = sha1(text);
-        if self.cache.get(&hash).is_none() {
-            self.interpreter()?.compile(&hash, text)?;
-            self.cache.insert(hash.clone(), text.clone());
+        if !self.is_cached(&hash) {
+            let code = shebang::parse(text)?.code;
+            self.with_interpreter(|interpreter| interpreter.compile(&hash, code).map(drop))?;
+            lock(&self.cache).insert(hash.clone(), text.clone());
         }
         Ok(hash)
     }
+}
 
-    fn interpreter(&mut self) -> Result<&mut Interpreter> {
-        let interpreter = match self.interpreter.take() {
-            Some(interpreter) => interpreter,
-            None => Interpreter::new()?,
-        };
-        Ok(self.interpreter.insert(interpreter))
+/// Returns whether the command runs in order with the writes. A token that may change nothing must
+/// not be able to delay them.
+fn delays_writes(keyspace: &Keyspace<'_>) -> bool {
+    keyspace.store.is_writable()
+}
+
+fn check_len(text: &[u8]) -> Result<()> {
+    if text.len() > MAX_SCRIPT_BYTES {
+        return Err(Error::too_large("the script", MAX_SCRIPT_BYTES));
     }
+    Ok(())
 }
 
 /// Splits the last arguments of `EVAL` into the script's keys and its other arguments.
-fn split_inputs<'a>(key_count: &[u8], inputs: &'a [Bytes]) -> Result<Inputs<'a>> {
+fn split_keys<'a>(key_count: &[u8], inputs: &'a [Bytes]) -> Result<(&'a [Bytes], &'a [Bytes])> {
     let key_count = usize::try_from(integer(key_count)?)
         .map_err(|_| Error::generic("Number of keys can't be negative"))?;
-    let Some((keys, arguments)) = inputs.split_at_checked(key_count) else {
-        return Err(Error::generic("Number of keys can't be greater than number of args"));
-    };
-    Ok(Inputs { keys, arguments })
+    inputs
+        .split_at_checked(key_count)
+        .ok_or_else(|| Error::generic("Number of keys can't be greater than number of args"))
 }

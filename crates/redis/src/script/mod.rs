@@ -1,36 +1,54 @@
 //! Lua scripts: `EVAL`, `EVALSHA` and `SCRIPT`.
 //!
-//! Redis embeds a patched Lua 5.1. The 5.1.5 of `mlua` lacks the fixes for CVE-2025-49844 (use after
-//! free in the parser) and CVE-2025-46817 (overflow in `unpack`). Scripts therefore run on Lua 5.4,
-//! and `source.rs` and `prelude.lua` restore the behavior of 5.1.
+//! Scripts run on Lua 5.1, as in Redis, because they can observe its numbers, its coercions and the
+//! order of its tables. Redis patches its copy, whereas `mlua` has the original 5.1.5. The sandbox
+//! therefore makes each patched flaw unreachable:
+//!
+//! | Flaw | Measure |
+//! | --- | --- |
+//! | Bytecode is not verified | Only source code is compiled |
+//! | CVE-2025-46817: overflow in `unpack` | The prelude checks the range first |
+//! | CVE-2025-46818: a script changes another's environment | There is no `getfenv`, `setfenv` or `newproxy`, and shared metatables are hidden |
+//! | CVE-2025-46819: overflow in the lexer | It needs 2 GiB of code, and the limit is 64 KiB |
+//! | CVE-2025-49844: use after free in the parser | It needs a reader function, and the parser gets only buffers |
+//! | Hash collisions of long strings | Each loop that creates strings checks the time limit |
+//!
+//! The fix for CVE-2014-5461 is part of `mlua`'s copy. The libraries `bit`, `cjson`, `cmsgpack` and
+//! `struct`, in which Redis has had further flaws, are written in Rust here.
 //!
 //! Without the feature `lua`, these commands exist and return an error.
 
 #[cfg(feature = "lua")]
 mod cache;
 #[cfg(feature = "lua")]
+mod dispatch;
+#[cfg(feature = "lua")]
 mod engine;
 #[cfg(feature = "lua")]
 mod interpreter;
 #[cfg(feature = "lua")]
+mod library;
+#[cfg(feature = "lua")]
+mod limits;
+#[cfg(feature = "lua")]
 mod pattern;
 #[cfg(feature = "lua")]
-mod source;
+mod shebang;
+#[cfg(all(test, feature = "lua"))]
+mod tests;
 #[cfg(feature = "lua")]
 mod values;
 #[cfg(not(feature = "lua"))]
 mod without_lua;
 
-use std::sync::Mutex;
-
 use bytes::Bytes;
 
 use crate::arguments::Arity::AtLeast;
 use crate::arguments::{Arguments, Arity};
+use crate::commands::Kind;
 use crate::error::{Error, Result};
 use crate::keyspace::{Keyspace, Role};
 use crate::reply::Reply;
-use crate::resources::lock;
 
 #[cfg(feature = "lua")]
 pub(crate) use engine::ScriptEngine;
@@ -52,6 +70,18 @@ enum Action {
     EvalReadOnly,
     EvalShaReadOnly,
     Manage,
+}
+
+impl Action {
+    #[cfg(feature = "lua")]
+    const fn takes_hash(self) -> bool {
+        matches!(self, Self::EvalSha | Self::EvalShaReadOnly)
+    }
+
+    /// Returns whether the command changes no key, whichever script it names.
+    const fn is_read_only(self) -> bool {
+        !matches!(self, Self::Eval | Self::EvalSha)
+    }
 }
 
 pub(crate) const COMMANDS: &[ScriptCommand] = &[
@@ -76,22 +106,32 @@ impl ScriptCall {
         Ok(Self { command, request })
     }
 
+    pub(crate) const fn kind(&self) -> Kind {
+        if self.command.action.is_read_only() { Kind::Read } else { Kind::Write }
+    }
+
+    /// Returns whether the command or the flags of its script rule out writes.
+    pub(crate) fn is_read_only(&self, engine: Option<&ScriptEngine>) -> bool {
+        let action = self.command.action;
+        action.is_read_only()
+            || engine.is_some_and(|engine| engine.declares_no_writes(action, &self.request[1]))
+    }
+
     /// `engine` is `None` if scripts are turned off.
     pub(crate) fn run(
         &self,
-        engine: Option<&Mutex<ScriptEngine>>,
+        engine: Option<&ScriptEngine>,
         keyspace: &mut Keyspace<'_>,
     ) -> Result<Reply> {
-        // A token that may change nothing must not be able to delay all writes.
-        keyspace.context.access.require(Role::Write, self.command.name)?;
+        let name = self.command.name;
+        // Either role allows a read-only script. The engine requires `write` for any other.
+        if keyspace.context.access.require(Role::Write, name).is_err() {
+            keyspace.context.access.require(Role::Read, name)?;
+        }
         let Some(engine) = engine else {
             return Err(Error::generic("scripts are turned off by the setting redis.scripts"));
         };
-        if !keyspace.store.is_writable() {
-            return Err(Error::read_only());
-        }
         keyspace.check_time()?;
-        let arguments = Arguments::of_request(self.command.name, &self.request);
-        lock(engine).run(self.command.action, keyspace, arguments)
+        engine.run(self.command.action, keyspace, Arguments::of_request(name, &self.request))
     }
 }

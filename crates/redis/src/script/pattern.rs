@@ -126,6 +126,9 @@ impl Matcher<'_> {
                 }
                 [b'%', b'b', ..] => return Err("unbalanced pattern"),
                 [b'%', b'f', rest @ ..] => {
+                    if !rest.starts_with(b"[") {
+                        return Err("missing '[' after '%f' in pattern");
+                    }
                     pattern = rest;
                     let set = take_class(&mut pattern)?;
                     self.frontier(at, set)?
@@ -275,7 +278,11 @@ fn take_class<'a>(pattern: &mut &'a [u8]) -> Result<&'a [u8]> {
         [b'[', members @ ..] => 1 + set_len(members),
         _ => 1,
     };
-    pattern.split_off(..len).ok_or("malformed pattern")
+    let problem = match *pattern {
+        [b'%', ..] => "malformed pattern (ends with '%')",
+        _ => "malformed pattern (missing ']')",
+    };
+    pattern.split_off(..len).ok_or(problem)
 }
 
 /// Returns the size of the members of a set with its `]`. An unfinished set exceeds `members`.

@@ -1,338 +1,366 @@
--- Builds the globals of scripts: the libraries of Lua 5.1 that Redis has, on top of Lua 5.4.
+-- Builds the globals of scripts, and returns them with the function that runs a script.
 --
--- A script gets only what this file lists. A function of the interpreter is listed only if its time
--- is bounded by the memory limit, because the time limit cannot interrupt it.
+-- A script gets only what this file and its modules list. A function of the interpreter is listed only
+-- if its time is bounded by the memory limit, because the time limit cannot interrupt it.
 
-local native_find, sha1hex, decode_json, null = ...
-local format, gsub, rep, sub = string.format, string.gsub, string.rep, string.sub
-local concat, sort, unpack = table.concat, table.sort, table.unpack
+local natives, modules, null = ...
 
-local frozen = {}
+-- Lua's limit on the arguments and results of a C function.
+local MAX_VALUES = 8000
+-- Maximum total size of the strings that one C function may have to convert into numbers.
+local MAX_CONVERTED_BYTES = 32 * 2 ^ 20
+local OUT_OF_MEMORY = "not enough memory"
 
--- Scripts of different callers share the libraries, so none may change them.
-local function freeze(index, metatable)
-  local proxy = {}
-  metatable = metatable or {}
-  metatable.__index, metatable.__metatable = index, false
-  metatable.__newindex = function() error("Attempt to modify a readonly table", 2) end
-  frozen[proxy] = true
-  return setmetatable(proxy, metatable)
-end
+-- Support for the libraries
 
-local function pick(from, names)
+local support = { null = null }
+
+function support.pick(library, names)
   local picked = {}
-  for name in string.gmatch(names, "%S+") do picked[name] = from[name] end
+  for name in string.gmatch(names, "%S+") do picked[name] = library[name] end
   return picked
 end
 
-local env = pick(_G, "assert error ipairs next pairs rawequal rawget select tonumber type")
-
--- Lua 5.1 has only floats. It prints 14 digits, and truncates where it needs an integer.
-
-local function text(value)
-  return type(value) == "number" and format("%.14g", value) or value
+function support.copy(original)
+  local copy = {}
+  for key, value in pairs(original) do copy[key] = value end
+  return copy
 end
 
-local function whole(value)
-  local number = tonumber(value)
-  return number and (number < 0 and math.ceil(number) or math.floor(number)) or value
+function support.bad_argument(position, name, problem)
+  error("bad argument #" .. position .. " to '" .. name .. "' (" .. problem .. ")")
 end
 
-local function checked_text(value)
-  if type(text(value)) ~= "string" then error("bad argument (string expected, got " .. type(value) .. ")", 3) end
-  return text(value)
+local function wrong_type(value, position, name, expected)
+  support.bad_argument(position, name, expected .. " expected, got " .. type(value))
 end
 
-function env.tostring(value) return tostring(text(value)) end
-
--- `a .. __join .. b` calls the first metamethod with b, and then the second with a.
-local right
-local joined = freeze(nil, { __concat = function(left)
-  local value = right
-  right = nil
-  return text(left) .. text(value)
-end })
-env.__join = freeze(nil, { __concat = function(_, value)
-  right = value
-  return joined
-end })
-
--- Errors
-
-local function is_limit(problem)
-  return type(problem) == "userdata" and problem ~= null or problem == "not enough memory"
+function support.checked_string(value, position, name)
+  if type(value) == "string" then return value end
+  if type(value) ~= "number" then wrong_type(value, position, name, "string") end
+  return tostring(value)
 end
 
-local function caught(handler, ok, ...)
-  if ok then return true, ... end
-  if is_limit((...)) then error((...), 0) end
-  return false, (handler((...)))
+-- Converts a value into C's `int`, as Lua's own functions do.
+function support.checked_integer(value, position, name)
+  local number = tonumber(value) or wrong_type(value, position, name, "number")
+  if not (math.abs(number) < 2 ^ 63) then return 0 end
+  local low_bits = math.modf(number) % 2 ^ 32
+  return low_bits < 2 ^ 31 and low_bits or low_bits - 2 ^ 32
 end
 
-local function message_of(problem)
-  return type(problem) == "table" and type(rawget(problem, "err")) == "string" and problem.err or problem
-end
-
-function env.pcall(...) return caught(message_of, pcall(...)) end
-
--- The interpreter would run the handler without the time limit.
-function env.xpcall(body, handler) return caught(handler, pcall(body)) end
-
-function env.getmetatable(value) return type(value) == "table" and getmetatable(value) or nil end
-
-function env.setmetatable(value, metatable)
-  -- The time limit does not apply to finalizers either, and Lua 5.1 has none for tables.
-  if type(metatable) == "table" and rawget(metatable, "__gc") ~= nil then error("__gc is not supported", 2) end
-  return setmetatable(value, metatable)
-end
-
-function env.rawset(value, key, new)
-  if frozen[value] then error("Attempt to modify a readonly table", 2) end
-  return rawset(value, key, new)
-end
-
--- Strings
-
-local strings = pick(string, "byte char len lower reverse upper")
-
-function strings.sub(value, from, to) return sub(text(value), whole(from), whole(to)) end
-
-function strings.rep(value, count) return value == "" and "" or rep(text(value), whole(count)) end
-
-function strings.format(template, ...)
-  local values, at = table.pack(...), 0
-  for kind in string.gmatch(checked_text(template), "%%[-+ #%d.]*(.)") do
-    if kind ~= "%" then
-      at = at + 1
-      if kind == "s" or kind == "q" then values[at] = text(values[at]) end
-      if string.find("cdiouxX", kind, 1, true) then values[at] = whole(values[at]) end
-    end
-  end
-  return format(template, unpack(values, 1, values.n))
-end
-
-local function found(first, ...)
-  if first == false then error((...), 0) end
-  return first, ...
-end
-
-local function find(value, pattern, start, is_plain)
-  value, pattern, start = checked_text(value), checked_text(pattern), whole(start or 1)
-  start = math.min(math.max(start < 0 and #value + start or start - 1, 0), #value)
-  is_plain = is_plain or not string.find(pattern, "[%^$*+?.(%[%%-]")
-  return found(native_find(value, pattern, start, not not is_plain))
-end
-
-local function captures(value, first, last, ...)
-  if not first then return nil end
-  if ... then return ... end
-  return sub(value, first, last)
-end
-
-strings.find = find
-
-function strings.match(value, pattern, start) return captures(text(value), find(value, pattern, start)) end
-
-function strings.gmatch(value, pattern)
-  local at = 1
-  value, pattern = checked_text(value), gsub(checked_text(pattern), "^%^", "%%^")
-  local function advance(first, last, ...)
-    at = first and math.max(last, first) + 1 or #value + 2
-    return captures(value, first, last, ...)
-  end
-  return function()
-    if at <= #value + 1 then return advance(find(value, pattern, at)) end
-  end
-end
-
-local function replace(replacement, match, ...)
-  if type(replacement) == "table" then return replacement[(...)] end
-  if type(replacement) == "function" then return (replacement(...)) end
-  local values = { [0] = match, ... }
-  return (gsub(checked_text(replacement), "%%(.)", function(name)
-    if not tonumber(name) then return name end
-    return text(values[tonumber(name)] or error("invalid capture index", 0))
-  end))
-end
-
-function strings.gsub(value, pattern, replacement, max)
-  value, pattern = checked_text(value), checked_text(pattern)
-  max = math.min(whole(max or #value + 1), sub(pattern, 1, 1) == "^" and 1 or #value + 1)
-  local parts, copied, at, count = {}, 0, 1, 0
-  local function step(first, last, ...)
-    if not first then return false end
-    local match = sub(value, first, last)
-    parts[#parts + 1] = sub(value, copied + 1, first - 1)
-    parts[#parts + 1] = checked_text(replace(replacement, match, captures(value, first, last, ...)) or match)
-    copied, at, count = last, math.max(last, first) + 1, count + 1
-    return true
-  end
-  while count < max and at <= #value + 1 and step(find(value, pattern, at)) do end
-  return concat(parts) .. sub(value, copied + 1), count
-end
-
-getmetatable("").__index = strings
-
--- Tables. The length of a table can be huge without any memory, so its loops are written in Lua.
-
-local tables = { getn = rawlen, unpack = unpack }
-
-function env.unpack(list, from, to) return unpack(list, whole(from), whole(to)) end
-
-function tables.insert(list, ...)
-  local count, at, value = select("#", ...), ...
-  if count == 1 then at, value = #list + 1, at elseif count ~= 2 then error("wrong number of arguments to 'insert'", 2) end
-  at = whole(at)
-  for index = #list, at, -1 do list[index + 1] = list[index] end
-  list[at] = value
-end
-
-function tables.remove(list, at)
-  local last = #list
-  at = whole(at or last)
-  if at < 1 or at > last then return end
-  local value = list[at]
-  for index = at, last - 1 do list[index] = list[index + 1] end
-  list[last] = nil
+function support.checked_table(value, name)
+  if type(value) ~= "table" then wrong_type(value, 1, name, "table") end
   return value
 end
 
-function tables.concat(list, separator, from, to)
+-- Thousands of arguments can refer to one long string of digits.
+function support.check_total_size(...)
+  local count = select("#", ...)
+  if count <= 8 then return end
+  local values, bytes = { ... }, 0
+  for index = 1, count do
+    if type(values[index]) == "string" then bytes = bytes + #values[index] end
+  end
+  if bytes > MAX_CONVERTED_BYTES then error(OUT_OF_MEMORY, 0) end
+end
+
+local function raise_or_return(is_ok, ...)
+  if is_ok then return ... end
+  error((...))
+end
+
+for _, library in pairs(natives) do
+  for name, native in pairs(library) do
+    library[name] = function(...) return raise_or_return(native(...)) end
+  end
+end
+
+-- Read-only tables. Scripts of different callers share the libraries, so none may change them.
+
+-- The contents of each read-only proxy.
+local contents = {}
+
+local function reject_change() error("Attempt to modify a readonly table") end
+
+local function freeze(content)
+  local proxy = setmetatable({}, { __index = content, __newindex = reject_change, __metatable = false })
+  contents[proxy] = content
+  return proxy
+end
+
+function support.check_writable(value)
+  if contents[value] then reject_change() end
+end
+
+local env = support.pick(_G, "_VERSION assert error gcinfo ipairs next pairs rawequal select tonumber tostring type")
+
+local globals = freeze(setmetatable(env, {
+  __index = function(_, name)
+    error("Script attempted to access nonexistent global variable '" .. support.checked_string(name, 2, "index") .. "'")
+  end,
+}))
+env._G = globals
+
+function env.rawget(value, ...) return rawget(contents[value] or value, ...) end
+
+function env.rawset(...)
+  support.check_writable((...))
+  return rawset(...)
+end
+
+function env.setmetatable(...)
+  support.check_writable((...))
+  return setmetatable(...)
+end
+
+-- Errors
+
+local has_one_line
+
+-- Returns nil if the script has left all of its functions by tail calls, and has several lines.
+local function current_line() return natives.base.script_line() or has_one_line and 1 or nil end
+
+local function is_limit(problem)
+  return problem == OUT_OF_MEMORY or type(problem) == "userdata" and problem ~= null
+end
+
+-- Replaces a position in our own Lua code with a line of the script, or removes it.
+local function relocate(problem, line)
+  local message = type(problem) == "string" and string.match(problem, "^prelude:%d+: (.*)")
+  if not message then return problem end
+  return line and "user_script:" .. line .. ": " .. message or message
+end
+
+-- Returns the error of `body` as a script may see it, or raises it again if it is an exceeded limit.
+local function catch(body, problem)
+  if is_limit(problem) then error(problem, 0) end
+  local is_library_function = type(body) == "function" and getfenv(body) ~= globals
+  return relocate(problem, not is_library_function and current_line())
+end
+
+local function error_text(problem)
+  local text = type(problem) == "table" and rawget(problem, "err")
+  return type(text) == "string" and text or nil
+end
+
+local function finish_pcall(body, is_ok, ...)
+  if is_ok then return true, ... end
+  local problem = catch(body, (...))
+  return false, error_text(problem) or problem
+end
+
+function env.pcall(...) return finish_pcall((...), pcall(...)) end
+
+local function finish_xpcall(body, handler, is_ok, ...)
+  if is_ok then return true, ... end
+  local is_handled, result = env.pcall(handler, catch(body, (...)))
+  if not is_handled then return false, "error in error handling" end
+  return false, result
+end
+
+-- The handler runs after the stack is unwound. The interpreter would run it without the time limit.
+function env.xpcall(body, handler) return finish_xpcall(body, handler, pcall(body)) end
+
+local coroutines = support.pick(coroutine, "create running status yield")
+
+local function finish_resume(is_ok, ...)
+  if is_ok then return true, ... end
+  return false, catch(nil, (...))
+end
+
+function coroutines.resume(...) return finish_resume(coroutine.resume(...)) end
+
+local function finish_wrapped(is_ok, ...)
+  if is_ok then return ... end
+  local problem = catch(nil, (...))
+  error(problem)
+end
+
+function coroutines.wrap(body)
+  local thread = coroutine.create(body)
+  return function(...) return finish_wrapped(coroutine.resume(thread, ...)) end
+end
+
+-- The other basic functions
+
+-- The original overflows if the range has more than 2^31 elements (CVE-2025-46817). The number of
+-- arguments stays the same, because it counts against the limit.
+function env.unpack(...)
+  local count, list, first, last = select("#", ...), ...
+  if count <= 1 then return unpack(...) end
+  support.checked_table(list, "unpack")
+  first = first == nil and 1 or support.checked_integer(first, 2, "unpack")
+  last = last == nil and #list or support.checked_integer(last, 3, "unpack")
+  if last - first >= MAX_VALUES then error("too many results to unpack") end
+  if count == 2 then return unpack(list, first) end
+  return unpack(list, first, last)
+end
+
+function env.loadstring(code, name) return natives.base.loadstring(code, name or code, globals) end
+
+-- The parser never calls the reader, which could free the name of the chunk (CVE-2025-49844).
+function env.load(read, name)
   local parts = {}
-  for index = whole(from or 1), whole(to or #list) do parts[#parts + 1] = checked_text(list[index]) end
-  return concat(parts, text(separator))
+  for part in read do
+    if part == "" then break end
+    parts[#parts + 1] = part
+  end
+  return env.loadstring(table.concat(parts), name or "=(load)")
 end
 
-function tables.sort(list, is_less)
-  sort(list, function(left, other)
-    if is_less then return is_less(left, other) end
-    return left < other
-  end)
-end
-
-function tables.maxn(list)
-  local max = 0
-  for key in next, list do max = type(key) == "number" and math.max(key, max) or max end
-  return max
+-- The options that stop or tune the collector would affect the scripts of other callers.
+function env.collectgarbage(option)
+  if option == "stop" or option == "restart" or option == "setpause" or option == "setstepmul" then return 0 end
+  return collectgarbage(option)
 end
 
 -- Numbers
 
-local maths = pick(math, "abs acos asin atan ceil cos deg exp floor huge log max min modf pi rad sin sqrt tan")
+local maths = support.copy(math)
+maths.random, maths.randomseed = natives.math.random, natives.math.randomseed
 
-maths.atan2 = math.atan
-function maths.pow(base, exponent) return base ^ exponent end
-function maths.log10(number) return math.log(number, 10) end
-function maths.fmod(number, divisor) return math.fmod(number + 0.0, divisor) end
-maths.mod = maths.fmod
-
--- Without an argument, Lua 5.4 would seed from the current second.
-function maths.randomseed(seed) math.randomseed(whole(seed)) end
-
-function maths.random(low, high)
-  if not low then return math.random() end
-  return math.random(whole(high and low or 1), whole(high or low))
+function maths.max(...)
+  support.check_total_size(...)
+  return math.max(...)
 end
 
-local function signed(number) return ((whole(number) & 0xffffffff) ~ 0x80000000) - 0x80000000 end
-
-local function folding(operation)
-  return function(result, ...)
-    for _, number in ipairs({ ... }) do result = operation(signed(result), signed(number)) end
-    return signed(result)
-  end
-end
-
-local bit = {
-  tobit = signed,
-  band = folding(function(left, other) return left & other end),
-  bor = folding(function(left, other) return left | other end),
-  bxor = folding(function(left, other) return left ~ other end),
-  bnot = function(number) return ~signed(number) end,
-  lshift = function(number, by) return signed(signed(number) << (by & 31)) end,
-  rshift = function(number, by) return signed((signed(number) & 0xffffffff) >> (by & 31)) end,
-  arshift = function(number, by) return signed(number) // (1 << (by & 31)) end,
-}
-
--- JSON
-
-local escapes = { ['"'] = '\\"', ["\\"] = "\\\\", ["/"] = "\\/", ["\b"] = "\\b", ["\f"] = "\\f", ["\n"] = "\\n", ["\r"] = "\\r", ["\t"] = "\\t" }
-
-local function escape(character) return escapes[character] or format("\\u%04x", string.byte(character)) end
-
-local function encode(value, depth)
-  local kind = type(value)
-  if value == nil or value == null then return "null" end
-  if kind == "string" then return '"' .. gsub(value, '[%c"\\/]', escape) .. '"' end
-  if kind == "boolean" or kind == "number" and value - value == 0 then return tostring(text(value)) end
-  if kind ~= "table" or depth > 100 then error("Cannot serialise " .. kind, 0) end
-  local parts, is_array = {}, next(value) ~= nil
-  for key in next, value do is_array = is_array and math.type(key) == "integer" and key > 0 end
-  if is_array then
-    for index = 1, tables.maxn(value) do parts[index] = encode(value[index], depth + 1) end
-    return "[" .. concat(parts, ",") .. "]"
-  end
-  for key, item in next, value do parts[#parts + 1] = encode(checked_text(key)) .. ":" .. encode(item, depth + 1) end
-  return "{" .. concat(parts, ",") .. "}"
-end
-
-local cjson = { null = null }
-
-function cjson.encode(value) return encode(value, 0) end
-
-function cjson.decode(json)
-  local value, problem = decode_json(checked_text(json))
-  if problem then error(problem, 2) end
-  return value
+function maths.min(...)
+  support.check_total_size(...)
+  return math.min(...)
 end
 
 -- Redis
 
-local redis, dispatch = { LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3 }, nil
+local redis = {
+  LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  REPL_NONE = 0, REPL_AOF = 1, REPL_REPLICA = 2, REPL_SLAVE = 2, REPL_ALL = 3,
+  REDIS_VERSION = "7.2.0", REDIS_VERSION_NUM = 0x070200,
+}
 
-function redis.pcall(...) return dispatch(...) end
+-- The function that runs the commands of the current script, and the version of their replies.
+local dispatch, resp
 
-function redis.call(...)
-  local reply = dispatch(...)
+local function error_table(message) return { err = "ERR " .. message } end
+
+local function raise_if_error(reply)
   if type(reply) == "table" and reply.err then error(reply) end
   return reply
 end
 
-function redis.sha1hex(value) return sha1hex(checked_text(value)) end
-function redis.status_reply(status) return { ok = status } end
+function redis.pcall(...) return dispatch({ count = select("#", ...), resp = resp, ... }) end
 
-function redis.error_reply(message)
-  message = gsub(checked_text(message), "^%-", "")
-  return { err = string.find(message, " ", 1, true) and message or "ERR " .. message }
+function redis.call(...) return raise_if_error(dispatch({ count = select("#", ...), resp = resp, ... })) end
+
+function redis.acl_check_cmd(...)
+  return raise_if_error(dispatch({ count = select("#", ...), resp = resp, is_check = true, ... }))
 end
 
--- Scripts always log their effects.
-function redis.replicate_commands() return true end
+function redis.setresp(...)
+  if select("#", ...) ~= 1 then error(error_table("redis.setresp() requires one argument.")) end
+  local version = math.floor(tonumber((...)) or 0)
+  if version ~= 2 and version ~= 3 then error(error_table("RESP version must be 2 or 3.")) end
+  resp = version
+end
+
+function redis.sha1hex(...)
+  if select("#", ...) ~= 1 then error(error_table("wrong number of arguments")) end
+  local value = ...
+  return natives.base.sha1hex((type(value) == "string" or type(value) == "number") and value or "")
+end
+
+local function is_one_string(...) return select("#", ...) == 1 and type((...)) == "string" end
+
+function redis.status_reply(...)
+  if not is_one_string(...) then return error_table("wrong number or type of arguments") end
+  return { ok = ... }
+end
+
+-- Removes the line breaks at both ends. A pattern that is anchored only at the end would be quadratic.
+local function trim_line_breaks(text)
+  local first = string.find(text, "[^\r\n]")
+  return first and string.match(text, "^.*[^\r\n]", first) or ""
+end
+
+function redis.error_reply(...)
+  if not is_one_string(...) then return error_table("wrong number or type of arguments") end
+  local text = string.match((...), "^%-?(.*)")
+  local space = string.find(text, " ", 1, true)
+  if not space then return error_table(trim_line_breaks(text)) end
+  return { err = string.sub(text, 1, space) .. trim_line_breaks(string.sub(text, space + 1)) }
+end
+
 -- The messages of scripts are below every level of the node's log.
-function redis.log() end
-function redis.setresp(version) assert(version == 2, "scripts support only RESP2") end
-
-for name, library in pairs({ string = strings, table = tables, math = maths, bit = bit, cjson = cjson, redis = redis }) do
-  env[name] = freeze(library)
+function redis.log(...)
+  if select("#", ...) < 2 then error(error_table("redis.log() requires two arguments or more.")) end
+  local level = tonumber((...)) or error(error_table("First argument must be a number (log level)."))
+  if level <= redis.LOG_DEBUG - 1 or level >= redis.LOG_WARNING + 1 then error(error_table("Invalid log level.")) end
 end
 
-local globals = freeze(setmetatable(env, { __index = function(_, name)
-  error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-end }))
-env._G, env._VERSION = globals, "Lua 5.1"
+-- All effects of a script are always replicated, so these two change nothing.
+function redis.replicate_commands() return true end
 
--- Returns the script's result, an error as a table, or nil if the memory was exhausted.
-local function run(script, keys, arguments, call, seed)
-  -- Neither a new interpreter nor the seed of an earlier script may make random numbers repeat.
-  math.randomseed(seed)
-  env.KEYS, env.ARGV, dispatch = keys, arguments, call
-  local ok, result = pcall(script)
-  env.KEYS, env.ARGV, dispatch, right = nil, nil, nil, nil
-  if ok then return result or false end
-  if result == "not enough memory" then return nil end
+function redis.set_repl(...)
+  if select("#", ...) ~= 1 then error(error_table("redis.set_repl() requires one argument.")) end
+  local flags = tonumber((...)) or redis.REPL_NONE
+  if flags <= redis.REPL_NONE - 1 or flags >= redis.REPL_ALL + 1 then
+    error(error_table("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE."))
+  end
+end
+
+-- As in Redis, these two do nothing outside a debugger.
+function redis.breakpoint() return false end
+function redis.debug() end
+
+-- The libraries
+
+local strings = modules.string(natives.string, support)
+local cjson, reset_cjson = modules.cjson(natives.cjson, support)
+
+env.bit = freeze(natives.bit)
+env.cjson = freeze(cjson)
+env.cmsgpack = freeze(natives.cmsgpack)
+env.coroutine = freeze(coroutines)
+env.math = freeze(maths)
+env.redis = freeze(redis)
+env.string = freeze(strings)
+env.struct = freeze(natives.struct)
+env.table = freeze(modules.table(support))
+
+getmetatable("").__index = strings
+local string_metatable = freeze({ __index = env.string })
+local globals_metatable = freeze({})
+
+function env.getmetatable(value)
+  if type(value) == "string" then return string_metatable end
+  if value == globals then return globals_metatable end
+  if type(value) ~= "table" or contents[value] then return nil end
+  return getmetatable(value)
+end
+
+-- Running a script
+
+local error_line
+
+local function record_line(problem)
+  if not is_limit(problem) then error_line = current_line() end
+  return problem
+end
+
+-- Returns a table with the script's `result` and its `resp`, or with the `message` and the `line` of
+-- its error. Returns nil if the memory was exhausted.
+local function run(script, keys, arguments, script_dispatch, script_has_one_line)
+  env.KEYS, env.ARGV = keys, arguments
+  dispatch, resp = script_dispatch, 2
+  has_one_line, error_line = script_has_one_line, nil
+  reset_cjson()
+  local is_ok, result = xpcall(script, record_line)
+  env.KEYS, env.ARGV, dispatch = nil, nil, nil
+  if is_ok then return { result = result, resp = resp } end
+  if result == OUT_OF_MEMORY then return nil end
   if is_limit(result) then error(result, 0) end
-  if type(result) == "table" and type(rawget(result, "err")) == "string" then return result end
-  return { err = "ERR " .. (type(text(result)) == "string" and text(result) or "unknown error") }
+  if type(result) == "table" then return { message = error_text(result) or "ERR unknown error", line = error_line } end
+  return { message = "ERR " .. tostring(relocate(result, error_line)), line = error_line }
 end
 
 return globals, run

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::Action;
 use crate::arguments::Arguments;
 use crate::error::{Error, Result};
@@ -15,12 +17,11 @@ impl ScriptEngine {
         Self
     }
 
-    pub(super) fn run(
-        &mut self,
-        _: Action,
-        _: &mut Keyspace<'_>,
-        _: Arguments<'_>,
-    ) -> Result<Reply> {
+    pub(super) const fn declares_no_writes(&self, _: Action, _: &Bytes) -> bool {
+        false
+    }
+
+    pub(super) fn run(&self, _: Action, _: &mut Keyspace<'_>, _: Arguments<'_>) -> Result<Reply> {
         Err(Error::generic("this program has no Lua; build it with the feature `lua` of `redis`"))
     }
 }

@@ -215,7 +215,12 @@ impl Server {
     ) -> Result<Output, Error> {
         let is_primary = self.observe_role(promise);
         let level = promise.level(self.ack());
+        let is_script_on_view = match level {
+            ReadLevel::Replica => batch.has_script_at(from),
+            _ => batch.has_read_only_script_at(from, &self.shared),
+        };
         match batch.kind() {
+            _ if is_script_on_view => Box::pin(self.run_script_on_view(batch, from, level)).await,
             Kind::Write if is_primary => self.run_in_driver(batch, from, deadline).await,
             Kind::Flush if is_primary => Box::pin(self.flush(batch, level)).await,
             Kind::Write | Kind::Flush | Kind::Blocking if level != ReadLevel::Replica => {
@@ -342,6 +347,27 @@ impl Server {
             self.replica.committed(view, newest, deadline).await.map_err(read_error)?;
         }
         Ok(result)
+    }
+
+    /// Runs scripts that cannot write, against one snapshot and on a blocking thread.
+    async fn run_script_on_view(
+        self: &Arc<Self>,
+        batch: &Arc<Batch>,
+        from: usize,
+        level: ReadLevel,
+    ) -> Result<Output, Error> {
+        // The permit comes first, because keys could seem to have expired in a view that has waited.
+        let permit = self.replica.shared.read_limits.script().await;
+        let view = self.fresh_view(level, self.replica.deadline_or_default(None)).await?;
+        let server = Arc::clone(self);
+        let batch = Arc::clone(batch);
+        let pinned = Arc::clone(&view);
+        let read = crate::blocking::run(move || {
+            let _permit = permit;
+            server
+                .read(&pinned, Isolation::Snapshot, |store, shared| batch.run(from, store, shared))
+        });
+        self.confirm(level, &view, read.await, self.replica.deadline_or_default(None)).await
     }
 
     /// Runs a read that can take long on a blocking thread.

@@ -3,7 +3,7 @@
 //!
 //! Commands that write run in the driver, as one [procedure](crate::write::Procedure) per pipeline.
 //! Commands that only read use the published view, at the level of their connection's
-//! [promise](read_promise). A [blocking] command waits in the driver.
+//! [promise](read_promise). So do the scripts that cannot write, but on blocking threads. A [blocking] command waits in the driver.
 
 mod blocked_clients;
 mod blocking;

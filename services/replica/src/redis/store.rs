@@ -113,7 +113,11 @@ impl State for Published<'_> {
 
     fn list(&mut self, range: &Range) -> Result<Page, EngineError> {
         self.newest = self.view.visible.index;
-        Ok(self.view.list(range, self.now_ms)?.0)
+        let (page, _) = match &self.snapshot {
+            Some(snapshot) => self.view.list_in(&**snapshot, range, self.now_ms)?,
+            None => self.view.list(range, self.now_ms)?,
+        };
+        Ok(page)
     }
 
     fn position(&self) -> Position {

@@ -15,6 +15,8 @@ const MAX_PAGE_READS: usize = 8;
 const MAX_SLOW_KEY_READS: usize = 8;
 /// Concurrent snapshot downloads. Each occupies a thread for as long as its client takes.
 const MAX_SNAPSHOT_DOWNLOADS: usize = 8;
+/// Lua scripts that run concurrently outside the driver, each with an interpreter. Further ones wait.
+const MAX_READ_ONLY_SCRIPTS: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct ReadLimits {
@@ -22,6 +24,7 @@ pub(crate) struct ReadLimits {
     slow_keys: Semaphore,
     discarded: Arc<Semaphore>,
     snapshots: Arc<Semaphore>,
+    scripts: Arc<Semaphore>,
 }
 
 impl Default for ReadLimits {
@@ -31,6 +34,7 @@ impl Default for ReadLimits {
             slow_keys: Semaphore::new(MAX_SLOW_KEY_READS),
             discarded: Arc::new(Semaphore::new(1)),
             snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOT_DOWNLOADS)),
+            scripts: Arc::new(Semaphore::new(MAX_READ_ONLY_SCRIPTS)),
         }
     }
 }
@@ -57,6 +61,11 @@ impl ReadLimits {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         run_blocking(&self.discarded, read).await
+    }
+
+    /// Waits until another script may run outside the driver.
+    pub(crate) async fn script(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.scripts).acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Admits a snapshot download, or rejects it with 503.

@@ -33,6 +33,7 @@ mod redis_every_node;
 mod redis_group;
 mod redis_protocol;
 mod redis_reads;
+mod redis_scripts;
 mod redis_time;
 mod redis_transactions;
 mod replication;

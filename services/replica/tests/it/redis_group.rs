@@ -108,7 +108,7 @@ async fn replica_and_follower_serve_reads_and_reject_writes() {
                 ("HGET user name", "$3 ann"),
                 ("KEYS *", "*1 $4 user"),
                 ("HSET user name bob", "-READONLY"),
-                (r#"EVAL "return 1" 0"#, "-READONLY"),
+                (r#"EVAL "return redis.call('DEL', 'user')" 0"#, "-READONLY"),
                 ("FLUSHALL", "-READONLY"),
             ])
             .await;

@@ -1,0 +1,162 @@
+//! Runs the commands that a script passes to `redis.call`, `redis.pcall` and `redis.acl_check_cmd`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mlua::{Lua, Table, Value};
+
+use super::limits::Limits;
+use super::values;
+use crate::arguments::Keyword;
+use crate::commands::{self, Call, unsupported};
+use crate::error::{Error, Result};
+use crate::keyspace::Keyspace;
+use crate::number::integer;
+use crate::reply::Reply;
+use crate::{DATABASES, MAX_REQUEST_BYTES};
+
+/// The commands that need a connection or the node's topology, neither of which a script has.
+const CONNECTION_COMMANDS: &str = "auth client cluster command config discard eval eval_ro evalsha \
+    evalsha_ro exec hello info multi psubscribe punsubscribe quit reset role script sentinel \
+    subscribe unsubscribe unwatch wait watch";
+
+/// The permission of a script to run commands that write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Writes {
+    Allowed,
+    Rejected,
+}
+
+/// The commands of one run of a script.
+pub(super) struct Dispatcher<'run, 'store> {
+    keyspace: &'run mut Keyspace<'store>,
+    writes: Writes,
+    /// The error that discards the script's changes, whatever the script returns afterwards.
+    fatal_error: Option<Error>,
+}
+
+impl<'run, 'store> Dispatcher<'run, 'store> {
+    pub(super) const fn new(keyspace: &'run mut Keyspace<'store>, writes: Writes) -> Self {
+        Self { keyspace, writes, fatal_error: None }
+    }
+
+    pub(super) fn into_fatal_error(self) -> Option<Error> {
+        self.fatal_error
+    }
+
+    /// Runs the command in `request`, a sequence with the fields `count`, `resp` and `is_check`.
+    /// The arguments come in a table, because there can be more than `mlua` has handles.
+    pub(super) fn dispatch(
+        &mut self,
+        lua: &Lua,
+        limits: &Limits,
+        request: &Table,
+    ) -> mlua::Result<Value> {
+        let protocol = values::protocol(request.raw_get("resp")?);
+        let result = match words(request)? {
+            Ok(words) if request.raw_get("is_check")? => self.check_permissions(words),
+            Ok(words) => self.run(words),
+            Err(error) => Err(error),
+        };
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(error) if error.is_fatal => {
+                self.fatal_error = Some(error.clone());
+                return Err(mlua::Error::external(error));
+            }
+            Err(error) => Reply::Error(error),
+        };
+        values::from_reply(lua, limits, &reply, protocol)
+    }
+
+    fn run(&mut self, request: Vec<Bytes>) -> Result<Reply> {
+        match (Keyword::new(&request[0]).as_str(), &request[1..]) {
+            ("ping", []) => return Ok(Reply::Status("PONG".into())),
+            ("ping" | "echo", [message]) => return Ok(Reply::Bulk(message.clone())),
+            ("select", [database]) => return self.select(database),
+            ("ping" | "echo" | "select", _) => return Err(arity_error()),
+            _ => (),
+        }
+        let call = find_call(request)?;
+        if call.command.effect.writes() && self.writes == Writes::Rejected {
+            return Err(Error::generic("Write commands are not allowed from read-only scripts."));
+        }
+        self.keyspace.atomically(|keyspace| call.run(keyspace))
+    }
+
+    /// `SELECT`, which lasts until the script ends.
+    fn select(&mut self, database: &[u8]) -> Result<Reply> {
+        let database = u8::try_from(integer(database)?).unwrap_or(DATABASES);
+        if database >= DATABASES {
+            return Err(Error::generic("DB index is out of range"));
+        }
+        Arc::make_mut(&mut self.keyspace.context).database = database;
+        Ok(Reply::OK)
+    }
+
+    /// Returns whether the client's token allows a command. Only a command knows which of its
+    /// arguments are keys, so it runs, and its changes are discarded.
+    fn check_permissions(&mut self, request: Vec<Bytes>) -> Result<Reply> {
+        if matches!(Keyword::new(&request[0]).as_str(), "ping" | "echo" | "select") {
+            return Ok(Reply::Boolean(true));
+        }
+        let call = find_call(request)
+            .map_err(|_| Error::generic("Invalid command passed to redis.acl_check_cmd()"))?;
+        let mut is_allowed = true;
+        let _discarded: Result<()> = self.keyspace.atomically(|keyspace| {
+            let mut result = call.run(keyspace).map(drop);
+            // A write on a replica fails before it has reached any key.
+            if result == Err(Error::read_only())
+                && let Some(key) = call.first_key()
+            {
+                result = keyspace.locate(key).map(drop);
+            }
+            is_allowed = !result.is_err_and(|error| error.code() == "NOPERM");
+            Err(Error::generic("the command is only checked"))
+        });
+        Ok(Reply::Boolean(is_allowed))
+    }
+}
+
+/// Copies the name and the arguments of a command. The inner error is the command's reply.
+fn words(request: &Table) -> mlua::Result<Result<Vec<Bytes>>> {
+    let count: usize = request.raw_get("count")?;
+    if count == 0 {
+        let message = "Please specify at least one argument for this redis lib call";
+        return Ok(Err(Error::generic(message)));
+    }
+    let mut words = Vec::with_capacity(count);
+    let mut request_bytes = 0;
+    for index in 1..=count {
+        let Some(word) = values::to_argument(&request.raw_get(index)?) else {
+            let message = "Lua redis lib command arguments must be strings or integers";
+            return Ok(Err(Error::generic(message)));
+        };
+        // A request can refer to one long string many times.
+        request_bytes += word.len();
+        if request_bytes > MAX_REQUEST_BYTES {
+            return Ok(Err(Error::too_large("the command", MAX_REQUEST_BYTES)));
+        }
+        words.push(word);
+    }
+    Ok(Ok(words))
+}
+
+fn find_call(request: Vec<Bytes>) -> Result<Call> {
+    let name = Keyword::new(&request[0]);
+    if let Some(command) = commands::find(&name) {
+        return Call::new(command, request).map_err(|_| arity_error());
+    }
+    if CONNECTION_COMMANDS.split(' ').any(|command| command == name.as_str()) {
+        return Err(Error::generic("This Redis command is not allowed from script"));
+    }
+    let error = unsupported::error(&request[0]);
+    if error.message().starts_with("ERR unknown command") {
+        return Err(Error::generic("Unknown Redis command called from script"));
+    }
+    Err(error)
+}
+
+fn arity_error() -> Error {
+    Error::generic("Wrong number of args calling Redis command from script")
+}

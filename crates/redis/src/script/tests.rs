@@ -1,0 +1,172 @@
+//! The limits and the isolation of scripts. `scripts/test-redis` compares their results with Redis.
+
+use std::time::Duration;
+
+use crate::tests::Server;
+
+/// Returns a server whose scripts never reach their time limit.
+fn untimed_server() -> Server {
+    Server::with_clock(Duration::ZERO)
+}
+
+#[track_caller]
+fn assert_fails(server: &mut Server, script: &str, message: &str) {
+    let reply = server.eval(script);
+    let start: String = reply.chars().take(300).collect();
+    assert!(reply.starts_with("-ERR") && reply.contains(message), "{script}: {start}");
+}
+
+/// Asserts that `script` fails with `message`, and that a write before it is discarded.
+#[track_caller]
+fn assert_changes_nothing(server: &mut Server, script: &str, message: &str) {
+    assert_fails(server, &format!("redis.call('set', 'a', 1) {script}"), message);
+    assert!(server.records().is_empty(), "{script}");
+}
+
+#[test]
+fn script_that_exceeds_its_time_changes_nothing() {
+    let mut server = Server::with_clock(Duration::from_micros(100));
+    // Its length is 2^29, although it has few elements.
+    let keys: String =
+        (0..30).map(|power| format!("[2^{power}] = 1, [2^{power} + 0.5] = 1, ")).collect();
+    let huge = format!("local t = {{{keys}}} assert(#t == 2^29)");
+    let wide = "local t = {} for i = 1, 15 do t = {t, t, t, t} end";
+    for endless in [
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "xpcall(function() while true do end end, function() while true do end end)",
+        "while true do coroutine.resume(coroutine.create(function() while true do end end)) end",
+        "while true do pcall(coroutine.wrap(function() while true do end end)) end",
+        "loadstring('while true do end')()",
+        "pcall(string.find, ('a'):rep(5000), ('.-'):rep(30) .. 'b')",
+        "string.gsub(('a'):rep(5000), ('a*'):rep(30) .. 'b', '')",
+        "for word in string.gfind(('a'):rep(5000), ('a*'):rep(30) .. 'b') do end",
+        "while true do string.rep('', 2^31 - 1) end",
+        "table.insert({}, -2^31 + 1, 1)",
+        "cjson.encode_sparse_array(false, 0) pcall(cjson.encode, {[2^40] = 1})",
+        "pcall(cjson.decode, '[' .. ('1,'):rep(1e6) .. '1]')",
+        "pcall(cmsgpack.unpack, '\\221\\255\\255\\255\\255' .. ('\\1'):rep(1e6))",
+        "pcall(struct.pack, ('x'):rep(1e6))",
+        &format!("{huge} table.insert(t, 1, 1)"),
+        &format!("{huge} table.remove(t, 1)"),
+        &format!("{huge} table.sort(t, rawequal)"),
+        &format!("{huge} table.foreachi(t, function() end)"),
+        &format!("{wide} pcall(cjson.encode, t)"),
+        &format!("{wide} pcall(cmsgpack.pack, t)"),
+        &format!("{wide} return t"),
+    ] {
+        assert_changes_nothing(&mut server, endless, "time limit");
+        assert_eq!(server.eval("return 1"), ":1");
+    }
+}
+
+#[test]
+fn script_that_exceeds_its_memory_changes_nothing() {
+    let mut server = untimed_server();
+    let many = "local s, t = ('1'):rep(4e6), {} for i = 1, 7000 do t[i] = s end";
+    for greedy in [
+        "local s = 'x' while true do s = s .. s end",
+        "pcall(function() local s = 'x' while true do s = s .. s end end)",
+        "pcall(coroutine.wrap(function() local s = 'x' while true do s = s .. s end end))",
+        "pcall(string.rep, 'x', 2^30)",
+        "local t = {} while true do t[#t + 1] = ('x'):rep(1e6 + #t) end",
+        "local t = {} while true do redis.call('setrange', 'b', 4e6 + #t, 'x') t[#t + 1] = {pcall(redis.call, 'get', 'b')} end",
+        "local t = {('x'):rep(1e5)} for i = 1, 40 do t = {t, t} end return t",
+        &format!("{many} redis.pcall('exists', unpack(t))"),
+        &format!("{many} pcall(table.concat, t)"),
+        &format!("{many} pcall(cmsgpack.pack, t)"),
+        &format!("{many} pcall(struct.pack, ('s'):rep(7000), unpack(t))"),
+        &format!("{many} pcall(math.max, unpack(t))"),
+    ] {
+        assert_changes_nothing(&mut server, greedy, "nothing was changed");
+        assert_eq!(server.eval("return #('x'):rep(8e6)"), ":8000000");
+    }
+}
+
+#[test]
+fn garbage_does_not_exhaust_memory() {
+    let mut server = untimed_server();
+    let appends = "local s = ('x'):rep(8e6) for i = 1, 40 do s = s .. 'y' end return #s";
+    assert_eq!(server.eval(appends), ":8000040");
+    assert_eq!(server.eval("return #('x'):rep(4 * 2^20):upper()"), ":4194304");
+}
+
+#[test]
+fn nesting_is_bounded() {
+    let mut server = untimed_server();
+    let cycle = "local t = {} t[1] = t";
+    for (script, message) in [
+        ("local function f() return 1 + f() end return f()", "stack overflow"),
+        ("local function f() table.sort({1, 2}, f) end f()", "stack overflow"),
+        ("local function f() coroutine.wrap(f)() end f()", "stack overflow"),
+        ("cjson.decode_max_depth(1e6) cjson.decode(('['):rep(1e6))", "too many nested"),
+        ("cmsgpack.unpack(('\\145'):rep(1e6))", "levels of nesting"),
+        ("cmsgpack.unpack(('\\161a'):rep(1e4))", "too many return values"),
+        ("struct.unpack(('c'):rep(1e4), ('a'):rep(1e4))", "too many results"),
+        (&format!("{cycle} cjson.encode_max_depth(1e6) cjson.encode(t)"), "excessive nesting"),
+    ] {
+        assert_fails(&mut server, script, message);
+    }
+    assert!(server.eval(&format!("{cycle} return t")).ends_with("*1 -ERR reached lua stack limit"));
+    let at_all_limits = "local function f(depth) \
+        if depth == 0 then return #cmsgpack.unpack(('\\145'):rep(128) .. '\\1') end \
+        return select(2, pcall(f, depth - 1)) end return f(190)";
+    assert_eq!(server.eval(at_all_limits), ":1");
+}
+
+#[test]
+fn unpack_rejects_range_that_overflows() {
+    let mut server = untimed_server();
+    for range in
+        ["0, 2^31 - 1", "-2^31, 2^31 - 1", "-2^31, 0", "'-1', '2147483647'", "2^31, 2^32 + 1"]
+    {
+        assert_fails(&mut server, &format!("return unpack({{1}}, {range})"), "too many results");
+    }
+}
+
+#[test]
+fn script_has_no_files_bytecode_or_shared_state() {
+    let mut server = untimed_server();
+    let names = "io os debug package require module loadfile dofile print getfenv setfenv newproxy";
+    for name in names.split(' ') {
+        assert_fails(&mut server, &format!("return {name}"), "nonexistent global");
+    }
+    for script in [
+        "shared = 1",
+        "loadstring('shared = 1')()",
+        "redis.call = nil",
+        "cjson.null = 1",
+        "rawset(_G, 'shared', 1)",
+        "table.insert(math, 1)",
+        "setmetatable(_G, nil)",
+        "getmetatable(_G).__index = {}",
+        "getmetatable('').__index = {}",
+        "getmetatable('').__index.len = nil",
+    ] {
+        assert_fails(&mut server, script, "readonly table");
+    }
+    assert_fails(&mut server, "\x1bLuaQ", "binary chunk");
+    let dumped = "local code = string.dump(function() end)";
+    assert_fails(&mut server, &format!("{dumped} assert(loadstring(code))"), "binary chunk");
+    let reader = "function() local part = code code = nil return part end";
+    assert_fails(&mut server, &format!("{dumped} assert(load({reader}))"), "binary chunk");
+    assert_fails(&mut server, "return redis.call('eval', 'return 1', 0)", "not allowed");
+}
+
+#[test]
+fn settings_of_script_do_not_reach_next_script() {
+    let mut server = untimed_server();
+    let changes =
+        "cjson.encode_number_precision(2) redis.setresp(3) redis.call('select', 1) return 1";
+    assert_eq!(server.eval(changes), ":1");
+    assert_eq!(server.eval("return cjson.encode(1.2345)"), "$6 1.2345");
+    assert_eq!(server.eval("return redis.call('get', 'a') == false"), ":1");
+}
+
+#[test]
+fn many_different_scripts_stay_usable() {
+    let mut server = untimed_server();
+    for number in 0..9000 {
+        assert_eq!(server.eval(&format!("return {number}")), format!(":{number}"));
+    }
+}
