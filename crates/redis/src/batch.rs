@@ -282,6 +282,7 @@ impl Batch {
                 if self.kind == Kind::Scan { None } else { Some(now + COMMAND_TIMEOUT) };
             let result = keyspace.atomically(|keyspace| {
                 let reply = unit.work.run(keyspace, shared)?;
+                keyspace.check_growth()?;
                 output.reserve_for(&reply, keyspace.store)?;
                 Ok(reply)
             });

@@ -10,6 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use replication::Position;
 use replication::command::{Change, Record, Space};
+use replication::growth::Growth;
 
 use crate::error::{Error, Result, excerpt};
 use crate::reply::Protocol;
@@ -33,6 +34,19 @@ pub fn database_prefix(database: u8) -> Vec<u8> {
     }
 }
 
+/// Returns the database that has a key of the REST API, or `None` if no command can reach the key.
+#[must_use]
+pub fn database_of(key: &[u8]) -> Option<u8> {
+    match key.strip_prefix(OTHER_DATABASES) {
+        None => Some(0),
+        Some([digit @ b'1'..=b'9', b'/', ..]) => Some(digit - b'0'),
+        Some([b'1', digit @ b'0'..=b'9', b'/', ..]) => {
+            Some(10 + (digit - b'0')).filter(|number| *number < crate::DATABASES)
+        }
+        Some(_) => None,
+    }
+}
+
 /// The records that commands run against. Keys include their key space.
 pub trait Store {
     /// Returns the time in which records expire, and the wall clock, in Unix milliseconds.
@@ -49,6 +63,11 @@ pub trait Store {
 
     /// Returns whether the changes will be logged, which they are only on the primary.
     fn is_writable(&self) -> bool;
+
+    /// Returns whether the store accepts only changes that shrink it.
+    fn is_full(&self) -> bool {
+        false
+    }
 
     /// Returns a record, unless it has expired.
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>>;
@@ -338,6 +357,29 @@ impl<'a> Keyspace<'a> {
         let database_prefix_len = self.stored_key(b"").len() - KEY_SPACE_BYTES;
         let max_len = MAX_KEY_BYTES - database_prefix_len;
         Error::fatal(format_args!("ERR a key must have 1 to {max_len} bytes"))
+    }
+
+    /// Fails if the store is full, and the running command, transaction or script does not shrink it.
+    /// The other commands of the batch are not affected.
+    pub(crate) fn check_growth(&mut self) -> Result<()> {
+        let Some(running) = self.running.last().filter(|_| self.store.is_full()) else {
+            return Ok(());
+        };
+        let mut growth = Growth::default();
+        for (key, new) in &running.changes {
+            let old = match self.complete.changes.get(key) {
+                Some(record) => record.clone(),
+                None => self.store.get(key)?,
+            };
+            let old = old.filter(|record| record.is_live(self.now_ms));
+            growth.add(key, old.as_ref(), new.as_ref());
+        }
+        if growth.is_shrinking() {
+            return Ok(());
+        }
+        Err(Error::fatal(
+            "OOM command not allowed when the disk is full; delete keys or add free space",
+        ))
     }
 
     /// Runs `work`, and discards its changes if it fails.

@@ -43,7 +43,7 @@ pub use batch::{Batch, Flush, Output};
 pub use commands::Kind;
 pub use commands::collection::{CollectionType, StoredCollection};
 pub use error::Error;
-pub use keyspace::{Access, Store, database_prefix};
+pub use keyspace::{Access, Store, database_of, database_prefix};
 pub use reply::{Protocol, Reply};
 pub use request::Violation;
 pub use session::{Member, Node, Session, Topology};

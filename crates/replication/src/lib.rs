@@ -108,6 +108,7 @@ pub mod history;
 pub mod command;
 pub mod digest;
 pub mod divergence;
+pub mod growth;
 
 pub mod ack;
 pub mod consistency;

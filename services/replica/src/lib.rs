@@ -162,6 +162,12 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     jobs.spawn("compaction", |job| {
         replica::compaction::run(replica.clone(), context.tasks.clone(), job)
     });
+    if !redis_addresses.is_empty() || context.config.store.eviction_limit().is_some() {
+        let tasks = context.tasks.clone();
+        let counting =
+            replica::key_counts::count_keys(replica.clone(), tasks, context.stop.clone());
+        spawn_until_stop(&context, counting);
+    }
     if !redis_addresses.is_empty() {
         redis::serve(&context, &replica, redis_addresses);
     }

@@ -43,6 +43,18 @@ pub(crate) struct View {
     pub(crate) quarantine: Option<Quarantine>,
     pub(crate) role_state: RoleState,
     pub(crate) resyncs: api::replica::Resyncs,
+    pub(crate) key_statistics: KeyStatistics,
+}
+
+/// Statistics of the users' keys since this process started.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct KeyStatistics {
+    /// The keys whose expiry this node has logged as the primary.
+    pub(crate) expired: u64,
+    /// The keys that this node has evicted as the primary.
+    pub(crate) evicted: u64,
+    /// The largest size of the keys at any tick.
+    pub(crate) peak_bytes: u64,
 }
 
 /// The reason why a node serves no reads.
@@ -186,6 +198,7 @@ impl View {
                 is_resyncing: false,
             },
             resyncs: api::replica::Resyncs::default(),
+            key_statistics: KeyStatistics::default(),
         }
     }
 

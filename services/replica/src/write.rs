@@ -85,6 +85,11 @@ pub(crate) trait State {
     /// The steps of a procedure share one WAL write. Once a step is logged, the procedure must not fail,
     /// and must log all further changes in this way too.
     fn append_step(&mut self, effects: Effects) -> Result<bool, WriteError>;
+
+    /// Returns whether the disk is full, so that the driver accepts only effects that shrink the store.
+    fn is_full(&self) -> bool {
+        false
+    }
 }
 
 /// The result of a [`Procedure`].
@@ -237,6 +242,9 @@ pub(crate) enum WriteError {
     TailFull { bytes: usize },
     #[error("the disk is full; delete keys or add free space, then retry in a few seconds")]
     DiskFull,
+    /// A write that shrinks the store needs space until the engine has compacted the old records.
+    #[error("the disk is full, and the node is reclaiming space; retry shortly, or delete keys")]
+    Reclaiming,
     #[error(
         "the condition on key `{}` failed; read the key again and retry with its current version",
         String::from_utf8_lossy(key.get(1..).unwrap_or_default())
@@ -266,7 +274,11 @@ impl WriteError {
     pub(crate) const fn is_transient(&self) -> bool {
         matches!(
             self,
-            Self::NotOpen | Self::SwitchingOver | Self::Overloaded | Self::TailFull { .. }
+            Self::NotOpen
+                | Self::SwitchingOver
+                | Self::Overloaded
+                | Self::Reclaiming
+                | Self::TailFull { .. }
         )
     }
 }

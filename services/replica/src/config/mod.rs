@@ -151,6 +151,15 @@ pub(crate) struct Store {
     pub min_free_bytes: u64,
     /// Time for which a retry with the same `Idempotency-Key` returns the first result.
     pub idempotency_window_seconds: u64,
+    /// Size of the keys and values, in bytes, above which the primary evicts keys with a TTL. 0 turns
+    /// eviction off.
+    pub evict_above_bytes: u64,
+}
+
+impl Store {
+    pub(crate) fn eviction_limit(&self) -> Option<u64> {
+        Some(self.evict_above_bytes).filter(|bytes| *bytes > 0)
+    }
 }
 
 impl Default for Settings {
@@ -195,6 +204,7 @@ impl Default for Store {
             cache_bytes: 16 * 1024 * 1024,
             min_free_bytes: 32 * 1024 * 1024,
             idempotency_window_seconds: 3600,
+            evict_above_bytes: 0,
         }
     }
 }
@@ -436,6 +446,12 @@ impl ServiceSettings for Settings {
                 "store.max_tail_bytes must be at least 8388608 so that the largest batch fits"
                     .to_owned(),
             );
+        }
+        // An eviction would change keys of slots that are moving.
+        if self.store.eviction_limit().is_some() && !self.replication.groups.is_empty() {
+            return Err("store.evict_above_bytes cannot be used in a sharded store; remove it or \
+                        replication.groups"
+                .to_owned());
         }
         self.replication.validate_groups()?;
         let node = &self.base.node;

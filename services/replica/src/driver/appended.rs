@@ -98,6 +98,10 @@ impl State for Appended<'_> {
         self.has_steps |= has_changes;
         Ok(self.driver.serve_waiters_between_steps(self.now_ms))
     }
+
+    fn is_full(&self) -> bool {
+        self.driver.disk.is_low()
+    }
 }
 
 impl Driver {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use replication::command::Command;
+use replication::command::{Command, Space};
 use replication::{Index, Position};
 
 use super::disk_latency::DiskLatency;
@@ -110,6 +110,7 @@ impl Driver {
         self.maintenance.ticks += 1;
         self.observe_disk_latency();
         self.manage_disk_space()?;
+        self.check_size();
         self.expire_fences();
         self.expire_conflict();
         self.waiters.remove_matching(BlockingWrite::is_cancelled);
@@ -145,17 +146,32 @@ impl Driver {
     pub(super) fn expire(&mut self, expired: Vec<(Bytes, Position)>) {
         self.maintenance.is_scanning_expired = false;
         let may_be_more = expired.len() == EXPIRED_MAX;
-        let tail = &mut self.tail;
-        let unchanged = |(key, version): &(Bytes, Position)| match tail.newest(key) {
-            None => true,
-            Some((_, record)) => record.is_some_and(|record| record.version == *version),
-        };
-        let keys: Vec<_> = expired.into_iter().filter(unchanged).map(|(key, _)| key).collect();
+        let unchanged =
+            expired.into_iter().filter(|(key, version)| self.has_version(key, *version));
+        let keys: Vec<_> = unchanged.map(|(key, _)| key).collect();
         if !keys.is_empty() && self.may_write().is_ok() {
             // If the append fails, the next scan finds the keys again.
-            let logged = self.append_command(Command::Expire { keys });
-            self.maintenance.expiring = logged.ok().filter(|_| may_be_more).map(|at| at.index);
+            self.maintenance.expiring = self.log_expiry(keys).filter(|_| may_be_more);
         }
+    }
+
+    /// Returns whether no later entry has changed a key that the engine has reported with `version`.
+    pub(super) fn has_version(&mut self, key: &[u8], version: Position) -> bool {
+        match self.tail.newest(key) {
+            None => true,
+            Some((_, record)) => record.is_some_and(|record| record.version == version),
+        }
+    }
+
+    /// Appends the removal of expired keys, if there are any, and returns its index.
+    pub(super) fn log_expiry(&mut self, keys: Vec<Bytes>) -> Option<Index> {
+        if keys.is_empty() {
+            return None;
+        }
+        let user_keys = keys.iter().filter(|key| key.first() == Some(&(Space::User as u8))).count();
+        let position = self.append_command(Command::Expire { keys }).ok()?;
+        self.key_statistics.expired += user_keys as u64;
+        Some(position.index)
     }
 
     /// Scans again as soon as a full expiry entry is applied. Only one is in flight, so that expiry

@@ -10,6 +10,8 @@ mod conflict;
 mod core;
 mod disk_latency;
 mod disk_space;
+mod eviction;
+mod full_disk;
 mod input;
 mod maintenance;
 mod open;
@@ -53,7 +55,7 @@ use crate::store::engine::generations::Generations;
 use crate::store::engine::{DecodedEntry, Engine, EngineError};
 use crate::store::overlay::Tail;
 use crate::time::GroupTime;
-use crate::view::{Quarantine, View, ViewSignals, position_at};
+use crate::view::{KeyStatistics, Quarantine, View, ViewSignals, position_at};
 use crate::write::AckOutcome;
 
 use self::core::Core;
@@ -140,6 +142,8 @@ pub(crate) struct Driver {
     /// The compaction points for the next process.
     pub(crate) stored_growth: watch::Sender<Vec<StoredPoint>>,
     reclamation: Reclamation,
+    eviction: eviction::EvictionRound,
+    key_statistics: KeyStatistics,
     epochs: Arc<Epochs>,
     fault: Option<Arc<str>>,
     conflict: Option<conflict::Conflict>,
@@ -334,6 +338,7 @@ impl Driver {
             let effects = self.core.take_effects();
             if effects.is_empty() {
                 self.as_primary.unlogged_bytes = 0;
+                self.as_primary.shrinking.clear();
                 self.as_primary.barrier = None;
                 return Ok(());
             }
@@ -474,6 +479,7 @@ impl Driver {
                 self.maintenance.is_persisting = false;
             }
             ApplyResult::Expired(keys) => self.expire(keys),
+            ApplyResult::Evictable(candidates) => self.evict(candidates),
             ApplyResult::Reclaimed => self.reclamation.finished(),
             ApplyResult::Corrupt { target, error } => {
                 tracing::error!(error = chain(&error), "part of the stored state is unreadable");
@@ -490,6 +496,7 @@ impl Driver {
         self.applied = self.applied.max(through);
         self.tail.applied(through);
         self.continue_expiry();
+        self.continue_eviction();
     }
 
     fn publish(&mut self) {
@@ -517,6 +524,7 @@ impl Driver {
             quarantine: self.quarantine,
             role_state: self.role_state(),
             resyncs: self.resyncs,
+            key_statistics: self.key_statistics,
         };
         let signals = ViewSignals::of(&view);
         self.published.send_replace(Arc::new(view));

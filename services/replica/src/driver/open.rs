@@ -129,6 +129,8 @@ pub(crate) fn open(
         ),
         stored_growth: watch::Sender::default(),
         reclamation: Default::default(),
+        eviction: Default::default(),
+        key_statistics: Default::default(),
         epochs: Arc::new(core.epochs().clone()),
         fault: None,
         conflict: None,

@@ -31,6 +31,8 @@ pub(super) struct PrimaryState {
     pub(super) replicas: Vec<Arc<str>>,
     /// Bytes appended to the core since the last WAL write.
     pub(super) unlogged_bytes: usize,
+    /// The entries since the last WAL write that a full disk has accepted because they shrink the store.
+    pub(super) shrinking: Vec<Position>,
     tickets: u64,
     waiting: BTreeMap<Ticket, oneshot::Sender<Result<AckOutcome, WriteError>>>,
     /// The newest entry whose client waits for replicas.
@@ -311,7 +313,7 @@ impl Driver {
     fn append_changes(&mut self, changes: Vec<Change>) -> Result<Position, WriteError> {
         let command = Command::Write { changes };
         if self.disk.is_low() && !command.is_freeing() {
-            return Err(WriteError::DiskFull);
+            return self.append_if_shrinking(command);
         }
         self.append_command(command).map_err(write_error)
     }
@@ -356,7 +358,9 @@ impl Driver {
     pub(super) fn append(&mut self, token: IoToken, entries: &[Entry]) -> Result<()> {
         let wal = self.log.wal();
         let submitted = match wal.submit(vec![log::append(entries)]) {
-            Err(SubmitError::DiskFull) if entries.iter().all(is_freeing) => {
+            Err(SubmitError::DiskFull)
+                if entries.iter().all(|entry| self.may_use_log_reserve(entry)) =>
+            {
                 wal.submit_freeing(vec![log::append(entries)])
             }
             submitted => submitted,
@@ -484,11 +488,4 @@ pub(super) const fn write_error(error: Refused) -> WriteError {
         Refused::Fenced { by } => WriteError::Fenced { by },
         Refused::Full => WriteError::Overloaded,
     }
-}
-
-/// Returns whether an entry is allowed on a full disk.
-fn is_freeing(entry: &Entry) -> bool {
-    // A digest is tiny, and must not fail the deletes in its batch.
-    let command = Command::decode(entry.position, &entry.command);
-    command.is_ok_and(|command| command.is_freeing() || matches!(command, Command::Digest { .. }))
 }

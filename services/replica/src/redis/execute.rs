@@ -59,7 +59,7 @@ pub(super) fn write_error(error: WriteError) -> Error {
         E::NotOpen | E::Quarantined | E::Overloaded | E::TailFull { .. } => {
             Error::new(format_args!("TRYAGAIN {error}"))
         }
-        E::DiskFull => Error::new(format_args!("OOM {error}")),
+        E::DiskFull | E::Reclaiming => Error::new(format_args!("OOM {error}")),
         _ => Error::new(format_args!("ERR {error}")),
     }
 }

@@ -59,6 +59,10 @@ impl redis::Store for Store<'_> {
         self.is_writable
     }
 
+    fn is_full(&self) -> bool {
+        self.state.is_full()
+    }
+
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>, Error> {
         let record = self.state.get(key);
         self.check(record)

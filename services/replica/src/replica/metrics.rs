@@ -5,7 +5,7 @@ use telemetry::metrics::{Counter, Family, Gauge, Histogram, Overflow, Registry, 
 use telemetry::trace::TraceContext;
 
 use super::ReplicaHandle;
-use crate::view::RoleState;
+use crate::view::{RoleState, View};
 
 /// Outcome label of a success. Its series are cached, because a lookup locks and allocates.
 const OK: &str = "ok";
@@ -85,6 +85,41 @@ impl Writes {
     }
 }
 
+/// The size of the users' keys, and their removals.
+#[derive(Clone)]
+struct KeyMetrics {
+    bytes: Gauge,
+    expired: Counter,
+    evicted: Counter,
+}
+
+impl KeyMetrics {
+    fn new(registry: &Registry) -> Self {
+        Self {
+            bytes: registry.gauge(
+                "replica_data_bytes",
+                "Size of the keys and values that counts toward store.evict_above_bytes, or NaN if \
+                 the node has not counted them",
+            ),
+            expired: registry.counter(
+                "replica_expired_keys",
+                "Expired keys that this node has removed as the primary",
+            ),
+            evicted: registry.counter(
+                "replica_evicted_keys",
+                "Keys that this node has evicted as the primary, because of store.evict_above_bytes",
+            ),
+        }
+    }
+
+    fn refresh(&self, view: &View) {
+        let counts = view.engine.key_counts();
+        self.bytes.set(counts.map_or(f64::NAN, |(_, counts)| counts.bytes() as f64));
+        self.expired.catch_up(view.key_statistics.expired);
+        self.evicted.catch_up(view.key_statistics.evicted);
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct Metrics {
     pub(crate) writes: Writes,
@@ -103,6 +138,7 @@ pub(crate) struct Metrics {
     fsyncs: Counter,
     log_bytes: Gauge,
     discarded: Gauge,
+    keys: KeyMetrics,
 }
 
 impl Metrics {
@@ -110,6 +146,7 @@ impl Metrics {
         Self {
             writes: Writes::new(registry),
             reads: Reads::new(registry),
+            keys: KeyMetrics::new(registry),
             promotions: registry.counter("replica_promotions", "Elections that this node has won"),
             throttled_frames: registry.counter(
                 "replica_copy_throttled_frames",
@@ -174,6 +211,7 @@ impl Metrics {
         let view = replica.view();
         let applied = view.engine.applied().head.index();
         self.epoch.set_count(view.epoch.0);
+        self.keys.refresh(&view);
         self.index.with(&["last"]).set_count(view.head.index().0);
         self.index.with(&["durable"]).set_count(view.visible.index.0);
         self.index.with(&["commit"]).set_count(view.commit.0);

@@ -5,6 +5,7 @@ pub(crate) mod compaction;
 pub(crate) mod copy_limit;
 pub(crate) mod digest;
 mod follower_spans;
+pub(crate) mod key_counts;
 pub(crate) mod metrics;
 pub(crate) mod read;
 pub(crate) mod read_limits;

@@ -14,7 +14,7 @@ use replication::{Head, Index, Position};
 use tokio::sync::mpsc;
 
 use super::disk_space::DiskSpace;
-use super::engine::{DecodedEntry, Engine, EngineError};
+use super::engine::{DecodedEntry, Engine, EngineError, EvictionCandidate};
 use super::verify::matches_digest;
 
 /// Capacity of the task and result queues.
@@ -45,6 +45,8 @@ pub(crate) enum ApplyTask {
     Reclaim,
     /// Finds expired keys.
     Expired { now_ms: u64, limit: usize },
+    /// Selects the keys to evict, if the keys exceed `max_bytes`.
+    Evictable { max_bytes: u64, limit: usize },
     /// Switches to the engine of an installed snapshot.
     Switch(Arc<dyn Engine>),
     /// Switches to a rebuilt engine and replays the log up to the applied index.
@@ -61,6 +63,8 @@ pub(crate) enum ApplyResult {
     Rebuilt { through: Index },
     /// The expired keys and their versions.
     Expired(Vec<(Bytes, Position)>),
+    /// The keys to evict.
+    Evictable(Vec<EvictionCandidate>),
     /// A reclamation has finished.
     Reclaimed,
     /// Part of the engine's state is unreadable. Its tasks are skipped until it is replaced.
@@ -223,6 +227,9 @@ impl ApplyWorker {
                 ApplyTask::Expired { now_ms, limit } => {
                     self.engine.expired(*now_ms, *limit).map(ApplyResult::Expired)
                 }
+                ApplyTask::Evictable { max_bytes, limit } => {
+                    self.engine.evictable(*max_bytes, *limit).map(ApplyResult::Evictable)
+                }
             };
             match result {
                 Ok(ApplyResult::Applied { through, mismatch }) => {
@@ -270,6 +277,7 @@ impl ApplyWorker {
                 ApplyResult::Applied { through: self.through, mismatch: None }
             }
             ApplyTask::Expired { .. } => ApplyResult::Expired(Vec::new()),
+            ApplyTask::Evictable { .. } => ApplyResult::Evictable(Vec::new()),
             ApplyTask::Reclaim => ApplyResult::Reclaimed,
             ApplyTask::Persist | ApplyTask::Switch(_) | ApplyTask::Rebuilt(_) => {
                 ApplyResult::Persisted { through: self.persisted }

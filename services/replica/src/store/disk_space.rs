@@ -110,7 +110,7 @@ impl DiskSpace {
         }
         if is_low.swap(low, Relaxed) != low {
             if low {
-                tracing::warn!(free, "disk is full; accepting only deletes");
+                tracing::warn!(free, "disk is full; accepting only writes that free space");
             } else {
                 tracing::info!(free, "disk has free space again; accepting all writes");
             }
@@ -130,6 +130,14 @@ impl DiskSpace {
     /// Returns whether puts are rejected.
     pub(crate) fn is_low(&self) -> bool {
         self.shared.is_low.load(Relaxed)
+    }
+
+    /// Returns whether a full disk has the space for another put that shrinks a record. Such puts must
+    /// leave the engine enough to apply deletes and to compact.
+    pub(crate) fn has_space_for_rewrites(&self, unapplied_bytes: u64) -> bool {
+        let usage = self.lock();
+        let needed = REOPEN_BYTES + 2 * unapplied_bytes;
+        usage.stalled.is_none() && usage.free.saturating_add(usage.reserved) >= needed
     }
 
     /// Free space that the WAL must leave to the engine.

@@ -10,6 +10,7 @@
 pub(crate) mod fjall;
 pub(crate) mod generations;
 mod journal;
+pub(crate) mod key_counts;
 #[cfg(test)]
 pub(crate) mod memory;
 mod memtables;
@@ -28,6 +29,8 @@ use replication::digest::{Digest, Sum, of_record};
 use replication::{Epochs, Hash, Head, Index, Position};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
+
+use self::key_counts::KeyCounts;
 
 pub(crate) type Result<T, E = EngineError> = std::result::Result<T, E>;
 
@@ -161,6 +164,13 @@ pub(crate) struct TableFile {
     pub(crate) checksum: u128,
 }
 
+/// A key with a TTL that the engine has selected for eviction.
+pub(crate) struct EvictionCandidate {
+    pub(crate) key: Bytes,
+    pub(crate) version: Position,
+    pub(crate) expires_at_ms: u64,
+}
+
 /// A store of records.
 pub(crate) trait Engine: Send + Sync + 'static {
     /// Returns a record, even if it has expired.
@@ -187,6 +197,24 @@ pub(crate) trait Engine: Send + Sync + 'static {
 
     /// Returns up to `limit` keys that have expired by `now_ms`, with their versions, oldest first.
     fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>>;
+
+    /// Returns the applied index and the totals of the users' keys at that index. In an engine that was
+    /// opened with records, they are unknown until [`count_keys`](Self::count_keys) has finished.
+    fn key_counts(&self) -> Option<(Index, KeyCounts)> {
+        None
+    }
+
+    /// Scans the users' keys, concurrently with reads and writes. It returns without a result as soon
+    /// as `should_stop` returns true.
+    fn count_keys(&self, _should_stop: &dyn Fn() -> bool) -> Result<()> {
+        Ok(())
+    }
+
+    /// Returns up to `limit` of the users' keys, earliest expiry first, whose deletion brings the size
+    /// in [`key_counts`](Self::key_counts) down to `max_bytes`.
+    fn evictable(&self, _max_bytes: u64, _limit: usize) -> Result<Vec<EvictionCandidate>> {
+        Ok(Vec::new())
+    }
 
     /// Syncs everything applied so far to disk.
     fn persist(&self) -> Result<()>;

@@ -15,9 +15,10 @@ use std::time::Duration;
 
 use fjall::{AbstractTree as _, PersistMode};
 
-use super::metadata::{LiveSize, stored_bytes};
+use super::metadata::LiveSize;
 use super::reclaim::{Compaction, MIN_BYTES};
 use super::{OpenDatabase, Store};
+use crate::store::engine::key_counts::stored_bytes;
 use crate::store::engine::{Batch, Footprint, Result, Snapshot as _, io_error, journal, memtables};
 
 /// A key outside all key spaces, which is never stored.

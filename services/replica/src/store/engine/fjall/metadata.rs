@@ -7,18 +7,19 @@ use replication::digest::{Digest, Sum};
 use serde::{Deserialize, Serialize};
 
 use super::encode;
+use crate::store::engine::key_counts::{KeyCounts, stored_bytes};
 use crate::store::engine::{Applied, Batch, Footprint, Result};
 
 pub(super) const META: &[u8] = b"m";
 const DIGEST_PART: u8 = b'd';
-/// Estimated size of a record's version, lengths, index entry and filter bits.
-const RECORD_OVERHEAD_BYTES: u64 = 24;
 
 #[derive(Clone)]
 pub(super) struct Metadata {
     pub(super) applied: Applied,
     pub(super) digest: Digest,
     pub(super) live: LiveSize,
+    /// The change of the counts since the database was opened. It is not stored.
+    pub(super) counts_since_open: KeyCounts,
 }
 
 /// The uncompressed size of the live records and their expiry index.
@@ -32,7 +33,12 @@ pub(super) struct LiveSize {
 impl Metadata {
     pub(super) fn empty(group: &str) -> Self {
         let live = LiveSize { bytes: 0, is_complete: true };
-        Self { applied: Applied::empty(group), digest: Digest::default(), live }
+        Self {
+            applied: Applied::empty(group),
+            digest: Digest::default(),
+            live,
+            counts_since_open: KeyCounts::default(),
+        }
     }
 
     /// Returns `None` for a store that was never written.
@@ -47,7 +53,12 @@ impl Metadata {
             [] => LiveSize::default(),
             rest => postcard::from_bytes(rest)?,
         };
-        Ok(Some(Self { applied, digest: Digest::from_root(root), live }))
+        Ok(Some(Self {
+            applied,
+            digest: Digest::from_root(root),
+            live,
+            counts_since_open: KeyCounts::default(),
+        }))
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -58,11 +69,18 @@ impl Metadata {
     pub(super) fn add(&mut self, key: &[u8], footprint: Footprint) {
         self.digest.change(Sum::default(), footprint.sum);
         self.live.bytes += stored_bytes(key, footprint);
+        self.counts_since_open.replace(key, None, Some(footprint));
+    }
+
+    /// Accounts for the sizes in a batch, whose creation has already updated the digest.
+    pub(super) fn record(&mut self, batch: &Batch<'_>) {
+        self.live.record(batch);
+        self.counts_since_open.record(batch);
     }
 }
 
 impl LiveSize {
-    pub(super) fn record(&mut self, batch: &Batch<'_>) {
+    fn record(&mut self, batch: &Batch<'_>) {
         for (key, change) in &batch.changes {
             self.bytes -= change.old.map_or(0, |old| stored_bytes(key, old));
             self.bytes += change.new.map_or(0, |(_, new)| stored_bytes(key, new));
@@ -72,15 +90,6 @@ impl LiveSize {
     pub(super) fn known_bytes(self) -> Option<u64> {
         self.is_complete.then(|| self.bytes.max(0).cast_unsigned())
     }
-}
-
-/// Estimates the uncompressed size of a record in a table, with its entry in the expiry index.
-pub(super) fn stored_bytes(key: &[u8], footprint: Footprint) -> i64 {
-    let mut bytes = footprint.bytes + RECORD_OVERHEAD_BYTES;
-    if footprint.expires_at_ms.is_some() {
-        bytes += key.len() as u64 + RECORD_OVERHEAD_BYTES;
-    }
-    bytes.cast_signed()
 }
 
 /// Reads the digest in its legacy format.

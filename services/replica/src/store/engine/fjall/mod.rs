@@ -11,6 +11,7 @@
 //! Batches are journaled without an fsync, because the log has them. Only [`Engine::persist`]
 //! syncs, and the log is not compacted beyond that point.
 
+mod census;
 mod footprints;
 mod garbage;
 mod integrity;
@@ -30,21 +31,24 @@ use fjall::{
     AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode,
     Readable,
 };
-use replication::Position;
 use replication::command::{Record, Space};
 use replication::digest::Sum;
+use replication::{Index, Position};
 
 use self::footprints::FootprintCache;
 use self::garbage::Garbage;
 use self::metadata::{LiveSize, META, Metadata};
 use self::reclaim::Compaction;
 use self::slow_disk::SlowDisk;
+use super::key_counts::KeyCounts;
 use super::{
-    Applied, Batch, DecodedEntry, Engine, EngineError, Footprint, NetChange, Records, Result,
-    Snapshot, TableFile, io_error, journal, memtables,
+    Applied, Batch, DecodedEntry, Engine, EngineError, EvictionCandidate, Footprint, NetChange,
+    Records, Result, Snapshot, TableFile, io_error, journal, memtables,
 };
 
 const EXPIRY: u8 = b'x';
+/// Size of the part of an expiry index key that precedes the record's key.
+const EXPIRY_KEY_HEAD_BYTES: usize = 1 + size_of::<u64>();
 
 /// Maximum size of fjall's journal on disk.
 const JOURNAL_BYTES: u64 = 128 * 1024 * 1024;
@@ -57,14 +61,28 @@ pub(crate) struct Store {
     state: RwLock<State>,
     metadata: Mutex<Metadata>,
     footprints: Mutex<FootprintCache>,
-    /// Lower bound on the keys of the expiry index. Scans start here, to skip the tombstones of earlier
-    /// expiries. A time alone would not do, because many keys can share one.
-    expiry_start: Mutex<Bytes>,
+    index_bounds: Mutex<IndexBounds>,
+    initial_counts: Mutex<Option<KeyCounts>>,
     /// Free space at which a full compaction is worth trying: 0 after a record was replaced or
     /// deleted, `u64::MAX` if the tables hold no garbage.
     compact_at_free_bytes: AtomicU64,
     garbage: Garbage,
     slow_disk: SlowDisk,
+}
+
+/// Lower bounds on the keys of the expiry index. Scans start there, to skip the tombstones of earlier
+/// removals. A time alone would not do, because many keys can share one.
+struct IndexBounds {
+    /// The bound for the records of all key spaces.
+    expiry: Bytes,
+    /// The bound for the users' keys.
+    eviction: Bytes,
+}
+
+impl Default for IndexBounds {
+    fn default() -> Self {
+        Self { expiry: expiry_key(0, &[]), eviction: expiry_key(0, &[]) }
+    }
 }
 
 /// The replaceable database handle. fjall rejects all writes after a failed one, so recovery from a
@@ -163,6 +181,7 @@ impl Store {
     pub(crate) fn with_cache(dir: &Path, group: &str, cache_bytes: u64) -> Result<Self> {
         let (opened, metadata) =
             OpenDatabase::new(dir, group, cache_bytes, Compaction::Background)?;
+        let is_new = opened.keyspace.get(META)?.is_none();
         let state = State { opened: Some(Arc::new(opened)), is_readable: true };
         Ok(Self {
             dir: dir.to_owned(),
@@ -171,7 +190,8 @@ impl Store {
             state: RwLock::new(state),
             metadata: Mutex::new(metadata),
             footprints: Mutex::default(),
-            expiry_start: Mutex::new(expiry_key(0, &[])),
+            index_bounds: Mutex::default(),
+            initial_counts: Mutex::new(is_new.then(KeyCounts::default)),
             garbage: Garbage::default(),
             slow_disk: SlowDisk::default(),
             compact_at_free_bytes: AtomicU64::new(0),
@@ -203,14 +223,14 @@ impl Store {
         let opened = self.reader()?;
         let snapshot = opened.database.snapshot();
         let metadata = Metadata::read(&snapshot, &opened.keyspace)?;
-        let Metadata { applied, digest, live } =
+        let Metadata { applied, digest, live, .. } =
             metadata.unwrap_or_else(|| self.metadata().clone());
         let slow_disk = self.slow_disk.clone();
         Ok((StoreSnapshot { snapshot, opened, applied, root: digest.root(), slow_disk }, live))
     }
 
-    fn expiry_start(&self) -> std::sync::MutexGuard<'_, Bytes> {
-        self.expiry_start.lock().unwrap_or_else(PoisonError::into_inner)
+    fn index_bounds(&self) -> std::sync::MutexGuard<'_, IndexBounds> {
+        self.index_bounds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write(&self, batch: &Batch<'_>, metadata: &Metadata) -> Result<()> {
@@ -235,9 +255,12 @@ impl Store {
         if let Some(at) = record.expires_at_ms {
             let index_key = expiry_key(at, key);
             writes.insert(keyspace, &*index_key, encode(&record.version));
-            let mut start = self.expiry_start();
-            if index_key < *start {
-                *start = index_key;
+            let mut bounds = self.index_bounds();
+            if index_key < bounds.eviction && key.first() == Some(&(Space::User as u8)) {
+                bounds.eviction = index_key.clone();
+            }
+            if index_key < bounds.expiry {
+                bounds.expiry = index_key;
             }
         }
     }
@@ -256,7 +279,7 @@ impl Engine for Store {
         for entry in entries {
             next.applied.advance(entry.head);
         }
-        next.live.record(&batch);
+        next.record(&batch);
         self.garbage.complete_live_size(&mut next.live);
         self.write(&batch, &next)?;
         *self.metadata() = next;
@@ -292,7 +315,7 @@ impl Engine for Store {
     fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>> {
         // A record that expires exactly at `now_ms` has expired: see `Record::is_live`.
         let end = expiry_key(now_ms.saturating_add(1), &[]);
-        let start = self.expiry_start().clone();
+        let start = self.index_bounds().expiry.clone();
         let mut expired = Vec::new();
         if start >= end {
             return Ok(expired);
@@ -302,12 +325,24 @@ impl Engine for Store {
             let (index_key, version) = guard.into_inner()?;
             let index_key = Bytes::copy_from_slice(&index_key);
             expired
-                .push((index_key.slice(1 + size_of::<u64>()..), postcard::from_bytes(&version)?));
+                .push((index_key.slice(EXPIRY_KEY_HEAD_BYTES..), postcard::from_bytes(&version)?));
             first_live.get_or_insert(index_key);
         }
         // No race: the calling thread is the only writer.
-        *self.expiry_start() = first_live.unwrap_or(end);
+        self.index_bounds().expiry = first_live.unwrap_or(end);
         Ok(expired)
+    }
+
+    fn key_counts(&self) -> Option<(Index, KeyCounts)> {
+        self.current_counts()
+    }
+
+    fn count_keys(&self, should_stop: &dyn Fn() -> bool) -> Result<()> {
+        self.count_initial_keys(should_stop)
+    }
+
+    fn evictable(&self, max_bytes: u64, limit: usize) -> Result<Vec<EvictionCandidate>> {
+        self.find_evictable(max_bytes, limit)
     }
 
     fn persist(&self) -> Result<()> {
@@ -325,9 +360,10 @@ impl Engine for Store {
         drop(state);
         let (opened, metadata) =
             OpenDatabase::new(&self.dir, &self.group, self.cache_bytes, Compaction::Manual)?;
+        *self.initial_counts() = None;
         *self.metadata() = metadata;
         *self.footprints.lock().unwrap_or_else(PoisonError::into_inner) = FootprintCache::default();
-        *self.expiry_start() = expiry_key(0, &[]);
+        *self.index_bounds() = IndexBounds::default();
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         state.opened = Some(Arc::new(opened));
         Ok(true)
@@ -473,7 +509,7 @@ fn encode(value: &impl serde::Serialize) -> Vec<u8> {
 }
 
 fn expiry_key(at_ms: u64, key: &[u8]) -> Bytes {
-    let mut expiry = BytesMut::with_capacity(1 + size_of::<u64>() + key.len());
+    let mut expiry = BytesMut::with_capacity(EXPIRY_KEY_HEAD_BYTES + key.len());
     expiry.put_u8(EXPIRY);
     expiry.put_u64(at_ms);
     expiry.put_slice(key);

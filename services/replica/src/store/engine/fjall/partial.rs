@@ -95,7 +95,7 @@ impl Store {
         let stored = |key: &[u8]| Ok(opened.get(key)?.map(|record| Footprint::of(key, &record)));
         let batch = Batch::new(&entries, &mut next.digest, stored)?;
         next.applied.head = at;
-        next.live.record(&batch);
+        next.record(&batch);
         self.write(&batch, &next)?;
         *self.metadata() = next;
         Ok(())
