@@ -200,6 +200,8 @@ pub(crate) struct Keyspace<'a> {
     pub(crate) wait: Option<Box<Wait>>,
     /// A command has changed a key for which a blocking command waits.
     pub(crate) wakes_waiters: bool,
+    /// The running command is read-only, so each key that it reads is a hit or a miss.
+    pub(crate) counts_lookups: bool,
     /// The changes of the completed commands of the batch.
     complete: Layer,
     /// Those of each running transaction, script and command, outermost first.
@@ -234,6 +236,7 @@ impl<'a> Keyspace<'a> {
             wall_ms,
             reported_time_us: None,
             deadline: None,
+            counts_lookups: false,
             wait: None,
             wakes_waiters: false,
             complete: Layer::default(),
@@ -313,7 +316,11 @@ impl<'a> Keyspace<'a> {
             None => self.store.get(&key)?,
         };
         // The record may have expired since the start of the batch.
-        Ok(record.filter(|record| record.is_live(self.now_ms)))
+        let record = record.filter(|record| record.is_live(self.now_ms));
+        if self.counts_lookups {
+            self.resources.lookups.count(record.is_some());
+        }
+        Ok(record)
     }
 
     /// Stores a record, or deletes the key if the record has already expired.

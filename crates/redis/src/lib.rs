@@ -46,7 +46,10 @@ pub use error::Error;
 pub use keyspace::{Access, Store, database_of, database_prefix};
 pub use reply::{Protocol, Reply};
 pub use request::Violation;
-pub use session::{Member, Node, Session, Topology};
+pub use session::{
+    CommandStatistics, ConnectedClient, DatabaseStatistics, Member, Node, Session, SessionSummary,
+    Statistics, Topology,
+};
 pub use shared::Shared;
 pub use wait::{Unblock, Wait};
 

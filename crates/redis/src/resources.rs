@@ -16,8 +16,23 @@ pub(crate) struct Resources {
     pub(crate) clock: Clock,
     pub(crate) cursors: Mutex<CursorTable>,
     random_state: AtomicU64,
+    pub(crate) lookups: Lookups,
     /// The latest result of `TIME`.
     last_time_us: Mutex<u64>,
+}
+
+/// The keys that read-only commands have found, and those that they have not found.
+#[derive(Default)]
+pub(crate) struct Lookups {
+    pub(crate) hits: AtomicU64,
+    pub(crate) misses: AtomicU64,
+}
+
+impl Lookups {
+    pub(crate) fn count(&self, is_hit: bool) {
+        let counter = if is_hit { &self.hits } else { &self.misses };
+        counter.fetch_add(1, Relaxed);
+    }
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -27,7 +42,13 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Resources {
     pub(crate) fn new(clock: Clock, seed: u64) -> Self {
         let cursors = Mutex::new(CursorTable::new(seed));
-        Self { clock, cursors, random_state: seed.into(), last_time_us: Mutex::default() }
+        Self {
+            clock,
+            cursors,
+            random_state: seed.into(),
+            lookups: Lookups::default(),
+            last_time_us: Mutex::default(),
+        }
     }
 
     pub(crate) fn now(&self) -> Instant {

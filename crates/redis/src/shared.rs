@@ -1,6 +1,7 @@
 //! The state that the connections of one node share. None of it is replicated.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use crate::resources::Resources;
@@ -22,5 +23,17 @@ impl Shared {
     ) -> Self {
         let scripts = script_timeout.map(ScriptEngine::new);
         Self { resources: Resources::new(Arc::new(clock), seed), scripts }
+    }
+
+    /// Returns the number of keys that read-only commands have found.
+    #[must_use]
+    pub fn hits(&self) -> u64 {
+        self.resources.lookups.hits.load(Relaxed)
+    }
+
+    /// Returns the number of keys that read-only commands have not found.
+    #[must_use]
+    pub fn misses(&self) -> u64 {
+        self.resources.lookups.misses.load(Relaxed)
     }
 }

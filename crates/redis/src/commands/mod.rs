@@ -184,6 +184,9 @@ impl Call {
                 return Err(Error::read_only());
             }
         }
-        (command.run)(keyspace, self.arguments())
+        keyspace.counts_lookups = command.effect == Effect::Read;
+        let reply = (command.run)(keyspace, self.arguments());
+        keyspace.counts_lookups = false;
+        reply
     }
 }

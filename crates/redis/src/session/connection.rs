@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::InMulti::{Immediate, Queued, Rejected};
 use super::server::VERSION;
 use super::unblock::unblock;
-use super::{LocalCommand, Node, Session};
+use super::{LocalCommand, Node, Session, clients};
 use crate::DATABASES;
 use crate::arguments::Arity::{AtLeast, Exactly};
 use crate::arguments::{Arguments, Keyword};
@@ -164,7 +164,8 @@ fn unwatch(session: &mut Session, _: &mut dyn Node, _: Arguments<'_>) -> Result<
     Ok(Reply::OK)
 }
 
-/// `CLIENT <ID | GETNAME | SETNAME name | SETINFO attribute value | UNBLOCK id [reason]>`
+/// `CLIENT <ID | GETNAME | SETNAME name | SETINFO attribute value | UNBLOCK id [reason]>`, and the
+/// subcommands in [`clients`].
 fn client(
     session: &mut Session,
     node: &mut dyn Node,
@@ -178,12 +179,34 @@ fn client(
             set_name(session, name)?;
             Ok(Reply::OK)
         }
-        // The name and version of the library show only in `CLIENT LIST`, which does not exist here.
-        ("setinfo", [_attribute, _value]) => Ok(Reply::OK),
+        ("setinfo", [attribute, value]) => set_library(session, attribute, value),
+        ("info", []) => Ok(clients::info(session, node)),
+        ("list", _) => clients::list(session, node, arguments),
+        ("kill", _) => clients::kill(session, node, arguments),
         ("unblock", [id]) => unblock(node, id, None),
         ("unblock", [id, reason]) => unblock(node, id, Some(reason)),
         _ => Err(Error::subcommand("CLIENT", subcommand)),
     }
+}
+
+/// `CLIENT SETINFO <LIB-NAME | LIB-VER> value`
+fn set_library(session: &mut Session, attribute: &[u8], value: &[u8]) -> Result<Reply> {
+    let name = excerpt(attribute);
+    let field = match Keyword::new(attribute).as_str() {
+        "lib-name" => &mut session.library.name,
+        "lib-ver" => &mut session.library.version,
+        _ => return Err(Error::generic(format_args!("Unrecognized option '{name}'"))),
+    };
+    if value.len() > MAX_NAME_BYTES {
+        return Err(Error::too_large("the value", MAX_NAME_BYTES));
+    }
+    if !value.iter().all(u8::is_ascii_graphic) {
+        return Err(Error::generic(format_args!(
+            "{name} cannot contain spaces, newlines or special characters."
+        )));
+    }
+    *field = Bytes::copy_from_slice(value);
+    Ok(Reply::OK)
 }
 
 /// An empty name removes the name of the connection.

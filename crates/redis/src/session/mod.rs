@@ -3,9 +3,12 @@
 //! A session turns each request into a unit of work. A [`LocalCommand`] needs no keys, so it runs
 //! here and its work is only its reply. All other work runs later, as part of a [`Batch`].
 
+mod clients;
 mod connection;
+mod info;
 mod sentinel;
 mod server;
+mod statistics;
 mod subscriptions;
 mod table;
 mod topology;
@@ -28,9 +31,12 @@ use crate::request::{Parser, Violation};
 use crate::script::ScriptCall;
 use crate::wait::Unblock;
 use crate::watch::WatchedKey;
+use clients::Library;
 use subscriptions::Subscription;
 use transaction::Transaction;
 
+pub use clients::{ConnectedClient, SessionSummary};
+pub use statistics::{CommandStatistics, DatabaseStatistics, Statistics};
 pub(crate) use table::AnyCommand;
 pub use topology::{Member, Topology};
 
@@ -48,6 +54,31 @@ pub trait Node {
     fn authenticate(&mut self, token: &[u8]) -> Result<Access>;
 
     fn topology(&self) -> Topology;
+
+    /// Returns the measurements that this connection may see.
+    fn statistics(&self) -> Statistics {
+        Statistics::default()
+    }
+
+    /// Describes this connection.
+    fn own_client(&self) -> Option<ConnectedClient> {
+        None
+    }
+
+    /// Returns the connections that this connection may see, in the order of their ids.
+    fn clients(&self) -> Vec<ConnectedClient> {
+        Vec::new()
+    }
+
+    /// Closes other connections. If it fails, it closes none.
+    fn disconnect(&mut self, _clients: &[ConnectedClient]) -> Result<()> {
+        Err(Error::generic("this node cannot close connections"))
+    }
+
+    /// Starts to move the primary role to another member, and does not wait for the result.
+    fn start_failover(&mut self) -> Result<()> {
+        Err(Error::new("NOGOODSLAVE No suitable replica to promote"))
+    }
 
     /// Ends the wait of the connection `id`. Returns false if it is not in a blocking command.
     fn unblock(&mut self, _id: u64, _reason: Unblock) -> Result<bool> {
@@ -83,6 +114,9 @@ pub struct Session {
     context: Arc<Context>,
     is_authenticated: bool,
     name: Option<Bytes>,
+    library: Library,
+    /// A command may have changed the [`SessionSummary`].
+    has_new_summary: bool,
     transaction: Option<Transaction>,
     watched: Vec<Arc<WatchedKey>>,
     /// The memory of `transaction` and `watched`.
@@ -201,6 +235,8 @@ impl Session {
             Ok(command) => command,
             Err(error) => return Some(self.finish_unit(UNKNOWN_COMMAND, Err(error))),
         };
+        let uses_keys = matches!(command, AnyCommand::Keyed(_) | AnyCommand::Script(_));
+        self.has_new_summary |= !uses_keys || self.transaction.is_some();
         let work = self.dispatch(command, request, node);
         Some(self.finish_unit(command.name(), work))
     }

@@ -13,7 +13,8 @@ use crate::reply::Reply;
 pub(super) const COMMANDS: &[LocalCommand] =
     &[LocalCommand { name: "sentinel", arity: AtLeast(1), in_multi: Rejected, run: sentinel }];
 
-/// `SENTINEL MASTERS`, and `SENTINEL <GET-MASTER-ADDR-BY-NAME | MASTER | REPLICAS | SENTINELS> group`
+/// `SENTINEL <MASTERS | MYID>`, and
+/// `SENTINEL <GET-MASTER-ADDR-BY-NAME | MASTER | REPLICAS | SENTINELS | CKQUORUM | FAILOVER> group`
 fn sentinel(
     session: &mut Session,
     node: &mut dyn Node,
@@ -31,28 +32,59 @@ fn sentinel(
             }
             _ => Ok(Reply::NullArray),
         },
-        ("master" | "replicas" | "slaves" | "sentinels", [group]) if *group != topology.group => {
+        ("myid", []) => Ok(Reply::text(&topology.node)),
+        ("master" | "replicas" | "slaves" | "sentinels" | "ckquorum" | "failover", [group])
+            if *group != topology.group =>
+        {
             Err(Error::generic("No such master with that name"))
         }
         ("master", [_]) => describe_primary(&topology)
             .ok_or_else(|| Error::generic("this node knows of no primary")),
         ("replicas" | "slaves", [_]) => Ok(describe_replicas(&topology)),
         ("sentinels", [_]) => Ok(describe_other_sentinels(&topology)),
+        ("ckquorum", [_]) => check_quorum(&topology),
+        ("failover", [_]) => node.start_failover().map(|()| Reply::OK),
+        (
+            name @ ("masters"
+            | "myid"
+            | "get-master-addr-by-name"
+            | "master"
+            | "replicas"
+            | "slaves"
+            | "sentinels"
+            | "ckquorum"
+            | "failover"),
+            _,
+        ) => Err(Error::arity(&format!("sentinel|{name}"))),
         _ => Err(Error::subcommand("SENTINEL", subcommand)),
     }
+}
+
+/// Sentinel distinguishes its quorum from the majority that authorizes a failover. Here they are equal.
+fn check_quorum(topology: &Topology) -> Result<Reply> {
+    let usable = topology.reachable_voters;
+    if usable < topology.majority() {
+        return Err(Error::new(format_args!(
+            "NOQUORUM {usable} usable Sentinels. Not enough available Sentinels to reach the \
+             specified quorum for this master. Not enough available Sentinels to reach the majority \
+             and authorize a failover"
+        )));
+    }
+    let status =
+        format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
+    Ok(Reply::Status(status.into()))
 }
 
 fn describe_primary(topology: &Topology) -> Option<Reply> {
     let primary = topology.primary_member()?;
     let other_members = topology.members.len() - 1;
-    let majority = topology.members.len() / 2 + 1;
     let mut fields = common_fields(&topology.group, primary, "master");
     fields.extend([
         ("role-reported", Reply::text("master")),
         ("config-epoch", Reply::text(topology.epoch)),
         ("num-slaves", Reply::text(other_members)),
         ("num-other-sentinels", Reply::text(other_members)),
-        ("quorum", Reply::text(majority)),
+        ("quorum", Reply::text(topology.majority())),
     ]);
     Some(Reply::map(fields))
 }

@@ -1,6 +1,8 @@
 //! Subscriptions to Sentinel's events.
 //!
-//! Only Sentinel's channels exist, so that an application that needs Pub/Sub fails visibly.
+//! Only Sentinel's channels exist, so that an application that needs Pub/Sub fails visibly. A pattern
+//! has its usual meaning, and selects every channel that it matches. It is rejected if it matches none
+//! of Sentinel's events, because it could never deliver a message.
 
 use bytes::Bytes;
 
@@ -17,6 +19,21 @@ const MAX_SUBSCRIPTIONS: usize = 64;
 const MAX_CHANNEL_BYTES: usize = 64;
 /// The name of each of Sentinel's events starts with a sign, and so do the patterns for them.
 const EVENT_PREFIXES: [&[u8]; 4] = [b"+", b"-", b"[-+]", b"[+-]"];
+/// The events by which clients follow a group. A pattern such as `*` or `*down` may select them.
+const EVENTS: [&str; 10] = [
+    "+switch-master",
+    "+slave",
+    "+sentinel",
+    "+sdown",
+    "-sdown",
+    "+odown",
+    "-odown",
+    "+failover-end",
+    "+convert-to-slave",
+    "+reset-master",
+];
+/// The channel on which Sentinels announce themselves to each other.
+const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 
 pub(super) const COMMANDS: &[LocalCommand] = &[
     LocalCommand { name: "subscribe", arity: AtLeast(1), in_multi: Rejected, run: subscribe },
@@ -27,9 +44,22 @@ pub(super) const COMMANDS: &[LocalCommand] = &[
 
 /// The way in which a subscription selects channels.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Selector {
+pub(super) enum Selector {
     Channel,
     Pattern,
+}
+
+impl Selector {
+    /// Returns whether the channel or pattern `name` selects a channel of Sentinel.
+    fn selects_events(self, name: &[u8]) -> bool {
+        if name.len() > MAX_CHANNEL_BYTES {
+            return false;
+        }
+        let matches_event = || EVENTS.iter().any(|event| glob::matches(name, event.as_bytes()));
+        EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+            || name == HELLO_CHANNEL
+            || (self == Self::Pattern && matches_event())
+    }
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -81,7 +111,7 @@ impl Session {
 
     fn add_subscriptions(&mut self, arguments: Arguments<'_>, selector: Selector) -> Result<Reply> {
         let names = arguments.rest();
-        let are_events = names.iter().all(|name| self.selects_events(selector, name));
+        let are_events = names.iter().all(|name| selector.selects_events(name));
         if !are_events || self.subscriptions.len() + names.len() > MAX_SUBSCRIPTIONS {
             return Err(Error::generic(PUB_SUB));
         }
@@ -93,11 +123,8 @@ impl Session {
         Ok(Reply::Several(confirmations))
     }
 
-    fn selects_events(&self, selector: Selector, name: &[u8]) -> bool {
-        let has_sign = EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-        // `*` stands for all events only on a connection that is known to use Sentinel.
-        let is_all_events = selector == Selector::Pattern && self.uses_sentinel && name == b"*";
-        name.len() <= MAX_CHANNEL_BYTES && (has_sign || is_all_events)
+    pub(super) fn count_subscriptions(&self, selector: Selector) -> usize {
+        self.subscriptions.iter().filter(|subscription| subscription.selector == selector).count()
     }
 
     /// Without arguments, it removes all subscriptions with `selector`.

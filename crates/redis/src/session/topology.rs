@@ -10,6 +10,10 @@ pub struct Member {
     pub port: u16,
     /// This node cannot reach it.
     pub is_down: bool,
+    /// The last committed index that it has. Only the primary knows it.
+    pub offset: Option<u64>,
+    /// The age of the oldest write that it lacks. Only the primary knows it.
+    pub lag_seconds: Option<u64>,
 }
 
 /// The group as one node sees it.
@@ -31,6 +35,15 @@ pub struct Topology {
     pub acknowledging_replicas: usize,
     pub uptime_seconds: u64,
     pub connections: u64,
+    pub max_connections: u64,
+    /// The number of members that elect the primary, with or without a Redis listener.
+    pub voters: usize,
+    /// The number of those that this node can reach, including itself.
+    pub reachable_voters: usize,
+    /// This node is receiving a snapshot from the primary.
+    pub is_resyncing: bool,
+    /// The size of the data above which keys are evicted, in bytes.
+    pub eviction_limit: Option<u64>,
     /// The number of connections that wait in a blocking command.
     pub blocked_clients: u64,
 }
@@ -38,6 +51,16 @@ pub struct Topology {
 impl Topology {
     pub(super) fn is_primary(&self) -> bool {
         self.primary.as_ref() == Some(&self.node)
+    }
+
+    /// Returns the number of voters that an election needs.
+    pub(super) const fn majority(&self) -> usize {
+        self.voters / 2 + 1
+    }
+
+    /// Returns Redis's name for the way in which the node selects keys to evict.
+    pub(super) const fn eviction_policy(&self) -> &'static str {
+        if self.eviction_limit.is_some() { "volatile-ttl" } else { "noeviction" }
     }
 
     /// Returns the primary, if its address is known.

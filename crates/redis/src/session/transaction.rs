@@ -94,6 +94,11 @@ impl Session {
         Ok(Work::Reply(Reply::Status("QUEUED".into())))
     }
 
+    /// Returns the number of commands in the open transaction, if there is one.
+    pub(super) fn queued_commands(&self) -> Option<usize> {
+        self.transaction.as_ref().map(|transaction| transaction.queued.len())
+    }
+
     /// Makes the `EXEC` of the open transaction fail, if there is one.
     pub(super) fn fail_transaction(&mut self) {
         if let Some(transaction) = &mut self.transaction {

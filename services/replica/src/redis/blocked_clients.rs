@@ -44,6 +44,10 @@ impl BlockedClients {
         self.lock().len() as u64
     }
 
+    pub(super) fn contains(&self, id: u64) -> bool {
+        self.lock().contains_key(&id)
+    }
+
     pub(super) fn register(&self, id: u64, caller: Caller) -> Registration<'_> {
         let (unblock, unblocked) = oneshot::channel();
         self.lock().insert(id, BlockedClient { caller, unblock });

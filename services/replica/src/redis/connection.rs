@@ -2,10 +2,10 @@
 //!
 //! [`chassis::wire`] moves the bytes, and applies the timeouts, the memory budget and the drain.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
 use api::auth::Role;
 use bytes::Bytes;
@@ -15,22 +15,25 @@ use chassis::rate_limit::Pause;
 use chassis::wire::{self, CloseReason, Input, Reply};
 use futures_util::StreamExt as _;
 use redis::{
-    Access, Batch, Error, Kind, Member, Node, Output, Session, Topology, Unblock, Violation,
+    Access, Batch, ConnectedClient, Error, Kind, Member, Node, Output, Session, Statistics,
+    Topology, Unblock, Violation,
 };
-use telemetry::metrics::Counter;
 use tokio_stream::wrappers::WatchStream;
 
 use super::Server;
 use super::blocking::{BlockingCommand, Next, Worker};
+use super::clients::ClientEntry;
 use super::read_promise::ReadPromise;
 use super::throttle::Throttle;
 use super::topology::LocalEndpoint;
 use super::trace::Tracer;
+use super::usage::UsageCache;
 use crate::config;
 
 /// The identity of a connection's client.
 struct Client {
     server: Arc<Server>,
+    entry: Arc<ClientEntry>,
     address: SocketAddr,
     endpoint: LocalEndpoint,
     promise: ReadPromise,
@@ -46,13 +49,13 @@ fn access(caller: &Caller) -> Access {
 impl Client {
     /// Counts the connection as open until the client is dropped.
     fn new(server: Arc<Server>, listener: Option<Arc<str>>, accepted: &wire::Client) -> Self {
-        server.connections.fetch_add(1, Relaxed);
         server.metrics.connections.inc();
         let caller = Caller::default();
         let mut throttle = Throttle::default();
         throttle.limiter = server.rate_limits.of_client(&caller, accepted.common_name.as_deref());
         Self {
             tracer: Tracer::new(&server.replica.shared.node, accepted),
+            entry: server.clients.add(accepted, server.replica.shared.clock.now()),
             server,
             address: accepted.address,
             endpoint: LocalEndpoint { listener, ip: accepted.local_address.ip().to_canonical() },
@@ -73,6 +76,7 @@ impl Node for Client {
                 Error::new(format_args!("WRONGPASS {}", problem.details().detail))
             })?;
             self.throttle.limiter = self.server.rate_limits.of_client(&self.caller, None);
+            self.entry.set_user(&self.caller);
         }
         Ok(access(&self.caller))
     }
@@ -85,6 +89,28 @@ impl Node for Client {
         topology
     }
 
+    fn statistics(&self) -> Statistics {
+        let mut statistics = self.server.statistics(&self.caller);
+        statistics.port = Some(self.entry.local_address.port());
+        statistics
+    }
+
+    fn own_client(&self) -> Option<ConnectedClient> {
+        Some(self.server.describe_client(&self.entry))
+    }
+
+    fn clients(&self) -> Vec<ConnectedClient> {
+        self.server.visible_clients(&self.caller)
+    }
+
+    fn disconnect(&mut self, clients: &[ConnectedClient]) -> Result<(), Error> {
+        self.server.disconnect(clients, &self.caller)
+    }
+
+    fn start_failover(&mut self) -> Result<(), Error> {
+        self.server.start_failover(&self.caller, &self.topology())
+    }
+
     fn unblock(&mut self, id: u64, reason: Unblock) -> Result<bool, Error> {
         self.server.blocked.unblock(id, reason, &self.caller)
     }
@@ -92,7 +118,7 @@ impl Node for Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.server.connections.fetch_sub(1, Relaxed);
+        self.server.clients.remove(self.entry.id);
         self.server.metrics.connections.dec();
     }
 }
@@ -105,7 +131,6 @@ pub(super) struct PendingCommands {
 }
 
 pub(super) struct Connection {
-    id: u64,
     client: Client,
     session: Session,
     /// The rest of a batch whose replies were too large to be produced together, or a blocking command.
@@ -123,8 +148,7 @@ pub(super) struct Connection {
     listing: Listing,
     /// The client's name in `listing`, which takes a lock to set.
     listed_name: Option<Bytes>,
-    /// The series of the metric of commands, whose lookup takes a lock.
-    counters: BTreeMap<&'static str, Counter>,
+    usage: UsageCache,
 }
 
 impl Connection {
@@ -139,11 +163,9 @@ impl Connection {
         let primary_changes = WatchStream::from_changes(server.primary.subscribe());
         let view = server.replica.view();
         client.promise.observe(view.role);
-        let id = server.last_id.fetch_add(1, Relaxed) + 1;
         let anonymous_access = server.tokens.is_none().then(|| access(&client.caller));
         Self {
-            id,
-            session: Session::new(id, anonymous_access),
+            session: Session::new(client.entry.id, anonymous_access),
             unfinished: None,
             blocked: None,
             was_primary: server.is_primary(&view),
@@ -152,7 +174,7 @@ impl Connection {
             primary_changes,
             listing: accepted.listing.clone(),
             listed_name: None,
-            counters: BTreeMap::new(),
+            usage: UsageCache::default(),
             client,
         }
     }
@@ -163,15 +185,32 @@ impl Connection {
         let max_commands = self.client.throttle.max_commands();
         let len_before = input.len();
         let batch = self.session.next_batch_of(max_commands, input, &mut self.client);
-        self.client.throttle.count_input(len_before - input.len());
+        let input_bytes = len_before - input.len();
+        self.client.throttle.count_input(input_bytes);
+        if input_bytes > 0 {
+            self.client.server.usage.input_bytes.fetch_add(input_bytes as u64, Relaxed);
+        }
         let batch = batch?;
-        self.list_name();
+        if let Some(summary) = self.session.take_changed_summary() {
+            self.client.entry.set_session(summary);
+            self.list_name();
+        }
         self.client.throttle.charge_batch(&batch);
-        let commands = &self.client.server.metrics.commands;
         for name in batch.names() {
-            self.counters.entry(name).or_insert_with(|| commands.with(&[name])).inc();
+            let command = self.usage.command(&self.client.server.usage, name);
+            command.calls.inc();
+            self.client.entry.set_last_command(command.number);
         }
         Some(batch)
+    }
+
+    /// Divides the time since `started` among `count` commands of `batch`, from the index `from` on.
+    fn count_time(&mut self, batch: &Batch, from: usize, count: usize, started: Instant) {
+        let server = &self.client.server;
+        let share = (server.replica.shared.clock.now() - started) / count.max(1) as u32;
+        for name in batch.names().skip(from).take(count) {
+            self.usage.command(&server.usage, name).add_time(share);
+        }
     }
 
     /// Records the `output` of `commands`, and keeps those that have no reply in it.
@@ -186,6 +225,7 @@ impl Connection {
             server.metrics.count_error(error);
         }
         throttle.charge_replies(output.replies.len());
+        server.usage.output_bytes.fetch_add(output.replies.len() as u64, Relaxed);
         let next = from + output.count;
         if next < batch.names().len() {
             throttle.pause_for_replies();
@@ -222,7 +262,8 @@ impl Connection {
         let command = self.blocked.take()?;
         let output = match command.finish(&self.client.tracer).await {
             Next::Reply(output) | Next::ReplyAndClose(output) => output,
-            // While a command waits, only a change of role closes the connection with this reason.
+            Next::WaitAgain | Next::Cancelled if self.client.entry.is_killed() => return None,
+            // While a command waits, only a change of role otherwise closes the connection with this reason.
             Next::WaitAgain | Next::Cancelled if reason == CloseReason::Finished => {
                 command.fail(Error::read_only(), &self.client.tracer)
             }
@@ -284,6 +325,9 @@ impl wire::Protocol for Connection {
     }
 
     fn decode(&mut self, input: &mut Input) -> Result<Option<PendingCommands>, CloseReason> {
+        if self.client.entry.is_killed() {
+            return Err(CloseReason::Finished);
+        }
         if let Some(commands) = self.unfinished.take() {
             return Ok(Some(commands));
         }
@@ -298,20 +342,26 @@ impl wire::Protocol for Connection {
         if let Some(command) = self.blocked.take() {
             return Box::pin(self.resume(batch, command)).await;
         }
-        let Client { server, promise, caller, tracer, .. } = &mut self.client;
+        let Client { server, entry, promise, caller, tracer, .. } = &mut self.client;
+        let started = server.replica.shared.clock.now();
+        entry.set_active(started);
         if batch.kind() == Kind::Blocking && server.observe_role(promise) {
             let worker =
-                Worker { id: self.id, caller: caller.clone(), listing: self.listing.clone() };
+                Worker { id: entry.id, caller: caller.clone(), listing: self.listing.clone() };
             let command = BlockingCommand::new(Arc::clone(server), Arc::clone(&batch), worker);
             return self.block(batch, Arc::new(command));
         }
         let output = server.execute(&batch, from, promise, tracer).await;
+        self.count_time(&batch, from, output.count, started);
         self.reply(PendingCommands { batch, from }, output)
     }
 
     async fn next_event(&mut self) -> Reply {
         // The stream does not end, because the connection keeps the server and its sender alive.
         self.primary_changes.next().await;
+        if self.client.entry.is_killed() {
+            return Reply::close(CloseReason::Finished);
+        }
         self.follow_primary()
     }
 

@@ -1,12 +1,14 @@
 //! The metrics of the Redis listener.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use redis::{Error, Kind};
 use telemetry::metrics::{Counter, Family, Gauge, Histogram, Registry, SECONDS};
 
 /// A script can reply with any other code, which must not become a label or an attribute.
-const ERROR_CODES: &str = "ERR EXECABORT INDETERMINATE MASTERDOWN NOAUTH NOPERM NOSCRIPT OOM READONLY TRYAGAIN UNBLOCKED WRONGPASS WRONGTYPE";
+const ERROR_CODES: &str = "ERR EXECABORT INDETERMINATE INPROG MASTERDOWN NOAUTH NOGOODSLAVE NOPERM NOQUORUM NOSCRIPT OOM READONLY TRYAGAIN UNBLOCKED WRONGPASS WRONGTYPE";
 
 /// Returns the code of an error if it is one that the server itself uses.
 pub(super) fn known_code(error: &Error) -> Option<&'static str> {
@@ -15,8 +17,9 @@ pub(super) fn known_code(error: &Error) -> Option<&'static str> {
 
 pub(super) struct Metrics {
     pub(super) connections: Gauge,
-    pub(super) commands: Family<Counter>,
     errors: Family<Counter>,
+    /// The series of `errors` that exist, which the family cannot list.
+    error_series: Mutex<BTreeMap<&'static str, Counter>>,
     read_duration: Histogram,
     write_duration: Histogram,
     scan_duration: Histogram,
@@ -33,16 +36,12 @@ impl Metrics {
         Self {
             connections: registry
                 .gauge("redis_server_connections", "Open connections of Redis clients"),
-            commands: registry.counters(
-                "redis_server_commands",
-                "Redis commands by name",
-                &["command"],
-            ),
             errors: registry.counters(
                 "redis_server_errors",
                 "Error replies by their first word",
                 &["error"],
             ),
+            error_series: Mutex::default(),
             read_duration: durations.with(&["read"]),
             write_duration: durations.with(&["write"]),
             scan_duration: durations.with(&["scan"]),
@@ -50,7 +49,15 @@ impl Metrics {
     }
 
     pub(super) fn count_error(&self, error: &Error) {
-        self.errors.with(&[known_code(error).unwrap_or("other")]).inc();
+        let code = known_code(error).unwrap_or("other");
+        let mut series = self.error_series.lock().unwrap_or_else(PoisonError::into_inner);
+        series.entry(code).or_insert_with(|| self.errors.with(&[code])).inc();
+    }
+
+    /// Returns the number of error replies for each code that has occurred.
+    pub(super) fn error_counts(&self) -> Vec<(&'static str, u64)> {
+        let series = self.error_series.lock().unwrap_or_else(PoisonError::into_inner);
+        series.iter().map(|(code, counter)| (*code, counter.get())).collect()
     }
 
     pub(super) fn observe(&self, kind: Kind, duration: Duration) {

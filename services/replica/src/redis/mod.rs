@@ -7,18 +7,21 @@
 
 mod blocked_clients;
 mod blocking;
+mod clients;
 mod connection;
 mod execute;
+mod failover;
 mod lanes;
 mod metrics;
 mod read_promise;
+mod statistics;
 mod store;
 mod throttle;
 mod topology;
 mod trace;
+mod usage;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use chassis::auth::TokenVerifier;
@@ -27,15 +30,18 @@ use chassis::config::ProtocolListener;
 use chassis::rate_limit::RateLimits;
 use chassis::wire::{self, MemoryPolicy};
 use chassis::{Context, StartError};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::config::{RedisAddresses, Settings};
 use crate::replica::ReplicaHandle;
 use blocked_clients::BlockedClients;
+use clients::Clients;
 use connection::Connection;
 use lanes::Lanes;
 use metrics::Metrics;
+use usage::Usage;
 
 /// Many clients send a whole pipeline before they read, so a connection keeps reading this much while
 /// its replies wait.
@@ -62,8 +68,14 @@ struct Server {
     /// The primary, as far as this node knows.
     primary: watch::Sender<Option<redis::Member>>,
     metrics: Metrics,
-    last_id: AtomicU64,
-    connections: AtomicU64,
+    usage: Usage,
+    clients: Clients,
+    /// The random identifier of this process in `INFO`.
+    run_id: String,
+    /// Held during a failover that a client of this node has requested.
+    failover_lock: Arc<Mutex<()>>,
+    tasks: TaskTracker,
+    stop: CancellationToken,
 }
 
 /// Returns the addresses that clients get for this node's listeners.
@@ -97,8 +109,12 @@ pub(crate) fn serve(
         blocked: BlockedClients::new(&context.metrics),
         primary: watch::Sender::default(),
         metrics: Metrics::new(&context.metrics),
-        last_id: AtomicU64::default(),
-        connections: AtomicU64::default(),
+        usage: Usage::new(&context.metrics),
+        clients: Clients::default(),
+        run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),
+        failover_lock: Arc::default(),
+        tasks: context.tasks.clone(),
+        stop: context.stop.clone(),
     });
     let following = Arc::clone(&server).follow_primary();
     context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(following));

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use api::replica::AckLevel;
@@ -55,8 +54,13 @@ impl Server {
                 primary.as_deref().filter(|_| *connected).map(str::to_owned)
             }
         };
+        let replicas = self.replica.replicas(&view, self.replica.local_ms());
         for listener in self.listeners(endpoint.listener.as_deref()) {
             let mut member = Member::default();
+            if let Some(replica) = replicas.iter().find(|replica| replica.node == listener.member) {
+                member.offset = replica.durable_index.map(|index| index.min(view.commit.0));
+                member.lag_seconds = replica.lag_ms.map(|lag_ms| lag_ms / 1000);
+            }
             // The replication stream is newer evidence than the survey.
             member.is_down =
                 !listener.responds && topology.primary.as_ref() != Some(&listener.member);
@@ -75,7 +79,14 @@ impl Server {
         topology.epoch = view.epoch.0;
         topology.offset = view.commit.0;
         topology.uptime_seconds = self.replica.local_ms() / 1000;
-        topology.connections = self.connections.load(Relaxed);
+        topology.connections = self.clients.open_count();
+        topology.max_connections = shared.config.base.limits.max_connections as u64;
+        let own_vote = usize::from(!shared.config.replication.follows());
+        topology.voters = others + own_vote;
+        topology.reachable_voters = shared.survey.responding_members() + own_vote;
+        topology.is_resyncing =
+            matches!(view.role_state, RoleState::Replica { is_resyncing: true, .. });
+        topology.eviction_limit = shared.config.store.eviction_limit();
         topology.blocked_clients = self.blocked.count();
         topology
     }

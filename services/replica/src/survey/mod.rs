@@ -160,6 +160,11 @@ impl Survey {
         listeners
     }
 
+    /// Returns the number of other members that have responded to the latest survey.
+    pub(crate) fn responding_members(&self) -> usize {
+        self.state().redis.values().filter(|member| member.responds).count()
+    }
+
     /// A member that does not respond keeps its addresses, so that Sentinel can report it as down.
     fn record_redis_listeners(&self, member: MemberId, reply: &Reply) {
         let mut state = self.state();

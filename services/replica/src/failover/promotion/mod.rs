@@ -218,6 +218,25 @@ impl Promotion {
         Err(PromotionError::NoSuccessor(reason))
     }
 
+    /// Promotes the most up-to-date healthy member other than `primary`, which may be any member, and
+    /// returns its name. Without a primary, every member is a candidate.
+    pub(crate) async fn replace(&self, primary: Option<&str>, deadline: Instant) -> Result<String> {
+        if primary == Some(&self.members.node) {
+            return self.switch_over(None, deadline).await;
+        }
+        let mut candidates = self.poll_members().await;
+        candidates.retain(|status| Some(self.members.name(status.member)) != primary);
+        let best_other = candidates.iter().max_by_key(|status| (!status.is_impaired, status.last));
+        let own_rank = {
+            let view = self.view.borrow();
+            let is_impaired = self.disk.is_impaired() || view.failure().is_some();
+            (!is_impaired, view.visible)
+        };
+        let better = best_other.filter(|status| (!status.is_impaired, status.last) > own_rank);
+        let successor = better.map(|status| self.members.name(status.member).to_owned());
+        self.promote_any(successor, deadline).await
+    }
+
     /// Sends `member` an operation and waits until it is done. `build` receives the milliseconds
     /// that remain until `deadline`.
     async fn request(
