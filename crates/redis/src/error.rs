@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::MAX_VALUE_BYTES;
+
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// An error reply.
@@ -64,6 +66,13 @@ impl Error {
 
     pub(crate) fn too_large(what: &str, max: usize) -> Self {
         Self::fatal(format_args!("ERR {what} would exceed {max} bytes; nothing was changed"))
+    }
+
+    /// Starts with the text that Redis has for its own limit.
+    pub(crate) fn string_too_large() -> Self {
+        Self::fatal(format_args!(
+            "ERR string exceeds maximum allowed size ({MAX_VALUE_BYTES} bytes); nothing was changed"
+        ))
     }
 
     pub(crate) fn subcommand(command: &str, name: &[u8]) -> Self {

@@ -326,7 +326,7 @@ impl<'a> Keyspace<'a> {
     /// Stores a record, or deletes the key if the record has already expired.
     pub(crate) fn put(&mut self, name: &[u8], record: Record) -> Result<()> {
         if record.value.len() > MAX_VALUE_BYTES {
-            return Err(Error::too_large("the value", MAX_VALUE_BYTES));
+            return Err(Error::string_too_large());
         }
         self.change(name, record.is_live(self.now_ms).then_some(record))
     }

@@ -30,7 +30,7 @@ fn bitmap_is_written_within_value_limit_and_read_beyond_it() {
     let mut server = server();
     assert_eq!(send(&mut server, "setbit b 33554431 1; strlen b"), ":0 :4194304");
     let beyond_limit = ["setbit b 33554432 1", "bitfield b set u8 0 1 set u2 33554431 1"];
-    assert_rejected(&mut server, &beyond_limit, "the value would exceed");
+    assert_rejected(&mut server, &beyond_limit, "string exceeds maximum allowed size");
     let invalid = ["getbit b 4294967296", "bitfield b get i64 #9223372036854775807"];
     assert_rejected(&mut server, &invalid, "bit offset is not an integer or out of range");
     assert_eq!(send(&mut server, "getbit b 4294967295; bitfield_ro b get u2 33554431"), ":0 *1 :2");

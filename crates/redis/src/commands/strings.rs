@@ -67,7 +67,7 @@ pub(super) fn read_or_empty(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<R
 /// Returns a copy of `value` with zeros appended up to `min_len`.
 pub(super) fn padded(value: &[u8], min_len: usize) -> Result<Vec<u8>> {
     if min_len > MAX_VALUE_BYTES {
-        return Err(Error::too_large("the value", MAX_VALUE_BYTES));
+        return Err(Error::string_too_large());
     }
     let mut copy = vec![0; value.len().max(min_len)];
     copy[..value.len()].copy_from_slice(value);
