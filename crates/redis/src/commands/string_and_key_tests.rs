@@ -182,6 +182,21 @@ fn randomkey_reaches_all_visible_keys_of_large_database_and_no_others() {
 }
 
 #[test]
+fn script_continues_scan_with_longest_cursor_as_number() {
+    let mut server = server();
+    let pairs = Vec::from_iter((0..2500).map(|number| format!("key:{number} 1")));
+    send(&mut server, &format!("mset {}", pairs.join(" ")));
+    // The first cursor is a lost one of the second pass, so the following ones have 14 digits.
+    let script = "local cursor, steps, keys = 2^44 + 1, 0, 0
+        repeat
+            local reply = redis.call('scan', tostring(cursor))
+            cursor, steps, keys = tonumber(reply[1]), steps + 1, keys + #reply[2]
+        until cursor == 0 or steps == 10
+        return {steps, keys}";
+    assert_eq!(server.eval(script), "*2 :3 :2500");
+}
+
+#[test]
 fn object_and_memory_describe_stored_record() {
     let mut server = server();
     send(&mut server, "set key value; rpush list a");
