@@ -197,7 +197,7 @@ impl DiskSpace {
         if self.is_low() {
             Err(format!(
                 "the disk is full: {free} bytes are free, and store.min_free_bytes plus the room \
-                 for compaction is {required}; only deletes are accepted"
+                 for compaction is {required}; only writes that free space are accepted"
             ))
         } else {
             Ok(())

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::cluster_fixture::Cluster;
 use crate::redis_client::{RedisClient, prepare_cluster};
 use crate::redis_operations::{await_field, info_field};
 use crate::support::{http, metric, send};
@@ -75,9 +76,11 @@ async fn primary_evicts_keys_with_earliest_expiry_also_after_restart() {
     cluster.converged().await;
     let value = "x".repeat(10_000);
     let set = |number: u32| format!("SET cache{number} {value} EX {}", 100_000 + number);
-    let put = http().put(cluster.url(0, "/v1/kv/permanent")).header("idempotency-key", "once");
-    let put = put.body(value.clone());
-    let first_put = send(put.try_clone().unwrap()).await;
+    let put = async |cluster: &Cluster| {
+        let request = http().put(cluster.url(0, "/v1/kv/permanent")).body(value.clone());
+        send(request.header("idempotency-key", "once")).await
+    };
+    let first_put = put(&cluster).await;
     let mut client = RedisClient::of_node(&cluster, 0).await;
     for number in 0..10 {
         client.expect(&[(&set(number), "+OK")]).await;
@@ -98,7 +101,7 @@ async fn primary_evicts_keys_with_earliest_expiry_also_after_restart() {
     await_field(&mut replica, "db0", "keys=5,expires=4,").await;
     replica.expect(&[("EXISTS permanent cache7 cache8 cache9 cache10", ":5")]).await;
 
-    assert_eq!(send(put).await.header("etag"), first_put.header("etag"));
+    assert_eq!(put(&cluster).await.header("etag"), first_put.header("etag"));
     assert_eq!(metric(&cluster.url(0, ""), "replica_evicted_keys_total").await, 7);
     assert_eq!(info_field(&mut client, "maxmemory").await.unwrap(), "55000");
     let settings = "*4 $9 maxmemory $5 55000 $16 maxmemory-policy $12 volatile-ttl";
