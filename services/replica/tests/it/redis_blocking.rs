@@ -9,13 +9,19 @@ use testkit::eventually;
 use crate::redis_client::{RedisClient, RedisNode};
 use crate::support::{self, http, send};
 
-fn metrics(node: &Running<Config>) -> String {
-    node.context.metrics.encode(Format::for_accept(""))
+/// Returns the value of a series of the node's metrics.
+fn metric(node: &Running<Config>, series: &str) -> f64 {
+    let text = node.context.metrics.encode(Format::for_accept(""));
+    let value = text.lines().find_map(|line| line.strip_prefix(series)).expect("the series exists");
+    value.trim().parse().unwrap()
 }
 
 pub(crate) async fn wait_for_blocked(node: &Running<Config>, count: usize) {
-    let series = format!("\nredis_server_blocked_clients {count}\n");
-    eventually(&series, async || metrics(node).contains(&series)).await;
+    eventually(&format!("{count} clients are blocked"), async || {
+        let blocked = metric(node, "redis_server_blocked_clients");
+        if blocked == count as f64 { Ok(()) } else { Err(format!("{blocked} are blocked")) }
+    })
+    .await;
 }
 
 pub(crate) async fn connect(node: &Running<Config>) -> RedisClient {
@@ -108,10 +114,10 @@ async fn timeout_has_null_reply_and_no_duration() {
     client.send_bytes(b"BLPOP q 0.01\r\nBLMOVE q p LEFT LEFT 0.0001\r\nQUIT\r\n").await;
     assert_eq!(client.receive_to_end().await, b"*-1\r\n*-1\r\n+OK\r\n");
     let durations = r#"redis_server_request_duration_seconds_count{kind="write"}"#;
-    assert!(metrics(&node.running).contains(&format!("{durations} 0\n")));
+    assert_eq!(metric(&node.running, durations), 0.0);
     let mut client = node.connect().await;
     client.expect(&[("RPUSH q job", ":1"), ("BLPOP q 0", "*2 $1 q $3 job")]).await;
-    assert!(metrics(&node.running).contains(&format!("{durations} 2\n")));
+    assert_eq!(metric(&node.running, durations), 2.0);
     node.stop().await;
 }
 
