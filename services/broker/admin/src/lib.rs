@@ -7,6 +7,7 @@
 //! This crate is internal to the broker. Its items are not a public interface, and any release may
 //! change them.
 
+mod cluster_time;
 mod handlers;
 mod restore;
 mod salvage;

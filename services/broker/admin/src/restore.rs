@@ -11,7 +11,7 @@ use broker_core::backup::format::{FormatError, Reader, Record};
 use broker_core::encoding::timestamp::rfc3339;
 use bytes::Bytes;
 use chassis::clock::Clock;
-use chassis::clock_file::{ClockFile, Skew};
+use chassis::clock_file::Skew;
 use chassis::problem::chain;
 use clap::{CommandFactory as _, Parser};
 use consensus::{GroupId, Index, Membership, Term};
@@ -20,6 +20,8 @@ use messaging::ids::Millis;
 use messaging::skip::SkipIds;
 use raft_node::{ImportError, Importer, MemberInfo};
 use storage::data_dir::{DataDirError, RestoreTarget};
+
+use crate::cluster_time::ClusterTime;
 
 /// Exit code for an invalid command line.
 const USAGE: u8 = 2;
@@ -109,15 +111,14 @@ fn restore(from: &Path, data_dir: &Path) -> Result<BackupSummary, RestoreError> 
     let runtime = runtime.map_err(RestoreError::Runtime)?;
     // New ids derive from this time, so a clock that is far behind must not lower it.
     let now = Clock::system().unix_ms().max(summary.taken_ms);
+    let cluster_ms = Skew::from_ms(summary.clock_skew_ms).to_service(now);
+    let cluster_time = ClusterTime::start(Clock::system(), cluster_ms);
     let target = RestoreTarget::prepare(data_dir)?;
     // Ack ids name the term of their delivery. No earlier cluster has reached this one.
     let importer = Importer::open(target.path(), Term(now))?;
-    let cluster_ms = Skew::from_ms(summary.clock_skew_ms).to_service(now);
     let skip_ids = SkipIds::payload(cluster_ms, now);
     runtime.block_on(Restore { reader, importer, now, skip_ids }.run())?;
-    ClockFile::new(target.path(), Clock::system())
-        .create(cluster_ms)
-        .map_err(RestoreError::Clock)?;
+    cluster_time.save(target.path()).map_err(RestoreError::Clock)?;
     target.commit()?;
     Ok(summary)
 }

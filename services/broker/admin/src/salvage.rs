@@ -15,18 +15,19 @@ use chassis::offline::{OfflineData, OfflineError, SalvageReport};
 use consensus::{EntryKind, GroupId, Index, Membership, Term};
 use messaging::catalog::{CATALOG, Catalog};
 use messaging::export::Export;
-use messaging::ids::Millis;
 use messaging::salvage::{self, DamagedLog};
 use messaging::skip::SkipIds;
 use raft_node::{Importer, OfflineNode};
 use storage::{GroupState, OfflineGroup};
 
+use crate::cluster_time::ClusterTime;
 use crate::restore::{count, import_catalog};
 
 /// The data directory of a stopped broker.
 pub(crate) struct BrokerData {
     node: OfflineNode,
-    cluster_ms: Option<Millis>,
+    /// `None` without a readable clock file.
+    cluster_time: Option<ClusterTime>,
 }
 
 impl OfflineData for BrokerData {
@@ -34,8 +35,9 @@ impl OfflineData for BrokerData {
     const PARTS: &'static [&'static str] = &["wal", "snapshots"];
 
     fn open(dir: &Path, _: &Path) -> Result<Self, OfflineError> {
-        let cluster_ms = ClockFile::new(dir, Clock::system()).resume();
-        Ok(Self { node: OfflineNode::open(dir)?, cluster_ms })
+        let resumed_ms = ClockFile::new(dir, Clock::system()).resume();
+        let cluster_time = resumed_ms.map(|ms| ClusterTime::start(Clock::system(), ms));
+        Ok(Self { node: OfflineNode::open(dir)?, cluster_time })
     }
 
     fn damage(&self) -> Vec<String> {
@@ -50,6 +52,7 @@ impl OfflineData for BrokerData {
 
 impl BrokerData {
     async fn write(mut self, to: &Path) -> Result<SalvageReport, OfflineError> {
+        let resumed_time = self.cluster_time.take();
         let entries = self.node.log.groups()?;
         let states = self.node.log.states();
         let no_entries = OfflineGroup::default();
@@ -72,7 +75,8 @@ impl BrokerData {
         report.kept = format!("{} and {}", count(topics, "topic"), count(queues, "queue"));
 
         let now = Clock::system().unix_ms().max(catalog.now());
-        let cluster_ms = self.cluster_ms.unwrap_or(now);
+        let cluster_time = resumed_time.unwrap_or_else(|| ClusterTime::start(Clock::system(), now));
+        let cluster_ms = cluster_time.now_ms();
         let mut importer = Importer::open(to, Term(now))?;
         for (old, new) in import_catalog(&mut importer, catalog.clone(), now).await? {
             let kind = &catalog.groups()[&old].kind;
@@ -87,7 +91,7 @@ impl BrokerData {
             log.finish()?;
         }
         importer.finish().await?;
-        ClockFile::new(to, Clock::system()).create(cluster_ms)?;
+        cluster_time.save(to)?;
         Ok(report)
     }
 
