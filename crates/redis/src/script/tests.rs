@@ -115,6 +115,24 @@ fn nesting_is_bounded() {
 }
 
 #[test]
+fn values_reach_limits_of_redis() {
+    let mut server = untimed_server();
+    let list = "local t = {} for i = 1, 7999 do t[i] = 'element ' .. i end";
+    let nested = "local text = ('['):rep(1000) .. '1' .. (']'):rep(1000)";
+    for (script, expected) in [
+        (format!("{list} return redis.call('rpush', 'list', unpack(t))"), ":7999"),
+        (format!("{list} t[8000] = 1 return (pcall(unpack, t))"), "$-1"),
+        (format!("{list} return select('#', pcall(unpack, t))"), ":8000"),
+        (format!("{list} return unpack(t)"), "$9 element 1"),
+        (format!("{nested} return cjson.encode(cjson.decode(text)) == text"), ":1"),
+        (format!("{nested} return (pcall(cjson.decode, '[' .. text .. ']'))"), "$-1"),
+        (format!("local n = 0 {} return n", "n = n + 1 ".repeat(6000)), ":6000"),
+    ] {
+        assert_eq!(server.eval(&script), expected, "{script:.200}");
+    }
+}
+
+#[test]
 fn unpack_rejects_range_that_overflows() {
     let mut server = untimed_server();
     for range in

@@ -1,5 +1,7 @@
 //! Scripts that do not write, which run on every node and outside the driver.
 
+use chassis::testing::token_entry;
+
 use crate::cluster_fixture::Cluster;
 use crate::redis_client::{RedisClient, RedisNode, prepare_cluster};
 
@@ -92,5 +94,35 @@ async fn read_only_script_sees_one_state_while_keys_change() {
         }
     };
     tokio::join!(renames, reads);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn role_read_allows_only_scripts_that_cannot_delay_writes() {
+    let tokens_file = tempfile::NamedTempFile::new().unwrap();
+    let token = token_entry("reader", "roles = ['read']\nprefixes = ['a']");
+    std::fs::write(&tokens_file, token).unwrap();
+    let path = tokens_file.path().to_str().unwrap().to_owned();
+    let node = RedisNode::start_with(|config| config.auth.tokens_file = path).await;
+    let mut client = node.connect().await;
+    client.expect(&[("AUTH reader", "+OK")]).await;
+    let flagged = load(&mut client, NO_WRITES).await;
+    let read = format!("EVAL_RO {READ} 0");
+    let checks = "local check = redis.acl_check_cmd \
+        return {check('GET', 'a'), check('MGET', 'a', 'b'), check('DEL', 'a')}";
+    client
+        .expect(&[
+            (&read, "$-1"),
+            (&format!("EVALSHA {flagged} 0"), "$-1"),
+            (&format!(r#"EVAL_RO "{checks}" 0"#), "*3 :1 $-1 $-1"),
+            (r#"EVAL_RO "return redis.call('GET', 'b')" 0"#, "-NOPERM"),
+            (&format!("EVAL {READ} 0"), "-NOPERM"),
+            ("SCRIPT FLUSH", "-NOPERM"),
+            ("WATCH a", "+OK"),
+            ("MULTI", "+OK"),
+            (&read, "+QUEUED"),
+            ("EXEC", "-NOPERM"),
+        ])
+        .await;
     node.stop().await;
 }
