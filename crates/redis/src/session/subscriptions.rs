@@ -17,7 +17,7 @@ use crate::reply::{Protocol, Reply};
 
 const MAX_SUBSCRIPTIONS: usize = 64;
 const MAX_CHANNEL_BYTES: usize = 64;
-/// The name of each of Sentinel's events starts with a sign, and so do the patterns for them.
+/// The names of Sentinel's events start with a sign, and so do most patterns for them.
 const EVENT_PREFIXES: [&[u8]; 4] = [b"+", b"-", b"[-+]", b"[+-]"];
 /// The events by which clients follow a group. A pattern such as `*` or `*down` may select them.
 const EVENTS: [&str; 10] = [
@@ -32,8 +32,17 @@ const EVENTS: [&str; 10] = [
     "+convert-to-slave",
     "+reset-master",
 ];
-/// The channel on which Sentinels announce themselves to each other.
-const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
+/// The channels of Sentinel without a sign. The first carries the announcements between Sentinels. Redis's
+/// manual or Lettuce name the other events in this form.
+const UNSIGNED_CHANNELS: [&str; 7] = [
+    "__sentinel__:hello",
+    "failover-end",
+    "failover-end-for-timeout",
+    "failover-state-send-slaveof-noone",
+    "fix-slave-config",
+    "no-good-slave",
+    "selected-slave",
+];
 
 pub(super) const COMMANDS: &[LocalCommand] = &[
     LocalCommand { name: "subscribe", arity: AtLeast(1), in_multi: Rejected, run: subscribe },
@@ -57,7 +66,7 @@ impl Selector {
         }
         let matches_event = || EVENTS.iter().any(|event| glob::matches(name, event.as_bytes()));
         EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-            || name == HELLO_CHANNEL
+            || UNSIGNED_CHANNELS.iter().any(|channel| name == channel.as_bytes())
             || (self == Self::Pattern && matches_event())
     }
 }

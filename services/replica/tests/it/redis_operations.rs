@@ -179,6 +179,7 @@ async fn subscription_is_accepted_only_if_it_selects_events_of_sentinel() {
         ("PSUBSCRIBE *switch-master", true),
         ("PSUBSCRIBE ?sdown +*", true),
         ("SUBSCRIBE __sentinel__:hello", true),
+        ("SUBSCRIBE failover-end failover-end-for-timeout fix-slave-config +role-change", true),
         ("SUBSCRIBE *", false),
         ("PSUBSCRIBE news.*", false),
         ("PSUBSCRIBE * __keyspace@0__:*", false),
