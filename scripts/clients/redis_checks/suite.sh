@@ -9,19 +9,21 @@
 #   queues        a reliable queue with 500 workers through a stall of the primary, Dramatiq and Django Channels
 #   node          ioredis, node-redis, connect-redis, redlock and two rate limiters; needs npm
 #   go            go-redis; needs Go
+#   java          Lettuce and Redisson through Sentinel; needs Java 17 and Maven
+#   exporter      redis_exporter during eviction; needs Go
 #   upgrade       a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
 #
 # The benchmark measures the replica's Redis listener and Redis 8.8; see scripts/bench-redis.
 
 services=(replica coordinator)
-all_parts=(python differential operations frameworks queues node go ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(python differential operations frameworks queues node go java exporter ${OTHER_VERSION_BIN:+upgrade})
 short_parts=("${all_parts[@]}")
 
 ci_steps() {
     # Beside other steps, its primary could lose the lease.
     step default redis-client "programs openssl clients:redis:differential" \
         "The Redis listener with redis-py, and next to Redis" scripts/test-suite redis --only python,differential --short
-    step full redis "programs go npm openssl" "All Redis clients and frameworks, and the import" scripts/test-suite redis
+    step full redis "programs go npm java openssl" "All Redis clients and frameworks, and the import" scripts/test-suite redis
 }
 
 install_tool() {
@@ -32,6 +34,8 @@ install_tool() {
             flask==3.1.3 flask-caching==2.5.1 flask-session==0.8.0 limits==5.8.0 ;;
         queues) install_python_packages "$tools/queues" redis==8.2.1 channels-redis==4.3.0 dramatiq==2.2.1 ;;
         go) go build -C "$suite/go" -o "$tools/go-redis" . ;;
+        exporter) GOBIN="$tools" go install github.com/oliver006/redis_exporter@v1.74.0 ;;
+        java) mvn --quiet --batch-mode --file "$suite/java" dependency:copy-dependencies -DoutputDirectory="$tools/java" ;;
         node) install_node_packages "$tools" connect-redis@9.0.0 express@5.3.0 express-rate-limit@8.7.6 \
             express-session@1.19.0 ioredis@6.2.0 rate-limit-redis@6.0.1 rate-limiter-flexible@11.7.1 redis@6.4.0 \
             redlock@4.2.0 ;;
