@@ -63,7 +63,8 @@ class Differential(ClusterTest):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.cluster.start_redis(REDIS_PORT, f"requirepass {cls.cluster.token}")
+        # An idle Redis checks the timeouts of blocking commands `hz` times per second.
+        cls.cluster.start_redis(REDIS_PORT, f"requirepass {cls.cluster.token}\nhz 200")
 
     def pair(self, protocol):
         pair = Connection(REDIS_PORT), Connection(self.cluster.primary().port + REDIS_PORT_OFFSET)

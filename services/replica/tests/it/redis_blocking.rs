@@ -58,7 +58,8 @@ async fn waiters_are_served_in_order_of_arrival_before_later_pops() {
     let mut producer = node.connect().await;
     let commands = ["BLPOP q 0", "BLMPOP 0 2 other q LEFT COUNT 2", "BRPOP q q 0"];
     let mut workers = block(&node.running, commands).await;
-    assert!(producer.call("INFO clients").await.unwrap().contains("blocked_clients:3 "));
+    let info = producer.call("INFO clients").await.unwrap();
+    assert!(info.split(' ').any(|field| field == "blocked_clients:3"), "{info}");
     let pipeline = ["RPUSH q a", "LPOP q", "RPUSH q b c d e", "LPOP q", "LLEN q"];
     assert_eq!(producer.pipeline(&pipeline).await, [":1", "$-1", ":4", "$1 d", ":0"]);
     let expected = ["*2 $1 q $1 a", "*2 $1 q *2 $1 b $1 c", "*2 $1 q $1 e"];
@@ -193,21 +194,21 @@ async fn disconnected_waiter_takes_no_job_despite_unread_input() {
 async fn waiter_or_its_input_beyond_memory_budget_is_disconnected() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = Options::of::<Config>();
-    options.extensions.limits.max_buffered_bytes = 16 << 20;
+    options.extensions.limits.max_buffered_bytes = 1 << 20;
     let settings = json!({ "redis": { "listen": ["127.0.0.1:0"] } });
     options.extensions = options.extensions.with_service(&settings);
     let started =
         chassis::testing::start_with(support::config(dir.path()), options, replica::start);
     let node = started.await.unwrap();
-    // Each of these waiters takes half of the budget.
-    let keys: String = (0..8000).map(|number| format!(" k{number}")).collect();
+    // Each of these waiters takes half of the budget. An empty key needs no read of the store.
+    let keys = r#" """#.repeat(480);
     let large = format!("BLPOP q{keys} 0");
     let [mut first, mut flooding] = block(&node, [&large, "BLPOP q 0"]).await;
 
     let mut second = connect(&node).await;
     second.expect(&[(&large, "-OOM")]).await;
     assert_eq!(second.receive().await, None);
-    flooding.send_bytes(&b"PING\r\n".repeat(500_000)).await;
+    flooding.send_bytes(&b"PING\r\n".repeat(50_000)).await;
     assert!(flooding.receive().await.unwrap().starts_with("-OOM"));
 
     connect(&node).await.expect(&[("RPUSH q a b", ":2"), ("LLEN q", ":1")]).await;
