@@ -1,13 +1,15 @@
 """Sends the same seeded commands to Redis and to the replica, and compares every reply."""
 
 import hashlib
+import itertools
 import os
 import re
 from random import Random
 
 from qa.servers import wait_until
 
-from .cluster import REDIS_PORT_OFFSET
+from . import lua_programs
+from .cluster import REDIS_PORT_OFFSET, Cluster
 from .commands import CONTROL, SCRIPTS, TEMPLATES, expand, templates
 from .fixture import REDIS_PORT, ClusterTest
 from .wire import Connection
@@ -61,6 +63,13 @@ class Differential(ClusterTest):
     maxDiff = None
 
     @classmethod
+    def new_cluster(cls):
+        # The longest time limit keeps a busy machine from ending a short script.
+        cluster = Cluster(settings="redis.script_timeout_ms = 1000")
+        cluster.require_token()
+        return cluster
+
+    @classmethod
     def setUpClass(cls):
         super().setUpClass()
         # An idle Redis checks the timeouts of blocking commands `hz` times per second.
@@ -108,6 +117,22 @@ class Differential(ClusterTest):
                     self.compare(pair, [["script", "flush"], ["evalsha", sha, *inputs], ["eval", script, *inputs]])
                     self.compare(pair, [["get", "key"], ["script", "exists", sha], ["evalsha", sha.upper(), *inputs]])
                     self.compare(pair, [["eval_ro", script, *inputs], ["evalsha_ro", sha, *inputs]])
+
+    def test_lua_libraries_have_same_results(self):
+        pair = self.pair(2)
+        for expressions, arguments in lua_programs.library_calls(Random(SEEDS), rounds=4 * SEEDS):
+            with self.subTest(expressions=expressions, arguments=arguments):
+                expected, actual = (server.call(*lua_programs.command(expressions, arguments)) for server in pair)
+                self.assertNotEqual(expected[0], "-", expected)
+                self.assertEqual(expected, actual)
+
+    def test_lua_errors_and_resp3_types_are_same(self):
+        for protocol in (2, 3):
+            pair = self.pair(protocol)
+            for script, name in itertools.product(lua_programs.scripts(), ("eval", "eval_ro")):
+                with self.subTest(script=script, name=name, protocol=protocol):
+                    self.assertEqual(*[server.call(name, script, 0) for server in pair])
+                    self.compare(pair, [["get", "key"], ["flushall"]])
 
     def test_woken_commands_have_same_replies(self):
         pushes = templates("set l 1; del l; zadd z 1 a 2.5 b 3 c 4 d; rpush l a b c d e f g; lrange l 0 -1; exists m")

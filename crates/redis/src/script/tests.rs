@@ -25,7 +25,7 @@ fn assert_changes_nothing(server: &mut Server, script: &str, message: &str) {
 
 #[test]
 fn script_that_exceeds_its_time_changes_nothing() {
-    let mut server = Server::with_clock(Duration::from_micros(100));
+    let mut server = Server::with_clock(Duration::from_millis(1));
     // Its length is 2^29, although it has few elements.
     let keys: String =
         (0..30).map(|power| format!("[2^{power}] = 1, [2^{power} + 0.5] = 1, ")).collect();
