@@ -5,8 +5,10 @@ import json
 import signal
 import threading
 import time
+import unittest
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import dramatiq
 import redis
@@ -16,7 +18,7 @@ from dramatiq.results import Results
 from dramatiq.results.backends import RedisBackend
 from qa.servers import wait_until
 
-from .cluster import find_primary
+from .cluster import LOOPBACK, Cluster, find_primary
 from .fixture import ClusterTest
 
 WORKERS = 500
@@ -124,7 +126,9 @@ class Queues(ClusterTest):
         messages = [square.send(number) for number in range(200)]
         backend = broker.get_results_backend()
         with ThreadPoolExecutor(20) as pool:
-            results = pool.map(lambda message: message.get_result(backend=backend, block=True, timeout=60_000), messages)
+            results = pool.map(
+                lambda message: message.get_result(backend=backend, block=True, timeout=60_000), messages
+            )
             wait_until("the callers wait", lambda: self.client.info("clients")["blocked_clients"] == 20)
             worker = dramatiq.Worker(broker, worker_threads=4)
             worker.start()
@@ -152,3 +156,40 @@ class Queues(ClusterTest):
                 await layer.flush()
 
         asyncio.run(asyncio.wait_for(chat(), WAIT_SECONDS))
+
+
+class SpanCollector(BaseHTTPRequestHandler):
+    """Receives OTLP as JSON, and appends the name of each span to `server.names`."""
+
+    def do_POST(self):
+        export = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        for resource in export.get("resourceSpans", []):
+            for scope in resource["scopeSpans"]:
+                self.server.names.extend(span["name"] for span in scope["spans"])
+        self.send_response(200)
+        self.send_header("content-length", "0")
+        self.end_headers()
+
+    def log_message(self, *_arguments):
+        """Keeps the requests out of the test's output."""
+
+
+class Spans(unittest.TestCase):
+    def test_delivery_and_failure_have_spans_and_timeout_has_none(self):
+        collector = ThreadingHTTPServer((LOOPBACK, 0), SpanCollector)
+        collector.names = []
+        threading.Thread(target=collector.serve_forever, daemon=True).start()
+        self.addCleanup(collector.server_close)
+        self.addCleanup(collector.shutdown)
+        endpoint = f"http://{LOOPBACK}:{collector.server_port}"
+        cluster = Cluster([LOOPBACK], f'telemetry = {{ otlp_endpoint = "{endpoint}", otlp_protocol = "http/json" }}')
+        self.addCleanup(cluster.close)
+        cluster.start()
+        client = cluster.client()
+
+        self.assertIsNone(client.brpop("jobs", 0.01))
+        client.rpush("jobs", "job")
+        self.assertRaises(redis.ResponseError, client.bzpopmin, "jobs", 1)
+        self.assertEqual(client.blpop("jobs", 1), (b"jobs", b"job"))
+        wait_until("the spans are exported", lambda: {"bzpopmin", "blpop"} <= set(collector.names))
+        self.assertNotIn("brpop", collector.names)
