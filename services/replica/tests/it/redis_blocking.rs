@@ -33,6 +33,10 @@ pub(crate) async fn block<const N: usize>(
     node: &Running<Config>,
     pipelines: [&str; N],
 ) -> [RedisClient; N] {
+    // A primary that is still starting makes the commands retry, which changes their order.
+    let readiness = format!("{}/readyz", node.url);
+    eventually("the node is ready", async || send(http().get(&readiness)).await.status == 200)
+        .await;
     wait_for_blocked(node, 0).await;
     let mut workers = Vec::new();
     for pipeline in pipelines {

@@ -61,6 +61,7 @@ async fn isolated_primary_delivers_no_job_and_keeps_no_worker_waiting() {
     assert_eq!(idle.receive().await, None);
 
     cluster.promote(1).await;
+    cluster.ready(1).await;
     let mut worker = RedisClient::of_node(&cluster, 1).await;
     worker.expect(&[("BLPOP ready q 0", "*2 $5 ready $3 job")]).await;
     set_links_of_primary(&cluster, Link::Open);
