@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use replication::command::Record;
 
-use crate::commands::collection::Type;
 use crate::error::{Error, Result};
 use crate::number::parse_float;
 
@@ -22,7 +21,10 @@ pub struct Wait {
     pub timeout: Option<Duration>,
     /// It has found nothing, and has changed nothing.
     pub is_blocked: bool,
-    pub(crate) value_type: Type,
+    /// The name of the type that it takes elements from.
+    pub(crate) type_name: &'static str,
+    /// Returns the name of a record's type. Only the commands know how types are stored.
+    pub(crate) type_name_of: fn(&Record) -> &'static str,
 }
 
 impl Wait {
@@ -30,7 +32,7 @@ impl Wait {
     /// same result from [`Self::is_met_by`].
     #[must_use]
     pub const fn condition(&self) -> Bytes {
-        Bytes::from_static(self.value_type.name().as_bytes())
+        Bytes::from_static(self.type_name.as_bytes())
     }
 
     /// Returns whether the command should run again, now that one of its keys has this record.
@@ -39,7 +41,7 @@ impl Wait {
     /// type leaves the command waiting.
     #[must_use]
     pub fn is_met_by(&self, record: Option<&Record>) -> bool {
-        record.is_some_and(|record| Type::of(record) == self.value_type)
+        record.is_some_and(|record| (self.type_name_of)(record) == self.type_name)
     }
 }
 

@@ -101,7 +101,13 @@ fn pop_or_wait(
     }
     let reply = pop(keyspace)?;
     let is_blocked = matches!(reply, Reply::Null | Reply::NullArray);
-    keyspace.wait = Some(Box::new(Wait { keys: stored_keys, timeout, is_blocked, value_type }));
+    keyspace.wait = Some(Box::new(Wait {
+        keys: stored_keys,
+        timeout,
+        is_blocked,
+        type_name: value_type.name(),
+        type_name_of: |record| Type::of(record).name(),
+    }));
     Ok(reply)
 }
 

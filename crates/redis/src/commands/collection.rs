@@ -19,7 +19,7 @@ const ITEM_FRAMING_BYTES: usize = 8;
 
 /// The type of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Type {
+pub(super) enum Type {
     String,
     Hash,
     List,
@@ -31,7 +31,7 @@ impl Type {
     const COLLECTIONS: [Self; 4] = [Self::Hash, Self::List, Self::Set, Self::SortedSet];
 
     /// Returns the name that `TYPE` reports, which is also part of the stored content type.
-    pub(crate) const fn name(self) -> &'static str {
+    pub(super) const fn name(self) -> &'static str {
         match self {
             Self::String => "string",
             Self::Hash => "hash",
@@ -42,7 +42,7 @@ impl Type {
     }
 
     /// A record with any other content type, or with none, is a string.
-    pub(crate) fn of(record: &Record) -> Self {
+    pub(super) fn of(record: &Record) -> Self {
         Self::of_content_type(record.content_type.as_deref().unwrap_or_default())
     }
 
