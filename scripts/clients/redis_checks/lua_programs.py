@@ -9,8 +9,9 @@ from random import Random
 
 Word = str | bytes
 
+NUMBER_LITERALS = "0 1 2 3 -1 -2 7 10 255 256 0.5 -0.5 2.5 3.7 1e15 1e14 123456789012 2^31 2^32 2^53 -2^31 1/3 1e100"
 NUMBERS: list[Word] = [
-    *"0 1 2 3 -1 -2 7 10 255 256 0.5 -0.5 2.5 3.7 1e15 1e14 123456789012 2^31 2^32 2^53 -2^31 1/3 1e100".split(),
+    *NUMBER_LITERALS.split(),
     *[b"9", b"10", b"25", b"-3", b"1.5", b" 7 ", b"0x10", b"1e2", b"1700000000123456", b"9007199254740993"],
 ]
 STRINGS: list[Word] = [
@@ -43,6 +44,10 @@ def encoded(texts: list[str]) -> list[Word]:
     return [text.encode() for text in texts]
 
 
+def encoded_words(text: str) -> list[Word]:
+    return encoded(text.split())
+
+
 VALUES: dict[str, list[Word]] = {
     "NUM": [*NUMBERS * 2, "1/0", "-1/0", b"inf", b"-inf", b"x", b"", "nil", "{}"],
     "FINITE": NUMBERS,
@@ -57,12 +62,12 @@ VALUES: dict[str, list[Word]] = {
         )
     ),
     "REPLACEMENT": [b"", b"-", b"%0%0", b"<%1>", b"%2", b"%%", b"%", b"%x", "7", "{a = 1, b = false}", "string.len"],
-    "FORMAT": encoded("%d %5s %-5s| %.2f %g %.17g %e %x %05d %c %q %s %i %u %o %% %5.1s %y".split()),
+    "FORMAT": encoded_words("%d %5s %-5s| %.2f %g %.17g %e %x %05d %c %q %s %i %u %o %% %5.1s %y"),
     "JSON": [*encoded(alternatives(JSON)), b'"\xc8\xff"', b'"a\nb"', b"", b"\x00[", b"[1]\x00x", "12"],
     "MSGPACK": [bytes.fromhex(digits) for digits in MSGPACK.split()],
-    "FIELD": encoded("b B h H i I l L T f d i1 i3 I2 I7 i8 I9 xb".split()),
+    "FIELD": encoded_words("b B h H i I l L T f d i1 i3 I2 I7 i8 I9 xb"),
     "ORDER": encoded(["", "<", ">", "!", ">!2", "!4 "]),
-    "TEXTFIELD": encoded("s c c0 c2 c40 Bc0 z !3 i33".split()),
+    "TEXTFIELD": encoded_words("s c c0 c2 c40 Bc0 z !3 i33"),
     "RECORD": [b"\x02abc\x00\xff\xfe\x80\x01\x00\x00\x00\x00\x00\x00\x00\x00\x40", b"\x01", b"", b"\x7f" * 24],
     "SWITCH": ["true", "false", "nil", b"on", b"off", b"null", b"x"],
 }
