@@ -38,7 +38,7 @@ get STR; getdel STR; getset STR TEXT; strlen STR; mget KEY STR; append STR TEXT;
 set STR TEXT nx|xx|get|keepttl|ex+SECONDS|px+MILLIS|exat+UNIX|pxat+UNIXMS|ex+0|ex nx|xx|get|keepttl|ex+SECONDS||
 setex STR SECONDS|0|x TEXT; psetex STR MILLIS|-1 TEXT; getex STR ex+SECONDS|pxat+UNIXMS|exat+1|persist|px+0|nx|
 mset STR TEXT STR+TEXT|STR|; msetnx STR TEXT STR+TEXT|; getrange STR INDEX INDEX; setrange STR 0|3|-1 TEXT
-incr n1|STR; decr n1|STR; incrby n1|STR INT; decrby n1|STR INT; incrbyfloat f1|h1 FLOAT
+incr n1|STR; decr n1|STR; incrby n1|STR INT; decrby n1|STR INT; incrbyfloat f1|p5 FLOAT
 del KEY KEY|; unlink KEY; exists KEY KEY; touch KEY; type KEY; rename KEY r1; renamenx r1|KEY r2|r1; persist KEY
 expire KEY SECONDS|SECONDS|-1|9223372036854775807 nx|xx|gt|lt|| xx|gt|x|||; pexpire KEY MILLIS nx|gt|lt|
 expireat KEY UNIX|UNIX|1 xx|gt|lt|; pexpireat KEY UNIXMS; ttl KEY; pttl KEY; expiretime KEY; pexpiretime KEY

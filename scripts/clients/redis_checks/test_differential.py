@@ -48,7 +48,9 @@ def normalize(command, reply):
     if name in ("scan", "sscan") and kind == "*":
         return kind, [value[0], sorted(value[1][1])]
     if name == "zscan" and kind == "*":
-        return kind, [float(it) if at % 2 else it for at, (_, it) in enumerate(value[1][1])]
+        # SORT converts a sorted set of Redis into an encoding whose scan has no order.
+        items = [item for _, item in value[1][1]]
+        return kind, sorted(zip(items[::2], map(float, items[1::2]), strict=True))
     if name in TTL_TOLERANCES and kind == ":" and int(value) >= 0:
         return kind, Near(value, TTL_TOLERANCES[name])
     return reply
