@@ -9,6 +9,7 @@ import java.time.Instant;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CancellationException;
 import java.util.function.BooleanSupplier;
 import org.redisson.Redisson;
 import org.redisson.config.Config;
@@ -105,7 +106,8 @@ public class SentinelClients {
                 if (condition.getAsBoolean()) {
                     return;
                 }
-            } catch (RedisException | org.redisson.client.RedisException error) {
+            } catch (RedisException | CancellationException | org.redisson.client.RedisException error) {
+                // Lettuce cancels the commands that wait for a node that has left the topology.
                 lastError = error;
             }
             Thread.sleep(100);
