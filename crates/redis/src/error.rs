@@ -68,11 +68,10 @@ impl Error {
         Self::fatal(format_args!("ERR {what} would exceed {max} bytes; nothing was changed"))
     }
 
-    /// Starts with the text that Redis has for its own limit.
+    /// Ends with the text that Redis has for its own limit, because programs match that text.
     pub(crate) fn string_too_large() -> Self {
-        Self::fatal(format_args!(
-            "ERR string exceeds maximum allowed size ({MAX_VALUE_BYTES} bytes); nothing was changed"
-        ))
+        let error = Self::too_large("the value", MAX_VALUE_BYTES);
+        Self::fatal(format_args!("{error} (string exceeds maximum allowed size)"))
     }
 
     pub(crate) fn subcommand(command: &str, name: &[u8]) -> Self {

@@ -60,7 +60,7 @@ async fn invalid_command_gets_error_and_connection_stays_usable() {
             ("SET a 1 EX soon", "-ERR value is not an integer or out of range"),
             ("SET a 1 EX", "-ERR syntax error"),
             (&long_key, "-ERR a key must have 1 to 1024 bytes"),
-            ("SETRANGE a 9999999999 x", "-ERR string exceeds maximum allowed size"),
+            ("SETRANGE a 9999999999 x", "-ERR the value would exceed"),
             ("CLUSTER INFO", "-ERR This instance has cluster support disabled"),
             ("DBSIZE", ":0"),
         ])
