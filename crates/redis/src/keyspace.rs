@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -348,12 +348,30 @@ impl<'a> Keyspace<'a> {
     fn change(&mut self, name: &[u8], record: Option<Record>) -> Result<()> {
         let Some(key) = self.locate(name)? else { return Err(self.invalid_name(name)) };
         self.wakes_waiters |= self.store.is_awaited(&key);
+        // The log gets only the net effect, in which a key that came and went has no put.
+        if record.is_none() && self.has_unlogged_put(&key) {
+            self.abort_watchers_of(&key);
+        }
         self.innermost_layer().insert(key, record);
         let running_bytes: usize = self.running.iter().map(|layer| layer.bytes).sum();
         if running_bytes > MAX_WRITE_BYTES {
             return Err(Error::too_large("the changes", MAX_WRITE_BYTES));
         }
         Ok(())
+    }
+
+    fn has_unlogged_put(&self, key: &Bytes) -> bool {
+        self.layers().any(|layer| matches!(layer.changes.get(key), Some(Some(_))))
+    }
+
+    /// Makes the transactions that watch a key fail, without writing the key.
+    pub(crate) fn abort_watchers(&mut self, name: &[u8]) {
+        let key = self.stored_key(name);
+        self.abort_watchers_of(&key);
+    }
+
+    fn abort_watchers_of(&mut self, key: &Bytes) {
+        self.store.watch(key).fetch_add(1, Relaxed);
     }
 
     /// Returns the error for a write to a name that no record can have.

@@ -423,7 +423,6 @@ fn watch_sees_key_that_came_and_went_or_expired() {
         let mut server = Server::new();
         server.send("set expiring 1 px 10; watch absent expiring; multi; incr n");
         let watching = std::mem::replace(&mut server.session, open_session());
-        // Each command is a batch of its own, because a batch logs only its net effect.
         for command in change.split(';') {
             server.send(command);
         }
@@ -432,6 +431,31 @@ fn watch_sees_key_that_came_and_went_or_expired() {
         assert_eq!(server.send("exec"), expected, "{change}");
     }
     assert_contains(&Server::new().send("watch a; set a 1; multi; get a; exec"), "*-1");
+}
+
+#[test]
+fn watch_sees_writes_without_net_effect_as_in_redis() {
+    for (pipeline, is_change) in [
+        ("set absent 1; del absent", true),
+        ("rpush absent a; lpop absent", true),
+        ("ltrim list 0 -1", true),
+        ("lset list 0 a", true),
+        ("rpoplpush list list", true),
+        ("hset hash field 1", true),
+        ("hincrby hash field 0", true),
+        ("hincrbyfloat hash field 0", true),
+        (
+            "ltrim absent 0 -1; lrem list 0 b; hsetnx hash field 2; hdel hash other; del absent",
+            false,
+        ),
+    ] {
+        let mut server = Server::new();
+        server.send("rpush list a; hset hash field 1; watch absent list hash; multi; incr n");
+        let watching = std::mem::replace(&mut server.session, open_session());
+        server.send(pipeline);
+        server.session = watching;
+        assert_eq!(server.send("exec"), if is_change { "*-1" } else { "*1 :1" }, "{pipeline}");
+    }
 }
 
 #[test]

@@ -144,12 +144,38 @@ pub(super) trait Collection: Default {
         key: &[u8],
         change: impl FnOnce(&mut Self) -> Result<T>,
     ) -> Result<T> {
-        let old_record = Self::TYPE.get(keyspace, key)?;
-        let mut collection = Self::from_record(old_record.as_ref())?;
-        let result = change(&mut collection)?;
-        store(keyspace, key, Self::TYPE, &collection.into_items(), old_record)?;
-        Ok(result)
+        update(keyspace, key, IfUnchanged::Ignore, change)
     }
+
+    /// Like [`Self::update`], for a command that `WATCH` counts as a change even if the collection
+    /// stays the same, such as an `HSET` of the current value.
+    fn overwrite<T>(
+        keyspace: &mut Keyspace<'_>,
+        key: &[u8],
+        change: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        update(keyspace, key, IfUnchanged::AbortWatchers, change)
+    }
+}
+
+/// The effect of an update that leaves an existing collection as it is. It is never written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfUnchanged {
+    Ignore,
+    AbortWatchers,
+}
+
+fn update<C: Collection, T>(
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
+    if_unchanged: IfUnchanged,
+    change: impl FnOnce(&mut C) -> Result<T>,
+) -> Result<T> {
+    let old_record = C::TYPE.get(keyspace, key)?;
+    let mut collection = C::from_record(old_record.as_ref())?;
+    let result = change(&mut collection)?;
+    store(keyspace, key, C::TYPE, &collection.into_items(), old_record, if_unchanged)?;
+    Ok(result)
 }
 
 /// Writes the items of a collection, unless `old_record` already has them.
@@ -159,6 +185,7 @@ fn store(
     collection_type: Type,
     items: &[Bytes],
     old_record: Option<Record>,
+    if_unchanged: IfUnchanged,
 ) -> Result<()> {
     if items.is_empty() {
         if old_record.is_some() {
@@ -172,7 +199,12 @@ fn store(
         return Err(Error::too_large(&format!("the {type_name}"), MAX_COLLECTION_BYTES));
     }
     match old_record {
-        Some(old_record) if old_record.value == value => Ok(()),
+        Some(old_record) if old_record.value == value => {
+            if if_unchanged == IfUnchanged::AbortWatchers {
+                keyspace.abort_watchers(key);
+            }
+            Ok(())
+        }
         Some(old_record) => keyspace.put(key, Record { value: value.into(), ..old_record }),
         None => {
             let content_type = Some(format!("{CONTENT_TYPE_PREFIX}{type_name}"));

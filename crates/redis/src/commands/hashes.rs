@@ -122,7 +122,7 @@ fn hscan(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Re
 fn hset(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let [key] = arguments.take()?;
     let pairs = arguments.pairs()?;
-    Hash::update(keyspace, key, |hash| {
+    Hash::overwrite(keyspace, key, |hash| {
         let old_len = hash.len();
         hash.extend(pairs.iter().map(|[field, value]| (field.clone(), value.clone())));
         let added = hash.len() - old_len;
@@ -164,7 +164,7 @@ fn hdel(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Rep
 fn hincrby(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key, field, increment] = arguments.exactly()?;
     let increment = integer(increment)?;
-    Hash::update(keyspace, key, |hash| {
+    Hash::overwrite(keyspace, key, |hash| {
         let current = parse_integer(value_or_zero(hash, field))
             .ok_or_else(|| Error::generic("hash value is not an integer"))?;
         let sum = add(current, increment)?;
@@ -179,7 +179,7 @@ fn hincrbyfloat(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result
     if float(increment)?.is_infinite() {
         return Err(Error::generic("value is NaN or Infinity"));
     }
-    Hash::update(keyspace, key, |hash| {
+    Hash::overwrite(keyspace, key, |hash| {
         let current = value_or_zero(hash, field);
         if parse_float(current).is_none() {
             return Err(Error::generic("hash value is not a float"));

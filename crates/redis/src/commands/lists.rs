@@ -222,7 +222,7 @@ pub(super) fn move_element(
     drop(source_list);
     // A rotation is one update. Between two, the list could be empty and would lose its TTL.
     let is_rotation = source == destination;
-    List::update(keyspace, destination, |list| {
+    List::overwrite(keyspace, destination, |list| {
         if is_rotation {
             from.pop(list);
         }
@@ -238,7 +238,7 @@ pub(super) fn move_element(
 /// `LSET key index element`
 fn lset(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key, index, element] = arguments.exactly()?;
-    List::update(keyspace, key, |list| {
+    List::overwrite(keyspace, key, |list| {
         if list.is_empty() {
             return Err(Error::generic("no such key"));
         }
@@ -254,7 +254,7 @@ fn ltrim(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply>
     let [key, start, stop] = arguments.exactly()?;
     let start = integer(start)?;
     let stop = integer(stop)?;
-    List::update(keyspace, key, |list| {
+    List::overwrite(keyspace, key, |list| {
         let kept = index_range(start, stop, list.len());
         *list = list.drain(kept).collect();
         Ok(Reply::OK)
