@@ -4,6 +4,7 @@ Each protocol gets a request that succeeds and one that the server rejects. The 
 """
 
 import socket
+import struct
 import subprocess
 import sys
 from collections.abc import Callable
@@ -39,6 +40,19 @@ def send_kafka(port: int) -> None:
     if not is_rejected(lambda: kafka.fetch(port, partition, 1 << 40, kafka.Isolation.READ_UNCOMMITTED)):
         raise RuntimeError("a fetch beyond the end of the partition succeeded")
     wait_until("a transaction is open", lambda: not is_rejected(lambda: open_transaction(port, partition)))
+    send_unsupported_kafka_request(port)
+
+
+def send_unsupported_kafka_request(port: int) -> None:
+    unknown_api = 32_000
+    version = 0
+    correlation_id = 1
+    null_client_id = -1
+    header = struct.pack(">hhih", unknown_api, version, correlation_id, null_client_id)
+    with socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS) as connection:
+        connection.sendall(struct.pack(">i", len(header)) + header)
+        if connection.recv(1):
+            raise RuntimeError("the broker responded to an unknown API")
 
 
 def open_transaction(port: int, partition: kafka.Partition) -> None:
