@@ -19,6 +19,7 @@
 //! - `update`: the read-modify-write operations that the driver runs.
 //! - `blocking_write`: the writes that wait in the driver until a key has something for them.
 //! - `view`, `write`: the state that the driver publishes, and the writes that it accepts.
+//! - `features`: negotiates new formats with the other nodes during a rolling upgrade.
 //! - `store`, `log`: the key-value state and the replication log.
 //! - `config_facade`: the released [`Config`], which [`start()`] converts into the settings.
 //! - `config`, `time`, `encoding`, `blocking`: settings and helpers.
@@ -45,6 +46,7 @@ mod divergence;
 mod driver;
 mod encoding;
 mod failover;
+mod features;
 mod feeds;
 mod forward;
 mod groups;
@@ -81,6 +83,7 @@ pub use config::{Failover, Group, Member, Role};
 pub use config_facade::{Config, Replication, Store};
 
 use config::Settings;
+use data_dir::DataDir;
 use divergence::DivergenceChecker;
 use driver::{Driver, DriverHandle};
 use failover::lease::LeaseTask;
@@ -140,7 +143,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let was_primary = handle.was_primary;
     let members = Members::new(&context.config.replication, &context.node, connector.clone())?;
     let members = members.with_profile(handle.view.clone());
-    let (replica, lease_task) = assemble(&context, &driver, handle, &members)?;
+    let (replica, lease_task) = assemble(&context, &driver, handle, &members, &dir)?;
     let Shared { view, inbox, survey, promotion, .. } = &*replica.shared;
     let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, was_primary);
     context.tasks.spawn(survey.clone().report_health(context.health.clone(), context.stop.clone()));
@@ -220,11 +223,14 @@ fn assemble(
     driver: &Driver,
     handle: DriverHandle,
     members: &Members,
+    dir: &DataDir,
 ) -> Result<(ReplicaHandle, Option<LeaseTask>), StartError> {
     let DriverHandle { inbox, writes, view, signals, lag_history, .. } = handle;
     let forward = Forwarder::new(&context.node, &context.config.replication, &context.trust)?;
     let copies = CopyTracker::default();
-    let survey = Survey::new(context, members.clone(), view.clone(), copies.clone());
+    let features = dir.feature_gate(&context.config);
+    let survey =
+        Survey::new(context, members.clone(), view.clone(), copies.clone(), features.clone());
     let groups = Groups::new(context)?;
     let metrics = Metrics::new(&context.metrics);
     let clock = context.clock.clone();
@@ -253,6 +259,7 @@ fn assemble(
             digests: driver.digests.clone(),
             lag_history,
             copies,
+            features,
             feeds,
             forward,
             groups,

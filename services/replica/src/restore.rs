@@ -21,10 +21,12 @@ use storage::data_dir::{DataDirError, RestoreTarget};
 use storage::{FileSystem as _, RealFileSystem, Wal};
 
 use crate::config::restore_options::RestoreOptions;
+use crate::data_dir::unowned_manifest;
 use crate::driver::claim_key;
 use crate::encoding::from_wire;
 use crate::encoding::snapshot::{GroupContents, SnapshotError, SnapshotHeader, SnapshotReader};
 use crate::log::{GROUP, nonce};
+use crate::store::elements;
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, Engine as _, EngineError};
@@ -163,6 +165,9 @@ pub(crate) fn start_history(
     let hash = Hash(nonce());
     let epochs = epochs.unwrap_or_else(|| Epochs::restored(from, position));
     store.loaded(Applied { head: Head { position, hash }, history: Some(hash), epochs })?;
+    if elements::are_stored_in(store)? {
+        unowned_manifest().store(dir)?;
+    }
     let (wal, _) =
         Wal::open(Arc::new(RealFileSystem), &dir.join("log"), storage::Config::default())
             .map_err(|error| RestoreError::Log(StartError::from_error(error).into()))?;

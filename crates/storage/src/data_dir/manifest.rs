@@ -11,6 +11,8 @@ use crate::{FileSystem as _, RealFileSystem};
 
 const FILE: &str = "manifest.json";
 const VERSION: u32 = 1;
+/// The version of a directory that releases before 0.3.0 must not open. The fields are the same.
+const VERSION_SINCE_0_3: u32 = 2;
 
 /// The owner and the required parts of a data directory.
 ///
@@ -58,6 +60,17 @@ impl Manifest {
         }
     }
 
+    /// Makes releases before 0.3.0 reject the directory, because they would misread its data.
+    pub const fn require_release_0_3(&mut self) {
+        self.version = VERSION_SINCE_0_3;
+    }
+
+    /// Returns whether releases before 0.3.0 reject the directory.
+    #[must_use]
+    pub const fn requires_release_0_3(&self) -> bool {
+        self.version >= VERSION_SINCE_0_3
+    }
+
     /// Reads the manifest of `dir`, or returns `None` if it has none.
     ///
     /// # Errors
@@ -74,7 +87,7 @@ impl Manifest {
         };
         let corrupt = |source| DataDirError::Corrupt { path: path.clone(), source };
         let FormatVersion { version } = serde_json::from_slice(&bytes).map_err(corrupt)?;
-        if version > VERSION {
+        if version > VERSION_SINCE_0_3 {
             return Err(DataDirError::NewerVersion { path, version });
         }
         serde_json::from_slice(&bytes).map(Some).map_err(corrupt)
@@ -147,6 +160,18 @@ mod tests {
     }
 
     #[test]
+    fn required_release_is_stored_as_version_2() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut manifest = Manifest::new("replica", "r1");
+        assert!(!manifest.requires_release_0_3());
+        manifest.require_release_0_3();
+        manifest.store(dir.path()).unwrap();
+        let text = std::fs::read_to_string(dir.path().join(FILE)).unwrap();
+        assert!(text.contains(r#""version": 2"#), "{text}");
+        assert!(Manifest::load(dir.path()).unwrap().unwrap().requires_release_0_3());
+    }
+
+    #[test]
     fn other_service_other_node_and_missing_part_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let manifest: Manifest = serde_json::from_str(VERSION_1).unwrap();
@@ -165,7 +190,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), "{").unwrap();
         assert!(matches!(Manifest::load(dir.path()), Err(DataDirError::Corrupt { .. })));
-        std::fs::write(dir.path().join(FILE), r#"{"version": 2}"#).unwrap();
+        std::fs::write(dir.path().join(FILE), r#"{"version": 3}"#).unwrap();
         assert!(matches!(Manifest::load(dir.path()), Err(DataDirError::NewerVersion { .. })));
     }
 }

@@ -12,6 +12,7 @@ use storage::data_dir::Manifest;
 
 use super::DataDir;
 use crate::config::Replication;
+use crate::features::MemberLevels;
 
 /// The name of the replication group.
 const GROUP: &str = "group";
@@ -31,6 +32,8 @@ const FORCED: &str = "forced";
 const REPLACES: &str = "replaces";
 /// The member that reported that this directory's history has been replaced.
 const FENCED_BY: &str = "fenced_by";
+/// The last known feature level of the other members, as a JSON object.
+const MEMBER_LEVELS: &str = "member_levels";
 
 /// Value of [`LOG_CREATED`] for a log that must catch up before it counts in an election.
 const UNVERIFIED: &str = "unverified";
@@ -62,6 +65,15 @@ impl DataDir {
     /// Returns the peer URL of each member at the last start.
     pub(super) fn recorded_peer_urls(&self) -> Option<BTreeMap<String, String>> {
         serde_json::from_str(self.get(PEER_URLS)?).ok()
+    }
+
+    /// Returns `None` if only releases before 0.3.0 have used the directory, or none has.
+    pub(super) fn member_levels(&self) -> Option<MemberLevels> {
+        serde_json::from_str(self.get(MEMBER_LEVELS)?).ok()
+    }
+
+    pub(crate) fn record_member_levels(&mut self, levels: &MemberLevels) {
+        self.set(MEMBER_LEVELS, serde_json::json!(levels).to_string());
     }
 
     /// Returns whether the log may lack writes that this member has acknowledged.

@@ -22,6 +22,8 @@ pub(crate) struct Contents {
     pub(crate) last_role: Option<Role>,
     /// Number of hash slots that the group owns, if it has a slot table.
     pub(crate) owned_slots: Option<u32>,
+    /// The state or the log has records of large collections or streams.
+    pub(crate) has_elements: bool,
 }
 
 impl Contents {

@@ -88,12 +88,14 @@ mod tests {
 
     use super::*;
     use crate::config::Member;
+    use crate::features::ElementMarker;
 
     /// Checks node `a`. Each letter is a member.
     fn check_change(previous: Option<&str>, recorded: &str, configured: &str) -> String {
         let names = |letters: &str| letters.chars().map(String::from).collect::<BTreeSet<_>>();
         let manifest = Manifest::new("replica", "a");
-        let mut dir = DataDir { path: "data".into(), manifest, stored: None };
+        let marker = ElementMarker::new("data".into(), &manifest);
+        let mut dir = DataDir { path: "data".into(), manifest, stored: None, marker };
         dir.manifest.members = names(recorded);
         if let Some(previous) = previous {
             dir.start_member_change(&names(previous));

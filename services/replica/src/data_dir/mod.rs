@@ -21,6 +21,7 @@ use chassis::problem::chain;
 use storage::data_dir::{DataDirError, Manifest};
 
 use crate::config::Settings;
+use crate::features::{ElementMarker, FeatureGate, FeatureLevel, MemberLevels};
 
 pub(crate) use attributes::recorded_group;
 pub(crate) use contents::Contents;
@@ -37,6 +38,7 @@ pub(crate) struct DataDir {
     manifest: Manifest,
     /// The manifest on disk; `None` in a directory that is new or not adopted yet.
     stored: Option<Manifest>,
+    pub(crate) marker: ElementMarker,
 }
 
 impl DataDir {
@@ -44,13 +46,16 @@ impl DataDir {
     fn load(config: &Settings) -> Result<Self, DirectoryError> {
         let path = config.base.data_dir.clone();
         let node = &config.base.node;
-        let stored = Manifest::load(&path)?;
-        let manifest = stored.clone().unwrap_or_else(|| Manifest::new(Settings::SERVICE, node));
+        let found = Manifest::load(&path)?;
+        let new = Manifest::new(Settings::SERVICE, node);
+        let marker = ElementMarker::new(path.clone(), found.as_ref().unwrap_or(&new));
+        let stored = found.filter(|found| *found != unowned_manifest());
+        let manifest = stored.clone().unwrap_or(new);
         let mut owner = manifest.clone();
         owner.parts.clear();
         owner.verify(&path, Settings::SERVICE, node)?;
         contents::check_layout(&path, stored.is_some())?;
-        let dir = Self { path, manifest, stored };
+        let dir = Self { path, manifest, stored, marker };
         if dir.manifest.cluster.is_some() {
             dir.check_group_name(config)?;
         }
@@ -98,6 +103,12 @@ impl DataDir {
             is_membership_change = membership::begin_change(self, config, contents)?;
         }
         self.record_config(config);
+        if self.member_levels().is_none() {
+            self.record_member_levels(&initial_levels(config, contents));
+        }
+        if contents.has_elements {
+            self.marker.set();
+        }
         if let Some(history) = contents.history {
             self.manifest.cluster = Some(history.to_string());
         }
@@ -127,6 +138,13 @@ impl DataDir {
         self.record_replication(&config.replication);
     }
 
+    /// Returns a gate with the members' levels as this node last knew them.
+    pub(crate) fn feature_gate(&self, config: &Settings) -> FeatureGate {
+        let others = config.replication.others(&config.base.node);
+        let names = others.into_iter().map(|member| member.name).collect();
+        FeatureGate::new(self.marker.clone(), names, &self.member_levels().unwrap_or_default())
+    }
+
     pub(crate) fn set_history(&mut self, history: String) {
         self.manifest.cluster = Some(history);
     }
@@ -139,14 +157,35 @@ impl DataDir {
     /// Returns whether [`Self::store`] has anything to write.
     pub(crate) fn is_modified(&self) -> bool {
         self.stored.as_ref() != Some(&self.manifest)
+            || self.marker.is_set() != self.manifest.requires_release_0_3()
     }
 
     /// Writes the manifest durably. Blocks on the disk.
     pub(crate) fn store(&mut self) -> Result<(), DataDirError> {
-        self.manifest.store(&self.path)?;
+        self.marker.store(&mut self.manifest)?;
         self.stored = Some(self.manifest.clone());
         Ok(())
     }
+}
+
+/// Returns the levels to assume in a directory that records none. If an earlier release has used it,
+/// each member counts as outdated until it announces otherwise.
+fn initial_levels(config: &Settings, contents: &Contents) -> MemberLevels {
+    let mut levels = MemberLevels::new();
+    if contents.last_role.is_some() {
+        for member in config.replication.others(&config.base.node) {
+            levels.insert(member.name, FeatureLevel::RELEASE_0_2);
+        }
+    }
+    levels
+}
+
+/// Returns the manifest of a restored or salvaged directory with element records. It only keeps older
+/// releases out: the node that starts on the directory adopts it like one without a manifest.
+pub(crate) fn unowned_manifest() -> Manifest {
+    let mut manifest = Manifest::new(Settings::SERVICE, "");
+    manifest.require_release_0_3();
+    manifest
 }
 
 /// Formats member names for a message.

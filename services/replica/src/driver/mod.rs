@@ -42,6 +42,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::blocking_write::BlockingWrite;
 use crate::config::{Role, Settings};
+use crate::features::ElementMarker;
 use crate::log::discarded::Discarded;
 use crate::log::growth_file::StoredPoint;
 use crate::log::pins::{LogPin, LogPins};
@@ -51,6 +52,7 @@ use crate::store::apply::{
     ApplyActivity, ApplyResult, ApplyTask, ApplyThread, BATCH_MAX, DigestHistory, limit_changes,
 };
 use crate::store::disk_space::DiskSpace;
+use crate::store::elements;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{DecodedEntry, Engine, EngineError};
 use crate::store::overlay::Tail;
@@ -144,6 +146,7 @@ pub(crate) struct Driver {
     reclamation: Reclamation,
     eviction: eviction::EvictionRound,
     key_statistics: KeyStatistics,
+    element_marker: ElementMarker,
     epochs: Arc<Epochs>,
     fault: Option<Arc<str>>,
     conflict: Option<conflict::Conflict>,
@@ -422,8 +425,24 @@ impl Driver {
         if let Some(slots) = &mut self.slots {
             slots.record(&decoded);
         }
+        self.mark_elements_of(&decoded);
         self.tail.push(decoded, entry.command.len());
         Ok(())
+    }
+
+    /// Excludes older releases before a stream can send them `entry`.
+    fn mark_elements_of(&self, entry: &DecodedEntry) {
+        if !self.element_marker.is_set() && elements::are_changed_by(entry) {
+            self.element_marker.set();
+        }
+    }
+
+    /// Makes an installed snapshot the current generation.
+    fn make_current(&self, name: &str, engine: &dyn Engine) -> Result<()> {
+        if elements::are_stored_in(engine)? {
+            self.element_marker.set();
+        }
+        Ok(self.generations.make_current(name)?)
     }
 
     /// Records that the WAL has accepted `entries`.

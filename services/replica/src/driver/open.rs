@@ -26,6 +26,7 @@ use crate::log::tail_cache::TailCache;
 use crate::log::{Log, READ_BYTES, nonce};
 use crate::store::apply::{ApplyThread, DigestHistory};
 use crate::store::disk_space::DiskSpace;
+use crate::store::elements;
 use crate::store::engine::{DecodedEntry, Engine};
 use crate::store::overlay::Tail;
 use crate::time::GroupTime;
@@ -62,6 +63,7 @@ pub(crate) fn open(
         history: history.filter(|_| recovered.commit != Index::ZERO),
         last_role: last_role(&state.hard_state),
         owned_slots: owned_slots(&engine),
+        has_elements: has_elements(&engine, &tail),
     };
     let has_lost_writes = log.wal().lost_writes().is_some();
     if has_lost_writes {
@@ -131,6 +133,7 @@ pub(crate) fn open(
         reclamation: Default::default(),
         eviction: Default::default(),
         key_statistics: Default::default(),
+        element_marker: dir.marker.clone(),
         epochs: Arc::new(core.epochs().clone()),
         fault: None,
         conflict: None,
@@ -165,6 +168,13 @@ pub(crate) fn open(
     let signals = driver.signals.subscribe();
     let was_primary = state.hard_state.voted_for.is_some();
     Ok((driver, DriverHandle { inbox, writes, view, signals, lag_history, was_primary }))
+}
+
+/// A state that is unreadable is replaced, and the driver checks its replacement.
+fn has_elements(engine: &dyn Engine, tail: &Tail) -> bool {
+    let unapplied = tail.between(Index::ZERO, Index(u64::MAX), usize::MAX);
+    elements::are_stored_in(engine).unwrap_or(false)
+        || unapplied.iter().any(|entry| elements::are_changed_by(entry))
 }
 
 fn last_role(hard_state: &HardState) -> Option<Role> {

@@ -343,6 +343,7 @@ impl Driver {
         if let Some(slots) = &mut self.slots {
             slots.record(&decoded);
         }
+        self.mark_elements_of(&decoded);
         self.put_counters.count(&decoded.mutations);
         if !self.waiters.is_empty() {
             for (key, _) in &decoded.mutations {

@@ -91,7 +91,7 @@ impl Driver {
         }
         let InstalledSnapshot { name, engine, .. } = installed;
         let former_name = self.generations.current();
-        self.generations.make_current(&name)?;
+        self.make_current(&name, &*engine)?;
         let former = std::mem::replace(&mut self.engine, Arc::clone(&engine));
         self.maintenance.retire_engine(former_name, former, at);
         self.switch_engine(ApplyTask::Rebuilt(engine))?;

@@ -198,7 +198,7 @@ impl Driver {
             |position| replication::discarded::is_discarded(position, &applied.epochs, at.index());
         self.save_discarded(self.core.commit(), is_dropped)?;
         let former_name = self.generations.current();
-        self.generations.make_current(&name)?;
+        self.make_current(&name, &*engine)?;
         let epoch = consensus::Term(at.position.epoch.0);
         let is_incomplete =
             self.core.replica().is_some_and(|replica| replica.would_lack(at.index()));

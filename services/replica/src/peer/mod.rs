@@ -72,6 +72,11 @@ pub(crate) enum PeerError {
     Digest,
     #[error("the peer rejected the snapshot request: {0}")]
     Refused(replication::handshake::Refusal),
+    #[error(
+        "the peer runs a release before 0.3.0, which cannot replicate the large collections and \
+         streams of this group; upgrade it"
+    )]
+    OutdatedPeer,
     #[error("this node is quarantined and does not send snapshots")]
     Quarantined,
     #[error("the peer's snapshot does not belong to this node's history")]

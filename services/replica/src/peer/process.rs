@@ -6,6 +6,7 @@ use http::HeaderMap;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{RedisAddress, RedisAddresses, Settings};
+use crate::features::FeatureLevel;
 
 /// Header of a stream request with the sender's [`Process`] as JSON. Older releases omit it.
 pub(super) const HEADER: &str = "x-quartet-process";
@@ -17,6 +18,9 @@ pub(crate) struct Process {
     pub(crate) instance: u64,
     /// The node's `peer_url` in its own configuration; empty if it is not a member.
     pub(crate) peer_url: String,
+    /// The peer messages and formats that its release supports.
+    #[serde(default)]
+    pub(crate) level: FeatureLevel,
     /// The advertised host and port of its default Redis listener.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     redis: Option<(String, u16)>,
@@ -36,6 +40,7 @@ impl Process {
         Self {
             instance: rand::random(),
             peer_url,
+            level: FeatureLevel::CURRENT,
             redis: default_listener.map(|address| (address.host.clone(), address.port)),
             redis_host_unknown: default_listener.is_some_and(|address| address.is_host_unknown),
             redis_listeners: redis.named.clone(),

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::Process;
 use super::rpc::{MemberReply, Members, REQUEST_TIMEOUT};
 use crate::config::{Replication, Role};
+use crate::features::MemberLevels;
 use crate::view::{View, position_at};
 
 /// Number of epochs in a [`LogSummary`]. Older positions are assumed to match.
@@ -112,6 +113,9 @@ pub(crate) struct Report {
     /// The copies that the node is receiving. Releases before 0.3.0 do not send them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) copies: Vec<CopyStatus>,
+    /// The node's knowledge of the other members' releases. Releases before 0.3.0 do not send it.
+    #[serde(skip_serializing_if = "MemberLevels::is_empty")]
+    pub(crate) member_levels: MemberLevels,
 }
 
 /// Outcome of a survey request to one member.

@@ -30,6 +30,7 @@ use crate::config::Settings;
 use crate::driver::{Input, Proposal};
 use crate::failover::lease::Lease;
 use crate::failover::promotion::Promotion;
+use crate::features::FeatureGate;
 use crate::feeds::FeedDispatcher;
 use crate::forward::Forwarder;
 use crate::groups::Groups;
@@ -75,6 +76,7 @@ pub(crate) struct Shared {
     pub(crate) lag_history: LagHistory,
     /// The snapshots and slots that this node is receiving.
     pub(crate) copies: CopyTracker,
+    pub(crate) features: FeatureGate,
     pub(crate) feeds: FeedDispatcher,
     pub(crate) forward: Forwarder,
     /// Present in a sharded store.

@@ -28,6 +28,14 @@ pub(crate) struct ReplicationStatusResponse {
     /// are a majority; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    /// The members and followers that last ran a release before 0.3.0; omitted if there are none. Until
+    /// they are upgraded, Redis collections are limited to 1 MiB and streams are unavailable.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    outdated_nodes: Vec<String>,
+    /// The oldest release that can join the group or open this node's data directory. It is `0.3.0` once
+    /// the store has held a large Redis collection or a stream, and omitted before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    min_release: Option<&'static str>,
     /// The resyncs and slot imports of all members, with their bytes left and estimated time.
     #[serde(flatten)]
     copies: CopyList,
@@ -39,6 +47,8 @@ impl ReplicaHandle {
             status: self.status(),
             cluster_id: self.view().cluster_id(),
             warnings: self.shared.survey.warnings(),
+            outdated_nodes: self.shared.features.outdated_nodes(),
+            min_release: self.shared.features.is_in_use().then_some("0.3.0"),
             copies: self.shared.survey.copies().into(),
         }
     }

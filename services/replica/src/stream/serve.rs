@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::snapshot::SnapshotSender;
 use crate::config::STREAM_IDLE_TIMEOUT;
 use crate::driver::{Input, JoinContext, StreamSession};
+use crate::features::FeatureLevel;
 use crate::peer::copy::CopyRequest;
 use crate::peer::{
     ByteStream, FRAME_BYTES, Frames, HANDSHAKE_TIMEOUT, PeerError, Process, Result, hash_at,
@@ -41,7 +42,8 @@ pub(crate) async fn serve(
     draining: CancellationToken,
 ) {
     let mut frames = Frames::new(inbound, STREAM_IDLE_TIMEOUT);
-    let server = StreamServer { shared, outbound, copy_request };
+    let peer_level = process.as_ref().map(|process| process.level).unwrap_or_default();
+    let server = StreamServer { shared, outbound, copy_request, peer_level };
     match server.run(&mut frames, process, &draining).await {
         Ok(()) | Err(PeerError::Closed) => (),
         Err(error) => tracing::info!(error = chain(&error), "replica disconnected"),
@@ -54,6 +56,8 @@ pub(super) struct StreamServer {
     outbound: mpsc::Sender<Bytes>,
     /// Present if the peer can resume a snapshot transfer.
     copy_request: Option<CopyRequest>,
+    /// The messages and formats that the peer supports.
+    peer_level: FeatureLevel,
 }
 
 impl StreamServer {
@@ -65,9 +69,13 @@ impl StreamServer {
     ) -> Result<()> {
         let hello = match frames.next().await? {
             FromReplica::Hello(hello) => hello,
-            FromReplica::Follow(hello) => return self.relay(frames, hello, draining).await,
+            FromReplica::Follow(hello) => {
+                self.admit(&hello)?;
+                return self.relay(frames, hello, draining).await;
+            }
             _ => return Err(PeerError::Unexpected),
         };
+        self.admit(&hello)?;
         if self.is_duplicate(&hello, process).await {
             tracing::warn!(member = hello.member, "rejected a second process with a member's name");
             let refusal = Refusal::UnknownMember { member: hello.member };
@@ -99,6 +107,22 @@ impl StreamServer {
         let ended = Input::StreamEnded { member, session: session.number };
         let _ = self.shared.inbox.send(ended).await;
         result
+    }
+
+    /// Records the peer's release, and rejects one that is too old. Such a release knows no refusal for
+    /// this case, so it learns the reason from this node's reply to its survey.
+    fn admit(&self, hello: &Hello) -> Result<()> {
+        if hello.group == self.shared.config.replication.group {
+            self.shared.features.observe(&hello.member, self.peer_level);
+        }
+        self.check_peer_level()
+    }
+
+    fn check_peer_level(&self) -> Result<()> {
+        if self.shared.features.excludes(self.peer_level) {
+            return Err(PeerError::OutdatedPeer);
+        }
+        Ok(())
     }
 
     /// A second process with a member's name must not acknowledge writes for that member.
@@ -289,6 +313,8 @@ impl StreamServer {
     }
 
     pub(super) async fn send(&self, message: &FromPrimary) -> Result<()> {
+        // The entries or the snapshot were read before this check, and the marker precedes them.
+        self.check_peer_level()?;
         let bytes = match message {
             FromPrimary::Entries { entries, .. } => entries.iter().map(size).sum(),
             _ => 0,

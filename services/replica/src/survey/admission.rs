@@ -60,6 +60,9 @@ impl Survey {
                 "the peer_url of `{to}` reaches `{node}`; correct replication.members on `{from}`"
             ));
         }
+        if let Some(reason) = self.release_rejection(request) {
+            return Some(reason);
+        }
         let own = self.profile();
         if let Some(reason) = request
             .sender

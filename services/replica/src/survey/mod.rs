@@ -8,6 +8,7 @@
 mod admission;
 mod copies;
 mod diagnosis;
+mod releases;
 mod safe_to_stop;
 mod static_primary;
 mod task;
@@ -22,6 +23,7 @@ use replication::MemberId;
 use tokio::sync::watch;
 
 use crate::config::{RedisAddress, RedisAddresses, Settings};
+use crate::features::FeatureGate;
 use crate::peer::report::{Mode, Profile, Reply, Report};
 use crate::peer::rpc::Members;
 use crate::view::{RoleState, View};
@@ -40,6 +42,7 @@ struct Shared {
     members: Members,
     view: watch::Receiver<Arc<View>>,
     copies: CopyTracker,
+    features: FeatureGate,
     state: Mutex<State>,
 }
 
@@ -115,11 +118,12 @@ impl Survey {
         members: Members,
         view: watch::Receiver<Arc<View>>,
         copies: CopyTracker,
+        features: FeatureGate,
     ) -> Self {
         let config = Arc::clone(&context.config);
         let force_new_cluster = context.config.base.force_new_cluster;
-        let shared =
-            Shared { config, force_new_cluster, members, view, copies, state: Mutex::default() };
+        let state = Mutex::default();
+        let shared = Shared { config, force_new_cluster, members, view, copies, features, state };
         Self { shared: Arc::new(shared) }
     }
 
@@ -223,6 +227,7 @@ impl Survey {
             impairment: None,
             durable: None,
             copies: Vec::new(),
+            member_levels: self.shared.features.member_levels(),
         }
     }
 }

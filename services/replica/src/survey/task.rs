@@ -130,9 +130,11 @@ impl SurveyTask {
             }
             self.survey.record_redis_listeners(member, &reply);
             self.survey.record_copies(member, &reply);
+            self.survey.record_release(member, &reply);
             self.peers[member.0 as usize].record(reply);
         }
         self.survey.state().replaces = self.dir.replaced_histories();
+        self.survey.shared.features.end_round();
         Ok(())
     }
 
@@ -189,11 +191,13 @@ impl SurveyTask {
         let is_working = is_in_working_group(&self.survey.view());
         self.troubled_rounds = if is_working { 0 } else { self.troubled_rounds.saturating_add(1) };
         let is_lasting = self.troubled_rounds >= GRACE_ROUNDS;
+        let mut warnings = diagnosis::warnings(&own, &self.address, &self.peers);
+        warnings.extend(self.survey.release_warnings());
         let findings = Findings {
             objection,
             fault: diagnosis::fault(&own, &self.peers).filter(|_| own.primary.is_none()),
             isolation: diagnosis::isolation(&self.address, &self.peers).filter(|_| is_lasting),
-            warnings: diagnosis::warnings(&own, &self.address, &self.peers),
+            warnings,
         };
         let fault = findings.objection.as_ref().or(findings.fault.as_ref().filter(|_| is_lasting));
         if let Some(reason) = fault.filter(|reason| !self.logged.contains(reason)) {
@@ -215,6 +219,7 @@ impl SurveyTask {
         if let Some(history) = own.profile.log.committed_history() {
             self.dir.set_history(history.to_string());
         }
+        self.dir.record_member_levels(&own.member_levels);
         if self.is_filling && !own.is_filling {
             self.is_filling = false;
             self.dir.mark_verified();

@@ -1,0 +1,193 @@
+//! Tracks the releases of the other nodes, and decides whether the primary may log element records.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::{ElementMarker, FeatureLevel, MemberLevels};
+
+/// Rounds of the survey for which a non-member follower counts after its last request.
+const FOLLOWER_ROUNDS: u32 = 30;
+/// Maximum number of outdated followers that are tracked. One is enough to keep the gate closed.
+const FOLLOWERS_MAX: usize = 64;
+
+/// This node's knowledge of the other nodes' feature levels. Clones share it.
+///
+/// Every node keeps its own, so that a new primary can decide while a member is down. A member without
+/// a known level counts as current, which lets a new group work before all of its members have started.
+#[derive(Clone)]
+pub(crate) struct FeatureGate(Arc<Shared>);
+
+struct Shared {
+    marker: ElementMarker,
+    /// Caches whether `peers` has an outdated node, because every command may ask.
+    has_outdated_peer: AtomicBool,
+    peers: Mutex<Peers>,
+}
+
+struct Peers {
+    /// The other members. `None` if nothing is known about one.
+    members: BTreeMap<String, Option<FeatureLevel>>,
+    /// The non-member followers that lack the feature, with the rounds since their last request.
+    outdated_followers: BTreeMap<String, u32>,
+}
+
+impl Peers {
+    fn outdated(&self) -> impl Iterator<Item = &String> {
+        let members = self.members.iter().filter_map(|(name, level)| {
+            level.is_some_and(|level| !level.supports_elements()).then_some(name)
+        });
+        members.chain(self.outdated_followers.keys())
+    }
+}
+
+impl FeatureGate {
+    /// `others` names the other members, and `recorded` has the levels from the manifest.
+    pub(crate) fn new(marker: ElementMarker, others: Vec<String>, recorded: &MemberLevels) -> Self {
+        let mut members = BTreeMap::new();
+        for name in others {
+            let level = recorded.get(&name).copied();
+            members.insert(name, level);
+        }
+        let peers = Peers { members, outdated_followers: BTreeMap::new() };
+        let has_outdated_peer = peers.outdated().next().is_some().into();
+        Self(Arc::new(Shared { marker, has_outdated_peer, peers: Mutex::new(peers) }))
+    }
+
+    /// Returns whether this node, as the primary, may log element records.
+    pub(crate) fn allows_elements(&self) -> bool {
+        self.is_in_use() || !self.0.has_outdated_peer.load(Relaxed)
+    }
+
+    /// Returns whether this node has held element records.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.0.marker.is_set()
+    }
+
+    /// Returns whether a peer with `level` must not receive this node's log or state.
+    pub(crate) fn excludes(&self, level: FeatureLevel) -> bool {
+        !level.supports_elements() && self.is_in_use()
+    }
+
+    /// Records the level that a member or a follower has announced itself.
+    pub(crate) fn observe(&self, node: &str, level: FeatureLevel) {
+        self.update(|peers| {
+            if let Some(known) = peers.members.get_mut(node) {
+                *known = Some(level);
+            } else if level.supports_elements() {
+                peers.outdated_followers.remove(node);
+            } else if peers.outdated_followers.len() < FOLLOWERS_MAX {
+                peers.outdated_followers.insert(node.to_owned(), 0);
+            }
+        });
+    }
+
+    /// Adopts another member's knowledge of the members that this node knows nothing about. A node
+    /// with a new data directory learns in this way of an outdated member that is down.
+    pub(crate) fn learn(&self, levels: &MemberLevels) {
+        self.update(|peers| {
+            for (name, known) in &mut peers.members {
+                *known = known.or_else(|| levels.get(name).copied());
+            }
+        });
+    }
+
+    /// Forgets the followers that have sent no request for [`FOLLOWER_ROUNDS`].
+    pub(crate) fn end_round(&self) {
+        self.update(|peers| {
+            peers.outdated_followers.retain(|_, rounds| {
+                *rounds += 1;
+                *rounds < FOLLOWER_ROUNDS
+            });
+        });
+    }
+
+    pub(crate) fn member_levels(&self) -> MemberLevels {
+        let mut levels = MemberLevels::new();
+        for (name, level) in &self.peers().members {
+            if let Some(level) = level {
+                levels.insert(name.clone(), *level);
+            }
+        }
+        levels
+    }
+
+    /// Returns the names of the members and followers that last ran a release without the feature.
+    pub(crate) fn outdated_nodes(&self) -> Vec<String> {
+        self.peers().outdated().cloned().collect()
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Peers)) {
+        let mut peers = self.peers();
+        change(&mut peers);
+        self.0.has_outdated_peer.store(peers.outdated().next().is_some(), Relaxed);
+    }
+
+    fn peers(&self) -> MutexGuard<'_, Peers> {
+        self.0.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::data_dir::Manifest;
+
+    use super::*;
+
+    const OLD: FeatureLevel = FeatureLevel::RELEASE_0_2;
+    const NEW: FeatureLevel = FeatureLevel::CURRENT;
+
+    fn levels(levels: &[(&str, FeatureLevel)]) -> MemberLevels {
+        levels.iter().map(|(name, level)| ((*name).to_owned(), *level)).collect()
+    }
+
+    /// Returns the gate of a node whose other members are `b` and `c`.
+    fn gate(dir: &tempfile::TempDir, recorded: &[(&str, FeatureLevel)]) -> FeatureGate {
+        let marker = ElementMarker::new(dir.path().to_owned(), &Manifest::new("replica", "a"));
+        FeatureGate::new(marker, vec!["b".to_owned(), "c".to_owned()], &levels(recorded))
+    }
+
+    #[test]
+    fn gate_opens_with_last_member_and_closes_on_rollback_until_first_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let gate = gate(&dir, &[("b", OLD), ("c", OLD), ("removed", OLD)]);
+        gate.observe("b", NEW);
+        assert_eq!(gate.outdated_nodes(), ["c"]);
+        assert!(!gate.allows_elements());
+        gate.observe("c", NEW);
+        assert!(gate.allows_elements());
+
+        gate.observe("b", OLD);
+        assert!(!gate.allows_elements());
+        assert!(!gate.excludes(OLD));
+        gate.0.marker.set();
+        assert!(gate.allows_elements());
+        assert!(gate.excludes(OLD) && !gate.excludes(NEW));
+    }
+
+    #[test]
+    fn unknown_member_counts_as_current_until_another_member_reports_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let gate = gate(&dir, &[]);
+        assert!(gate.allows_elements());
+        gate.observe("b", NEW);
+        gate.learn(&levels(&[("b", OLD), ("c", OLD)]));
+        assert_eq!(gate.member_levels(), levels(&[("b", NEW), ("c", OLD)]));
+        assert!(!gate.allows_elements());
+    }
+
+    #[test]
+    fn outdated_follower_closes_gate_until_it_is_upgraded_or_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        let gate = gate(&dir, &[]);
+        gate.observe("follower", OLD);
+        gate.observe("follower", NEW);
+        assert!(gate.allows_elements());
+        gate.observe("follower", OLD);
+        for _ in 0..FOLLOWER_ROUNDS {
+            assert!(!gate.allows_elements());
+            gate.end_round();
+        }
+        assert!(gate.allows_elements());
+    }
+}

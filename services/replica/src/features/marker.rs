@@ -1,0 +1,87 @@
+//! The record that a data directory has held element records.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use chassis::problem::chain;
+use storage::data_dir::{DataDirError, Manifest};
+
+/// Set once this node has a log entry or a state with element records, and never cleared. On disk it
+/// is the version of the manifest, which makes older releases reject the directory. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct ElementMarker(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    dir: PathBuf,
+    is_set: AtomicBool,
+    /// Serializes the writes of the manifest, so that none lowers its version again.
+    manifest_lock: Mutex<()>,
+}
+
+impl ElementMarker {
+    pub(crate) fn new(dir: PathBuf, manifest: &Manifest) -> Self {
+        let is_set = manifest.requires_release_0_3().into();
+        Self(Arc::new(Shared { dir, is_set, manifest_lock: Mutex::default() }))
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        self.0.is_set.load(SeqCst)
+    }
+
+    /// Sets the marker. The first call blocks on the disk. If the write fails, as on a full disk, the
+    /// next update of the manifest repeats it.
+    pub(crate) fn set(&self) {
+        if self.0.is_set.swap(true, SeqCst) {
+            return;
+        }
+        tracing::info!(
+            "the store has large collections or streams; releases before 0.3.0 can no longer join \
+             the group or open this data directory"
+        );
+        if let Err(error) = self.update_manifest() {
+            tracing::warn!(error = chain(&error), "cannot update the manifest");
+        }
+    }
+
+    /// Writes `manifest` durably, with the version that the marker requires.
+    pub(crate) fn store(&self, manifest: &mut Manifest) -> Result<(), DataDirError> {
+        let _writing = self.lock_manifest();
+        if self.is_set() {
+            manifest.require_release_0_3();
+        }
+        manifest.store(&self.0.dir)
+    }
+
+    fn update_manifest(&self) -> Result<(), DataDirError> {
+        let _writing = self.lock_manifest();
+        let Some(mut manifest) = Manifest::load(&self.0.dir)? else { return Ok(()) };
+        manifest.require_release_0_3();
+        manifest.store(&self.0.dir)
+    }
+
+    fn lock_manifest(&self) -> MutexGuard<'_, ()> {
+        self.0.manifest_lock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn update_from_older_copy_of_manifest_keeps_marker() {
+        let dir = tempfile::tempdir().unwrap();
+        let stored = || Manifest::load(dir.path()).unwrap().unwrap();
+        let mut manifest = Manifest::new("replica", "a");
+        let marker = ElementMarker::new(dir.path().to_owned(), &manifest);
+        marker.store(&mut manifest).unwrap();
+        assert!(!stored().requires_release_0_3());
+
+        marker.set();
+        assert!(stored().requires_release_0_3());
+        marker.store(&mut manifest).unwrap();
+        assert!(ElementMarker::new(dir.path().to_owned(), &stored()).is_set());
+    }
+}

@@ -1,0 +1,54 @@
+//! Passes the releases that the other nodes announce to the feature gate, and rejects outdated nodes.
+
+use replication::MemberId;
+
+use super::Survey;
+use crate::features::FeatureLevel;
+use crate::peer::report::Reply;
+use crate::peer::rpc::MemberRequest;
+
+impl Survey {
+    pub(super) fn record_release(&self, member: MemberId, reply: &Reply) {
+        let name = self.shared.members.name(member);
+        let features = &self.shared.features;
+        match reply {
+            Reply::Report(report) => {
+                features.observe(name, report.profile.process.level);
+                features.learn(&report.member_levels);
+            }
+            Reply::OlderRelease { .. } => features.observe(name, FeatureLevel::RELEASE_0_2),
+            Reply::OtherNode { .. } | Reply::Unreachable(_) => (),
+        }
+    }
+
+    /// Records the release of a request's sender. Returns the reason to reject it, which the sender
+    /// logs and shows as its fault.
+    pub(super) fn release_rejection(&self, request: &MemberRequest) -> Option<String> {
+        let level = request.sender.as_ref()?.process.level;
+        let features = &self.shared.features;
+        features.observe(&request.from, level);
+        let node = &self.shared.members.node;
+        let from = &request.from;
+        features.excludes(level).then(|| {
+            format!(
+                "`{node}` rejects `{from}`: the group stores large Redis collections or streams, \
+                 which need release 0.3.0 or later. Upgrade `{from}`"
+            )
+        })
+    }
+
+    /// Returns a warning for each node that cannot replicate because its release is too old.
+    pub(super) fn release_warnings(&self) -> Vec<String> {
+        let features = &self.shared.features;
+        if !features.is_in_use() {
+            return Vec::new();
+        }
+        let warning = |node: String| {
+            format!(
+                "node `{node}` last ran a release before 0.3.0, which cannot replicate the large \
+                 Redis collections and streams of this group; upgrade it"
+            )
+        };
+        features.outdated_nodes().into_iter().map(warning).collect()
+    }
+}
