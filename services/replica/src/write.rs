@@ -24,6 +24,25 @@ pub(crate) struct Write {
     pub(crate) slot: Option<Slot>,
 }
 
+impl Write {
+    pub(crate) fn placement(&self) -> Placement {
+        match &self.action {
+            Action::Apply(_) => Placement::OwnEntry,
+            Action::Run(procedure) => procedure.placement(),
+        }
+    }
+}
+
+/// The log entry that receives the changes of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Placement {
+    /// The entry's position identifies the write.
+    OwnEntry,
+    /// The entry may also have the writes of other clients. The write must have no conditions and no
+    /// idempotency key.
+    SharedEntry,
+}
+
 /// The source of a write's changes.
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
@@ -60,6 +79,10 @@ pub(crate) trait Procedure: fmt::Debug + Send + Sync {
     /// Returns the keys that it accesses, which select the hash slot.
     fn keys(&self) -> &[Bytes];
 
+    fn placement(&self) -> Placement {
+        Placement::OwnEntry
+    }
+
     /// Computes the effects. It blocks the driver, and they must fit in one log entry.
     fn run(&self, state: &mut dyn State, now_ms: u64) -> Result<Effects, WriteError>;
 }
@@ -79,8 +102,8 @@ pub(crate) trait State {
     /// Returns whether a blocking write waits for `key`.
     fn is_awaited(&self, key: &Bytes) -> bool;
 
-    /// Logs the effects so far as an entry of their own, and serves the blocking writes that they wake.
-    /// Returns whether the procedure may run a further step.
+    /// Logs the effects so far, in an entry that other clients may share, and serves the blocking writes
+    /// that they wake. Returns whether the procedure may run a further step.
     ///
     /// The steps of a procedure share one WAL write. Once a step is logged, the procedure must not fail,
     /// and must log all further changes in this way too.
@@ -142,11 +165,14 @@ pub(crate) struct AcceptedWrite {
     pub(crate) outcome: Outcome,
 }
 
+/// Delivers the final result of a write.
+pub(crate) type ReplySender = oneshot::Sender<Result<AckOutcome, WriteError>>;
+
 /// The driver's end of a pending write. It wakes the request once, with the final result.
 pub(crate) struct WriteResponder {
     /// Lets a request that times out report its position.
     pub(crate) accepted: Arc<OnceLock<AcceptedWrite>>,
-    pub(crate) reply: oneshot::Sender<Result<AckOutcome, WriteError>>,
+    pub(crate) reply: ReplySender,
 }
 
 /// The request's end of a pending write.

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use replication::command::{Mutation, Record};
+use replication::command::Record;
 use replication::{Epoch, Position};
 
 use super::Driver;
 use crate::store::engine::EngineError;
 use crate::view::{Page, Range, View};
-use crate::write::{Effects, State, WriteError};
+use crate::write::{Effects, Placement, State, WriteError};
 
 /// Counts the puts of the keys that clients watch. A version would miss a key that came and went.
 #[derive(Default)]
@@ -31,12 +31,9 @@ impl PutCounters {
         Arc::clone(self.counters.entry(key.clone()).or_default())
     }
 
-    pub(super) fn count(&self, mutations: &[Mutation]) {
-        for (key, record) in mutations {
-            let is_put = record.is_some();
-            if is_put && let Some(counter) = self.counters.get(key) {
-                increment(counter);
-            }
+    pub(super) fn count(&self, key: &Bytes) {
+        if let Some(counter) = self.counters.get(key) {
+            increment(counter);
         }
     }
 
@@ -65,6 +62,18 @@ impl<'a> Appended<'a> {
     pub(super) const fn new(driver: &'a mut Driver, now_ms: u64) -> Self {
         Self { driver, now_ms, has_steps: false }
     }
+
+    /// Returns a view for range reads of the keys with `prefix`.
+    fn view(&mut self, prefix: &[u8]) -> View {
+        // The overlay has only sealed entries.
+        if self.driver.turn.entry.has_key_with_prefix(prefix) {
+            self.driver.seal_shared_entry();
+        }
+        let Driver { tail, core, engine, .. } = &mut *self.driver;
+        let overlay = tail.overlay();
+        let visible = core.head().position;
+        View { overlay, visible, ..View::empty(Arc::clone(engine)) }
+    }
 }
 
 impl State for Appended<'_> {
@@ -73,15 +82,11 @@ impl State for Appended<'_> {
     }
 
     fn list(&mut self, range: &Range) -> Result<Page, EngineError> {
-        let Driver { tail, core, engine, .. } = &mut *self.driver;
-        let overlay = tail.overlay();
-        let visible = core.head().position;
-        let view = View { overlay, visible, ..View::empty(Arc::clone(engine)) };
-        Ok(view.list(range, self.now_ms)?.0)
+        Ok(self.view(&range.prefix).list(range, self.now_ms)?.0)
     }
 
     fn position(&self) -> Position {
-        self.driver.core.head().position
+        self.driver.newest_position()
     }
 
     fn count_puts(&mut self, key: &Bytes) -> Arc<AtomicU64> {
@@ -94,7 +99,7 @@ impl State for Appended<'_> {
 
     fn append_step(&mut self, effects: Effects) -> Result<bool, WriteError> {
         let has_changes = !effects.changes.is_empty();
-        self.driver.append_effects(effects)?;
+        self.driver.append_effects(effects, Placement::SharedEntry)?;
         self.has_steps |= has_changes;
         Ok(self.driver.serve_waiters_between_steps(self.now_ms))
     }
@@ -111,9 +116,12 @@ impl Driver {
         key: &[u8],
         now_ms: u64,
     ) -> Result<Option<Record>, EngineError> {
-        let record = match self.tail.newest(key) {
-            Some((_, record)) => record.cloned(),
-            None => self.engine.get(key)?,
+        let record = if let Some(record) = self.turn.entry.get(key, self.newest_position()) {
+            record
+        } else if let Some((_, record)) = self.tail.newest(key) {
+            record.cloned()
+        } else {
+            self.engine.get(key)?
         };
         Ok(record.filter(|record| record.is_live(now_ms)))
     }

@@ -20,7 +20,9 @@ mod quarantine;
 mod replica;
 mod retention;
 mod roles;
+mod shared_entry;
 mod slots;
+mod turn;
 mod wait_queues;
 mod waiters;
 
@@ -114,6 +116,7 @@ pub(crate) struct Driver {
     inbox: mpsc::Receiver<Input>,
     writes: mpsc::Receiver<Proposal>,
     tail: Tail,
+    turn: turn::Turn,
     put_counters: appended::PutCounters,
     waiters: WaitQueues<BlockingWrite>,
     slots: Option<SlotTables>,
@@ -335,8 +338,9 @@ impl Driver {
         Ok(())
     }
 
-    /// Executes the core's effects until there are none left.
+    /// Ends the turn, and executes the core's effects until there are none left.
     async fn execute_effects(&mut self, stop: &CancellationToken) -> Result<()> {
+        self.end_turn();
         loop {
             let effects = self.core.take_effects();
             if effects.is_empty() {

@@ -144,6 +144,7 @@ pub(crate) fn open(
         published: watch::Sender::new(Arc::new(View::empty(Arc::clone(&engine)))),
         signals: watch::Sender::default(),
         pins: LogPins::new(clock.clone()),
+        turn: Default::default(),
         put_counters: Default::default(),
         waiters: WaitQueues::new(),
         tail_cache: TailCache::default(),

@@ -21,9 +21,19 @@ use crate::store::engine::DecodedEntry;
 use crate::store::idempotency::{self, RecordedOutcome};
 use crate::view::{RoleState, position_at};
 use crate::write::{
-    AcceptedWrite, AckOutcome, Action, Effects, IdempotentRequest, LogRejection, Outcome, Write,
-    WriteError, WriteResponder,
+    AcceptedWrite, AckOutcome, Action, Effects, IdempotentRequest, LogRejection, Outcome,
+    Placement, ReplySender, Write, WriteError, WriteResponder,
 };
+
+/// Maximum number of writes that wait for their ack level. The core has the same limit for tickets.
+const WAITING_WRITES_MAX: usize = 65_536;
+
+/// An entry that the core has appended, and that is not in the tail yet.
+pub(super) struct AppendedEntry {
+    decoded: DecodedEntry,
+    /// Its size in the log.
+    bytes: usize,
+}
 
 #[derive(Default)]
 pub(super) struct PrimaryState {
@@ -34,11 +44,13 @@ pub(super) struct PrimaryState {
     /// The entries since the last WAL write that a full disk has accepted because they shrink the store.
     pub(super) shrinking: Vec<Position>,
     tickets: u64,
-    waiting: BTreeMap<Ticket, oneshot::Sender<Result<AckOutcome, WriteError>>>,
+    waiting: BTreeMap<Ticket, Vec<ReplySender>>,
+    /// The number of writes in `waiting`.
+    waiting_writes: usize,
     /// The newest entry whose client waits for replicas.
-    awaited_index: Index,
+    pub(super) awaited_index: Index,
     /// Write results to send after the next view is published.
-    pending_replies: Vec<(oneshot::Sender<Result<AckOutcome, WriteError>>, AckOutcome)>,
+    pending_replies: Vec<(Vec<ReplySender>, AckOutcome)>,
     /// The no-op entry that the barriers of this iteration share.
     pub(super) barrier: Option<Position>,
     /// Leadership checks requested in this iteration. They share a ticket.
@@ -63,10 +75,16 @@ impl PrimaryState {
         Self { replicas, ..Self::default() }
     }
 
-    fn ticket(&mut self, responder: oneshot::Sender<Result<AckOutcome, WriteError>>) -> Ticket {
+    /// Returns a new ticket, whose outcome goes to all of `replies`.
+    pub(super) fn ticket(&mut self, replies: Vec<ReplySender>) -> Ticket {
         self.tickets += 1;
-        self.waiting.insert(Ticket(self.tickets), responder);
+        self.waiting_writes += replies.len();
+        self.waiting.insert(Ticket(self.tickets), replies);
         Ticket(self.tickets)
+    }
+
+    pub(super) const fn is_overloaded(&self) -> bool {
+        self.waiting_writes >= WAITING_WRITES_MAX
     }
 
     pub(super) fn on_lost(&mut self, ticket: Ticket) {
@@ -79,16 +97,19 @@ impl PrimaryState {
     }
 
     pub(super) fn queue_reply(&mut self, ticket: Ticket, acked: AckOutcome) {
-        if let Some(responder) = self.waiting.remove(&ticket) {
-            self.pending_replies.push((responder, acked));
+        if let Some(replies) = self.waiting.remove(&ticket) {
+            self.waiting_writes -= replies.len();
+            self.pending_replies.push((replies, acked));
         }
     }
 
     /// Must run after the view is published, so that a client can read its own write.
     pub(super) fn send_replies(&mut self) {
-        for (responder, acked) in self.pending_replies.drain(..) {
-            // A request that timed out has already reported an unknown outcome.
-            let _ = responder.send(Ok(acked));
+        for (replies, acked) in self.pending_replies.drain(..) {
+            for reply in replies {
+                // A request that timed out has already reported an unknown outcome.
+                let _ = reply.send(Ok(acked));
+            }
         }
         for reader in self.confirmed_checks.drain(..) {
             let _ = reader.send(());
@@ -162,19 +183,16 @@ impl Driver {
             Ok(accepted) => {
                 let index = accepted.position.index;
                 let _ = responder.accepted.set(accepted);
-                let ticket = self.as_primary.ticket(responder.reply);
-                if level != AckLevel::Async {
-                    self.as_primary.awaited_index = self.as_primary.awaited_index.max(index);
-                }
-                if let Some(primary) = self.core.primary() {
-                    primary.wait(ticket, index, level);
-                }
+                self.turn.add_write(responder.reply, level, index, self.logged.index());
             }
         }
     }
 
     fn write(&mut self, write: Write, now_ms: u64) -> Result<AcceptedWrite, WriteError> {
         self.may_write()?;
+        if write.placement() == Placement::OwnEntry {
+            self.seal_shared_entry();
+        }
         self.admit(write.slot)?;
         if let Some(request) = &write.request
             && let Some(first) = self.current(&request.key, now_ms)?
@@ -271,6 +289,7 @@ impl Driver {
 
     /// Computes and appends the changes of a write whose conditions hold.
     fn execute(&mut self, write: Write, now_ms: u64) -> Result<AcceptedWrite, WriteError> {
+        let placement = write.placement();
         let mut effects = match write.action {
             Action::Apply(changes) => Effects { changes, reply: Bytes::new() },
             Action::Run(procedure) => {
@@ -278,7 +297,7 @@ impl Driver {
                 let effects = procedure.run(&mut state, now_ms)?;
                 if state.has_steps {
                     let outcome = Outcome::Written { replayed: false, reply: effects.reply };
-                    return Ok(AcceptedWrite { position: self.core.head().position, outcome });
+                    return Ok(AcceptedWrite { position: self.newest_position(), outcome });
                 }
                 effects
             }
@@ -287,18 +306,25 @@ impl Driver {
             let value = idempotency::encode_result(request.fingerprint, write.slot, &effects.reply);
             effects.changes.push(self.idempotency_record(request, value, now_ms));
         }
-        self.append_effects(effects)
+        self.append_effects(effects, placement)
     }
 
     /// Appends the changes of a write, if it has any.
-    pub(super) fn append_effects(&mut self, effects: Effects) -> Result<AcceptedWrite, WriteError> {
+    pub(super) fn append_effects(
+        &mut self,
+        effects: Effects,
+        placement: Placement,
+    ) -> Result<AcceptedWrite, WriteError> {
         let Effects { changes, reply } = effects;
         if changes.is_empty() {
             // The reply may depend on any appended entry.
-            let position = self.core.head().position;
+            let position = self.newest_position();
             return Ok(AcceptedWrite { position, outcome: Outcome::Unchanged { reply } });
         }
-        let position = self.append_changes(changes)?;
+        let position = match placement {
+            Placement::OwnEntry => self.append_changes(changes)?,
+            Placement::SharedEntry => self.append_shared(changes)?,
+        };
         Ok(AcceptedWrite { position, outcome: Outcome::Written { replayed: false, reply } })
     }
 
@@ -310,7 +336,7 @@ impl Driver {
         Change::Put { key, value, content_type: None, expires_at_ms }
     }
 
-    fn append_changes(&mut self, changes: Vec<Change>) -> Result<Position, WriteError> {
+    pub(super) fn append_changes(&mut self, changes: Vec<Change>) -> Result<Position, WriteError> {
         let command = Command::Write { changes };
         if self.disk.is_low() && !command.is_freeing() {
             return self.append_if_shrinking(command);
@@ -331,7 +357,30 @@ impl Driver {
 
     /// Appends a command to the core. It reaches the WAL at the end of this iteration.
     pub(super) fn append_command(&mut self, command: Command) -> Result<Position, Refused> {
-        let Some(primary) = self.core.primary() else { return Err(Refused::Full) };
+        self.seal_shared_entry();
+        let entry = self.append_to_core(command)?;
+        let position = entry.decoded.head.position;
+        for (key, record) in &entry.decoded.mutations {
+            self.on_change(key, record.is_some());
+        }
+        self.push_appended(entry);
+        Ok(position)
+    }
+
+    /// Notifies the clients that watch `key` or wait for it.
+    pub(super) fn on_change(&mut self, key: &Bytes, is_put: bool) {
+        if is_put {
+            self.put_counters.count(key);
+        }
+        if !self.waiters.is_empty() {
+            self.waiters.wake(key);
+        }
+    }
+
+    /// The caller must pass the result to [`Self::push_appended`].
+    pub(super) fn append_to_core(&mut self, command: Command) -> Result<AppendedEntry, Refused> {
+        let primary = self.core.primary().filter(|_| !self.as_primary.is_overloaded());
+        let Some(primary) = primary else { return Err(Refused::Full) };
         let encoded = command.encode();
         let bytes = encoded.len();
         let position = primary.append(encoded)?;
@@ -340,19 +389,17 @@ impl Driver {
             mutations: command.mutations(position),
             check: None,
         };
+        Ok(AppendedEntry { decoded, bytes })
+    }
+
+    pub(super) fn push_appended(&mut self, entry: AppendedEntry) {
+        let AppendedEntry { decoded, bytes } = entry;
         if let Some(slots) = &mut self.slots {
             slots.record(&decoded);
         }
         self.mark_elements_of(&decoded);
-        self.put_counters.count(&decoded.mutations);
-        if !self.waiters.is_empty() {
-            for (key, _) in &decoded.mutations {
-                self.waiters.wake(key);
-            }
-        }
         self.tail.push(decoded, bytes);
         self.as_primary.unlogged_bytes += bytes;
-        Ok(position)
     }
 
     /// Submits entries to the WAL. If it has no capacity, their writes fail and the node continues.

@@ -1,6 +1,6 @@
 //! Keeps, serves and times out [blocking writes](crate::blocking_write).
 //!
-//! A waiter's entry follows that of the write that has woken it, so both usually share an fsync.
+//! A waiter runs right after the write that has woken it, so both usually share an fsync.
 //!
 //! **Invariant:** no other write runs while a waiter may be ready, so none overtakes it.
 
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::appended::Appended;
 use super::{BURST_BYTES, Driver, Result};
 use crate::blocking_write::{Attempt, BlockingProcedure, BlockingWrite};
-use crate::write::{Effects, WriteError};
+use crate::write::{Effects, Placement, WriteError};
 
 /// The time after which a procedure appends no further step, so that other clients get their turn.
 const STEPS_TIME_MS: u64 = 10;
@@ -123,7 +123,8 @@ impl Driver {
     fn complete(&mut self, write: BlockingWrite, effects: Result<Effects, WriteError>) {
         let level = write.ack;
         let Some(responder) = write.claim() else { return };
-        let result = effects.and_then(|effects| self.append_effects(effects));
+        let result =
+            effects.and_then(|effects| self.append_effects(effects, Placement::SharedEntry));
         self.respond(result, level, responder);
     }
 }

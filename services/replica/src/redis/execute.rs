@@ -22,7 +22,7 @@ use crate::encoding::level;
 use crate::replica::read::{Freshness, ReadError};
 use crate::store::engine::EngineError;
 use crate::view::View;
-use crate::write::{Action, Effects, Procedure, State, Write, WriteError};
+use crate::write::{Action, Effects, Placement, Procedure, State, Write, WriteError};
 
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(5);
 
@@ -116,6 +116,10 @@ impl Procedure for Commands {
     /// The listener does not serve a sharded store.
     fn keys(&self) -> &[Bytes] {
         &[]
+    }
+
+    fn placement(&self) -> Placement {
+        Placement::SharedEntry
     }
 
     fn run(&self, state: &mut dyn State, now_ms: u64) -> Result<Effects, WriteError> {

@@ -10,6 +10,7 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use replication::command::{Mutation, Record};
 use replication::{Head, Index};
 
@@ -17,8 +18,8 @@ use super::engine::DecodedEntry;
 
 /// Number of layers above which they are merged. The engine rarely lags that far.
 const LAYERS_MAX: usize = 8;
-/// Number of recent changes that the driver searches one by one, which is cheaper than a layer each.
-const SEARCHED_CHANGES_MAX: usize = 64;
+/// Capacity that the driver's key index keeps while it is empty.
+const IDLE_INDEX_KEYS: usize = 4096;
 
 /// An entry's index and the key's record after that entry; `None` if it was deleted.
 pub(crate) type Version<'a> = (Index, Option<&'a Record>);
@@ -136,7 +137,10 @@ pub(crate) struct Tail {
     entries: VecDeque<(Arc<DecodedEntry>, usize)>,
     /// Number of entries at the back that are in no layer yet.
     unlayered: usize,
-    unlayered_changes: usize,
+    /// The newest change of each key in the first `indexed` entries: the entry's index, and the offset
+    /// of the mutation. Only a read extends it, so blind writes do not pay for it.
+    newest: HashMap<Bytes, (Index, usize)>,
+    indexed: usize,
     bytes: usize,
 }
 
@@ -145,7 +149,6 @@ impl Tail {
     pub(crate) fn push(&mut self, entry: DecodedEntry, bytes: usize) {
         self.bytes += bytes;
         self.unlayered += 1;
-        self.unlayered_changes += entry.mutations.len();
         self.entries.push_back((Arc::new(entry), bytes));
     }
 
@@ -157,7 +160,6 @@ impl Tail {
         let unlayered = self.entries.range(self.entries.len() - self.unlayered..);
         let entries = unlayered.map(|(entry, _)| Arc::clone(entry)).collect();
         self.unlayered = 0;
-        self.unlayered_changes = 0;
         let layers = Arc::make_mut(&mut self.overlay.layers);
         layers.push(Arc::new(Layer::new(entries)));
         if layers.len() > LAYERS_MAX {
@@ -170,15 +172,31 @@ impl Tail {
 
     /// Returns the newest version of `key`, durable or not.
     pub(crate) fn newest(&mut self, key: &[u8]) -> Option<Version<'_>> {
-        if self.unlayered_changes > SEARCHED_CHANGES_MAX {
-            self.seal_layer();
+        for (entry, _) in self.entries.range(self.indexed..) {
+            for (offset, (changed, _)) in entry.mutations.iter().enumerate() {
+                self.newest.insert(changed.clone(), (entry.head.index(), offset));
+            }
         }
-        let mut unlayered = self.entries.iter().rev().take(self.unlayered);
-        let found = unlayered.find_map(|(entry, _)| {
-            let (_, record) = entry.mutations.iter().rfind(|(changed, _)| changed == key)?;
-            Some((entry.head.index(), record.as_ref()))
-        });
-        found.or_else(|| self.overlay.get(key, Index(u64::MAX)))
+        self.indexed = self.entries.len();
+        let &(index, offset) = self.newest.get(key)?;
+        let (_, record) = &self.entry_at(index)?.mutations[offset];
+        Some((index, record.as_ref()))
+    }
+
+    /// Removes the keys whose newest change is in `entry`, which has left the front of the queue.
+    fn unindex(&mut self, entry: &DecodedEntry) {
+        if self.indexed == 0 {
+            return;
+        }
+        self.indexed -= 1;
+        for (key, _) in &entry.mutations {
+            if self.newest.get(key).is_some_and(|(index, _)| *index == entry.head.index()) {
+                self.newest.remove(key);
+            }
+        }
+        if self.indexed == 0 {
+            self.newest.shrink_to(IDLE_INDEX_KEYS);
+        }
     }
 
     /// Returns at most `limit` entries after `from`, up to and including `through`.
@@ -197,9 +215,10 @@ impl Tail {
     /// Drops the entries that the engine has applied.
     pub(crate) fn applied(&mut self, through: Index) {
         self.seal_layer();
-        while let Some((_, bytes)) =
+        while let Some((entry, bytes)) =
             self.entries.pop_front_if(|(entry, _)| entry.head.index() <= through)
         {
+            self.unindex(&entry);
             self.bytes -= bytes;
         }
         let is_applied = |layer: &Arc<Layer>| {
@@ -215,6 +234,8 @@ impl Tail {
     /// Drops the entries after `last`.
     pub(crate) fn truncate(&mut self, last: Index) {
         self.seal_layer();
+        self.newest = HashMap::default();
+        self.indexed = 0;
         while let Some((_, bytes)) =
             self.entries.pop_back_if(|(entry, _)| last < entry.head.index())
         {
@@ -232,10 +253,14 @@ impl Tail {
         }
     }
 
-    pub(crate) fn head_at(&self, index: Index) -> Option<Head> {
+    fn entry_at(&self, index: Index) -> Option<&DecodedEntry> {
         let position = self.entries.partition_point(|(entry, _)| entry.head.index() < index);
         let (entry, _) = self.entries.get(position)?;
-        (entry.head.index() == index).then_some(entry.head)
+        (entry.head.index() == index).then_some(entry)
+    }
+
+    pub(crate) fn head_at(&self, index: Index) -> Option<Head> {
+        self.entry_at(index).map(|entry| entry.head)
     }
 
     /// Returns the total size of the entries in the log.
@@ -329,6 +354,8 @@ mod tests {
         /// One entry that puts (true) or deletes these keys.
         Push(Vec<(u8, bool)>),
         Publish,
+        /// The driver reads every key.
+        Read,
         Apply(u64),
         Truncate(u64),
     }
@@ -338,6 +365,7 @@ mod tests {
         prop_oneof![
             12 => writes.prop_map(Action::Push),
             8 => Just(Action::Publish),
+            3 => Just(Action::Read),
             1 => (0u64..9).prop_map(Action::Apply),
             1 => (0u64..9).prop_map(Action::Truncate),
         ]
@@ -381,6 +409,13 @@ mod tests {
                         model.extend(writes.into_iter().map(|(key, put)| (last, key, put)));
                     }
                     Action::Publish => drop(tail.overlay()),
+                    Action::Read => {
+                        for number in 0..8 {
+                            let found = tail.newest(&key(number));
+                            let found = found.map(|(index, record)| (index.0, record.is_some()));
+                            prop_assert_eq!(found, newest(&model, number, last));
+                        }
+                    }
                     Action::Apply(count) => {
                         applied = last.min(applied + count);
                         tail.applied(Index(applied));

@@ -38,6 +38,7 @@ mod redis_reads;
 mod redis_scripts;
 mod redis_time;
 mod redis_transactions;
+mod redis_turns;
 mod replication;
 mod restore;
 mod resync;
