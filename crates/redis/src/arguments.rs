@@ -126,6 +126,11 @@ impl<'a> Arguments<'a> {
         self.unread.split_off_first()
     }
 
+    /// Reads the next `count` arguments, if there are that many.
+    pub(crate) fn next_arguments(&mut self, count: usize) -> Option<&'a [Bytes]> {
+        self.unread.split_off(..count)
+    }
+
     /// Reads the name of the next option, if there is one.
     pub(crate) fn next_option(&mut self) -> Option<Keyword> {
         self.next_argument().map(|argument| Keyword::new(argument))

@@ -9,7 +9,7 @@ use replication::command::Change;
 
 use crate::commands::{Call, Kind, scan};
 use crate::error::{Error, Result};
-use crate::keyspace::{Context, Keyspace, Role, Store};
+use crate::keyspace::{Context, Keyspace, ReadBudget, Role, Store};
 use crate::reply::{Reply, check_size};
 use crate::script::ScriptCall;
 use crate::shared::Shared;
@@ -19,8 +19,27 @@ use crate::watch::WatchedKey;
 /// A run starts no further command after this time, or with this many bytes of changes or replies.
 const RUN_TIME: Duration = Duration::from_millis(10);
 const RUN_BYTES: usize = 1 << 20;
-/// Time limit of a command or transaction, unless it is a scan on a thread of its own.
+/// Time limit of a command or transaction for which other clients wait.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time limit of a read on a thread of its own. A scan of keys has no limit.
+const LONG_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The commands that read only the record at their key, whatever its type.
+const SINGLE_RECORD_READS: &[&str] = &[
+    "exists",
+    "expiretime",
+    "get",
+    "hlen",
+    "llen",
+    "pexpiretime",
+    "pttl",
+    "scard",
+    "strlen",
+    "touch",
+    "ttl",
+    "type",
+    "xlen",
+    "zcard",
+];
 
 /// The work for one reply.
 #[derive(Debug)]
@@ -61,6 +80,11 @@ impl Work {
         }
     }
 
+    /// Returns whether it only reads and has no script, so that it can start again on another thread.
+    fn is_plain_read(&self) -> bool {
+        self.kind() == Kind::Read && !self.has_script()
+    }
+
     const fn uses_watches(&self) -> bool {
         matches!(self, Self::Watch(watched) | Self::Exec { watched, .. } if !watched.is_empty())
     }
@@ -91,6 +115,9 @@ impl Work {
             !self.is_read_only_script(shared)
         } else if first.has_script() {
             self.is_read_only_script(shared)
+        } else if store.has_own_thread() {
+            // A write must go back to the driver, if this node has one.
+            self.kind() <= Kind::Read && !self.has_script()
         } else {
             !self.has_script()
         }
@@ -171,6 +198,9 @@ pub struct Output {
     /// The run has ended after a change of a key for which a blocking command waits. That command must
     /// run before the rest of the batch.
     pub wakes_waiters: bool,
+    /// The run has ended before a read that visits many elements, possibly without any reply. That read
+    /// must run against a store that [has its own thread](Store::has_own_thread).
+    pub needs_own_thread: bool,
     /// The keys and the timeout of a batch of [`Kind::Blocking`], unless it has failed early.
     pub wait: Option<Box<Wait>>,
 }
@@ -188,6 +218,7 @@ impl Output {
         self.replies.extend(next.replies);
         self.errors.extend(next.errors);
         self.wakes_waiters = next.wakes_waiters;
+        self.needs_own_thread = next.needs_own_thread;
     }
 
     /// Reserves the node's memory for `reply`, before the changes of its command are kept.
@@ -238,11 +269,11 @@ impl Batch {
         call.arguments().rest()
     }
 
-    /// Returns whether it reads at most one key, and so needs no snapshot of the store.
+    /// Returns whether it reads at most one record, and so needs no snapshot of the store.
     #[must_use]
     pub fn reads_one_key(&self) -> bool {
         let [Unit { work: Work::Call(call), .. }] = &self.units[..] else { return false };
-        self.kind == Kind::Read && call.arguments().len() == 1
+        call.arguments().len() == 1 && SINGLE_RECORD_READS.contains(&call.command.name)
     }
 
     /// Returns whether the command at `index` is a script, or a transaction with one.
@@ -257,7 +288,8 @@ impl Batch {
         self.units[index].work.is_read_only_script(shared)
     }
 
-    /// Runs at least one command, starting with that at the index `from`.
+    /// Runs at least one command, starting with that at the index `from`, unless that command
+    /// [needs its own thread](Output::needs_own_thread).
     pub fn run(&self, from: usize, store: &mut dyn Store, shared: &Shared) -> Output {
         let units = &self.units[from..];
         let mut output = Output::default();
@@ -278,14 +310,24 @@ impl Batch {
                 keyspace.advance_time();
             }
             keyspace.context = Arc::clone(&unit.context);
-            keyspace.deadline =
-                if self.kind == Kind::Scan { None } else { Some(now + COMMAND_TIMEOUT) };
+            let has_own_thread = keyspace.store.has_own_thread();
+            keyspace.deadline = match self.kind {
+                Kind::Scan => None,
+                _ if has_own_thread => Some(now + LONG_READ_TIMEOUT),
+                _ => Some(now + COMMAND_TIMEOUT),
+            };
+            let may_move = !has_own_thread && unit.work.is_plain_read();
+            keyspace.read_budget = if may_move { ReadBudget::SHORT } else { ReadBudget::Unlimited };
             let result = keyspace.atomically(|keyspace| {
                 let reply = unit.work.run(keyspace, shared)?;
                 keyspace.check_growth()?;
                 output.reserve_for(&reply, keyspace.store)?;
                 Ok(reply)
             });
+            if keyspace.read_budget == ReadBudget::Exhausted {
+                output.needs_own_thread = true;
+                break;
+            }
             output.push(unit, &result.unwrap_or_else(Reply::Error));
             if keyspace.wakes_waiters {
                 output.wakes_waiters = true;

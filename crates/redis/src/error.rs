@@ -64,6 +64,10 @@ impl Error {
         Self::new("WRONGTYPE Operation against a key holding the wrong kind of value")
     }
 
+    pub(crate) fn disk_full() -> Self {
+        Self::fatal("OOM command not allowed when the disk is full; delete keys or add free space")
+    }
+
     pub(crate) fn too_large(what: &str, max: usize) -> Self {
         Self::fatal(format_args!("ERR {what} would exceed {max} bytes; nothing was changed"))
     }

@@ -9,7 +9,7 @@ use sim::given_anything;
 use crate::number::{add_floats, decimal, parse_float, parse_integer, score_text};
 use crate::request::Parser;
 use crate::session::AnyCommand;
-use crate::tests::Server;
+use crate::test_server::Server;
 use crate::{Error, ITEM_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, Protocol, Reply, glob};
 
 /// The limit on a request. It is small, so that inputs reach it.

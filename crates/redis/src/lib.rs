@@ -4,9 +4,9 @@
 //! runs against a [`Store`], and yields the replies and the changes. The caller logs the changes as
 //! one entry, and sends the replies once that entry is durable.
 //!
-//! Redis keys are the replica's own records, so no stored format belongs to this crate. Database 0
-//! has the keys of the REST API, and database N those that start with the byte 0xFF and `dbN/`. A
-//! collection is one record with a reserved content type.
+//! Redis keys are the replica's own records. Database 0 has the keys of the REST API, and database N
+//! those that start with the byte 0xFF and `dbN/`. A small collection is one record with a reserved
+//! content type. A large collection has a record per element, as [`elements`] describes.
 //!
 //! The codec is ours because it is a few hundred lines that enforce limits before they allocate. The
 //! crate `redis-protocol` has 16,500.
@@ -18,8 +18,10 @@
 
 mod arguments;
 mod batch;
+mod collections;
 mod commands;
 mod cursors;
+pub mod elements;
 mod error;
 #[cfg(test)]
 mod fuzz;
@@ -34,14 +36,17 @@ mod resources;
 mod script;
 mod session;
 mod shared;
+mod sweep;
+#[cfg(test)]
+mod test_server;
 #[cfg(test)]
 mod tests;
 mod wait;
 mod watch;
 
 pub use batch::{Batch, Flush, Output};
+pub use collections::compact::{CollectionType, StoredCollection};
 pub use commands::Kind;
-pub use commands::collection::{CollectionType, StoredCollection};
 pub use error::Error;
 pub use keyspace::{Access, Store, database_of, database_prefix};
 pub use reply::{Protocol, Reply};
@@ -51,20 +56,24 @@ pub use session::{
     Statistics, Topology,
 };
 pub use shared::Shared;
+pub use sweep::Sweep;
 pub use wait::{Unblock, Wait};
 
 /// The number of databases.
 pub const DATABASES: u8 = 16;
 /// Maximum size of a key. In a database other than 0, its prefix counts too.
 pub const MAX_KEY_BYTES: usize = 1024;
-/// Maximum size of a string.
+/// Maximum size of a string, and of an element of a collection.
 pub const MAX_VALUE_BYTES: usize = 4 << 20;
-/// Maximum size of the record of a hash, a list, a set or a sorted set. Every change rewrites it.
+/// Maximum size of a hash, a list, a set or a sorted set that is stored as one value. It limits
+/// collections only while the store does not [support elements](Store::supports_elements).
 pub const MAX_COLLECTION_BYTES: usize = 1 << 20;
 /// Maximum size of a request, and of the queued commands of a transaction.
 const MAX_REQUEST_BYTES: usize = 16 << 20;
-/// Maximum size of the changes of one command, transaction or script.
+/// Maximum size of the changes of one command, transaction or script, without element records.
 const MAX_WRITE_BYTES: usize = 6 << 20;
+/// Like [`MAX_WRITE_BYTES`], with element records. The log entry must fit into a replication frame.
+const MAX_ELEMENT_WRITE_BYTES: usize = 24 << 20;
 /// Maximum size of one reply.
 const MAX_REPLY_BYTES: usize = 32 << 20;
 /// The memory of an argument or of an element of a reply, besides its bytes.

@@ -30,6 +30,35 @@ pub(crate) fn pop_count(text: &[u8]) -> Result<usize> {
         .ok_or_else(|| Error::generic("value is out of range, must be positive"))
 }
 
+/// Parses the argument `name`, which must be at least 1.
+pub(crate) fn positive(name: &str, text: &[u8]) -> Result<usize> {
+    match parse_integer(text).map(usize::try_from) {
+        Some(Ok(number)) if number > 0 => Ok(number),
+        _ => Err(Error::generic(format_args!("{name} should be greater than 0"))),
+    }
+}
+
+/// Parses the value of the option `name`, for which 0 means that there is no limit.
+pub(crate) fn limit(name: &str, text: &[u8]) -> Result<usize> {
+    match parse_integer(text).map(usize::try_from) {
+        Some(Ok(0)) => Ok(usize::MAX),
+        Some(Ok(number)) => Ok(number),
+        _ => Err(Error::generic(format_args!("{name} can't be negative"))),
+    }
+}
+
+/// Parses an integer whose sign selects a mode, so that it must have an absolute value.
+pub(crate) fn signed_count(text: &[u8]) -> Result<i64> {
+    match integer(text)? {
+        i64::MIN => Err(Error::generic(format_args!(
+            "value is out of range, value must between {} and {}",
+            -i64::MAX,
+            i64::MAX
+        ))),
+        count => Ok(count),
+    }
+}
+
 /// Parses a number or `inf`. NaN and a number that is too large for an `f64` are invalid.
 pub(crate) fn parse_float(text: &[u8]) -> Option<f64> {
     if text.len() > MAX_FLOAT_BYTES {

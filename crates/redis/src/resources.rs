@@ -64,6 +64,20 @@ impl Resources {
         *last_us
     }
 
+    /// Returns up to `count` of `candidates`, in random order.
+    pub(crate) fn choose_distinct<T>(&self, mut candidates: Vec<T>, count: usize) -> Vec<T> {
+        let count = count.min(candidates.len());
+        (0..count).map(|_| candidates.swap_remove(self.random(candidates.len()))).collect()
+    }
+
+    /// Returns `count` independent choices among `candidates`, or nothing if there are none.
+    pub(crate) fn choose_with_repeats<T: Clone>(&self, candidates: &[T], count: usize) -> Vec<T> {
+        if candidates.is_empty() {
+            return Vec::new();
+        }
+        (0..count).map(|_| candidates[self.random(candidates.len())].clone()).collect()
+    }
+
     /// Returns a number below `bound`, by SplitMix64.
     pub(crate) fn random(&self, bound: usize) -> usize {
         let mut bits = self.random_state.fetch_add(0x9e37_79b9_7f4a_7c15, Relaxed);

@@ -6,14 +6,15 @@ use bytes::Bytes;
 
 use super::Command;
 use super::Effect::{Blocking, ReadWrite};
-use super::collection::Type;
-use super::lists::{self, End};
+use super::lists;
 use super::sorted_sets::{self, Order};
 use crate::arguments::Arity::{AtLeast, Exactly};
 use crate::arguments::{Arguments, Keyword};
+use crate::collections::End;
+use crate::collections::Type;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
-use crate::number::parse_integer;
+use crate::number::positive;
 use crate::reply::Reply;
 use crate::wait::{Wait, parse_timeout};
 
@@ -39,7 +40,7 @@ enum Source {
 
 impl Source {
     fn parse_list_end(argument: &[u8]) -> Result<Self> {
-        End::parse(argument).map(Self::List)
+        lists::parse_end(argument).map(Self::List)
     }
 
     fn parse_sorted_set_end(argument: &[u8]) -> Result<Self> {
@@ -146,8 +147,8 @@ fn pop_one(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>, source: Source
 /// `BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout`
 fn blmove(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [source, destination, from, to, timeout] = arguments.exactly()?;
-    let from = End::parse(from)?;
-    let to = End::parse(to)?;
+    let from = lists::parse_end(from)?;
+    let to = lists::parse_end(to)?;
     move_or_wait(keyspace, source, from, destination, to, timeout)
 }
 
@@ -213,13 +214,6 @@ impl<'a> MultiPop<'a> {
             }
         };
         Ok(Reply::Array(vec![Reply::Bulk(key), Reply::Array(elements)]))
-    }
-}
-
-fn positive(name: &str, text: &[u8]) -> Result<usize> {
-    match parse_integer(text).map(usize::try_from) {
-        Some(Ok(number)) if number > 0 => Ok(number),
-        _ => Err(Error::generic(format_args!("{name} should be greater than 0"))),
     }
 }
 

@@ -1,20 +1,20 @@
-//! Hashes. Fields keep the order of their insertion, as in a small hash of Redis.
-
-use std::collections::BTreeSet;
+//! Hashes.
 
 use bytes::Bytes;
-use indexmap::IndexMap;
 
 use super::Command;
 use super::Effect::{Read, Write};
-use super::collection::{Collection, Type, paired};
-use super::scan::{Element, ScanOptions, ScanTarget};
+use super::scan::{ScanOptions, ScanTarget};
 use crate::arguments::Arguments;
 use crate::arguments::Arity::{AtLeast, Exactly};
+use crate::collections::{CollectedBytes, Dictionary, Pair};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::{add, add_floats, decimal, float, integer, parse_float, parse_integer};
 use crate::reply::Reply;
+
+/// The value from which an increment of a missing field starts.
+const ZERO: Bytes = Bytes::from_static(b"0");
 
 pub(super) const COMMANDS: &[Command] = &[
     Command { name: "hget", arity: Exactly(2), effect: Read, run: hget },
@@ -34,24 +34,12 @@ pub(super) const COMMANDS: &[Command] = &[
     Command { name: "hincrbyfloat", arity: Exactly(3), effect: Write, run: hincrbyfloat },
 ];
 
-/// The values by field.
-type Hash = IndexMap<Bytes, Bytes>;
-
-impl Collection for Hash {
-    const TYPE: Type = Type::Hash;
-
-    fn from_items(items: Vec<Bytes>) -> Option<Self> {
-        Some(paired(items)?.collect())
-    }
-
-    fn into_items(self) -> Vec<Bytes> {
-        self.into_iter().flat_map(|(field, value)| [field, value]).collect()
-    }
+fn read_field(keyspace: &mut Keyspace<'_>, key: &Bytes, field: &Bytes) -> Result<Option<Bytes>> {
+    Dictionary::open_hash(keyspace, key)?.get(keyspace, field)
 }
 
-fn read_field(keyspace: &mut Keyspace<'_>, key: &[u8], field: &Bytes) -> Result<Option<Bytes>> {
-    let mut hash = Hash::read(keyspace, key)?;
-    Ok(hash.swap_remove(field))
+fn read_all(keyspace: &mut Keyspace<'_>, key: &Bytes) -> Result<impl Iterator<Item = Pair>> {
+    Ok(Dictionary::open_hash(keyspace, key)?.all(keyspace)?.into_iter())
 }
 
 /// `HGET key field`
@@ -76,58 +64,66 @@ fn hstrlen(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Repl
 /// `HLEN key`
 fn hlen(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key] = arguments.exactly()?;
-    Ok(Hash::read(keyspace, key)?.len().into())
+    Ok(Dictionary::open_hash(keyspace, key)?.len().into())
 }
 
 /// `HKEYS key`
 fn hkeys(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key] = arguments.exactly()?;
-    let hash = Hash::read(keyspace, key)?;
-    Ok(Reply::Array(Reply::bulks(hash.into_keys())))
+    let fields = read_all(keyspace, key)?.map(|pair| pair.field);
+    Ok(Reply::Array(Reply::bulks(fields)))
 }
 
 /// `HVALS key`
 fn hvals(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key] = arguments.exactly()?;
-    let hash = Hash::read(keyspace, key)?;
-    Ok(Reply::Array(Reply::bulks(hash.into_values())))
+    let values = read_all(keyspace, key)?.map(|pair| pair.value);
+    Ok(Reply::Array(Reply::bulks(values)))
 }
 
 /// `HGETALL key`
 fn hgetall(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key] = arguments.exactly()?;
-    let hash = Hash::read(keyspace, key)?;
-    Ok(Reply::Map(Reply::bulks(hash.into_items())))
+    let items = read_all(keyspace, key)?.flat_map(|pair| [pair.field, pair.value]);
+    Ok(Reply::Map(Reply::bulks(items)))
 }
 
 /// `HMGET key field [field ...]`
 fn hmget(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let [key] = arguments.take()?;
-    let fields = arguments.rest();
-    let hash = Hash::read(keyspace, key)?;
-    let values = fields.iter().map(|field| Reply::from(hash.get(field).cloned()));
-    Ok(Reply::Array(values.collect()))
+    let hash = Dictionary::open_hash(keyspace, key)?;
+    let mut values = Vec::new();
+    let mut collected = CollectedBytes::default();
+    for field in arguments.rest() {
+        let value = hash.get(keyspace, field)?;
+        collected.add(value.as_ref().map_or(0, Bytes::len))?;
+        values.push(value.into());
+    }
+    Ok(Reply::Array(values))
 }
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 fn hscan(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let [key] = arguments.take()?;
     let options = ScanOptions::parse(arguments, ScanTarget::Fields)?;
-    let hash = Hash::read(keyspace, key)?;
-    let elements = hash.into_iter().map(|(name, value)| Element { name, value: Some(value) });
-    options.scan_collection(keyspace, elements)
+    let hash = Dictionary::open_hash(keyspace, key)?;
+    let step = hash.scan(keyspace, options.cursor, options.count)?;
+    options.reply(keyspace, step)
 }
 
 /// `HSET key field value [field value ...]`
 fn hset(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let [key] = arguments.take()?;
     let pairs = arguments.pairs()?;
-    Hash::overwrite(keyspace, key, |hash| {
-        let old_len = hash.len();
-        hash.extend(pairs.iter().map(|[field, value]| (field.clone(), value.clone())));
-        let added = hash.len() - old_len;
-        Ok(added.into())
-    })
+    let mut hash = Dictionary::open_hash(keyspace, key)?;
+    let mut added = 0_usize;
+    for [field, value] in pairs {
+        if hash.set(keyspace, field, value.clone())? {
+            added += 1;
+        }
+    }
+    hash.save(keyspace)?;
+    Ok(added.into())
 }
 
 /// `HMSET key field value [field value ...]`
@@ -139,38 +135,33 @@ fn hmset(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply>
 /// `HSETNX key field value`
 fn hsetnx(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key, field, value] = arguments.exactly()?;
-    Hash::update(keyspace, key, |hash| {
-        let is_new = !hash.contains_key(field);
-        if is_new {
-            hash.insert(field.clone(), value.clone());
-        }
-        Ok(is_new.into())
-    })
+    let mut hash = Dictionary::open_hash(keyspace, key)?;
+    let is_new = hash.add(keyspace, field, value.clone())?;
+    hash.save(keyspace)?;
+    Ok(is_new.into())
 }
 
 /// `HDEL key field [field ...]`
 fn hdel(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let [key] = arguments.take()?;
-    let fields = BTreeSet::from_iter(arguments.rest());
-    Hash::update(keyspace, key, |hash| {
-        let old_len = hash.len();
-        hash.retain(|field, _| !fields.contains(field));
-        let removed = old_len - hash.len();
-        Ok(removed.into())
-    })
+    let mut hash = Dictionary::open_hash(keyspace, key)?;
+    let removed = hash.remove(keyspace, arguments.rest())?;
+    hash.save(keyspace)?;
+    Ok(removed.into())
 }
 
 /// `HINCRBY key field increment`
 fn hincrby(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key, field, increment] = arguments.exactly()?;
     let increment = integer(increment)?;
-    Hash::overwrite(keyspace, key, |hash| {
-        let current = parse_integer(value_or_zero(hash, field))
-            .ok_or_else(|| Error::generic("hash value is not an integer"))?;
-        let sum = add(current, increment)?;
-        hash.insert(field.clone(), decimal(sum));
-        Ok(Reply::Integer(sum))
-    })
+    let mut hash = Dictionary::open_hash(keyspace, key)?;
+    let current = hash.get(keyspace, field)?.unwrap_or(ZERO);
+    let current =
+        parse_integer(&current).ok_or_else(|| Error::generic("hash value is not an integer"))?;
+    let sum = add(current, increment)?;
+    hash.set(keyspace, field, decimal(sum))?;
+    hash.save(keyspace)?;
+    Ok(Reply::Integer(sum))
 }
 
 /// `HINCRBYFLOAT key field increment`
@@ -179,20 +170,13 @@ fn hincrbyfloat(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result
     if float(increment)?.is_infinite() {
         return Err(Error::generic("value is NaN or Infinity"));
     }
-    Hash::overwrite(keyspace, key, |hash| {
-        let current = value_or_zero(hash, field);
-        if parse_float(current).is_none() {
-            return Err(Error::generic("hash value is not a float"));
-        }
-        let sum = add_floats(current, increment)?;
-        hash.insert(field.clone(), sum.clone());
-        Ok(Reply::Bulk(sum))
-    })
-}
-
-fn value_or_zero<'a>(hash: &'a Hash, field: &Bytes) -> &'a [u8] {
-    match hash.get(field) {
-        Some(value) => value,
-        None => b"0",
+    let mut hash = Dictionary::open_hash(keyspace, key)?;
+    let current = hash.get(keyspace, field)?.unwrap_or(ZERO);
+    if parse_float(&current).is_none() {
+        return Err(Error::generic("hash value is not a float"));
     }
+    let sum = add_floats(&current, increment)?;
+    hash.set(keyspace, field, sum.clone())?;
+    hash.save(keyspace)?;
+    Ok(Reply::Bulk(sum))
 }

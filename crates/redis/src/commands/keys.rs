@@ -1,14 +1,13 @@
 //! The commands for keys of any type.
 
 use bytes::Bytes;
-use replication::command::Record;
 
 use super::Command;
 use super::Effect::{Read, ReadWrite, Write};
-use super::collection::Type;
 use crate::DATABASES;
 use crate::arguments::Arguments;
 use crate::arguments::Arity::{AtLeast, Exactly};
+use crate::collections::{Type, copy_for_key, move_to_key};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::integer;
@@ -88,9 +87,13 @@ fn copy(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Rep
         return Err(same_key());
     }
     let Some(record) = keyspace.get(source)? else { return Ok(false.into()) };
-    let is_stored = keyspace
-        .in_database(database, |keyspace| store(keyspace, destination, record, if_exists))?;
-    Ok(is_stored.into())
+    keyspace.in_database(database, |keyspace| {
+        let is_stored = if_exists.allows(keyspace, destination)?;
+        if is_stored {
+            copy_for_key(keyspace, destination, record)?;
+        }
+        Ok(is_stored.into())
+    })
 }
 
 /// `MOVE key database`
@@ -101,12 +104,12 @@ fn move_to_database(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Re
         return Err(same_key());
     }
     let Some(record) = keyspace.get(key)? else { return Ok(false.into()) };
-    let is_stored =
-        keyspace.in_database(database, |keyspace| store(keyspace, key, record, IfExists::Keep))?;
-    if is_stored {
-        keyspace.delete(key)?;
+    if !keyspace.in_database(database, |keyspace| IfExists::Keep.allows(keyspace, key))? {
+        return Ok(false.into());
     }
-    Ok(is_stored.into())
+    keyspace.in_database(database, |keyspace| move_to_key(keyspace, key, record))?;
+    keyspace.delete(key)?;
+    Ok(true.into())
 }
 
 /// Parses the number of a database.
@@ -128,6 +131,13 @@ enum IfExists {
     Keep,
 }
 
+impl IfExists {
+    /// Returns whether a command may write the key `destination`.
+    fn allows(self, keyspace: &mut Keyspace<'_>, destination: &[u8]) -> Result<bool> {
+        Ok(self == Self::Replace || keyspace.get(destination)?.is_none())
+    }
+}
+
 /// Moves a record with its TTL. Returns whether it has moved.
 fn move_key(
     keyspace: &mut Keyspace<'_>,
@@ -136,26 +146,10 @@ fn move_key(
     if_exists: IfExists,
 ) -> Result<bool> {
     let record = keyspace.get(source)?.ok_or_else(|| Error::generic("no such key"))?;
-    if source == destination {
+    if source == destination || !if_exists.allows(keyspace, destination)? {
         return Ok(false);
     }
-    let is_stored = store(keyspace, destination, record, if_exists)?;
-    if is_stored {
-        keyspace.delete(source)?;
-    }
-    Ok(is_stored)
-}
-
-/// Stores the record of another key. Returns whether it is stored.
-fn store(
-    keyspace: &mut Keyspace<'_>,
-    key: &[u8],
-    record: Record,
-    if_exists: IfExists,
-) -> Result<bool> {
-    if if_exists == IfExists::Keep && keyspace.get(key)?.is_some() {
-        return Ok(false);
-    }
-    keyspace.put(key, record)?;
+    move_to_key(keyspace, destination, record)?;
+    keyspace.delete(source)?;
     Ok(true)
 }

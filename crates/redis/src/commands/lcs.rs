@@ -8,9 +8,9 @@ use bytes::Bytes;
 
 use super::Command;
 use super::Effect::Read;
-use super::collection::Type;
 use crate::arguments::Arguments;
 use crate::arguments::Arity::AtLeast;
+use crate::collections::Type;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::integer;

@@ -1,23 +1,22 @@
 //! Lists.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 
 use super::Command;
 use super::Effect::{Read, ReadWrite, Write};
-use super::collection::{Collection, Type};
 use crate::arguments::Arity::{AtLeast, Exactly};
 use crate::arguments::{Arguments, Keyword};
+use crate::collections::{End, List};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
-use crate::number::{index_range, integer, pop_count};
+use crate::number::{index_range, integer, limit, pop_count, signed_count};
 use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command { name: "llen", arity: Exactly(1), effect: Read, run: llen },
     Command { name: "lindex", arity: Exactly(2), effect: Read, run: lindex },
     Command { name: "lrange", arity: Exactly(3), effect: Read, run: lrange },
+    Command { name: "lpos", arity: AtLeast(2), effect: Read, run: lpos },
     Command { name: "lpush", arity: AtLeast(2), effect: Write, run: lpush },
     Command { name: "rpush", arity: AtLeast(2), effect: Write, run: rpush },
     Command { name: "lpushx", arity: AtLeast(2), effect: Write, run: lpushx },
@@ -32,77 +31,42 @@ pub(super) const COMMANDS: &[Command] = &[
     Command { name: "linsert", arity: Exactly(4), effect: Write, run: linsert },
 ];
 
-type List = VecDeque<Bytes>;
-
-impl Collection for List {
-    const TYPE: Type = Type::List;
-
-    fn from_items(items: Vec<Bytes>) -> Option<Self> {
-        Some(items.into())
-    }
-
-    fn into_items(self) -> Vec<Bytes> {
-        self.into()
+pub(super) fn parse_end(argument: &[u8]) -> Result<End> {
+    match Keyword::new(argument).as_str() {
+        "left" => Ok(End::Left),
+        "right" => Ok(End::Right),
+        _ => Err(Error::syntax()),
     }
 }
 
-/// One end of a list.
-#[derive(Clone, Copy)]
-pub(super) enum End {
-    Left,
-    Right,
-}
-
-impl End {
-    pub(super) fn parse(argument: &[u8]) -> Result<Self> {
-        match Keyword::new(argument).as_str() {
-            "left" => Ok(Self::Left),
-            "right" => Ok(Self::Right),
-            _ => Err(Error::syntax()),
-        }
-    }
-
-    fn push(self, list: &mut List, element: Bytes) {
-        match self {
-            Self::Left => list.push_front(element),
-            Self::Right => list.push_back(element),
-        }
-    }
-
-    fn pop(self, list: &mut List) -> Option<Bytes> {
-        match self {
-            Self::Left => list.pop_front(),
-            Self::Right => list.pop_back(),
-        }
-    }
-
-    fn pop_up_to(self, list: &mut List, count: usize) -> Vec<Bytes> {
-        std::iter::from_fn(|| self.pop(list)).take(count).collect()
-    }
-}
-
-/// Returns the element at `index`, which counts from the end if it is negative.
-fn element_at(list: &mut List, index: i64) -> Option<&mut Bytes> {
+/// Parses an index, which counts from the end if it is negative. Returns `None` outside of the list.
+fn parse_index(list: &List, text: &[u8]) -> Result<Option<usize>> {
+    let index = integer(text)?;
     let from_start = if index < 0 { index + list.len() as i64 } else { index };
-    list.get_mut(usize::try_from(from_start).ok()?)
+    Ok(usize::try_from(from_start).ok().filter(|index| *index < list.len()))
+}
+
+/// Returns the end at which a search starts whose count or rank has the sign of `number`.
+const fn search_start(number: i64) -> End {
+    if number < 0 { End::Right } else { End::Left }
 }
 
 /// `LLEN key`
 fn llen(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key] = arguments.exactly()?;
-    Ok(List::read(keyspace, key)?.len().into())
+    Ok(List::open(keyspace, key)?.len().into())
 }
 
 /// `LINDEX key index`
 fn lindex(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key, index] = arguments.exactly()?;
-    let mut list = List::read(keyspace, key)?;
+    let list = List::open(keyspace, key)?;
     // Redis does not parse the index for a missing key.
     if list.is_empty() {
         return Ok(Reply::Null);
     }
-    let element = element_at(&mut list, integer(index)?);
-    Ok(element.cloned().into())
+    let Some(index) = parse_index(&list, index)? else { return Ok(Reply::Null) };
+    Ok(list.range(keyspace, index..index + 1)?.pop().into())
 }
 
 /// `LRANGE key start stop`
@@ -110,9 +74,45 @@ fn lrange(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply
     let [key, start, stop] = arguments.exactly()?;
     let start = integer(start)?;
     let stop = integer(stop)?;
-    let mut list = List::read(keyspace, key)?;
-    let range = index_range(start, stop, list.len());
-    Ok(Reply::Array(Reply::bulks(list.drain(range))))
+    let list = List::open(keyspace, key)?;
+    let elements = list.range(keyspace, index_range(start, stop, list.len()))?;
+    Ok(Reply::Array(Reply::bulks(elements)))
+}
+
+/// `LPOS key element [RANK rank] [COUNT count] [MAXLEN len]`
+fn lpos(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
+    let [key, element] = arguments.take()?;
+    let mut rank = 1;
+    let mut count = None;
+    let mut max_len = usize::MAX;
+    while let Some(option) = arguments.next_option() {
+        let [value] = arguments.option_values()?;
+        match option.as_str() {
+            "rank" => rank = parse_rank(value)?,
+            "count" => count = Some(limit("COUNT", value)?),
+            "maxlen" => max_len = limit("MAXLEN", value)?,
+            _ => return Err(Error::syntax()),
+        }
+    }
+    let skipped = rank.unsigned_abs() as usize - 1;
+    let wanted = skipped.saturating_add(count.unwrap_or(1));
+    let list = List::open(keyspace, key)?;
+    let found = list.find(keyspace, element, search_start(rank), max_len, wanted)?;
+    let mut indexes = found.into_iter().skip(skipped).map(Reply::from);
+    match count {
+        Some(_) => Ok(Reply::Array(indexes.collect())),
+        None => Ok(indexes.next().unwrap_or(Reply::Null)),
+    }
+}
+
+fn parse_rank(text: &[u8]) -> Result<i64> {
+    match signed_count(text)? {
+        0 => Err(Error::generic(
+            "RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
+             negative to start from the end of the list",
+        )),
+        rank => Ok(rank),
+    }
 }
 
 /// The treatment of a key that does not exist.
@@ -149,15 +149,15 @@ fn push(
     if_missing: IfMissing,
 ) -> Result<Reply> {
     let [key] = arguments.take()?;
-    let elements = arguments.rest();
-    List::update(keyspace, key, |list| {
-        if !list.is_empty() || if_missing == IfMissing::Create {
-            for element in elements {
-                end.push(list, element.clone());
-            }
+    let mut list = List::open(keyspace, key)?;
+    if !list.is_empty() || if_missing == IfMissing::Create {
+        for element in arguments.rest() {
+            list.push(keyspace, end, element.clone())?;
         }
-        Ok(list.len().into())
-    })
+    }
+    let len = list.len();
+    list.save(keyspace)?;
+    Ok(len.into())
 }
 
 /// `LPOP key [count]`
@@ -177,30 +177,35 @@ fn pop(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>, end: End) -> R
         [count] => Some(pop_count(count)?),
         _ => return Err(arguments.arity_error()),
     };
-    List::update(keyspace, key, |list| {
-        let Some(count) = count else { return Ok(end.pop(list).into()) };
-        if list.is_empty() {
-            return Ok(Reply::NullArray);
-        }
-        Ok(Reply::Array(Reply::bulks(end.pop_up_to(list, count))))
+    let mut list = List::open(keyspace, key)?;
+    let is_missing = list.is_empty();
+    let mut popped = list.pop(keyspace, end, count.unwrap_or(1))?;
+    list.save(keyspace)?;
+    Ok(match count {
+        None => popped.pop().into(),
+        Some(_) if is_missing => Reply::NullArray,
+        Some(_) => Reply::Array(Reply::bulks(popped)),
     })
 }
 
 /// Removes up to `count` elements from one end of a list.
 pub(super) fn pop_elements(
     keyspace: &mut Keyspace<'_>,
-    key: &[u8],
+    key: &Bytes,
     end: End,
     count: usize,
 ) -> Result<Vec<Bytes>> {
-    List::update(keyspace, key, |list| Ok(end.pop_up_to(list, count)))
+    let mut list = List::open(keyspace, key)?;
+    let popped = list.pop(keyspace, end, count)?;
+    list.save(keyspace)?;
+    Ok(popped)
 }
 
 /// `LMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT>`
 fn lmove(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [source, destination, from, to] = arguments.exactly()?;
-    let from = End::parse(from)?;
-    let to = End::parse(to)?;
+    let from = parse_end(from)?;
+    let to = parse_end(to)?;
     move_element(keyspace, source, from, destination, to)
 }
 
@@ -217,36 +222,31 @@ pub(super) fn move_element(
     destination: &Bytes,
     to: End,
 ) -> Result<Reply> {
-    let mut source_list = List::read(keyspace, source)?;
-    let Some(element) = from.pop(&mut source_list) else { return Ok(Reply::Null) };
-    drop(source_list);
-    // A rotation is one update. Between two, the list could be empty and would lose its TTL.
-    let is_rotation = source == destination;
-    List::overwrite(keyspace, destination, |list| {
-        if is_rotation {
-            from.pop(list);
-        }
-        to.push(list, element.clone());
-        Ok(())
-    })?;
-    if !is_rotation {
-        List::update(keyspace, source, |list| Ok(from.pop(list)))?;
+    let mut source_list = List::open(keyspace, source)?;
+    let Some(element) = source_list.pop(keyspace, from, 1)?.pop() else { return Ok(Reply::Null) };
+    // A rotation is saved once. In between, the list could be empty and would lose its TTL.
+    if source == destination {
+        source_list.push(keyspace, to, element.clone())?;
+    } else {
+        let mut destination_list = List::open(keyspace, destination)?;
+        destination_list.push(keyspace, to, element.clone())?;
+        destination_list.save(keyspace)?;
     }
+    source_list.save(keyspace)?;
     Ok(Reply::Bulk(element))
 }
 
 /// `LSET key index element`
 fn lset(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key, index, element] = arguments.exactly()?;
-    List::overwrite(keyspace, key, |list| {
-        if list.is_empty() {
-            return Err(Error::generic("no such key"));
-        }
-        let slot = element_at(list, integer(index)?)
-            .ok_or_else(|| Error::generic("index out of range"))?;
-        *slot = element.clone();
-        Ok(Reply::OK)
-    })
+    let mut list = List::open(keyspace, key)?;
+    if list.is_empty() {
+        return Err(Error::generic("no such key"));
+    }
+    let index = parse_index(&list, index)?.ok_or_else(|| Error::generic("index out of range"))?;
+    list.set(keyspace, index, element.clone())?;
+    list.save(keyspace)?;
+    Ok(Reply::OK)
 }
 
 /// `LTRIM key start stop`
@@ -254,11 +254,19 @@ fn ltrim(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply>
     let [key, start, stop] = arguments.exactly()?;
     let start = integer(start)?;
     let stop = integer(stop)?;
-    List::overwrite(keyspace, key, |list| {
-        let kept = index_range(start, stop, list.len());
-        *list = list.drain(kept).collect();
-        Ok(Reply::OK)
-    })
+    let mut list = List::open(keyspace, key)?;
+    if list.is_empty() {
+        return Ok(Reply::OK);
+    }
+    let kept = index_range(start, stop, list.len());
+    // In Redis, `WATCH` also sees a trim that removes nothing.
+    if kept.len() == list.len() {
+        keyspace.abort_watchers(key);
+    }
+    list.remove_range(keyspace, kept.end..list.len())?;
+    list.remove_range(keyspace, 0..kept.start)?;
+    list.save(keyspace)?;
+    Ok(Reply::OK)
 }
 
 /// `LREM key count element`
@@ -267,21 +275,13 @@ fn ltrim(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply>
 fn lrem(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key, count, element] = arguments.exactly()?;
     let count = integer(count)?;
-    List::update(keyspace, key, |list| {
-        let found = list.iter().filter(|candidate| *candidate == element).count();
-        let removed = if count == 0 { found } else { found.min(count.unsigned_abs() as usize) };
-        let removed_occurrences = if count < 0 { found - removed..found } else { 0..removed };
-        let mut occurrence = 0;
-        list.retain(|candidate| {
-            if candidate != element {
-                return true;
-            }
-            let is_removed = removed_occurrences.contains(&occurrence);
-            occurrence += 1;
-            !is_removed
-        });
-        Ok(removed.into())
-    })
+    let limit = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
+    let mut list = List::open(keyspace, key)?;
+    let indexes = list.find(keyspace, element, search_start(count), usize::MAX, limit)?;
+    let removed = indexes.len();
+    list.remove_each(keyspace, indexes)?;
+    list.save(keyspace)?;
+    Ok(removed.into())
 }
 
 /// `LINSERT key <BEFORE | AFTER> pivot element`
@@ -292,14 +292,15 @@ fn linsert(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Repl
         "after" => 1,
         _ => return Err(Error::syntax()),
     };
-    List::update(keyspace, key, |list| {
-        if list.is_empty() {
-            return Ok(Reply::Integer(0));
-        }
-        let Some(pivot_index) = list.iter().position(|candidate| candidate == pivot) else {
-            return Ok(Reply::Integer(-1));
-        };
-        list.insert(pivot_index + offset, element.clone());
-        Ok(list.len().into())
-    })
+    let mut list = List::open(keyspace, key)?;
+    if list.is_empty() {
+        return Ok(Reply::Integer(0));
+    }
+    let Some(pivot_index) = list.find(keyspace, pivot, End::Left, usize::MAX, 1)?.pop() else {
+        return Ok(Reply::Integer(-1));
+    };
+    list.insert(keyspace, pivot_index + offset, element.clone())?;
+    let len = list.len();
+    list.save(keyspace)?;
+    Ok(len.into())
 }

@@ -12,7 +12,7 @@
 mod bitfield;
 mod bitmaps;
 mod blocking;
-pub(crate) mod collection;
+mod combination;
 mod conditions;
 mod expiry;
 mod hashes;
@@ -21,12 +21,16 @@ mod keys;
 mod lcs;
 mod lists;
 mod object;
+mod random_elements;
 mod random_key;
 pub(crate) mod scan;
 mod scan_step;
 mod score_range;
+mod set_algebra;
 mod sets;
 mod sort;
+mod sorted_set_algebra;
+mod sorted_set_ranges;
 mod sorted_sets;
 #[cfg(test)]
 mod string_and_key_tests;
@@ -125,7 +129,11 @@ static COMMANDS: LazyLock<BTreeMap<&str, &Command>> = LazyLock::new(|| {
         hashes::COMMANDS,
         lists::COMMANDS,
         sets::COMMANDS,
+        set_algebra::COMMANDS,
         sorted_sets::COMMANDS,
+        sorted_set_ranges::COMMANDS,
+        sorted_set_algebra::COMMANDS,
+        random_elements::COMMANDS,
     ];
     let mut by_name = BTreeMap::new();
     for command in tables.into_iter().flatten() {
@@ -165,7 +173,8 @@ impl Call {
     /// Returns `None` for a command that uses a range of keys.
     pub(crate) fn first_key(&self) -> Option<&Bytes> {
         let position = match self.command.name {
-            "bitop" | "lmpop" | "memory" | "object" | "zmpop" => 2,
+            "bitop" | "lmpop" | "memory" | "object" | "sintercard" => 2,
+            "zdiff" | "zinter" | "zintercard" | "zmpop" | "zunion" => 2,
             "blmpop" | "bzmpop" => 3,
             _ => 1,
         };

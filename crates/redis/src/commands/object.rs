@@ -1,29 +1,35 @@
 //! `OBJECT` and `MEMORY USAGE`, which describe how a key is stored. They report the replica's own
 //! records, and nothing that only Redis has.
 
+use bytes::Bytes;
 use replication::command::Record;
 
 use super::Command;
 use super::Effect::Read;
-use super::collection::Type;
 use crate::arguments::Arity::AtLeast;
 use crate::arguments::{Arguments, Keyword};
+use crate::collections::{Dictionary, List, SortedSet, Type};
+use crate::elements::Header;
 use crate::error::{Error, Result};
 use crate::keyspace::{Keyspace, record_bytes};
 use crate::number::integer;
 use crate::reply::Reply;
 
+/// The number of elements from which `MEMORY USAGE` estimates the size of a list.
+const DEFAULT_SAMPLES: usize = 5;
+
 const OBJECT_HELP: &[&str] = &[
     "OBJECT <subcommand> [<key>]. Subcommands are:",
     "ENCODING <key>",
     "    Return `raw` for a string, and `listpack` for a collection that is stored as one value.",
+    "    Return `hashtable`, `quicklist`, `skiplist` or `stream` for one with a record per element.",
     "REFCOUNT <key>",
     "    Return 1, because keys share no values.",
 ];
 const MEMORY_HELP: &[&str] = &[
     "MEMORY <subcommand> [<arg> ...]. Subcommands are:",
     "USAGE <key> [SAMPLES <count>]",
-    "    Return the bytes of the key, its value and its content type.",
+    "    Return the bytes of the key, its value, its content type and its elements.",
 ];
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -37,7 +43,14 @@ fn help(lines: &[&'static str]) -> Reply {
 
 /// Returns the name of the encoding of Redis that is closest to that of `record`.
 fn encoding(record: &Record) -> &'static str {
-    if Type::of(record) == Type::String { "raw" } else { "listpack" }
+    match Type::of(record) {
+        Type::String => "raw",
+        _ if !Header::is_header(record) => "listpack",
+        Type::Hash | Type::Set => "hashtable",
+        Type::List => "quicklist",
+        Type::SortedSet => "skiplist",
+        Type::Stream => "stream",
+    }
 }
 
 /// `OBJECT <ENCODING | REFCOUNT | IDLETIME | FREQ> key`, and `OBJECT HELP`
@@ -71,15 +84,40 @@ fn memory(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<R
     }
 }
 
-/// The size is exact, so the number of samples has no effect.
 fn memory_usage(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next_argument().ok_or_else(|| Error::arity("memory|usage"))?;
+    let mut samples = DEFAULT_SAMPLES;
     while let Some(option) = arguments.next_option() {
         let [count] = arguments.option_values()?;
-        if option.as_str() != "samples" || integer(count)? < 0 {
+        if option.as_str() != "samples" {
             return Err(Error::syntax());
         }
+        samples = match usize::try_from(integer(count)?) {
+            Ok(0) => usize::MAX,
+            Ok(count) => count,
+            Err(_) => return Err(Error::syntax()),
+        };
     }
     let Some(record) = keyspace.get(key)? else { return Ok(Reply::Null) };
-    Ok((key.len() + record_bytes(Some(&record))).into())
+    let element_bytes = element_bytes(keyspace, key, &record, samples)?;
+    Ok((key.len() + record_bytes(Some(&record)) + element_bytes).into())
+}
+
+/// Returns the size of the elements that are not part of `record`. Only a list needs samples for it.
+fn element_bytes(
+    keyspace: &mut Keyspace<'_>,
+    key: &Bytes,
+    record: &Record,
+    samples: usize,
+) -> Result<usize> {
+    if !Header::is_header(record) {
+        return Ok(0);
+    }
+    Ok(match Type::of(record) {
+        Type::Hash => Dictionary::open_hash(keyspace, key)?.content_bytes(),
+        Type::Set => Dictionary::open_set(keyspace, key)?.content_bytes(),
+        Type::List => List::open(keyspace, key)?.estimate_bytes(keyspace, samples)?,
+        Type::SortedSet => SortedSet::open(keyspace, key)?.element_bytes(),
+        Type::String | Type::Stream => 0,
+    })
 }

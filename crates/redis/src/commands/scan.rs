@@ -8,10 +8,10 @@ use replication::command::Record;
 
 use super::Command;
 use super::Effect::{Flush, Scan};
-use super::collection::Type;
 use super::scan_step::{self, PAGE_RECORDS, ScanSource};
 use crate::arguments::Arity::{AtLeast, Exactly};
 use crate::arguments::{Arguments, Keyword};
+use crate::collections::{Pair, ScanStep, Type};
 use crate::error::{Error, Result};
 use crate::glob::{self, MAX_PATTERN_BYTES};
 use crate::keyspace::{Keyspace, Page};
@@ -40,24 +40,20 @@ pub(super) enum ScanTarget {
     Keys,
     /// The fields of a hash.
     Fields,
-    /// The members of a set or a sorted set.
+    /// The members of a set.
     Members,
-}
-
-/// A field with its value, a member with its score, or a member alone.
-pub(super) struct Element {
-    pub(super) name: Bytes,
-    pub(super) value: Option<Bytes>,
+    /// The members of a sorted set, with their scores.
+    ScoredMembers,
 }
 
 /// The arguments of a scan, from its cursor on.
 pub(super) struct ScanOptions<'a> {
-    cursor: u64,
+    pub(super) cursor: u64,
     pattern: &'a [u8],
-    count: usize,
+    pub(super) count: usize,
     /// The option `TYPE`.
     type_name: Option<Keyword>,
-    /// False with the option `NOVALUES`.
+    /// False for a set, and with the option `NOVALUES`.
     returns_values: bool,
 }
 
@@ -69,7 +65,7 @@ impl<'a> ScanOptions<'a> {
             pattern: MATCH_ALL,
             count: DEFAULT_COUNT,
             type_name: None,
-            returns_values: true,
+            returns_values: target != ScanTarget::Members,
         };
         while let Some(option) = arguments.next_option() {
             match option.as_str() {
@@ -96,25 +92,19 @@ impl<'a> ScanOptions<'a> {
         Ok(options)
     }
 
-    /// Returns all matching elements with the final cursor 0, since a collection fits into one reply.
-    pub(super) fn scan_collection(
-        &self,
-        keyspace: &Keyspace<'_>,
-        elements: impl Iterator<Item = Element>,
-    ) -> Result<Reply> {
+    /// Returns the reply for one step of a scan of a collection.
+    pub(super) fn reply(&self, keyspace: &Keyspace<'_>, step: ScanStep) -> Result<Reply> {
         let mut found = Vec::new();
-        for element in elements {
-            if !matches(keyspace, self.pattern, &element.name)? {
+        for Pair { field, value } in step.pairs {
+            if !matches(keyspace, self.pattern, &field)? {
                 continue;
             }
-            found.push(Reply::Bulk(element.name));
-            if self.returns_values
-                && let Some(value) = element.value
-            {
+            found.push(Reply::Bulk(field));
+            if self.returns_values {
                 found.push(Reply::Bulk(value));
             }
         }
-        Ok(scan_reply(0, found))
+        Ok(scan_reply(step.next_cursor, found))
     }
 
     fn accepts_type(&self, actual: Type) -> bool {

@@ -1,30 +1,13 @@
-//! The order of a sorted set, and the ranges that commands select from it.
+//! The ranges that commands select from a sorted set.
 
-use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::collections::{Cut, Side, SortedSet};
 use crate::error::{Error, Result};
+use crate::keyspace::Keyspace;
 use crate::number::{index_range, integer, parse_float};
-
-/// A member of a sorted set with its score, which is never NaN.
-pub(super) struct Entry {
-    pub(super) member: Bytes,
-    pub(super) score: f64,
-}
-
-impl Entry {
-    /// Orders entries by their scores, and then by the bytes of their members.
-    pub(super) fn compare(&self, other: &Self) -> Ordering {
-        compare_scores(self.score, other.score).then_with(|| self.member.cmp(&other.member))
-    }
-}
-
-/// Unlike [`f64::total_cmp`], this takes 0 and -0 as equal.
-fn compare_scores(left: f64, right: f64) -> Ordering {
-    left.partial_cmp(&right).unwrap_or(Ordering::Equal)
-}
 
 /// The meaning of the two ends of a range.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,89 +26,60 @@ pub(super) enum Bounds {
         stop: i64,
     },
     Values {
-        min: Bound,
-        max: Bound,
+        min: Cut,
+        max: Cut,
     },
 }
 
 impl Bounds {
     pub(super) fn parse(by: RangeBy, min: &Bytes, max: &Bytes) -> Result<Self> {
-        Ok(match by {
-            RangeBy::Rank => Self::Ranks { start: integer(min)?, stop: integer(max)? },
-            RangeBy::Score => {
-                Self::Values { min: Bound::parse_score(min)?, max: Bound::parse_score(max)? }
-            }
-            RangeBy::Member => {
-                Self::Values { min: Bound::parse_member(min)?, max: Bound::parse_member(max)? }
-            }
-        })
-    }
-
-    /// Returns the indexes of the sorted `entries` that are within the bounds.
-    pub(super) fn indexes(&self, entries: &[Entry]) -> Range<usize> {
-        match self {
-            Self::Ranks { start, stop } => index_range(*start, *stop, entries.len()),
-            Self::Values { min, max } => {
-                let start = entries.partition_point(|entry| !min.admits_as_min(entry));
-                let end = entries.partition_point(|entry| max.admits_as_max(entry));
-                start..end.max(start)
-            }
-        }
-    }
-}
-
-/// One end of a range of scores or members.
-pub(super) struct Bound {
-    value: BoundValue,
-    /// An entry that equals the value is outside the range.
-    is_exclusive: bool,
-}
-
-enum BoundValue {
-    Score(f64),
-    Member(Bytes),
-    BeforeAll,
-    AfterAll,
-}
-
-impl Bound {
-    /// Parses `1.5`, or `(1.5` for an exclusive bound.
-    fn parse_score(text: &[u8]) -> Result<Self> {
-        let is_exclusive = text.starts_with(b"(");
-        let number = text.strip_prefix(b"(").unwrap_or(text);
-        let score =
-            parse_float(number).ok_or_else(|| Error::generic("min or max is not a float"))?;
-        Ok(Self { value: BoundValue::Score(score), is_exclusive })
-    }
-
-    /// Parses `[member`, `(member` for an exclusive bound, or `-` and `+` for the ends of the set.
-    fn parse_member(text: &Bytes) -> Result<Self> {
-        let value = match &text[..] {
-            b"-" => BoundValue::BeforeAll,
-            b"+" => BoundValue::AfterAll,
-            [b'(' | b'[', ..] => BoundValue::Member(text.slice(1..)),
-            _ => return Err(Error::generic("min or max not valid string range item")),
+        let parse = match by {
+            RangeBy::Rank => return Ok(Self::Ranks { start: integer(min)?, stop: integer(max)? }),
+            RangeBy::Score => parse_score,
+            RangeBy::Member => parse_member,
         };
-        Ok(Self { value, is_exclusive: text.starts_with(b"(") })
+        Ok(Self::Values { min: parse(min, Side::Before)?, max: parse(max, Side::After)? })
     }
 
-    /// Returns the position of `entry` relative to this bound.
-    fn position_of(&self, entry: &Entry) -> Ordering {
-        match &self.value {
-            BoundValue::Score(score) => compare_scores(entry.score, *score),
-            BoundValue::Member(member) => entry.member.cmp(member),
-            BoundValue::BeforeAll => Ordering::Greater,
-            BoundValue::AfterAll => Ordering::Less,
+    /// Returns the ranks of the entries that are within the bounds.
+    pub(super) fn ranks(
+        &self,
+        keyspace: &mut Keyspace<'_>,
+        set: &mut SortedSet,
+    ) -> Result<Range<usize>> {
+        match self {
+            Self::Ranks { start, stop } => Ok(index_range(*start, *stop, set.len())),
+            Self::Values { min, max } => {
+                let start = set.rank_of_cut(keyspace, min)?;
+                let end = set.rank_of_cut(keyspace, max)?;
+                Ok(start..end.max(start))
+            }
         }
     }
+}
 
-    fn admits_as_min(&self, entry: &Entry) -> bool {
-        let position = self.position_of(entry);
-        if self.is_exclusive { position.is_gt() } else { position.is_ge() }
+/// Returns the side of a bound, which is exclusive if it starts with `(`.
+fn side_of(text: &[u8], inclusive_side: Side) -> Side {
+    match inclusive_side {
+        _ if !text.starts_with(b"(") => inclusive_side,
+        Side::Before => Side::After,
+        Side::After => Side::Before,
     }
+}
 
-    fn admits_as_max(&self, entry: &Entry) -> bool {
-        let position = self.position_of(entry);
-        if self.is_exclusive { position.is_lt() } else { position.is_le() }
+/// Parses `1.5`, or `(1.5` for an exclusive bound.
+fn parse_score(text: &Bytes, inclusive_side: Side) -> Result<Cut> {
+    let number = text.strip_prefix(b"(").unwrap_or(text);
+    let score = parse_float(number).ok_or_else(|| Error::generic("min or max is not a float"))?;
+    Ok(Cut::Score(score, side_of(text, inclusive_side)))
+}
+
+/// Parses `[member`, `(member` for an exclusive bound, or `-` and `+` for the ends of the set.
+fn parse_member(text: &Bytes, inclusive_side: Side) -> Result<Cut> {
+    match &text[..] {
+        b"-" => Ok(Cut::Start),
+        b"+" => Ok(Cut::End),
+        [b'(' | b'[', ..] => Ok(Cut::Member(text.slice(1..), side_of(text, inclusive_side))),
+        _ => Err(Error::generic("min or max not valid string range item")),
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::tests::Server;
+use crate::test_server::Server;
 
 fn server() -> Server {
     Server::with_clock(Duration::ZERO)
@@ -139,6 +139,8 @@ fn command_that_reveals_or_moves_value_needs_read_role() {
 #[test]
 fn sort_limits_memory_of_weights_and_results() {
     let mut server = server();
+    // The stored list then has the limit of one value.
+    server.store.has_old_members = true;
     send(&mut server, "setrange big:1 4000000 x; rpush list 1 1 1 1 1 1 1 1 1; set kept 1");
     let commands = [
         "sort list by big:* alpha",

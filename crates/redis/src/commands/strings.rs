@@ -5,11 +5,11 @@ use replication::command::Record;
 
 use super::Command;
 use super::Effect::{Read, ReadWrite, Write};
-use super::collection::Type;
 use super::expiry::{TimeUnit, invalid_expiry};
 use crate::MAX_VALUE_BYTES;
 use crate::arguments::Arguments;
 use crate::arguments::Arity::{AtLeast, Exactly};
+use crate::collections::Type;
 use crate::error::{Error, Result};
 use crate::keyspace::{Keyspace, Role, new_record};
 use crate::number::{add, add_floats, decimal, index_range, integer};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::tests::Server;
+use crate::test_server::Server;
 
 /// Returns a server whose scripts never reach their time limit.
 fn untimed_server() -> Server {

@@ -223,8 +223,8 @@ impl Server {
             ReadLevel::Replica => batch.has_script_at(from),
             _ => batch.has_read_only_script_at(from, &self.shared),
         };
-        match batch.kind() {
-            _ if is_script_on_view => Box::pin(self.run_script_on_view(batch, from, level)).await,
+        let output = match batch.kind() {
+            _ if is_script_on_view => Box::pin(self.run_on_own_thread(batch, from, level)).await,
             Kind::Write if is_primary => self.run_in_driver(batch, from, deadline).await,
             Kind::Flush if is_primary => Box::pin(self.flush(batch, level)).await,
             Kind::Write | Kind::Flush | Kind::Blocking if level != ReadLevel::Replica => {
@@ -244,7 +244,11 @@ impl Server {
                     self.read(&view, isolation, |store, shared| batch.run(from, store, shared));
                 self.confirm(level, &view, read, deadline).await
             }
+        }?;
+        if output.needs_own_thread && output.count == 0 {
+            return Box::pin(self.run_on_own_thread(batch, from, level)).await;
         }
+        Ok(output)
     }
 
     /// Runs commands that may write. If they change nothing, the write confirms the leadership.
@@ -270,6 +274,7 @@ impl Server {
         Store {
             state,
             is_writable: false,
+            has_own_thread: false,
             time,
             now_ms,
             skew: time.skew(),
@@ -353,8 +358,8 @@ impl Server {
         Ok(result)
     }
 
-    /// Runs scripts that cannot write, against one snapshot and on a blocking thread.
-    async fn run_script_on_view(
+    /// Runs long reads, or scripts that cannot write, against one snapshot and on a blocking thread.
+    async fn run_on_own_thread(
         self: &Arc<Self>,
         batch: &Arc<Batch>,
         from: usize,
@@ -368,8 +373,10 @@ impl Server {
         let pinned = Arc::clone(&view);
         let read = crate::blocking::run(move || {
             let _permit = permit;
-            server
-                .read(&pinned, Isolation::Snapshot, |store, shared| batch.run(from, store, shared))
+            server.read(&pinned, Isolation::Snapshot, |store, shared| {
+                store.has_own_thread = true;
+                batch.run(from, store, shared)
+            })
         });
         self.confirm(level, &view, read.await, self.replica.deadline_or_default(None)).await
     }

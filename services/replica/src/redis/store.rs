@@ -16,10 +16,15 @@ use crate::time::GroupTime;
 use crate::view::{Page, Range, View};
 use crate::write::{Effects, State, WriteError};
 
+/// The size at which a page of element records ends.
+const PAGE_BYTES: usize = 256 << 10;
+
 /// Adapts a [`State`]. A failure of the engine fails the whole run.
 pub(super) struct Store<'a> {
     pub(super) state: &'a mut dyn State,
     pub(super) is_writable: bool,
+    /// The run is on a blocking thread.
+    pub(super) has_own_thread: bool,
     pub(super) time: &'a GroupTime,
     /// The group time at which the current command sees keys expire.
     pub(super) now_ms: u64,
@@ -76,6 +81,31 @@ impl redis::Store for Store<'_> {
     ) -> Result<(Vec<(Bytes, Record)>, bool), Error> {
         let page = self.state.list(&Range::keys(prefix.clone(), start, limit));
         self.check(page).map(|page| (page.records, page.more))
+    }
+
+    fn list_with_values(
+        &mut self,
+        prefix: &Bytes,
+        start: Bound<Bytes>,
+        limit: usize,
+    ) -> Result<(Vec<(Bytes, Record)>, bool), Error> {
+        let prefix = prefix.clone();
+        let page = self.state.list(&Range {
+            prefix,
+            start,
+            limit,
+            max_bytes: PAGE_BYTES,
+            keys_only: false,
+        });
+        self.check(page).map(|page| (page.records, page.more))
+    }
+
+    fn supports_elements(&self) -> bool {
+        true
+    }
+
+    fn has_own_thread(&self) -> bool {
+        self.has_own_thread
     }
 
     fn position(&self) -> Option<Position> {

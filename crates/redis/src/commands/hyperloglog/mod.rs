@@ -11,10 +11,10 @@ use replication::command::Record;
 
 use super::Command;
 use super::Effect::{Read, ReadWrite, Write};
-use super::collection::Type;
 use super::strings::read_value;
 use crate::arguments::Arguments;
 use crate::arguments::Arity::AtLeast;
+use crate::collections::Type;
 use crate::error::Result;
 use crate::keyspace::{Keyspace, new_record};
 use crate::reply::Reply;

@@ -14,12 +14,13 @@ use super::Command;
 use super::Effect::{Read, ReadWrite};
 use crate::arguments::Arguments;
 use crate::arguments::Arity::AtLeast;
+use crate::collections::List;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::{integer, parse_float};
 use crate::reply::{Reply, check_size};
 use crate::{ITEM_BYTES, MAX_REPLY_BYTES};
-use collections::{read_elements, replace_with_list};
+use collections::read_elements;
 use pattern::Pattern;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -167,6 +168,6 @@ fn sort(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Rep
     let len = values.len();
     // A list has no nulls, so a missing value becomes an empty element.
     let list = values.into_iter().map(Option::unwrap_or_default).collect();
-    replace_with_list(keyspace, destination, list)?;
+    List::store(keyspace, destination, list)?;
     Ok(len.into())
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::collections::read_field;
-use crate::commands::collection::Type;
+use crate::collections::Type;
 use crate::error::Result;
 use crate::keyspace::Keyspace;
 
@@ -49,7 +49,7 @@ impl<'a> Pattern<'a> {
             Self::Key { prefix, suffix, field } => {
                 let key = [prefix, element, suffix].concat();
                 if let Some(field) = field {
-                    return read_field(keyspace, &key, field);
+                    return read_field(keyspace, &key.into(), field);
                 }
                 let string = keyspace.get(&key)?.filter(|record| Type::of(record) == Type::String);
                 // The value may be part of a larger buffer, which the size limits would not count.

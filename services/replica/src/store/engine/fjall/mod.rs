@@ -466,10 +466,12 @@ impl Snapshot for StoreSnapshot {
 
     fn records_with_prefix(&self, prefix: &[u8], start: Bound<Bytes>) -> Records<'_> {
         let mut ranges = Vec::new();
-        for space in [Space::Slots, Space::Request, Space::User] {
+        for space in
+            [redis::elements::SPACE, Space::Slots as u8, Space::Request as u8, Space::User as u8]
+        {
             match prefix.first() {
-                None => ranges.extend(key_range(&[space as u8], &start)),
-                Some(first) if *first == space as u8 => ranges.extend(key_range(prefix, &start)),
+                None => ranges.extend(key_range(&[space], &start)),
+                Some(first) if *first == space => ranges.extend(key_range(prefix, &start)),
                 Some(_) => (),
             }
         }

@@ -1,27 +1,33 @@
 //! The keys of one database as a command sees them: the store, plus the changes that are not logged
 //! yet. Permissions and limits are enforced here, so they also hold inside scripts.
 
-use std::collections::BTreeMap;
+mod access;
+mod element_records;
+mod layer;
+mod store;
+
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use bytes::Bytes;
-use replication::Position;
 use replication::command::{Change, Record, Space};
 use replication::growth::Growth;
 
+pub use self::access::Access;
+pub(crate) use self::access::Role;
+pub(crate) use self::element_records::ReadBudget;
+use self::layer::{Layer, merge_page};
+pub use self::store::Store;
 use crate::error::{Error, Result, excerpt};
 use crate::reply::Protocol;
 use crate::resources::Resources;
 use crate::wait::Wait;
-use crate::{MAX_KEY_BYTES, MAX_VALUE_BYTES, MAX_WRITE_BYTES};
+use crate::{MAX_ELEMENT_WRITE_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, MAX_WRITE_BYTES};
 
 /// The keys of databases other than 0 start with this. No token's prefix does, since it is not text.
 const OTHER_DATABASES: &[u8] = b"\xffdb";
-/// The size of a change in the log, besides its key and value.
-const CHANGE_BYTES: usize = 16;
 /// A stored key starts with its key space, which does not count against [`MAX_KEY_BYTES`].
 const KEY_SPACE_BYTES: usize = 1;
 
@@ -47,134 +53,12 @@ pub fn database_of(key: &[u8]) -> Option<u8> {
     }
 }
 
-/// The records that commands run against. Keys include their key space.
-pub trait Store {
-    /// Returns the time in which records expire, and the wall clock, in Unix milliseconds.
-    fn time_ms(&self) -> (u64, u64);
-
-    /// Moves [`Self::time_ms`] to the present, before a further command of a batch.
-    fn advance_time(&mut self) {}
-
-    /// Reads the wall clock for `TIME`, in Unix microseconds.
-    fn wall_clock_us(&self) -> u64 {
-        let (_, wall_ms) = self.time_ms();
-        wall_ms.saturating_mul(1000)
-    }
-
-    /// Returns whether the changes will be logged, which they are only on the primary.
-    fn is_writable(&self) -> bool;
-
-    /// Returns whether the store accepts only changes that shrink it.
-    fn is_full(&self) -> bool {
-        false
-    }
-
-    /// Returns a record, unless it has expired.
-    fn get(&mut self, key: &Bytes) -> Result<Option<Record>>;
-
-    /// Lists up to `limit` records with `prefix` in order, and returns whether more follow. Their
-    /// values may be omitted.
-    fn list(
-        &mut self,
-        prefix: &Bytes,
-        start: Bound<Bytes>,
-        limit: usize,
-    ) -> Result<(Vec<(Bytes, Record)>, bool)>;
-
-    /// Returns the position of the newest entry that reads see, if the store has a log. A record that
-    /// is written later has a higher version.
-    fn position(&self) -> Option<Position> {
-        None
-    }
-
-    /// Returns a counter that each later put of `key` increments. Needs a writable store.
-    fn watch(&mut self, key: &Bytes) -> Arc<AtomicU64>;
-
-    /// Returns whether a blocking command waits for `key`.
-    fn is_awaited(&self, _key: &Bytes) -> bool {
-        false
-    }
-
-    /// Returns whether the node has memory for replies of this total size.
-    fn reserve(&mut self, bytes: usize) -> bool;
-}
-
-/// The permissions of a connection.
-#[derive(Clone, Debug, Default)]
-pub struct Access {
-    may_read: bool,
-    may_write: bool,
-    /// The allowed key prefixes, in order. No prefix starts with another.
-    prefixes: Vec<Bytes>,
-}
-
-/// A role of a token.
-#[derive(Clone, Copy)]
-pub(crate) enum Role {
-    Read,
-    Write,
-}
-
-impl Access {
-    /// Without `prefixes`, the permissions apply to all keys. They apply to every database.
-    #[must_use]
-    pub fn new(may_read: bool, may_write: bool, prefixes: &[String]) -> Self {
-        let mut prefixes: Vec<Bytes> = prefixes.iter().cloned().map(Bytes::from).collect();
-        prefixes.sort();
-        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
-        if prefixes.is_empty() {
-            // Every key starts with the empty prefix.
-            prefixes.push(Bytes::new());
-        }
-        Self { may_read, may_write, prefixes }
-    }
-
-    /// Fails unless the connection has `role`, which `command` needs.
-    pub(crate) fn require(&self, role: Role, command: &str) -> Result<()> {
-        let role = match role {
-            Role::Read if !self.may_read => "read",
-            Role::Write if !self.may_write => "write",
-            Role::Read | Role::Write => return Ok(()),
-        };
-        Err(Error::fatal(format_args!("NOPERM the token lacks the role `{role}` for '{command}'")))
-    }
-}
-
 /// The settings of a connection at the time of a command.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Context {
     pub(crate) database: u8,
     pub(crate) protocol: Protocol,
     pub(crate) access: Access,
-}
-
-/// Changes by stored key. `None` is a deletion.
-#[derive(Default)]
-struct Layer {
-    changes: BTreeMap<Bytes, Option<Record>>,
-    /// The size of the changes in the log.
-    bytes: usize,
-}
-
-impl Layer {
-    fn insert(&mut self, key: Bytes, record: Option<Record>) {
-        let key_bytes = key.len() + CHANGE_BYTES;
-        self.bytes += key_bytes + record_bytes(record.as_ref());
-        if let Some(replaced) = self.changes.insert(key, record) {
-            self.bytes -= key_bytes + record_bytes(replaced.as_ref());
-        }
-    }
-
-    /// Adds the changes of `newer`, which replace those of the same keys.
-    fn merge(&mut self, newer: Self) {
-        if self.changes.is_empty() {
-            *self = newer;
-            return;
-        }
-        for (key, record) in newer.changes {
-            self.insert(key, record);
-        }
-    }
 }
 
 /// Returns the size of the value and the content type.
@@ -202,6 +86,7 @@ pub(crate) struct Keyspace<'a> {
     pub(crate) wakes_waiters: bool,
     /// The running command is read-only, so each key that it reads is a hit or a miss.
     pub(crate) counts_lookups: bool,
+    pub(crate) read_budget: ReadBudget,
     /// The changes of the completed commands of the batch.
     complete: Layer,
     /// Those of each running transaction, script and command, outermost first.
@@ -210,9 +95,9 @@ pub(crate) struct Keyspace<'a> {
 
 /// One step of a scan.
 pub(crate) struct Page {
-    /// The names of the keys, with their records.
+    /// The keys with their records.
     pub(crate) records: Vec<(Bytes, Record)>,
-    /// The name after which the scan continues, or `None` at its end.
+    /// The key after which the scan continues, or `None` at its end.
     pub(crate) continue_after: Option<Bytes>,
 }
 
@@ -239,6 +124,7 @@ impl<'a> Keyspace<'a> {
             counts_lookups: false,
             wait: None,
             wakes_waiters: false,
+            read_budget: ReadBudget::Unlimited,
             complete: Layer::default(),
             running: Vec::new(),
         }
@@ -260,7 +146,7 @@ impl<'a> Keyspace<'a> {
             .get_or_insert_with(|| self.resources.unique_time_us(self.store.wall_clock_us()))
     }
 
-    fn stored_key(&self, name: &[u8]) -> Bytes {
+    pub(crate) fn stored_key(&self, name: &[u8]) -> Bytes {
         match self.context.database {
             0 => Space::User.key(name),
             number => Space::User.key(&[&database_prefix(number)[..], name].concat()),
@@ -310,17 +196,20 @@ impl<'a> Keyspace<'a> {
     pub(crate) fn get(&mut self, name: &[u8]) -> Result<Option<Record>> {
         self.check_time()?;
         let Some(key) = self.locate(name)? else { return Ok(None) };
-        let changed = self.layers().rev().find_map(|layer| layer.changes.get(&key)).cloned();
-        let record = match changed {
-            Some(record) => record,
-            None => self.store.get(&key)?,
-        };
         // The record may have expired since the start of the batch.
-        let record = record.filter(|record| record.is_live(self.now_ms));
+        let record = self.newest_record(&key)?.filter(|record| record.is_live(self.now_ms));
         if self.counts_lookups {
             self.resources.lookups.count(record.is_some());
         }
         Ok(record)
+    }
+
+    fn newest_record(&mut self, key: &Bytes) -> Result<Option<Record>> {
+        let changed = self.layers().rev().find_map(|layer| layer.changes.get(key)).cloned();
+        match changed {
+            Some(record) => Ok(record),
+            None => self.store.get(key),
+        }
     }
 
     /// Stores a record, or deletes the key if the record has already expired.
@@ -352,10 +241,18 @@ impl<'a> Keyspace<'a> {
         if record.is_none() && self.has_unlogged_put(&key) {
             self.abort_watchers_of(&key);
         }
+        self.add_change(key, record)
+    }
+
+    fn add_change(&mut self, key: Bytes, record: Option<Record>) -> Result<()> {
         self.innermost_layer().insert(key, record);
-        let running_bytes: usize = self.running.iter().map(|layer| layer.bytes).sum();
-        if running_bytes > MAX_WRITE_BYTES {
+        let all_bytes: usize = self.running.iter().map(|layer| layer.bytes).sum();
+        let element_bytes: usize = self.running.iter().map(|layer| layer.element_bytes).sum();
+        if all_bytes - element_bytes > MAX_WRITE_BYTES {
             return Err(Error::too_large("the changes", MAX_WRITE_BYTES));
+        }
+        if all_bytes > MAX_ELEMENT_WRITE_BYTES {
+            return Err(Error::too_large("the changes", MAX_ELEMENT_WRITE_BYTES));
         }
         Ok(())
     }
@@ -402,9 +299,7 @@ impl<'a> Keyspace<'a> {
         if growth.is_shrinking() {
             return Ok(());
         }
-        Err(Error::fatal(
-            "OOM command not allowed when the disk is full; delete keys or add free space",
-        ))
+        Err(Error::disk_full())
     }
 
     /// Runs `work`, and discards its changes if it fails.
@@ -430,7 +325,7 @@ impl<'a> Keyspace<'a> {
         result
     }
 
-    /// Lists about `limit` keys with `prefix` that the connection may see.
+    /// Lists the names of about `limit` keys with `prefix` that the connection may see.
     pub(crate) fn page(
         &mut self,
         prefix: &[u8],
@@ -470,30 +365,19 @@ impl<'a> Keyspace<'a> {
             None => Bound::Included(self.stored_key(prefix)),
         };
         let stored_prefix = self.stored_key(prefix);
-        let (stored, has_more) = self.store.list(&stored_prefix, start.clone(), limit)?;
-        // Changes after the last stored key belong to the next page, if there is one.
-        let last_key = if has_more { stored.last().map(|(key, _)| key.clone()) } else { None };
-        let end = last_key.clone().map_or(Bound::Unbounded, Bound::Included);
-
-        let mut merged: BTreeMap<Bytes, Option<Record>> =
-            stored.into_iter().map(|(key, record)| (key, Some(record))).collect();
-        for layer in self.layers() {
-            let changes = layer.changes.range((start.clone(), end.clone()));
-            for (key, record) in changes.take_while(|(key, _)| key.starts_with(&stored_prefix)) {
-                merged.insert(key.clone(), record.clone());
-            }
-        }
+        let stored = self.store.list(&stored_prefix, start.clone(), limit)?;
+        let merged = merge_page(stored, self.layers(), &stored_prefix, &start, limit);
 
         let name_start = self.stored_key(b"").len();
         let mut records = Vec::new();
-        for (key, record) in merged {
-            let Some(record) = record else { continue };
+        for (key, record) in merged.records {
             let name = key.slice(name_start..);
             if record.is_live(self.now_ms) && !self.is_reserved(&name) {
                 records.push((name, record));
             }
         }
-        let continue_after = last_key.map(|key| self.skip_other_databases(key.slice(name_start..)));
+        let continue_after =
+            merged.continue_after.map(|key| self.skip_other_databases(key.slice(name_start..)));
         Ok(Page { records, continue_after })
     }
 

@@ -1,0 +1,123 @@
+//! The record at the key of a collection: either the whole compact collection, or a header.
+
+use bytes::Bytes;
+use replication::command::Record;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::compact::{self, CONTENT_TYPE_PREFIX, ITEM_FRAMING_BYTES};
+use super::{ElementStore, Type, corrupt};
+use crate::MAX_COLLECTION_BYTES;
+use crate::elements::{HEADER_TYPE_PREFIX, Header};
+use crate::error::{Error, Result};
+use crate::keyspace::{Keyspace, new_record};
+
+/// A write converts a collection that has more elements or bytes than this.
+pub(super) const MAX_COMPACT_ELEMENTS: usize = 128;
+const MAX_COMPACT_BYTES: usize = 4 << 10;
+
+/// The content of a key. `Index` is the part of the header that depends on the type.
+pub(crate) enum Stored<Index> {
+    /// The items of the array. A missing key has none.
+    Compact(Vec<Bytes>),
+    Large(ElementStore, Index),
+}
+
+/// The key of an open collection.
+pub(crate) struct KeyRecord {
+    name: Bytes,
+    collection_type: Type,
+    /// The record that the collection was opened from. Saving keeps its TTL.
+    old: Option<Record>,
+}
+
+impl KeyRecord {
+    /// Reads a key, which must be missing or have `collection_type`.
+    pub(crate) fn open<Index: DeserializeOwned>(
+        keyspace: &mut Keyspace<'_>,
+        name: &Bytes,
+        collection_type: Type,
+    ) -> Result<(Self, Stored<Index>)> {
+        let old = collection_type.get(keyspace, name)?;
+        let stored = match &old {
+            None => Stored::Compact(Vec::new()),
+            Some(record) if Header::is_header(record) => {
+                let header = Header::decode(&record.value).ok_or_else(corrupt)?;
+                let index = postcard::from_bytes(&header.index).map_err(|_| corrupt())?;
+                Stored::Large(ElementStore::open(header.id), index)
+            }
+            Some(record) => {
+                let items = compact::decode(record.value.clone()).ok_or_else(compact::malformed)?;
+                Stored::Compact(items)
+            }
+        };
+        Ok((Self { name: name.clone(), collection_type, old }, stored))
+    }
+
+    /// Deletes a key of any type, so that a new collection without a TTL can take its place.
+    pub(crate) fn replace(
+        keyspace: &mut Keyspace<'_>,
+        name: &Bytes,
+        collection_type: Type,
+    ) -> Result<Self> {
+        keyspace.remove(name)?;
+        Ok(Self { name: name.clone(), collection_type, old: None })
+    }
+
+    pub(crate) const fn collection_type(&self) -> Type {
+        self.collection_type
+    }
+
+    /// Deletes the key, if it exists.
+    pub(crate) fn delete(&self, keyspace: &mut Keyspace<'_>) -> Result<()> {
+        if self.old.is_some() { keyspace.delete(&self.name) } else { Ok(()) }
+    }
+
+    /// Returns whether a collection of `len` elements with `content_bytes` is saved in compact form.
+    ///
+    /// A conversion adds bytes, so a full store would reject the write even if that removes elements.
+    pub(super) fn stays_compact(keyspace: &Keyspace<'_>, len: usize, content_bytes: usize) -> bool {
+        let bytes = content_bytes + len * ITEM_FRAMING_BYTES;
+        let is_small = len <= MAX_COMPACT_ELEMENTS && bytes <= MAX_COMPACT_BYTES;
+        is_small || !keyspace.store.supports_elements() || keyspace.store.is_full()
+    }
+
+    /// Stores `items` as one value. If the key has that value already, only `WATCH` sees a change.
+    pub(super) fn put_compact(&self, keyspace: &mut Keyspace<'_>, items: &[Bytes]) -> Result<()> {
+        let value = compact::encode(items);
+        let type_name = self.collection_type.name();
+        if value.len() > MAX_COLLECTION_BYTES {
+            return Err(if keyspace.store.is_full() {
+                Error::disk_full()
+            } else {
+                Error::too_large(&format!("the {type_name}"), MAX_COLLECTION_BYTES)
+            });
+        }
+        if self.old.as_ref().is_some_and(|old| old.value == value) {
+            keyspace.abort_watchers(&self.name);
+            return Ok(());
+        }
+        self.put(keyspace, [CONTENT_TYPE_PREFIX, type_name].concat(), value.into())
+    }
+
+    /// Stores a header, and the owner record of an id that `elements` has been assigned meanwhile.
+    pub(crate) fn put_header(
+        &self,
+        keyspace: &mut Keyspace<'_>,
+        elements: &ElementStore,
+        index: &impl Serialize,
+    ) -> Result<()> {
+        let index = postcard::to_stdvec(index).expect("an index is always serializable");
+        let header = Header { id: elements.id(), index: index.into() };
+        let content_type = [HEADER_TYPE_PREFIX, self.collection_type.name()].concat();
+        self.put(keyspace, content_type, header.encode())?;
+        elements.record_owner(keyspace, &self.name)
+    }
+
+    fn put(&self, keyspace: &mut Keyspace<'_>, content_type: String, value: Bytes) -> Result<()> {
+        let expires_at_ms = self.old.as_ref().and_then(|old| old.expires_at_ms);
+        let record =
+            Record { expires_at_ms, content_type: Some(content_type), ..new_record(value) };
+        keyspace.put(&self.name, record)
+    }
+}

@@ -1,0 +1,121 @@
+//! Hashes, sets, lists and sorted sets, independent of the form in which they are stored.
+//!
+//! A command opens a collection, calls its methods, and saves it if it may have changed. A missing key
+//! is an empty collection, and saving an empty collection deletes its key.
+//!
+//! A small collection is [`compact`], so that one read serves a whole session object. The first write
+//! that leaves it larger converts it into [element records](crate::elements), in the log entry of that
+//! write.
+
+pub(crate) mod compact;
+mod dictionary;
+mod element_map;
+mod element_store;
+mod key_record;
+mod list;
+mod sorted_set;
+#[cfg(test)]
+mod tests;
+pub(crate) mod tree;
+
+use bytes::Bytes;
+use replication::command::Record;
+
+pub(crate) use self::dictionary::Dictionary;
+pub(crate) use self::element_map::{Pair, ScanStep};
+pub(crate) use self::element_store::{ElementStore, copy_for_key, move_to_key};
+pub(crate) use self::key_record::{KeyRecord, Stored};
+pub(crate) use self::list::{End, List};
+pub(crate) use self::sorted_set::{Cut, Entry, Side, SortedSet};
+use crate::elements::HEADER_TYPE_PREFIX;
+use crate::error::{Error, Result};
+use crate::keyspace::Keyspace;
+use crate::{ITEM_BYTES, MAX_REPLY_BYTES, MAX_VALUE_BYTES};
+
+/// The type of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Type {
+    String,
+    Hash,
+    List,
+    Set,
+    SortedSet,
+    Stream,
+}
+
+impl Type {
+    const COLLECTIONS: [Self; 5] =
+        [Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream];
+
+    /// Returns the name that `TYPE` reports, which is also part of the stored content type.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::String => "string",
+            Self::Hash => "hash",
+            Self::List => "list",
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+            Self::Stream => "stream",
+        }
+    }
+
+    /// A record with any other content type, or with none, is a string.
+    pub(crate) fn of(record: &Record) -> Self {
+        let content_type = record.content_type.as_deref().unwrap_or_default();
+        Self::of_header(content_type)
+            .or_else(|| Self::of_compact(content_type))
+            .unwrap_or(Self::String)
+    }
+
+    pub(crate) fn of_header(content_type: &str) -> Option<Self> {
+        Self::of_name(content_type.strip_prefix(HEADER_TYPE_PREFIX)?)
+    }
+
+    /// A stream always has a header.
+    fn of_compact(content_type: &str) -> Option<Self> {
+        let name = content_type.strip_prefix(compact::CONTENT_TYPE_PREFIX)?;
+        Self::of_name(name).filter(|found| *found != Self::Stream)
+    }
+
+    fn of_name(name: &str) -> Option<Self> {
+        Self::COLLECTIONS.into_iter().find(|candidate| candidate.name() == name)
+    }
+
+    /// Returns the record of a key, which must have this type.
+    pub(crate) fn get(self, keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Option<Record>> {
+        match keyspace.get(key)? {
+            Some(record) if Self::of(&record) != self => Err(Error::wrong_type()),
+            record => Ok(record),
+        }
+    }
+}
+
+/// Bounds the memory of the elements that one command collects.
+#[derive(Default)]
+pub(crate) struct CollectedBytes(usize);
+
+impl CollectedBytes {
+    /// Counts one element of `len` bytes.
+    pub(crate) fn add(&mut self, len: usize) -> Result<()> {
+        self.0 += len + ITEM_BYTES;
+        if self.0 > MAX_REPLY_BYTES {
+            return Err(Error::too_large("the reply", MAX_REPLY_BYTES));
+        }
+        Ok(())
+    }
+}
+
+/// Fails if an element, a field or a value is too large to be stored.
+pub(crate) fn check_element_size(element: &Bytes) -> Result<()> {
+    if element.len() > MAX_VALUE_BYTES {
+        return Err(Error::too_large("the element", MAX_VALUE_BYTES));
+    }
+    Ok(())
+}
+
+/// Returns the error for a header or a page that is unreadable, or that names a missing record.
+pub(crate) fn corrupt() -> Error {
+    Error::fatal(
+        "ERR the records of the collection are corrupt, or were written by a newer version",
+    )
+}

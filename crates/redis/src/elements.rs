@@ -1,0 +1,112 @@
+//! The stored form of large collections and of streams, version 1.
+//!
+//! The record at the user's key is a *header*. Every change rewrites it, so versions, TTLs, `WATCH`
+//! and scans of keys treat the collection like any other key. Its content type is a NUL byte and the
+//! name of the type, which no HTTP request can express. Its value is the format version, the id of
+//! the collection, and an index that depends on the type.
+//!
+//! All other records are in the key space [`SPACE`]. Numbers in keys are big-endian.
+//!
+//! | Key | Value |
+//! | --- | --- |
+//! | `ec` | the last id that was assigned |
+//! | `eo` id | the stored key of the header, which is the *owner* of the id |
+//! | `eo` id start | the exclusive end of a *discarded range* of subkeys |
+//! | `er` id subkey | an element, or a page of a tree; the first byte of the subkey is a tag |
+//!
+//! No element has the name of its collection in its key, so `RENAME` moves none. Deleting or
+//! overwriting a header leaves the elements to the [`Sweep`](crate::Sweep).
+//!
+//! **Invariant:** a header and its owner record change in the same log entry.
+//! **Invariant:** no id is assigned twice, and no subkey of a discarded range is written again.
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use replication::command::Record;
+
+/// The first byte of every key that this module describes.
+pub const SPACE: u8 = b'e';
+/// The content type of a header is this prefix, followed by the name of the type.
+pub(crate) const HEADER_TYPE_PREFIX: &str = "\0";
+pub(crate) const COUNTER_KEY: &[u8] = b"ec";
+pub(crate) const OWNER_PREFIX: &[u8] = b"eo";
+pub(crate) const RECORD_PREFIX: &[u8] = b"er";
+const FORMAT_VERSION: u8 = 1;
+/// The stored id of a collection that has never had a record besides its header.
+const NO_ID: u64 = 0;
+const ID_BYTES: usize = size_of::<u64>();
+
+/// Returns whether a stored key is in [`SPACE`].
+#[must_use]
+pub fn is_in_space(key: &[u8]) -> bool {
+    key.first() == Some(&SPACE)
+}
+
+/// Returns whether a record with this content type is a header, whose value is not the user's data.
+#[must_use]
+pub fn is_header_type(content_type: &str) -> bool {
+    content_type.starts_with(HEADER_TYPE_PREFIX)
+}
+
+/// The identity of a collection's records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CollectionId(pub(crate) u64);
+
+impl CollectionId {
+    /// Splits a key that starts with `prefix` into the id and the rest.
+    pub(crate) fn split_key<'a>(prefix: &[u8], key: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let (id, rest) = key.strip_prefix(prefix)?.split_first_chunk()?;
+        Some((Self(u64::from_be_bytes(*id)), rest))
+    }
+
+    pub(crate) fn owner_key(self) -> Bytes {
+        self.key(OWNER_PREFIX, &[])
+    }
+
+    pub(crate) fn discarded_range_key(self, start: &[u8]) -> Bytes {
+        self.key(OWNER_PREFIX, start)
+    }
+
+    pub(crate) fn record_key(self, subkey: &[u8]) -> Bytes {
+        self.key(RECORD_PREFIX, subkey)
+    }
+
+    /// Returns the subkey of a result of [`Self::record_key`] or [`Self::discarded_range_key`].
+    pub(crate) fn subkey(key: &Bytes) -> Bytes {
+        key.slice(RECORD_PREFIX.len() + ID_BYTES..)
+    }
+
+    fn key(self, prefix: &[u8], rest: &[u8]) -> Bytes {
+        let mut key = BytesMut::with_capacity(prefix.len() + ID_BYTES + rest.len());
+        key.put_slice(prefix);
+        key.put_u64(self.0);
+        key.put_slice(rest);
+        key.freeze()
+    }
+}
+
+/// The value of a header.
+pub(crate) struct Header {
+    pub(crate) id: Option<CollectionId>,
+    pub(crate) index: Bytes,
+}
+
+impl Header {
+    pub(crate) fn is_header(record: &Record) -> bool {
+        record.content_type.as_deref().is_some_and(is_header_type)
+    }
+
+    /// Returns `None` for a value that is not a header of a known version.
+    pub(crate) fn decode(value: &Bytes) -> Option<Self> {
+        let (id, index) = value.strip_prefix(&[FORMAT_VERSION])?.split_first_chunk()?;
+        let id = u64::from_be_bytes(*id);
+        Some(Self { id: (id != NO_ID).then_some(CollectionId(id)), index: value.slice_ref(index) })
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut value = BytesMut::with_capacity(1 + ID_BYTES + self.index.len());
+        value.put_u8(FORMAT_VERSION);
+        value.put_u64(self.id.map_or(NO_ID, |id| id.0));
+        value.put_slice(&self.index);
+        value.freeze()
+    }
+}

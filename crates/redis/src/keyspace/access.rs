@@ -1,0 +1,46 @@
+//! The roles and key prefixes of a connection's token.
+
+use bytes::Bytes;
+
+use crate::error::{Error, Result};
+
+/// The permissions of a connection.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    may_read: bool,
+    may_write: bool,
+    /// The allowed key prefixes, in order. No prefix starts with another.
+    pub(super) prefixes: Vec<Bytes>,
+}
+
+/// A role of a token.
+#[derive(Clone, Copy)]
+pub(crate) enum Role {
+    Read,
+    Write,
+}
+
+impl Access {
+    /// Without `prefixes`, the permissions apply to all keys. They apply to every database.
+    #[must_use]
+    pub fn new(may_read: bool, may_write: bool, prefixes: &[String]) -> Self {
+        let mut prefixes: Vec<Bytes> = prefixes.iter().cloned().map(Bytes::from).collect();
+        prefixes.sort();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        if prefixes.is_empty() {
+            // Every key starts with the empty prefix.
+            prefixes.push(Bytes::new());
+        }
+        Self { may_read, may_write, prefixes }
+    }
+
+    /// Fails unless the connection has `role`, which `command` needs.
+    pub(crate) fn require(&self, role: Role, command: &str) -> Result<()> {
+        let role = match role {
+            Role::Read if !self.may_read => "read",
+            Role::Write if !self.may_write => "write",
+            Role::Read | Role::Write => return Ok(()),
+        };
+        Err(Error::fatal(format_args!("NOPERM the token lacks the role `{role}` for '{command}'")))
+    }
+}

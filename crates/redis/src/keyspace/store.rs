@@ -1,0 +1,92 @@
+//! The interface between commands and the node's storage.
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use bytes::Bytes;
+use replication::Position;
+use replication::command::Record;
+
+use crate::error::Result;
+
+/// The records that commands run against. Keys include their key space.
+pub trait Store {
+    /// Returns the time in which records expire, and the wall clock, in Unix milliseconds.
+    fn time_ms(&self) -> (u64, u64);
+
+    /// Moves [`Self::time_ms`] to the present, before a further command of a batch.
+    fn advance_time(&mut self) {}
+
+    /// Reads the wall clock for `TIME`, in Unix microseconds.
+    fn wall_clock_us(&self) -> u64 {
+        let (_, wall_ms) = self.time_ms();
+        wall_ms.saturating_mul(1000)
+    }
+
+    /// Returns whether the changes will be logged, which they are only on the primary.
+    fn is_writable(&self) -> bool;
+
+    /// Returns whether the store accepts only changes that shrink it.
+    fn is_full(&self) -> bool {
+        false
+    }
+
+    /// Returns a record, unless it has expired.
+    fn get(&mut self, key: &Bytes) -> Result<Option<Record>>;
+
+    /// Lists up to `limit` records with `prefix` in order, and returns whether more follow. Their
+    /// values may be omitted.
+    fn list(
+        &mut self,
+        prefix: &Bytes,
+        start: Bound<Bytes>,
+        limit: usize,
+    ) -> Result<(Vec<(Bytes, Record)>, bool)>;
+
+    /// Like [`Self::list`], with the values. It may end the page early to bound its size, but not before
+    /// the first record.
+    fn list_with_values(
+        &mut self,
+        prefix: &Bytes,
+        start: Bound<Bytes>,
+        limit: usize,
+    ) -> Result<(Vec<(Bytes, Record)>, bool)> {
+        let (mut records, has_more) = self.list(prefix, start, limit)?;
+        for (key, record) in &mut records {
+            if let Some(complete) = self.get(key)? {
+                *record = complete;
+            }
+        }
+        Ok((records, has_more))
+    }
+
+    /// Returns whether every node that gets the changes can store [element records](crate::elements).
+    /// Until then, each collection is one value.
+    fn supports_elements(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the run delays no other client, so that a read may take long. See
+    /// [`Output::needs_own_thread`](crate::Output::needs_own_thread).
+    fn has_own_thread(&self) -> bool {
+        false
+    }
+
+    /// Returns the position of the newest entry that reads see, if the store has a log. A record that
+    /// is written later has a higher version.
+    fn position(&self) -> Option<Position> {
+        None
+    }
+
+    /// Returns a counter that each later put of `key` increments. Needs a writable store.
+    fn watch(&mut self, key: &Bytes) -> Arc<AtomicU64>;
+
+    /// Returns whether a blocking command waits for `key`.
+    fn is_awaited(&self, _key: &Bytes) -> bool {
+        false
+    }
+
+    /// Returns whether the node has memory for replies of this total size.
+    fn reserve(&mut self, bytes: usize) -> bool;
+}
