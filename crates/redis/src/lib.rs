@@ -72,8 +72,8 @@ pub const MAX_COLLECTION_BYTES: usize = 1 << 20;
 const MAX_REQUEST_BYTES: usize = 16 << 20;
 /// Maximum size of the changes of one command, transaction or script, without element records.
 const MAX_WRITE_BYTES: usize = 6 << 20;
-/// Like [`MAX_WRITE_BYTES`], with element records. The log entry must fit into a replication frame.
-const MAX_ELEMENT_WRITE_BYTES: usize = 24 << 20;
+/// Like [`MAX_WRITE_BYTES`], with element records. The log accepts 16 MiB in one write.
+const MAX_ELEMENT_WRITE_BYTES: usize = 12 << 20;
 /// Maximum size of one reply.
 const MAX_REPLY_BYTES: usize = 32 << 20;
 /// The memory of an argument or of an element of a reply, besides its bytes.
