@@ -4,19 +4,27 @@ use bytes::Bytes;
 
 use crate::error::{Error, Result};
 
-/// The length of the longest `i64`, with its sign.
-const MAX_INTEGER_BYTES: usize = 20;
 /// Redis's limit on the text of a floating-point number.
 const MAX_FLOAT_BYTES: usize = 5119;
 
 /// Parses a canonical decimal integer: no `+`, leading zeros or whitespace.
 pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
-    if text.len() > MAX_INTEGER_BYTES
-        || matches!(text, [b'+', ..] | [b'0', _, ..] | [b'-', b'0', ..])
-    {
+    match text {
+        [b'0'] => Some(0),
+        [b'-', digits @ ..] => 0_i64.checked_sub_unsigned(parse_positive(digits)?),
+        digits => i64::try_from(parse_positive(digits)?).ok(),
+    }
+}
+
+/// Every length in a request is such a number. Unlike `str::parse`, this needs no UTF-8 check first.
+fn parse_positive(digits: &[u8]) -> Option<u64> {
+    if matches!(digits, [] | [b'0', ..]) {
         return None;
     }
-    str::from_utf8(text).ok()?.parse().ok()
+    digits.iter().try_fold(0_u64, |number, digit| {
+        let digit = char::from(*digit).to_digit(10)?;
+        number.checked_mul(10)?.checked_add(u64::from(digit))
+    })
 }
 
 pub(crate) fn integer(text: &[u8]) -> Result<i64> {
@@ -155,4 +163,20 @@ pub(crate) fn index_range(start: i64, end: i64, len: usize) -> std::ops::Range<u
     let start = absolute(start).clamp(0, len);
     let exclusive_end = absolute(end).saturating_add(1).clamp(start, len);
     start as usize..exclusive_end as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_canonical_integers_within_64_bits_are_parsed() {
+        for number in [0, 7, -7, 10, i64::MAX, i64::MIN] {
+            assert_eq!(parse_integer(number.to_string().as_bytes()), Some(number));
+        }
+        let too_large = ["9223372036854775808", "-9223372036854775809", "18446744073709551616"];
+        for text in ["", "-", "-0", "01", "+1", "--1", " 1", "1a", "١"].iter().chain(&too_large) {
+            assert_eq!(parse_integer(text.as_bytes()), None, "{text}");
+        }
+    }
 }

@@ -13,6 +13,7 @@ mod element_map;
 mod element_store;
 mod key_record;
 mod list;
+mod page;
 mod sorted_set;
 #[cfg(test)]
 mod tests;

@@ -11,12 +11,15 @@
 //! A page is freed when it becomes empty, and is never merged with a neighbor. The height thus follows
 //! the largest size that the tree has had (Johnson and Shasha, "B-trees with inserts and deletes").
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use super::page::Item;
+use super::page::{self, ItemRef, Page, Part, Slot};
 use super::{CollectedBytes, ElementStore, corrupt};
 use crate::error::Result;
 use crate::keyspace::Keyspace;
@@ -24,125 +27,6 @@ use crate::keyspace::Keyspace;
 /// The subkey of a page is this tag, the number of its tree in 4 bytes, and its own number in 8.
 const TAG: u8 = b'p';
 const ROOT: u64 = 0;
-/// A change rewrites one page per level, so pages are small. A million UUIDs need four levels.
-const MAX_PAGE_BYTES: usize = 1024;
-/// The usual size of an item in a page, besides its key and value.
-const ITEM_FRAMING_BYTES: usize = 8;
-
-/// An item of a leaf, or a child of a branch.
-#[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Item {
-    /// In a branch, no key below the child is smaller. The key of the first child is not used.
-    pub(crate) key: Bytes,
-    pub(crate) value: Bytes,
-    /// In a branch, the page of the child. In a leaf, it is the caller's.
-    pub(crate) number: u64,
-    /// The number of positions that it takes, which is at least 1.
-    pub(crate) weight: usize,
-}
-
-impl Item {
-    /// Returns an item that takes one position.
-    pub(crate) const fn keyed(key: Bytes, value: Bytes) -> Self {
-        Self { key, value, number: 0, weight: 1 }
-    }
-
-    fn bytes(&self) -> usize {
-        self.key.len() + self.value.len() + ITEM_FRAMING_BYTES
-    }
-}
-
-/// The stored form of an [`Item`], which borrows from the page.
-#[derive(Deserialize)]
-struct StoredItem<'a> {
-    key: &'a [u8],
-    value: &'a [u8],
-    number: u64,
-    weight: usize,
-}
-
-#[derive(Default, Serialize)]
-struct Page {
-    /// It is 0 for a leaf.
-    height: u8,
-    items: Vec<Item>,
-    #[serde(skip)]
-    is_changed: bool,
-}
-
-impl Page {
-    fn decode(stored: &Bytes) -> Result<Self> {
-        let (height, items): (u8, Vec<StoredItem<'_>>) =
-            postcard::from_bytes(stored).map_err(|_| corrupt())?;
-        let share = |item: StoredItem<'_>| Item {
-            key: stored.slice_ref(item.key),
-            value: stored.slice_ref(item.value),
-            number: item.number,
-            weight: item.weight,
-        };
-        Ok(Self { height, items: items.into_iter().map(share).collect(), is_changed: false })
-    }
-
-    fn encode(&self) -> Bytes {
-        let buffer = Vec::with_capacity(self.bytes() + ITEM_FRAMING_BYTES);
-        postcard::to_extend(self, buffer).expect("a page is always serializable").into()
-    }
-
-    fn bytes(&self) -> usize {
-        self.items.iter().map(Item::bytes).sum()
-    }
-
-    fn weight(&self) -> usize {
-        weight_of(&self.items)
-    }
-
-    /// A leaf keeps at least one item and a branch two, however long their keys are.
-    const fn min_items(&self) -> usize {
-        if self.height == 0 { 1 } else { 2 }
-    }
-
-    fn is_oversized(&self) -> bool {
-        self.items.len() >= 2 * self.min_items() && self.bytes() > MAX_PAGE_BYTES
-    }
-
-    /// Halves the page until every part fits. Adds the parts after the first, each with its lower bound.
-    fn split(&mut self, parts: &mut Vec<(Bytes, Self)>) {
-        if !self.is_oversized() {
-            return;
-        }
-        let half_bytes = self.bytes() / 2;
-        let mut left_bytes = 0;
-        let in_left_half = self.items.iter().take_while(|item| {
-            left_bytes += item.bytes();
-            left_bytes <= half_bytes
-        });
-        let middle =
-            in_left_half.count().clamp(self.min_items(), self.items.len() - self.min_items());
-        let lower_bound = if self.height == 0 {
-            shortest_separator(&self.items[middle - 1].key, &self.items[middle].key)
-        } else {
-            std::mem::take(&mut self.items[middle].key)
-        };
-        let mut right =
-            Self { height: self.height, items: self.items.split_off(middle), is_changed: true };
-        self.items.shrink_to_fit();
-        self.split(parts);
-        let mut further_parts = Vec::new();
-        right.split(&mut further_parts);
-        parts.push((lower_bound, right));
-        parts.append(&mut further_parts);
-    }
-}
-
-fn weight_of(items: &[Item]) -> usize {
-    items.iter().map(|item| item.weight).sum()
-}
-
-/// Returns the shortest prefix of `right` that is greater than `left`.
-fn shortest_separator(left: &[u8], right: &Bytes) -> Bytes {
-    let common_len = left.iter().zip(right).take_while(|(left, right)| left == right).count();
-    right.slice(..right.len().min(common_len + 1))
-}
 
 /// The part of a tree that its caller stores.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -162,7 +46,7 @@ enum Target<'a> {
 
 /// The way from the root to a leaf.
 struct Path {
-    /// Each branch, with the index of the child that the path takes.
+    /// Each branch, with the offset of the child that the path takes.
     branches: Vec<(u64, usize)>,
     leaf: u64,
     /// The position of the first item of the leaf.
@@ -177,6 +61,8 @@ pub(crate) struct Tree {
     /// Tells the trees of one collection apart.
     number: u32,
     last_page: u64,
+    /// The total weight of all items.
+    len: usize,
     /// The root, and the pages that were searched or changed.
     pages: BTreeMap<u64, Page>,
     freed_pages: Vec<u64>,
@@ -184,47 +70,55 @@ pub(crate) struct Tree {
 
 impl Tree {
     pub(crate) fn open(elements: ElementStore, number: u32, root: &Root) -> Result<Self> {
-        let page = if root.page.is_empty() { Page::default() } else { Page::decode(&root.page)? };
+        let page =
+            if root.page.is_empty() { Page::new(0, &[]) } else { Page::open(root.page.clone())? };
+        let len = page.weight()?;
         let pages = BTreeMap::from([(ROOT, page)]);
-        Ok(Self { elements, number, last_page: root.last_page, pages, freed_pages: Vec::new() })
+        let last_page = root.last_page;
+        Ok(Self { elements, number, last_page, len, pages, freed_pages: Vec::new() })
     }
 
     /// Builds a new tree from items that are in order.
     pub(crate) fn from_items(number: u32, items: Vec<Item>) -> Self {
-        let pages = BTreeMap::from([(ROOT, Page { height: 0, items, is_changed: true })]);
-        let elements = ElementStore::default();
-        let mut tree = Self { elements, number, last_page: ROOT, pages, freed_pages: Vec::new() };
-        tree.grow_root();
+        let mut tree = Self {
+            elements: ElementStore::default(),
+            number,
+            last_page: ROOT,
+            len: weight_of(&items),
+            pages: BTreeMap::new(),
+            freed_pages: Vec::new(),
+        };
+        tree.set_root(0, items);
         tree
     }
 
     /// Writes the changed pages, and returns the new root.
     pub(crate) fn save(
-        self,
+        mut self,
         keyspace: &mut Keyspace<'_>,
         elements: &mut ElementStore,
     ) -> Result<Root> {
         for &number in &self.freed_pages {
             elements.delete(keyspace, &self.subkey(number))?;
         }
-        for (&number, page) in self.pages.range(ROOT + 1..) {
+        let root = self.pages.remove(&ROOT).expect("a tree always has a root");
+        for (number, page) in std::mem::take(&mut self.pages) {
             if page.is_changed {
-                elements.put(keyspace, &self.subkey(number), page.encode())?;
+                elements.put(keyspace, &self.subkey(number), page.into_stored())?;
             }
         }
-        Ok(Root { last_page: self.last_page, page: self.pages[&ROOT].encode() })
+        Ok(Root { last_page: self.last_page, page: root.into_stored() })
     }
 
     /// Returns the total weight of all items.
-    pub(crate) fn len(&self) -> usize {
-        self.pages[&ROOT].weight()
+    pub(crate) const fn len(&self) -> usize {
+        self.len
     }
 
     /// Returns the position of the first item whose key is not smaller than `key`.
     pub(crate) fn rank(&mut self, keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<usize> {
         let path = self.descend(keyspace, Target::Key(key))?;
-        let items = &self.pages[&path.leaf].items;
-        Ok(path.start + items.partition_point(|item| *item.key < *key))
+        Ok(path.start + search(&self.pages[&path.leaf], key)?.index)
     }
 
     /// Sets the value of `key`, and returns its previous value.
@@ -235,15 +129,11 @@ impl Tree {
         value: Bytes,
     ) -> Result<Option<Bytes>> {
         let path = self.descend(keyspace, Target::Key(&key))?;
-        let items = &mut self.change_page(path.leaf).items;
-        let previous = match search(items, &key) {
-            Ok(index) => Some(std::mem::replace(&mut items[index].value, value)),
-            Err(index) => {
-                items.insert(index, Item::keyed(key, value));
-                None
-            }
-        };
-        self.repair(keyspace, &path)?;
+        let leaf = &self.pages[&path.leaf];
+        let Place { span, found, .. } = search(leaf, &key)?;
+        let previous = found.map(|item| leaf.share(item).value);
+        let edited = leaf.replaced(span, &[Item::keyed(key, value).borrowed()]);
+        self.replace_leaf(keyspace, &path, edited, isize::from(previous.is_none()))?;
         Ok(previous)
     }
 
@@ -254,9 +144,11 @@ impl Tree {
         key: &[u8],
     ) -> Result<Option<Bytes>> {
         let path = self.descend(keyspace, Target::Key(key))?;
-        let Ok(index) = search(&self.pages[&path.leaf].items, key) else { return Ok(None) };
-        let removed = self.change_page(path.leaf).items.remove(index);
-        self.repair(keyspace, &path)?;
+        let leaf = &self.pages[&path.leaf];
+        let Place { span, found: Some(item), .. } = search(leaf, key)? else { return Ok(None) };
+        let removed = leaf.share(item);
+        let edited = leaf.replaced(span, &[]);
+        self.replace_leaf(keyspace, &path, edited, -1)?;
         Ok(Some(removed.value))
     }
 
@@ -268,8 +160,11 @@ impl Tree {
         edit: impl FnOnce(&mut Vec<Item>, usize),
     ) -> Result<()> {
         let path = self.descend(keyspace, Target::Position(position))?;
-        edit(&mut self.change_page(path.leaf).items, position - path.start);
-        self.repair(keyspace, &path)
+        let mut items = self.pages[&path.leaf].items()?;
+        let old_weight = weight_of(&items);
+        edit(&mut items, position - path.start);
+        let added_weight = weight_of(&items).cast_signed() - old_weight.cast_signed();
+        self.replace_leaf(keyspace, &path, Page::from_items(0, &items), added_weight)
     }
 
     /// Returns the items that overlap `positions`, in order, and the position of the first.
@@ -284,7 +179,7 @@ impl Tree {
         self.visit(keyspace, &self.pages[&ROOT], 0, &positions, &mut |position, item| {
             collected.add(item.key.len() + item.value.len())?;
             first_position.get_or_insert(position);
-            items.push(item.clone());
+            items.push(item);
             Ok(())
         })?;
         Ok((items, first_position.unwrap_or(positions.start)))
@@ -297,16 +192,20 @@ impl Tree {
         page: &Page,
         mut start: usize,
         positions: &Range<usize>,
-        visitor: &mut dyn FnMut(usize, &Item) -> Result<()>,
+        visitor: &mut dyn FnMut(usize, Item) -> Result<()>,
     ) -> Result<()> {
-        for item in &page.items {
+        for slot in page.slots() {
+            if start >= positions.end {
+                break;
+            }
+            let item = slot?.item;
             let item_start = start;
             start += item.weight;
             if positions.start.max(item_start) >= positions.end.min(start) {
                 continue;
             }
             if page.height == 0 {
-                visitor(item_start, item)?;
+                visitor(item_start, page.share(item))?;
             } else if let Some(child) = self.pages.get(&item.number) {
                 self.visit(keyspace, child, item_start, positions, visitor)?;
             } else {
@@ -328,6 +227,7 @@ impl Tree {
             return Ok(());
         }
         self.remove_below(keyspace, ROOT, &positions)?;
+        self.len = self.pages[&ROOT].weight()?;
         self.shrink_root(keyspace)
     }
 
@@ -338,11 +238,11 @@ impl Tree {
         number: u64,
         positions: &Range<usize>,
     ) -> Result<()> {
-        let page = self.change_page(number);
+        let page = &self.pages[&number];
         let height = page.height;
         let mut kept = Vec::new();
         let mut end = 0;
-        for mut item in std::mem::take(&mut page.items) {
+        for mut item in page.items()? {
             let start = end;
             end += item.weight;
             let removed =
@@ -361,14 +261,14 @@ impl Tree {
             }
             kept.push(item);
         }
-        self.change_page(number).items = kept;
+        self.pages.insert(number, Page::from_items(height, &kept));
         Ok(())
     }
 
     fn free_subtree(&mut self, keyspace: &mut Keyspace<'_>, number: u64, height: u8) -> Result<()> {
         if height > 0 {
             self.load(keyspace, number, height)?;
-            for child in std::mem::take(&mut self.change_page(number).items) {
+            for child in self.pages[&number].items()? {
                 self.free_subtree(keyspace, child.number, height - 1)?;
             }
         }
@@ -381,12 +281,12 @@ impl Tree {
         self.pages.remove(&number)
     }
 
-    fn add_page(&mut self, lower_bound: Bytes, page: Page) -> Item {
+    /// Numbers a new page, and returns the item that points to it.
+    fn add_page(&mut self, part: Part) -> Item {
+        let Part { lower_bound, weight, page } = part;
         self.last_page += 1;
-        let number = self.last_page;
-        let child = Item { key: lower_bound, value: Bytes::new(), number, weight: page.weight() };
-        self.pages.insert(number, page);
-        child
+        self.pages.insert(self.last_page, page);
+        Item { key: lower_bound, value: Bytes::new(), number: self.last_page, weight }
     }
 
     fn subkey(&self, page: u64) -> Vec<u8> {
@@ -396,7 +296,7 @@ impl Tree {
     /// Checking the height ends every descent, even through corrupt pages.
     fn read_page(&self, keyspace: &mut Keyspace<'_>, number: u64, height: u8) -> Result<Page> {
         let stored = self.elements.get(keyspace, &self.subkey(number))?.ok_or_else(corrupt)?;
-        let page = Page::decode(&stored)?;
+        let page = Page::open(stored)?;
         if page.height == height { Ok(page) } else { Err(corrupt()) }
     }
 
@@ -412,82 +312,97 @@ impl Tree {
         }
     }
 
-    fn change_page(&mut self, number: u64) -> &mut Page {
-        let page = self.pages.get_mut(&number).expect("a page is loaded before it is changed");
-        page.is_changed = true;
-        page
-    }
-
     fn descend(&mut self, keyspace: &mut Keyspace<'_>, target: Target<'_>) -> Result<Path> {
         let mut path = Path { branches: Vec::new(), leaf: ROOT, start: 0 };
         loop {
             let page = &self.pages[&path.leaf];
             let Some(child_height) = page.height.checked_sub(1) else { return Ok(path) };
-            let (_, later_children) = page.items.split_first().ok_or_else(corrupt)?;
-            let index = match target {
-                Target::Key(key) => later_children.partition_point(|child| *child.key <= *key),
-                Target::Position(position) => {
-                    let mut end = path.start;
-                    let before_position = page.items.iter().take_while(|child| {
-                        end += child.weight;
-                        end <= position
-                    });
-                    before_position.count().min(later_children.len())
+            let mut slots = page.slots();
+            let mut child = slots.next().ok_or_else(corrupt)??;
+            for next in slots {
+                let next = next?;
+                let next_start = path.start + child.item.weight;
+                let is_before_next = match target {
+                    Target::Key(key) => key < next.item.key,
+                    Target::Position(position) => position < next_start,
+                };
+                if is_before_next {
+                    break;
                 }
-            };
-            path.start += weight_of(&page.items[..index]);
-            path.branches.push((path.leaf, index));
-            path.leaf = page.items[index].number;
+                path.start = next_start;
+                child = next;
+            }
+            path.branches.push((path.leaf, child.span.start));
+            path.leaf = child.item.number;
             self.load(keyspace, path.leaf, child_height)?;
         }
     }
 
-    /// Updates the weights above a changed leaf, frees empty pages, and splits oversized ones.
-    fn repair(&mut self, keyspace: &mut Keyspace<'_>, path: &Path) -> Result<()> {
+    /// Stores the edited leaf of `path`, whose weight has grown by `added_weight`. Updates the weights
+    /// above it, frees empty pages, and splits oversized ones.
+    fn replace_leaf(
+        &mut self,
+        keyspace: &mut Keyspace<'_>,
+        path: &Path,
+        leaf: Page,
+        added_weight: isize,
+    ) -> Result<()> {
+        self.len = self.len.checked_add_signed(added_weight).ok_or_else(corrupt)?;
         let mut number = path.leaf;
-        for &(parent, index) in path.branches.iter().rev() {
-            let page = self.change_page(number);
-            let mut parts = Vec::new();
-            page.split(&mut parts);
-            let weight = page.weight();
-            if parts.is_empty() && weight == self.pages[&parent].items[index].weight {
-                return Ok(());
-            }
-            let new_children: Vec<Item> = parts
-                .into_iter()
-                .map(|(lower_bound, part)| self.add_page(lower_bound, part))
-                .collect();
-            let children = &mut self.change_page(parent).items;
-            if weight == 0 {
-                children.remove(index);
+        let mut page = leaf;
+        for &(parent, offset) in path.branches.iter().rev() {
+            let mut new_siblings = Vec::new();
+            let is_empty = page.len == 0;
+            if is_empty {
                 self.free_page(number);
+            } else if page.needs_split() {
+                new_siblings = self.split_page(number, &page)?;
             } else {
-                children[index].weight = weight;
-                children.splice(index + 1..index + 1, new_children);
+                self.pages.insert(number, page);
+                if added_weight == 0 {
+                    return Ok(());
+                }
             }
+
+            let branch = &self.pages[&parent];
+            let Slot { item: child, span } = branch.slot_at(offset)?;
+            let change = added_weight - weight_of(&new_siblings).cast_signed();
+            let weight = child.weight.checked_add_signed(change).ok_or_else(corrupt)?;
+            let mut children = Vec::new();
+            if !is_empty {
+                children.push(ItemRef { weight, ..child });
+                children.extend(new_siblings.iter().map(Item::borrowed));
+            }
+            page = branch.replaced(span, &children);
             number = parent;
         }
-        self.grow_root();
+        if fits_root(&page) {
+            self.pages.insert(ROOT, page);
+        } else {
+            self.set_root(page.height, page.items()?);
+        }
         self.shrink_root(keyspace)
     }
 
-    /// Adds levels until the root fits. A single large item also moves into a page.
-    fn grow_root(&mut self) {
+    /// Stores the first part of `page` under `number`, and returns the items of the other parts.
+    fn split_page(&mut self, number: u64, page: &Page) -> Result<Vec<Item>> {
+        let mut parts = page::split(page.height, &mut page.borrowed_items()?).into_iter();
+        let first = parts.next().expect("a split has at least one part");
+        self.pages.insert(number, first.page);
+        Ok(parts.map(|part| self.add_page(part)).collect())
+    }
+
+    /// Makes `items` the top level, and adds levels above them until the root fits.
+    fn set_root(&mut self, mut height: u8, mut items: Vec<Item>) {
         loop {
-            let root = &self.pages[&ROOT];
-            let is_large_leaf = root.height == 0 && root.bytes() > MAX_PAGE_BYTES;
-            if !is_large_leaf && !root.is_oversized() {
+            let root = Page::from_items(height, &items);
+            if fits_root(&root) {
+                self.pages.insert(ROOT, root);
                 return;
             }
-            let mut first = std::mem::take(self.change_page(ROOT));
-            let height = first.height + 1;
-            let mut parts = Vec::new();
-            first.split(&mut parts);
-            let mut items = vec![self.add_page(Bytes::new(), first)];
-            for (lower_bound, part) in parts {
-                items.push(self.add_page(lower_bound, part));
-            }
-            self.pages.insert(ROOT, Page { height, items, is_changed: true });
+            let parts = page::split(height, &mut Vec::from_iter(items.iter().map(Item::borrowed)));
+            items = parts.into_iter().map(|part| self.add_page(part)).collect();
+            height += 1;
         }
     }
 
@@ -495,24 +410,51 @@ impl Tree {
     fn shrink_root(&mut self, keyspace: &mut Keyspace<'_>) -> Result<()> {
         loop {
             let root = &self.pages[&ROOT];
-            let Some(child_height) = root.height.checked_sub(1) else { return Ok(()) };
-            let new_root = match &root.items[..] {
-                [] => None,
-                [only_child] => {
-                    let number = only_child.number;
-                    self.load(keyspace, number, child_height)?;
-                    if self.pages[&number].bytes() > MAX_PAGE_BYTES {
-                        return Ok(());
-                    }
-                    self.free_page(number)
+            if root.height == 0 || root.len >= 2 {
+                return Ok(());
+            }
+            let child_height = root.height - 1;
+            let mut new_root = None;
+            if let Some(Item { number, .. }) = root.items()?.pop() {
+                self.load(keyspace, number, child_height)?;
+                if self.pages[&number].exceeds_size_limit() {
+                    return Ok(());
                 }
-                _ => return Ok(()),
-            };
-            self.pages.insert(ROOT, new_root.unwrap_or_default());
+                new_root = self.free_page(number);
+            }
+            self.pages.insert(ROOT, new_root.unwrap_or_else(|| Page::new(0, &[])));
         }
     }
 }
 
-fn search(items: &[Item], key: &[u8]) -> Result<usize, usize> {
-    items.binary_search_by(|item| item.key[..].cmp(key))
+fn weight_of(items: &[Item]) -> usize {
+    items.iter().map(|item| item.weight).sum()
+}
+
+/// The root is part of the header, so even a single large item moves into a page.
+const fn fits_root(page: &Page) -> bool {
+    if page.height == 0 { !page.exceeds_size_limit() } else { !page.needs_split() }
+}
+
+/// The place of a key in a leaf.
+struct Place<'a> {
+    /// The number of smaller keys.
+    index: usize,
+    /// The span of the key's item, or the empty span at which it would be inserted.
+    span: Range<usize>,
+    found: Option<ItemRef<'a>>,
+}
+
+fn search<'a>(leaf: &'a Page, key: &[u8]) -> Result<Place<'a>> {
+    for (index, slot) in leaf.slots().enumerate() {
+        let Slot { item, span } = slot?;
+        match item.key.cmp(key) {
+            Ordering::Less => (),
+            Ordering::Equal => return Ok(Place { index, span, found: Some(item) }),
+            Ordering::Greater => {
+                return Ok(Place { index, span: span.start..span.start, found: None });
+            }
+        }
+    }
+    Ok(Place { index: leaf.len, span: leaf.end()..leaf.end(), found: None })
 }

@@ -149,7 +149,17 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command> {
 }
 
 pub(crate) fn find(name: &Keyword) -> Option<&'static Command> {
-    COMMANDS.get(name.as_str()).copied()
+    /// Every request looks up its command, and comparing numbers is cheaper than comparing names.
+    static BY_HASH: LazyLock<BTreeMap<u64, &Command>> = LazyLock::new(|| {
+        let by_hash = BTreeMap::from_iter(all().map(|command| (hash(command.name), command)));
+        assert_eq!(by_hash.len(), COMMANDS.len(), "two commands have the same hash");
+        by_hash
+    });
+    fn hash(name: &str) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(name.as_bytes())
+    }
+    let name = name.as_str();
+    BY_HASH.get(&hash(name)).copied().filter(|command| command.name == name)
 }
 
 /// A request for a command, with a valid number of arguments.
