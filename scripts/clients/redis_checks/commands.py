@@ -20,6 +20,8 @@ VALUES = {
     "COUNT": [1, 2, 99] * 2 + [0, -1, "x"],
     # Only one client sends commands, so a blocking command that finds nothing always times out.
     "TIMEOUT": [0.001, 0.0001, "2e-3"] * 2 + [-1, "x", "1e300"],
+    "OPERAND": ["z1", "z2", "t1", "t2", "none"] * 3 + ["h1"],
+    "WEIGHT": [0, 1, 2, -0.5, "inf"] * 2 + ["x"],
     "LEX": ["-", "+", "[a", "(a", "[c", "(c", "a"],
     "BITS": ["b1", "b2"] * 5 + ["s1", "h1"],
     "OFFSET": [0, 1, 7, 8, 13, 64, 100] * 3 + [-1, "x", 2**32],
@@ -73,6 +75,15 @@ zrange ZSET BOUND BOUND byscore rev| withscores| limit+INDEX+INDEX|; zrangebysco
 zrevrangebyscore ZSET BOUND BOUND limit+INDEX+INDEX|; zadd x1 0 FIELD; zrangebylex x1 LEX LEX limit+1+2|
 zrange x1 LEX LEX bylex rev| withscores|||; zremrangebyrank ZSET INDEX INDEX; zremrangebyscore ZSET BOUND BOUND
 zpopmin ZSET 0|2|-1|; zpopmax ZSET 2|
+lpos LIST FIELD rank+INT|rank| count+COUNT| maxlen+COUNT|x+1||; hrandfield HASH 0|99|x|99+withvalues|99+x
+sintercard 2|2|2|0|3|x SET SET limit+COUNT|limit|x+1||; zrandmember ZSET 0|99|x|99+withscores|99+x; zrandmember none
+zlexcount x1 LEX LEX; zrevrangebylex x1 LEX LEX limit+INDEX+INDEX|; zremrangebylex x1 LEX LEX
+zrangestore ZSET ZSET INDEX+INDEX|BOUND+BOUND+byscore rev| limit+INDEX+INDEX|withscores||
+zunion 2|2|2|0|3|x OPERAND OPERAND weights+WEIGHT+WEIGHT|weights+1| aggregate+min|aggregate+MAX|aggregate+x| withscores|
+zinter 2 OPERAND OPERAND weights+WEIGHT+WEIGHT| aggregate+sum|aggregate+min|aggregate+max| withscores|limit+1
+zdiff 2|1 OPERAND OPERAND withscores|weights+1+1|; zintercard 2|2|0 OPERAND OPERAND limit+COUNT|withscores|
+zunionstore ZSET 2 OPERAND OPERAND weights+WEIGHT+WEIGHT| withscores|||; zdiffstore ZSET 2 OPERAND OPERAND
+zinterstore ZSET 2 OPERAND OPERAND aggregate+max|weights+WEIGHT+WEIGHT|
 lmpop 2|2|2|1|0|x LIST LIST left|right|up count+COUNT|count|count+1+x||; zmpop 2|2|3 ZSET ZSET min|max|x count+COUNT|
 blpop LIST LIST| TIMEOUT; brpop LIST LIST| TIMEOUT; bzpopmin ZSET ZSET| TIMEOUT; bzpopmax ZSET ZSET| TIMEOUT
 blmove LIST LIST left|right left|right|up TIMEOUT; brpoplpush LIST LIST TIMEOUT
@@ -132,10 +143,10 @@ def templates(text):
     return [template.split() for template in text.strip().replace("\n", ";").split(";")]
 
 
-def expand(template, random):
+def expand(template, random, values=VALUES):
     # Times are far apart and far from now, so that no reply depends on the clock.
     seconds = random.randrange(1, 10**5) * 10**4
     unix = 4 * 10**9 + seconds
     times = {"SECONDS": [seconds], "MILLIS": [seconds * 1000], "UNIX": [unix], "UNIXMS": [unix * 1000]}
     words = [word for it in template for word in random.choice(it.split("|")).split("+") if word]
-    return [random.choice((VALUES | times).get(word, [word])) for word in words]
+    return [random.choice((values | times).get(word, [word])) for word in words]

@@ -8,7 +8,7 @@ from random import Random
 
 from qa.servers import wait_until
 
-from . import lua_programs
+from . import large_collections, lua_programs
 from .cluster import REDIS_PORT_OFFSET, Cluster
 from .commands import CONTROL, SCRIPTS, TEMPLATES, expand, templates
 from .fixture import REDIS_PORT, ClusterTest
@@ -16,6 +16,7 @@ from .wire import Connection
 
 SEEDS = int(os.environ.get("REDIS_SEEDS", "2"))
 PIPELINES = 150
+LARGE_ROUNDS = 8
 UNORDERED = {"keys", "smembers", "sunion", "sinter", "sdiff", "spop", "srandmember"}
 # The replies of these depend on the storage or on chance, apart from errors and nulls.
 OPAQUE = {"memory", "object", "randomkey"}
@@ -43,6 +44,9 @@ def normalize(command, reply):
         return kind, value.split()[0]
     if name in OPAQUE and kind != "-":
         return kind, value is None
+    if name in ("hrandfield", "zrandmember") and kind == "*":
+        is_flat = len(command) == 4 and all(item_kind != "*" for item_kind, _ in value)
+        return kind, sorted(zip(value[::2], value[1::2], strict=True) if is_flat else value)
     if name in UNORDERED and isinstance(value, list):
         return kind, sorted(value)
     if name in ("scan", "sscan") and kind == "*":
@@ -109,6 +113,18 @@ class Differential(ClusterTest):
                     self.compare(pair, commands)
                     if random.random() < 0.3:
                         self.compare(pair, [expand(random.choice(control), random)])
+
+    def test_large_collections_have_same_replies(self):
+        commands = templates(large_collections.TEMPLATES)
+        for seed in range(SEEDS):
+            with self.subTest(seed=seed):
+                random, pair = Random(seed), self.pair(2 + seed % 2)
+                for _ in range(LARGE_ROUNDS):
+                    self.compare(pair, large_collections.fill(random))
+                    for length in (1, 1, 8, 40):
+                        pipeline = [large_collections.expand(random.choice(commands), random) for _ in range(length)]
+                        self.compare(pair, [["multi"], *pipeline, ["exec"]] if length == 8 else pipeline)
+                self.assertEqual(*[large_collections.contents(connection) for connection in pair])
 
     def test_scripts_have_same_replies(self):
         for protocol in (2, 3):
