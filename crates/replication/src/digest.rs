@@ -10,7 +10,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_128_with_seed};
 
 use crate::mutants::{self, Mutant};
 use crate::record::Record;
@@ -20,6 +20,9 @@ use crate::record::Record;
 pub const ALGORITHM: u32 = 1;
 
 const RECORD_SEED: u64 = 0x5175_6172_7465_7402;
+/// An input up to this size is copied and hashed in one call, which takes half the instructions of
+/// the streaming hasher. The result is the same.
+const SHORT_INPUT_BYTES: usize = 1280;
 
 /// A wrapping sum of record hashes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,15 +58,7 @@ impl fmt::Debug for Sum {
 /// Returns the hash of one record.
 #[must_use]
 pub fn of_record(key: &[u8], record: &Record) -> Sum {
-    let mut hasher = Xxh3::with_seed(RECORD_SEED);
-    // Length prefixes keep the input unambiguous.
-    let mut part = |bytes: &[u8]| {
-        hasher.update(&(bytes.len() as u64).to_le_bytes());
-        hasher.update(bytes);
-    };
-    part(key);
-    part(&record.value);
-    part(record.content_type.as_deref().unwrap_or_default().as_bytes());
+    let content_type = record.content_type.as_deref().unwrap_or_default().as_bytes();
     let numbers = [
         record.version.epoch.0,
         record.version.index.0,
@@ -71,8 +66,37 @@ pub fn of_record(key: &[u8], record: &Record) -> Sum {
         u64::from(record.expires_at_ms.is_some()),
         record.expires_at_ms.unwrap_or_default(),
     ];
-    // One call, because the hasher has a per-call overhead.
-    hasher.update(numbers.map(u64::to_le_bytes).as_flattened());
+    // Length prefixes keep the input unambiguous.
+    let length = |bytes: &[u8]| (bytes.len() as u64).to_le_bytes();
+    hash_concatenated(&[
+        &length(key),
+        key,
+        &length(&record.value),
+        &record.value,
+        &length(content_type),
+        content_type,
+        numbers.map(u64::to_le_bytes).as_flattened(),
+    ])
+}
+
+fn hash_concatenated(parts: &[&[u8]]) -> Sum {
+    if parts.iter().map(|part| part.len()).sum::<usize>() > SHORT_INPUT_BYTES {
+        return hash_streaming(parts);
+    }
+    let mut input = [0; SHORT_INPUT_BYTES];
+    let mut len = 0;
+    for part in parts {
+        input[len..len + part.len()].copy_from_slice(part);
+        len += part.len();
+    }
+    Sum(xxh3_128_with_seed(&input[..len], RECORD_SEED))
+}
+
+fn hash_streaming(parts: &[&[u8]]) -> Sum {
+    let mut hasher = Xxh3::with_seed(RECORD_SEED);
+    for part in parts {
+        hasher.update(part);
+    }
     Sum(hasher.digest128())
 }
 
@@ -153,6 +177,15 @@ mod tests {
             assert_ne!(of_record(b"a", &base), of_record(b"a", &other), "{other:?}");
         }
         assert_ne!(of_record(b"a", &base), of_record(b"b", &base));
+    }
+
+    #[test]
+    fn short_input_has_same_hash_as_with_streaming_hasher() {
+        let bytes: Vec<u8> = (0..=u8::MAX).cycle().take(SHORT_INPUT_BYTES + 2).collect();
+        for len in 0..bytes.len() {
+            let parts: [&[u8]; 2] = bytes[..len].split_at(len / 3).into();
+            assert_eq!(hash_concatenated(&parts), hash_streaming(&parts), "{len} bytes");
+        }
     }
 
     #[test]

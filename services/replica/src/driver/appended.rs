@@ -121,7 +121,7 @@ impl Driver {
         } else if let Some((_, record)) = self.tail.newest(key) {
             record.cloned()
         } else {
-            self.engine.get(key)?
+            self.engine.get_for_update(key)?
         };
         Ok(record.filter(|record| record.is_live(now_ms)))
     }

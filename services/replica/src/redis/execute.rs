@@ -5,6 +5,7 @@
 //! **Invariant:** the connection's [`ReadPromise`] selects the level of a read. The node's current
 //! role only decides whether the read succeeds.
 
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -204,7 +205,8 @@ impl Server {
         let span = tracer.start(batch, from);
         let started = clock.now();
         let deadline = started + self.replica.shared.config.replication.wait_timeout();
-        let result = span.instrument(self.run(batch, from, promise, deadline)).await;
+        // The span borrows the future, which is too large to be copied for each command.
+        let result = span.instrument(pin!(self.run(batch, from, promise, deadline))).await;
         self.metrics.observe(batch.kind(), clock.now() - started);
         trace::finish(span, &result);
         result.unwrap_or_else(|error| batch.answer(from, &Reply::Error(error)))
@@ -297,7 +299,7 @@ impl Server {
                 Err(error)
                     if error.is_transient() && shared.clock.now() + 2 * RETRY_DELAY < deadline =>
                 {
-                    tokio::time::sleep(RETRY_DELAY).await;
+                    Box::pin(tokio::time::sleep(RETRY_DELAY)).await;
                 }
                 result => return result.map(drop).map_err(write_error),
             }
@@ -353,7 +355,7 @@ impl Server {
         let ViewRead { result, newest } =
             read.map_err(|error| read_error(self.replica.read_error(&view.engine, error)))?;
         if newest > view.commit && level == ReadLevel::Linearizable {
-            self.replica.committed(view, newest, deadline).await.map_err(read_error)?;
+            Box::pin(self.replica.committed(view, newest, deadline)).await.map_err(read_error)?;
         }
         Ok(result)
     }

@@ -198,8 +198,14 @@ impl ReplicaHandle {
         };
         let position = accepted.position;
         let acked_by = match acked {
+            Some(AckOutcome::By(count))
+                if ack >= AckLevel::Quorum || self.may_ack_without_quorum() =>
+            {
+                count
+            }
             Some(AckOutcome::By(count)) => {
-                self.ensure_no_successor(ack, position, count, deadline).await?
+                // The rare waits are boxed, because every write copies this future.
+                Box::pin(self.ensure_no_successor(position, count, deadline)).await?
             }
             Some(AckOutcome::Rejected(rejection)) => return Err(rejection.into()),
             Some(AckOutcome::Lost) | None => {
@@ -232,14 +238,10 @@ impl ReplicaHandle {
     /// is checked as late as possible, because the process may have been paused.
     async fn ensure_no_successor(
         &self,
-        ack: AckLevel,
         position: Position,
         acked_by: u32,
         deadline: Instant,
     ) -> Result<u32, WriteError> {
-        if ack >= AckLevel::Quorum || self.may_ack_without_quorum() {
-            return Ok(acked_by);
-        }
         // An epoch that is no longer listed was committed long ago.
         let is_in_history = |view: &View| {
             view.epochs.at(position.index).is_none_or(|epoch| epoch == position.epoch)
@@ -268,7 +270,7 @@ impl ReplicaHandle {
         if is_leader {
             return Ok(());
         }
-        self.check_leadership(deadline).await.map(drop).map_err(|_| WriteError::NoPrimary)
+        Box::pin(self.check_leadership(deadline)).await.map(drop).map_err(|_| WriteError::NoPrimary)
     }
 
     /// Returns whether this node may acknowledge a write without a quorum.

@@ -176,6 +176,11 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// Returns a record, even if it has expired.
     fn get(&self, key: &[u8]) -> Result<Option<Record>>;
 
+    /// Like [`Self::get`], for a write that is being evaluated. No unapplied entry may change `key`.
+    fn get_for_update(&self, key: &[u8]) -> Result<Option<Record>> {
+        self.get(key)
+    }
+
     /// Applies consecutive entries in one batch. Returns the digest after each.
     fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>>;
 

@@ -74,6 +74,10 @@ fn compare(store: &Store, memory: &Memory) {
     for (key, record) in &records {
         assert_eq!(store.get(key).unwrap().as_ref(), Some(record));
     }
+    // Only these keys enter the record cache, so that the others keep using the footprint cache.
+    for key in (0..3).map(|name| Space::User.key(&[name, 0xff])) {
+        assert_eq!(store.get_for_update(&key).unwrap(), memory.get(&key).unwrap());
+    }
     for now_ms in [0, 10, 49, 50, u64::MAX] {
         let expired = |engine: &dyn Engine| {
             let mut expired = engine.expired(now_ms, 100).unwrap();

@@ -1,4 +1,4 @@
-//! Finds the footprints of the records that a batch replaces, in a cache or with parallel reads.
+//! Finds the footprints of the records that a batch replaces, in the caches or with parallel reads.
 
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use foldhash::{HashMap, HashMapExt as _};
 use replication::command::Record;
 use replication::digest::Digest;
 
+use super::record_cache::RecordCache;
 use crate::store::engine::{Batch, DecodedEntry, Footprint, Result};
 
 /// Capacity of the [`FootprintCache`], for about 200,000 short keys.
@@ -31,35 +32,43 @@ pub(super) struct FootprintCache {
 
 impl FootprintCache {
     /// Updates `digest` with `entries` and collects their net changes. `read` returns the stored
-    /// record of a key that is not cached.
+    /// record of a key that is neither in this cache nor in `records`.
     pub(super) fn batch<'a>(
         &self,
         entries: &'a [Arc<DecodedEntry>],
         digest: &mut Digest,
+        records: &RecordCache,
         read: impl Fn(&[u8]) -> Result<Option<Record>> + Sync,
     ) -> Result<Batch<'a>> {
         let stored = |key: &[u8]| Ok(read(key)?.map(|record| Footprint::of(key, &record)));
         let keys = entries.iter().flat_map(|entry| &entry.mutations).map(|(key, _)| &**key);
         let mut prefetched = HashMap::new();
         if keys.clone().nth(PARALLEL_MIN_KEYS - 1).is_some() {
-            let mut missing: Vec<_> = keys.filter(|key| !self.keys.contains_key(*key)).collect();
+            let is_missing = |key: &&[u8]| !self.keys.contains_key(*key) && !records.contains(key);
+            let mut missing: Vec<_> = keys.filter(is_missing).collect();
             missing.sort_unstable();
             missing.dedup();
             prefetched.extend(missing.iter().copied().zip(read_in_parallel(&missing, &stored)?));
         }
         Batch::new(entries, digest, |key| {
-            match prefetched.get(key).or_else(|| self.keys.get(key)) {
-                Some(footprint) => Ok(*footprint),
+            let known = prefetched.get(key).or_else(|| self.keys.get(key)).copied();
+            match known.or_else(|| records.footprint(key)) {
+                Some(footprint) => Ok(footprint),
                 None => stored(key),
             }
         })
     }
 
-    /// Adds the keys of a batch, and clears the cache when it is full.
-    pub(super) fn update(&mut self, batch: &Batch<'_>) {
+    /// Brings both caches up to date with an applied batch. This one adds the keys that `records` lacks,
+    /// and is cleared when it is full.
+    pub(super) fn update(&mut self, batch: &Batch<'_>, records: &RecordCache) {
         for (key, net) in &batch.changes {
             let footprint = net.new.map(|(_, footprint)| footprint);
-            if self.keys.insert(key[..].into(), footprint).is_none() {
+            let has_record = records.update(key, net.new.map(|(record, _)| record));
+            if let Some(cached) = self.keys.get_mut(&key[..]) {
+                *cached = footprint;
+            } else if !has_record {
+                self.keys.insert(key[..].into(), footprint);
                 self.bytes += key.len() + size_of::<(Box<[u8]>, Option<Footprint>)>();
             }
         }
@@ -128,7 +137,12 @@ mod tests {
         let first = puts(100);
         let second = puts(3_000);
         let mut cache = FootprintCache::default();
-        cache.update(&cache.batch(&first, &mut Digest::default(), |key| Ok(stored(key))).unwrap());
+        let records = RecordCache::default();
+        let batch = cache.batch(&first, &mut Digest::default(), &records, |key| Ok(stored(key)));
+        cache.update(&batch.unwrap(), &records);
+        for key in (100..150_u16).map(u16::to_le_bytes) {
+            records.get_or_read(&key, || Ok(stored(&key))).unwrap();
+        }
 
         let reads = AtomicUsize::new(0);
         let mut digest = Digest::default();
@@ -136,8 +150,8 @@ mod tests {
             reads.fetch_add(1, Ordering::Relaxed);
             Ok(stored(key))
         };
-        cache.batch(&second, &mut digest, read).unwrap();
-        assert_eq!(reads.into_inner(), 2_900);
+        cache.batch(&second, &mut digest, &records, read).unwrap();
+        assert_eq!(reads.into_inner(), 2_850);
 
         let mut expected = Digest::default();
         let previous = |key: &[u8]| {
@@ -153,7 +167,9 @@ mod tests {
     fn failed_parallel_read_fails_batch() {
         let read = |key: &[u8]| if key == [7, 7] { Err(EngineError::Reopening) } else { Ok(None) };
         let entries = puts(3_000);
-        let result = FootprintCache::default().batch(&entries, &mut Digest::default(), read);
+        let records = RecordCache::default();
+        let result =
+            FootprintCache::default().batch(&entries, &mut Digest::default(), &records, read);
         assert!(matches!(result, Err(EngineError::Reopening)));
     }
 }

@@ -18,6 +18,7 @@ mod integrity;
 mod metadata;
 mod partial;
 mod reclaim;
+mod record_cache;
 mod slow_disk;
 
 use std::ops::Bound;
@@ -39,6 +40,7 @@ use self::footprints::FootprintCache;
 use self::garbage::Garbage;
 use self::metadata::{LiveSize, META, Metadata};
 use self::reclaim::Compaction;
+use self::record_cache::RecordCache;
 use self::slow_disk::SlowDisk;
 use super::key_counts::KeyCounts;
 use super::{
@@ -98,6 +100,7 @@ struct State {
 struct OpenDatabase {
     database: Database,
     keyspace: Keyspace,
+    records: RecordCache,
     compaction: Compaction,
     /// A full compaction is running, and fjall's worker waits for it.
     is_worker_blocked: AtomicBool,
@@ -146,7 +149,9 @@ impl OpenDatabase {
         };
         let keyspace = database.keyspace("state", keyspace_options)?;
         let metadata = Metadata::read(&database.snapshot(), &keyspace)?;
-        let opened = Self { database, keyspace, compaction, is_worker_blocked: false.into() };
+        let records = RecordCache::default();
+        let opened =
+            Self { database, keyspace, records, compaction, is_worker_blocked: false.into() };
         Ok((opened, metadata.unwrap_or_else(|| Metadata::empty(group))))
     }
 
@@ -242,6 +247,8 @@ impl Store {
                 writes.remove(keyspace, &*expiry_key(at, key));
             }
             match new {
+                // A job that was pushed and popped within the batch needs no tombstone.
+                None if old.is_none() => (),
                 None => writes.remove(keyspace, &***key),
                 Some((record, _)) => self.put(&mut writes, keyspace, key, record),
             }
@@ -271,11 +278,17 @@ impl Engine for Store {
         self.slow_disk.read(|| self.reader()?.get(key))
     }
 
+    fn get_for_update(&self, key: &[u8]) -> Result<Option<Record>> {
+        let opened = self.reader()?;
+        opened.records.get_or_read(key, || self.slow_disk.read(|| opened.get(key)))
+    }
+
     fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>> {
         let mut next = self.metadata().clone();
         let opened = self.writer()?;
         let mut footprints = self.footprints.lock().unwrap_or_else(PoisonError::into_inner);
-        let batch = footprints.batch(entries, &mut next.digest, |key| opened.get(key))?;
+        let batch =
+            footprints.batch(entries, &mut next.digest, &opened.records, |key| opened.get(key))?;
         for entry in entries {
             next.applied.advance(entry.head);
         }
@@ -283,7 +296,7 @@ impl Engine for Store {
         self.garbage.complete_live_size(&mut next.live);
         self.write(&batch, &next)?;
         *self.metadata() = next;
-        footprints.update(&batch);
+        footprints.update(&batch, &opened.records);
         self.garbage.record(&batch);
         if batch.changes.values().any(|net| net.old.is_some()) {
             self.compact_at_free_bytes.store(0, Ordering::Relaxed);
