@@ -9,7 +9,8 @@ use replication::command::Change;
 
 use crate::commands::{Call, Kind, scan};
 use crate::error::{Error, Result};
-use crate::keyspace::{Context, Keyspace, ReadBudget, Role, Store};
+use crate::keyspace::{Context, Keyspace, NoStore, ReadBudget, Role, Store};
+use crate::pubsub::{Message, PubSubUpdate};
 use crate::reply::{Reply, check_size};
 use crate::script::ScriptCall;
 use crate::shared::Shared;
@@ -174,6 +175,9 @@ pub(crate) struct Unit {
     pub(crate) name: &'static str,
     pub(crate) context: Arc<Context>,
     pub(crate) work: Work,
+    /// `CLIENT REPLY` suppresses its reply.
+    pub(crate) is_silent: bool,
+    pub(crate) pubsub_update: Option<Box<PubSubUpdate>>,
 }
 
 /// Consecutive commands of one connection. Running it does not change it, so a run whose changes
@@ -193,6 +197,8 @@ pub struct Output {
     pub replies: Vec<u8>,
     /// The net effect of those commands.
     pub changes: Vec<Change>,
+    /// Their messages and keyspace notifications, to be delivered when the changes are committed.
+    pub messages: Vec<Message>,
     /// The errors among the replies.
     pub errors: Vec<Error>,
     /// The run has ended after a change of a key for which a blocking command waits. That command must
@@ -230,7 +236,9 @@ impl Output {
     }
 
     fn push(&mut self, unit: &Unit, reply: &Reply) {
-        reply.encode(unit.context.protocol, &mut self.replies);
+        if !unit.is_silent || matches!(reply, Reply::Push(_) | Reply::Several(_)) {
+            reply.encode(unit.context.protocol, &mut self.replies);
+        }
         self.count += 1;
         if let Reply::Error(error) = reply {
             self.errors.push(error.clone());
@@ -276,6 +284,25 @@ impl Batch {
         call.arguments().len() == 1 && SINGLE_RECORD_READS.contains(&call.command.name)
     }
 
+    /// Returns the changes that its only command makes to Pub/Sub.
+    #[must_use]
+    pub fn pubsub_update(&self) -> Option<&PubSubUpdate> {
+        self.units.first()?.pubsub_update.as_deref()
+    }
+
+    /// Returns whether a batch of [`Kind::Local`] has a command such as `PUBLISH`, and so needs
+    /// [`Self::run_without_store`]. The replies of any other such batch are already known.
+    #[must_use]
+    pub fn uses_channels(&self) -> bool {
+        self.kind == Kind::Local && self.units.iter().any(|unit| matches!(unit.work, Work::Call(_)))
+    }
+
+    /// Like [`Self::run`], for a batch of [`Kind::Local`].
+    #[must_use]
+    pub fn run_without_store(&self, from: usize, shared: &Shared) -> Output {
+        self.run(from, &mut NoStore, shared)
+    }
+
     /// Returns whether the command at `index` is a script, or a transaction with one.
     #[must_use]
     pub fn has_script_at(&self, index: usize) -> bool {
@@ -297,7 +324,8 @@ impl Batch {
         let started = shared.resources.now();
         for unit in units {
             let now = if output.count == 0 { started } else { shared.resources.now() };
-            let is_full = keyspace.changed_bytes() >= RUN_BYTES || output.is_full();
+            let is_full =
+                keyspace.changed_bytes() + keyspace.outbox.bytes() >= RUN_BYTES || output.is_full();
             // The counters of watched keys see only changes that are logged.
             let needs_logged_changes = unit.work.uses_watches() && keyspace.changed_bytes() > 0;
             if now > started + RUN_TIME || is_full || needs_logged_changes {
@@ -329,6 +357,7 @@ impl Batch {
                 break;
             }
             output.push(unit, &result.unwrap_or_else(Reply::Error));
+            keyspace.outbox.complete_command();
             if keyspace.wakes_waiters {
                 output.wakes_waiters = true;
                 break;
@@ -337,6 +366,7 @@ impl Batch {
         if self.kind == Kind::Blocking {
             output.wait = keyspace.wait.take();
         }
+        output.messages = keyspace.outbox.take_messages();
         output.changes = keyspace.into_changes();
         output
     }
@@ -350,6 +380,17 @@ impl Batch {
                 Work::Reply(local_reply) => output.push(unit, local_reply),
                 _ => output.push(unit, reply),
             }
+        }
+        output
+    }
+
+    /// Gives `error` to every command, even if its reply was already known.
+    #[must_use]
+    pub fn fail(&self, error: Error) -> Output {
+        let reply = Reply::Error(error);
+        let mut output = Output::default();
+        for unit in &self.units {
+            output.push(unit, &reply);
         }
         output
     }

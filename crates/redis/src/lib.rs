@@ -30,6 +30,7 @@ mod inline;
 mod keyspace;
 mod murmur;
 mod number;
+mod pubsub;
 mod reply;
 mod request;
 mod resources;
@@ -49,6 +50,10 @@ pub use collections::compact::{CollectionType, StoredCollection};
 pub use commands::Kind;
 pub use error::Error;
 pub use keyspace::{Access, Store, database_of, database_prefix};
+pub use pubsub::{
+    Delivery, EventClass, EventFlags, Interest, Message, MessageKind, PubSub, PubSubCounts,
+    PubSubUpdate, Subscription,
+};
 pub use reply::{Protocol, Reply};
 pub use request::Violation;
 pub use session::{

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use crate::cursors::CursorTable;
+use crate::pubsub::PubSub;
 
 /// `TIME` follows a clock that is set back by this much or more, instead of standing nearly still.
 const CLOCK_STEP_US: u64 = 1_000_000;
@@ -17,6 +18,7 @@ pub(crate) struct Resources {
     pub(crate) cursors: Mutex<CursorTable>,
     random_state: AtomicU64,
     pub(crate) lookups: Lookups,
+    pub(crate) pubsub: Arc<PubSub>,
     /// The latest result of `TIME`.
     last_time_us: Mutex<u64>,
 }
@@ -47,6 +49,7 @@ impl Resources {
             cursors,
             random_state: seed.into(),
             lookups: Lookups::default(),
+            pubsub: Arc::default(),
             last_time_us: Mutex::default(),
         }
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use crate::pubsub::PubSub;
 use crate::resources::Resources;
 use crate::script::ScriptEngine;
 
@@ -23,6 +24,13 @@ impl Shared {
     ) -> Self {
         let scripts = script_timeout.map(ScriptEngine::new);
         Self { resources: Resources::new(Arc::new(clock), seed), scripts }
+    }
+
+    /// Makes commands use the subscribers and the event flags of `pubsub`.
+    #[must_use]
+    pub fn with_pubsub(mut self, pubsub: Arc<PubSub>) -> Self {
+        self.resources.pubsub = pubsub;
+        self
     }
 
     /// Returns the number of keys that read-only commands have found.

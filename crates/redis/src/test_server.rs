@@ -59,6 +59,11 @@ impl Store for Memory {
         Ok(self.records.get(key).filter(|record| record.is_live(now_ms)).cloned())
     }
 
+    fn has_expired(&mut self, key: &Bytes) -> Result<bool> {
+        let (now_ms, _) = self.time_ms();
+        Ok(self.records.get(key).is_some_and(|record| !record.is_live(now_ms)))
+    }
+
     fn list(
         &mut self,
         prefix: &Bytes,
@@ -115,6 +120,8 @@ pub(crate) struct Server {
     pub(crate) shared: Shared,
     pub(crate) session: Session,
     pub(crate) input: BytesMut,
+    /// The messages of all commands so far.
+    pub(crate) messages: Vec<Message>,
 }
 
 pub(crate) fn open_session() -> Session {
@@ -129,7 +136,13 @@ impl Server {
         let reads = AtomicU64::default();
         let clock = move || start + step * reads.fetch_add(1, Relaxed) as u32;
         let shared = Shared::new(clock, 7, Some(Duration::from_millis(250)));
-        Self { store: Memory::default(), shared, session: open_session(), input: BytesMut::new() }
+        Self {
+            store: Memory::default(),
+            shared,
+            session: open_session(),
+            input: BytesMut::new(),
+            messages: Vec::new(),
+        }
     }
 
     pub(crate) fn new() -> Self {
@@ -148,6 +161,7 @@ impl Server {
                 done += output.count;
                 replies.extend(output.replies);
                 self.store.apply(output.changes);
+                self.messages.extend(output.messages);
             }
         }
         String::from_utf8_lossy(&replies).trim_end().replace("\r\n", " ")

@@ -4,7 +4,7 @@
 //!
 //! - `handlers`: the public and peer HTTP APIs.
 //! - `redis`: the listener for Redis clients.
-//! - `stream`: both ends of the replication stream.
+//! - `stream`: both ends of the replication stream, and of the links for Pub/Sub.
 //! - `divergence`: digest comparison, and repair of a diverged node.
 //! - `repair`: the scrub, and repair of the log.
 //! - `migration`: moves hash slots between groups.
@@ -14,6 +14,7 @@
 //! - `feeds`: wakes the change feeds that a committed entry matches.
 //! - `groups`: the other replication groups of a sharded store.
 //! - `driver`: the task that runs the replication core.
+//! - `pubsub`: the bus that carries the Pub/Sub messages of Redis clients to all nodes.
 //! - `salvage`, `data_dir`, `restore`: offline repair, startup, crash recovery and restore.
 //! - `peer`, `forward`: RPC between members, and request forwarding.
 //! - `update`: the read-modify-write operations that the driver runs.
@@ -54,6 +55,7 @@ mod handlers;
 mod log;
 mod migration;
 mod peer;
+mod pubsub;
 mod redis;
 mod repair;
 mod replica;
@@ -95,12 +97,14 @@ use log::growth_file::GrowthFile;
 use peer::PeerConnector;
 use peer::install::SnapshotReceiver;
 use peer::rpc::Members;
+use pubsub::Bus;
 use repair::scrub::NodeFiles;
 use repair::segments::SegmentRepair;
 use replica::metrics::Metrics;
 use replica::{ReplicaHandle, Shared};
 use store::engine::generations::{CopyPurpose, Generations};
 use stream::follow::Follower;
+use stream::pubsub::follow::BusFollower;
 use survey::{Survey, SurveyTask};
 use view::{RoleState, View};
 
@@ -137,7 +141,8 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let config = Arc::clone(&context.config);
     let node = context.node.clone();
     let clock = context.clock.clone();
-    let open = move || driver::open(config, node, clock, &mut dir).map(|opened| (opened, dir));
+    let bus = Bus::new(config.redis.event_flags(), &context.metrics);
+    let open = move || driver::open(config, node, clock, bus, &mut dir).map(|opened| (opened, dir));
     let ((driver, handle), dir) = blocking::run(open).await?;
     let generations = driver.generations.clone();
     let was_primary = handle.was_primary;
@@ -211,6 +216,8 @@ fn spawn_replication(
     } else {
         spawn_until_stop(context, async move { snapshots.discard().await });
     }
+    let bus_follower = BusFollower { replica: replica.clone(), connector: connector.clone() };
+    spawn_until_stop(context, bus_follower.run());
     let snapshots = receiver(CopyPurpose::Rebuild);
     let checker = DivergenceChecker::new(replica, members, generations, snapshots, connector);
     spawn_until_stop(context, checker.clone().run());
@@ -261,6 +268,7 @@ fn assemble(
             copies,
             features,
             feeds,
+            bus: Arc::clone(&driver.bus),
             forward,
             groups,
             metrics: metrics.clone(),

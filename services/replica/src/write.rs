@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use redis::Message;
 use replication::command::{Change, Record};
 use replication::slots::{self, Slot};
 use replication::{AckLevel, Epoch, Position};
@@ -91,6 +92,11 @@ pub(crate) trait Procedure: fmt::Debug + Send + Sync {
 pub(crate) trait State {
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError>;
 
+    /// Returns whether `key` has expired, and its removal is not logged yet. Only the driver knows.
+    fn has_expired(&mut self, _key: &Bytes) -> Result<bool, EngineError> {
+        Ok(false)
+    }
+
     fn list(&mut self, range: &Range) -> Result<Page, EngineError>;
 
     /// Returns the position of the newest entry that reads see.
@@ -121,6 +127,9 @@ pub(crate) struct Effects {
     pub(crate) changes: Vec<Change>,
     /// The result for the client. An idempotency record stores it, so its format must be stable.
     pub(crate) reply: Bytes,
+    /// The Pub/Sub messages of Redis commands. For any other write, the driver derives keyspace
+    /// notifications from the changes.
+    pub(crate) messages: Option<Vec<Message>>,
 }
 
 /// A precondition on a key's version.

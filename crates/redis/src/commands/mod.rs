@@ -21,6 +21,7 @@ mod keys;
 mod lcs;
 mod lists;
 mod object;
+mod pubsub;
 mod random_elements;
 mod random_key;
 pub(crate) mod scan;
@@ -51,7 +52,7 @@ use crate::reply::Reply;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Kind {
-    /// Its replies are known, and it does not use the store.
+    /// It does not use the store. See [`Batch::uses_channels`](crate::Batch::uses_channels).
     Local,
     /// It reads single keys.
     Read,
@@ -80,11 +81,16 @@ pub(crate) enum Effect {
     Scan,
     /// It deletes a range of keys.
     Flush,
+    /// It uses no keys, and publishes a message.
+    Publish,
+    /// It uses no keys, and reads the node's subscriptions.
+    Inspect,
 }
 
 impl Effect {
     pub(crate) const fn kind(self) -> Kind {
         match self {
+            Self::Publish | Self::Inspect => Kind::Local,
             Self::Read => Kind::Read,
             Self::Write | Self::ReadWrite => Kind::Write,
             Self::Blocking => Kind::Blocking,
@@ -122,6 +128,7 @@ static COMMANDS: LazyLock<BTreeMap<&str, &Command>> = LazyLock::new(|| {
         lcs::COMMANDS,
         keys::COMMANDS,
         object::COMMANDS,
+        pubsub::COMMANDS,
         random_key::COMMANDS,
         sort::COMMANDS,
         expiry::COMMANDS,
@@ -206,6 +213,7 @@ impl Call {
         keyspace.counts_lookups = command.effect == Effect::Read;
         let reply = (command.run)(keyspace, self.arguments());
         keyspace.counts_lookups = false;
+        keyspace.outbox.check_size()?;
         reply
     }
 }

@@ -3,7 +3,6 @@
 use crate::arguments::Keyword;
 use crate::error::{Error, excerpt};
 
-pub(crate) const PUB_SUB: &str = "Pub/Sub is not supported; use the topics of the Quartet broker";
 const MODULES: &str = "modules are not supported";
 
 /// Returns the error for the command `name`, which no table has.
@@ -22,7 +21,6 @@ pub(crate) fn error(name: &[u8]) -> Error {
 /// Explains why a command of Redis is missing, and what to use instead.
 fn reason(command: &str) -> Option<&'static str> {
     match command {
-        "publish" | "spublish" | "ssubscribe" | "sunsubscribe" | "pubsub" => Some(PUB_SUB),
         "xadd" | "xread" | "xreadgroup" | "xrange" | "xrevrange" | "xlen" | "xtrim" | "xdel"
         | "xack" | "xgroup" | "xinfo" | "xpending" | "xclaim" | "xautoclaim" => {
             Some("streams are not supported; use the topics of the Quartet broker")

@@ -7,10 +7,10 @@ use crate::error::{Error, Result};
 /// The permissions of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    may_read: bool,
+    pub(crate) may_read: bool,
     may_write: bool,
     /// The allowed key prefixes, in order. No prefix starts with another.
-    pub(super) prefixes: Vec<Bytes>,
+    pub(crate) prefixes: Vec<Bytes>,
 }
 
 /// A role of a token.

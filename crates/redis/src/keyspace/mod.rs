@@ -4,6 +4,8 @@
 mod access;
 mod element_records;
 mod layer;
+mod messages;
+mod no_store;
 mod store;
 
 use std::ops::Bound;
@@ -19,8 +21,11 @@ pub use self::access::Access;
 pub(crate) use self::access::Role;
 pub(crate) use self::element_records::ReadBudget;
 use self::layer::{Layer, merge_page};
+use self::messages::Outbox;
+pub(crate) use self::no_store::NoStore;
 pub use self::store::Store;
 use crate::error::{Error, Result, excerpt};
+use crate::pubsub::{EventClass, EventFlags};
 use crate::reply::Protocol;
 use crate::resources::Resources;
 use crate::wait::Wait;
@@ -87,6 +92,8 @@ pub(crate) struct Keyspace<'a> {
     /// The running command is read-only, so each key that it reads is a hit or a miss.
     pub(crate) counts_lookups: bool,
     pub(crate) read_budget: ReadBudget,
+    pub(crate) outbox: Outbox,
+    event_flags: EventFlags,
     /// The changes of the completed commands of the batch.
     complete: Layer,
     /// Those of each running transaction, script and command, outermost first.
@@ -125,6 +132,8 @@ impl<'a> Keyspace<'a> {
             wait: None,
             wakes_waiters: false,
             read_budget: ReadBudget::Unlimited,
+            outbox: Outbox::default(),
+            event_flags: resources.pubsub.event_flags(),
             complete: Layer::default(),
             running: Vec::new(),
         }
@@ -200,6 +209,9 @@ impl<'a> Keyspace<'a> {
         let record = self.newest_record(&key)?.filter(|record| record.is_live(self.now_ms));
         if self.counts_lookups {
             self.resources.lookups.count(record.is_some());
+            if record.is_none() {
+                self.notify(EventClass::KeyMiss, "keymiss", name);
+            }
         }
         Ok(record)
     }
@@ -236,6 +248,9 @@ impl<'a> Keyspace<'a> {
 
     fn change(&mut self, name: &[u8], record: Option<Record>) -> Result<()> {
         let Some(key) = self.locate(name)? else { return Err(self.invalid_name(name)) };
+        if record.is_some() {
+            self.notify_if_new(name, &key)?;
+        }
         self.wakes_waiters |= self.store.is_awaited(&key);
         // The log gets only the net effect, in which a key that came and went has no put.
         if record.is_none() && self.has_unlogged_put(&key) {
@@ -302,16 +317,19 @@ impl<'a> Keyspace<'a> {
         Err(Error::disk_full())
     }
 
-    /// Runs `work`, and discards its changes if it fails.
+    /// Runs `work`, and discards its changes and messages if it fails.
     pub(crate) fn atomically<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         self.running.push(Layer::default());
         let depth = self.running.len();
+        let earlier_messages = self.outbox.len();
         let result = work(self);
         // A panic that a script's caller has caught leaves layers behind.
         self.running.truncate(depth);
         let layer = self.running.pop().unwrap_or_default();
         if result.is_ok() {
             self.innermost_layer().merge(layer);
+        } else {
+            self.outbox.truncate(earlier_messages);
         }
         result
     }

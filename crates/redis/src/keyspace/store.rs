@@ -35,6 +35,11 @@ pub trait Store {
     /// Returns a record, unless it has expired.
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>>;
 
+    /// Returns whether `key` has expired, and its removal is not logged yet. Needs a writable store.
+    fn has_expired(&mut self, _key: &Bytes) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Lists up to `limit` records with `prefix` in order, and returns whether more follow. Their
     /// values may be omitted.
     fn list(

@@ -8,7 +8,7 @@ use mlua::{Lua, Table, Value};
 use super::limits::Limits;
 use super::values;
 use crate::arguments::Keyword;
-use crate::commands::{self, Call, unsupported};
+use crate::commands::{self, Call, Effect, unsupported};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::integer;
@@ -18,7 +18,7 @@ use crate::{DATABASES, MAX_REQUEST_BYTES};
 /// The commands that need a connection or the node's topology, neither of which a script has.
 const CONNECTION_COMMANDS: &str = "auth client cluster command config discard eval eval_ro evalsha \
     evalsha_ro exec hello info multi psubscribe punsubscribe quit reset role script sentinel \
-    subscribe unsubscribe unwatch wait watch";
+    ssubscribe subscribe sunsubscribe unsubscribe unwatch wait watch";
 
 /// The permission of a script to run commands that write.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,9 @@ impl<'run, 'store> Dispatcher<'run, 'store> {
             _ => (),
         }
         let call = find_call(request)?;
-        if call.command.effect.writes() && self.writes == Writes::Rejected {
+        // As in Redis, a read-only script must not publish either.
+        let effect = call.command.effect;
+        if (effect.writes() || effect == Effect::Publish) && self.writes == Writes::Rejected {
             return Err(Error::generic("Write commands are not allowed from read-only scripts."));
         }
         self.keyspace.atomically(|keyspace| call.run(keyspace))

@@ -5,11 +5,11 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::subscriptions::Selector;
 use super::{Node, Session};
 use crate::arguments::{Arguments, Keyword};
 use crate::error::{Error, Result, excerpt};
 use crate::number::{integer, parse_integer};
+use crate::pubsub::Selector;
 use crate::reply::{Protocol, Reply};
 
 /// The user of a connection without a token.
@@ -33,6 +33,7 @@ pub struct SessionSummary {
     protocol: Protocol,
     channels: usize,
     patterns: usize,
+    shard_channels: usize,
     /// The number of commands in the open transaction.
     queued_commands: Option<usize>,
     watched_keys: usize,
@@ -79,7 +80,8 @@ impl ClientType {
 
 impl ConnectedClient {
     const fn client_type(&self) -> ClientType {
-        let subscriptions = self.session.channels + self.session.patterns;
+        let subscriptions =
+            self.session.channels + self.session.patterns + self.session.shard_channels;
         if subscriptions > 0 { ClientType::Subscriber } else { ClientType::Normal }
     }
 
@@ -113,7 +115,7 @@ impl fmt::Display for ConnectedClient {
         write!(f, "id={} addr={} laddr={} name={name}", self.id, self.address, self.local_address)?;
         write!(f, " age={} idle={} flags={}", self.age_seconds, self.idle_seconds, self.flags())?;
         write!(f, " db={} sub={}", session.database, session.channels)?;
-        write!(f, " psub={} ssub=0", session.patterns)?;
+        write!(f, " psub={} ssub={}", session.patterns, session.shard_channels)?;
         let queued = session.queued_commands.map_or(-1, |count| count as i64);
         write!(f, " multi={queued} watch={} {BUFFER_FIELDS}", session.watched_keys)?;
         let command = self.last_command.unwrap_or("NULL");
@@ -137,8 +139,9 @@ impl Session {
             library: self.library.clone(),
             database: self.context.database,
             protocol: self.context.protocol,
-            channels: self.count_subscriptions(Selector::Channel),
-            patterns: self.count_subscriptions(Selector::Pattern),
+            channels: self.subscriptions.count(Selector::Channel),
+            patterns: self.subscriptions.count(Selector::Pattern),
+            shard_channels: self.subscriptions.count(Selector::ShardChannel),
             queued_commands: self.queued_commands(),
             watched_keys: self.watched.len(),
         }

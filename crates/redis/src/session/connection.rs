@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::InMulti::{Immediate, Queued, Rejected};
+use super::reply_mode::{self, ReplyMode};
 use super::server::VERSION;
 use super::unblock::unblock;
 use super::{LocalCommand, Node, Session, clients};
@@ -21,6 +22,7 @@ pub(super) const COMMANDS: &[LocalCommand] = &[
     LocalCommand { name: "ping", arity: AtLeast(0), in_multi: Queued, run: ping },
     LocalCommand { name: "echo", arity: Exactly(1), in_multi: Queued, run: echo },
     LocalCommand { name: "quit", arity: AtLeast(0), in_multi: Immediate, run: quit },
+    LocalCommand { name: "reset", arity: Exactly(0), in_multi: Immediate, run: reset },
     LocalCommand { name: "auth", arity: AtLeast(1), in_multi: Rejected, run: auth },
     LocalCommand { name: "hello", arity: AtLeast(0), in_multi: Rejected, run: hello },
     LocalCommand { name: "select", arity: Exactly(1), in_multi: Rejected, run: select },
@@ -53,6 +55,18 @@ fn quit(session: &mut Session, _: &mut dyn Node, _: Arguments<'_>) -> Result<Rep
     Ok(Reply::OK)
 }
 
+/// `RESET`, which returns the connection to its initial state.
+fn reset(session: &mut Session, node: &mut dyn Node, _: Arguments<'_>) -> Result<Reply> {
+    session.transaction = None;
+    session.unwatch();
+    session.clear_subscriptions();
+    session.name = None;
+    session.reply_mode = ReplyMode::On;
+    session.reset_context();
+    node.deauthenticate();
+    Ok(Reply::Status("RESET".into()))
+}
+
 /// `AUTH [user] token`
 ///
 /// The password is a token, which has its own name, so the user name has no meaning.
@@ -65,6 +79,7 @@ fn auth(session: &mut Session, node: &mut dyn Node, arguments: Arguments<'_>) ->
 fn authenticate(session: &mut Session, node: &mut dyn Node, token: &[u8]) -> Result<()> {
     Arc::make_mut(&mut session.context).access = node.authenticate(token)?;
     session.is_authenticated = true;
+    session.refresh_subscriber();
     Ok(())
 }
 
@@ -130,6 +145,7 @@ fn hello(
         set_name(session, name)?;
     }
     Arc::make_mut(&mut session.context).protocol = protocol;
+    session.refresh_subscriber();
 
     let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
     let role = if node.topology().is_primary() { "master" } else { "replica" };
@@ -180,6 +196,7 @@ fn client(
             Ok(Reply::OK)
         }
         ("setinfo", [attribute, value]) => set_library(session, attribute, value),
+        ("reply", [mode]) => reply_mode::set(session, mode),
         ("info", []) => Ok(clients::info(session, node)),
         ("list", _) => clients::list(session, node, arguments),
         ("kill", _) => clients::kill(session, node, arguments),

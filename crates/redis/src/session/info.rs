@@ -124,6 +124,7 @@ fn clients(fields: &mut Fields, topology: &Topology) {
     fields.add("connected_clients", topology.connections);
     fields.add("maxclients", topology.max_connections);
     fields.add("blocked_clients", topology.blocked_clients);
+    fields.add("pubsub_clients", topology.pubsub.subscribers);
 }
 
 /// Dashboards divide `used_memory` by `maxmemory`, so both refer to the size of the data.
@@ -140,7 +141,7 @@ fn persistence(fields: &mut Fields, _: &Topology) {
     fields.add("aof_enabled", 1);
 }
 
-fn stats(fields: &mut Fields, _: &Topology, statistics: &Statistics) {
+fn stats(fields: &mut Fields, topology: &Topology, statistics: &Statistics) {
     let commands: u64 = statistics.commands.iter().map(|command| command.calls).sum();
     let errors: u64 = statistics.errors.iter().map(|(_, count)| count).sum();
     fields.add("total_connections_received", statistics.accepted_connections);
@@ -151,7 +152,11 @@ fn stats(fields: &mut Fields, _: &Topology, statistics: &Statistics) {
     fields.add("evicted_keys", statistics.evicted_keys);
     fields.add("keyspace_hits", statistics.hits);
     fields.add("keyspace_misses", statistics.misses);
+    fields.add("pubsub_channels", topology.pubsub.channels);
+    fields.add("pubsub_patterns", topology.pubsub.patterns);
+    fields.add("pubsubshard_channels", topology.pubsub.shard_channels);
     fields.add("total_error_replies", errors);
+    fields.add("client_output_buffer_limit_disconnections", statistics.slow_subscribers);
 }
 
 fn replication(fields: &mut Fields, topology: &Topology) {

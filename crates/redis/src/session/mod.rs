@@ -4,8 +4,10 @@
 //! here and its work is only its reply. All other work runs later, as part of a [`Batch`].
 
 mod clients;
+mod config_set;
 mod connection;
 mod info;
+mod reply_mode;
 mod sentinel;
 mod server;
 mod statistics;
@@ -15,7 +17,6 @@ mod topology;
 mod transaction;
 mod unblock;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -26,13 +27,15 @@ use crate::batch::{Batch, Unit, Work};
 use crate::commands::{Call, Kind, unsupported};
 use crate::error::{Error, Result};
 use crate::keyspace::{Access, Context};
+use crate::pubsub::{Interest, PubSubUpdate};
 use crate::reply::Reply;
 use crate::request::{Parser, Violation};
 use crate::script::ScriptCall;
 use crate::wait::Unblock;
 use crate::watch::WatchedKey;
 use clients::Library;
-use subscriptions::Subscription;
+use reply_mode::ReplyMode;
+use subscriptions::Subscriptions;
 use transaction::Transaction;
 
 pub use clients::{ConnectedClient, SessionSummary};
@@ -52,6 +55,9 @@ const UNKNOWN_COMMAND: &str = "unknown";
 pub trait Node {
     /// Returns the permissions of a token.
     fn authenticate(&mut self, token: &[u8]) -> Result<Access>;
+
+    /// Ends the authentication of this connection, for `RESET`.
+    fn deauthenticate(&mut self) {}
 
     fn topology(&self) -> Topology;
 
@@ -93,6 +99,8 @@ enum InMulti {
     Immediate,
     /// Its reply is part of that of `EXEC`.
     Queued,
+    /// It runs only with `EXEC`, because `DISCARD` could not undo it.
+    AtExec,
     /// It is an error, which also fails the transaction.
     Rejected,
 }
@@ -112,6 +120,8 @@ pub struct Session {
     id: u64,
     parser: Parser,
     context: Arc<Context>,
+    /// The permissions without a token, on a node that needs none.
+    anonymous_access: Option<Access>,
     is_authenticated: bool,
     name: Option<Bytes>,
     library: Library,
@@ -121,7 +131,10 @@ pub struct Session {
     watched: Vec<Arc<WatchedKey>>,
     /// The memory of `transaction` and `watched`.
     retained_bytes: usize,
-    subscriptions: BTreeSet<Subscription>,
+    subscriptions: Subscriptions,
+    /// The changes that the running command makes to Pub/Sub.
+    pubsub_update: Option<Box<PubSubUpdate>>,
+    reply_mode: ReplyMode,
     /// The client has sent the command `SENTINEL`.
     uses_sentinel: bool,
     /// A command that did not fit into the previous batch.
@@ -136,9 +149,16 @@ impl Session {
     /// Without `access`, the client must authenticate first.
     #[must_use]
     pub fn new(id: u64, access: Option<Access>) -> Self {
-        let is_authenticated = access.is_some();
-        let context = Context { access: access.unwrap_or_default(), ..Context::default() };
-        Self { id, is_authenticated, context: Arc::new(context), ..Self::default() }
+        let mut session = Self { id, anonymous_access: access, ..Self::default() };
+        session.reset_context();
+        session
+    }
+
+    /// Selects database 0 and RESP2, and forgets the token.
+    fn reset_context(&mut self) {
+        self.is_authenticated = self.anonymous_access.is_some();
+        let access = self.anonymous_access.clone().unwrap_or_default();
+        self.context = Arc::new(Context { access, ..Context::default() });
     }
 
     #[must_use]
@@ -167,7 +187,8 @@ impl Session {
     /// Returns whether the client treats this node as a Sentinel, and so stays when its role changes.
     #[must_use]
     pub fn uses_sentinel(&self) -> bool {
-        self.uses_sentinel || !self.subscriptions.is_empty()
+        let interest = self.subscriptions.interest();
+        self.uses_sentinel || matches!(interest, Interest::SentinelEvents | Interest::Ambiguous)
     }
 
     /// Returns whether a request is incomplete, although none of its bytes may be left in the input.
@@ -179,7 +200,10 @@ impl Session {
     /// Returns the memory of the session and of its latest batch.
     #[must_use]
     pub const fn bytes(&self) -> usize {
-        self.parser.request_bytes + self.retained_bytes + self.batch_bytes
+        self.parser.request_bytes
+            + self.retained_bytes
+            + self.subscriptions.bytes
+            + self.batch_bytes
     }
 
     /// Removes complete requests from `input`. Returns `None` if there are none.
@@ -202,8 +226,9 @@ impl Session {
                 break;
             };
             let kind = unit.work.kind();
-            // A command that can take long gets a batch of its own.
-            let runs_alone = matches!(kind, Kind::Scan | Kind::Flush | Kind::Blocking);
+            // A command that can take long gets a batch of its own, and so does a Pub/Sub update.
+            let runs_alone = matches!(kind, Kind::Scan | Kind::Flush | Kind::Blocking)
+                || unit.pubsub_update.is_some();
             if runs_alone && !batch.units.is_empty() {
                 self.postponed = Some(unit);
                 break;
@@ -245,7 +270,13 @@ impl Session {
     fn finish_unit(&mut self, name: &'static str, work: Result<Work>) -> Unit {
         let work = work.unwrap_or_else(|error| Work::Reply(Reply::Error(error)));
         self.batch_bytes += std::mem::take(&mut self.parser.request_bytes) + work.reply_bytes();
-        Unit { name, context: Arc::clone(&self.context), work }
+        Unit {
+            name,
+            context: Arc::clone(&self.context),
+            work,
+            is_silent: self.reply_mode.finish_command(),
+            pubsub_update: self.take_pubsub_update(),
+        }
     }
 
     const fn close_for(&mut self, violation: Violation) {
@@ -262,16 +293,17 @@ impl Session {
             self.close_for(Violation::Malformed);
             return Err(Error::generic("this port serves the Redis protocol, not HTTP"));
         }
-        if !self.is_authenticated && !matches!(lowercase_name, "auth" | "hello" | "quit") {
+        if !self.is_authenticated && !matches!(lowercase_name, "auth" | "hello" | "quit" | "reset")
+        {
             return Err(Error::new("NOAUTH Authentication required."));
-        }
-        if self.is_resp2_subscriber() {
-            subscriptions::check_subscriber_command(lowercase_name)?;
         }
         let Some(command) = AnyCommand::find(&keyword) else {
             self.fail_transaction();
             return Err(unsupported::error(name));
         };
+        if self.is_resp2_subscriber() {
+            subscriptions::check_subscriber_command(command.name())?;
+        }
         Ok(command)
     }
 
@@ -292,7 +324,11 @@ impl Session {
             AnyCommand::Transaction(command) => match command.arity.check(command.name, &request) {
                 // A misplaced `MULTI` or `WATCH` is an error that leaves the transaction intact.
                 Ok(()) => {
-                    return (command.run)(self, Arguments::of_request(command.name, &request));
+                    return (command.run)(
+                        self,
+                        node,
+                        Arguments::of_request(command.name, &request),
+                    );
                 }
                 Err(error) => Err(error),
             },
@@ -305,13 +341,17 @@ impl Session {
 
     fn run_local(
         &mut self,
-        command: &LocalCommand,
+        command: &'static LocalCommand,
         request: &[Bytes],
         node: &mut dyn Node,
     ) -> Result<Work> {
         command.arity.check(command.name, request)?;
-        if command.in_multi == InMulti::Rejected && self.transaction.is_some() {
-            return Err(Error::generic("Command not allowed inside a transaction"));
+        match command.in_multi {
+            InMulti::Rejected => self.reject_in_transaction()?,
+            InMulti::AtExec if self.transaction.is_some() => {
+                return self.defer_until_exec(command, request);
+            }
+            _ => (),
         }
         let arguments = Arguments::of_request(command.name, request);
         // An error of the command itself is its reply, and does not fail a transaction.

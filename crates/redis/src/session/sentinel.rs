@@ -137,8 +137,8 @@ impl Session {
         let old_instance = format!("{} {}", old.host, old.port);
         let new_instance = format!("{} {}", new.host, new.port);
         let switched = format!("{group} {old_instance} {new_instance}");
-        self.deliver("+switch-master", &switched, out);
+        self.deliver_event("+switch-master", switched, out);
         let demoted = format!("slave {} {old_instance} @ {group} {new_instance}", address(old));
-        self.deliver("+slave", &demoted, out);
+        self.deliver_event("+slave", demoted, out);
     }
 }

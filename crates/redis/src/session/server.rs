@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::InMulti::Queued;
+use super::config_set::{self, EVENT_FLAGS};
 use super::info::info;
 use super::{AnyCommand, LocalCommand, Node, Session};
 use crate::arguments::Arity::{AtLeast, Exactly};
@@ -100,13 +101,20 @@ fn describe_command(command: AnyCommand) -> Reply {
     ])
 }
 
-/// `CONFIG GET pattern [pattern ...]`
-fn config(_: &mut Session, node: &mut dyn Node, mut arguments: Arguments<'_>) -> Result<Reply> {
+/// `CONFIG GET pattern [pattern ...]` and `CONFIG SET name value`
+fn config(
+    session: &mut Session,
+    node: &mut dyn Node,
+    mut arguments: Arguments<'_>,
+) -> Result<Reply> {
     let [subcommand] = arguments.take()?;
+    if Keyword::new(subcommand).as_str() == "set" {
+        return config_set::set(session, node, arguments);
+    }
     let patterns = arguments.rest();
     if Keyword::new(subcommand).as_str() != "get" || patterns.is_empty() {
         return Err(Error::generic(
-            "only CONFIG GET is supported; settings are in the replica's configuration",
+            "only CONFIG GET and CONFIG SET are supported; settings are in the replica's configuration",
         ));
     }
     let topology = node.topology();
@@ -118,6 +126,7 @@ fn config(_: &mut Session, node: &mut dyn Node, mut arguments: Arguments<'_>) ->
         ("maxclients", Reply::text(topology.max_connections)),
         ("maxmemory", Reply::text(topology.eviction_limit.unwrap_or(0))),
         ("maxmemory-policy", Reply::text(topology.eviction_policy())),
+        (EVENT_FLAGS, Reply::text(topology.event_flags)),
     ];
     let is_selected = |name: &str| {
         let mut lowercase_patterns = patterns.iter().map(|pattern| Keyword::new(pattern));

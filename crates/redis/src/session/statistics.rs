@@ -46,6 +46,8 @@ pub struct Statistics {
     pub output_bytes: u64,
     pub expired_keys: u64,
     pub evicted_keys: u64,
+    /// The subscribers that were disconnected because they did not read their messages.
+    pub slow_subscribers: u64,
     /// The keys that read-only commands have found.
     pub hits: u64,
     /// The keys that read-only commands have not found.

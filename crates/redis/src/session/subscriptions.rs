@@ -1,115 +1,161 @@
-//! Subscriptions to Sentinel's events.
+//! The commands that start and end subscriptions, and the subscriptions of one connection.
 //!
-//! Only Sentinel's channels exist, so that an application that needs Pub/Sub fails visibly. A pattern
-//! has its usual meaning, and selects every channel that it matches. It is rejected if it matches none
-//! of Sentinel's events, because it could never deliver a message.
+//! A command changes the session at once, and describes the change in a [`PubSubUpdate`] for the node.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::InMulti::Rejected;
+use super::InMulti::AtExec;
 use super::{LocalCommand, Node, Session};
 use crate::arguments::Arguments;
 use crate::arguments::Arity::AtLeast;
-use crate::commands::unsupported::PUB_SUB;
 use crate::error::{Error, Result};
 use crate::glob;
+use crate::pubsub::Selector::{self, Channel, Pattern, ShardChannel};
+use crate::pubsub::{Interest, Message, MessageKind, PubSubUpdate, Subscription, check_name};
 use crate::reply::{Protocol, Reply};
 
-const MAX_SUBSCRIPTIONS: usize = 64;
-const MAX_CHANNEL_BYTES: usize = 64;
-/// The names of Sentinel's events start with a sign, and so do most patterns for them.
-const EVENT_PREFIXES: [&[u8]; 4] = [b"+", b"-", b"[-+]", b"[+-]"];
-/// The events by which clients follow a group. A pattern such as `*` or `*down` may select them.
-const EVENTS: [&str; 10] = [
-    "+switch-master",
-    "+slave",
-    "+sentinel",
-    "+sdown",
-    "-sdown",
-    "+odown",
-    "-odown",
-    "+failover-end",
-    "+convert-to-slave",
-    "+reset-master",
-];
-/// The channels of Sentinel without a sign. The first carries the announcements between Sentinels. Redis's
-/// manual or Lettuce name the other events in this form.
-const UNSIGNED_CHANNELS: [&str; 7] = [
-    "__sentinel__:hello",
-    "failover-end",
-    "failover-end-for-timeout",
-    "failover-state-send-slaveof-noone",
-    "fix-slave-config",
-    "no-good-slave",
-    "selected-slave",
-];
+/// Maximum memory of the subscriptions of one connection.
+const MAX_SUBSCRIPTIONS_BYTES: usize = 64 << 20;
+/// The memory of a subscription in the session and in the node's registry, besides its name.
+const SUBSCRIPTION_BYTES: usize = 320;
 
+/// `SUBSCRIBE name [name ...]` and `UNSUBSCRIBE [name ...]`, for each selector.
 pub(super) const COMMANDS: &[LocalCommand] = &[
-    LocalCommand { name: "subscribe", arity: AtLeast(1), in_multi: Rejected, run: subscribe },
-    LocalCommand { name: "psubscribe", arity: AtLeast(1), in_multi: Rejected, run: psubscribe },
-    LocalCommand { name: "unsubscribe", arity: AtLeast(0), in_multi: Rejected, run: unsubscribe },
-    LocalCommand { name: "punsubscribe", arity: AtLeast(0), in_multi: Rejected, run: punsubscribe },
+    LocalCommand { name: "subscribe", arity: AtLeast(1), in_multi: AtExec, run: subscribe },
+    LocalCommand { name: "psubscribe", arity: AtLeast(1), in_multi: AtExec, run: subscribe },
+    LocalCommand { name: "ssubscribe", arity: AtLeast(1), in_multi: AtExec, run: subscribe },
+    LocalCommand { name: "unsubscribe", arity: AtLeast(0), in_multi: AtExec, run: unsubscribe },
+    LocalCommand { name: "punsubscribe", arity: AtLeast(0), in_multi: AtExec, run: unsubscribe },
+    LocalCommand { name: "sunsubscribe", arity: AtLeast(0), in_multi: AtExec, run: unsubscribe },
 ];
 
-/// The way in which a subscription selects channels.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Selector {
-    Channel,
-    Pattern,
-}
-
-impl Selector {
-    /// Returns whether the channel or pattern `name` selects a channel of Sentinel.
-    fn selects_events(self, name: &[u8]) -> bool {
-        if name.len() > MAX_CHANNEL_BYTES {
-            return false;
-        }
-        let matches_event = || EVENTS.iter().any(|event| glob::matches(name, event.as_bytes()));
-        EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-            || UNSIGNED_CHANNELS.iter().any(|channel| name == channel.as_bytes())
-            || (self == Self::Pattern && matches_event())
+fn selector_of(command: &str) -> Selector {
+    match command {
+        "psubscribe" | "punsubscribe" => Pattern,
+        "ssubscribe" | "sunsubscribe" => ShardChannel,
+        _ => Channel,
     }
 }
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Subscription {
-    selector: Selector,
-    /// The channel or the pattern.
-    name: Bytes,
+/// The subscriptions of one connection.
+#[derive(Default)]
+pub(super) struct Subscriptions {
+    /// The channels or patterns, indexed by [`Selector`].
+    names: [BTreeMap<Bytes, Interest>; 3],
+    /// The number of subscriptions with each interest. No count is 0.
+    interests: BTreeMap<Interest, usize>,
+    pub(super) bytes: usize,
 }
 
-/// `SUBSCRIBE channel [channel ...]`
+impl Subscriptions {
+    const fn names(&self, selector: Selector) -> &BTreeMap<Bytes, Interest> {
+        &self.names[selector as usize]
+    }
+
+    pub(super) fn count(&self, selector: Selector) -> usize {
+        self.names(selector).len()
+    }
+
+    pub(super) fn interest(&self) -> Interest {
+        self.interests.last_key_value().map_or(Interest::Nothing, |(interest, _)| *interest)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.interests.is_empty()
+    }
+
+    fn insert(&mut self, subscription: &Subscription) {
+        let Subscription { selector, name } = subscription;
+        let interest = subscription.interest();
+        if self.names[*selector as usize].insert(name.clone(), interest).is_none() {
+            *self.interests.entry(interest).or_default() += 1;
+            self.bytes += SUBSCRIPTION_BYTES + name.len();
+        }
+    }
+
+    /// Returns false if the connection does not have the subscription.
+    fn remove(&mut self, subscription: &Subscription) -> bool {
+        let Subscription { selector, name } = subscription;
+        let Some(interest) = self.names[*selector as usize].remove(name) else { return false };
+        self.interests.entry(interest).and_modify(|count| *count -= 1);
+        self.interests.retain(|_, count| *count > 0);
+        self.bytes -= SUBSCRIPTION_BYTES + name.len();
+        true
+    }
+
+    /// Returns the reply for one name of a command. Shard channels have a count of their own.
+    fn confirmation(&self, command: &'static str, name: Option<Bytes>) -> Reply {
+        let count = match selector_of(command) {
+            ShardChannel => self.count(ShardChannel),
+            Channel | Pattern => self.count(Channel) + self.count(Pattern),
+        };
+        Reply::Push(vec![Reply::Bulk(command.into()), name.into(), count.into()])
+    }
+}
+
+/// Adds all subscriptions of a request, or none.
 fn subscribe(session: &mut Session, _: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
-    session.add_subscriptions(arguments, Selector::Channel)
+    let command = arguments.command();
+    let selector = selector_of(command);
+    let mut bytes = session.subscriptions.bytes;
+    let mut requested = Vec::with_capacity(arguments.len());
+    for name in arguments.rest() {
+        check_name(name)?;
+        // The argument may share the buffer of a much larger request.
+        let subscription = Subscription { selector, name: Bytes::copy_from_slice(name) };
+        // Every token may follow Sentinel's events.
+        if subscription.interest() == Interest::Messages {
+            session.context.access.check_subscribe(command, selector, name)?;
+        }
+        if !session.subscriptions.names(selector).contains_key(name) {
+            bytes += SUBSCRIPTION_BYTES + name.len();
+        }
+        if bytes > MAX_SUBSCRIPTIONS_BYTES {
+            return Err(Error::too_large("the subscriptions", MAX_SUBSCRIPTIONS_BYTES));
+        }
+        requested.push(subscription);
+    }
+
+    let mut confirmations = Vec::with_capacity(requested.len());
+    for subscription in requested {
+        session.subscriptions.insert(&subscription);
+        let name = subscription.name.clone();
+        confirmations.push(session.subscriptions.confirmation(command, Some(name)));
+        session.pubsub_update().added.insert(subscription);
+    }
+    Ok(Reply::Several(confirmations))
 }
 
-/// `PSUBSCRIBE pattern [pattern ...]`
-fn psubscribe(session: &mut Session, _: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
-    session.add_subscriptions(arguments, Selector::Pattern)
-}
-
-/// `UNSUBSCRIBE [channel ...]`
+/// Without arguments, it removes all subscriptions with the command's selector.
 fn unsubscribe(session: &mut Session, _: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
-    session.remove_subscriptions(arguments, Selector::Channel)
-}
-
-/// `PUNSUBSCRIBE [pattern ...]`
-fn punsubscribe(
-    session: &mut Session,
-    _: &mut dyn Node,
-    arguments: Arguments<'_>,
-) -> Result<Reply> {
-    session.remove_subscriptions(arguments, Selector::Pattern)
+    let command = arguments.command();
+    let selector = selector_of(command);
+    let mut names = arguments.rest().to_vec();
+    if names.is_empty() {
+        names.extend(session.subscriptions.names(selector).keys().cloned());
+    }
+    if names.is_empty() {
+        return Ok(session.subscriptions.confirmation(command, None));
+    }
+    let mut confirmations = Vec::with_capacity(names.len());
+    for name in names {
+        session.remove_subscription(Subscription { selector, name: name.clone() });
+        confirmations.push(session.subscriptions.confirmation(command, Some(name)));
+    }
+    Ok(Reply::Several(confirmations))
 }
 
 /// Rejects a command that a RESP2 subscriber must not send.
 pub(super) fn check_subscriber_command(command: &str) -> Result<()> {
-    if command.ends_with("subscribe") || matches!(command, "ping" | "quit") {
+    if command.ends_with("subscribe") || matches!(command, "ping" | "quit" | "reset") {
         return Ok(());
     }
-    Err(Error::generic(
-        "only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT are allowed in this context",
-    ))
+    Err(Error::generic(format_args!(
+        "Can't execute '{command}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
+         are allowed in this context"
+    )))
 }
 
 impl Session {
@@ -118,65 +164,54 @@ impl Session {
         !self.subscriptions.is_empty() && self.context.protocol == Protocol::Resp2
     }
 
-    fn add_subscriptions(&mut self, arguments: Arguments<'_>, selector: Selector) -> Result<Reply> {
-        let names = arguments.rest();
-        let are_events = names.iter().all(|name| selector.selects_events(name));
-        if !are_events || self.subscriptions.len() + names.len() > MAX_SUBSCRIPTIONS {
-            return Err(Error::generic(PUB_SUB));
-        }
-        let mut confirmations = Vec::with_capacity(names.len());
-        for name in names {
-            self.subscriptions.insert(Subscription { selector, name: name.clone() });
-            confirmations.push(self.confirmation(arguments.command(), Some(name.clone())));
-        }
-        Ok(Reply::Several(confirmations))
+    /// Returns the update of the running command.
+    pub(super) fn pubsub_update(&mut self) -> &mut PubSubUpdate {
+        self.pubsub_update.get_or_insert_default()
     }
 
-    pub(super) fn count_subscriptions(&self, selector: Selector) -> usize {
-        self.subscriptions.iter().filter(|subscription| subscription.selector == selector).count()
+    /// Returns the update of the command that has just run, if it has one.
+    pub(super) fn take_pubsub_update(&mut self) -> Option<Box<PubSubUpdate>> {
+        let mut update = self.pubsub_update.take()?;
+        update.context.clone_from(&self.context);
+        update.interest = self.subscriptions.interest();
+        Some(update)
     }
 
-    /// Without arguments, it removes all subscriptions with `selector`.
-    fn remove_subscriptions(
-        &mut self,
-        arguments: Arguments<'_>,
-        selector: Selector,
-    ) -> Result<Reply> {
-        if arguments.len() > MAX_SUBSCRIPTIONS {
-            return Err(Error::generic(PUB_SUB));
+    /// Makes the node apply a new protocol or token to the messages of this connection.
+    pub(super) fn refresh_subscriber(&mut self) {
+        if !self.subscriptions.is_empty() {
+            self.pubsub_update();
         }
-        let mut names = arguments.rest().to_vec();
-        if names.is_empty() {
-            let all = self.subscriptions.iter().filter(|current| current.selector == selector);
-            names.extend(all.map(|subscription| subscription.name.clone()));
-        }
-        if names.is_empty() {
-            return Ok(self.confirmation(arguments.command(), None));
-        }
-        let mut confirmations = Vec::with_capacity(names.len());
-        for name in names {
-            self.subscriptions.remove(&Subscription { selector, name: name.clone() });
-            confirmations.push(self.confirmation(arguments.command(), Some(name)));
-        }
-        Ok(Reply::Several(confirmations))
     }
 
-    fn confirmation(&self, command: &str, name: Option<Bytes>) -> Reply {
-        Reply::Push(vec![Reply::text(command), name.into(), self.subscriptions.len().into()])
+    fn remove_subscription(&mut self, subscription: Subscription) {
+        if self.subscriptions.remove(&subscription) {
+            let update = self.pubsub_update();
+            update.added.remove(&subscription);
+            update.removed.insert(subscription);
+        }
     }
 
-    /// Appends `message` to `out` once for each subscription that selects `channel`.
-    pub(super) fn deliver(&self, channel: &str, message: &str, out: &mut Vec<u8>) {
-        for Subscription { selector, name } in &self.subscriptions {
-            let mut fields = match selector {
-                Selector::Channel if name == channel => vec![Reply::text("message")],
-                Selector::Pattern if glob::matches(name, channel.as_bytes()) => {
-                    vec![Reply::text("pmessage"), Reply::Bulk(name.clone())]
-                }
-                _ => continue,
-            };
-            fields.extend([Reply::text(channel), Reply::text(message)]);
-            Reply::Push(fields).encode(self.context.protocol, out);
+    /// Removes all subscriptions, without confirmations.
+    pub(super) fn clear_subscriptions(&mut self) {
+        for selector in [Channel, Pattern, ShardChannel] {
+            for name in Vec::from_iter(self.subscriptions.names(selector).keys().cloned()) {
+                self.remove_subscription(Subscription { selector, name });
+            }
+        }
+    }
+
+    /// Appends an event of Sentinel to `out`, once for each subscription that selects `channel`.
+    pub(super) fn deliver_event(&self, channel: &'static str, event: String, out: &mut Vec<u8>) {
+        let message = Message::new(MessageKind::Regular, channel.into(), event.into());
+        let protocol = self.context.protocol;
+        if self.subscriptions.names(Channel).contains_key(&message.channel) {
+            out.extend(message.encode(None, protocol));
+        }
+        for pattern in self.subscriptions.names(Pattern).keys() {
+            if glob::matches(pattern, &message.channel) {
+                out.extend(message.encode(Some(pattern), protocol));
+            }
         }
     }
 }

@@ -1,5 +1,7 @@
 //! A node's knowledge of its replication group.
 
+use crate::pubsub::{EventFlags, PubSubCounts};
+
 /// A node of the group that has a Redis listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -46,6 +48,10 @@ pub struct Topology {
     pub eviction_limit: Option<u64>,
     /// The number of connections that wait in a blocking command.
     pub blocked_clients: u64,
+    /// The subscribers of this node.
+    pub pubsub: PubSubCounts,
+    /// The value of `notify-keyspace-events`.
+    pub event_flags: EventFlags,
 }
 
 impl Topology {

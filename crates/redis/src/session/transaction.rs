@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Session;
+use super::{LocalCommand, Node, Session};
 use crate::MAX_REQUEST_BYTES;
 use crate::arguments::Arity::{AtLeast, Exactly};
 use crate::arguments::{Arguments, Arity};
@@ -21,7 +21,7 @@ const ENTRY_BYTES: usize = 160;
 pub(crate) struct TransactionCommand {
     pub(super) name: &'static str,
     pub(super) arity: Arity,
-    pub(super) run: fn(&mut Session, Arguments<'_>) -> Result<Work>,
+    pub(super) run: fn(&mut Session, &mut dyn Node, Arguments<'_>) -> Result<Work>,
 }
 
 pub(super) const COMMANDS: &[TransactionCommand] = &[
@@ -37,10 +37,19 @@ pub(super) struct Transaction {
     queued: Vec<Work>,
     /// A command was rejected, so `EXEC` must fail.
     has_failed: bool,
+    deferred: Vec<DeferredCommand>,
+}
+
+/// A local command that runs only with `EXEC`.
+struct DeferredCommand {
+    /// The index of its placeholder among the queued commands.
+    index: usize,
+    command: &'static LocalCommand,
+    request: Vec<Bytes>,
 }
 
 /// `MULTI`
-fn multi(session: &mut Session, _: Arguments<'_>) -> Result<Work> {
+fn multi(session: &mut Session, _: &mut dyn Node, _: Arguments<'_>) -> Result<Work> {
     if session.transaction.is_some() {
         return Err(Error::generic("MULTI calls can not be nested"));
     }
@@ -49,24 +58,54 @@ fn multi(session: &mut Session, _: Arguments<'_>) -> Result<Work> {
 }
 
 /// `EXEC`
-fn exec(session: &mut Session, _: Arguments<'_>) -> Result<Work> {
+fn exec(session: &mut Session, node: &mut dyn Node, _: Arguments<'_>) -> Result<Work> {
     let transaction = session.take_transaction("EXEC")?;
     let watched = session.unwatch();
     if transaction.has_failed {
         return Err(Error::new("EXECABORT Transaction discarded because of previous errors."));
     }
-    Ok(Work::Exec { queued: transaction.queued, watched })
+    if transaction.deferred.is_empty() {
+        return Ok(Work::Exec { queued: transaction.queued, watched });
+    }
+    run_deferred(session, node, transaction, &watched).map(Work::Reply)
+}
+
+/// Runs a transaction that changes subscriptions. The session cannot undo that, so the transaction
+/// must not depend on the store.
+fn run_deferred(
+    session: &mut Session,
+    node: &mut dyn Node,
+    transaction: Transaction,
+    watched: &[Arc<WatchedKey>],
+) -> Result<Reply> {
+    let mut replies = Vec::new();
+    for work in transaction.queued {
+        match work {
+            Work::Reply(reply) if watched.is_empty() => replies.push(reply),
+            _ => {
+                return Err(Error::new(
+                    "EXECABORT a transaction that changes subscriptions cannot use or watch keys, \
+                     run scripts or publish",
+                ));
+            }
+        }
+    }
+    for DeferredCommand { index, command, request } in transaction.deferred {
+        let arguments = Arguments::of_request(command.name, &request);
+        replies[index] = (command.run)(session, node, arguments).unwrap_or_else(Reply::Error);
+    }
+    Ok(Reply::Array(replies))
 }
 
 /// `DISCARD`
-fn discard(session: &mut Session, _: Arguments<'_>) -> Result<Work> {
+fn discard(session: &mut Session, _: &mut dyn Node, _: Arguments<'_>) -> Result<Work> {
     session.take_transaction("DISCARD")?;
     session.unwatch();
     Ok(Work::Reply(Reply::OK))
 }
 
 /// `WATCH key [key ...]`
-fn watch(session: &mut Session, arguments: Arguments<'_>) -> Result<Work> {
+fn watch(session: &mut Session, _: &mut dyn Node, arguments: Arguments<'_>) -> Result<Work> {
     if session.transaction.is_some() {
         return Err(Error::generic("WATCH inside MULTI is not allowed"));
     }
@@ -92,6 +131,26 @@ impl Session {
         self.retain(self.parser.request_bytes + work.reply_bytes() + ENTRY_BYTES)?;
         self.transaction.get_or_insert_default().queued.push(work);
         Ok(Work::Reply(Reply::Status("QUEUED".into())))
+    }
+
+    /// Queues a command of the open transaction that must not run before `EXEC`.
+    pub(super) fn defer_until_exec(
+        &mut self,
+        command: &'static LocalCommand,
+        request: &[Bytes],
+    ) -> Result<Work> {
+        let reply = self.queue_if_in_transaction(Work::Reply(Reply::Null))?;
+        let transaction = self.transaction.get_or_insert_default();
+        let index = transaction.queued.len() - 1;
+        transaction.deferred.push(DeferredCommand { index, command, request: request.to_vec() });
+        Ok(reply)
+    }
+
+    pub(super) fn reject_in_transaction(&self) -> Result<()> {
+        if self.transaction.is_some() {
+            return Err(Error::generic("Command not allowed inside a transaction"));
+        }
+        Ok(())
     }
 
     /// Returns the number of commands in the open transaction, if there is one.

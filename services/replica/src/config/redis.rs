@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use api::replica::AckLevel;
 use chassis::config::{NamedListeners, ProtocolListener, resolve_address};
+use redis::EventFlags;
+use replication::Index;
 use serde::{Deserialize, Serialize};
 
 use super::Settings;
 
 /// The name of the table.
 const SECTION: &str = "redis";
+const MIN_SUBSCRIBER_BUFFER_BYTES: usize = 64 << 10;
 
 /// The listeners for Redis clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +28,10 @@ pub(crate) struct RedisSettings {
     pub ack: AckLevel,
     pub scripts: bool,
     pub script_timeout_ms: u64,
+    /// The letters of Redis's `notify-keyspace-events`.
+    pub notify_keyspace_events: String,
+    /// The size of the unsent messages at which a subscriber is disconnected.
+    pub subscriber_buffer_bytes: usize,
 }
 
 impl Default for RedisSettings {
@@ -36,6 +43,8 @@ impl Default for RedisSettings {
             ack: AckLevel::Quorum,
             scripts: true,
             script_timeout_ms: 250,
+            notify_keyspace_events: String::new(),
+            subscriber_buffer_bytes: 32 << 20,
         }
     }
 }
@@ -44,6 +53,24 @@ impl RedisSettings {
     /// Returns the default listener, even if it is off, followed by the named listeners.
     pub(crate) fn all_listeners(&self) -> Vec<ProtocolListener> {
         self.listeners.with_default(SECTION, &self.listen, &self.advertise)
+    }
+
+    pub(crate) fn has_listener(&self) -> bool {
+        self.all_listeners().iter().any(|listener| !listener.listen.is_empty())
+    }
+
+    /// Returns the value of `notify_keyspace_events`, which has been validated.
+    pub(crate) fn event_flags(&self) -> EventFlags {
+        self.notify_keyspace_events.parse().unwrap_or_default()
+    }
+
+    /// Returns the newest entry that messages may announce. Below the level `quorum`, writes succeed
+    /// without a commit, and so must their messages.
+    pub(crate) fn announced_index(&self, commit: Index, durable: Index) -> Index {
+        match self.ack {
+            AckLevel::Async | AckLevel::Semi => durable,
+            AckLevel::Quorum | AckLevel::All => commit.min(durable),
+        }
     }
 
     pub(crate) fn script_timeout(&self) -> Option<Duration> {
@@ -56,6 +83,14 @@ impl Settings {
         // A script delays all writes, and the shortest lease has 2 seconds.
         if !(1..=1000).contains(&self.redis.script_timeout_ms) {
             return Err("redis.script_timeout_ms must be 1 to 1000".to_owned());
+        }
+        if let Err(error) = self.redis.notify_keyspace_events.parse::<EventFlags>() {
+            return Err(format!("redis.notify_keyspace_events: {error}"));
+        }
+        if self.redis.subscriber_buffer_bytes < MIN_SUBSCRIBER_BUFFER_BYTES {
+            return Err(format!(
+                "redis.subscriber_buffer_bytes must be at least {MIN_SUBSCRIBER_BUFFER_BYTES}"
+            ));
         }
         self.redis.listeners.validate(SECTION)?;
         for listener in self.redis.all_listeners() {

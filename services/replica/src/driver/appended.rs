@@ -81,6 +81,10 @@ impl State for Appended<'_> {
         self.driver.current(key, self.now_ms)
     }
 
+    fn has_expired(&mut self, key: &Bytes) -> Result<bool, EngineError> {
+        Ok(self.driver.stored_record(key)?.is_some_and(|record| !record.is_live(self.now_ms)))
+    }
+
     fn list(&mut self, range: &Range) -> Result<Page, EngineError> {
         Ok(self.view(&range.prefix).list(range, self.now_ms)?.0)
     }

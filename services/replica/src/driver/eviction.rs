@@ -3,6 +3,7 @@
 //! The primary deletes the keys that would expire first, which is Redis's policy `volatile-ttl`. It
 //! logs ordinary deletions, so replicas need neither the setting nor this code.
 
+use redis::EventClass;
 use replication::Index;
 use replication::command::{Change, Command};
 
@@ -66,7 +67,7 @@ impl Driver {
         let is_full = candidates.len() == EVICTED_MAX;
         let now_ms = self.time.now_ms();
         let mut expired = Vec::new();
-        let mut changes = Vec::new();
+        let mut evicted = Vec::new();
         for EvictionCandidate { key, version, expires_at_ms } in candidates {
             if !self.has_version(&key, version) {
                 continue;
@@ -74,13 +75,18 @@ impl Driver {
             if expires_at_ms <= now_ms {
                 expired.push(key);
             } else {
-                changes.push(Change::Delete { key });
+                evicted.push(key);
             }
         }
         // If an append fails, the next round finds the keys again.
         self.log_expiry(expired);
-        let count = changes.len() as u64;
-        if count > 0 && self.append_command(Command::Write { changes }).is_ok() {
+        let count = evicted.len() as u64;
+        let messages = self.removal_notifications(EventClass::Evicted, "evicted", &evicted);
+        let changes = evicted.into_iter().map(|key| Change::Delete { key }).collect();
+        if count > 0
+            && let Ok(position) = self.append_command(Command::Write { changes })
+        {
+            self.messages.push(position.index, messages);
             self.key_statistics.evicted += count;
         }
         self.eviction = EvictionRound::Logged { index: self.core.head().index(), is_full };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use redis::EventClass;
 use replication::command::{Command, Space};
 use replication::{Index, Position};
 
@@ -118,8 +119,12 @@ impl Driver {
         // A replica reports a new applied index on the next tick, and sends a heartbeat every second.
         self.as_replica.report_due |= self.as_replica.reported != self.applied
             || self.maintenance.ticks.is_multiple_of(EVERY_SECOND);
-        if self.maintenance.ticks.is_multiple_of(EVERY_SECOND) {
+        // Reads ignore an expired key, so only subscribers notice when it is removed.
+        let is_expiry_announced = self.bus.local.event_flags().selects(EventClass::Expired);
+        if is_expiry_announced || self.maintenance.ticks.is_multiple_of(EVERY_SECOND) {
             self.scan_expired();
+        }
+        if self.maintenance.ticks.is_multiple_of(EVERY_SECOND) {
             self.hint_commit()?;
             self.compact()?;
             self.save_growth();
@@ -169,7 +174,9 @@ impl Driver {
             return None;
         }
         let user_keys = keys.iter().filter(|key| key.first() == Some(&(Space::User as u8))).count();
+        let messages = self.removal_notifications(EventClass::Expired, "expired", &keys);
         let position = self.append_command(Command::Expire { keys }).ok()?;
+        self.messages.push(position.index, messages);
         self.key_statistics.expired += user_keys as u64;
         Some(position.index)
     }

@@ -14,6 +14,7 @@ mod eviction;
 mod full_disk;
 mod input;
 mod maintenance;
+mod messages;
 mod open;
 mod primary;
 mod quarantine;
@@ -50,6 +51,7 @@ use crate::log::growth_file::StoredPoint;
 use crate::log::pins::{LogPin, LogPins};
 use crate::log::tail_cache::TailCache;
 use crate::log::{self, GROUP, Log};
+use crate::pubsub::Bus;
 use crate::store::apply::{
     ApplyActivity, ApplyResult, ApplyTask, ApplyThread, BATCH_MAX, DigestHistory, limit_changes,
 };
@@ -119,6 +121,8 @@ pub(crate) struct Driver {
     turn: turn::Turn,
     put_counters: appended::PutCounters,
     waiters: WaitQueues<BlockingWrite>,
+    pub(crate) bus: Arc<Bus>,
+    messages: messages::PendingMessages,
     slots: Option<SlotTables>,
     pub(crate) tail_cache: TailCache,
     engine: Arc<dyn Engine>,
@@ -229,6 +233,7 @@ impl Driver {
             self.change_roles(&stop).await?;
             // Publish before applying: the engine must not get ahead of the latest view.
             self.publish();
+            self.release_messages();
             self.as_primary.send_replies();
             self.send_apply_batch();
             self.send_report();
@@ -418,6 +423,7 @@ impl Driver {
     /// Drops the in-memory state of the entries after `last`.
     fn truncate_tail(&mut self, last: Index) {
         self.tail.truncate(last);
+        self.messages.truncate(last);
         if let Some(slots) = &mut self.slots {
             slots.truncate(last);
         }

@@ -24,6 +24,7 @@ use crate::log::lag_history::LagHistory;
 use crate::log::pins::LogPins;
 use crate::log::tail_cache::TailCache;
 use crate::log::{Log, READ_BYTES, nonce};
+use crate::pubsub::Bus;
 use crate::store::apply::{ApplyThread, DigestHistory};
 use crate::store::disk_space::DiskSpace;
 use crate::store::elements;
@@ -49,6 +50,7 @@ pub(crate) fn open(
     config: Arc<Settings>,
     node: String,
     clock: Clock,
+    bus: Arc<Bus>,
     dir: &mut DataDir,
 ) -> Result<(Driver, DriverHandle), StartError> {
     let is_alone = config.replication.others(&node).is_empty();
@@ -147,6 +149,8 @@ pub(crate) fn open(
         turn: Default::default(),
         put_counters: Default::default(),
         waiters: WaitQueues::new(),
+        bus,
+        messages: Default::default(),
         tail_cache: TailCache::default(),
         config,
         node,

@@ -291,7 +291,7 @@ impl Driver {
     fn execute(&mut self, write: Write, now_ms: u64) -> Result<AcceptedWrite, WriteError> {
         let placement = write.placement();
         let mut effects = match write.action {
-            Action::Apply(changes) => Effects { changes, reply: Bytes::new() },
+            Action::Apply(changes) => Effects { changes, ..Effects::default() },
             Action::Run(procedure) => {
                 let mut state = Appended::new(self, now_ms);
                 let effects = procedure.run(&mut state, now_ms)?;
@@ -312,19 +312,22 @@ impl Driver {
     /// Appends the changes of a write, if it has any.
     pub(super) fn append_effects(
         &mut self,
-        effects: Effects,
+        mut effects: Effects,
         placement: Placement,
     ) -> Result<AcceptedWrite, WriteError> {
-        let Effects { changes, reply } = effects;
+        let messages = self.take_messages(&mut effects)?;
+        let Effects { changes, reply, .. } = effects;
         if changes.is_empty() {
             // The reply may depend on any appended entry.
             let position = self.newest_position();
+            self.messages.push(position.index, messages);
             return Ok(AcceptedWrite { position, outcome: Outcome::Unchanged { reply } });
         }
         let position = match placement {
             Placement::OwnEntry => self.append_changes(changes)?,
             Placement::SharedEntry => self.append_shared(changes)?,
         };
+        self.messages.push(position.index, messages);
         Ok(AcceptedWrite { position, outcome: Outcome::Written { replayed: false, reply } })
     }
 

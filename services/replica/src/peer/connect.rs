@@ -1,4 +1,4 @@
-//! Opens the bidirectional HTTP exchange of a replication stream.
+//! Opens the bidirectional HTTP exchange of a replication stream or a Pub/Sub link.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -7,8 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::TlsConfig;
 use client::peer::PeerAddress;
-use futures_util::{StreamExt as _, TryStreamExt as _};
-use http::{Request, StatusCode, header};
+use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use http::{Request, Response, StatusCode, header, request};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use tokio::sync::mpsc;
@@ -45,38 +46,49 @@ pub(crate) async fn open(
     copy_request: &CopyRequest,
     connector: &PeerConnector,
 ) -> Result<(impl ByteStream + use<>, CopyProtocol)> {
-    let exchange = exchange(peer_url, outbound, copy_request, connector);
-    let response = tokio::time::timeout(HANDSHAKE_TIMEOUT, exchange);
-    let response = response.await.map_err(|_elapsed| PeerError::Timeout)??;
-    if response.status() != StatusCode::OK {
-        return Err(PeerError::Status(response.status()));
-    }
+    let request = Request::post(STREAM).header(copy::HEADER, copy_request.header_value());
+    let response = exchange(peer_url, request, ReceiverStream::new(outbound), connector).await?;
     let protocol = if response.headers().contains_key(copy::HEADER) {
         CopyProtocol::Resumable
     } else {
         CopyProtocol::SingleSnapshot
     };
-    let body = response.into_body().into_data_stream();
-    Ok((body.map_err(|error| PeerError::Broken(error.into())), protocol))
+    Ok((response.into_body(), protocol))
 }
 
-async fn exchange(
+/// Sends `request` to `peer_url` with the frames of `outbound`, and returns the successful response.
+pub(crate) async fn exchange<S: Stream<Item = Bytes> + Send + 'static>(
     peer_url: &str,
-    outbound: mpsc::Receiver<Bytes>,
-    copy_request: &CopyRequest,
+    request: request::Builder,
+    outbound: S,
     connector: &PeerConnector,
-) -> Result<http::Response<hyper::body::Incoming>> {
+) -> Result<Response<impl ByteStream + use<S>>> {
+    let response = send(peer_url, request, outbound.boxed(), connector);
+    let response = tokio::time::timeout(HANDSHAKE_TIMEOUT, response);
+    let response = response.await.map_err(|_elapsed| PeerError::Timeout)??;
+    if response.status() != StatusCode::OK {
+        return Err(PeerError::Status(response.status()));
+    }
+    Ok(response
+        .map(|body| body.into_data_stream().map_err(|error| PeerError::Broken(error.into()))))
+}
+
+async fn send(
+    peer_url: &str,
+    request: request::Builder,
+    outbound: BoxStream<'static, Bytes>,
+    connector: &PeerConnector,
+) -> Result<Response<hyper::body::Incoming>> {
     let address = PeerAddress::parse(peer_url)?;
     let mut connection =
         address.dial(&connector.trust, HANDSHAKE_TIMEOUT, &connector.tasks).await?;
     // The task ends with the request and response bodies.
     connection.task.detach();
-    let frames = ReceiverStream::new(outbound).map(|data| Ok::<_, Infallible>(Frame::data(data)));
-    let request = Request::post(STREAM)
+    let frames = outbound.map(|data| Ok::<_, Infallible>(Frame::data(data)));
+    let request = request
         .header(header::HOST, address.authority())
         .header(header::CONTENT_TYPE, "application/octet-stream")
         .header(process::HEADER, connector.process.header_value())
-        .header(copy::HEADER, copy_request.header_value())
         .body(StreamBody::new(frames))
         .expect("the peer URL was validated with the configuration");
     Ok(connection.sender.send_request(request).await?)

@@ -15,8 +15,8 @@ use chassis::rate_limit::Pause;
 use chassis::wire::{self, CloseReason, Input, Reply};
 use futures_util::StreamExt as _;
 use redis::{
-    Access, Batch, ConnectedClient, Error, Kind, Member, Node, Output, Session, Statistics,
-    Topology, Unblock, Violation,
+    Access, Batch, ConnectedClient, Error, Kind, Member, Node, Output, PubSubUpdate, Session,
+    Statistics, Topology, Unblock, Violation,
 };
 use tokio_stream::wrappers::WatchStream;
 
@@ -24,9 +24,10 @@ use super::Server;
 use super::blocking::{BlockingCommand, Next, Worker};
 use super::clients::ClientEntry;
 use super::read_promise::ReadPromise;
+use super::subscriber::Subscriber;
 use super::throttle::Throttle;
 use super::topology::LocalEndpoint;
-use super::trace::Tracer;
+use super::trace::{self, Tracer};
 use super::usage::UsageCache;
 use crate::config;
 
@@ -81,6 +82,11 @@ impl Node for Client {
         Ok(access(&self.caller))
     }
 
+    /// The connection still closes when the former token is revoked.
+    fn deauthenticate(&mut self) {
+        self.entry.set_user(&Caller::default());
+    }
+
     fn topology(&self) -> Topology {
         let topology = self.server.topology(&self.endpoint);
         if topology.primary.as_ref() == Some(&topology.node) {
@@ -133,6 +139,9 @@ pub(super) struct PendingCommands {
 pub(super) struct Connection {
     client: Client,
     session: Session,
+    /// The session has been authenticated. After `RESET`, the client has no login timeout.
+    has_logged_in: bool,
+    subscriber: Subscriber,
     /// The rest of a batch whose replies were too large to be produced together, or a blocking command.
     unfinished: Option<PendingCommands>,
     /// The blocking command that waits, or whose wait has just ended.
@@ -156,7 +165,7 @@ impl Connection {
     pub(super) fn new(
         server: &Arc<Server>,
         listener: Option<Arc<str>>,
-        accepted: &wire::Client,
+        accepted: &mut wire::Client,
     ) -> Self {
         let client = Client::new(Arc::clone(server), listener, accepted);
         // The subscription comes first, so that no change after the reads below is missed.
@@ -165,6 +174,8 @@ impl Connection {
         client.promise.observe(view.role);
         let anonymous_access = server.tokens.is_none().then(|| access(&client.caller));
         Self {
+            has_logged_in: anonymous_access.is_some(),
+            subscriber: Subscriber::new(Arc::clone(server), client.entry.id, accepted),
             session: Session::new(client.entry.id, anonymous_access),
             unfinished: None,
             blocked: None,
@@ -194,6 +205,10 @@ impl Connection {
         if let Some(summary) = self.session.take_changed_summary() {
             self.client.entry.set_session(summary);
             self.list_name();
+            self.has_logged_in |= self.session.is_authenticated();
+        }
+        if let Some(update) = batch.pubsub_update() {
+            self.subscriber.unsubscribe(update);
         }
         self.client.throttle.charge_batch(&batch);
         for name in batch.names() {
@@ -232,6 +247,24 @@ impl Connection {
             self.unfinished = Some(PendingCommands { batch, from: next });
         }
         Reply::bytes(output.replies)
+    }
+
+    /// Completes a command that has changed the subscriptions or `notify-keyspace-events`.
+    async fn update_pubsub(&mut self, batch: &Arc<Batch>, update: &PubSubUpdate) -> Reply {
+        let span = self.client.tracer.start(batch, 0);
+        let result = match update.event_flags() {
+            Some(flags) => self.client.server.set_event_flags(flags).await,
+            None => self.subscriber.subscribe(update, &self.listing).await,
+        };
+        let result = result.map(|()| batch.answer(0, &redis::Reply::Null));
+        trace::finish(span, &result);
+        let commands = PendingCommands { batch: Arc::clone(batch), from: 0 };
+        match result {
+            Ok(output) => self.reply(commands, output),
+            Err(error) if update.event_flags().is_some() => self.reply(commands, batch.fail(error)),
+            // The session already has the subscriptions that the node has rejected.
+            Err(error) => self.reply(commands, batch.fail(error)).then_close(CloseReason::Finished),
+        }
     }
 
     /// Starts the wait of a blocking command. When it ends, the batch is handled again.
@@ -296,7 +329,8 @@ impl Connection {
     }
 
     /// Announces a new primary to a Sentinel client. Any other client is disconnected if the role of this
-    /// node has changed, because it notices that only by connecting again.
+    /// node has changed, because it notices that only by connecting again. So is a subscriber that may
+    /// have missed messages.
     fn follow_primary(&mut self) -> Reply {
         let server = &self.client.server;
         let topology = server.topology(&self.client.endpoint);
@@ -309,7 +343,8 @@ impl Connection {
         }
         let reply = Reply::bytes(announcement);
         let has_same_role = self.was_primary == server.is_primary(&server.replica.view());
-        if has_same_role || self.session.uses_sentinel() {
+        let may_stay = has_same_role || self.session.uses_sentinel();
+        if !self.subscriber.is_interrupted() && may_stay {
             return reply;
         }
         reply.then_close(CloseReason::Finished)
@@ -321,7 +356,7 @@ impl wire::Protocol for Connection {
     type Request = PendingCommands;
 
     fn caller(&self) -> Option<&Caller> {
-        self.session.is_authenticated().then_some(&self.client.caller)
+        self.has_logged_in.then_some(&self.client.caller)
     }
 
     fn decode(&mut self, input: &mut Input) -> Result<Option<PendingCommands>, CloseReason> {
@@ -345,6 +380,9 @@ impl wire::Protocol for Connection {
         let Client { server, entry, promise, caller, tracer, .. } = &mut self.client;
         let started = server.replica.shared.clock.now();
         entry.set_active(started);
+        if let Some(update) = batch.pubsub_update() {
+            return Box::pin(self.update_pubsub(&batch, update)).await;
+        }
         if batch.kind() == Kind::Blocking && server.observe_role(promise) {
             let worker =
                 Worker { id: entry.id, caller: caller.clone(), listing: self.listing.clone() };
@@ -378,6 +416,9 @@ impl wire::Protocol for Connection {
     }
 
     async fn close(&mut self, reason: CloseReason) -> Reply {
+        if reason == CloseReason::SlowReader {
+            self.subscriber.count_slow_reader();
+        }
         if let Some(reply) = Box::pin(self.finish_blocked(reason)).await {
             return reply;
         }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chassis::budget::Charge;
 use redis::{Batch, Error, Flush, Kind, Output, Reply};
+use replication::command::Change;
 use replication::{AckLevel, Index};
 
 use super::Server;
@@ -69,6 +70,27 @@ pub(super) fn write_error(error: WriteError) -> Error {
 struct FlushStep {
     remaining: Flush,
     has_deleted_keys: bool,
+}
+
+/// The deletions of one step of a flush. As in Redis, they have no keyspace notifications.
+#[derive(Debug)]
+struct FlushedPage {
+    deletions: Vec<Change>,
+}
+
+impl Procedure for FlushedPage {
+    fn name(&self) -> &'static str {
+        "REDIS"
+    }
+
+    fn keys(&self) -> &[Bytes] {
+        &[]
+    }
+
+    fn run(&self, _: &mut dyn State, _: u64) -> Result<Effects, WriteError> {
+        let changes = self.deletions.clone();
+        Ok(Effects { changes, reply: Bytes::new(), messages: Some(Vec::new()) })
+    }
 }
 
 /// The consistency that a read needs among the keys that it reads.
@@ -177,7 +199,11 @@ impl Server {
         if let Some(failure) = store.failure {
             return Err(failure.into());
         }
-        let effects = Effects { changes: std::mem::take(&mut output.changes), reply: Bytes::new() };
+        let effects = Effects {
+            changes: std::mem::take(&mut output.changes),
+            reply: Bytes::new(),
+            messages: Some(std::mem::take(&mut output.messages)),
+        };
         Ok((ChargedOutput { output, charge: store.charge }, effects))
     }
 
@@ -196,7 +222,7 @@ impl Server {
         promise: &ReadPromise,
         tracer: &Tracer,
     ) -> Output {
-        if batch.kind() == Kind::Local {
+        if batch.kind() == Kind::Local && !batch.uses_channels() {
             let output = batch.answer(from, &Reply::Null);
             tracer.local_batch(batch, from, &output);
             return output;
@@ -219,13 +245,16 @@ impl Server {
         promise: &ReadPromise,
         deadline: Instant,
     ) -> Result<Output, Error> {
+        if batch.kind() == Kind::Local {
+            return self.publish(batch.run_without_store(from, &self.shared), deadline).await;
+        }
         let is_primary = self.observe_role(promise);
         let level = promise.level(self.ack());
         let is_script_on_view = match level {
             ReadLevel::Replica => batch.has_script_at(from),
             _ => batch.has_read_only_script_at(from, &self.shared),
         };
-        let output = match batch.kind() {
+        let mut output = match batch.kind() {
             _ if is_script_on_view => Box::pin(self.run_on_own_thread(batch, from, level)).await,
             Kind::Write if is_primary => self.run_in_driver(batch, from, deadline).await,
             Kind::Flush if is_primary => Box::pin(self.flush(batch, level)).await,
@@ -248,9 +277,9 @@ impl Server {
             }
         }?;
         if output.needs_own_thread && output.count == 0 {
-            return Box::pin(self.run_on_own_thread(batch, from, level)).await;
+            output = Box::pin(self.run_on_own_thread(batch, from, level)).await?;
         }
-        Ok(output)
+        self.publish(output, deadline).await
     }
 
     /// Runs commands that may write. If they change nothing, the write confirms the leadership.
@@ -437,7 +466,8 @@ impl Server {
         let (deletions, remaining) = self.scan(level, find_keys).await?;
         let Some(deletions) = deletions? else { return Ok(None) };
         let has_deleted_keys = !deletions.is_empty();
-        self.write(Action::Apply(deletions), self.replica.deadline_or_default(None)).await?;
+        let page = Action::Run(Arc::new(FlushedPage { deletions }));
+        self.write(page, self.replica.deadline_or_default(None)).await?;
         Ok(Some(FlushStep { remaining, has_deleted_keys }))
     }
 }

@@ -23,6 +23,8 @@ pub(super) struct Metrics {
     read_duration: Histogram,
     write_duration: Histogram,
     scan_duration: Histogram,
+    /// The other batches of [`Kind::Local`] are not measured.
+    publish_duration: Histogram,
 }
 
 impl Metrics {
@@ -45,6 +47,7 @@ impl Metrics {
             read_duration: durations.with(&["read"]),
             write_duration: durations.with(&["write"]),
             scan_duration: durations.with(&["scan"]),
+            publish_duration: durations.with(&["pubsub"]),
         }
     }
 
@@ -62,7 +65,7 @@ impl Metrics {
 
     pub(super) fn observe(&self, kind: Kind, duration: Duration) {
         let histogram = match kind {
-            Kind::Local => return,
+            Kind::Local => &self.publish_duration,
             Kind::Read => &self.read_duration,
             Kind::Write | Kind::Blocking => &self.write_duration,
             _ => &self.scan_duration,

@@ -13,9 +13,11 @@ mod execute;
 mod failover;
 mod lanes;
 mod metrics;
+mod publish;
 mod read_promise;
 mod statistics;
 mod store;
+mod subscriber;
 mod throttle;
 mod topology;
 mod trace;
@@ -100,7 +102,8 @@ pub(crate) fn serve(
             move || clock.now(),
             rand::random(),
             config.redis.script_timeout(),
-        ),
+        )
+        .with_pubsub(Arc::clone(&replica.shared.bus.local)),
         addresses,
         tokens: context.token_verifier(),
         rate_limits: context.rate_limits().clone(),
@@ -118,6 +121,8 @@ pub(crate) fn serve(
     });
     let following = Arc::clone(&server).follow_primary();
     context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(following));
+    let following_bus = Arc::clone(&server).follow_bus();
+    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(following_bus));
     let lanes = Arc::new(Lanes::start(&context.tasks));
     for listener in config.redis.all_listeners() {
         if !listener.listen.is_empty() {

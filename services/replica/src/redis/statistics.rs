@@ -33,7 +33,10 @@ impl Server {
         }
         statistics.accepted_connections = self.clients.accepted_count();
         statistics.input_bytes = self.usage.input_bytes.load(Relaxed);
-        statistics.output_bytes = self.usage.output_bytes.load(Relaxed);
+        let pubsub = &self.replica.shared.bus.metrics;
+        statistics.output_bytes =
+            self.usage.output_bytes.load(Relaxed) + pubsub.delivered_bytes.get();
+        statistics.slow_subscribers = pubsub.slow_subscribers.get();
         statistics.expired_keys = view.key_statistics.expired;
         statistics.evicted_keys = view.key_statistics.evicted;
         statistics.hits = self.shared.hits();

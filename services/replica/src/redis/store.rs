@@ -73,6 +73,11 @@ impl redis::Store for Store<'_> {
         self.check(record)
     }
 
+    fn has_expired(&mut self, key: &Bytes) -> Result<bool, Error> {
+        let has_expired = self.state.has_expired(key);
+        self.check(has_expired)
+    }
+
     fn list(
         &mut self,
         prefix: &Bytes,

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::replica::AckLevel;
-use chassis::progress::Cause;
 use redis::{Member, Topology};
 
 use super::Server;
@@ -33,11 +32,8 @@ struct AddressConflict {
 }
 
 impl Server {
-    /// A primary that has lost its majority has probably been replaced, and must not keep its clients.
     pub(super) fn is_primary(&self, view: &View) -> bool {
-        let shared = &self.replica.shared;
-        matches!(view.role_state, RoleState::Primary { fenced_by: None, .. })
-            && !(shared.promotion.elects() && shared.progress.is_stalled_by(Cause::Quorum))
+        self.replica.is_acting_primary(view)
     }
 
     /// Returns the group for a client that has connected to `endpoint`. Every reply that has an
@@ -88,6 +84,8 @@ impl Server {
             matches!(view.role_state, RoleState::Replica { is_resyncing: true, .. });
         topology.eviction_limit = shared.config.store.eviction_limit();
         topology.blocked_clients = self.blocked.count();
+        topology.pubsub = shared.bus.local.counts();
+        topology.event_flags = shared.bus.local.event_flags();
         topology
     }
 

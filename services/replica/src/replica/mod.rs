@@ -1,6 +1,7 @@
 //! The handle to a running node. Reads use the published view, and writes go to the driver.
 
 pub(crate) mod backup;
+pub(crate) mod broadcast;
 pub(crate) mod compaction;
 pub(crate) mod copy_limit;
 pub(crate) mod digest;
@@ -39,6 +40,7 @@ use crate::log::discarded::Discarded;
 use crate::log::lag_history::LagHistory;
 use crate::log::pins::LogPins;
 use crate::log::tail_cache::TailCache;
+use crate::pubsub::Bus;
 use crate::replica::follower_spans::FollowerSpans;
 use crate::replica::metrics::Metrics;
 use crate::replica::read_limits::ReadLimits;
@@ -78,6 +80,7 @@ pub(crate) struct Shared {
     pub(crate) copies: CopyTracker,
     pub(crate) features: FeatureGate,
     pub(crate) feeds: FeedDispatcher,
+    pub(crate) bus: Arc<Bus>,
     pub(crate) forward: Forwarder,
     /// Present in a sharded store.
     pub(crate) groups: Option<Groups>,

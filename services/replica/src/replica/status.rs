@@ -13,6 +13,7 @@ use super::ReplicaHandle;
 use crate::config;
 use crate::encoding::to_wire;
 use crate::log::lag_history::Lag;
+use crate::pubsub::metrics::PubSubStatus;
 use crate::view::{RoleState, View};
 
 /// Replication status of one node, with the identity of its group.
@@ -36,6 +37,9 @@ pub(crate) struct ReplicationStatusResponse {
     /// the store has held a large Redis collection or a stream, and omitted before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     min_release: Option<&'static str>,
+    /// Pub/Sub of the node's Redis clients; omitted without a Redis listener.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pubsub: Option<PubSubStatus>,
     /// The resyncs and slot imports of all members, with their bytes left and estimated time.
     #[serde(flatten)]
     copies: CopyList,
@@ -49,6 +53,7 @@ impl ReplicaHandle {
             warnings: self.shared.survey.warnings(),
             outdated_nodes: self.shared.features.outdated_nodes(),
             min_release: self.shared.features.is_in_use().then_some("0.3.0"),
+            pubsub: self.shared.config.redis.has_listener().then(|| self.shared.bus.status()),
             copies: self.shared.survey.copies().into(),
         }
     }

@@ -5,6 +5,7 @@
 //! the replica's pace, so a slow replica costs it only log retention.
 
 pub(crate) mod follow;
+pub(crate) mod pubsub;
 mod relay;
 pub(crate) mod serve;
 mod snapshot;

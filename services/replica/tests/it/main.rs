@@ -34,6 +34,8 @@ mod redis_every_node;
 mod redis_group;
 mod redis_operations;
 mod redis_protocol;
+mod redis_pubsub;
+mod redis_pubsub_group;
 mod redis_reads;
 mod redis_scripts;
 mod redis_time;

@@ -171,25 +171,6 @@ async fn killed_worker_gets_no_reply_and_takes_no_job() {
     node.stop().await;
 }
 
-#[tokio::test]
-async fn subscription_is_accepted_only_if_it_selects_events_of_sentinel() {
-    let node = RedisNode::start().await;
-    for (command, is_accepted) in [
-        ("PSUBSCRIBE *", true),
-        ("PSUBSCRIBE *switch-master", true),
-        ("PSUBSCRIBE ?sdown +*", true),
-        ("SUBSCRIBE __sentinel__:hello", true),
-        ("SUBSCRIBE failover-end failover-end-for-timeout fix-slave-config +role-change", true),
-        ("SUBSCRIBE *", false),
-        ("PSUBSCRIBE news.*", false),
-        ("PSUBSCRIBE * __keyspace@0__:*", false),
-    ] {
-        let reply = node.connect().await.call(command).await.unwrap();
-        assert_eq!(reply.starts_with("*3"), is_accepted, "{command}: {reply}");
-    }
-    node.stop().await;
-}
-
 /// Waits until the reply to `command` starts with `expected`.
 async fn await_reply(client: &mut RedisClient, command: &str, expected: &str) {
     eventually(command, async || {

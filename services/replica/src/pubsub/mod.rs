@@ -1,0 +1,227 @@
+//! The message bus, which carries the Pub/Sub messages of Redis clients to all nodes of the group.
+//!
+//! The primary orders all messages. It delivers each one to its own subscribers, and sends it over a
+//! [link](crate::stream::pubsub) to every other node, which forwards its own clients' messages over the
+//! same link. Messages never enter the log, so they cost no fsync and no restart replays them.
+//!
+//! **Invariant:** all subscribers get the messages in the same order, each at most once.
+//! **Invariant:** a node delivers a message only when its readers see the writes that preceded it.
+//! **Invariant:** a node misses no message within one [generation](Connectivity::Connected). A link
+//! that cannot keep up ends the generation, and the node then disconnects its subscribers.
+
+mod frame_queue;
+pub(crate) mod frames;
+pub(crate) mod metrics;
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use redis::{EventFlags, Message, PubSub};
+use replication::{Epoch, Index};
+use telemetry::metrics::Registry;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
+
+pub(crate) use self::frame_queue::FrameQueue;
+use self::frames::{Broadcast, Downstream, FlagsOverride, Upstream};
+use self::metrics::Metrics;
+
+/// The state of a node's connection to the bus.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Connectivity {
+    /// The node is the primary of `epoch`, or has a link to it. Each connection has a new generation.
+    Connected {
+        epoch: Epoch,
+        generation: u64,
+    },
+    Disconnected {
+        since: Instant,
+    },
+    /// The source of the node's log runs a release without Pub/Sub.
+    Unsupported,
+}
+
+/// This node's end of its link towards the primary.
+struct UpstreamLink {
+    queue: Arc<FrameQueue>,
+    /// One sender for each forwarded frame that the primary has yet to accept, oldest first.
+    unaccepted: VecDeque<oneshot::Sender<()>>,
+}
+
+impl UpstreamLink {
+    /// Sends `broadcast`. The receiver resolves when the primary has accepted all of it.
+    fn forward(&mut self, broadcast: &Broadcast) -> Option<oneshot::Receiver<()>> {
+        let mut last = None;
+        for frame in broadcast.frames(Upstream::Broadcast) {
+            let (accepted, receiver) = oneshot::channel();
+            self.queue.push(frame);
+            self.unaccepted.push_back(accepted);
+            last = Some(receiver);
+        }
+        last
+    }
+}
+
+/// The result of an attempt to forward a broadcast to the primary.
+pub(crate) enum Forwarding {
+    /// The receiver fails if the link ends before the primary has accepted the broadcast.
+    Sent(oneshot::Receiver<()>),
+    Congested,
+    NoLink,
+}
+
+#[derive(Default)]
+struct Links {
+    generation: u64,
+    upstream: Option<UpstreamLink>,
+    /// The queues of the nodes that get their messages from this one.
+    downstream: Vec<Arc<FrameQueue>>,
+    flags_override: Option<FlagsOverride>,
+}
+
+/// One node's part of the bus.
+pub(crate) struct Bus {
+    /// The subscribers of this node.
+    pub(crate) local: Arc<PubSub>,
+    /// Held during a delivery, which gives all subscribers and links the same order.
+    links: Mutex<Links>,
+    connectivity: watch::Sender<Connectivity>,
+    pub(crate) metrics: Metrics,
+}
+
+impl Bus {
+    pub(crate) fn new(event_flags: EventFlags, registry: &Registry) -> Arc<Self> {
+        let local = Arc::new(PubSub::default());
+        local.set_event_flags(event_flags);
+        Arc::new(Self {
+            metrics: Metrics::new(&local, registry),
+            local,
+            links: Mutex::default(),
+            connectivity: watch::Sender::new(Connectivity::Disconnected { since: Instant::now() }),
+        })
+    }
+
+    fn links(&self) -> MutexGuard<'_, Links> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn connectivity(&self) -> Connectivity {
+        *self.connectivity.borrow()
+    }
+
+    pub(crate) fn watch_connectivity(&self) -> watch::Receiver<Connectivity> {
+        self.connectivity.subscribe()
+    }
+
+    /// Starts a generation. Every node but the primary has the queue of an `upstream` link.
+    pub(crate) fn connect(&self, epoch: Epoch, upstream: Option<Arc<FrameQueue>>) {
+        let links = &mut *self.links();
+        links.upstream = upstream.map(|queue| UpstreamLink { queue, unaccepted: VecDeque::new() });
+        // The primary may have restarted, and lost the value of `CONFIG SET`.
+        if let (Some(upstream), Some(flags)) = (&mut links.upstream, links.flags_override) {
+            upstream.forward(&Broadcast::EventFlags(flags));
+        }
+        links.generation += 1;
+        self.set_connectivity(Connectivity::Connected { epoch, generation: links.generation });
+    }
+
+    /// Ends the generation, if there is one, and with it all links.
+    pub(crate) fn disconnect(&self) {
+        let mut links = self.links();
+        let upstream = links.upstream.take().map(|link| link.queue);
+        for queue in links.downstream.drain(..).chain(upstream) {
+            queue.close();
+        }
+        if !matches!(self.connectivity(), Connectivity::Disconnected { .. }) {
+            self.set_connectivity(Connectivity::Disconnected { since: Instant::now() });
+        }
+    }
+
+    pub(crate) fn set_unsupported(&self) {
+        self.set_connectivity(Connectivity::Unsupported);
+    }
+
+    fn set_connectivity(&self, next: Connectivity) {
+        self.metrics.connected.set_count(matches!(next, Connectivity::Connected { .. }).into());
+        self.connectivity.send_if_modified(|current| std::mem::replace(current, next) != next);
+    }
+
+    /// Starts to send all messages to `queue`. Returns false unless this node is connected in `epoch`.
+    pub(crate) fn add_downstream(&self, epoch: Epoch, queue: &Arc<FrameQueue>) -> bool {
+        let mut links = self.links();
+        if !self.connectivity().is_connected_in(epoch) {
+            return false;
+        }
+        queue.push(Downstream::Welcome { flags_override: links.flags_override }.encode());
+        links.downstream.retain(|queue| !queue.is_closed());
+        links.downstream.push(Arc::clone(queue));
+        true
+    }
+
+    /// Delivers `broadcast` on this node, and passes it on to the nodes downstream. They deliver it
+    /// when they have the entry at the index `after`.
+    pub(crate) fn deliver(&self, broadcast: &Broadcast, after: Index) {
+        let mut links = self.links();
+        match broadcast {
+            Broadcast::Messages(messages) => self.deliver_locally(messages),
+            Broadcast::EventFlags(flags) => {
+                if links.flags_override.is_some_and(|current| current.version > flags.version) {
+                    return;
+                }
+                links.flags_override = Some(*flags);
+                self.local.set_event_flags(flags.flags);
+            }
+        }
+        links.downstream.retain(|queue| !queue.is_closed());
+        if links.downstream.is_empty() {
+            return;
+        }
+        for frame in broadcast.frames(|broadcast| Downstream::Broadcast { after, broadcast }) {
+            for queue in &links.downstream {
+                queue.push(frame.clone());
+            }
+        }
+    }
+
+    /// Delivers `messages` to the subscribers of this node only.
+    pub(crate) fn deliver_locally(&self, messages: &[Message]) {
+        let delivery = self.local.deliver(messages);
+        self.metrics.count(messages.len(), delivery);
+    }
+
+    /// Returns whether publishers should pause, so that a node downstream can catch up with a burst.
+    pub(crate) fn needs_pause(&self) -> bool {
+        self.links().downstream.iter().any(|queue| queue.needs_pause())
+    }
+
+    /// Sends `broadcast` towards the primary.
+    pub(crate) fn forward(&self, broadcast: &Broadcast) -> Forwarding {
+        let mut links = self.links();
+        let Some(link) = &mut links.upstream else { return Forwarding::NoLink };
+        if link.queue.is_congested() {
+            return Forwarding::Congested;
+        }
+        link.forward(broadcast).map_or(Forwarding::NoLink, Forwarding::Sent)
+    }
+
+    /// Records that the primary has accepted the oldest forwarded frame.
+    pub(crate) fn on_accepted(&self) {
+        let accepted = self.links().upstream.as_mut().and_then(|link| link.unaccepted.pop_front());
+        if let Some(accepted) = accepted {
+            // A publisher that has timed out has already reported an unknown outcome.
+            let _ = accepted.send(());
+        }
+    }
+
+    /// Returns an override that supersedes every one that this node knows.
+    pub(crate) fn next_override(&self, flags: EventFlags, now_ms: u64) -> FlagsOverride {
+        let known = self.links().flags_override.map_or(0, |current| current.version);
+        FlagsOverride { version: now_ms.max(known + 1), flags }
+    }
+}
+
+impl Connectivity {
+    pub(crate) fn is_connected_in(self, current: Epoch) -> bool {
+        matches!(self, Self::Connected { epoch, .. } if epoch == current)
+    }
+}

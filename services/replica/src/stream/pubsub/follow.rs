@@ -1,0 +1,161 @@
+//! Keeps a node connected to the bus: as the primary, or over a link to the source of its log.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chassis::problem::chain;
+use http::{Request, StatusCode};
+use replication::{Epoch, Index};
+use tokio::time::{sleep, timeout};
+
+use super::PUBSUB_PATH;
+use crate::config::STREAM_IDLE_TIMEOUT;
+use crate::peer::{ByteStream, Frames, PeerConnector, PeerError, Result, connect};
+use crate::pubsub::FrameQueue;
+use crate::pubsub::frames::{Broadcast, Downstream, Upstream};
+use crate::replica::ReplicaHandle;
+use crate::view::RoleState;
+
+/// The delay with which a change of the source ends a generation. Views change far more often.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The node from which this one gets the messages of one epoch.
+#[derive(PartialEq, Eq)]
+struct Source {
+    epoch: Epoch,
+    /// `None` on the primary.
+    member: Option<Arc<str>>,
+}
+
+/// The task that connects a node to the bus.
+pub(crate) struct BusFollower {
+    pub(crate) replica: ReplicaHandle,
+    pub(crate) connector: PeerConnector,
+}
+
+impl BusFollower {
+    pub(crate) async fn run(self) {
+        let shared = &self.replica.shared;
+        let mut views = shared.view.clone();
+        loop {
+            let Some(source) = self.source() else {
+                if views.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            };
+            tokio::select! {
+                () = self.stay_connected(&source) => (),
+                () = self.changed_from(&source) => (),
+            }
+            shared.bus.disconnect();
+        }
+    }
+
+    fn source(&self) -> Option<Source> {
+        let view = self.replica.view();
+        let replication = &self.replica.shared.config.replication;
+        let member = match &view.role_state {
+            RoleState::Primary { .. } if self.replica.is_acting_primary(&view) => None,
+            RoleState::Replica { connected: true, .. } if replication.follows() => {
+                Some(replication.follow.as_str().into())
+            }
+            RoleState::Replica { connected: true, primary: Some(primary), .. } => {
+                Some(Arc::clone(primary))
+            }
+            RoleState::Primary { .. } | RoleState::Replica { .. } => return None,
+        };
+        Some(Source { epoch: view.epoch, member })
+    }
+
+    async fn changed_from(&self, source: &Source) {
+        while self.source().as_ref() == Some(source) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Never returns.
+    async fn stay_connected(&self, source: &Source) {
+        let shared = &self.replica.shared;
+        match &source.member {
+            None => shared.bus.connect(source.epoch, None),
+            Some(member) if shared.config.redis.has_listener() => loop {
+                let Err(error) = self.follow(member, source.epoch).await;
+                if matches!(error, PeerError::Status(StatusCode::NOT_FOUND)) {
+                    // An upgrade of that member ends the replication stream, and so this wait.
+                    tracing::warn!(%member, "Pub/Sub is unavailable until this member is upgraded");
+                    shared.bus.set_unsupported();
+                    break;
+                }
+                tracing::debug!(%member, error = chain(&error), "the Pub/Sub link has ended");
+                shared.bus.disconnect();
+                sleep(RETRY_DELAY).await;
+            },
+            Some(_) => (),
+        }
+        std::future::pending().await
+    }
+
+    /// Opens a link to `member`, and delivers its messages until it fails.
+    async fn follow(&self, member: &str, epoch: Epoch) -> Result<Infallible> {
+        let shared = &self.replica.shared;
+        let replication = &shared.config.replication;
+        let mut members = replication.members.iter();
+        let member = members.find(|other| other.name == member).ok_or(PeerError::Unexpected)?;
+
+        let queue = Arc::new(FrameQueue::default());
+        let _closing = queue.close_on_drop();
+        let group = replication.group.clone();
+        queue.push(Upstream::Hello { group, node: shared.node.clone(), epoch }.encode());
+        let outbound = Arc::clone(&queue).into_stream(Upstream::KeepAlive.encode());
+        let request = Request::post(PUBSUB_PATH);
+        let response =
+            connect::exchange(&member.peer_url, request, outbound, &self.connector).await?;
+        let mut frames = Frames::new(response.into_body(), STREAM_IDLE_TIMEOUT);
+        self.receive(&mut frames, epoch, &queue).await
+    }
+
+    async fn receive(
+        &self,
+        frames: &mut Frames<impl ByteStream>,
+        epoch: Epoch,
+        queue: &Arc<FrameQueue>,
+    ) -> Result<Infallible> {
+        let bus = &self.replica.shared.bus;
+        loop {
+            match frames.next().await? {
+                Downstream::Welcome { flags_override } => {
+                    if let Some(flags) = flags_override {
+                        bus.deliver(&Broadcast::EventFlags(flags), Index::ZERO);
+                    }
+                    bus.connect(epoch, Some(Arc::clone(queue)));
+                }
+                Downstream::Broadcast { after, broadcast } => {
+                    self.wait_for_entry(after).await?;
+                    bus.deliver(&broadcast, after);
+                }
+                Downstream::Accepted => bus.on_accepted(),
+                Downstream::KeepAlive => (),
+            }
+            // One read can yield thousands of frames, whose subscribers need turns to write them.
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    /// Waits until the readers of this node see the entry at `index`.
+    async fn wait_for_entry(&self, index: Index) -> Result<()> {
+        let shared = &self.replica.shared;
+        if shared.view.borrow().visible.index >= index {
+            return Ok(());
+        }
+        let mut views = shared.view.clone();
+        let visible = views.wait_for(|view| view.visible.index >= index);
+        match timeout(STREAM_IDLE_TIMEOUT, visible).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_closed)) => Err(PeerError::Stopped),
+            Err(_elapsed) => Err(PeerError::SlowDisk),
+        }
+    }
+}
