@@ -96,7 +96,7 @@ class Listener(ClusterTest):
 
     def test_unsupported_features_name_alternative(self):
         connection = self.wire()
-        for command in ("xadd events * a 1", "publish news 1", "subscribe news", "psubscribe news.*"):
+        for command in ("xadd events * a 1",):
             self.assertRegex(connection.call(*command.split())[1], b"^ERR .* not supported; use .* broker")
 
     def test_invalid_input_gets_error_and_end_of_stream(self):

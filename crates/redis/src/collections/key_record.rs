@@ -29,6 +29,8 @@ pub(crate) struct KeyRecord {
     collection_type: Type,
     /// The record that the collection was opened from. Saving keeps its TTL.
     old: Option<Record>,
+    /// The collection takes the place of whatever the key holds.
+    is_replacement: bool,
 }
 
 impl KeyRecord {
@@ -51,17 +53,18 @@ impl KeyRecord {
                 Stored::Compact(items)
             }
         };
-        Ok((Self { name: name.clone(), collection_type, old }, stored))
+        Ok((Self { name: name.clone(), collection_type, old, is_replacement: false }, stored))
     }
 
-    /// Deletes a key of any type, so that a new collection without a TTL can take its place.
+    /// Opens a key of any type for a new collection without a TTL, which takes its place when saved.
     pub(crate) fn replace(
         keyspace: &mut Keyspace<'_>,
         name: &Bytes,
         collection_type: Type,
     ) -> Result<Self> {
-        keyspace.remove(name)?;
-        Ok(Self { name: name.clone(), collection_type, old: None })
+        // A token without a prefix for the key gets its error before any element is written.
+        keyspace.locate(name)?;
+        Ok(Self { name: name.clone(), collection_type, old: None, is_replacement: true })
     }
 
     pub(crate) const fn collection_type(&self) -> Type {
@@ -70,6 +73,9 @@ impl KeyRecord {
 
     /// Deletes the key, if it exists.
     pub(crate) fn delete(&self, keyspace: &mut Keyspace<'_>) -> Result<()> {
+        if self.is_replacement {
+            return keyspace.remove_and_notify(&self.name).map(drop);
+        }
         if self.old.is_some() { keyspace.delete(&self.name) } else { Ok(()) }
     }
 

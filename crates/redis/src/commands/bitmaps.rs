@@ -13,6 +13,7 @@ use crate::arguments::{Arguments, Keyword};
 use crate::error::{Error, Result};
 use crate::keyspace::{Keyspace, new_record};
 use crate::number::{integer, parse_integer};
+use crate::pubsub::EventClass;
 use crate::reply::Reply;
 
 /// The reply of `BITPOS` if no bit has the value.
@@ -64,6 +65,7 @@ pub(super) fn update_bits<T>(
     let result = change(&mut value);
     if record.value != value {
         keyspace.put(key, Record { value: value.into(), ..record })?;
+        keyspace.notify(EventClass::String, "setbit", key);
     }
     Ok(result)
 }
@@ -241,9 +243,10 @@ fn bitop(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Re
     };
     let len = result.len();
     if result.is_empty() {
-        keyspace.remove(destination)?;
+        keyspace.remove_and_notify(destination)?;
     } else {
         keyspace.put(destination, new_record(result.into()))?;
+        keyspace.notify(EventClass::String, "set", destination);
     }
     Ok(len.into())
 }

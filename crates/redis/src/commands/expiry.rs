@@ -13,6 +13,7 @@ use crate::arguments::{Arguments, Keyword};
 use crate::error::{Error, Result, excerpt};
 use crate::keyspace::Keyspace;
 use crate::number::integer;
+use crate::pubsub::EventClass;
 use crate::reply::Reply;
 
 /// The reply of `TTL` for a key that does not exist.
@@ -129,9 +130,26 @@ fn set_expiry(
         None => !conditions.if_present && !conditions.if_greater,
     };
     if is_allowed {
-        keyspace.put(key, Record { expires_at_ms: Some(expires_at_ms), ..record })?;
+        put_with_expiry(keyspace, key, record, Some(expires_at_ms))?;
     }
     Ok(is_allowed.into())
+}
+
+/// Sets or removes the TTL of the key that has `record`. A time that has passed deletes the key.
+pub(super) fn put_with_expiry(
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
+    record: Record,
+    expires_at_ms: Option<u64>,
+) -> Result<()> {
+    let event = match expires_at_ms {
+        Some(expires_at_ms) if expires_at_ms <= keyspace.now_ms => "del",
+        Some(_) => "expire",
+        None => "persist",
+    };
+    keyspace.put(key, Record { expires_at_ms, ..record })?;
+    keyspace.notify(EventClass::Generic, event, key);
+    Ok(())
 }
 
 fn parse_conditions(options: Arguments<'_>) -> Result<Conditions> {
@@ -184,7 +202,7 @@ fn persist(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Repl
     let [key] = arguments.exactly()?;
     match keyspace.get(key)? {
         Some(record) if record.expires_at_ms.is_some() => {
-            keyspace.put(key, Record { expires_at_ms: None, ..record })?;
+            put_with_expiry(keyspace, key, record, None)?;
             Ok(true.into())
         }
         _ => Ok(false.into()),

@@ -11,6 +11,7 @@ use crate::collections::{CollectedBytes, Dictionary, Pair};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::{add, add_floats, decimal, float, integer, parse_float, parse_integer};
+use crate::pubsub::EventClass;
 use crate::reply::Reply;
 
 /// The value from which an increment of a missing field starts.
@@ -123,6 +124,7 @@ fn hset(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Rep
         }
     }
     hash.save(keyspace)?;
+    keyspace.notify(EventClass::Hash, "hset", key);
     Ok(added.into())
 }
 
@@ -138,6 +140,9 @@ fn hsetnx(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply
     let mut hash = Dictionary::open_hash(keyspace, key)?;
     let is_new = hash.add(keyspace, field, value.clone())?;
     hash.save(keyspace)?;
+    if is_new {
+        keyspace.notify(EventClass::Hash, "hset", key);
+    }
     Ok(is_new.into())
 }
 
@@ -147,6 +152,9 @@ fn hdel(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Rep
     let mut hash = Dictionary::open_hash(keyspace, key)?;
     let removed = hash.remove(keyspace, arguments.rest())?;
     hash.save(keyspace)?;
+    if removed > 0 {
+        keyspace.notify_removal(EventClass::Hash, "hdel", key);
+    }
     Ok(removed.into())
 }
 
@@ -161,6 +169,7 @@ fn hincrby(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Repl
     let sum = add(current, increment)?;
     hash.set(keyspace, field, decimal(sum))?;
     hash.save(keyspace)?;
+    keyspace.notify(EventClass::Hash, "hincrby", key);
     Ok(Reply::Integer(sum))
 }
 
@@ -178,5 +187,6 @@ fn hincrbyfloat(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result
     let sum = add_floats(&current, increment)?;
     hash.set(keyspace, field, sum.clone())?;
     hash.save(keyspace)?;
+    keyspace.notify(EventClass::Hash, "hincrbyfloat", key);
     Ok(Reply::Bulk(sum))
 }

@@ -11,6 +11,7 @@ use crate::collections::{Type, copy_for_key, move_to_key};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::integer;
+use crate::pubsub::EventClass;
 use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -29,7 +30,7 @@ pub(super) const COMMANDS: &[Command] = &[
 fn del(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let mut deleted = 0_usize;
     for key in arguments.rest() {
-        if keyspace.remove(key)?.is_some() {
+        if keyspace.remove_and_notify(key)? {
             deleted += 1;
         }
     }
@@ -91,6 +92,7 @@ fn copy(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Rep
         let is_stored = if_exists.allows(keyspace, destination)?;
         if is_stored {
             copy_for_key(keyspace, destination, record)?;
+            keyspace.notify(EventClass::Generic, "copy_to", destination);
         }
         Ok(is_stored.into())
     })
@@ -109,6 +111,8 @@ fn move_to_database(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Re
     }
     keyspace.in_database(database, |keyspace| move_to_key(keyspace, key, record))?;
     keyspace.delete(key)?;
+    keyspace.notify(EventClass::Generic, "move_from", key);
+    keyspace.in_database(database, |keyspace| keyspace.notify(EventClass::Generic, "move_to", key));
     Ok(true.into())
 }
 
@@ -132,9 +136,13 @@ enum IfExists {
 }
 
 impl IfExists {
-    /// Returns whether a command may write the key `destination`.
+    /// Returns whether a command may write the key `destination`. As in Redis, a replaced key is deleted
+    /// first, so that it has the event `new`.
     fn allows(self, keyspace: &mut Keyspace<'_>, destination: &[u8]) -> Result<bool> {
-        Ok(self == Self::Replace || keyspace.get(destination)?.is_none())
+        match self {
+            Self::Replace => keyspace.remove(destination).map(|_| true),
+            Self::Keep => Ok(keyspace.get(destination)?.is_none()),
+        }
     }
 }
 
@@ -151,5 +159,7 @@ fn move_key(
     }
     move_to_key(keyspace, destination, record)?;
     keyspace.delete(source)?;
+    keyspace.notify(EventClass::Generic, "rename_from", source);
+    keyspace.notify(EventClass::Generic, "rename_to", destination);
     Ok(true)
 }

@@ -10,6 +10,7 @@ use crate::collections::{End, List};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::{index_range, integer, limit, pop_count, signed_count};
+use crate::pubsub::EventClass;
 use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -36,6 +37,20 @@ pub(super) fn parse_end(argument: &[u8]) -> Result<End> {
         "left" => Ok(End::Left),
         "right" => Ok(End::Right),
         _ => Err(Error::syntax()),
+    }
+}
+
+const fn push_event(end: End) -> &'static str {
+    match end {
+        End::Left => "lpush",
+        End::Right => "rpush",
+    }
+}
+
+const fn pop_event(end: End) -> &'static str {
+    match end {
+        End::Left => "lpop",
+        End::Right => "rpop",
     }
 }
 
@@ -157,6 +172,9 @@ fn push(
     }
     let len = list.len();
     list.save(keyspace)?;
+    if len > 0 {
+        keyspace.notify(EventClass::List, push_event(end), key);
+    }
     Ok(len.into())
 }
 
@@ -181,6 +199,9 @@ fn pop(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>, end: End) -> R
     let is_missing = list.is_empty();
     let mut popped = list.pop(keyspace, end, count.unwrap_or(1))?;
     list.save(keyspace)?;
+    if !popped.is_empty() {
+        keyspace.notify_removal(EventClass::List, pop_event(end), key);
+    }
     Ok(match count {
         None => popped.pop().into(),
         Some(_) if is_missing => Reply::NullArray,
@@ -198,6 +219,9 @@ pub(super) fn pop_elements(
     let mut list = List::open(keyspace, key)?;
     let popped = list.pop(keyspace, end, count)?;
     list.save(keyspace)?;
+    if !popped.is_empty() {
+        keyspace.notify_removal(EventClass::List, pop_event(end), key);
+    }
     Ok(popped)
 }
 
@@ -233,6 +257,8 @@ pub(super) fn move_element(
         destination_list.save(keyspace)?;
     }
     source_list.save(keyspace)?;
+    keyspace.notify(EventClass::List, push_event(to), destination);
+    keyspace.notify_removal(EventClass::List, pop_event(from), source);
     Ok(Reply::Bulk(element))
 }
 
@@ -246,6 +272,7 @@ fn lset(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> 
     let index = parse_index(&list, index)?.ok_or_else(|| Error::generic("index out of range"))?;
     list.set(keyspace, index, element.clone())?;
     list.save(keyspace)?;
+    keyspace.notify(EventClass::List, "lset", key);
     Ok(Reply::OK)
 }
 
@@ -266,6 +293,7 @@ fn ltrim(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply>
     list.remove_range(keyspace, kept.end..list.len())?;
     list.remove_range(keyspace, 0..kept.start)?;
     list.save(keyspace)?;
+    keyspace.notify_removal(EventClass::List, "ltrim", key);
     Ok(Reply::OK)
 }
 
@@ -281,6 +309,9 @@ fn lrem(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> 
     let removed = indexes.len();
     list.remove_each(keyspace, indexes)?;
     list.save(keyspace)?;
+    if removed > 0 {
+        keyspace.notify_removal(EventClass::List, "lrem", key);
+    }
     Ok(removed.into())
 }
 
@@ -302,5 +333,6 @@ fn linsert(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Repl
     list.insert(keyspace, pivot_index + offset, element.clone())?;
     let len = list.len();
     list.save(keyspace)?;
+    keyspace.notify(EventClass::List, "linsert", key);
     Ok(len.into())
 }

@@ -11,6 +11,7 @@ use crate::collections::Dictionary;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::{limit, positive};
+use crate::pubsub::EventClass;
 use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -97,5 +98,8 @@ fn combine_and_store(
     let scores = combination(keyspace, arguments.rest(), operation)?.scores(keyspace)?;
     let len = scores.len();
     Dictionary::store_set(keyspace, destination, scores.into_keys())?;
+    if len > 0 {
+        keyspace.notify(EventClass::Set, arguments.command(), destination);
+    }
     Ok(len.into())
 }

@@ -11,6 +11,7 @@ use crate::collections::Dictionary;
 use crate::error::Result;
 use crate::keyspace::Keyspace;
 use crate::number::pop_count;
+use crate::pubsub::EventClass;
 use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -78,6 +79,9 @@ fn add_members(keyspace: &mut Keyspace<'_>, key: &Bytes, members: &[Bytes]) -> R
         }
     }
     set.save(keyspace)?;
+    if added > 0 {
+        keyspace.notify(EventClass::Set, "sadd", key);
+    }
     Ok(added)
 }
 
@@ -87,6 +91,9 @@ fn srem(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Rep
     let mut set = Dictionary::open_set(keyspace, key)?;
     let removed = set.remove(keyspace, arguments.rest())?;
     set.save(keyspace)?;
+    if removed > 0 {
+        keyspace.notify_removal(EventClass::Set, "srem", key);
+    }
     Ok(removed.into())
 }
 
@@ -104,6 +111,7 @@ fn smove(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply>
         let members = std::slice::from_ref(member);
         source_set.remove(keyspace, members)?;
         source_set.save(keyspace)?;
+        keyspace.notify_removal(EventClass::Set, "srem", source);
         add_members(keyspace, destination, members)?;
     }
     Ok(is_member.into())
@@ -118,6 +126,9 @@ fn spop(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Rep
     let mut popped: Vec<Bytes> = sample.into_iter().map(|pair| pair.field).collect();
     set.remove(keyspace, &popped)?;
     set.save(keyspace)?;
+    if !popped.is_empty() {
+        keyspace.notify_removal(EventClass::Set, "spop", key);
+    }
     match count {
         Some(_) => Ok(Reply::Set(Reply::bulks(popped))),
         None => Ok(popped.pop().into()),

@@ -11,6 +11,7 @@ use crate::collections::{Entry, SortedSet};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::{integer, limit, parse_float};
+use crate::pubsub::EventClass;
 use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -166,5 +167,8 @@ fn combine_and_store(
     let entries = entries(keyspace, request.combination)?;
     let len = entries.len();
     SortedSet::store(keyspace, destination, entries)?;
+    if len > 0 {
+        keyspace.notify(EventClass::SortedSet, arguments.command(), destination);
+    }
     Ok(len.into())
 }

@@ -14,6 +14,7 @@ use crate::collections::{Entry, SortedSet};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::integer;
+use crate::pubsub::EventClass;
 use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -86,6 +87,9 @@ fn zrangestore(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Res
     let entries = read_range(keyspace, source, start, stop, &options)?;
     let len = entries.len();
     SortedSet::store(keyspace, destination, entries)?;
+    if len > 0 {
+        keyspace.notify(EventClass::SortedSet, "zrangestore", destination);
+    }
     Ok(len.into())
 }
 
@@ -227,5 +231,8 @@ fn remove_range(
     let removed = ranks.len();
     set.remove_range(keyspace, ranks)?;
     set.save(keyspace)?;
+    if removed > 0 {
+        keyspace.notify_removal(EventClass::SortedSet, arguments.command(), key);
+    }
     Ok(removed.into())
 }

@@ -12,6 +12,7 @@ use crate::collections::{Entry, SortedSet};
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::{float, pop_count};
+use crate::pubsub::EventClass;
 use crate::reply::Reply;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -130,6 +131,9 @@ fn zrem(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Rep
         }
     }
     set.save(keyspace)?;
+    if removed > 0 {
+        keyspace.notify_removal(EventClass::SortedSet, "zrem", key);
+    }
     Ok(removed.into())
 }
 
@@ -166,6 +170,10 @@ pub(super) fn pop_entries(
     let mut popped = set.range(keyspace, ranks.clone())?;
     set.remove_range(keyspace, ranks)?;
     set.save(keyspace)?;
+    if count > 0 {
+        let event = if order == Order::Ascending { "zpopmin" } else { "zpopmax" };
+        keyspace.notify_removal(EventClass::SortedSet, event, key);
+    }
     if order == Order::Descending {
         popped.reverse();
     }
@@ -259,6 +267,7 @@ fn add(
     let mut set = SortedSet::open(keyspace, key)?;
     let mut counted = 0_usize;
     let mut last_score = None;
+    let mut is_changed = false;
     for given in given_entries {
         let current = set.score(keyspace, &given.member)?;
         let Some(new) = options.new_score(current, given.score)? else { continue };
@@ -267,9 +276,14 @@ fn add(
             None => true,
         };
         counted += usize::from(is_counted);
+        is_changed |= current != Some(new);
         set.set(keyspace, Entry { score: new, ..given }, current)?;
         last_score = Some(new);
     }
     set.save(keyspace)?;
+    if is_changed {
+        let event = if options.increments { "zincr" } else { "zadd" };
+        keyspace.notify(EventClass::SortedSet, event, key);
+    }
     Ok(if options.increments { score_reply(last_score) } else { counted.into() })
 }

@@ -5,7 +5,7 @@ use replication::command::Record;
 
 use super::Command;
 use super::Effect::{Read, ReadWrite, Write};
-use super::expiry::{TimeUnit, invalid_expiry};
+use super::expiry::{TimeUnit, invalid_expiry, put_with_expiry};
 use crate::MAX_VALUE_BYTES;
 use crate::arguments::Arguments;
 use crate::arguments::Arity::{AtLeast, Exactly};
@@ -13,6 +13,7 @@ use crate::collections::Type;
 use crate::error::{Error, Result};
 use crate::keyspace::{Keyspace, Role, new_record};
 use crate::number::{add, add_floats, decimal, index_range, integer};
+use crate::pubsub::EventClass;
 use crate::reply::{Reply, check_size};
 
 /// The content type of a new counter, as in the REST API.
@@ -55,7 +56,16 @@ fn overwrite(
     value: &Bytes,
     expires_at_ms: Option<u64>,
 ) -> Result<()> {
-    keyspace.put(key, Record { expires_at_ms, ..new_record(value.clone()) })
+    keyspace.put(key, Record { expires_at_ms, ..new_record(value.clone()) })?;
+    keyspace.notify(EventClass::String, "set", key);
+    if let Some(expires_at_ms) = expires_at_ms {
+        keyspace.notify(EventClass::Generic, "expire", key);
+        // Redis stores a key whose time has passed, and removes it later.
+        if expires_at_ms <= keyspace.now_ms {
+            keyspace.notify(EventClass::Expired, "expired", key);
+        }
+    }
+    Ok(())
 }
 
 /// Returns the record of a string, or a new record with an empty value.
@@ -133,7 +143,7 @@ fn getrange(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Rep
 fn getdel(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let [key] = arguments.exactly()?;
     let old_value = read_value(keyspace, key)?;
-    keyspace.remove(key)?;
+    keyspace.remove_and_notify(key)?;
     Ok(old_value.into())
 }
 
@@ -209,10 +219,10 @@ fn getex(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Re
     match ttl {
         Some(TtlOption::Expire { unit, time }) => {
             let expires_at_ms = parse_expiry(keyspace, unit, time, arguments.command())?;
-            keyspace.put(key, Record { expires_at_ms: Some(expires_at_ms), ..record.clone() })?;
+            put_with_expiry(keyspace, key, record.clone(), Some(expires_at_ms))?;
         }
         Some(TtlOption::Remove) if record.expires_at_ms.is_some() => {
-            keyspace.put(key, Record { expires_at_ms: None, ..record.clone() })?;
+            put_with_expiry(keyspace, key, record.clone(), None)?;
         }
         _ => (),
     }
@@ -347,6 +357,7 @@ fn append(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Reply
     let value = [&record.value[..], suffix].concat();
     let new_len = value.len();
     keyspace.put(key, Record { value: value.into(), ..record })?;
+    keyspace.notify(EventClass::String, "append", key);
     Ok(new_len.into())
 }
 
@@ -365,6 +376,7 @@ fn setrange(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<Rep
     let new_len = value.len();
     value[start..end].copy_from_slice(part);
     keyspace.put(key, Record { value: value.into(), ..record })?;
+    keyspace.notify(EventClass::String, "setrange", key);
     Ok(new_len.into())
 }
 
@@ -399,6 +411,7 @@ fn add_to_counter(keyspace: &mut Keyspace<'_>, key: &[u8], increment: i64) -> Re
     let record = read_or_zero(keyspace, key)?;
     let sum = add(integer(&record.value)?, increment)?;
     keyspace.put(key, Record { value: decimal(sum), ..record })?;
+    keyspace.notify(EventClass::String, "incrby", key);
     Ok(Reply::Integer(sum))
 }
 
@@ -408,5 +421,6 @@ fn incrbyfloat(keyspace: &mut Keyspace<'_>, arguments: Arguments<'_>) -> Result<
     let record = read_or_zero(keyspace, key)?;
     let sum = add_floats(&record.value, increment)?;
     keyspace.put(key, Record { value: sum.clone(), ..record })?;
+    keyspace.notify(EventClass::String, "incrbyfloat", key);
     Ok(Reply::Bulk(sum))
 }

@@ -76,6 +76,27 @@ impl Keyspace<'_> {
         }
     }
 
+    /// Like [`Self::notify`], after a removal of elements. If that has deleted the key, `del` follows.
+    pub(crate) fn notify_removal(&mut self, class: EventClass, event: &'static str, name: &[u8]) {
+        self.notify(class, event, name);
+        if self.event_flags.selects(EventClass::Generic) {
+            let key = self.stored_key(name);
+            let change = self.layers().rev().find_map(|layer| layer.changes.get(&key));
+            if matches!(change, Some(None)) {
+                self.notify(EventClass::Generic, "del", name);
+            }
+        }
+    }
+
+    /// Deletes a key with the event `del`. Returns false if it does not exist.
+    pub(crate) fn remove_and_notify(&mut self, name: &[u8]) -> Result<bool> {
+        let has_existed = self.remove(name)?.is_some();
+        if has_existed {
+            self.notify(EventClass::Generic, "del", name);
+        }
+        Ok(has_existed)
+    }
+
     /// Reports the events of a put that is about to create the key `name`, whose stored key is `key`.
     pub(super) fn notify_if_new(&mut self, name: &[u8], key: &Bytes) -> Result<()> {
         let flags = self.event_flags;

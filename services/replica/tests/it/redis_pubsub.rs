@@ -6,7 +6,7 @@ use tempfile::NamedTempFile;
 use testkit::eventually;
 
 use crate::cluster_fixture::Cluster;
-use crate::redis_client::{RedisClient, RedisNode, prepare_cluster};
+use crate::redis_client::{RedisClient, RedisNode};
 use crate::redis_operations::{await_field, info_field};
 use crate::support::{http, metric, send};
 
@@ -31,13 +31,12 @@ pub(crate) async fn expect_messages(subscriber: &mut RedisClient, expected: &[&s
     }
 }
 
-/// Starts a group of one node with further `settings` in the table `redis`.
+/// Starts a group of one node with a Redis listener and further `settings`.
 async fn start_with(mut settings: serde_json::Value) -> Cluster {
-    let mut cluster = prepare_cluster(1, "quorum").await;
+    let mut cluster = Cluster::prepare(1, |_| ()).await;
     settings["redis"]["listen"] = json!(["127.0.0.1:0"]);
     cluster.newer_settings = settings;
     cluster.launch().await;
-    cluster.primary().await;
     cluster
 }
 
@@ -162,7 +161,7 @@ async fn rest_writes_expiry_and_served_waiters_have_events() {
     let url = cluster.url(0, "/v1/kv/a");
     for request in [
         http().put(&url).header("idempotency-key", "first").body("1"),
-        http().put(format!("{url}?ttl_ms=600000")).body("2"),
+        http().put(format!("{url}?ttl_seconds=600")).body("2"),
         http().put(&url).body("2"),
         http().delete(&url),
     ] {
@@ -193,6 +192,8 @@ async fn evicted_key_has_event() {
     let mut client = RedisClient::of_node(&cluster, 0).await;
     let mut subscriber = RedisClient::of_node(&cluster, 0).await;
     subscribe(&mut subscriber, "PSUBSCRIBE __keyevent@0__:*").await;
-    client.expect(&[("SET cached 1 EX 600", "+OK"), ("SETRANGE large 2000000 x", ":2000001")]).await;
+    client
+        .expect(&[("SET cached 1 EX 600", "+OK"), ("SETRANGE large 2000000 x", ":2000001")])
+        .await;
     expect_messages(&mut subscriber, &["expire cached", "evicted cached"]).await;
 }

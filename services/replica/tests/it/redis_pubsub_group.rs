@@ -1,7 +1,6 @@
 //! Pub/Sub across the nodes of a group: order, commits, failovers and partitions.
 
-use testkit::eventually;
-use testkit::relay::Link;
+use testkit::{Link, eventually};
 
 use crate::cluster_fixture::Cluster;
 use crate::redis_client::{RedisClient, prepare_cluster};
@@ -149,7 +148,7 @@ async fn switchover_disconnects_subscribers_but_not_sentinel_clients() {
 async fn replica_without_primary_rejects_pubsub_but_serves_sentinel_clients() {
     let cluster = start().await;
     let mut subscriber = subscriber_of(&cluster, 2, "SUBSCRIBE news").await;
-    cluster.link(0, Link::Stalled);
+    cluster.link(0, Link::Cut);
     assert_eq!(subscriber.receive().await, None);
 
     let mut client = RedisClient::of_node(&cluster, 2).await;

@@ -17,6 +17,7 @@ use crate::arguments::Arity::AtLeast;
 use crate::collections::Type;
 use crate::error::Result;
 use crate::keyspace::{Keyspace, new_record};
+use crate::pubsub::EventClass;
 use crate::reply::Reply;
 use encoding::Sketch;
 
@@ -46,7 +47,9 @@ fn store(
         Some(old_record) => Record { value, ..old_record },
         None => new_record(value),
     };
-    keyspace.put(key, record)
+    keyspace.put(key, record)?;
+    keyspace.notify(EventClass::String, "pfadd", key);
+    Ok(())
 }
 
 fn merge_keys(keyspace: &mut Keyspace<'_>, keys: &[Bytes], union: &mut Sketch) -> Result<()> {

@@ -18,6 +18,7 @@ use crate::collections::List;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::{integer, parse_float};
+use crate::pubsub::EventClass;
 use crate::reply::{Reply, check_size};
 use crate::{ITEM_BYTES, MAX_REPLY_BYTES};
 use collections::read_elements;
@@ -169,5 +170,8 @@ fn sort(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Rep
     // A list has no nulls, so a missing value becomes an empty element.
     let list = values.into_iter().map(Option::unwrap_or_default).collect();
     List::store(keyspace, destination, list)?;
+    if len > 0 {
+        keyspace.notify(EventClass::List, "sortstore", destination);
+    }
     Ok(len.into())
 }
