@@ -7,14 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use replication::command::Change;
 
-use crate::commands::{Call, Kind, scan};
+use crate::commands::{Call, Kind, resumed_xread, scan};
 use crate::error::{Error, Result};
 use crate::keyspace::{Context, Keyspace, NoStore, ReadBudget, Role, Store};
 use crate::pubsub::{Message, PubSubUpdate};
 use crate::reply::{Reply, check_size};
 use crate::script::ScriptCall;
 use crate::shared::Shared;
-use crate::wait::Wait;
+use crate::wait::{Awaited, Wait};
 use crate::watch::WatchedKey;
 
 /// A run starts no further command after this time, or with this many bytes of changes or replies.
@@ -62,15 +62,20 @@ impl Work {
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Self::Reply(_) => Kind::Local,
-            Self::Call(call) => call.command.effect.kind(),
+            Self::Call(call) => call.kind(),
             Self::Script(call) => call.kind(),
             Self::Exec { queued, watched } if watched.is_empty() => {
-                let only_reads = queued.iter().all(|work| work.kind() <= Kind::Read);
+                let only_reads = queued.iter().all(Self::only_reads);
                 if only_reads { Kind::Read } else { Kind::Write }
             }
             // Only the driver of the primary counts the puts of watched keys.
             Self::Watch(_) | Self::Exec { .. } => Kind::Write,
         }
+    }
+
+    /// Returns whether a run reads at most single keys.
+    fn only_reads(&self) -> bool {
+        matches!(self.kind(), Kind::Local | Kind::Read | Kind::BlockingRead)
     }
 
     /// Returns the memory of a reply that is already computed.
@@ -83,7 +88,7 @@ impl Work {
 
     /// Returns whether it only reads and has no script, so that it can start again on another thread.
     fn is_plain_read(&self) -> bool {
-        self.kind() == Kind::Read && !self.has_script()
+        matches!(self.kind(), Kind::Read | Kind::BlockingRead) && !self.has_script()
     }
 
     const fn uses_watches(&self) -> bool {
@@ -102,9 +107,9 @@ impl Work {
     fn is_read_only_script(&self, shared: &Shared) -> bool {
         match self {
             Self::Script(call) => call.is_read_only(shared.scripts.as_ref()),
-            Self::Exec { queued, watched } if watched.is_empty() && self.has_script() => queued
-                .iter()
-                .all(|work| work.kind() <= Kind::Read || work.is_read_only_script(shared)),
+            Self::Exec { queued, watched } if watched.is_empty() && self.has_script() => {
+                queued.iter().all(|work| work.only_reads() || work.is_read_only_script(shared))
+            }
             _ => false,
         }
     }
@@ -207,7 +212,8 @@ pub struct Output {
     /// The run has ended before a read that visits many elements, possibly without any reply. That read
     /// must run against a store that [has its own thread](Store::has_own_thread).
     pub needs_own_thread: bool,
-    /// The keys and the timeout of a batch of [`Kind::Blocking`], unless it has failed early.
+    /// The keys and the timeout of a batch of [`Kind::Blocking`], unless it has failed early. A batch of
+    /// [`Kind::BlockingRead`] has them only if it has found nothing.
     pub wait: Option<Box<Wait>>,
 }
 
@@ -363,7 +369,7 @@ impl Batch {
                 break;
             }
         }
-        if self.kind == Kind::Blocking {
+        if matches!(self.kind, Kind::Blocking | Kind::BlockingRead) && output.errors.is_empty() {
             output.wait = keyspace.wait.take();
         }
         output.messages = keyspace.outbox.take_messages();
@@ -393,6 +399,20 @@ impl Batch {
             output.push(unit, &reply);
         }
         output
+    }
+
+    /// Returns the batch that continues one of [`Kind::BlockingRead`] after it has reported `wait`. It finds
+    /// the entries that were added since that run.
+    #[must_use]
+    pub fn resume(&self, wait: &Wait) -> Option<Self> {
+        let [unit @ Unit { work: Work::Call(call), .. }] = &self.units[..] else {
+            return None;
+        };
+        let Awaited::Entries(last_ids) = &wait.awaited else { return None };
+        let work = Work::Call(resumed_xread(call, last_ids));
+        let context = Arc::clone(&unit.context);
+        let unit = Unit { context, work, pubsub_update: None, ..*unit };
+        Some(Self { units: vec![unit], kind: self.kind })
     }
 
     /// Starts the deletion of a batch of [`Kind::Flush`].

@@ -1,6 +1,6 @@
 //! The stored form of large collections and of streams, version 1.
 //!
-//! The record at the user's key is a *header*. Every change rewrites it, so versions, TTLs, `WATCH`
+//! The record at the user's key is a *header*. Every change of the elements rewrites it, so versions, TTLs, `WATCH`
 //! and scans of keys treat the collection like any other key. Its content type is a NUL byte and the
 //! name of the type, which no HTTP request can express. Its value is the format version, the id of
 //! the collection, and an index that depends on the type.

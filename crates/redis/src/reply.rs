@@ -41,6 +41,8 @@ pub enum Reply {
     Map(Vec<Self>),
     /// Members and scores in turn. RESP3 nests each pair in an array.
     Pairs(Vec<Self>),
+    /// Names and values in turn. RESP3 has a map, and RESP2 nests each pair in an array.
+    NestedMap(Vec<Self>),
     /// Several replies to one command.
     Several(Vec<Self>),
     Boolean(bool),
@@ -89,6 +91,7 @@ impl Reply {
             | Self::Push(items)
             | Self::Map(items)
             | Self::Pairs(items)
+            | Self::NestedMap(items)
             | Self::Several(items) => Some(items),
             _ => None,
         }
@@ -122,16 +125,12 @@ impl Reply {
             Self::Several(replies) => write_all(replies, protocol, out),
             Self::Set(items) if is_resp3 => write_aggregate(b'~', items, protocol, out),
             Self::Push(items) if is_resp3 => write_aggregate(b'>', items, protocol, out),
-            Self::Map(items) if is_resp3 => {
+            Self::Map(items) | Self::NestedMap(items) if is_resp3 => {
                 write_number(b'%', items.len() / 2, out);
                 write_all(items, protocol, out);
             }
-            Self::Pairs(items) if is_resp3 => {
-                write_number(b'*', items.len() / 2, out);
-                for pair in items.chunks(2) {
-                    write_aggregate(b'*', pair, protocol, out);
-                }
-            }
+            Self::Pairs(items) if is_resp3 => write_pairs(items, protocol, out),
+            Self::NestedMap(items) => write_pairs(items, protocol, out),
             Self::Array(items)
             | Self::Set(items)
             | Self::Push(items)
@@ -185,6 +184,13 @@ pub(crate) fn write_bulk(marker: u8, bytes: &[u8], out: &mut Vec<u8>) {
 fn write_aggregate(marker: u8, items: &[Reply], protocol: Protocol, out: &mut Vec<u8>) {
     write_number(marker, items.len(), out);
     write_all(items, protocol, out);
+}
+
+fn write_pairs(items: &[Reply], protocol: Protocol, out: &mut Vec<u8>) {
+    write_number(b'*', items.len() / 2, out);
+    for pair in items.chunks(2) {
+        write_aggregate(b'*', pair, protocol, out);
+    }
 }
 
 fn write_all(replies: &[Reply], protocol: Protocol, out: &mut Vec<u8>) {

@@ -8,8 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use replication::command::Record;
 
+use crate::collections::Type;
+use crate::collections::stream::{Stream, StreamId};
 use crate::error::{Error, Result};
-use crate::number::parse_float;
+use crate::number::{parse_float, parse_integer};
 
 /// The keys and the timeout of a blocking command that has run.
 #[derive(Debug)]
@@ -19,29 +21,53 @@ pub struct Wait {
     pub keys: Vec<Bytes>,
     /// `None` has no limit.
     pub timeout: Option<Duration>,
-    /// It has found nothing, and has changed nothing.
+    /// It has found nothing. Only `XREADGROUP` has changes then, which register its consumer.
     pub is_blocked: bool,
-    /// The name of the type that it takes elements from.
-    pub(crate) type_name: &'static str,
-    /// Returns the name of a record's type. Only the commands know how types are stored.
-    pub(crate) type_name_of: fn(&Record) -> &'static str,
+    pub(crate) awaited: Awaited,
+}
+
+/// The state of a key that ends a wait.
+#[derive(Debug)]
+pub(crate) enum Awaited {
+    /// A collection of this type. No collection is stored without elements. As in Redis, a value of
+    /// another type leaves the command waiting.
+    Elements(Type),
+    /// A stream with an entry after the id that belongs to its key.
+    Entries(Vec<StreamId>),
+    /// A stream with an entry for the group of this name, or the loss of that group.
+    Group(Bytes),
 }
 
 impl Wait {
-    /// Names the state of a key for which the command waits. Commands with the same condition get the
-    /// same result from [`Self::is_met_by`].
+    /// Names the state of a key for which a write waits. If one write finds nothing at a key, neither do
+    /// the others with the same condition.
     #[must_use]
-    pub const fn condition(&self) -> Bytes {
-        Bytes::from_static(self.type_name.as_bytes())
+    pub fn condition(&self) -> Bytes {
+        match &self.awaited {
+            Awaited::Elements(value_type) => value_type.name().into(),
+            Awaited::Entries(_) => Type::Stream.name().into(),
+            Awaited::Group(name) => [b"group ", &name[..]].concat().into(),
+        }
     }
 
     /// Returns whether the command should run again, now that one of its keys has this record.
-    ///
-    /// No collection is stored without elements, so the type decides. As in Redis, a value of another
-    /// type leaves the command waiting.
     #[must_use]
     pub fn is_met_by(&self, record: Option<&Record>) -> bool {
-        record.is_some_and(|record| (self.type_name_of)(record) == self.type_name)
+        match self.awaited {
+            Awaited::Elements(value_type) => record.map(Type::of) == Some(value_type),
+            Awaited::Entries(_) | Awaited::Group(_) => true,
+        }
+    }
+
+    /// Like [`Self::is_met_by`], and more precise for the key at `index`.
+    #[must_use]
+    pub fn is_met_at(&self, index: usize, record: Option<&Record>) -> bool {
+        match &self.awaited {
+            Awaited::Entries(last_ids) => {
+                record.and_then(Stream::last_id_of) > last_ids.get(index).copied()
+            }
+            Awaited::Elements(_) | Awaited::Group(_) => self.is_met_by(record),
+        }
     }
 }
 
@@ -64,8 +90,20 @@ pub(crate) fn parse_timeout(text: &[u8], wall_ms: u64) -> Result<Option<Duration
     if timeout_ms < 0.0 {
         return Err(Error::generic("timeout is negative"));
     }
+    timeout_of(timeout_ms as u64, wall_ms)
+}
+
+/// Like [`parse_timeout`], for whole milliseconds.
+pub(crate) fn parse_timeout_ms(text: &[u8], wall_ms: u64) -> Result<Option<Duration>> {
+    let timeout_ms = parse_integer(text)
+        .ok_or_else(|| Error::generic("timeout is not an integer or out of range"))?;
+    let timeout_ms =
+        u64::try_from(timeout_ms).map_err(|_| Error::generic("timeout is negative"))?;
+    timeout_of(timeout_ms, wall_ms)
+}
+
+fn timeout_of(timeout_ms: u64, wall_ms: u64) -> Result<Option<Duration>> {
     // In Redis, the end of the wait is a signed Unix time in milliseconds.
-    let timeout_ms = timeout_ms as u64;
     if timeout_ms.saturating_add(wall_ms) > i64::MAX.cast_unsigned() {
         return Err(Error::generic("timeout is out of range"));
     }

@@ -3,6 +3,8 @@
 A word in capitals stands for one of its `VALUES`. Alternatives are separated by `|`, and `+` joins the words of one.
 """
 
+from . import stream_commands
+
 VALUES = {
     "KEY": ["s1", "s2", "n1", "h1", "l1", "z1", "t1", b"\xff\r\n"],
     "STR": ["s1", "s2", "n1"] * 5 + ["h1"],
@@ -33,7 +35,7 @@ VALUES = {
     "DIGIT": [1, 2, 3, 10, 25],
     "SORTED": ["q1", "q2", "q3"] * 5 + ["h1"],
     "GLOB": ["*", "s*", "?1", "[a-h]*", "[^s]?", "\\s1", "*1*", "[1a", "a", "[z-l]1"],
-}
+} | stream_commands.VALUES
 
 TEMPLATES = """
 get STR; getdel STR; getset STR TEXT; strlen STR; mget KEY STR; append STR TEXT; setnx STR TEXT; set STR TEXT
@@ -90,6 +92,7 @@ blmove LIST LIST left|right left|right|up TIMEOUT; brpoplpush LIST LIST TIMEOUT
 blmpop TIMEOUT 2|2|0 LIST LIST left|right count+COUNT|; bzmpop TIMEOUT 2|2|1 ZSET ZSET min|max count+COUNT|
 ping TEXT|; echo TEXT; get; hset HASH; unwatch
 """
+TEMPLATES += stream_commands.TEMPLATES.lstrip()
 
 CONTROL = """
 select 0|0|0|1|15|16|x; watch KEY KEY; exec; discard; flushdb sync|x; flushall async|x+y

@@ -8,7 +8,7 @@ from random import Random
 
 from qa.servers import wait_until
 
-from . import large_collections, lua_programs
+from . import large_collections, lua_programs, stream_commands
 from .cluster import REDIS_PORT_OFFSET, Cluster
 from .commands import CONTROL, SCRIPTS, TEMPLATES, expand, templates
 from .fixture import REDIS_PORT, ClusterTest
@@ -17,6 +17,7 @@ from .wire import Connection
 SEEDS = int(os.environ.get("REDIS_SEEDS", "2"))
 PIPELINES = 150
 LARGE_ROUNDS = 8
+STREAM_ROUNDS = 15
 UNORDERED = {"keys", "smembers", "sunion", "sinter", "sdiff", "spop", "srandmember"}
 # The replies of these depend on the storage or on chance, apart from errors and nulls.
 OPAQUE = {"memory", "object", "randomkey"}
@@ -57,7 +58,7 @@ def normalize(command, reply):
         return kind, sorted(zip(items[::2], map(float, items[1::2]), strict=True))
     if name in TTL_TOLERANCES and kind == ":" and int(value) >= 0:
         return kind, Near(value, TTL_TOLERANCES[name])
-    return reply
+    return stream_commands.normalize(command, reply)
 
 
 def await_blocked_clients(connection, count):
@@ -125,6 +126,17 @@ class Differential(ClusterTest):
                         pipeline = [large_collections.expand(random.choice(commands), random) for _ in range(length)]
                         self.compare(pair, [["multi"], *pipeline, ["exec"]] if length == 8 else pipeline)
                 self.assertEqual(*[large_collections.contents(connection) for connection in pair])
+
+    def test_streams_have_same_replies(self):
+        short, long = templates(stream_commands.TEMPLATES), templates(stream_commands.LONG_TEMPLATES)
+        for seed in range(SEEDS):
+            with self.subTest(seed=seed):
+                random, pair = Random(seed), self.pair(2 + seed % 2)
+                self.compare(pair, [["set", "s1", "text"], *stream_commands.fill_long(random)])
+                for _ in range(STREAM_ROUNDS):
+                    self.compare(pair, [expand(random.choice(short), random) for _ in range(100)])
+                    pipeline = [expand(random.choice(long), random, stream_commands.LONG_VALUES) for _ in range(8)]
+                    self.compare(pair, random.choice([pipeline, [["multi"], *pipeline, ["exec"]]]))
 
     def test_scripts_have_same_replies(self):
         for protocol in (2, 3):

@@ -1,11 +1,11 @@
 //! A write that waits in the driver until one of its keys has something for it, such as `BLPOP`.
 //!
-//! The driver runs it when it arrives, and again when a key for which it waits is ready. It logs
-//! nothing until then. Once a run has effects, or the timeout has passed, the driver claims the write.
+//! The driver runs it when it arrives, and again when a key for which it waits is ready. Until
+//! then it logs at most that its client waits. Once a run has a result, or the timeout has passed, the driver claims the write.
 //! From there on it is an ordinary write, whose reply waits for its ack level.
 //!
 //! **Invariant:** either the driver claims a write or the client cancels it, never both. A cancelled
-//! write has changed nothing.
+//! write has taken nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,11 +33,13 @@ pub(crate) trait BlockingProcedure: Send + Sync {
 /// The result of one run of a [`BlockingProcedure`].
 pub(crate) enum Attempt {
     Done(Effects),
-    /// It has found nothing. Only the keys and the timeout of the first run count.
+    /// It has found nothing. Only the fields of the first run count.
     Blocked {
         keys: Vec<AwaitedKey>,
         /// `None` has no limit.
         timeout: Option<Duration>,
+        /// Changes that record the waiting client, such as a new consumer of a stream.
+        registration: Effects,
     },
 }
 

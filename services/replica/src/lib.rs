@@ -52,6 +52,7 @@ mod feeds;
 mod forward;
 mod groups;
 mod handlers;
+mod key_watchers;
 mod log;
 mod migration;
 mod peer;
@@ -264,6 +265,7 @@ fn assemble(
             log: driver.log.clone(),
             tail_cache: driver.tail_cache.clone(),
             digests: driver.digests.clone(),
+            key_watchers: driver.key_watchers.clone(),
             lag_history,
             copies,
             features,

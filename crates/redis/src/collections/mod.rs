@@ -15,6 +15,7 @@ mod key_record;
 mod list;
 mod page;
 mod sorted_set;
+pub(crate) mod stream;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tree;

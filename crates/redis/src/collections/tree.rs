@@ -27,6 +27,8 @@ use crate::keyspace::Keyspace;
 /// The subkey of a page is this tag, the number of its tree in 4 bytes, and its own number in 8.
 const TAG: u8 = b'p';
 const ROOT: u64 = 0;
+/// A save deletes this many freed pages with consecutive numbers, and leaves the others to the sweep.
+const MAX_DELETED_PAGES: usize = 16;
 
 /// The part of a tree that its caller stores.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -55,7 +57,8 @@ struct Path {
 
 /// An open tree. It keeps its changes in memory until [`Self::save`].
 ///
-/// A caller uses either the methods that take keys, or [`Self::edit_at`] with items that have none.
+/// [`Self::insert`] and [`Self::remove`] are for items of weight 1. A caller of [`Self::edit_at`] uses items
+/// without keys, or adds items only at the end.
 pub(crate) struct Tree {
     elements: ElementStore,
     /// Tells the trees of one collection apart.
@@ -98,9 +101,7 @@ impl Tree {
         keyspace: &mut Keyspace<'_>,
         elements: &mut ElementStore,
     ) -> Result<Root> {
-        for &number in &self.freed_pages {
-            elements.delete(keyspace, &self.subkey(number))?;
-        }
+        self.delete_freed_pages(keyspace, *elements)?;
         let root = self.pages.remove(&ROOT).expect("a tree always has a root");
         for (number, page) in std::mem::take(&mut self.pages) {
             if page.is_changed {
@@ -108,6 +109,36 @@ impl Tree {
             }
         }
         Ok(Root { last_page: self.last_page, page: root.into_stored() })
+    }
+
+    /// The pages of a tree that grows at its end have consecutive numbers, so removing any number of its
+    /// oldest items takes few changes.
+    fn delete_freed_pages(
+        &mut self,
+        keyspace: &mut Keyspace<'_>,
+        elements: ElementStore,
+    ) -> Result<()> {
+        self.freed_pages.sort_unstable();
+        for run in self.freed_pages.chunk_by(|left, right| left + 1 == *right) {
+            let (deleted, discarded) = run.split_at(run.len().min(MAX_DELETED_PAGES));
+            for &number in deleted {
+                elements.delete(keyspace, &self.subkey(number))?;
+            }
+            if let (Some(&first), Some(&last)) = (discarded.first(), discarded.last()) {
+                elements.discard(keyspace, &self.subkey(first), &self.subkey(last + 1))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves all pages of the trees with these numbers to the sweep. The numbers are never used again.
+    pub(crate) fn discard_trees(
+        keyspace: &mut Keyspace<'_>,
+        elements: ElementStore,
+        numbers: Range<u32>,
+    ) -> Result<()> {
+        let prefix = |number: u32| [&[TAG][..], &number.to_be_bytes()].concat();
+        elements.discard(keyspace, &prefix(numbers.start), &prefix(numbers.end))
     }
 
     /// Returns the total weight of all items.
@@ -118,7 +149,14 @@ impl Tree {
     /// Returns the position of the first item whose key is not smaller than `key`.
     pub(crate) fn rank(&mut self, keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<usize> {
         let path = self.descend(keyspace, Target::Key(key))?;
-        Ok(path.start + search(&self.pages[&path.leaf], key)?.index)
+        Ok(path.start + search(&self.pages[&path.leaf], key)?.position)
+    }
+
+    /// Returns the value of `key`.
+    pub(crate) fn get(&mut self, keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Option<Bytes>> {
+        let path = self.descend(keyspace, Target::Key(key))?;
+        let leaf = &self.pages[&path.leaf];
+        Ok(search(leaf, key)?.found.map(|item| leaf.share(item).value))
     }
 
     /// Sets the value of `key`, and returns its previous value.
@@ -438,23 +476,24 @@ const fn fits_root(page: &Page) -> bool {
 
 /// The place of a key in a leaf.
 struct Place<'a> {
-    /// The number of smaller keys.
-    index: usize,
+    /// The total weight of the items with smaller keys.
+    position: usize,
     /// The span of the key's item, or the empty span at which it would be inserted.
     span: Range<usize>,
     found: Option<ItemRef<'a>>,
 }
 
 fn search<'a>(leaf: &'a Page, key: &[u8]) -> Result<Place<'a>> {
-    for (index, slot) in leaf.slots().enumerate() {
+    let mut position = 0_usize;
+    for slot in leaf.slots() {
         let Slot { item, span } = slot?;
         match item.key.cmp(key) {
-            Ordering::Less => (),
-            Ordering::Equal => return Ok(Place { index, span, found: Some(item) }),
+            Ordering::Less => position = position.saturating_add(item.weight),
+            Ordering::Equal => return Ok(Place { position, span, found: Some(item) }),
             Ordering::Greater => {
-                return Ok(Place { index, span: span.start..span.start, found: None });
+                return Ok(Place { position, span: span.start..span.start, found: None });
             }
         }
     }
-    Ok(Place { index: leaf.len, span: leaf.end()..leaf.end(), found: None })
+    Ok(Place { position, span: leaf.end()..leaf.end(), found: None })
 }

@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::number::positive;
 use crate::reply::Reply;
-use crate::wait::{Wait, parse_timeout};
+use crate::wait::{Awaited, Wait, parse_timeout};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command { name: "blpop", arity: AtLeast(2), effect: Blocking, run: blpop },
@@ -106,8 +106,7 @@ fn pop_or_wait(
         keys: stored_keys,
         timeout,
         is_blocked,
-        type_name: value_type.name(),
-        type_name_of: |record| Type::of(record).name(),
+        awaited: Awaited::Elements(value_type),
     }));
     Ok(reply)
 }

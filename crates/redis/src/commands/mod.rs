@@ -33,6 +33,7 @@ mod sort;
 mod sorted_set_algebra;
 mod sorted_set_ranges;
 mod sorted_sets;
+mod streams;
 #[cfg(test)]
 mod string_and_key_tests;
 mod strings;
@@ -43,6 +44,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
+pub(crate) use self::streams::read::resumed_xread;
 use crate::arguments::{Arguments, Arity, Keyword};
 use crate::error::{Error, Result};
 use crate::keyspace::{Keyspace, Role};
@@ -64,6 +66,8 @@ pub enum Kind {
     Flush,
     /// It is one write that waits if it finds nothing. See [`Wait`](crate::Wait).
     Blocking,
+    /// It is one read that waits if it finds nothing. See [`Batch::resume`](crate::Batch::resume).
+    BlockingRead,
 }
 
 /// The effect of a command on the store. It decides where the command runs and which roles it needs.
@@ -141,6 +145,7 @@ static COMMANDS: LazyLock<BTreeMap<&str, &Command>> = LazyLock::new(|| {
         sorted_set_ranges::COMMANDS,
         sorted_set_algebra::COMMANDS,
         random_elements::COMMANDS,
+        streams::COMMANDS,
     ];
     let mut by_name = BTreeMap::new();
     for command in tables.into_iter().flatten() {
@@ -187,12 +192,28 @@ impl Call {
         Arguments::of_request(self.command.name, &self.request)
     }
 
+    /// Returns whether it is a stream command that waits because of its option `BLOCK`.
+    pub(crate) fn has_block_option(&self) -> bool {
+        matches!(self.command.name, "xread" | "xreadgroup")
+            && streams::read::has_block_option(self.arguments())
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        match self.command.effect {
+            effect if !self.has_block_option() => effect.kind(),
+            Effect::Read => Kind::BlockingRead,
+            _ => Kind::Blocking,
+        }
+    }
+
     /// Returns `None` for a command that uses a range of keys.
     pub(crate) fn first_key(&self) -> Option<&Bytes> {
         let position = match self.command.name {
             "bitop" | "lmpop" | "memory" | "object" | "sintercard" => 2,
             "zdiff" | "zinter" | "zintercard" | "zmpop" | "zunion" => 2,
+            "xgroup" | "xinfo" => 2,
             "blmpop" | "bzmpop" => 3,
+            "xread" | "xreadgroup" => return streams::read::first_key(self.arguments()),
             _ => 1,
         };
         let uses_range = matches!(self.command.effect.kind(), Kind::Scan | Kind::Flush);

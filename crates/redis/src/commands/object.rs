@@ -8,6 +8,7 @@ use super::Command;
 use super::Effect::Read;
 use crate::arguments::Arity::AtLeast;
 use crate::arguments::{Arguments, Keyword};
+use crate::collections::stream::Stream;
 use crate::collections::{Dictionary, List, SortedSet, Type};
 use crate::elements::Header;
 use crate::error::{Error, Result};
@@ -37,7 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command { name: "memory", arity: AtLeast(1), effect: Read, run: memory },
 ];
 
-fn help(lines: &[&'static str]) -> Reply {
+pub(super) fn help(lines: &[&'static str]) -> Reply {
     Reply::Array(lines.iter().map(|&line| Reply::Status(line.into())).collect())
 }
 
@@ -118,6 +119,9 @@ fn element_bytes(
         Type::Set => Dictionary::open_set(keyspace, key)?.content_bytes(),
         Type::List => List::open(keyspace, key)?.estimate_bytes(keyspace, samples)?,
         Type::SortedSet => SortedSet::open(keyspace, key)?.element_bytes(),
-        Type::String | Type::Stream => 0,
+        Type::Stream => {
+            Stream::open(keyspace, key)?.map_or(0, |stream| stream.entries.estimate_bytes())
+        }
+        Type::String => 0,
     })
 }

@@ -21,10 +21,6 @@ pub(crate) fn error(name: &[u8]) -> Error {
 /// Explains why a command of Redis is missing, and what to use instead.
 fn reason(command: &str) -> Option<&'static str> {
     match command {
-        "xadd" | "xread" | "xreadgroup" | "xrange" | "xrevrange" | "xlen" | "xtrim" | "xdel"
-        | "xack" | "xgroup" | "xinfo" | "xpending" | "xclaim" | "xautoclaim" => {
-            Some("streams are not supported; use the topics of the Quartet broker")
-        }
         "cluster" | "asking" | "readonly" | "readwrite" => {
             Some("This instance has cluster support disabled")
         }

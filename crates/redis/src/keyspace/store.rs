@@ -84,6 +84,9 @@ pub trait Store {
         None
     }
 
+    /// Makes the replies of this run wait until a failover can no longer undo what the run has read.
+    fn require_commit(&mut self) {}
+
     /// Returns a counter that each later put of `key` increments. Needs a writable store.
     fn watch(&mut self, key: &Bytes) -> Arc<AtomicU64>;
 

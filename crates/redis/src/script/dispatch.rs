@@ -78,6 +78,12 @@ impl<'run, 'store> Dispatcher<'run, 'store> {
             _ => (),
         }
         let call = find_call(request)?;
+        if call.has_block_option() {
+            let name = call.command.name;
+            return Err(Error::generic(format_args!(
+                "{name} command is not allowed with BLOCK option from scripts"
+            )));
+        }
         // As in Redis, a read-only script must not publish either.
         let effect = call.command.effect;
         if (effect.writes() || effect == Effect::Publish) && self.writes == Writes::Rejected {

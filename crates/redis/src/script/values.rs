@@ -61,6 +61,9 @@ pub(super) fn from_reply(
         limits.check(lua)?;
         from_reply(lua, limits, item, protocol)
     };
+    let pairs = |items: &[Reply]| {
+        sequence(lua, items.chunks(2).map(|pair| sequence(lua, pair.iter().map(convert))))
+    };
     match reply {
         Reply::Status(text) => tagged(lua, "ok", &**text),
         Reply::Error(error) => tagged(lua, "err", error.message()),
@@ -70,7 +73,7 @@ pub(super) fn from_reply(
         Reply::Text(text) => text.as_str().into_lua(lua),
         Reply::Double(score) if is_resp3 => tagged(lua, "double", *score),
         Reply::Double(score) => score_text(*score).into_lua(lua),
-        Reply::Map(items) if is_resp3 => {
+        Reply::Map(items) | Reply::NestedMap(items) if is_resp3 => {
             let map = lua.create_table()?;
             for [name, value] in items.as_chunks::<2>().0 {
                 map.raw_set(convert(name)?, convert(value)?)?;
@@ -84,9 +87,8 @@ pub(super) fn from_reply(
             }
             tagged(lua, "set", set)
         }
-        Reply::Pairs(items) if is_resp3 => {
-            sequence(lua, items.chunks(2).map(|pair| sequence(lua, pair.iter().map(convert))))
-        }
+        Reply::Pairs(items) if is_resp3 => pairs(items),
+        Reply::NestedMap(items) => pairs(items),
         _ => match reply.items() {
             Some(items) => sequence(lua, items.iter().map(convert)),
             None if is_resp3 => Ok(Value::Nil),

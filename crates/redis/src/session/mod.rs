@@ -227,8 +227,9 @@ impl Session {
             };
             let kind = unit.work.kind();
             // A command that can take long gets a batch of its own, and so does a Pub/Sub update.
-            let runs_alone = matches!(kind, Kind::Scan | Kind::Flush | Kind::Blocking)
-                || unit.pubsub_update.is_some();
+            let runs_alone =
+                matches!(kind, Kind::Scan | Kind::Flush | Kind::Blocking | Kind::BlockingRead)
+                    || unit.pubsub_update.is_some();
             if runs_alone && !batch.units.is_empty() {
                 self.postponed = Some(unit);
                 break;

@@ -46,6 +46,7 @@ use tokio_util::sync::CancellationToken;
 use crate::blocking_write::BlockingWrite;
 use crate::config::{Role, Settings};
 use crate::features::ElementMarker;
+use crate::key_watchers::KeyWatchers;
 use crate::log::discarded::Discarded;
 use crate::log::growth_file::StoredPoint;
 use crate::log::pins::{LogPin, LogPins};
@@ -125,6 +126,7 @@ pub(crate) struct Driver {
     messages: messages::PendingMessages,
     slots: Option<SlotTables>,
     pub(crate) tail_cache: TailCache,
+    pub(crate) key_watchers: KeyWatchers,
     engine: Arc<dyn Engine>,
     pub(crate) generations: Generations,
     /// Must be dropped before `apply`, which joins a thread that may be blocked on this channel.
@@ -556,7 +558,9 @@ impl Driver {
             key_statistics: self.key_statistics,
         };
         let signals = ViewSignals::of(&view);
-        self.published.send_replace(Arc::new(view));
+        let visible = view.visible;
+        let previous = self.published.send_replace(Arc::new(view));
+        self.key_watchers.advance(previous.visible, visible, &self.tail);
         self.signals.send_if_modified(|current| std::mem::replace(current, signals) != signals);
     }
 

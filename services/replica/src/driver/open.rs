@@ -18,6 +18,7 @@ use super::{Core, Driver, INBOX_MAX, Input, Proposal};
 use crate::config::{Role, Settings};
 use crate::data_dir::recovery::{open_stores, reconcile, replay};
 use crate::data_dir::{Contents, DataDir};
+use crate::key_watchers::KeyWatchers;
 use crate::log::discarded::Discarded;
 use crate::log::growth_file::GrowthFile;
 use crate::log::lag_history::LagHistory;
@@ -152,6 +153,7 @@ pub(crate) fn open(
         bus,
         messages: Default::default(),
         tail_cache: TailCache::default(),
+        key_watchers: KeyWatchers::default(),
         config,
         node,
         clock,

@@ -27,7 +27,12 @@ impl Driver {
             .may_write()
             .and_then(|()| write.procedure.attempt(&mut Appended::new(self, now_ms), now_ms));
         match attempt {
-            Ok(Attempt::Blocked { keys, timeout }) => {
+            Ok(Attempt::Blocked { keys, timeout, registration }) => {
+                if let Err(error) = self.append_effects(registration, Placement::SharedEntry) {
+                    let error = self.handle_corruption(error)?;
+                    self.complete(write, Err(error));
+                    return Ok(());
+                }
                 let deadline = timeout.and_then(|timeout| write.arrived_at.checked_add(timeout));
                 self.waiters.push(write, keys, deadline);
             }

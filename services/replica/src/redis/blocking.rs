@@ -36,6 +36,24 @@ pub(super) struct Worker {
     pub(super) listing: Listing,
 }
 
+impl Worker {
+    /// Lists the client as a consumer of the command's keys, under their names in the REST API.
+    pub(super) fn list_consumer(&self, wait: &Wait) -> Vec<Consumption> {
+        let names = wait.keys.iter().take(MAX_LISTED_KEYS).map(|key| &key[1..]);
+        names.map(|name| self.listing.poll(Resource::new("key", name))).collect()
+    }
+}
+
+/// Returns an upper bound of the memory of a command that waits.
+pub(super) fn waiter_bytes(batch: &Batch) -> usize {
+    // The queues of the waiters have a second copy of each key.
+    batch.arguments().iter().map(|argument| 2 * argument.len() + ARGUMENT_BYTES).sum()
+}
+
+pub(super) fn unblocked_error() -> Error {
+    Error::new("UNBLOCKED client unblocked via CLIENT UNBLOCK")
+}
+
 /// The end of a wait. Only a claimed write can have changed something.
 enum WaitEnd {
     /// The driver has served the command, has rejected it, or has timed it out.
@@ -99,10 +117,8 @@ impl Drop for Submission<'_> {
 
 impl BlockingCommand {
     pub(super) fn new(server: Arc<Server>, batch: Arc<Batch>, worker: Worker) -> Self {
-        // The driver has a second copy of each key.
-        let argument_bytes = |argument: &Bytes| 2 * argument.len() + ARGUMENT_BYTES;
         Self {
-            bytes: batch.arguments().iter().map(argument_bytes).sum(),
+            bytes: waiter_bytes(&batch),
             server,
             batch,
             worker,
@@ -179,8 +195,7 @@ impl BlockingCommand {
                 Next::ReplyAndClose(self.fail(Error::new(error), tracer))
             }
             Some(WaitEnd::Unblocked(Unblock::Error)) => {
-                let error = Error::new("UNBLOCKED client unblocked via CLIENT UNBLOCK");
-                Next::Reply(self.fail(error, tracer))
+                Next::Reply(self.fail(unblocked_error(), tracer))
             }
             Some(WaitEnd::Unblocked(_)) => Next::Reply(self.batch.answer(0, &Reply::NullArray)),
         }
@@ -243,12 +258,6 @@ impl BlockingCommand {
         trace::finish(tracer.start(&self.batch, 0), &Err(error));
         output
     }
-
-    /// Lists the client as a consumer of the command's keys, under their names in the REST API.
-    fn list_consumer(&self, wait: &Wait) -> Vec<Consumption> {
-        let names = wait.keys.iter().take(MAX_LISTED_KEYS).map(|key| &key[1..]);
-        names.map(|name| self.worker.listing.poll(Resource::new("key", name))).collect()
-    }
 }
 
 impl BlockingProcedure for BlockingCommand {
@@ -259,12 +268,12 @@ impl BlockingProcedure for BlockingCommand {
             let is_blocked = wait.is_blocked;
             let FirstRun { wait, .. } = self
                 .first_run
-                .get_or_init(|| FirstRun { _consumptions: self.list_consumer(&wait), wait });
+                .get_or_init(|| FirstRun { _consumptions: self.worker.list_consumer(&wait), wait });
             if is_blocked {
                 let awaited =
                     |key: &Bytes| AwaitedKey { key: key.clone(), condition: wait.condition() };
                 let keys = wait.keys.iter().map(awaited).collect();
-                return Ok(Attempt::Blocked { keys, timeout: wait.timeout });
+                return Ok(Attempt::Blocked { keys, timeout: wait.timeout, registration: effects });
             }
         }
         *lock(&self.output) = Some(output);

@@ -18,10 +18,12 @@ use redis::{
     Access, Batch, ConnectedClient, Error, Kind, Member, Node, Output, PubSubUpdate, Session,
     Statistics, Topology, Unblock, Violation,
 };
+use tokio::sync::oneshot;
 use tokio_stream::wrappers::WatchStream;
 
 use super::Server;
-use super::blocking::{BlockingCommand, Next, Worker};
+use super::blocking::{BlockingCommand, Next, Worker, waiter_bytes};
+use super::blocking_read::{BlockingRead, PendingRead};
 use super::clients::ClientEntry;
 use super::read_promise::ReadPromise;
 use super::subscriber::Subscriber;
@@ -146,6 +148,8 @@ pub(super) struct Connection {
     unfinished: Option<PendingCommands>,
     /// The blocking command that waits, or whose wait has just ended.
     blocked: Option<Arc<BlockingCommand>>,
+    /// Like `blocked`, for a read.
+    blocked_read: Option<PendingRead>,
     /// The node's role when the client connected.
     was_primary: bool,
     /// A command has failed because this node is no longer the primary.
@@ -179,6 +183,7 @@ impl Connection {
             session: Session::new(client.entry.id, anonymous_access),
             unfinished: None,
             blocked: None,
+            blocked_read: None,
             was_primary: server.is_primary(&view),
             is_demoted: false,
             primary: server.topology(&client.endpoint).primary_member().cloned(),
@@ -290,6 +295,49 @@ impl Connection {
         }
     }
 
+    /// Runs a blocking read, and starts its wait if it finds nothing. When that ends, the batch is handled
+    /// again.
+    async fn start_read(&mut self, batch: Arc<Batch>) -> Reply {
+        let arrived_at = tokio::time::Instant::now();
+        let Client { server, promise, tracer, .. } = &self.client;
+        let mut output = server.poll(&batch, promise, tracer).await;
+        let resumed = output.wait.as_ref().and_then(|wait| batch.resume(wait));
+        let (Some(resumed), Some(wait)) = (resumed, output.wait.take()) else {
+            return self.reply(PendingCommands { batch, from: 0 }, output);
+        };
+        let read = BlockingRead {
+            server: Arc::clone(server),
+            resumed: Arc::new(resumed),
+            wait,
+            worker: self.worker(),
+            promise: promise.clone(),
+            tracer: tracer.clone(),
+            arrived_at,
+        };
+        let (sender, outcome) = oneshot::channel();
+        self.blocked_read = Some(PendingRead { bytes: waiter_bytes(&batch), outcome });
+        self.unfinished = Some(PendingCommands { batch, from: 0 });
+        Reply::blocking(async move {
+            // The receiver is gone only if the connection is.
+            let _ = sender.send(read.run().await);
+            Reply::none()
+        })
+    }
+
+    /// Sends the reply of a read whose wait has ended.
+    fn resume_read(&mut self, commands: PendingCommands, mut read: PendingRead) -> Reply {
+        let Ok(outcome) = read.outcome.try_recv() else {
+            return Reply::close(CloseReason::Finished);
+        };
+        let reply = self.reply(commands, outcome.output);
+        if outcome.closes_connection { reply.then_close(CloseReason::Finished) } else { reply }
+    }
+
+    fn worker(&self) -> Worker {
+        let Client { entry, caller, .. } = &self.client;
+        Worker { id: entry.id, caller: caller.clone(), listing: self.listing.clone() }
+    }
+
     /// Returns the reply of the blocking command of a connection that is closing, if it has one.
     async fn finish_blocked(&mut self, reason: CloseReason) -> Option<Reply> {
         let command = self.blocked.take()?;
@@ -377,17 +425,22 @@ impl wire::Protocol for Connection {
         if let Some(command) = self.blocked.take() {
             return Box::pin(self.resume(batch, command)).await;
         }
-        let Client { server, entry, promise, caller, tracer, .. } = &mut self.client;
+        if let Some(read) = self.blocked_read.take() {
+            return self.resume_read(PendingCommands { batch, from }, read);
+        }
+        let Client { server, entry, promise, tracer, .. } = &self.client;
         let started = server.replica.shared.clock.now();
         entry.set_active(started);
         if let Some(update) = batch.pubsub_update() {
             return Box::pin(self.update_pubsub(&batch, update)).await;
         }
         if batch.kind() == Kind::Blocking && server.observe_role(promise) {
-            let worker =
-                Worker { id: entry.id, caller: caller.clone(), listing: self.listing.clone() };
-            let command = BlockingCommand::new(Arc::clone(server), Arc::clone(&batch), worker);
+            let command =
+                BlockingCommand::new(Arc::clone(server), Arc::clone(&batch), self.worker());
             return self.block(batch, Arc::new(command));
+        }
+        if batch.kind() == Kind::BlockingRead {
+            return Box::pin(self.start_read(batch)).await;
         }
         let output = server.execute(&batch, from, promise, tracer).await;
         self.count_time(&batch, from, output.count, started);
@@ -412,7 +465,8 @@ impl wire::Protocol for Connection {
     }
 
     fn retained_bytes(&self) -> usize {
-        self.session.bytes() + self.blocked.as_ref().map_or(0, |command| command.bytes)
+        let read_bytes = self.blocked_read.as_ref().map_or(0, |read| read.bytes);
+        self.session.bytes() + read_bytes + self.blocked.as_ref().map_or(0, |command| command.bytes)
     }
 
     async fn close(&mut self, reason: CloseReason) -> Reply {

@@ -107,6 +107,8 @@ struct ViewRead<T> {
     result: T,
     /// The newest entry that the result depends on.
     newest: Index,
+    /// See [`redis::Store::require_commit`].
+    requires_commit: bool,
 }
 
 /// The replies of one run of a batch.
@@ -238,7 +240,7 @@ impl Server {
         result.unwrap_or_else(|error| batch.answer(from, &Reply::Error(error)))
     }
 
-    async fn run(
+    pub(super) async fn run(
         self: &Arc<Self>,
         batch: &Arc<Batch>,
         from: usize,
@@ -311,6 +313,7 @@ impl Server {
             skew: time.skew(),
             charge: self.budget.charge(),
             failure: None,
+            requires_commit: false,
         }
     }
 
@@ -370,7 +373,8 @@ impl Server {
         if let Some(failure) = store.failure {
             return Err(failure);
         }
-        Ok(ViewRead { result, newest: state.newest })
+        let requires_commit = store.requires_commit;
+        Ok(ViewRead { result, newest: state.newest, requires_commit })
     }
 
     /// Waits until a failover can no longer undo what was read.
@@ -381,9 +385,11 @@ impl Server {
         read: Result<ViewRead<T>, EngineError>,
         deadline: Instant,
     ) -> Result<T, Error> {
-        let ViewRead { result, newest } =
+        let ViewRead { result, newest, requires_commit } =
             read.map_err(|error| read_error(self.replica.read_error(&view.engine, error)))?;
-        if newest > view.commit && level == ReadLevel::Linearizable {
+        // The ack levels `async` and `semi` work without a quorum, and so without commits.
+        let is_committed_read = requires_commit && self.ack() >= AckLevel::Quorum;
+        if newest > view.commit && (level == ReadLevel::Linearizable || is_committed_read) {
             Box::pin(self.replica.committed(view, newest, deadline)).await.map_err(read_error)?;
         }
         Ok(result)

@@ -7,6 +7,7 @@
 
 mod blocked_clients;
 mod blocking;
+mod blocking_read;
 mod clients;
 mod connection;
 mod execute;

@@ -28,6 +28,12 @@ pub(super) struct ReadPromise {
     has_seen_primary: AtomicBool,
 }
 
+impl Clone for ReadPromise {
+    fn clone(&self) -> Self {
+        Self { has_seen_primary: self.has_seen_primary.load(Relaxed).into() }
+    }
+}
+
 impl ReadPromise {
     /// Records a role that the client can learn, from its connection being accepted or from a reply.
     pub(super) fn observe(&self, role: Role) {

@@ -32,6 +32,8 @@ pub(super) struct Store<'a> {
     pub(super) skew: Skew,
     pub(super) charge: Charge,
     pub(super) failure: Option<EngineError>,
+    /// A command must not show what a failover can undo, even on a replica.
+    pub(super) requires_commit: bool,
 }
 
 impl Store<'_> {
@@ -115,6 +117,10 @@ impl redis::Store for Store<'_> {
 
     fn position(&self) -> Option<Position> {
         Some(self.state.position())
+    }
+
+    fn require_commit(&mut self) {
+        self.requires_commit = true;
     }
 
     fn watch(&mut self, key: &Bytes) -> Arc<AtomicU64> {

@@ -12,6 +12,7 @@ use telemetry::trace::{self, ActiveSpan, PROBLEM_CODE, Span, Value};
 use super::metrics::known_code;
 
 /// Creates the spans of one connection.
+#[derive(Clone)]
 pub(super) struct Tracer {
     node: String,
     client_address: SocketAddr,

@@ -35,6 +35,7 @@ use crate::features::FeatureGate;
 use crate::feeds::FeedDispatcher;
 use crate::forward::Forwarder;
 use crate::groups::Groups;
+use crate::key_watchers::KeyWatchers;
 use crate::log::Log;
 use crate::log::discarded::Discarded;
 use crate::log::lag_history::LagHistory;
@@ -81,6 +82,7 @@ pub(crate) struct Shared {
     pub(crate) features: FeatureGate,
     pub(crate) feeds: FeedDispatcher,
     pub(crate) bus: Arc<Bus>,
+    pub(crate) key_watchers: KeyWatchers,
     pub(crate) forward: Forwarder,
     /// Present in a sharded store.
     pub(crate) groups: Option<Groups>,
