@@ -2,12 +2,13 @@
 //!
 //! The stored form is postcard's encoding of the height and of the sequence of items. A command changes
 //! one or two of the dozens of items on each page of its path, so it does not decode the others into
-//! values of their own.
+//! values of their own. With postcard's deserializer, stepping over them took a third of the instructions
+//! of a `ZADD`, so [`Reader`] parses the items.
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Serialize, Serializer};
 
 use super::corrupt;
 use crate::error::Result;
@@ -39,7 +40,7 @@ impl Item {
 }
 
 /// An [`Item`] that borrows its bytes, usually from a page.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize)]
 pub(super) struct ItemRef<'a> {
     #[serde(serialize_with = "serialize_bytes")]
     pub(super) key: &'a [u8],
@@ -66,6 +67,53 @@ fn stored_size(value: &impl Serialize) -> usize {
 
 fn append(buffer: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, buffer).expect("a page is always serializable")
+}
+
+/// The unread bytes of a page. Its methods return `None` for a corrupt page.
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    /// Reads an unsigned LEB128 number.
+    #[inline]
+    fn number(&mut self) -> Option<u64> {
+        const HAS_MORE: u8 = 0x80;
+        let first = *self.0.split_off_first()?;
+        if first & HAS_MORE == 0 {
+            return Some(u64::from(first));
+        }
+        let mut number = u64::from(first & !HAS_MORE);
+        let mut shift = 7;
+        loop {
+            let byte = *self.0.split_off_first()?;
+            number |= u64::from(byte & !HAS_MORE).checked_shl(shift)?;
+            if byte & HAS_MORE == 0 {
+                return Some(number);
+            }
+            shift += 7;
+        }
+    }
+
+    #[inline]
+    fn size(&mut self) -> Option<usize> {
+        self.number()?.try_into().ok()
+    }
+
+    #[inline]
+    fn bytes(&mut self) -> Option<&'a [u8]> {
+        let len = self.size()?;
+        let (bytes, rest) = self.0.split_at_checked(len)?;
+        self.0 = rest;
+        Some(bytes)
+    }
+
+    #[inline]
+    fn item(&mut self) -> Option<ItemRef<'a>> {
+        let key = self.bytes()?;
+        let value = self.bytes()?;
+        let number = self.number()?;
+        let weight = self.size()?;
+        Some(ItemRef { key, value, number, weight })
+    }
 }
 
 /// An item with its place among the bytes of its page.
@@ -123,9 +171,9 @@ impl Page {
 
     #[inline]
     pub(super) fn slot_at(&self, offset: usize) -> Result<Slot<'_>> {
-        let (item, rest) =
-            postcard::take_from_bytes(&self.stored[offset..]).map_err(|_| corrupt())?;
-        Ok(Slot { item, span: offset..self.end() - rest.len() })
+        let mut reader = Reader(&self.stored[offset..]);
+        let item = reader.item().ok_or_else(corrupt)?;
+        Ok(Slot { item, span: offset..self.end() - reader.0.len() })
     }
 
     /// Returns the items in order. The caller must stop at the first error.
@@ -256,6 +304,14 @@ mod tests {
 
         let first = page.slots().next().unwrap().unwrap().span;
         assert_eq!(page.replaced(first, &[]).stored, Page::new(0, &items[1..]).stored);
+    }
+
+    #[test]
+    fn numbers_of_every_length_survive_encoding() {
+        for number in (0..64).map(|bits| u64::MAX >> bits).chain([0]) {
+            let page = Page::new(0, &[ItemRef { number, ..item(b"a", 1) }]);
+            assert_eq!(page.items().unwrap()[0].number, number);
+        }
     }
 
     #[test]

@@ -24,8 +24,11 @@ use super::{CollectedBytes, ElementStore, corrupt};
 use crate::error::Result;
 use crate::keyspace::Keyspace;
 
-/// The subkey of a page is this tag, the number of its tree in 4 bytes, and its own number in 8.
+/// The subkey of a page is this tag, the number of its tree in 4 bytes, and its own number in 5. The
+/// stored key then has 20 bytes, which the engine keeps without an allocation of their own.
 const TAG: u8 = b'p';
+/// A page number from this one on is stored as 0xFF and 8 bytes, which keeps the order.
+const FIRST_LONG_PAGE: u64 = 0xFF << 32;
 const ROOT: u64 = 0;
 /// A save deletes this many freed pages with consecutive numbers, and leaves the others to the sweep.
 const MAX_DELETED_PAGES: usize = 16;
@@ -328,7 +331,13 @@ impl Tree {
     }
 
     fn subkey(&self, page: u64) -> Vec<u8> {
-        [&[TAG][..], &self.number.to_be_bytes(), &page.to_be_bytes()].concat()
+        let tree = self.number.to_be_bytes();
+        let page_bytes = page.to_be_bytes();
+        if page < FIRST_LONG_PAGE {
+            [&[TAG][..], &tree, &page_bytes[3..]].concat()
+        } else {
+            [&[TAG][..], &tree, &[0xFF], &page_bytes].concat()
+        }
     }
 
     /// Checking the height ends every descent, even through corrupt pages.
