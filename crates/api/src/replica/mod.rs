@@ -4,6 +4,7 @@
 //! if it is UTF-8, and is otherwise in `value_base64`. Keys in JSON are percent-encoded.
 
 mod copy_limit;
+mod elements;
 mod operations;
 mod replication;
 mod slots;
@@ -17,6 +18,10 @@ use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{ObjectBuilder, Schema, Type};
 
 pub use copy_limit::{COPY_LIMIT, CopyLimitRequest, CopyLimitResponse, MAX_COPY_MIB_PER_SECOND};
+pub use elements::{
+    CollectionChange, CollectionKind, ELEMENTS, ELEMENTS_CONTENT_TYPE, Element, ElementsResponse,
+    EntryField, KeyChange, KeyChangeEvent, StreamGroup, StreamStatus,
+};
 pub use operations::{
     BATCH_GET, BatchGetRequest, BatchGetResponse, INCREMENT, IncrementRequest, IncrementResponse,
     TTL, TTL_HEADER, TtlRequest,
@@ -276,7 +281,8 @@ pub struct Item {
     pub key: String,
     /// Version of the key, also used as its `ETag`.
     pub version: Position,
-    /// The value, if it is valid UTF-8. Omitted with `keys_only`.
+    /// The value, if it is valid UTF-8. Omitted with `keys_only`, and for a Redis stream or a
+    /// collection of more than 1 MiB, which `GET /v1/elements/{key}` reads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// The value in base64, if it is not valid UTF-8.
@@ -448,7 +454,7 @@ pub struct Change {
     pub op: ChangeKind,
     /// The key, percent-encoded as in a URL.
     pub key: String,
-    /// The value of a put, if it is valid UTF-8.
+    /// The value of a put, if it is valid UTF-8. Omitted for a large Redis collection or a stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
     /// The value of a put in base64, if it is not valid UTF-8.

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 
 use api::headers;
 use api::replica::{
-    AckLevel, BatchRequest, Consistency, DigestResponse, IncrementRequest, IncrementResponse, Item,
-    Page, Position, ReplicationStatus, Role, Written,
+    AckLevel, BatchRequest, CollectionKind, Consistency, DigestResponse, ElementsResponse,
+    IncrementRequest, IncrementResponse, Item, Page, Position, ReplicationStatus, Role, Written,
 };
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -140,7 +140,8 @@ impl Replica {
     /// # Errors
     ///
     /// Fails if no node can provide the requested consistency. Returns `history-lost` if the
-    /// session has observed writes that a failover discarded.
+    /// session has observed writes that a failover discarded. Returns `conflict` for a Redis stream
+    /// or a collection of more than 4 MiB, which [`Replica::elements`] reads.
     pub async fn get(&self, key: &[u8], options: &ReadOptions) -> Result<Option<Value>, Error> {
         match self.send(options.add_to(self.requests().get(key))).await {
             Ok(response) => Value::from_reply(response.reply()).map(Some),
@@ -150,7 +151,8 @@ impl Replica {
     }
 
     /// Reads up to 1,024 keys, from one consistent view per replication group. The result has one
-    /// element for each of `keys`, which is `None` if that key does not exist.
+    /// element for each of `keys`, which is `None` if that key does not exist. The value of a Redis
+    /// stream or of a collection of more than 1 MiB is [omitted](Value::omitted_collection).
     ///
     /// # Errors
     ///
@@ -170,6 +172,26 @@ impl Replica {
             values.insert(decode_key(&item.key), Value::from_item(item, read.clone())?);
         }
         Ok(keys.iter().map(|key| values.get(key.as_ref()).cloned()).collect())
+    }
+
+    /// Lists a page of the elements of a Redis collection or stream. `cursor` is that of the previous
+    /// page. Returns `None` if the key does not exist on the responding node.
+    ///
+    /// # Errors
+    ///
+    /// Returns `conflict` if the key is a string. See also [`Replica::get`].
+    pub async fn elements(
+        &self,
+        key: &[u8],
+        cursor: Option<&str>,
+        limit: Option<usize>,
+        options: &ReadOptions,
+    ) -> Result<Option<ElementsResponse>, Error> {
+        match self.send(options.add_to(self.requests().elements(key, cursor, limit))).await {
+            Ok(response) => response.parse().map(Some),
+            Err(error) if &*error.code == "key-not-found" => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Atomically adds `by` to the integer in a key. A missing key counts as 0 and gets the TTL in
@@ -268,7 +290,7 @@ impl Replica {
     }
 
     /// Streams the changes after a position. The data of each event is an
-    /// [`api::replica::ChangeEvent`].
+    /// [`api::replica::KeyChangeEvent`], which also parses as an [`api::replica::ChangeEvent`].
     ///
     /// # Errors
     ///
@@ -321,6 +343,13 @@ impl ReadOptions {
 }
 
 impl Value {
+    /// Returns the type of a Redis collection or stream whose value [`Replica::get_many`] has omitted.
+    /// [`Replica::elements`] reads it.
+    #[must_use]
+    pub fn omitted_collection(&self) -> Option<CollectionKind> {
+        CollectionKind::of_omitted(self.content_type.as_deref()?)
+    }
+
     fn from_reply(reply: &Reply) -> Result<Self, Error> {
         let etag = reply.header(ETAG.as_str()).unwrap_or_default();
         let version = etag.trim_start_matches("W/").trim_matches('"').parse();

@@ -2,9 +2,9 @@
 
 use api::replica::{
     self as wire, BatchGetRequest, BatchGetResponse, BatchRequest, DemoteRequest, DigestResponse,
-    DiscardedWrites, IncrementRequest, IncrementResponse, MoveSlots, MovingSlots, Page, Position,
-    PrefixDeleted, PromoteRequest, Promoted, ReplicationStatus, SlotTable, TtlRequest,
-    Verification, Written,
+    DiscardedWrites, ElementsResponse, IncrementRequest, IncrementResponse, MoveSlots, MovingSlots,
+    Page, Position, PrefixDeleted, PromoteRequest, Promoted, ReplicationStatus, SlotTable,
+    TtlRequest, Verification, Written,
 };
 use bytes::Bytes;
 use http::Method;
@@ -14,6 +14,7 @@ use crate::http::{Events, Streaming, encode_key};
 use crate::request::{KeyRead, KeyWrite, Opaque, Request, RequestFactory};
 
 impl KeyRead for BatchGetResponse {}
+impl KeyRead for ElementsResponse {}
 impl KeyWrite for IncrementResponse {}
 
 /// Builds the requests of the replica service. See [`crate::request`].
@@ -34,6 +35,18 @@ impl ReplicaRequests {
     pub fn get_many(&self, keys: &[impl AsRef<[u8]>]) -> Request<BatchGetResponse> {
         let body = BatchGetRequest::new(keys.iter().map(|key| encode_key(key.as_ref())).collect());
         self.0.post(wire::BATCH_GET, &[]).json(&body).map(|call| call.repeat(Repeat::Safe))
+    }
+
+    /// Lists a page of the elements of a Redis collection or stream. `cursor` is that of the previous
+    /// page.
+    pub fn elements(
+        &self,
+        key: &[u8],
+        cursor: Option<&str>,
+        limit: Option<usize>,
+    ) -> Request<ElementsResponse> {
+        let request = self.0.key(Method::GET, wire::ELEMENTS, key);
+        request.parameter("cursor", cursor).parameter("limit", limit)
     }
 
     /// Writes a key. The content type is stored with the value.

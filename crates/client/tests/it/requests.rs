@@ -177,6 +177,8 @@ async fn replica_administration_uses_its_routes() {
     check(&peer, verify, "GET /v1/replication/verify?count=true&group=a").await;
     let after = Some(Position { epoch: 1, index: 2 });
     check(&peer, replica.discarded(after), "GET /v1/replication/discarded?after=1%3A2").await;
+    let elements = replica.elements(b"a b", Some("c1"), Some(5));
+    check(&peer, elements, "GET /v1/elements/a%20b?cursor=c1&limit=5").await;
     check(&peer, replica.changes(None, Some(b"a b")), "GET /v1/changes?prefix=a%20b").await;
     check(&peer, replica.slots(Some(b"k")), "GET /v1/slots?key=k").await;
     check(&peer, replica.move_slots(&MoveSlots::default()), "POST /v1/slots/move").await;

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Path segments after which the rest of a path is a key, or the name of a lock or an election.
-const KEY_MARKERS: [&str; 5] =
-    ["/v1/kv/", "/v1/increment/", "/v1/ttl/", "/v1/locks/", "/v1/elections/"];
+const KEY_MARKERS: [&str; 6] =
+    ["/v1/kv/", "/v1/elements/", "/v1/increment/", "/v1/ttl/", "/v1/locks/", "/v1/elections/"];
 
 static RECORDS_KEYS: AtomicBool = AtomicBool::new(false);
 
@@ -59,6 +59,7 @@ mod tests {
             ("/v1/kv/users/alice", "/v1/kv/REDACTED"),
             ("/replica/v1/kv/a", "/replica/v1/kv/REDACTED"),
             ("/v1/locks/alice/v1/kv/b", "/v1/locks/REDACTED"),
+            ("/v1/elements/jobs", "/v1/elements/REDACTED"),
             ("/v1/kv/", "/v1/kv/"),
             ("/v1/topics/orders/messages", "/v1/topics/orders/messages"),
         ] {
