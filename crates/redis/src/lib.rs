@@ -27,6 +27,7 @@ mod error;
 mod fuzz;
 mod glob;
 mod inline;
+pub mod inspect;
 mod keyspace;
 mod murmur;
 mod number;

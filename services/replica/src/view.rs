@@ -246,31 +246,6 @@ impl View {
         }
     }
 
-    /// Reads those of `keys` that are live at `now_ms`, consistent at the returned position. The
-    /// page is incomplete if their values exceed `max_bytes`.
-    pub(crate) fn get_many(
-        &self,
-        keys: Vec<Bytes>,
-        max_bytes: usize,
-        now_ms: u64,
-    ) -> Result<(Page, Position), EngineError> {
-        let snapshot = self.engine.snapshot()?;
-        let at = snapshot.applied().head.position;
-        let mut page = Page::default();
-        let mut bytes = 0;
-        for key in keys {
-            let (record, _) = self.get_in(&*snapshot, &key)?;
-            let Some(record) = record.filter(|record| record.is_live(now_ms)) else { continue };
-            bytes += record.value.len();
-            if bytes > max_bytes {
-                page.more = true;
-                break;
-            }
-            page.records.push((key, record));
-        }
-        Ok((page, at.max(self.visible)))
-    }
-
     /// Lists the records of `range` that are live at `now_ms`, consistent at the returned position.
     pub(crate) fn list(&self, range: &Range, now_ms: u64) -> Result<(Page, Position), EngineError> {
         self.list_in(&*self.engine.snapshot()?, range, now_ms)

@@ -11,7 +11,7 @@ use crate::reply::{write_bulk, write_number};
 use crate::request::{LINE_END, parse_header};
 
 /// The content type of a compact collection is this prefix, followed by the name of its type.
-pub(super) const CONTENT_TYPE_PREFIX: &str = "application/vnd.quartet.redis-";
+pub(crate) const CONTENT_TYPE_PREFIX: &str = "application/vnd.quartet.redis-";
 /// The usual size of the header and the line ends of a short item.
 pub(super) const ITEM_FRAMING_BYTES: usize = 8;
 
@@ -73,7 +73,7 @@ pub(super) fn malformed() -> Error {
     Error::generic("the stored value is not what its content type announces")
 }
 
-pub(super) fn encode(items: &[Bytes]) -> Vec<u8> {
+pub(crate) fn encode(items: &[Bytes]) -> Vec<u8> {
     let capacity = items.iter().map(|item| item.len() + ITEM_FRAMING_BYTES).sum();
     let mut value = Vec::with_capacity(capacity);
     write_number(b'*', items.len(), &mut value);

@@ -1,14 +1,15 @@
 //! Hashes and sets. A set is a hash whose values are empty.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use indexmap::IndexMap;
 
 use super::compact::{self, paired};
-use super::element_map::ElementMap;
+use super::element_map::{self, ElementMap};
 use super::key_record::MAX_COMPACT_ELEMENTS;
-use super::{ElementStore, KeyRecord, Pair, ScanStep, Stored, Type, check_element_size};
+use super::{ElementStore, KeyRecord, Pair, ScanStep, Stored, Type, check_element_size, corrupt};
 use crate::error::Result;
 use crate::keyspace::Keyspace;
 
@@ -41,7 +42,12 @@ impl Dictionary {
         Self::open(keyspace, name, Type::Set)
     }
 
-    fn open(keyspace: &mut Keyspace<'_>, name: &Bytes, collection_type: Type) -> Result<Self> {
+    /// `collection_type` is that of a hash or a set.
+    pub(crate) fn open(
+        keyspace: &mut Keyspace<'_>,
+        name: &Bytes,
+        collection_type: Type,
+    ) -> Result<Self> {
         let (key, stored) = KeyRecord::open(keyspace, name, collection_type)?;
         let form = match stored {
             Stored::Large(elements, map) => Form::Large(elements, map),
@@ -73,6 +79,17 @@ impl Dictionary {
             Form::Compact(fields) => fields.len(),
             Form::Large(_, map) => map.len,
         }
+    }
+
+    /// Returns the length that the index of a header states.
+    pub(crate) fn len_of_index(index: &[u8]) -> Result<usize> {
+        let map: ElementMap = postcard::from_bytes(index).map_err(|_| corrupt())?;
+        Ok(map.len)
+    }
+
+    /// Returns whether a subkey can be that of a field, or of a member of a sorted set.
+    pub(crate) fn is_subkey(subkey: &[u8]) -> bool {
+        subkey.first() == Some(&element_map::TAG) && subkey.len() <= element_map::MAX_SUBKEY_BYTES
     }
 
     /// Returns the size of all fields and values.
@@ -182,6 +199,33 @@ impl Dictionary {
             Form::Compact(_) => Ok(ScanStep { pairs: self.all(keyspace)?, next_cursor: 0 }),
             Form::Large(elements, map) => map.scan(keyspace, elements, cursor, count),
         }
+    }
+
+    /// Visits up to `limit` fields in the order of their subkeys, from `start` on. A field of a compact
+    /// dictionary has the subkey that a conversion would give it.
+    pub(crate) fn visit_by_subkey(
+        &self,
+        keyspace: &mut Keyspace<'_>,
+        start: Option<&[u8]>,
+        limit: usize,
+        mut visitor: impl FnMut(&[u8], Pair) -> ControlFlow<()>,
+    ) -> Result<()> {
+        let start = start.unwrap_or(&[element_map::TAG]);
+        if let Form::Large(elements, _) = &self.form {
+            return elements.scan(keyspace, start, limit, |subkey, stored| {
+                Ok(visitor(&subkey, Pair::decode(&subkey, stored)?))
+            });
+        }
+        let mut by_subkey = BTreeMap::new();
+        for pair in self.all(keyspace)? {
+            by_subkey.insert(element_map::subkey(&pair.field), pair);
+        }
+        for (subkey, pair) in by_subkey.split_off(start).into_iter().take(limit) {
+            if visitor(&subkey, pair).is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Returns up to `count` distinct random fields.

@@ -18,12 +18,13 @@ use super::{CollectedBytes, ElementStore, corrupt};
 use crate::error::Result;
 use crate::keyspace::Keyspace;
 
-const TAG: u8 = b'm';
+pub(super) const TAG: u8 = b'm';
 const POSITION_BYTES: usize = 6;
 const POSITIONS: u64 = 1 << (8 * POSITION_BYTES);
 const SHORT_FIELD: u8 = 0;
 const LONG_FIELD: u8 = 1;
 const MAX_SHORT_FIELD_BYTES: usize = 64;
+pub(super) const MAX_SUBKEY_BYTES: usize = 1 + POSITION_BYTES + 1 + MAX_SHORT_FIELD_BYTES;
 /// A cursor is a position, followed by this many bits for the size of the map at the start of the
 /// scan. It stays below 2^53, which JavaScript and Lua hold exactly.
 const CURSOR_SIZE_BITS: u32 = 5;
@@ -42,10 +43,15 @@ pub(crate) struct Pair {
 }
 
 impl Pair {
-    fn decode(subkey: &Bytes, stored: Bytes) -> Result<Self> {
+    /// Returns the field of a record, unless it is long.
+    pub(crate) fn field_in_subkey(subkey: &Bytes) -> Option<Bytes> {
         let kind_index = 1 + POSITION_BYTES;
-        if subkey.get(kind_index) == Some(&SHORT_FIELD) {
-            return Ok(Self { field: subkey.slice(kind_index + 1..), value: stored });
+        (subkey.get(kind_index) == Some(&SHORT_FIELD)).then(|| subkey.slice(kind_index + 1..))
+    }
+
+    pub(crate) fn decode(subkey: &Bytes, stored: Bytes) -> Result<Self> {
+        if let Some(field) = Self::field_in_subkey(subkey) {
+            return Ok(Self { field, value: stored });
         }
         let (len, rest) = stored.split_first_chunk().ok_or_else(corrupt)?;
         let len = u32::from_be_bytes(*len) as usize;
@@ -83,7 +89,7 @@ fn position_of(subkey: &[u8]) -> u64 {
     subkey.iter().skip(1).take(POSITION_BYTES).fold(0, |high, &low| high << 8 | u64::from(low))
 }
 
-fn subkey(field: &[u8]) -> Vec<u8> {
+pub(super) fn subkey(field: &[u8]) -> Vec<u8> {
     let start = start_of(xxh3_64(field) % POSITIONS);
     if field.len() > MAX_SHORT_FIELD_BYTES {
         [&start[..], &[LONG_FIELD], &Sha256::digest(field)[..]].concat()

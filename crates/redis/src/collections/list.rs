@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tree::{Item, Root, Tree};
 use super::{CollectedBytes, ElementStore, KeyRecord, Stored, Type, check_element_size, corrupt};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 
 const TAG: u8 = b'l';
@@ -87,6 +87,16 @@ impl List {
         }
     }
 
+    /// Returns the length that the index of a header states.
+    pub(crate) fn len_of_index(index: &[u8]) -> Result<usize> {
+        let Index { runs, .. } = postcard::from_bytes(index).map_err(|_| corrupt())?;
+        Ok(Tree::open(ElementStore::default(), RUN_TREE, &runs)?.len())
+    }
+
+    pub(crate) fn is_element_subkey(subkey: &[u8]) -> bool {
+        subkey.first() == Some(&TAG)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -103,6 +113,26 @@ impl List {
             found.push(element);
             Ok(())
         })?;
+        Ok(found)
+    }
+
+    /// Like [`Self::range`], but ends with the element with which the result exceeds `max_bytes`.
+    pub(crate) fn range_within(
+        &self,
+        keyspace: &mut Keyspace<'_>,
+        indexes: Range<usize>,
+        max_bytes: usize,
+    ) -> Result<Vec<Bytes>> {
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        let visited = self.visit(keyspace, indexes, |element| {
+            bytes += element.len();
+            found.push(element);
+            if bytes > max_bytes { Err(Error::too_large("the range", max_bytes)) } else { Ok(()) }
+        });
+        if bytes <= max_bytes {
+            visited?;
+        }
         Ok(found)
     }
 

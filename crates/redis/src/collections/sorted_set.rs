@@ -47,6 +47,11 @@ impl Entry {
         Ok(Self { score: decode_score(&item.key)?, member: item.key.slice(SCORE_BYTES..) })
     }
 
+    /// Converts a pair of the map of scores.
+    pub(crate) fn from_stored_pair(pair: Pair) -> Result<Self> {
+        Ok(Self { score: decode_score(&pair.value)?, member: pair.field })
+    }
+
     fn into_text(self) -> Pair {
         Pair { field: self.member, value: score_text(self.score).into() }
     }
@@ -146,6 +151,12 @@ impl SortedSet {
             Form::Compact(set) => set.len(),
             Form::Large(set) => set.scores.len,
         }
+    }
+
+    /// Returns the length that the index of a header states.
+    pub(crate) fn len_of_index(index: &[u8]) -> Result<usize> {
+        let Index { scores, .. } = postcard::from_bytes(index).map_err(|_| corrupt())?;
+        Ok(scores.len)
     }
 
     /// Returns about the size of the records besides the one at the key.

@@ -3,8 +3,8 @@
 
 use api::auth::Role::{Admin, Read, Write};
 use api::replica::{
-    BATCH, BATCH_GET, CHANGES, COPY_LIMIT, DEMOTE, DIGEST, DISCARDED, INCREMENT, KEY, KEYS,
-    MOVE_SLOTS, PROMOTE, REPLICATION, SLOTS, SNAPSHOT, TTL, VERIFY,
+    BATCH, BATCH_GET, CHANGES, COPY_LIMIT, DEMOTE, DIGEST, DISCARDED, ELEMENTS, INCREMENT, KEY,
+    KEYS, MOVE_SLOTS, PROMOTE, REPLICATION, SLOTS, SNAPSHOT, TTL, VERIFY,
 };
 use chassis::auth::Need::{All, Below, Known, Named};
 use chassis::auth::{Rule, rule};
@@ -12,6 +12,7 @@ use chassis::auth::{Rule, rule};
 pub(super) const RULES: &[Rule] = &[
     rule(KEY, Named(Read), Named(Write)),
     rule(KEYS, Below(Read, "prefix"), Below(Write, "prefix")),
+    rule(ELEMENTS, Named(Read), Named(Write)),
     rule(INCREMENT, Named(Write), Named(Write)),
     rule(TTL, Named(Write), Named(Write)),
     // The keys are in the body.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::problem::{Code, ProblemDetails};
-use api::replica::{CHANGES, Change, ChangeEvent, ChangeKind, Position as WirePosition};
+use api::replica::{CHANGES, Position as WirePosition};
 use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
@@ -19,14 +19,14 @@ use chassis::routing::get;
 use chassis::sse::{self, Chunk, Event};
 use futures_util::{Stream, stream};
 use http::request::Parts;
-use replication::command::{Change as Logged, Command, Space};
+use replication::command::Space;
 use replication::{Entry, Index, Position};
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::change_event::EventFormat;
 use super::input::{self, parameter, request_deadline};
-use super::item::text_or_base64;
 use super::openapi::GroupParameter;
 use super::problem::read_problem;
 use super::{Result, sharding};
@@ -42,6 +42,8 @@ use crate::view::{View, position_at};
 
 /// Time for which the log stays pinned after the client disconnects.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum size of the changed elements of large collections in one event.
+const MAX_EVENT_ELEMENT_BYTES: usize = 6 << 20;
 
 pub(super) fn router() -> Router<ReplicaHandle> {
     Router::new().route(CHANGES, get(changes))
@@ -68,6 +70,9 @@ pub(super) struct ChangesQuery {
 /// data is a checkpoint: the stream starts with one, and sends more while only keys outside
 /// `prefix` change.
 ///
+/// A change of a large Redis collection or of a stream is a `put` without a value. Its `collection`
+/// has the changed elements.
+///
 /// After a 409 or 410, load the snapshot named in the error's `snapshot` field and resume from the
 /// `position` in its first line.
 #[utoipa::path(
@@ -79,7 +84,8 @@ pub(super) struct ChangesQuery {
     ),
     responses(
         (status = 200, content_type = "text/event-stream", body = String,
-            description = "An SSE stream of `change` events. The `data` of each is a ChangeEvent."),
+            description = "An SSE stream of `change` events. The `data` of each is a \
+                           KeyChangeEvent, which extends ChangeEvent."),
         (status = 409, body = ProblemDetails,
             description = "`history-lost`: the position was discarded in a failover. \
                            `last_common` is the last position that survived."),
@@ -287,48 +293,7 @@ fn checkpoint(at: Position) -> Chunk {
 }
 
 fn event(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<Event> {
-    let changed = changes_under(entry, prefix, skew)?;
+    let format = EventFormat { prefix, skew, max_element_bytes: MAX_EVENT_ELEMENT_BYTES };
+    let changed = format.event(entry)?;
     Some(Event::json(&changed).ok()?.named("change").id(changed.position))
-}
-
-/// Returns an entry's changes to user keys with `prefix`, if there are any.
-pub(super) fn changes_under(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<ChangeEvent> {
-    let at = to_wire(entry.position);
-    let stored_prefix = Space::User.key(prefix);
-    let is_included = |key: &[u8]| key.starts_with(&stored_prefix);
-    let name = |key: &[u8]| input::encode(key.get(1..).unwrap_or_default());
-    let without_value = |op, key: &[u8]| Change {
-        op,
-        key: name(key),
-        value: None,
-        value_base64: None,
-        content_type: None,
-        expires_at_ms: None,
-    };
-    let changes: Vec<Change> = match Command::decode(entry.position, &entry.command).ok()? {
-        Command::Found { .. } | Command::Begin | Command::Digest { .. } | Command::Move { .. } => {
-            return None;
-        }
-        Command::Expire { keys } => keys
-            .iter()
-            .filter(|key| is_included(key))
-            .map(|key| without_value(ChangeKind::Expire, key))
-            .collect(),
-        Command::Write { changes } => changes
-            .into_iter()
-            .filter_map(|change| match change {
-                Logged::Delete { key } if is_included(&key) => {
-                    Some(without_value(ChangeKind::Delete, &key))
-                }
-                Logged::Put { key, value, content_type, expires_at_ms } if is_included(&key) => {
-                    let (value, value_base64) = text_or_base64(&value);
-                    let expires_at_ms = expires_at_ms.map(|at| skew.to_wall(at));
-                    let put = without_value(ChangeKind::Put, &key);
-                    Some(Change { value, value_base64, content_type, expires_at_ms, ..put })
-                }
-                Logged::Delete { .. } | Logged::Put { .. } => None,
-            })
-            .collect(),
-    };
-    (!changes.is_empty()).then_some(ChangeEvent { position: at, changes })
 }

@@ -7,8 +7,9 @@ use std::time::Instant;
 use api::headers;
 use api::problem::Code;
 use api::replica::{
-    AckLevel as WireAck, Consistency, INCREMENT, KEY, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAGE,
-    MAX_TTL_SECONDS, MAX_VALUE_BYTES, Position as WirePosition, TTL,
+    AckLevel as WireAck, Consistency, ELEMENTS, ELEMENTS_CONTENT_TYPE, INCREMENT, KEY,
+    MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAGE, MAX_TTL_SECONDS, MAX_VALUE_BYTES,
+    Position as WirePosition, TTL,
 };
 use axum::extract::FromRequestParts;
 use bytes::Bytes;
@@ -63,7 +64,7 @@ impl<S: Sync> FromRequestParts<S> for Key {
 
 /// Splits a path that ends in a key into its route and the encoded key, which may start with `/`.
 pub(super) fn key_route(path: &str) -> Option<(&'static str, &str)> {
-    [KEY, INCREMENT, TTL].into_iter().find_map(|route| {
+    [KEY, ELEMENTS, INCREMENT, TTL].into_iter().find_map(|route| {
         let key = path.strip_prefix(route.strip_suffix("{*key}")?)?;
         (!key.is_empty()).then_some((route, key))
     })
@@ -317,8 +318,24 @@ pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<String>> {
     let text = text.ok_or_else(|| {
         invalid(&format!("Content-Type must be ASCII text of at most {MAX_NAME_BYTES} bytes"))
     })?;
+    check_content_type(text)?;
     // Ignore the default of `curl -d`, which does not describe the value.
     Ok((text != "application/x-www-form-urlencoded").then(|| text.to_owned()))
+}
+
+/// Rejects the content types that only the store assigns. A forged header could name the elements of a
+/// key outside the token's prefixes.
+pub(super) fn check_content_type(content_type: &str) -> Result<()> {
+    if redis::elements::is_header_type(content_type) {
+        return Err(invalid("a content type must not start with a NUL byte"));
+    }
+    if content_type.starts_with(ELEMENTS_CONTENT_TYPE) {
+        return Err(invalid(&format!(
+            "the content type {ELEMENTS_CONTENT_TYPE} stands for a Redis collection whose value \
+             was omitted, and cannot be stored; read the elements with GET /v1/elements/{{key}}"
+        )));
+    }
+    Ok(())
 }
 
 /// Converts a TTL in seconds to an expiry time in milliseconds since 1970.

@@ -7,6 +7,7 @@ use replication::slots::GroupTag;
 
 use super::input;
 use crate::encoding::to_wire;
+use crate::replica::collections::is_omitted;
 
 /// Converts a record to a list item.
 pub(super) fn item(key: &[u8], record: &Record, tag: Option<GroupTag>) -> Item {
@@ -19,6 +20,12 @@ pub(super) fn item(key: &[u8], record: &Record, tag: Option<GroupTag>) -> Item {
         content_type: record.content_type.clone(),
         expires_at_ms: record.expires_at_ms,
     }
+}
+
+/// Converts a record that a listing or a read of several keys has returned.
+pub(super) fn listed_item(key: &[u8], record: &Record, tag: Option<GroupTag>) -> Item {
+    let item = item(key, record, tag);
+    if is_omitted(record) { Item { value: None, ..item } } else { item }
 }
 
 /// Converts a record's expiry from group time to wall-clock time.

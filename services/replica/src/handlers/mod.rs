@@ -1,8 +1,10 @@
 //! The public and peer HTTP APIs. No other module depends on axum.
 
+mod change_event;
 mod changes;
 mod copy_limit;
 mod digest;
+mod element;
 mod forward;
 mod group_param;
 mod input;
@@ -19,7 +21,7 @@ mod snapshot;
 mod verify;
 
 use api::problem::ProblemDetails;
-use api::replica::{AckLevel, ChangeEvent, Consistency, DiscardedWrites, Item, Page, Written};
+use api::replica::{AckLevel, ChangeEvent, Consistency, Item, KeyChangeEvent, Page, Written};
 use axum::Router;
 use chassis::FastPath;
 use chassis::problem::Problem;
@@ -108,6 +110,7 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
         kv::get::get,
         kv::write::delete,
         kv::list::list,
+        kv::elements::elements,
         kv::delete_prefix::by_query,
         kv::batch::batch,
         kv::batch_get::batch_get,
@@ -132,8 +135,9 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
         AckLevel,
         ChangeEvent,
         Consistency,
-        DiscardedWrites,
+        replication::DiscardedWrites,
         Item,
+        KeyChangeEvent,
         openapi::Deleted,
         Page,
         ProblemDetails,

@@ -2,8 +2,8 @@
 
 use api::problem::ProblemDetails;
 use api::replica::{
-    DEMOTE, DISCARDED, DemoteRequest, DiscardedWrites, MAX_PAGE, PROMOTE, Position as WirePosition,
-    PromoteRequest, Promoted, REPLICATION,
+    DEMOTE, DISCARDED, DemoteRequest, KeyChangeEvent, MAX_PAGE, PROMOTE, Position, PromoteRequest,
+    Promoted, REPLICATION,
 };
 use axum::Router;
 use axum::extract::State;
@@ -15,10 +15,10 @@ use chassis::problem::Problem;
 use chassis::routing::{get, post};
 use http::request::Parts;
 use http::{HeaderValue, header};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::Result;
-use super::changes::changes_under;
+use super::change_event::EventFormat;
 use super::forward::{forward_to_primary, is_replica, should_retry, wait_before_retry};
 use super::input::{self, Call, request_deadline};
 use super::openapi::GroupParameter;
@@ -135,7 +135,19 @@ pub(super) struct DiscardedQuery {
     /// The `cursor` of the previous page. Default: start with the oldest entry.
     cursor: Option<String>,
     /// Instead of `cursor`: a position to start after, such as the previous page's `next`.
-    after: Option<WirePosition>,
+    after: Option<Position>,
+}
+
+// It extends the released `api::replica::DiscardedWrites`, and keeps that name in the OpenAPI document.
+/// One page of writes that this node removed from its log because a newer primary did not have
+/// them. No quorum had acknowledged them.
+#[derive(Serialize, utoipa::ToSchema)]
+pub(super) struct DiscardedWrites {
+    /// Discarded log entries, oldest first, including deletes. At most 1,000 per page.
+    items: Vec<KeyChangeEvent>,
+    /// Cursor of the next page, to pass as `after`; omitted on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<Position>,
 }
 
 /// List discarded writes
@@ -168,7 +180,9 @@ pub(super) async fn discarded(
     let read = replica.shared.read_limits.discarded(move || files.page(after, limit)).await;
     let page = read.map_err(|error| Problem::internal(&error))?;
     let skew = replica.shared.time.skew();
-    let items = page.entries.iter().filter_map(|entry| changes_under(entry, b"", skew)).collect();
+    // No other copy of these elements may exist, so none is left out.
+    let format = EventFormat { prefix: b"", skew, max_element_bytes: usize::MAX };
+    let items = page.entries.iter().filter_map(|entry| format.event(entry)).collect();
     let next = page.next.map(to_wire);
     let cursor = next.map(|next| paging::encode(next.text().as_bytes()));
     Ok(Json(Paged::new(DiscardedWrites { items, next }, cursor)))

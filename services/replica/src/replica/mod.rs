@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod broadcast;
+pub(crate) mod collections;
 pub(crate) mod compaction;
 pub(crate) mod copy_limit;
 pub(crate) mod digest;

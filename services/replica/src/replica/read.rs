@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chassis::problem::chain;
+use redis::inspect::PageLimits;
 use replication::command::Record;
 use replication::consistency::{Session, session};
 use replication::{Epoch, Index, Position};
@@ -12,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
 use super::ReplicaHandle;
+use super::collections::{KeyElements, SnapshotReader};
 use crate::config::Role;
 use crate::driver::Input;
 use crate::store::engine::{Engine, EngineError};
@@ -108,6 +110,10 @@ fn readable(view: Arc<View>) -> ViewResult {
     }
 }
 
+fn value_bytes(page: &Page) -> usize {
+    page.records.iter().map(|(_, record)| record.value.len()).sum()
+}
+
 impl ReplicaHandle {
     /// Reads one key. An `eventual` read of what is in memory takes no lock and wakes no task.
     pub(crate) async fn get(
@@ -143,6 +149,43 @@ impl ReplicaHandle {
         Ok(found)
     }
 
+    /// Like [`Self::get`], but assembles a large collection of up to `max_bytes` on a blocking thread.
+    pub(crate) async fn get_assembled(
+        &self,
+        key: Bytes,
+        max_bytes: usize,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<ReadResult<Option<Record>>, ReadError> {
+        let read = move |reader: &mut SnapshotReader<'_>| reader.value(&key, max_bytes);
+        let size_of =
+            |found: &Option<Record>| found.as_ref().map_or(0, |record| record.value.len());
+        self.read_snapshot(read, size_of, freshness, deadline).await
+    }
+
+    /// Reads a page of the elements of a key, if that exists.
+    pub(crate) async fn elements(
+        &self,
+        key: Bytes,
+        cursor: Option<Vec<u8>>,
+        limits: PageLimits,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<ReadResult<Option<KeyElements>>, ReadError> {
+        let owns_slot =
+            || self.view().owns_slot_of(&key).then_some(()).ok_or(ReadError::SlotMoving);
+        owns_slot()?;
+        let read_key = key.clone();
+        let read = move |reader: &mut SnapshotReader<'_>| {
+            reader.elements(&read_key, cursor.as_deref(), limits)
+        };
+        let size_of = |found: &Option<KeyElements>| found.as_ref().map_or(0, KeyElements::bytes);
+        let found = self.read_snapshot(read, size_of, freshness, deadline).await?;
+        // The slot may have moved to another group, and its keys been deleted, during the read.
+        owns_slot()?;
+        Ok(found)
+    }
+
     /// Reads a page of keys, consistent at one position.
     pub(crate) async fn list(
         &self,
@@ -150,10 +193,11 @@ impl ReplicaHandle {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<ReadResult<Page>, ReadError> {
-        self.read_page(move |view, now_ms| view.list(&range, now_ms), freshness, deadline).await
+        let read = move |reader: &mut SnapshotReader<'_>| reader.page(&range);
+        self.read_snapshot(read, value_bytes, freshness, deadline).await
     }
 
-    /// Reads several keys, consistent at one position. See [`View::get_many`].
+    /// Reads several keys, consistent at one position. See [`SnapshotReader::values`].
     pub(crate) async fn get_many(
         &self,
         keys: Vec<Bytes>,
@@ -161,31 +205,36 @@ impl ReplicaHandle {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<ReadResult<Page>, ReadError> {
-        let read = move |view: &View, now_ms| view.get_many(keys, max_bytes, now_ms);
-        self.read_page(read, freshness, deadline).await
+        let read = move |reader: &mut SnapshotReader<'_>| reader.values(keys, max_bytes);
+        self.read_snapshot(read, value_bytes, freshness, deadline).await
     }
 
-    /// Runs `read` on a blocking thread, with a view that satisfies `freshness` and the group time.
-    async fn read_page(
+    /// Runs `read` on a blocking thread, with a snapshot that satisfies `freshness`. `size_of` returns
+    /// the memory of its result.
+    async fn read_snapshot<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&View, u64) -> Result<(Page, Position), EngineError> + Send + 'static,
+        read: impl FnOnce(&mut SnapshotReader<'_>) -> Result<T, EngineError> + Send + 'static,
+        size_of: fn(&T) -> usize,
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<ReadResult<Page>, ReadError> {
+    ) -> Result<ReadResult<T>, ReadError> {
         let view = self.wait_for_freshness(freshness, deadline).await?;
         let pinned = Arc::clone(&view);
         let now_ms = self.now_ms();
-        let listed = self.shared.read_limits.page(move || read(&pinned, now_ms)).await;
-        let (page, position) = listed.map_err(|error| self.read_error(&view.engine, error))?;
+        let read_with_position = move || {
+            let mut reader = SnapshotReader::new(&pinned, now_ms)?;
+            Ok((read(&mut reader)?, reader.position()))
+        };
+        let result = self.shared.read_limits.page(read_with_position).await;
+        let (value, position) = result.map_err(|error| self.read_error(&view.engine, error))?;
         if freshness.is_strong() {
             // The values stay in memory for as long as the quorum takes.
-            let bytes = page.records.iter().map(|(_, record)| record.value.len() as u64).sum();
             let mut charge = chassis::budget::Charge::current();
-            charge.resize(bytes).map_err(|_| ReadError::Overloaded)?;
+            charge.resize(size_of(&value) as u64).map_err(|_| ReadError::Overloaded)?;
             self.committed(&view, position.index, deadline).await?;
         }
         let committed = position.index <= self.view().commit;
-        Ok(ReadResult { position, committed, ..self.read_result(&view, freshness, page) })
+        Ok(ReadResult { position, committed, ..self.read_result(&view, freshness, value) })
     }
 
     /// Converts an engine error, and reports corruption to the driver, which replaces the engine.

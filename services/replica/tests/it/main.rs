@@ -37,6 +37,7 @@ mod redis_protocol;
 mod redis_pubsub;
 mod redis_pubsub_group;
 mod redis_reads;
+mod redis_rest;
 mod redis_scripts;
 mod redis_time;
 mod redis_transactions;

@@ -47,6 +47,10 @@ pub(crate) struct StreamEntry {
 }
 
 impl StreamEntry {
+    pub(crate) fn is_subkey(subkey: &[u8]) -> bool {
+        subkey.first() == Some(&ENTRY_TAG)
+    }
+
     pub(crate) fn decode(stored: &Bytes) -> Result<Self> {
         let (ms, sequence, fields): (u64, u64, Vec<&[u8]>) =
             postcard::from_bytes(stored).map_err(|_| corrupt())?;

@@ -98,6 +98,12 @@ impl Stream {
         Some(counters.last_id)
     }
 
+    /// Returns the length that the index of a header states.
+    pub(crate) fn len_of_index(index: &Bytes) -> Result<usize> {
+        let Index { entries, .. } = decode(index)?;
+        Ok(StreamEntries::open(ElementStore::default(), entries).len())
+    }
+
     /// Writes the changed entries and the header.
     pub(crate) fn save(self, keyspace: &mut Keyspace<'_>) -> Result<()> {
         let Self { key, counters, entries, last_group, groups } = self;
@@ -138,8 +144,16 @@ impl Stream {
 
     /// Returns the names of all groups in order.
     pub(crate) fn group_names(&self, keyspace: &mut Keyspace<'_>) -> Result<Vec<Bytes>> {
+        self.first_group_names(keyspace, usize::MAX)
+    }
+
+    pub(crate) fn first_group_names(
+        &self,
+        keyspace: &mut Keyspace<'_>,
+        count: usize,
+    ) -> Result<Vec<Bytes>> {
         let tree = self.group_tree()?;
-        let (items, _) = tree.items(keyspace, 0..tree.len())?;
+        let (items, _) = tree.items(keyspace, 0..count.min(tree.len()))?;
         Ok(items.into_iter().map(|item| item.key).collect())
     }
 

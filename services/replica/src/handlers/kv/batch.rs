@@ -190,6 +190,7 @@ fn change(operation: &Operation, now_ms: u64) -> Result<Change> {
                 _ => return Err(invalid("it must have exactly one of `value` and `value_base64`")),
             };
             input::check_value(&value)?;
+            content_type.as_deref().map(input::check_content_type).transpose()?;
             let is_header =
                 |text: &String| text.len() <= MAX_NAME_BYTES && HeaderValue::from_str(text).is_ok();
             if content_type.as_ref().is_some_and(|text| !is_header(text)) {

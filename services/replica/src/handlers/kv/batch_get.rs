@@ -27,7 +27,7 @@ use crate::handlers::forward::{
     forward_to_primary, is_replica, send_to_group, to_response, with_retries,
 };
 use crate::handlers::input::{self, Call, Key, ReadQuery};
-use crate::handlers::item::{in_wall_time, item};
+use crate::handlers::item::{in_wall_time, listed_item};
 use crate::handlers::openapi::{ReadHeaders, ReadProblems};
 use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
@@ -36,7 +36,8 @@ use crate::replica::read::{Freshness, ReadError};
 /// Get several keys
 ///
 /// Reads up to 1,024 keys from one consistent view. In a sharded store, the keys may be in any hash
-/// slots, and each replication group contributes one view.
+/// slots, and each replication group contributes one view. The item of a Redis stream, or of a
+/// collection of more than 1 MiB, has no value; `GET /v1/elements/{key}` reads it.
 #[utoipa::path(
     post, path = "/v1/batch/get", tag = "kv",
     request_body(
@@ -163,7 +164,7 @@ async fn read_local(call: Call<'_>, keys: &[Bytes], freshness: Freshness) -> Res
     let tag = replica.tag();
     let skew = replica.shared.time.skew();
     let records = std::mem::take(&mut found.value.records).into_iter();
-    let items = records.map(|(key, record)| item(&key, &in_wall_time(record, skew), tag));
+    let items = records.map(|(key, record)| listed_item(&key, &in_wall_time(record, skew), tag));
     let mut response = in_request_order(keys, items.collect());
     set_read_headers(replica, &found, &parts.headers, response.headers_mut());
     Ok(response)

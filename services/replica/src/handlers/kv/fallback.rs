@@ -44,11 +44,19 @@ pub(super) async fn read_elsewhere(
         let member = members.remove(0);
         match send(Call { deadline, ..call }, &replica.shared.forward, &member, body.clone()).await
         {
-            Err(error) if !matches!(error.code(), Code::KeyNotFound | Code::HistoryLost) => (),
+            Err(error) if !is_result(&error) => (),
             result => return result,
         }
     }
     Err(problem)
+}
+
+/// Returns whether a problem describes the request or the key, so that no other member would do better.
+fn is_result(problem: &Problem) -> bool {
+    matches!(
+        problem.code(),
+        Code::KeyNotFound | Code::HistoryLost | Code::Conflict | Code::InvalidRequest
+    )
 }
 
 /// Waits for the switchover with which an elected primary starts its repair. Returns a problem that

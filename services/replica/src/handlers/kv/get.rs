@@ -1,7 +1,7 @@
 //! `GET /v1/kv/{key}`, including conditional requests.
 
 use api::problem::{Code, ProblemDetails};
-use api::replica::TTL_HEADER;
+use api::replica::{CollectionKind, MAX_VALUE_BYTES, TTL_HEADER};
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
@@ -11,21 +11,22 @@ use http::{HeaderName, StatusCode, header};
 use replication::command::{Record, Space};
 
 use super::fallback::read_elsewhere;
-use super::response::{count_read, new_response, quoted, set, set_read_headers};
+use super::response::{count_read, key_not_found, new_response, quoted, set, set_read_headers};
 use super::spans;
-use crate::config::Role;
 use crate::encoding::to_wire;
 use crate::handlers::forward::{forward_to_primary, is_replica, to_response, with_retries};
 use crate::handlers::input::{self, Call, Key, OwnedParts, ReadQuery};
 use crate::handlers::openapi::{Binary, ConditionProblem, KeyParameter, ReadHeaders, ReadProblems};
 use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
-use crate::replica::read::Freshness;
+use crate::replica::collections::{is_header, is_omitted};
+use crate::replica::read::{Freshness, ReadError, ReadResult};
 use crate::write::WriteError;
 
 /// Get a key
 ///
-/// Returns the value as the response body and its version as the `ETag`.
+/// Returns the value as the response body and its version as the `ETag`. The value of a Redis hash,
+/// list, set or sorted set is a RESP array of up to 4 MiB.
 #[utoipa::path(
     get, path = api::replica::KEY, tag = "kv",
     params(
@@ -60,7 +61,12 @@ use crate::write::WriteError;
         (status = 404, body = ProblemDetails,
             description = "The key does not exist on the serving node. The session and lag \
                            headers are set as for 200."),
-        ReadProblems, ConditionProblem
+        ReadProblems, ConditionProblem,
+        (status = 409, body = ProblemDetails,
+            description = "`conflict` with the `reason` `paged`: the key is a Redis stream or a \
+                           collection of more than 4 MiB, and `elements` is the path that reads it. \
+                           `history-lost`: the session has seen writes that a failover discarded. \
+                           `last_common` is the last position that survived.")
     )
 )]
 pub(crate) async fn get(
@@ -109,9 +115,9 @@ async fn get_local(
     freshness: Freshness,
     conditions: &ReadConditions,
 ) -> Result<Response> {
-    let Call { replica, parts, deadline } = call;
+    let Call { replica, parts, .. } = call;
     let span = spans::read(replica, "GET", &key.0);
-    let read = span.instrument(replica.get(&Space::User.key(&key.0), freshness, deadline)).await;
+    let read = span.instrument(read_value(call, key, freshness, conditions)).await;
     let found = count_read(replica, freshness, read.map_err(Problem::from));
     spans::finish(span, &found);
     let found = match found {
@@ -123,16 +129,7 @@ async fn get_local(
         }
     };
     let mut response = match &found.value {
-        None => {
-            let name = input::encode(&key.0);
-            let detail = match found.role {
-                Role::Primary => format!("key `{name}` does not exist"),
-                Role::Replica => {
-                    format!("key `{name}` does not exist on this replica, which may lag")
-                }
-            };
-            Problem::new(Code::KeyNotFound, detail).into_response()
-        }
+        None => key_not_found(key, found.role).into_response(),
         Some(record) if matches(&conditions.if_match, record) == Some(false) => {
             let version = Some(replica.client_version(record.version));
             let key = Space::User.key(&key.0);
@@ -141,10 +138,48 @@ async fn get_local(
         Some(record) if matches(&conditions.if_none_match, record) == Some(true) => {
             with_etag(replica, StatusCode::NOT_MODIFIED.into_response(), record)
         }
+        Some(record) if is_omitted(record) => {
+            with_metadata(replica, needs_pages(key, record).into_response(), record)
+        }
         Some(record) => value(replica, record),
     };
     set_read_headers(replica, &found, &parts.headers, response.headers_mut());
     Ok(response)
+}
+
+/// Reads a key. The result is a header only if a condition leaves the response without a value.
+async fn read_value(
+    call: Call<'_>,
+    key: &Key,
+    freshness: Freshness,
+    conditions: &ReadConditions,
+) -> Result<ReadResult<Option<Record>>, ReadError> {
+    let Call { replica, deadline, .. } = call;
+    let stored_key = Space::User.key(&key.0);
+    let found = replica.get(&stored_key, freshness, deadline).await?;
+    let needs_elements = found.value.as_ref().is_some_and(|record| {
+        is_header(record)
+            && matches(&conditions.if_match, record) != Some(false)
+            && matches(&conditions.if_none_match, record) != Some(true)
+    });
+    if !needs_elements {
+        return Ok(found);
+    }
+    // The key is read again, so that its header and its elements are of one snapshot.
+    Box::pin(replica.get_assembled(stored_key, MAX_VALUE_BYTES, freshness, deadline)).await
+}
+
+/// Returns the problem of a key that cannot be read as one value.
+fn needs_pages(key: &Key, record: &Record) -> Problem {
+    let name = input::encode(&key.0);
+    let kind = record.content_type.as_deref().and_then(CollectionKind::of_omitted);
+    let description = match kind {
+        Some(CollectionKind::Stream) => "a Redis stream".to_owned(),
+        _ => format!("a Redis collection that does not fit into {MAX_VALUE_BYTES} bytes"),
+    };
+    let path = format!("/v1/elements/{name}");
+    let detail = format!("key `{name}` is {description}; read it in pages with GET {path}");
+    Problem::new(Code::Conflict, detail).with("reason", "paged").with("elements", path)
 }
 
 /// Returns whether `tags` match the record, or `None` if the header was not sent.
@@ -160,6 +195,11 @@ fn value(replica: &ReplicaHandle, record: &Record) -> Response {
         header::CONTENT_TYPE,
         content_type.unwrap_or("application/octet-stream").to_owned(),
     );
+    with_metadata(replica, response, record)
+}
+
+/// Adds the TTL and the version of a key.
+fn with_metadata(replica: &ReplicaHandle, mut response: Response, record: &Record) -> Response {
     if let Some(expires_at_ms) = record.expires_at_ms {
         let seconds = expires_at_ms.saturating_sub(replica.now_ms()).div_ceil(1000).max(1);
         response.headers_mut().insert(HeaderName::from_static(TTL_HEADER), seconds.into());

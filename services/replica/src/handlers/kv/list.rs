@@ -49,7 +49,8 @@ pub(crate) struct ListQuery {
 ///
 /// Lists keys with their values in byte order. Each page is a consistent view of one log position.
 /// A key that exists throughout a paginated listing appears exactly once, regardless of concurrent
-/// writes.
+/// writes. The item of a Redis stream, or of a collection of more than 1 MiB, has no value;
+/// `GET /v1/elements/{key}` reads it.
 #[utoipa::path(
     get,
     path = "/v1/kv",

@@ -1,8 +1,9 @@
-//! The key-value API: `/v1/kv`, `/v1/increment`, `/v1/ttl` and `/v1/batch`.
+//! The key-value API: `/v1/kv`, `/v1/elements`, `/v1/increment`, `/v1/ttl` and `/v1/batch`.
 
 pub(crate) mod batch;
 pub(crate) mod batch_get;
 pub(crate) mod delete_prefix;
+pub(crate) mod elements;
 mod fallback;
 pub(crate) mod get;
 pub(crate) mod list;
@@ -13,7 +14,7 @@ mod spans;
 pub(crate) mod update;
 pub(crate) mod write;
 
-use api::replica::{BATCH, BATCH_GET, INCREMENT, KEY, KEYS, TTL};
+use api::replica::{BATCH, BATCH_GET, ELEMENTS, INCREMENT, KEY, KEYS, TTL};
 use chassis::RouteTable;
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, delete as on_delete, get as on_get, post};
@@ -34,6 +35,7 @@ pub(super) fn routes() -> RouteTable<ReplicaHandle> {
         .route(KEY, on_delete(write::delete))
         .fast(&Method::POST, BATCH, batch::batch)
         .route(BATCH_GET, post(batch_get::batch_get))
+        .route(ELEMENTS, on_get(elements::elements))
         .route(INCREMENT, post(update::increment))
         .route(TTL, post(update::set_ttl).or_delete(update::remove_ttl))
 }

@@ -11,7 +11,7 @@ use super::response::count_read;
 use super::spans;
 use crate::encoding::to_wire;
 use crate::handlers::input::{self, Call};
-use crate::handlers::item::{in_wall_time, item};
+use crate::handlers::item::{in_wall_time, listed_item};
 use crate::handlers::{Result, sharding};
 use crate::replica::read::{Freshness, ReadResult};
 use crate::view::Range;
@@ -46,7 +46,7 @@ pub(super) async fn read_page(
     let skew = replica.shared.time.skew();
     // Convert one record at a time, so that the values are never in memory twice.
     let records = value.records.into_iter();
-    let items = records.map(|(key, record)| item(&key, &in_wall_time(record, skew), tag));
+    let items = records.map(|(key, record)| listed_item(&key, &in_wall_time(record, skew), tag));
     let items = items.map(|item| if keys_only { Item { value: None, ..item } } else { item });
     let items = items.collect();
     let page = Page { items, next, position: to_wire(position) };

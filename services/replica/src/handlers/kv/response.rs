@@ -1,11 +1,15 @@
 //! Response headers and read metrics shared by the key-value handlers.
 
 use api::headers;
+use api::problem::Code;
 use api::replica::Consistency;
 use axum::response::Response;
 use bytes::Bytes;
+use chassis::problem::Problem;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use crate::config::Role;
+use crate::handlers::input::{self, Key};
 use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::{Freshness, ReadResult};
@@ -68,6 +72,16 @@ pub(super) fn set_read_headers<T>(
     if let Some(lag_ms) = found.lag_ms {
         headers.insert(LAG_MS, lag_ms.into());
     }
+}
+
+/// Returns the problem of a key that does not exist on a node with `role`.
+pub(super) fn key_not_found(key: &Key, role: Role) -> Problem {
+    let name = input::encode(&key.0);
+    let detail = match role {
+        Role::Primary => format!("key `{name}` does not exist"),
+        Role::Replica => format!("key `{name}` does not exist on this replica, which may lag"),
+    };
+    Problem::new(Code::KeyNotFound, detail)
 }
 
 pub(super) fn count_read<T>(
