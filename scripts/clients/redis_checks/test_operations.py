@@ -2,11 +2,15 @@
 
 import json
 import shutil
+import subprocess
 import threading
 
 import redis
+from qa.servers import wait_until
 
 from .fixture import REDIS_PORT, ClusterTest
+
+LARGE_LENGTH = 200_000
 
 
 def fill(client):
@@ -25,6 +29,18 @@ def contents(client):
     return strings, collections, client.zrange("zset", 0, -1, withscores=True)
 
 
+def stream_state(client, key):
+    info = client.xinfo_stream(key)
+    names = "length", "last-generated-id", "max-deleted-entry-id", "entries-added"
+    groups = []
+    for group in client.xinfo_groups(key):
+        consumers = [(consumer["name"], consumer["pending"]) for consumer in client.xinfo_consumers(key, group["name"])]
+        pending = client.xpending_range(key, group["name"], "-", "+", 10_000)
+        deliveries = [(entry["message_id"], entry["consumer"], entry["times_delivered"]) for entry in pending]
+        groups.append((group["name"], group["last-delivered-id"], group["entries-read"], consumers, deliveries))
+    return [info[name] for name in names], client.xrange(key), groups
+
+
 class Import(ClusterTest):
     @classmethod
     def setUpClass(cls):
@@ -38,12 +54,15 @@ class Import(ClusterTest):
     def source(self, database=0):
         return redis.Redis(port=REDIS_PORT, password="p@ss", db=database)
 
-    def run_import(self, *flags, status=0):
-        """Returns the reason for each key that was not copied, and the number of the others."""
+    def import_command(self, *flags):
         follower = next(node for node in self.cluster.nodes if node != self.cluster.primary())
         urls = f"--from=redis://:p%40ss@127.0.0.1:{REDIS_PORT}", f"--to={self.cluster.url(follower).partition('@')[2]}"
-        command = "quartet", "--token", self.cluster.token, "--output=json", "replica", "import-redis", *urls, *flags
-        *rejected, summary = map(json.loads, self.cluster.run(*command, status=status).splitlines())
+        return "quartet", "--token", self.cluster.token, "--output=json", "replica", "import-redis", *urls, *flags
+
+    def run_import(self, *flags, status=0):
+        """Returns the reason for each key that was not copied, and the number of the others."""
+        output = self.cluster.run(*self.import_command(*flags), status=status)
+        *rejected, summary = map(json.loads, output.splitlines())
         return {it["key"]: it["reason"] for it in rejected}, summary["copied"]
 
     def test_redis_cli(self):
@@ -74,18 +93,97 @@ class Import(ClusterTest):
     def test_every_key_that_is_not_copied_is_named(self):
         source = self.source()
         source.mset({"fine": 1, "": 1, "k" * 1025: 1, "huge": b"x" * (2**22 + 1), "taken": "new"})
-        source.xadd("stream", {"a": 1})
-        source.rpush("long", *[b"x" * 2**19] * 3)
-        source.rpush("longer", *[b"x" * 2**20] * 40)
+        source.rpush("huge element", *[b"x"] * 2000, b"x" * (2**22 + 1))
+        source.hset("large expiring", mapping=dict.fromkeys(range(2000), 1))
+        source.hexpire("large expiring", 600, "1999")
         source.hset("expiring", "field", 1)
         source.hexpire("expiring", 600, "field")
         self.source(20).set("distant", 1)
         self.client.mset({"taken": "old", "own": 1})
         rejected, copied = self.run_import(status=1)
-        names = {"", "k" * 1025, "huge", "stream", "long", "longer", "expiring", "distant"}
+        names = {"", "k" * 1025, "huge", "huge element", "expiring", "large expiring", "distant"}
         self.assertEqual((set(rejected), copied, self.client.get("taken")), (names | {"taken"}, 1, b"old"))
         self.assertEqual(set(self.run_import("--replace", status=1)[0]), names)
         self.assertEqual(self.client.mget("taken", "own", "fine"), [b"new", b"1", b"1"])
+        self.assertEqual(self.client.dbsize(), 3)
+
+    def test_large_collections_are_copied(self):
+        source = self.source()
+        for start in range(0, LARGE_LENGTH, 10_000):
+            numbers = range(start, start + 10_000)
+            source.hset("hash", mapping={b"\xff%d" % number: number for number in numbers})
+            source.rpush("list", *(number % 1000 for number in numbers))
+            source.sadd("set", *numbers)
+            source.zadd("zset", {f"member{number}": number % 1000 / 10 for number in numbers})
+            with source.pipeline(transaction=False) as pipeline:
+                for number in numbers:
+                    pipeline.xadd("stream", {"number": number})
+                pipeline.execute()
+        source.expire("hash", 3600)
+        source.rpush("long elements", *(b"%02d" % number * 2**19 for number in range(40)))
+        self.assertEqual(self.run_import(), ({}, 6))
+
+        client = self.connect()
+        self.assertEqual((client.dbsize(), client.ttl("list")), (6, -1))
+        self.assertAlmostEqual(client.pexpiretime("hash"), source.pexpiretime("hash"), delta=1000)
+        self.assertEqual(dict(client.hscan_iter("hash", count=10_000)), source.hgetall("hash"))
+        self.assertEqual(set(client.sscan_iter("set", count=10_000)), set(source.smembers("set")))
+        self.assertEqual([client.llen("list"), client.zcard("zset"), client.xlen("stream")], [LARGE_LENGTH] * 3)
+        for start in (0, LARGE_LENGTH // 2, LARGE_LENGTH - 5000):
+            for command in ("LRANGE", "list"), ("ZRANGE", "zset"):
+                arguments = *command, start, start + 4999
+                self.assertEqual(client.execute_command(*arguments), source.execute_command(*arguments))
+        self.assertEqual(client.xrevrange("stream", count=5000), source.xrevrange("stream", count=5000))
+        self.assertEqual(client.lindex("long elements", 39), b"39" * 2**19)
+
+    def test_one_differing_element_of_large_collection_is_found(self):
+        source = self.source()
+        source.rpush("list", *range(3000))
+        source.hset("hash", mapping=dict.fromkeys(range(3000), 1))
+        self.assertEqual(self.run_import(), ({}, 2))
+        source.lset("list", 1000, 1001)
+        source.lset("list", 1001, 1000)
+        source.hset("hash", "2999", 2)
+        self.assertEqual(set(self.run_import(status=1)[0]), {"list", "hash"})
+        self.assertEqual(self.run_import("--replace"), ({}, 2))
+        self.assertEqual((self.client.lindex("list", 1000), self.client.hget("hash", "2999")), (b"1001", b"2"))
+
+    def test_streams_keep_their_groups_and_pending_entries(self):
+        source = self.source()
+        for number in range(1, 1001):
+            source.xadd("jobs", {"number": number, b"\xff": b"\x00"}, id=f"{number}-0")
+        source.xgroup_create("jobs", "workers", id=0)
+        source.xgroup_create("jobs", "import", id="$")
+        source.xgroup_createconsumer("jobs", "workers", "idle")
+        source.xreadgroup("workers", "ada", {"jobs": ">"}, count=600)
+        source.xack("jobs", "workers", "2-0")
+        source.xclaim("jobs", "workers", "grace", 0, ["7-0"], idle=3_600_000)
+        source.xdel("jobs", "1000-0", "9-0")
+        source.expire("jobs", 3600)
+        source.xadd("drained", {"a": 1}, id="5-5", maxlen=0, approximate=False)
+        source.xgroup_create("unused", "workers", mkstream=True)
+        self.assertEqual(self.run_import(), ({}, 3))
+
+        # The import leaves out the pending ID of the deleted entry.
+        source.xack("jobs", "workers", "9-0")
+        client = self.connect()
+        for key in ("jobs", "drained", "unused"):
+            self.assertEqual(stream_state(client, key), stream_state(source, key), key)
+        stale = client.xpending_range("jobs", "workers", "-", "+", 10, idle=3_600_000)
+        self.assertEqual(([entry["message_id"] for entry in stale], client.ttl("jobs") > 0), ([b"7-0"], True))
+        source.xack("jobs", "workers", "500-0")
+        self.assertEqual(list(self.run_import(status=1)[0]), ["jobs"])
+
+    def test_interrupted_import_leaves_no_partial_key_and_can_be_repeated(self):
+        self.source().rpush("list", *range(20_000))
+        with subprocess.Popen(self.import_command(), stdout=subprocess.DEVNULL) as process:
+            wait_until("the copy starts", lambda: self.client.dbsize() > 0)
+            process.kill()
+        for key in self.client.keys():
+            is_temporary = key.startswith(b"list:quartet-import:") and self.client.ttl(key) > 0
+            self.assertTrue(is_temporary or (key, self.client.llen(key)) == (b"list", 20_000), key)
+        self.assertEqual(self.run_import(), ({}, 1))
+        self.assertEqual(self.client.lrange("list", 0, -1), self.source().lrange("list", 0, -1))
 
     def test_key_that_keeps_changing_is_named(self):
         source, stop = self.source(), threading.Event()

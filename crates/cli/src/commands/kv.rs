@@ -8,7 +8,7 @@ use client::http::Reply;
 use client::request::{KeyRead, KeyWrite, Request};
 use serde_json::{Value, json};
 
-use super::replica::readable_key;
+use super::replica::{item_text, readable_key};
 use super::{Session, content_type, json_argument, payload};
 use crate::http::{self, HttpError};
 use crate::output::{self, Output, Table, count, say};
@@ -363,7 +363,7 @@ async fn list(session: &Session, store: Store, args: ListArgs) -> anyhow::Result
             let page = session.call(read_options.add_to(request.keys_only(keys_only))).await?;
             let Some(page) = page else { return Ok(()) };
             for item in page.items {
-                let value = item.value.or(item.value_base64).unwrap_or_default();
+                let value = item_text(&item);
                 table.row([readable_key(item.key), truncate(&value), item.version.to_string()]);
             }
             page.next

@@ -1,11 +1,11 @@
 //! `quartet replica get`, `increment` and `ttl`: the key operations that only the replica has.
 
 use api::replica::IncrementRequest;
-use client::request::{KeyWrite, Request};
+use client::request::{KeyRead, KeyWrite, Request};
 
 use super::super::Session;
 use super::super::kv::write_replica;
-use super::readable_key;
+use super::{item_text, readable_key};
 use crate::output::{Table, note, say};
 use crate::url::key_bytes;
 
@@ -14,6 +14,13 @@ pub(crate) struct GetArgs {
     /// Keys to read, at most 1,024.
     #[arg(required = true, value_name = "KEY")]
     keys: Vec<String>,
+    #[command(flatten)]
+    options: ReadOptions,
+}
+
+/// Consistency flags.
+#[derive(Debug, clap::Args)]
+pub(super) struct ReadOptions {
     /// Read consistency: eventual (default), bounded, session, or strong (also linearizable).
     #[arg(long, value_name = "LEVEL")]
     consistency: Option<String>,
@@ -23,6 +30,15 @@ pub(crate) struct GetArgs {
     /// Session token from an earlier write or read; the result is at least that recent.
     #[arg(long, value_name = "EPOCH:INDEX")]
     session: Option<String>,
+}
+
+impl ReadOptions {
+    pub(super) fn add_to<T: KeyRead>(&self, request: Request<T>) -> Request<T> {
+        request
+            .consistency(self.consistency.as_deref())
+            .max_lag_ms(self.max_lag_ms)
+            .session_token(self.session.as_deref())
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -81,16 +97,11 @@ impl UpdateOptions {
 }
 
 pub(super) async fn get(session: &Session, args: GetArgs) -> anyhow::Result<()> {
-    let request = session
-        .replica()?
-        .get_many(&args.keys)
-        .consistency(args.consistency.as_deref())
-        .max_lag_ms(args.max_lag_ms)
-        .session_token(args.session.as_deref());
+    let request = args.options.add_to(session.replica()?.get_many(&args.keys));
     let Some(response) = session.call(request).await? else { return Ok(()) };
     let mut table = Table::new(["KEY", "VALUE", "VERSION"]);
     for item in response.items {
-        let value = item.value.or(item.value_base64).unwrap_or_default();
+        let value = item_text(&item);
         table.row([readable_key(item.key), value, item.version.to_string()]);
     }
     table.print();

@@ -3,6 +3,7 @@
 
 mod batch;
 mod copy_limit;
+mod elements;
 mod import_redis;
 mod keys;
 mod sharded_snapshot;
@@ -16,15 +17,16 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use api::replica::{
-    ChangeEvent, ChangeKind, DemoteRequest, DigestResponse, MoveSlots, Position, PromoteRequest,
-    Promoted, SlotMove, Verification,
+    ChangeKind, DemoteRequest, DigestResponse, KeyChange, KeyChangeEvent, MoveSlots, Position,
+    PromoteRequest, Promoted, SlotMove, Verification,
 };
 use clap::Subcommand;
 use client::http::Events;
 use client::replica::decode_key;
 use client::request::Request;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
+pub(super) use self::elements::item_text;
 use super::copy_wait::{WaitArgs, WaitLimit, copies_in, print_copies};
 use super::{Session, or_dash};
 use crate::http::{self, HttpError};
@@ -46,6 +48,8 @@ pub(crate) enum ReplicaCommand {
     Batch(batch::BatchArgs),
     /// Read several keys from one consistent view.
     Get(keys::GetArgs),
+    /// List the elements of a Redis hash, list, set, sorted set or stream, in pages.
+    Elements(elements::ElementsArgs),
     /// Atomically add to the integer in a key, and print the sum. A missing key counts as 0.
     Increment(keys::IncrementArgs),
     /// Set or remove the TTL of a key without changing its value.
@@ -90,6 +94,7 @@ pub(crate) enum ReplicaCommand {
     /// Copy the keys of a running Redis with their TTLs, and verify the copy.
     ///
     /// Prints each key that it cannot copy, and then exits with 1. It never writes to the source.
+    /// A large collection or a stream appears under its name only once it is complete.
     ImportRedis(import_redis::ImportArgs),
     /// Make a node the primary.
     ///
@@ -167,6 +172,7 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
         ReplicaCommand::ImportRedis(args) => Box::pin(import_redis::run(session, args)).await,
         ReplicaCommand::Batch(args) => batch::run(session, args).await,
         ReplicaCommand::Get(args) => keys::get(session, args).await,
+        ReplicaCommand::Elements(args) => Box::pin(elements::run(session, args)).await,
         ReplicaCommand::Increment(args) => keys::increment(session, args).await,
         ReplicaCommand::Ttl(args) => keys::ttl(session, args).await,
         ReplicaCommand::Changes { from, prefix, max } => {
@@ -282,7 +288,7 @@ async fn changes(session: &Session, request: Request<Events>, max: u64) -> anyho
             say!("{}", event.data);
             continue;
         }
-        let event: ChangeEvent = serde_json::from_str(&event.data)?;
+        let event: KeyChangeEvent = serde_json::from_str(&event.data)?;
         for row in change_rows(event) {
             crate::output::event(row.join("  ").trim_end());
         }
@@ -309,12 +315,22 @@ fn print_verification(result: &Verification) {
     }
 }
 
+/// A page of discarded writes, with the elements that the released type lacks.
+#[derive(Deserialize)]
+struct DiscardedPage {
+    items: Vec<KeyChangeEvent>,
+    next: Option<Position>,
+}
+
 async fn discarded(session: &Session) -> anyhow::Result<()> {
     let mut table = Table::new(["POSITION", "CHANGE", "KEY", "VALUE"]);
     let mut after = None;
     loop {
-        let request = session.replica()?.discarded(after);
-        let Some(page) = session.call(request).await? else { return Ok(()) };
+        let response = http::send(session.replica()?.discarded(after)).await?;
+        if session.render(&response)?.is_none() {
+            return Ok(());
+        }
+        let page: DiscardedPage = serde_json::from_slice(&response.reply().body)?;
         page.items.into_iter().flat_map(change_rows).for_each(|row| table.row(row));
         if page.next.is_none() {
             table.print();
@@ -378,14 +394,17 @@ fn print_moves(moves: Vec<SlotMove>) {
 }
 
 /// Returns the position, kind, key and value of each change.
-fn change_rows(event: ChangeEvent) -> impl Iterator<Item = [String; 4]> {
-    event.changes.into_iter().map(move |change| {
+fn change_rows(event: KeyChangeEvent) -> impl Iterator<Item = [String; 4]> {
+    event.changes.into_iter().map(move |KeyChange { change, collection, .. }| {
         let kind = match change.op {
             ChangeKind::Put => "put",
             ChangeKind::Delete => "delete",
             ChangeKind::Expire => "expire",
         };
-        let value = change.value.or(change.value_base64).unwrap_or_default();
+        let value = match collection {
+            Some(collection) => elements::change_text(&collection),
+            None => change.value.or(change.value_base64).unwrap_or_default(),
+        };
         [event.position.to_string(), kind.to_owned(), readable_key(change.key), value]
     })
 }

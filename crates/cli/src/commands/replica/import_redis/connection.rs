@@ -16,6 +16,29 @@ use url::Url;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of a reply beyond which its value cannot be stored, and is not kept.
 const MAX_REPLY_BYTES: usize = 2 * redis::MAX_VALUE_BYTES;
+/// The error that stands for a reply that was not kept.
+const TOO_LARGE: &str = "ERR the value or one of its elements is too large";
+
+/// The reason why one key cannot be copied. The import continues with the others.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct KeyRejected(pub(super) String);
+
+/// Turns an error reply into [`KeyRejected`] if it concerns only the key, and otherwise ends the import.
+pub(super) fn expect_success(reply: Reply) -> anyhow::Result<Reply> {
+    let Reply::Error(error) = reply else { return Ok(reply) };
+    if matches!(error.code(), "ERR" | "NOGROUP" | "NOPERM" | "WRONGTYPE") {
+        return Err(KeyRejected(error.to_string()).into());
+    }
+    bail!("cannot copy a key: {error}; run the command again")
+}
+
+/// Returns whether a reply was too large for this client, or for the replica that built it.
+pub(super) fn is_too_large(reply: &Reply) -> bool {
+    let Reply::Error(error) = reply else { return false };
+    let message = error.to_string();
+    message == TOO_LARGE || message.starts_with("ERR the reply would exceed")
+}
 
 pub(super) type Command = Vec<Bytes>;
 
@@ -129,16 +152,46 @@ impl Connection {
         }
     }
 
-    /// Returns one reply for each command. An oversized reply becomes an error reply.
+    /// Returns one reply for each command. An oversized reply becomes an error reply, as does an array
+    /// that is larger than a collection that is stored as one value.
     pub(super) async fn pipeline(&mut self, commands: &[Command]) -> anyhow::Result<Vec<Reply>> {
-        let too_large = || Reply::Error(redis::Error::new("the value is too large"));
+        let keep = |reply: &Reply, bytes| match reply {
+            Reply::Array(_) => bytes <= redis::MAX_COLLECTION_BYTES,
+            _ => bytes <= MAX_REPLY_BYTES,
+        };
+        self.exchange(commands, keep).await
+    }
+
+    /// Sends a read, and keeps a reply of any size that can be decoded.
+    pub(super) async fn read_page(&mut self, command: Command) -> anyhow::Result<Reply> {
+        Ok(self.exchange(&[command], |_, _| true).await?.swap_remove(0))
+    }
+
+    /// Sends reads, and returns for each whether its reply is an empty array.
+    pub(super) async fn are_replies_empty(
+        &mut self,
+        commands: &[Command],
+    ) -> anyhow::Result<Vec<bool>> {
+        let is_empty = |reply: &Reply| reply.items().is_some_and(<[Reply]>::is_empty);
+        let replies = self.exchange(commands, |reply, _| is_empty(reply)).await?;
+        Ok(replies.iter().map(is_empty).collect())
+    }
+
+    /// Returns one reply for each command. `keep` gets a reply with its encoded size, and an error
+    /// reply takes the place of one that it rejects.
+    async fn exchange(
+        &mut self,
+        commands: &[Command],
+        keep: impl Fn(&Reply, usize) -> bool,
+    ) -> anyhow::Result<Vec<Reply>> {
+        let too_large = || Reply::Error(redis::Error::new(TOO_LARGE));
         let mut replies = Vec::new();
         self.send(commands).await?;
         while replies.len() < commands.len() {
             let Received { reply, encoded_bytes } = self.receive().await?;
             match reply {
-                Ok(_) if encoded_bytes > MAX_REPLY_BYTES => replies.push(too_large()),
-                Ok(reply) => replies.push(reply),
+                Ok(reply) if keep(&reply, encoded_bytes) => replies.push(reply),
+                Ok(_) => replies.push(too_large()),
                 // The rest of the reply cannot be skipped, so the connection is replaced. Only a read
                 // has such a reply, so the remaining commands can be sent again.
                 Err(_) => {

@@ -1,4 +1,5 @@
-//! Reads, compares and writes whole keys of any type.
+//! Reads, compares and writes whole keys. Of a large collection or a stream, it reads only the type,
+//! the length and the TTL.
 
 use std::time::Duration;
 
@@ -6,31 +7,33 @@ use bytes::Bytes;
 use redis::{MAX_COLLECTION_BYTES, MAX_VALUE_BYTES, Reply};
 use tokio::time::Instant;
 
-use super::connection::{Command, Connection, command};
+use super::connection::{Command, Connection, command, is_too_large};
 
 /// Two expiry times that differ by less than this are equal.
 const TTL_TOLERANCE: Duration = Duration::from_secs(1);
-/// The smallest size of an element in a stored collection.
-const ELEMENT_BYTES: usize = 6;
+/// A longer collection is read in pages.
+const MAX_WHOLE_LENGTH: usize = 1000;
 /// The reply to PTTL for a key that does not exist.
 const NO_SUCH_KEY: i64 = -2;
 
 /// A type of value, and its commands.
 pub(super) struct ValueType {
-    name: &'static str,
-    length_command: &'static str,
+    pub(super) name: &'static str,
+    pub(super) length_command: &'static str,
     read_command: &'static str,
     /// The arguments of `read_command` after the key.
     read_options: &'static [&'static str],
-    write_command: &'static str,
+    pub(super) page_command: &'static str,
+    pub(super) write_command: &'static str,
 }
 
-const VALUE_TYPES: [ValueType; 5] = [
+const VALUE_TYPES: [ValueType; 6] = [
     ValueType {
         name: "string",
         length_command: "STRLEN",
         read_command: "GET",
         read_options: &[],
+        page_command: "GETRANGE",
         write_command: "SET",
     },
     ValueType {
@@ -38,6 +41,7 @@ const VALUE_TYPES: [ValueType; 5] = [
         length_command: "HLEN",
         read_command: "HGETALL",
         read_options: &[],
+        page_command: "HSCAN",
         write_command: "HSET",
     },
     ValueType {
@@ -45,6 +49,7 @@ const VALUE_TYPES: [ValueType; 5] = [
         length_command: "LLEN",
         read_command: "LRANGE",
         read_options: &["0", "-1"],
+        page_command: "LRANGE",
         write_command: "RPUSH",
     },
     ValueType {
@@ -52,6 +57,7 @@ const VALUE_TYPES: [ValueType; 5] = [
         length_command: "SCARD",
         read_command: "SMEMBERS",
         read_options: &[],
+        page_command: "SSCAN",
         write_command: "SADD",
     },
     ValueType {
@@ -59,9 +65,36 @@ const VALUE_TYPES: [ValueType; 5] = [
         length_command: "ZCARD",
         read_command: "ZRANGE",
         read_options: &["0", "-1", "WITHSCORES"],
+        page_command: "ZRANGE",
         write_command: "ZADD",
     },
+    ValueType {
+        name: "stream",
+        length_command: "XLEN",
+        read_command: "XRANGE",
+        read_options: &["-", "+"],
+        page_command: "XRANGE",
+        write_command: "XADD",
+    },
 ];
+
+impl ValueType {
+    pub(super) fn items_per_element(&self) -> usize {
+        if matches!(self.name, "hash" | "zset") { 2 } else { 1 }
+    }
+
+    /// Converts the items of a read to the arguments of the write command.
+    pub(super) fn write_arguments(&self, mut items: Vec<Bytes>) -> Vec<Bytes> {
+        if self.name == "zset" {
+            // ZRANGE returns each member before its score, and ZADD takes the score first.
+            for pair in items.chunks_exact_mut(2) {
+                pair.swap(0, 1);
+                pair[0] = normalized_score(&pair[0]);
+            }
+        }
+        items
+    }
+}
 
 /// The state of a key: `None` if it does not exist. The error is the reason why it cannot be copied.
 pub(super) type KeyState<T> = Result<Option<T>, String>;
@@ -73,11 +106,22 @@ pub(super) struct Measurement {
     length: usize,
 }
 
+impl Measurement {
+    fn is_string(&self) -> bool {
+        self.value_type.name == "string"
+    }
+
+    fn needs_pages(&self) -> bool {
+        self.value_type.name == "stream" || (!self.is_string() && self.length > MAX_WHOLE_LENGTH)
+    }
+}
+
 /// A value with its expiry time.
 pub(super) struct Entry {
-    value_type: &'static ValueType,
-    /// The arguments of the command that writes it.
-    items: Vec<Bytes>,
+    pub(super) value_type: &'static ValueType,
+    pub(super) length: usize,
+    /// The arguments of the command that writes it, or `None` if it must be read in pages.
+    items: Option<Vec<Bytes>>,
     expiry: Option<Instant>,
 }
 
@@ -151,23 +195,20 @@ fn parse_type(replies: &[Reply]) -> KeyState<&'static ValueType> {
     }
 }
 
-/// Rejects a value that is certainly too large for the replica, before it is read into memory.
+/// Rejects a string that is too large for the replica, before it is read into memory.
 fn check_length(value_type: &'static ValueType, replies: &[Reply]) -> KeyState<Measurement> {
     let [Reply::Integer(length)] = replies else { return unexpected(replies) };
-    let length = length.unsigned_abs() as usize;
-    let is_string = value_type.name == "string";
-    let max_bytes = if is_string { MAX_VALUE_BYTES } else { MAX_COLLECTION_BYTES };
-    let max_length = if is_string { max_bytes } else { max_bytes / ELEMENT_BYTES };
-    if length > max_length {
-        return Err(format!("the {} exceeds {max_bytes} bytes", value_type.name));
+    let measurement = Measurement { value_type, length: length.unsigned_abs() as usize };
+    if measurement.is_string() && measurement.length > MAX_VALUE_BYTES {
+        return Err(format!("the string exceeds {MAX_VALUE_BYTES} bytes"));
     }
-    Ok(Some(Measurement { value_type, length }))
+    Ok(Some(measurement))
 }
 
 /// Estimates the memory of a measured key. The size of a collection's elements is unknown.
 pub(super) fn estimated_bytes(state: &KeyState<Measurement>) -> usize {
     match state {
-        Ok(Some(measurement)) if measurement.value_type.name == "string" => measurement.length,
+        Ok(Some(measurement)) if measurement.is_string() => measurement.length,
         Ok(Some(_)) => MAX_COLLECTION_BYTES / 4,
         Ok(None) | Err(_) => 0,
     }
@@ -179,18 +220,26 @@ pub(super) async fn read(
     measurements: Vec<KeyState<Measurement>>,
 ) -> anyhow::Result<Vec<KeyState<Entry>>> {
     let commands = |key: &Bytes, measurement: &Measurement| {
+        if measurement.needs_pages() {
+            return vec![key_command("PTTL", key)];
+        }
         let ValueType { read_command, read_options, .. } = *measurement.value_type;
         let options = read_options.iter().copied().map(Bytes::from);
         let read_value = command(read_command, [key.clone()].into_iter().chain(options));
         vec![read_value, key_command("PTTL", key)]
     };
     let now = Instant::now();
-    let entry = |measurement: Measurement, replies: &[Reply]| match replies {
-        [Reply::Error(_), _] => unexpected(replies),
-        [value, Reply::Integer(ttl_ms)] => {
-            Ok(Entry::new(measurement.value_type, value, *ttl_ms, now))
-        }
-        _ => unexpected(replies),
+    let entry = |measurement: Measurement, replies: &[Reply]| {
+        let (value, ttl_ms) = match replies {
+            [Reply::Integer(ttl_ms)] => (None, ttl_ms),
+            [value, Reply::Integer(ttl_ms)] if is_too_large(value) && !measurement.is_string() => {
+                (None, ttl_ms)
+            }
+            [Reply::Error(_), _] => return unexpected(replies),
+            [value, Reply::Integer(ttl_ms)] => (Some(value), ttl_ms),
+            _ => return unexpected(replies),
+        };
+        Ok(Entry::new(&measurement, value, *ttl_ms, now))
     };
     advance(server, keys, measurements, commands, entry).await
 }
@@ -201,25 +250,32 @@ pub(super) async fn check_fields(
     keys: &[Bytes],
     entries: Vec<KeyState<Entry>>,
 ) -> anyhow::Result<Vec<KeyState<Entry>>> {
-    let commands = |key: &Bytes, entry: &Entry| {
-        if entry.value_type.name != "hash" {
-            return Vec::new();
-        }
+    let commands = |key: &Bytes, entry: &Entry| match &entry.items {
         // The items alternate between fields and values.
-        let fields = entry.items.iter().step_by(2).cloned();
-        let field_count = entry.items.len() / 2;
-        let start = [key.clone(), "FIELDS".into(), field_count.to_string().into()];
-        vec![command("HTTL", start.into_iter().chain(fields))]
+        Some(items) if entry.value_type.name == "hash" => {
+            vec![field_ttl_command(key, items.iter().step_by(2).cloned().collect())]
+        }
+        _ => Vec::new(),
     };
     let check = |entry, replies: &[Reply]| {
-        // A field without a TTL has a negative one, and an older Redis replies with an error.
-        let mut ttls = replies.iter().filter_map(Reply::items).flatten();
-        if ttls.any(|ttl| matches!(ttl, Reply::Integer(0..))) {
-            return Err("fields with a TTL are not supported".to_owned());
-        }
+        replies.iter().try_for_each(check_field_ttls)?;
         Ok(Some(entry))
     };
     advance(server, keys, entries, commands, check).await
+}
+
+pub(super) fn field_ttl_command(key: &Bytes, fields: Vec<Bytes>) -> Command {
+    let start = [key.clone(), "FIELDS".into(), fields.len().to_string().into()];
+    command("HTTL", start.into_iter().chain(fields))
+}
+
+/// Fails if the reply to [`field_ttl_command`] has a TTL.
+pub(super) fn check_field_ttls(reply: &Reply) -> Result<(), String> {
+    // A field without a TTL has a negative one, and an older Redis replies with an error.
+    if reply.items().unwrap_or_default().iter().any(|ttl| matches!(ttl, Reply::Integer(0..))) {
+        return Err("fields with a TTL are not supported".to_owned());
+    }
+    Ok(())
 }
 
 /// Returns the bulk strings among `replies`.
@@ -245,63 +301,68 @@ fn normalized_score(score: &Bytes) -> Bytes {
 impl Entry {
     /// Returns `None` if the key has disappeared since it was measured.
     fn new(
-        value_type: &'static ValueType,
-        value: &Reply,
+        measurement: &Measurement,
+        value: Option<&Reply>,
         ttl_ms: i64,
         now: Instant,
     ) -> Option<Self> {
-        let mut items = bulk_strings(value.items().unwrap_or(std::slice::from_ref(value)));
-        if ttl_ms == NO_SUCH_KEY || items.is_empty() {
+        let Measurement { value_type, length } = *measurement;
+        let items = value.map(|value| {
+            let replies = value.items().unwrap_or(std::slice::from_ref(value));
+            value_type.write_arguments(bulk_strings(replies))
+        });
+        if ttl_ms == NO_SUCH_KEY || items.as_ref().is_some_and(Vec::is_empty) {
             return None;
         }
-        if value_type.name == "zset" {
-            // ZRANGE returns each member before its score, and ZADD takes the score first.
-            for pair in items.chunks_exact_mut(2) {
-                pair.swap(0, 1);
-                pair[0] = normalized_score(&pair[0]);
-            }
-        }
         let expiry = u64::try_from(ttl_ms).ok().map(|ms| now + Duration::from_millis(ms));
-        Some(Self { value_type, items, expiry })
+        Some(Self { value_type, length, items, expiry })
     }
 
-    /// Returns the elements in an order that does not depend on the server.
-    fn sorted(&self) -> Vec<&[Bytes]> {
-        let items_per_element = if self.value_type.name == "hash" { 2 } else { 1 };
-        let mut elements: Vec<&[Bytes]> = self.items.chunks(items_per_element).collect();
-        if matches!(self.value_type.name, "hash" | "set") {
-            elements.sort();
-        }
-        elements
+    pub(super) const fn is_paged(&self) -> bool {
+        self.items.is_none()
     }
 
-    /// Returns whether `other` is a copy. A key that is about to expire needs none.
-    pub(super) fn is_copied_as(&self, other: Option<&Self>) -> bool {
-        let Some(other) = other else {
-            return self.expiry.is_some_and(|at| at < Instant::now() + TTL_TOLERANCE);
-        };
+    pub(super) fn remaining_ttl(&self) -> Option<Duration> {
+        self.expiry.map(|expiry| expiry.saturating_duration_since(Instant::now()))
+    }
+
+    /// A key that is about to expire needs no copy.
+    pub(super) fn is_about_to_expire(&self) -> bool {
+        self.remaining_ttl().is_some_and(|ttl| ttl < TTL_TOLERANCE)
+    }
+
+    /// Returns whether `other` has the same type, length and TTL.
+    pub(super) fn has_metadata_of(&self, other: &Self) -> bool {
         let has_same_ttl = match (self.expiry, other.expiry) {
             (Some(own), Some(other)) => own.max(other) - own.min(other) < TTL_TOLERANCE,
             (own, other) => own == other,
         };
-        has_same_ttl
-            && self.value_type.name == other.value_type.name
-            && self.sorted() == other.sorted()
+        has_same_ttl && self.value_type.name == other.value_type.name && self.length == other.length
     }
 
-    /// Returns the transaction that replaces `key` with this entry.
-    pub(super) fn commands(&self, key: &Bytes) -> Vec<Command> {
-        let arguments = [key.clone()].into_iter().chain(self.items.iter().cloned());
+    /// Returns the elements in an order that does not depend on the server, if they are in memory.
+    pub(super) fn sorted_elements(&self) -> Option<Vec<&[Bytes]>> {
+        let items = self.items.as_ref()?;
+        let mut elements: Vec<&[Bytes]> =
+            items.chunks(self.value_type.items_per_element()).collect();
+        if matches!(self.value_type.name, "hash" | "set") {
+            elements.sort();
+        }
+        Some(elements)
+    }
+
+    /// Returns the transaction that replaces `key` with this entry, if that is in memory.
+    pub(super) fn commands(&self, key: &Bytes) -> Option<Vec<Command>> {
+        let arguments = [key.clone()].into_iter().chain(self.items.as_ref()?.iter().cloned());
         let mut commands = vec![
             command("MULTI", []),
             key_command("DEL", key),
             command(self.value_type.write_command, arguments),
         ];
-        if let Some(expiry) = self.expiry {
-            let ttl_ms = expiry.saturating_duration_since(Instant::now()).as_millis();
-            commands.push(command("PEXPIRE", [key.clone(), ttl_ms.to_string().into()]));
+        if let Some(ttl) = self.remaining_ttl() {
+            commands.push(command("PEXPIRE", [key.clone(), ttl.as_millis().to_string().into()]));
         }
         commands.push(command("EXEC", []));
-        commands
+        Some(commands)
     }
 }

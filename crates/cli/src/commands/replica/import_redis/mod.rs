@@ -5,9 +5,12 @@
 
 mod connection;
 mod entry;
+mod parts;
+mod staging;
+mod stream;
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::RandomState;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -17,13 +20,16 @@ use serde_json::json;
 
 use crate::commands::Session;
 use crate::output::{Output, count, note, say};
-use connection::{Address, Command, Connection, command};
+use connection::{Address, Command, Connection, KeyRejected, command, expect_success};
 use entry::{Entry, KeyState, Measurement};
+use parts::Digest;
+use staging::{ExistingKey, Outcome};
 
 /// The last pass only compares.
 const MAX_PASSES: u32 = 4;
 /// The size of the values that are in memory together.
 const CHUNK_BYTES: usize = 16 << 20;
+const HAS_OTHER_VALUE: &str = "the replica has another value; --replace overwrites it";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ImportArgs {
@@ -51,6 +57,15 @@ struct Comparison<'a> {
     key: &'a Bytes,
     source: KeyState<Entry>,
     target: KeyState<Entry>,
+}
+
+impl Comparison<'_> {
+    /// Returns whether a side must be read in pages, which can take long.
+    fn is_paged(&self) -> bool {
+        let is_paged =
+            |state: &KeyState<Entry>| matches!(state, Ok(Some(entry)) if entry.is_paged());
+        is_paged(&self.source) || is_paged(&self.target)
+    }
 }
 
 struct Import {
@@ -214,9 +229,7 @@ fn chunk_length(sources: &[KeyState<Measurement>], targets: &[KeyState<Measureme
 impl Import {
     /// Returns a 128-bit hash of a key in the current database. It takes less memory than the key.
     fn id(&self, key: &[u8]) -> u128 {
-        let hash = |hasher: &RandomState| u128::from(hasher.hash_one((self.database, key)));
-        let [high, low] = self.hashers.each_ref().map(hash);
-        high << 64 | low
+        parts::hash(&self.hashers, &(self.database, key))
     }
 
     /// Reports a key that cannot be copied, unless an earlier pass has reported it.
@@ -285,72 +298,129 @@ impl Import {
                 source,
                 target,
             });
-            self.write(comparisons).await?;
+            let (paged, whole): (Vec<_>, _) = comparisons.partition(Comparison::is_paged);
+            self.write(whole).await?;
+            // A pipeline has relative TTLs, so it must not wait for a long copy.
+            for comparison in paged {
+                self.write(vec![comparison]).await?;
+            }
         }
         Ok(())
     }
 
-    /// Returns the commands that make the target equal to the source, which are none if it is. The
-    /// error is the reason why the key cannot be copied.
-    fn commands_for(&mut self, comparison: Comparison<'_>) -> Result<Vec<Command>, String> {
-        let key = comparison.key;
-        let source = comparison.source?;
-        let target = comparison.target?;
-        let id = self.id(key);
-        let was_copied = self.copied.contains(&id);
-        let is_equal = match &source {
-            Some(source) => source.is_copied_as(target.as_ref()),
+    /// Returns whether the target needs no change.
+    async fn is_equal(
+        &mut self,
+        key: &Bytes,
+        source: Option<&Entry>,
+        target: Option<&Entry>,
+    ) -> anyhow::Result<bool> {
+        let (source, target) = match (source, target) {
             // The import deletes only keys that it has written.
-            None => target.is_none() || !was_copied,
+            (None, target) => return Ok(target.is_none() || !self.copied.contains(&self.id(key))),
+            (Some(source), None) => return Ok(source.is_about_to_expire()),
+            (Some(source), Some(target)) => (source, target),
         };
-        if !is_equal && target.is_some() && !self.replaces && !was_copied {
-            return Err("the replica has another value; --replace overwrites it".to_owned());
+        if !source.has_metadata_of(target) {
+            return Ok(false);
         }
-        if !is_equal && self.only_compares {
-            return Err(
-                "it keeps changing; stop its writers, and import again with --replace".to_owned()
-            );
+        if let (Some(own), Some(other)) = (source.sorted_elements(), target.sorted_elements()) {
+            return Ok(own == other);
         }
-        if source.is_some() {
-            self.copied.insert(id);
-        } else {
-            self.copied.remove(&id);
-        }
-        Ok(match source {
-            _ if is_equal => Vec::new(),
-            Some(source) => source.commands(key),
-            None => vec![command("DEL", [key.clone()])],
-        })
+        // Each read runs to its end, so that no reply stays unread on a connection.
+        let (source_digest, target_digest) = tokio::join!(
+            Digest::of_key(&mut self.source, key, source, &self.hashers),
+            Digest::of_key(&mut self.target, key, target, &self.hashers),
+        );
+        Ok(source_digest? == target_digest?)
     }
 
-    async fn write(
+    /// Returns the commands that make the target equal to the source. There are none if it is, or if
+    /// the key had to be copied in pages, which this function does.
+    async fn reconcile(&mut self, comparison: Comparison<'_>) -> anyhow::Result<Vec<Command>> {
+        let key = comparison.key;
+        let source = comparison.source.map_err(KeyRejected)?;
+        let target = comparison.target.map_err(KeyRejected)?;
+        let id = self.id(key);
+        let may_replace = self.replaces || self.copied.contains(&id);
+        if self.is_equal(key, source.as_ref(), target.as_ref()).await? {
+            if source.is_some() {
+                self.copied.insert(id);
+            } else {
+                self.copied.remove(&id);
+            }
+            return Ok(Vec::new());
+        }
+        ensure!(target.is_none() || may_replace, KeyRejected(HAS_OTHER_VALUE.to_owned()));
+        if self.only_compares {
+            let reason = "it keeps changing; stop its writers, and import again with --replace";
+            bail!(KeyRejected(reason.to_owned()));
+        }
+        let Some(source) = source else {
+            self.copied.remove(&id);
+            return Ok(vec![command("DEL", [key.clone()])]);
+        };
+        if let Some(commands) = source.commands(key) {
+            self.copied.insert(id);
+            return Ok(commands);
+        }
+        let existing = if may_replace { ExistingKey::Replace } else { ExistingKey::Keep };
+        self.copy_in_pages(key, &source, existing).await?;
+        Ok(Vec::new())
+    }
+
+    async fn copy_in_pages(
         &mut self,
-        comparisons: impl Iterator<Item = Comparison<'_>>,
+        key: &Bytes,
+        source: &Entry,
+        existing: ExistingKey,
     ) -> anyhow::Result<()> {
+        match staging::copy(&mut self.source, &mut self.target, key, source, existing).await? {
+            Outcome::Copied { orphan_count } => {
+                self.copied.insert(self.id(key));
+                if orphan_count > 0 {
+                    let ids = count(orphan_count, "pending ID");
+                    let key = key.escape_ascii();
+                    self.progress.suspend(|| {
+                        note!("warning: left out {ids} of deleted entries of the stream \"{key}\"");
+                    });
+                }
+            }
+            // The next pass tries again.
+            Outcome::SourceChanged => (),
+            Outcome::KeyExists => bail!(KeyRejected(HAS_OTHER_VALUE.to_owned())),
+        }
+        self.differences += 1;
+        Ok(())
+    }
+
+    /// Reports the key if `error` concerns only it, and otherwise returns the error.
+    fn reject_or_fail(&mut self, key: &Bytes, error: anyhow::Error) -> anyhow::Result<()> {
+        let KeyRejected(reason) = error.downcast()?;
+        self.reject(key, &reason);
+        Ok(())
+    }
+
+    async fn write(&mut self, comparisons: Vec<Comparison<'_>>) -> anyhow::Result<()> {
         let mut pipeline = Vec::new();
         // The reply to a key's last command, which is EXEC or DEL, is the outcome of its write.
         let mut last_commands = Vec::new();
         for comparison in comparisons {
             let key = comparison.key;
-            match self.commands_for(comparison) {
+            match self.reconcile(comparison).await {
                 Ok(commands) if commands.is_empty() => {}
                 Ok(commands) => {
                     pipeline.extend(commands);
                     last_commands.push((key, pipeline.len() - 1));
                 }
-                Err(reason) => self.reject(key, &reason),
+                Err(error) => self.reject_or_fail(key, error)?,
             }
         }
         let replies = self.target.pipeline(&pipeline).await?;
         for (key, index) in last_commands {
-            match &replies[index] {
-                Reply::Error(error) if matches!(error.code(), "ERR" | "NOPERM") => {
-                    self.reject(key, &error.to_string())
-                }
-                Reply::Error(error) => {
-                    bail!("cannot write to the replica: {error}; run the command again")
-                }
-                _ => self.differences += 1,
+            match expect_success(replies[index].clone()) {
+                Ok(_) => self.differences += 1,
+                Err(error) => self.reject_or_fail(key, error)?,
             }
         }
         Ok(())
