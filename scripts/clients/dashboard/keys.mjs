@@ -77,6 +77,35 @@ export async function testKeys(page, redis) {
     assert.equal(await redis.get("scratch"), "text");
   });
 
+  await step("a large collection and a stream have pages, and the form does not replace them", async () => {
+    await redis.rpush("backlog", ...Array.from({ length: 1200 }, (_, index) => `job-${index}-${"x".repeat(1000)}`));
+    for (let id = 1; id <= 60; id++) await redis.xadd("orders", `${id}-0`, "<b>", `order ${id}`);
+    await redis.xgroup("CREATE", "orders", "<i>billing", "0");
+    await redis.xreadgroup("GROUP", "<i>billing", "ada", "COUNT", 7, "STREAMS", "orders", ">");
+    await page.goto(`${base}/ui/store`);
+    await hasRow(page, "key", /orders[^]*1-0\s+<b>: order 1[^]*stream\s+60 entries/);
+    await follow(page, page.getByRole("link", { name: /All 1\s200 elements/ }));
+    assert.equal(await page.locator("textarea").count(), 0);
+    await follow(page, page.getByRole("link", { name: "Next page" }));
+    await hasRow(page, "element", /50\s+job-50-/);
+    await page.goto(`${base}/ui/store/key?key=orders`);
+    await hasRow(page, "group", /<i>billing\s+53\s+7\s+1\s+7-0/);
+    await follow(page, page.getByRole("link", { name: "Next page" }));
+    await hasRow(page, "element", /60-0\s+<b>: order 60/);
+    await page.goto(`${base}/ui/store`);
+    await expectError(page, () => save(page, "orders", "text"), /is a stream/);
+    assert.equal(await redis.xlen("orders"), 60);
+    await redis.del("backlog");
+  });
+
+  await step("the overview shows the subscribers of each replica node", async () => {
+    const subscriber = redis.duplicate();
+    await subscriber.subscribe("news", "sports");
+    await page.goto(`${base}/ui`);
+    await hasRow(page, "pubsub", /connected\s+1\s+2\s+0\s+0/);
+    subscriber.disconnect();
+  });
+
   await step("without scripts, the forms change a key of another Redis database", async () => {
     const plain = await open({ javaScriptEnabled: false });
     await plain.goto(`${base}/ui/store?db=3`);

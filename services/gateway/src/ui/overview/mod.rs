@@ -4,6 +4,7 @@ mod copies;
 mod inventory;
 mod map;
 mod rates;
+mod redis;
 mod tables;
 mod verdict;
 
@@ -55,7 +56,9 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Response {
     let nodes = inventory::list(&survey, &dashboard.roster.entries(), &dashboard.node);
     let verdict = verdict::render(survey.findings(), &nodes);
     let rates = Box::pin(rates::render(dashboard, &survey, groups.as_ref())).await;
-    let copies = Box::pin(copies::Copies::fetch(&fetcher, &survey.nodes)).untraced().await;
+    let copies = Box::pin(copies::Copies::fetch(&fetcher, &survey.nodes)).untraced();
+    let redis = Box::pin(redis::RedisState::fetch(&fetcher, &survey.nodes)).untraced();
+    let (copies, redis) = tokio::join!(copies, redis);
     let with_copies = |service, table: Markup| html! { (table) (copies.render(service)) };
     let coordinators = with_copies("coordinator", tables::coordinators(&survey.nodes, &nodes));
     let brokers = with_copies("broker", tables::brokers(&survey.nodes, &nodes));
@@ -72,7 +75,7 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Response {
         (live("map", "Nodes", &map::render(&nodes)))
         (live("coordinator", "Coordinator", &coordinators))
         (live("broker", "Broker", &brokers))
-        (live("replica", "Replica", &replicas))
+        (live("replica", "Replica", &html! { (replicas) (redis.render()) }))
         (live("gateway", "Gateway", &tables::gateways(&nodes)))
     };
     render_page("Overview", &flash, &main)

@@ -111,13 +111,13 @@ impl PutSettings {
         })?;
         let Some(item) = item else { return Ok(Self::of_new_key(Some(Condition::Exists(false)))) };
         let value = Value::of(&item);
-        if matches!(value, Value::Collection(_)) {
+        if !matches!(value, Value::String(_)) {
+            let size = value.size().map(|size| format!(" of {size}")).unwrap_or_default();
             let detail = format!(
-                "key `{}` is a {} of {}, and was not changed; select \"Overwrite\" to replace it \
+                "key `{}` is a {}{size}, and was not changed; select \"Overwrite\" to replace it \
                  with a string",
                 escaped(&key.name),
-                value.type_name(),
-                value.size()
+                value.type_name()
             );
             return Err(Problem::new(Code::Conflict, detail));
         }
@@ -189,6 +189,12 @@ async fn rewrite_with_ttl(
     let Some(item) = key.read(&replica, Consistency::Strong).await? else {
         return Err(changed_meanwhile(key));
     };
+    if matches!(Value::of(&item), Value::Paged(_)) {
+        let name = escaped(&key.name);
+        let detail =
+            format!("the dashboard cannot change the TTL of `{name}`; use EXPIRE or PERSIST");
+        return Err(Problem::new(Code::Conflict, detail));
+    }
     let put = Operation::Put {
         key: key.url_encoded(),
         value: item.value,

@@ -1,17 +1,19 @@
 //! The list of keys.
 
 use api::problem::Code;
-use api::replica::{Item, Page};
+use api::replica::{Consistency, Item, Page};
 use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
+use futures_util::{StreamExt as _, stream};
 use http::{StatusCode, Uri};
 use maud::{Markup, html};
 use serde::Deserialize;
 
+use super::elements::{self, PageRequest};
 use super::value::{self, Value};
 use super::{PATH, SERVICE, StoreKey, forms, ttl_seconds};
-use crate::ui::context::PageContext;
+use crate::ui::context::{NodeReader, PageContext};
 use crate::ui::format;
 use crate::ui::notation::{self, escaped, link};
 use crate::ui::page::{Flash, live, outside_prefixes, render_page};
@@ -19,6 +21,8 @@ use crate::ui::pager::PAGE_ROWS;
 
 /// Number of a collection's elements that the list shows.
 const PREVIEWED_ELEMENTS: usize = 3;
+/// Number of large collections whose first elements are read concurrently.
+const CONCURRENT_PREVIEWS: usize = 4;
 
 #[derive(Debug, Default, Deserialize)]
 pub(in crate::ui) struct StartQuery {
@@ -39,10 +43,12 @@ pub(in crate::ui) async fn page(
     if !prefix.stored().is_empty() {
         request = format!("{request}&prefix={}", prefix.url_encoded());
     }
-    let keys = context.get::<Page>(SERVICE, &link(&request, &[("start", &start)])).await;
+    let replica = context.reader(SERVICE).await?;
+    let keys = replica.get::<Page>(&link(&request, &[("start", &start)])).await;
     let content = match &keys {
         Ok(keys) => {
-            let table = table(keys, prefix.database, context.dashboard.clock.unix_ms());
+            let now_ms = context.dashboard.clock.unix_ms();
+            let table = Box::pin(table(&replica, keys, prefix.database, now_ms)).await;
             let links = page_links(&prefix, &start, keys.next.as_deref());
             live("keys", "Keys in byte order", &html! { (table) (links) })
         }
@@ -83,37 +89,51 @@ fn page_links(prefix: &StoreKey, start: &str, next: Option<&str>) -> Markup {
     }
 }
 
-fn table(keys: &Page, database: u8, now_ms: u64) -> Markup {
+async fn table(replica: &NodeReader<'_>, keys: &Page, database: u8, now_ms: u64) -> Markup {
     if keys.items.is_empty() {
         return html! { p.quiet { "No matching keys." } };
     }
+    let rows: Vec<_> = keys.items.iter().map(|item| row(replica, item, database, now_ms)).collect();
+    let rows: Vec<Markup> = stream::iter(rows).buffered(CONCURRENT_PREVIEWS).collect().await;
     html! {
         table {
             thead { tr { th { "Key" } th { "Value" } th { "Type" } th.number { "Size" } th.number { "TTL" } th { span.unseen { "Actions" } } } }
-            tbody { @for item in &keys.items { (row(item, database, now_ms)) } }
+            tbody { @for row in rows { (row) } }
         }
     }
 }
 
-fn row(item: &Item, database: u8, now_ms: u64) -> Markup {
+async fn row(replica: &NodeReader<'_>, item: &Item, database: u8, now_ms: u64) -> Markup {
     let key = StoreKey::of_item(database, item);
     let value = Value::of(item);
     let id = format!("value-{}", item.key);
+    let mut size = value.size();
+    let (preview, has_more) = match &value {
+        Value::String(bytes) => (format::expandable(&id, &value::text(bytes)), false),
+        Value::Collection(collection) => {
+            let rows: Vec<_> = value::rows(collection).take(PREVIEWED_ELEMENTS).collect();
+            let table = value::table(&id, value::kind_of(collection), &rows);
+            (table, collection.elements().len() > PREVIEWED_ELEMENTS)
+        }
+        Value::Paged(_) => {
+            let consistency = Consistency::Eventual;
+            let request = PageRequest { cursor: "", limit: PREVIEWED_ELEMENTS, consistency };
+            match elements::read(replica, &key, request).await {
+                Ok(page) => {
+                    size = Some(value::length(page.kind, page.length));
+                    (elements::table(&id, &page), page.cursor.is_some())
+                }
+                Err(problem) => (html! { span.quiet { (problem.details().detail) } }, false),
+            }
+        }
+    };
+    let size = size.as_deref().unwrap_or("–");
     html! {
         tr data-testid="key" {
             td.key { a href=(key.page()) { (notation::name(&key.name)) } }
-            td.wide {
-                @match &value {
-                    Value::String(bytes) => (format::expandable(&id, &value::text(bytes))),
-                    Value::Collection(collection) => {
-                        @let preview: Vec<_> = value::elements(collection).take(PREVIEWED_ELEMENTS).collect();
-                        (value::table(&id, collection, &preview))
-                        @if collection.elements().len() > PREVIEWED_ELEMENTS { a href=(key.page()) { "All " (value.size()) } }
-                    }
-                }
-            }
+            td.wide { (preview) @if has_more { a href=(key.page()) { "All " (size) } } }
             td.name { (value.type_name()) }
-            td.number { (value.size()) }
+            td.number { (size) }
             td.number { (format::ttl(ttl_seconds(item, now_ms))) }
             td { (forms::delete_form(&key)) }
         }

@@ -1,5 +1,6 @@
 //! The pages for browsing and editing the keys of the replica service.
 
+mod elements;
 pub(super) mod forms;
 pub(super) mod key;
 pub(super) mod list;
