@@ -72,6 +72,12 @@ def send_durable_streams(port: int) -> None:
 
 def send_redis(port: int) -> None:
     redis.call(port, 0, "SET", NAME, 1)
+    with socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS) as subscriber:
+        subscriber.sendall(redis.encode("SUBSCRIBE", NAME))
+        with subscriber.makefile("rb") as replies:
+            redis.read_reply(replies)
+            redis.call(port, 0, "PUBLISH", NAME, 1)
+            redis.read_reply(replies)
     if not is_rejected(lambda: redis.call(port, 0, "LPUSH", NAME, 1)):
         raise RuntimeError("LPUSH on a string succeeded")
 

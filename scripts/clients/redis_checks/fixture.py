@@ -1,10 +1,11 @@
+import signal
 import subprocess
 import unittest
 
 import redis
 from qa.servers import request, wait_until
 
-from .cluster import Cluster
+from .cluster import Cluster, accepts_writes
 
 REDIS_PORT = 29280
 
@@ -45,6 +46,31 @@ class ClusterTest(unittest.TestCase):
                 return sum(b"sentinel" in other for other in others) == len(self.cluster.nodes) - 1
 
             wait_until("the node knows the others", knows_others)
+
+    def pause_primary_until_replaced(self, meanwhile=lambda: None):
+        """Pauses the primary until another node accepts writes, and calls `meanwhile` before it resumes."""
+        old = self.cluster.primary()
+        others = [self.connect(node) for node in self.cluster.nodes if node != old]
+        process = self.cluster.processes[old.name]
+        process.send_signal(signal.SIGSTOP)
+        try:
+            wait_until("another node is the primary", lambda: any(map(accepts_writes, others)))
+            meanwhile()
+        finally:
+            process.send_signal(signal.SIGCONT)
+        self.await_members()
+
+    def run_through_pause(self, *command, token=None):
+        """Like `run_through_failover`, but the primary is paused, and resumes when it has been replaced."""
+        ports = [str(port) for _, port in self.cluster.addresses]
+        arguments = [*command, self.cluster.url(), token or self.cluster.token, *ports]
+        with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+            try:
+                self.assertEqual(process.stdout.readline(), "ready\n")
+                self.pause_primary_until_replaced()
+                self.assertEqual(process.communicate("\n", 300)[0], "done\n")
+            finally:
+                process.kill()
 
     def run_through_failover(self, *command):
         """Runs a program that prints a line, and then waits for one while the primary is killed."""

@@ -7,6 +7,7 @@
 #   operations    redis-cli, `quartet replica import-redis` and a restore; needs micromamba
 #   frameworks    Django, django-redis, Flask-Session, Flask-Caching and limits
 #   queues        a reliable queue with 500 workers through a stall of the primary, Dramatiq and Django Channels
+#   pubsub        Celery, the Socket.IO adapter and Channels' Pub/Sub layer through a pause of the primary; needs npm
 #   node          ioredis, node-redis, connect-redis, redlock and two rate limiters; needs npm
 #   go            go-redis; needs Go
 #   java          Lettuce and Redisson through Sentinel; needs Java 17 and Maven
@@ -16,7 +17,7 @@
 # The benchmark measures the replica's Redis listener and Redis 8.8; see scripts/bench-redis.
 
 services=(replica coordinator)
-all_parts=(python differential operations frameworks queues node go java exporter ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(python differential operations frameworks queues pubsub node go java exporter ${OTHER_VERSION_BIN:+upgrade})
 short_parts=("${all_parts[@]}")
 
 ci_steps() {
@@ -33,6 +34,11 @@ install_tool() {
         frameworks) install_python_packages "$tools/frameworks" redis==8.2.1 django==5.2.20 django-redis==7.0.0 \
             flask==3.1.3 flask-caching==2.5.1 flask-session==0.8.0 limits==5.8.0 ;;
         queues) install_python_packages "$tools/queues" redis==8.2.1 channels-redis==4.3.0 dramatiq==2.2.1 ;;
+        pubsub)
+            install_python_packages "$tools/pubsub" redis==8.2.1 celery==5.7.0 channels-redis==4.3.0 packaging==26.4 &&
+                install_node_packages "$tools/socket-io" @socket.io/redis-adapter@8.3.0 ioredis@6.2.0 redis@6.4.0 \
+                    socket.io@4.8.4 socket.io-client@4.8.4
+            ;;
         go) go build -C "$suite/go" -o "$tools/go-redis" . ;;
         exporter) GOBIN="$tools" go install github.com/oliver006/redis_exporter@v1.74.0 ;;
         java) mvn --quiet --batch-mode --file "$suite/java" dependency:copy-dependencies -DoutputDirectory="$tools/java" ;;
@@ -45,7 +51,7 @@ install_tool() {
 # Each test class starts its own cluster, with cluster.py.
 run_part() {
     local environment=python
-    case "$1" in frameworks | queues) environment=$1 ;; esac
+    case "$1" in frameworks | pubsub | queues) environment=$1 ;; esac
     REDIS_SEEDS="$seeds" REDIS_TOOLS="$tools" TMPDIR="$work" isolated "$tools/$environment/bin/python3" \
         -m unittest --verbose "${test_flags[@]}" "clients.redis_checks.test_$1"
 }

@@ -12,6 +12,7 @@ from . import large_collections, lua_programs, stream_commands
 from .cluster import REDIS_PORT_OFFSET, Cluster
 from .commands import CONTROL, SCRIPTS, TEMPLATES, expand, templates
 from .fixture import REDIS_PORT, ClusterTest
+from .test_differential_pubsub import PUBLISHER_COMMANDS, SUBSCRIBER_COMMANDS, PubSubComparisons
 from .wire import Connection
 
 SEEDS = int(os.environ.get("REDIS_SEEDS", "2"))
@@ -22,9 +23,7 @@ UNORDERED = {"keys", "smembers", "sunion", "sinter", "sdiff", "spop", "srandmemb
 # The replies of these depend on the storage or on chance, apart from errors and nulls.
 OPAQUE = {"memory", "object", "randomkey"}
 # The replies of these describe the server, and test_python.py checks them.
-NOT_COMPARED = (
-    "auth command config hello info psubscribe punsubscribe quit role sentinel subscribe time unsubscribe wait"
-)
+NOT_COMPARED = "auth command config hello info quit role sentinel time wait"
 TTL_TOLERANCES = {"ttl": 100, "expiretime": 100, "pttl": 10**5, "pexpiretime": 10**5}
 
 
@@ -66,8 +65,9 @@ def await_blocked_clients(connection, count):
     wait_until("the client is blocked", lambda: line in connection.call("info", "clients")[1])
 
 
-class Differential(ClusterTest):
+class Differential(PubSubComparisons, ClusterTest):
     maxDiff = None
+    seeds = SEEDS
 
     @classmethod
     def new_cluster(cls):
@@ -200,6 +200,7 @@ class Differential(ClusterTest):
 
     def test_every_command_is_compared(self):
         compared = {template[0] for template in templates(TEMPLATES) + templates(CONTROL)}
-        compared |= {"multi", "eval", "evalsha", "eval_ro", "evalsha_ro"}
+        compared |= {template[0] for template in templates(PUBLISHER_COMMANDS) + templates(SUBSCRIBER_COMMANDS)}
+        compared |= {"reset", "multi", "eval", "evalsha", "eval_ro", "evalsha_ro"}
         supported = {name.decode() for _, name in self.pair(2)[1].call("command", "list")[1]}
         self.assertEqual(sorted(supported - compared), NOT_COMPARED.split())

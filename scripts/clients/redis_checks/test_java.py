@@ -18,6 +18,9 @@ class Java(ClusterTest):
     def test_redisson_survives_loss_of_primary(self):
         self.run_through_failover(*PROGRAM, "redisson")
 
+    def test_redisson_locks_wake_waiters_and_outlast_pause_of_primary(self):
+        self.run_through_pause(*JAVA, SOURCES / "java/RedissonLocks.java")
+
     def test_both_clients_follow_sentinel_failover(self):
         old = self.cluster.primary()
         ports = [str(port) for _, port in self.cluster.addresses]

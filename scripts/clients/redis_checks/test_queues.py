@@ -191,5 +191,10 @@ class Spans(unittest.TestCase):
         client.rpush("jobs", "job")
         self.assertRaises(redis.ResponseError, client.bzpopmin, "jobs", 1)
         self.assertEqual(client.blpop("jobs", 1), (b"jobs", b"job"))
-        wait_until("the spans are exported", lambda: {"bzpopmin", "blpop"} <= set(collector.names))
+        with client.pubsub() as subscriber:
+            subscriber.subscribe("news")
+            subscriber.get_message(timeout=WAIT_SECONDS)
+            self.assertEqual(client.publish("news", "message"), 1)
+        expected = {"bzpopmin", "blpop", "subscribe", "publish"}
+        wait_until("the spans are exported", lambda: expected <= set(collector.names))
         self.assertNotIn("brpop", collector.names)

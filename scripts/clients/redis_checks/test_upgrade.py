@@ -13,6 +13,10 @@ from .cluster import Cluster
 from .test_operations import contents, fill
 
 
+def status_of(node):
+    return succeed(node.port, "GET", "/v1/replication").body
+
+
 class Upgrade(unittest.TestCase):
     def restart(self, node, is_old):
         if node.name in self.cluster.processes:
@@ -48,3 +52,30 @@ class Upgrade(unittest.TestCase):
             self.restart(node, is_old=False)
         self.promote(second)
         self.assertEqual(contents(redis.Redis.from_url(self.cluster.url(), db=3)), expected)
+
+    def test_pubsub_works_unless_primary_is_old(self):
+        self.cluster = Cluster()
+        self.addCleanup(self.cluster.close)
+        first, second, old = self.cluster.nodes
+        for node in self.cluster.nodes:
+            self.restart(node, is_old=node == old)
+        replica = redis.Redis.from_url(self.cluster.url(second))
+
+        def is_rejected():
+            try:
+                replica.publish("news", "lost")
+            except redis.RedisError as error:
+                return "later than 0.2.0" in str(error)
+            return False
+
+        self.promote(old)
+        wait_until("PUBLISH names the old release", is_rejected)
+
+        self.promote(first)
+        wait_until("the replica has a link", lambda: b'"pubsub":{"connected":true' in status_of(second))
+        with replica.pubsub() as subscriber:
+            subscriber.subscribe("news")
+            self.assertEqual(subscriber.get_message(timeout=60)["type"], "subscribe")
+            redis.Redis.from_url(self.cluster.url(first)).pipeline().set("a", 1).publish("news", "written").execute()
+            self.assertEqual(subscriber.get_message(timeout=60)["data"], b"written")
+        self.assertIn(b'"equal":true', succeed(first.port, "GET", "/v1/replication/verify").body)

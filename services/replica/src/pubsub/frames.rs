@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// Messages are split into frames of about this size.
 const FRAME_BYTES: usize = 512 << 10;
+/// Tokio's task budget limits a run of smaller broadcasts to 2 MiB.
+const LARGE_BYTES: usize = 16 << 10;
 
 /// The value that `CONFIG SET` has given to `notify-keyspace-events`. The highest version wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +72,15 @@ impl Downstream {
 }
 
 impl Broadcast {
+    /// Lets the subscribers write after a large delivery. A connection that keeps receiving could
+    /// otherwise fill their queues before they get a turn.
+    pub(crate) async fn yield_if_large(&self) {
+        let Self::Messages(messages) = self else { return };
+        if messages.iter().map(Message::bytes).sum::<usize>() > LARGE_BYTES {
+            tokio::task::yield_now().await;
+        }
+    }
+
     /// Encodes it as one or more frames, each of which `wrap` builds from a part of it.
     pub(super) fn frames<F: Serialize>(&self, wrap: impl Fn(Self) -> F) -> Vec<Bytes> {
         let Self::Messages(messages) = self else { return vec![wire::encode(&wrap(self.clone()))] };

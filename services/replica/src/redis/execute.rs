@@ -28,9 +28,10 @@ use crate::write::{Action, Effects, Placement, Procedure, State, Write, WriteErr
 
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// The error of a read that needs the primary, on a node that has lost that role.
+/// The error of a read that needs the primary, on a node that has lost that role. Sentinel clients
+/// look for the new primary after `READONLY`, whereas redis-py passes `MASTERDOWN` to the application.
 fn demoted() -> Error {
-    Error::new("MASTERDOWN this node is no longer the primary; connect to the current primary")
+    Error::new("READONLY this node is no longer the primary; connect to the current primary")
 }
 
 pub(super) fn unconfirmed() -> Error {
@@ -40,7 +41,7 @@ pub(super) fn unconfirmed() -> Error {
 fn read_error(error: ReadError) -> Error {
     match error {
         ReadError::NoPrimary => demoted(),
-        ReadError::Fenced { .. } => Error::new(format_args!("MASTERDOWN {error}")),
+        ReadError::Fenced { .. } => Error::new(format_args!("READONLY {error}")),
         ReadError::Unconfirmed { .. } => unconfirmed(),
         ReadError::Quarantined(_) => Error::new(format_args!("TRYAGAIN {error}")),
         _ => Error::new(format_args!("ERR {error}")),

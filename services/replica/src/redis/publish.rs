@@ -35,10 +35,9 @@ impl Server {
             self.replica.shared.bus.deliver_locally(&messages);
             return Ok(output);
         }
-        self.replica
-            .broadcast(&Broadcast::Messages(messages), deadline)
-            .await
-            .map_err(bus_error)?;
+        let broadcast = Broadcast::Messages(messages);
+        self.replica.broadcast(&broadcast, deadline).await.map_err(bus_error)?;
+        broadcast.yield_if_large().await;
         Ok(output)
     }
 

@@ -12,14 +12,15 @@ use tokio::time::{sleep, timeout};
 use super::PUBSUB_PATH;
 use crate::config::STREAM_IDLE_TIMEOUT;
 use crate::peer::{ByteStream, Frames, PeerConnector, PeerError, Result, connect};
-use crate::pubsub::FrameQueue;
 use crate::pubsub::frames::{Broadcast, Downstream, Upstream};
+use crate::pubsub::{Connectivity, FrameQueue};
 use crate::replica::ReplicaHandle;
 use crate::view::RoleState;
 
 /// The delay with which a change of the source ends a generation. Views change far more often.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The node from which this one gets the messages of one epoch.
 #[derive(PartialEq, Eq)]
@@ -81,21 +82,31 @@ impl BusFollower {
         let shared = &self.replica.shared;
         match &source.member {
             None => shared.bus.connect(source.epoch, None),
-            Some(member) if shared.config.redis.has_listener() => loop {
-                let Err(error) = self.follow(member, source.epoch).await;
-                if matches!(error, PeerError::Status(StatusCode::NOT_FOUND)) {
-                    // An upgrade of that member ends the replication stream, and so this wait.
-                    tracing::warn!(%member, "Pub/Sub is unavailable until this member is upgraded");
-                    shared.bus.set_unsupported();
-                    break;
-                }
-                tracing::debug!(%member, error = chain(&error), "the Pub/Sub link has ended");
-                shared.bus.disconnect();
-                sleep(RETRY_DELAY).await;
-            },
+            Some(member) if shared.config.redis.has_listener() => {
+                self.keep_link(member, source.epoch).await
+            }
             Some(_) => (),
         }
         std::future::pending().await
+    }
+
+    /// Opens a new link to `member` whenever one ends. Never returns.
+    async fn keep_link(&self, member: &str, epoch: Epoch) {
+        let bus = &self.replica.shared.bus;
+        loop {
+            let Err(error) = self.follow(member, epoch).await;
+            if matches!(error, PeerError::Status(StatusCode::NOT_FOUND)) {
+                if bus.connectivity() != Connectivity::Unsupported {
+                    tracing::warn!(member, "Pub/Sub is unavailable until this member is upgraded");
+                    bus.set_unsupported();
+                }
+                sleep(UNSUPPORTED_RETRY_DELAY).await;
+            } else {
+                tracing::debug!(member, error = chain(&error), "the Pub/Sub link has ended");
+                bus.disconnect();
+                sleep(RETRY_DELAY).await;
+            }
+        }
     }
 
     /// Opens a link to `member`, and delivers its messages until it fails.
@@ -135,6 +146,7 @@ impl BusFollower {
                 Downstream::Broadcast { after, broadcast } => {
                     self.wait_for_entry(after).await?;
                     bus.deliver(&broadcast, after);
+                    broadcast.yield_if_large().await;
                 }
                 Downstream::Accepted => bus.on_accepted(),
                 Downstream::KeepAlive => (),

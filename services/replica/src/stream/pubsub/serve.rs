@@ -58,6 +58,7 @@ async fn run(
                 let result = replica.broadcast(&broadcast, replica.deadline_or_default(None)).await;
                 result.map_err(|error| PeerError::Broken(error.into()))?;
                 outbound.push(Downstream::Accepted.encode());
+                broadcast.yield_if_large().await;
             }
             Upstream::KeepAlive => (),
             Upstream::Hello { .. } => return Err(PeerError::Unexpected),
