@@ -32,6 +32,7 @@ mod keyspace;
 mod murmur;
 mod number;
 mod pubsub;
+mod rdb;
 mod reply;
 mod request;
 mod resources;

@@ -54,6 +54,7 @@ bitfield BITS overflow+sat|overflow+fail|overflow+wrap|overflow+x| set|incrby WI
 pfadd HLL TEXT+SECONDS|FIELD|; pfcount HLL HLL|; pfmerge HLL HLL+HLL|HLL|; getrange p1|p2 16 -1
 set p4 TEXT; rpush p5 a
 copy KEY r1|r2|s1 replace|db+1|db+0+replace|db+16|x|; move KEY 0|1|15|16|x; randomkey
+swapdb 0|1|15|16|x 0|1|1; dump KEY; restore r1|KEY 0|MILLIS|-1|x TEXT replace|absttl|idletime+INT|freq+INT|x|
 object encoding|refcount KEY; memory usage KEY samples+0|samples+-1|x||
 rpush q1 DIGIT DIGIT; sadd q2 DIGIT DIGIT; zadd q3 SCORE DIGIT; mset w1|w2|w3 FLOAT w10|w25 DIGIT; hset o1|o2 f DIGIT
 sort SORTED alpha|by+w*|by+o*->f| desc|asc| limit+INDEX+INDEX| get+#+get+w*|get+o*->f|get+x| store+r2|x|||

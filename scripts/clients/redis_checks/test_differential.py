@@ -8,7 +8,7 @@ from random import Random
 
 from qa.servers import wait_until
 
-from . import large_collections, lua_programs, stream_commands
+from . import dumped_values, large_collections, lua_programs, stream_commands
 from .cluster import REDIS_PORT_OFFSET, Cluster
 from .commands import CONTROL, SCRIPTS, TEMPLATES, expand, templates
 from .fixture import REDIS_PORT, ClusterTest
@@ -21,9 +21,9 @@ LARGE_ROUNDS = 8
 STREAM_ROUNDS = 15
 UNORDERED = {"keys", "smembers", "sunion", "sinter", "sdiff", "spop", "srandmember"}
 # The replies of these depend on the storage or on chance, apart from errors and nulls.
-OPAQUE = {"memory", "object", "randomkey"}
+OPAQUE = {"dump", "memory", "object", "randomkey"}
 # The replies of these describe the server, and test_python.py checks them.
-NOT_COMPARED = "auth command config hello info quit role sentinel time wait"
+NOT_COMPARED = "auth command config hello info quit role sentinel time wait waitaof"
 TTL_TOLERANCES = {"ttl": 100, "expiretime": 100, "pttl": 10**5, "pexpiretime": 10**5}
 
 
@@ -191,6 +191,25 @@ class Differential(PubSubComparisons, ClusterTest):
             for connection, value in zip(pair, reversed(values), strict=True):
                 connection.call("set", "foreign", value)
             self.compare(pair, [["pfcount", "foreign"], ["pfadd", "foreign", "a", "b"], ["pfcount", "foreign", "all"]])
+
+    def test_dumped_values_can_be_exchanged(self):
+        pair = self.pair(2)
+        for size in (3, 700):
+            texts = [str(3**number % 2**62 * (-1) ** number) for number in range(size)]
+            texts += ["", "a" * 70, "ab" * 9000]
+            self.compare(pair, dumped_values.commands(texts))
+            for key, reads in dumped_values.READS.items():
+                payloads = [connection.call("dump", key)[1] for connection in pair]
+                if key == "stream":
+                    # This Redis has a newer format for streams, which the replica rejects.
+                    self.assertIn(b"not supported", pair[1].call("restore", "new", 0, payloads[0])[1])
+                    payloads[0] = payloads[1]
+                for connection, payload in zip(pair, reversed(payloads), strict=True):
+                    self.assertEqual(connection.call("restore", "copy", 10**7, payload, "replace"), ("+", b"OK"))
+                    for name, *arguments in reads:
+                        replies = [connection.call(name, source, *arguments) for source in (key, "copy")]
+                        self.assertEqual(*[normalize([name], reply) for reply in replies], f"{name} {key}")
+                self.compare(pair, [["ttl", "copy"]])
 
     def test_long_strings_have_same_common_subsequence(self):
         pair, random = self.pair(2), Random(1)

@@ -143,6 +143,7 @@ class Settings(ClusterTest):
 
     def test_level_and_scripts_follow_settings(self):
         self.assertEqual(self.client.wait(2, 0), 2)
+        self.assertEqual(self.client.waitaof(1, 2, 0), [1, 2])
         self.assertRaisesRegex(redis.ResponseError, "redis.scripts", self.client.eval, "return 1", 0)
         primary = self.cluster.primary()
         self.cluster.kill(next(node.name for node in self.cluster.nodes if node != primary))

@@ -110,7 +110,7 @@ fn take_length(value: &mut Bytes, marker: u8) -> Option<usize> {
 }
 
 /// Returns the items in pairs, unless one is left over.
-pub(super) fn paired(items: Vec<Bytes>) -> Option<impl Iterator<Item = (Bytes, Bytes)>> {
+pub(crate) fn paired(items: Vec<Bytes>) -> Option<impl Iterator<Item = (Bytes, Bytes)>> {
     if !items.len().is_multiple_of(2) {
         return None;
     }

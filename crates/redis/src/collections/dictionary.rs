@@ -69,8 +69,19 @@ impl Dictionary {
         name: &Bytes,
         members: impl IntoIterator<Item = Bytes>,
     ) -> Result<()> {
-        let key = KeyRecord::replace(keyspace, name, Type::Set)?;
-        let fields = members.into_iter().map(|member| (member, Bytes::new())).collect();
+        let pairs = members.into_iter().map(|field| Pair { field, value: Bytes::new() });
+        Self::store(keyspace, name, Type::Set, pairs)
+    }
+
+    /// Replaces a key of any type with a hash or a set that has no TTL.
+    pub(crate) fn store(
+        keyspace: &mut Keyspace<'_>,
+        name: &Bytes,
+        collection_type: Type,
+        pairs: impl IntoIterator<Item = Pair>,
+    ) -> Result<()> {
+        let key = KeyRecord::replace(keyspace, name, collection_type)?;
+        let fields = pairs.into_iter().map(|pair| (pair.field, pair.value)).collect();
         Self { key, form: Form::Compact(fields), is_changed: true }.save(keyspace)
     }
 
@@ -272,7 +283,7 @@ impl Dictionary {
             self.form =
                 Form::Compact(pairs.into_iter().map(|pair| (pair.field, pair.value)).collect());
         }
-        let stays_compact = KeyRecord::stays_compact(keyspace, self.len(), self.content_bytes());
+        let stays_compact = self.key.stays_compact(keyspace, self.len(), self.content_bytes());
         match self.form {
             Form::Large(elements, map) => self.key.put_header(keyspace, &elements, &map),
             Form::Compact(fields) if stays_compact => {

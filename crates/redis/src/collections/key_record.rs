@@ -7,14 +7,16 @@ use serde::de::DeserializeOwned;
 
 use super::compact::{self, CONTENT_TYPE_PREFIX, ITEM_FRAMING_BYTES};
 use super::{ElementStore, Type, corrupt};
-use crate::MAX_COLLECTION_BYTES;
 use crate::elements::{HEADER_TYPE_PREFIX, Header};
 use crate::error::{Error, Result};
 use crate::keyspace::{Keyspace, new_record};
+use crate::{MAX_COLLECTION_BYTES, MAX_ELEMENT_WRITE_BYTES, MAX_VALUE_BYTES};
 
 /// A write converts a collection that has more elements or bytes than this.
 pub(super) const MAX_COMPACT_ELEMENTS: usize = 128;
 const MAX_COMPACT_BYTES: usize = 4 << 10;
+/// The most that the keys and the framing of an element add to a write.
+const ELEMENT_OVERHEAD_BYTES: usize = 96;
 
 /// The content of a key. `Index` is the part of the header that depends on the type.
 pub(crate) enum Stored<Index> {
@@ -82,21 +84,37 @@ impl KeyRecord {
     /// Returns whether a collection of `len` elements with `content_bytes` is saved in compact form.
     ///
     /// A conversion adds bytes, so a full store would reject the write even if that removes elements.
-    pub(super) fn stays_compact(keyspace: &Keyspace<'_>, len: usize, content_bytes: usize) -> bool {
+    pub(super) fn stays_compact(
+        &self,
+        keyspace: &Keyspace<'_>,
+        len: usize,
+        content_bytes: usize,
+    ) -> bool {
+        let converted_bytes = 2 * content_bytes + len * ELEMENT_OVERHEAD_BYTES;
+        if self.is_oversized() && converted_bytes > MAX_ELEMENT_WRITE_BYTES {
+            return true;
+        }
         let bytes = content_bytes + len * ITEM_FRAMING_BYTES;
         let is_small = len <= MAX_COMPACT_ELEMENTS && bytes <= MAX_COMPACT_BYTES;
         is_small || !keyspace.store.supports_elements() || keyspace.store.is_full()
+    }
+
+    /// Returns whether the REST API has stored a larger value than a command could. Its conversion may not
+    /// fit into one write, and commands must still be able to shrink it.
+    fn is_oversized(&self) -> bool {
+        self.old.as_ref().is_some_and(|old| old.value.len() > MAX_COLLECTION_BYTES)
     }
 
     /// Stores `items` as one value. If the key has that value already, only `WATCH` sees a change.
     pub(super) fn put_compact(&self, keyspace: &mut Keyspace<'_>, items: &[Bytes]) -> Result<()> {
         let value = compact::encode(items);
         let type_name = self.collection_type.name();
-        if value.len() > MAX_COLLECTION_BYTES {
+        let max_bytes = if self.is_oversized() { MAX_VALUE_BYTES } else { MAX_COLLECTION_BYTES };
+        if value.len() > max_bytes {
             return Err(if keyspace.store.is_full() {
                 Error::disk_full()
             } else {
-                Error::too_large(&format!("the {type_name}"), MAX_COLLECTION_BYTES)
+                Error::too_large(&format!("the {type_name}"), max_bytes)
             });
         }
         if self.old.as_ref().is_some_and(|old| old.value == value) {

@@ -316,7 +316,7 @@ impl List {
             Form::Large(list) => list,
             Form::Compact(mut items) => {
                 let content_bytes = items.iter().map(Bytes::len).sum();
-                if KeyRecord::stays_compact(keyspace, items.len(), content_bytes) {
+                if self.key.stays_compact(keyspace, items.len(), content_bytes) {
                     return self.key.put_compact(keyspace, items.make_contiguous());
                 }
                 LargeList::from_items(keyspace, items)?

@@ -297,7 +297,7 @@ impl SortedSet {
                 let entries = std::mem::take(set.in_order());
                 let bytes =
                     entries.iter().map(|entry| entry.member.len() + COMPACT_SCORE_BYTES).sum();
-                if KeyRecord::stays_compact(keyspace, entries.len(), bytes) {
+                if self.key.stays_compact(keyspace, entries.len(), bytes) {
                     return self.key.put_compact(keyspace, &compact_items(entries));
                 }
                 LargeSet::from_entries(keyspace, entries)?

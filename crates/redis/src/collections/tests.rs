@@ -202,6 +202,27 @@ fn largest_compact_collection_converts_in_one_write() {
 }
 
 #[test]
+fn value_that_is_too_large_to_convert_can_shrink() {
+    let mut server = Server::new();
+    server.send("rpush l x");
+    let elements = vec![bytes::Bytes::from("x"); 300_000];
+    server.store.records.values_mut().next().unwrap().value =
+        super::compact::encode(&elements).into();
+    assert_eq!(server.send("lpop l; ltrim l 0 999"), "$1 x +OK");
+    assert_eq!(server.send("llen l; object encoding l"), ":1000 $9 quicklist");
+}
+
+#[test]
+fn swapped_databases_keep_their_elements() {
+    let mut server = Server::new();
+    server.fill("sadd both", 300, |number| format!("m{number}"));
+    server.send("select 2; set both text px 900; set other 1; swapdb 0 2");
+    server.sweep();
+    assert_eq!(server.send("sismember both m7; dbsize"), ":1 :1");
+    assert_eq!(server.send("select 0; pttl both; get other"), "+OK :900 $1 1");
+}
+
+#[test]
 fn sweep_deletes_elements_of_replaced_collections_and_no_others() {
     for removal in
         ["del h s l z", "mset h 1 s 1 l 1 z 1", "rename s h; rename l h; rename z h; del h"]

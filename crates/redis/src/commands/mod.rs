@@ -14,6 +14,7 @@ mod bitmaps;
 mod blocking;
 mod combination;
 mod conditions;
+mod dump;
 mod expiry;
 mod hashes;
 mod hyperloglog;
@@ -37,6 +38,7 @@ mod streams;
 #[cfg(test)]
 mod string_and_key_tests;
 mod strings;
+mod swap_databases;
 pub(crate) mod unsupported;
 
 use std::collections::BTreeMap;
@@ -131,6 +133,8 @@ static COMMANDS: LazyLock<BTreeMap<&str, &Command>> = LazyLock::new(|| {
         hyperloglog::COMMANDS,
         lcs::COMMANDS,
         keys::COMMANDS,
+        dump::COMMANDS,
+        swap_databases::COMMANDS,
         object::COMMANDS,
         pubsub::COMMANDS,
         random_key::COMMANDS,

@@ -215,8 +215,7 @@ fn missing_feature_is_named_in_its_error() {
         (&["module list", "JSON.GET a"], "modules are not supported"),
         (&["function list", "fcall f 0"], "functions are not supported"),
         (&["geoadd a 1 2 b", "georadius_ro a 1 2 3 m"], "geospatial commands are not supported"),
-        (&["dump a", "restore a 0 b", "migrate"], "serialization format is not supported"),
-        (&["swapdb 0 1"], "SWAPDB is not supported"),
+        (&["migrate"], "MIGRATE is not supported"),
     ] {
         assert_rejected(&mut server, commands, text);
     }

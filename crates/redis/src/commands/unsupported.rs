@@ -21,18 +21,14 @@ pub(crate) fn error(name: &[u8]) -> Error {
 /// Explains why a command of Redis is missing, and what to use instead.
 fn reason(command: &str) -> Option<&'static str> {
     match command {
-        "cluster" | "asking" | "readonly" | "readwrite" => {
+        "cluster" | "asking" | "restore-asking" | "readonly" | "readwrite" => {
             Some("This instance has cluster support disabled")
         }
         "replicaof" | "slaveof" | "failover" | "sync" | "psync" | "save" | "bgsave"
         | "bgrewriteaof" | "shutdown" => Some(
             "Redis's replication and files are not supported; use the command `quartet replica`",
         ),
-        "dump" | "restore" | "restore-asking" | "migrate" => Some(
-            "Redis's serialization format is not supported; use COPY, or the command \
-             `quartet replica import-redis`",
-        ),
-        "swapdb" => Some("SWAPDB is not supported; use MOVE for each key"),
+        "migrate" => Some("MIGRATE is not supported; use DUMP and RESTORE"),
         "module" => Some(MODULES),
         "function" | "fcall" | "fcall_ro" => {
             Some("functions are not supported; use scripts with EVAL or EVALSHA")

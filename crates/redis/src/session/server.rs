@@ -20,6 +20,7 @@ pub(super) const COMMANDS: &[LocalCommand] = &[
     LocalCommand { name: "info", arity: AtLeast(0), in_multi: Queued, run: info },
     LocalCommand { name: "role", arity: Exactly(0), in_multi: Queued, run: role },
     LocalCommand { name: "wait", arity: Exactly(2), in_multi: Queued, run: wait },
+    LocalCommand { name: "waitaof", arity: Exactly(3), in_multi: Queued, run: waitaof },
     LocalCommand { name: "command", arity: AtLeast(0), in_multi: Queued, run: command },
     LocalCommand { name: "config", arity: AtLeast(1), in_multi: Queued, run: config },
 ];
@@ -61,6 +62,17 @@ fn wait(_: &mut Session, node: &mut dyn Node, arguments: Arguments<'_>) -> Resul
     integer(replicas)?;
     integer(timeout)?;
     Ok(node.topology().acknowledging_replicas.into())
+}
+
+/// `WAITAOF local replicas timeout`
+///
+/// Like `WAIT`, it never waits. The primary syncs every write before its reply.
+fn waitaof(_: &mut Session, node: &mut dyn Node, arguments: Arguments<'_>) -> Result<Reply> {
+    for number in arguments.rest() {
+        integer(number)?;
+    }
+    let synced_locally = Reply::Integer(1);
+    Ok(Reply::Array(vec![synced_locally, node.topology().syncing_replicas.into()]))
 }
 
 /// `COMMAND [COUNT | LIST | INFO [name ...]]`

@@ -35,6 +35,8 @@ pub struct Topology {
     pub offset: u64,
     /// The number of replicas that have a write when its reply is sent.
     pub acknowledging_replicas: usize,
+    /// The number of those replicas that have also synced it.
+    pub syncing_replicas: usize,
     pub uptime_seconds: u64,
     pub connections: u64,
     pub max_connections: u64,

@@ -72,6 +72,9 @@ impl Server {
             AckLevel::Quorum => others.div_ceil(2),
             AckLevel::All => others,
         };
+        if shared.config.redis.ack != AckLevel::Semi {
+            topology.syncing_replicas = topology.acknowledging_replicas;
+        }
         topology.epoch = view.epoch.0;
         topology.offset = view.commit.0;
         topology.uptime_seconds = self.replica.local_ms() / 1000;
