@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -16,10 +17,13 @@ from channels_redis.pubsub import RedisPubSubChannelLayer
 from qa.servers import wait_until
 
 from . import celery_app
-from .cluster import LOOPBACK, SOURCES, TOOLS, Cluster
+from .cluster import LOOPBACK, REDIS_PORT_OFFSET, SOURCES, TOOLS, Cluster
 from .fixture import ClusterTest
+from .wire import Connection
 
 WAIT_SECONDS = 180
+# Twice the size of the messages that can wait for one node.
+FLOOD_MIB = 128
 CELERY_WORKERS = 3
 CELERY_TASKS = 1000
 CHANNEL_LAYERS = 30
@@ -116,6 +120,31 @@ class PubSub(ClusterTest):
                 in_between = {number for number in acknowledged if numbers[0] <= number <= numbers[-1]}
                 self.assertEqual(in_between - set(numbers), set())
 
+    def subscribe(self, node):
+        connection = Connection(node.port + REDIS_PORT_OFFSET)
+        self.addCleanup(connection.close)
+        connection.call("auth", self.app_token)
+        self.assertEqual(connection.call("subscribe", "app:flood")[0], "*")
+        return connection
+
+    def test_paused_replica_stops_neither_publisher_nor_other_subscribers(self):
+        primary = self.cluster.primary()
+        healthy, paused = (node for node in self.cluster.nodes if node != primary)
+        subscribers = [self.subscribe(primary), self.subscribe(healthy)]
+        left_behind = self.subscribe(paused)
+        publisher, payload = self.connect(primary), bytes(1 << 20)
+        process = self.cluster.processes[paused.name]
+        process.send_signal(signal.SIGSTOP)
+        try:
+            for _ in range(FLOOD_MIB):
+                self.assertEqual(publisher.publish("app:flood", payload), 1)
+                for subscriber in subscribers:
+                    self.assertEqual(subscriber.receive()[1][2][1], payload)
+        finally:
+            process.send_signal(signal.SIGCONT)
+        # The read ends only because the node closes the connection.
+        self.assertLess(len(left_behind.replies.read()), FLOOD_MIB << 20)
+
     def start_celery_worker(self, name):
         settings = {"SENTINEL_PORTS": " ".join(map(str, self.ports())), "TOKEN": self.app_token, "WORKER_NAME": name}
         log = self.enterContext((self.cluster.directory / f"{name}.log").open("w"))
@@ -123,7 +152,7 @@ class PubSub(ClusterTest):
         environment = os.environ | settings | {"C_FORCE_ROOT": "1"}
         worker = subprocess.Popen(command, env=environment, stdout=log, stderr=log, start_new_session=True)
         self.addCleanup(worker.wait)
-        self.addCleanup(os.killpg, worker.pid, 9)
+        self.addCleanup(os.killpg, worker.pid, signal.SIGKILL)
 
     def check_celery(self, app, names):
         def responding():

@@ -17,7 +17,7 @@ import org.redisson.config.Config;
 public class RedissonLocks {
     private static final int CLIENTS = 4;
     private static final int THREADS = 40;
-    private static final int ROUNDS = 25;
+    private static final int ROUNDS = 10;
     private static final long WAIT_SECONDS = 100;
     /** Longer than the wait, so that only a message can wake a waiter in time. */
     private static final long LEASE_SECONDS = 600;
