@@ -1,0 +1,127 @@
+//! The protocol between a service and the archiver of continuous backups, `quartet-backup`.
+//!
+//! The archiver understands no service's data. It stores sequences of [`Frame`]s, and feeds them to the
+//! `restore` command of the service, which replays them with its own state machine.
+//!
+//! | Exchange | Request | Frames |
+//! | --- | --- | --- |
+//! | `POST` [`BASE_ROUTE`] | [`BaseRequest`] | `Start`, any parts, `Checkpoint`, `End` |
+//! | `POST` [`CHANGES_ROUTE`] | [`ChangesRequest`] | `Start`, any `Data` and `Operation`, `Checkpoint`, `End` |
+//! | The input of `restore` | | A base without `Reused`, any consecutive batches of changes, `End` |
+//!
+//! A part of a base is `Part` followed by its `Data`, or `Reused`. A request is one encoded message. Any
+//! node answers for the whole service. A response without `End` is incomplete, and the archiver drops it.
+//!
+//! **Invariant:** a response has only committed data, which no failover can undo.
+//! **Invariant:** a batch of changes starts exactly at the cursor of its request, or the request fails.
+//! **Invariant:** variants and fields are added only at the end, because archives store the frames.
+
+mod codec;
+
+use bytes::Bytes;
+pub use codec::{DecodeError, MAX_MESSAGE_BYTES, decode, encode, read};
+use serde::{Deserialize, Serialize};
+
+/// The route that returns a base backup.
+pub const BASE_ROUTE: &str = "/v1/archive/base";
+/// The route that returns the committed changes after a cursor.
+pub const CHANGES_ROUTE: &str = "/v1/archive/changes";
+/// The media type of requests and responses.
+pub const MEDIA_TYPE: &str = "application/vnd.quartet.archive";
+/// The version of this protocol.
+pub const VERSION: u32 = 1;
+/// A service ends a batch of changes soon after this size.
+pub const BATCH_BYTES: usize = 8 << 20;
+
+/// The body of a request for a base backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BaseRequest {
+    /// The history to which `stored_parts` belong. A service with another history ignores them.
+    pub history: String,
+    /// The names of the reusable parts that the archive has.
+    pub stored_parts: Vec<String>,
+}
+
+/// The body of a request for changes. The archiver has durably stored everything up to its cursor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangesRequest {
+    /// See [`Start::history`].
+    pub history: String,
+    /// The cursor of the archive's last checkpoint.
+    pub cursor: Bytes,
+    /// The time of the newest recoverable point in the archive, which the service reports to operators.
+    pub archived_ms: u64,
+}
+
+/// A unit of a response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Frame {
+    /// The first frame of every response.
+    Start(Start),
+    /// Starts a part of a base.
+    Part {
+        /// Unique within the base.
+        name: String,
+        /// Within one history, a part with this name always has the same content.
+        is_reusable: bool,
+    },
+    /// Stands for a part that the request has listed.
+    Reused {
+        /// The name of the part.
+        name: String,
+    },
+    /// Data in the service's own format. The archiver keeps the boundaries between these frames.
+    Data(Bytes),
+    /// Describes a destructive change among the data.
+    Operation(Operation),
+    /// The place that the response has reached.
+    Checkpoint(Checkpoint),
+    /// The response is complete.
+    End,
+    /// The service cannot continue from the cursor, for this reason. It replaces all frames after `Start`,
+    /// and the archiver takes a new base.
+    NeedsBase(String),
+}
+
+/// The origin of a response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Start {
+    /// See [`VERSION`].
+    pub version: u32,
+    /// `broker`, `coordinator` or `replica`.
+    pub service: String,
+    /// Identifies the cluster. A restore starts a new history.
+    pub history: String,
+    /// The histories from which this cluster was restored, oldest first, as far as it knows them.
+    pub ancestors: Vec<String>,
+}
+
+/// A point to which a service can be restored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// Unix time in milliseconds, by the service's wall clock.
+    ///
+    /// After changes, every write whose time is at most this has been sent. A base has no write with a
+    /// later time, so it can be restored to any time from this on.
+    pub time_ms: u64,
+    /// The position as users write it, such as a revision. It is empty if the service has many logs.
+    pub position: String,
+    /// The value with which the next request continues. Only the service understands it.
+    pub cursor: Bytes,
+}
+
+/// A change that destroys data, which an operator may want to undo.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Operation {
+    /// The time of the change, like [`Checkpoint::time_ms`]. A restore to any earlier time omits it.
+    pub time_ms: u64,
+    /// The position before the change, like [`Checkpoint::position`].
+    pub position_before: String,
+    /// A short fixed name, such as `purge-queue`.
+    pub kind: String,
+    /// The name of the resource, or a key or prefix. It is the user's text.
+    pub target: String,
+    /// The number of keys or messages that it has removed, if that is known.
+    pub count: Option<u64>,
+}
