@@ -11,16 +11,21 @@
 //!
 //! A part of a base is `Part` followed by its `Data`, or `Reused`. A request is one encoded message. Any
 //! node answers for the whole service. A response without `End` is incomplete, and the archiver drops it.
+//! In the input of `restore`, which [`Replay`] reads, every response keeps its own `Start` and `End`.
 //!
 //! **Invariant:** a response has only committed data, which no failover can undo.
 //! **Invariant:** a batch of changes starts exactly at the cursor of its request, or the request fails.
 //! **Invariant:** variants and fields are added only at the end, because archives store the frames.
 
 mod codec;
+mod replay;
+mod target;
 
 use bytes::Bytes;
 pub use codec::{DecodeError, MAX_MESSAGE_BYTES, decode, encode, read};
+pub use replay::{BaseItem, Change, Replay, ReplayError};
 use serde::{Deserialize, Serialize};
+pub use target::{ReplayOptions, Target};
 
 /// The route that returns a base backup.
 pub const BASE_ROUTE: &str = "/v1/archive/base";
