@@ -98,6 +98,7 @@ pub use groups::{
 };
 pub use inbox::Leadership;
 pub use membership::{Changed, MemberEntry, MemberError, MemberInfo, MemberList, MemberRequest};
+pub use snapshots::log_pins::LogPin;
 pub use startup::force::{Fenced, ForceError, ForceRequest, PendingRecovery};
 pub use startup::join::{JoinConfig, JoinError, join};
 pub use startup::{LocalMember, LocalMemberError, Startup, StartupError};

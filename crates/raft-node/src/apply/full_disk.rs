@@ -70,6 +70,9 @@ impl ApplyTask {
             let reserve = Arc::clone(&state.reserve);
             tokio::task::spawn_blocking(move || reserve.acquire());
         }
+        if self.pins.enforce_limits(if is_full { 0 } else { free }) {
+            self.check_released_entries();
+        }
         for group in due {
             self.snapshot(group);
         }

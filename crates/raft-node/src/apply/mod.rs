@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::apply::snapshotter::Snapshotter;
 use crate::config::Config;
 use crate::inbox::ReplySender;
+use crate::snapshots::log_pins::LogPins;
 use crate::snapshots::retained::{RetainedEntries, compacted_through};
 use crate::state_machine::{AnyMachine, FetchedSnapshot};
 use full_disk::FullDisk;
@@ -143,6 +144,7 @@ pub(crate) struct Waiter {
 
 pub(crate) struct ApplyTask {
     wal: Wal,
+    pins: LogPins,
     inbox: mpsc::Receiver<ApplyInput>,
     snapshotter: Snapshotter,
     snapshot_bytes: u64,
@@ -170,12 +172,14 @@ impl ApplyTask {
     pub(crate) fn new(
         config: &Config,
         wal: Wal,
+        pins: LogPins,
         inbox: mpsc::Receiver<ApplyInput>,
         snapshotter: Snapshotter,
         proposal_seconds: Histogram,
     ) -> Self {
         Self {
             wal,
+            pins,
             inbox,
             snapshotter,
             snapshot_bytes: config.snapshot_bytes,

@@ -11,9 +11,12 @@ use crate::snapshots::compaction::Compaction;
 impl ApplyTask {
     /// Runs once a second, and checks the groups once per snapshot interval.
     pub(super) fn compact_released_entries(&mut self) {
-        if self.released_checked.elapsed() < self.snapshot_interval {
-            return;
+        if self.released_checked.elapsed() >= self.snapshot_interval {
+            self.check_released_entries();
         }
+    }
+
+    pub(super) fn check_released_entries(&mut self) {
         self.released_checked = Instant::now();
         for (group, applier) in &self.groups {
             if applier.has_changed() || !applier.has_own_state() {

@@ -107,6 +107,7 @@ impl Driver {
         let Some(raft) = self.multi.touch(group) else { return };
         let Some(snapshot) = raft.snapshot_meta(through) else { return };
         raft.handle_snapshotted(snapshot, through);
+        let keep = self.pins.extend(self.disk.wal(), group, through, keep);
         let bytes = 64 + 20 * keep.len();
         self.disk.queue_write(Write::Compact { group, through, keep }, bytes);
     }

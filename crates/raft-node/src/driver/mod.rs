@@ -48,6 +48,7 @@ use crate::inbox::{Input, Leadership, PendingRead, Proposal, Start};
 use crate::membership::MemberInfo;
 use crate::metrics::Metrics;
 use crate::snapshots::backfill::Backfiller;
+use crate::snapshots::log_pins::LogPins;
 use crate::transport::{Incoming, PeerFrame, Transport};
 use address_book::AddressBook;
 use backlog::Backlog;
@@ -85,6 +86,7 @@ pub(crate) struct Driver {
     apply_backlog: Backlog,
     disk: Disk,
     deferred_compactions: DeferredCompactions,
+    pins: LogPins,
     reads: Reads,
     forwards: Forwards,
     fetched: BTreeMap<GroupId, ReceivedSnapshot>,
@@ -126,6 +128,7 @@ pub(crate) struct Driver {
 pub(crate) struct DriverParts {
     pub(crate) multi: Multi,
     pub(crate) wal: Wal,
+    pub(crate) pins: LogPins,
     pub(crate) inbox: mpsc::Receiver<Input>,
     pub(crate) inputs: mpsc::WeakSender<Input>,
     pub(crate) incoming: mpsc::Receiver<Incoming>,
@@ -157,6 +160,7 @@ impl Driver {
             apply_backlog: Backlog::default(),
             disk: Disk::new(parts.wal, parts.metrics.persist_seconds.clone()),
             deferred_compactions: DeferredCompactions::new(parts.snapshot_interval),
+            pins: parts.pins,
             reads: Reads::default(),
             forwards: Forwards::new(),
             fetched: BTreeMap::new(),

@@ -50,6 +50,7 @@ impl Driver {
         }
         if through > Index::ZERO {
             let keep = kept_by_compaction(keep, through);
+            let keep = self.pins.extend(self.disk.wal(), group, through, keep);
             let bytes = 64 + 20 * keep.len();
             self.disk.queue_write(Write::Compact { group, through, keep }, bytes);
         }

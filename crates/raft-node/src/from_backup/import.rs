@@ -87,11 +87,7 @@ impl Importer {
         group: GroupId,
         payloads: Vec<(Index, Bytes)>,
     ) -> Result<(), ImportError> {
-        let entries = payloads.into_iter().map(|(index, payload)| {
-            let kind = if payload.is_empty() { EntryKind::Blank } else { EntryKind::Command };
-            Entry { term: self.term, index, kind, payload }
-        });
-        let entries = entries.collect();
+        let entries = self.entries(payloads);
         self.submit(vec![Write::Refill { group, entries }]).await
     }
 
@@ -123,6 +119,40 @@ impl Importer {
             .await
     }
 
+    /// Appends consecutive entries to a complete group, without committing them. A later
+    /// [`append`](Self::append) commits them. An empty payload stands for an entry that is not a command.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the first index is wrong, or if the disk is full.
+    pub async fn append_uncommitted(
+        &mut self,
+        group: GroupId,
+        payloads: Vec<(Index, Bytes)>,
+    ) -> Result<(), ImportError> {
+        let entries = self.entries(payloads);
+        self.submit(vec![Write::Append { group, entries }]).await
+    }
+
+    /// Drops the uncommitted entries of a group from index `from` on.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the WAL cannot be written.
+    pub async fn truncate(&mut self, group: GroupId, from: Index) -> Result<(), ImportError> {
+        self.submit(vec![Write::Truncate { group, from }]).await
+    }
+
+    /// Removes a group with its snapshot and its entries.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be written.
+    pub async fn remove(&mut self, group: GroupId) -> Result<(), ImportError> {
+        self.snapshots.remove(group)?;
+        self.submit(vec![Write::Remove { group }]).await
+    }
+
     /// Waits until everything is durable, and releases the directory.
     ///
     /// # Errors
@@ -130,6 +160,14 @@ impl Importer {
     /// Fails if the WAL cannot be written.
     pub async fn finish(self) -> Result<(), ImportError> {
         self.wal.wait_durable(self.submitted).await.map_err(ImportError::Write)
+    }
+
+    fn entries(&self, payloads: Vec<(Index, Bytes)>) -> Vec<Entry> {
+        let entries = payloads.into_iter().map(|(index, payload)| {
+            let kind = if payload.is_empty() { EntryKind::Blank } else { EntryKind::Command };
+            Entry { term: self.term, index, kind, payload }
+        });
+        entries.collect()
     }
 
     async fn submit(&mut self, writes: Vec<Write>) -> Result<(), ImportError> {

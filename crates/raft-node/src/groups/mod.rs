@@ -3,6 +3,7 @@
 //! [`Groups`], [`Group`] and [`Members`] are cloneable handles. They reach the driver and the apply
 //! task through bounded channels.
 
+mod archive;
 mod bootstrap;
 mod copies;
 mod group;
@@ -46,6 +47,7 @@ use crate::inbox::Input;
 use crate::membership::MemberInfo;
 use crate::metrics::Metrics;
 use crate::panic_guard::PanicAlarm;
+use crate::snapshots::log_pins::LogPins;
 use crate::transport::history::Summary;
 use crate::transport::{
     self, AppliedIndexes, PeerService, Source, Transport, TransportConfig, Watermark,
@@ -103,6 +105,7 @@ struct Shared {
     /// The applied index of each group, for serving backfill requests.
     applied: AppliedIndexes,
     lags: watch::Receiver<Lags>,
+    pins: LogPins,
     alarm: PanicAlarm,
     self_check: redundancy::SelfCheck,
 }
@@ -162,7 +165,9 @@ impl Groups {
             Transport::new(transport_config(&config, node, epoch), incoming_sender, &host);
         let started = Instant::now();
         let (lag_sender, lags) = watch::channel(Lags::new());
+        let pins = LogPins::default();
         let driver = Driver::new(DriverParts {
+            pins: pins.clone(),
             multi: Multi::new(multi_config(&config, node, epoch), 0),
             wal: wal.clone(),
             inbox: driver_inbox,
@@ -185,7 +190,8 @@ impl Groups {
         let snapshotter =
             Snapshotter::new(snapshots.clone(), to_apply, to_driver, tasks.clone(), alarm.clone());
         let latency = raft_metrics.proposal_seconds;
-        let apply = ApplyTask::new(&config, wal.clone(), apply_inbox, snapshotter, latency);
+        let apply =
+            ApplyTask::new(&config, wal.clone(), pins.clone(), apply_inbox, snapshotter, latency);
         tasks.spawn(alarm.clone().watch("driver", driver.run(stop.clone())));
         tasks.spawn(alarm.clone().watch("apply", apply.run(stop)));
         let shared = Shared {
@@ -205,6 +211,7 @@ impl Groups {
             started,
             applied: AppliedIndexes::default(),
             lags,
+            pins,
             self_check: redundancy::SelfCheck::default(),
             alarm,
         };

@@ -2,12 +2,13 @@
 //!
 //! [`load`] reads a group's snapshot and log at startup, and [`download`] fetches the leader's
 //! snapshot. [`retained`] determines which entries below a snapshot are still needed, and
-//! [`backfill`] fetches the missing ones from peers.
+//! [`backfill`] fetches the missing ones from peers. [`log_pins`] keeps further entries for archivers.
 
 pub(crate) mod backfill;
 pub(crate) mod compaction;
 pub(crate) mod download;
 pub(crate) mod load;
+pub(crate) mod log_pins;
 mod remaining;
 pub(crate) mod retained;
 
