@@ -41,12 +41,18 @@ pub fn encode(message: &impl Serialize) -> Bytes {
 
 /// Removes the first message from `buffer`. Returns `None` if it is incomplete.
 pub fn decode<M: DeserializeOwned>(buffer: &mut BytesMut) -> Result<Option<M>, DecodeError> {
+    Ok(split(buffer)?.map(|(message, _encoded)| message))
+}
+
+/// Like [`decode`], and also returns the message's bytes, which keep the fields of newer releases.
+pub fn split<M: DeserializeOwned>(
+    buffer: &mut BytesMut,
+) -> Result<Option<(M, BytesMut)>, DecodeError> {
     let Some(header) = buffer.first_chunk() else { return Ok(None) };
     let header = Header::parse(header)?;
     let Some(body) = buffer.get(HEADER_BYTES..HEADER_BYTES + header.len) else { return Ok(None) };
     let message = header.decode_body(body)?;
-    buffer.advance(HEADER_BYTES + header.len);
-    Ok(Some(message))
+    Ok(Some((message, buffer.split_to(HEADER_BYTES + header.len))))
 }
 
 /// Reads the next message. The end of the input is an error, because every sequence has a last frame.

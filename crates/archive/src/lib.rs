@@ -22,7 +22,7 @@ mod replay;
 mod target;
 
 use bytes::Bytes;
-pub use codec::{DecodeError, MAX_MESSAGE_BYTES, decode, encode, read};
+pub use codec::{DecodeError, MAX_MESSAGE_BYTES, decode, encode, read, split};
 pub use replay::{BaseItem, Change, Replay, ReplayError};
 use serde::{Deserialize, Serialize};
 pub use target::{ReplayOptions, Target};

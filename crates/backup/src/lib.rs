@@ -1,0 +1,1 @@
+//! Continuous backup and recovery to a point in time.
