@@ -25,7 +25,7 @@ use bytes::Bytes;
 pub use codec::{DecodeError, MAX_MESSAGE_BYTES, decode, encode, read, split};
 pub use replay::{BaseItem, Change, Replay, ReplayError};
 use serde::{Deserialize, Serialize};
-pub use target::{ReplayOptions, Target};
+pub use target::{ReplayOptions, Target, format_time};
 
 /// The route that returns a base backup.
 pub const BASE_ROUTE: &str = "/v1/archive/base";

@@ -7,7 +7,7 @@ use std::io::{ErrorKind, Read};
 
 use bytes::Bytes;
 
-use crate::{Checkpoint, DecodeError, Frame, Start, Target, VERSION};
+use crate::{Checkpoint, DecodeError, Frame, Start, Target, VERSION, format_time};
 
 /// The number of ancestors that a cluster remembers.
 const MAX_ANCESTORS: usize = 64;
@@ -150,7 +150,7 @@ impl<R: Read> Replay<R> {
             Frame::Data(data) if self.phase == Phase::InPart => Ok(Some(BaseItem::Data(data))),
             Frame::Checkpoint(checkpoint) if self.phase == Phase::InPart => {
                 if self.target.excludes_time(checkpoint.time_ms) {
-                    let base = format!("time {}", checkpoint.time_ms);
+                    let base = format_time(checkpoint.time_ms);
                     return Err(ReplayError::BeforeBase { target: self.target.clone(), base });
                 }
                 self.end_response(checkpoint)?;
@@ -223,7 +223,7 @@ impl<R: Read> Replay<R> {
 
     fn finish(&mut self) -> Result<(), ReplayError> {
         if matches!(self.target, Target::Time(until_ms) if until_ms > self.checkpoint.time_ms) {
-            let end = format!("time {}", self.checkpoint.time_ms);
+            let end = format_time(self.checkpoint.time_ms);
             return Err(ReplayError::AfterEnd { target: self.target.clone(), end });
         }
         self.phase = Phase::Finished;

@@ -2,6 +2,16 @@
 
 use std::fmt;
 
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+/// Formats a Unix time in milliseconds as RFC 3339, or as a number if it is beyond the year 9999.
+#[must_use]
+pub fn format_time(time_ms: u64) -> String {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000).ok();
+    time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| time_ms.to_string())
+}
+
 /// The options that the `restore` commands of all services share. They replace the option `from`.
 #[derive(Clone, Debug, clap::Args)]
 #[non_exhaustive]
@@ -63,7 +73,7 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Latest => f.write_str("the end of the archive"),
-            Self::Time(time_ms) => write!(f, "time {time_ms}"),
+            Self::Time(time_ms) => f.write_str(&format_time(*time_ms)),
             Self::Position(position) => write!(f, "position {}", position.escape_debug()),
         }
     }
