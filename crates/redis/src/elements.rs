@@ -21,15 +21,20 @@
 //! **Invariant:** no id is assigned twice, and no subkey of a discarded range is written again.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use replication::Position;
 use replication::command::Record;
+use replication::digest::{Sum, of_record};
 
 /// The first byte of every key that this module describes.
 pub const SPACE: u8 = b'e';
 /// The content type of a header is this prefix, followed by the name of the type.
-pub(crate) const HEADER_TYPE_PREFIX: &str = "\0";
-pub(crate) const COUNTER_KEY: &[u8] = b"ec";
-pub(crate) const OWNER_PREFIX: &[u8] = b"eo";
-pub(crate) const RECORD_PREFIX: &[u8] = b"er";
+pub const HEADER_TYPE_PREFIX: &str = "\0";
+/// The key of the last id that was assigned. It is never deleted.
+pub const COUNTER_KEY: &[u8] = b"ec";
+/// The start of the keys of owner records and discarded ranges.
+pub const OWNER_PREFIX: &[u8] = b"eo";
+/// The start of the keys of elements and pages.
+pub const RECORD_PREFIX: &[u8] = b"er";
 const FORMAT_VERSION: u8 = 1;
 /// The stored id of a collection that has never had a record besides its header.
 const NO_ID: u64 = 0;
@@ -47,18 +52,88 @@ pub fn is_header_type(content_type: &str) -> bool {
     content_type.starts_with(HEADER_TYPE_PREFIX)
 }
 
+/// Returns whether `record` is a header.
+#[must_use]
+pub fn is_header(record: &Record) -> bool {
+    Header::is_header(record)
+}
+
+/// Returns whether a stored key is that of a discarded range.
+#[must_use]
+pub fn is_discarded_range_key(key: &[u8]) -> bool {
+    CollectionId::split_key(OWNER_PREFIX, key).is_some_and(|(_, start)| !start.is_empty())
+}
+
+/// Returns the part that an element adds to the checksum of a backup. `key` is the stored key of its
+/// header.
+#[must_use]
+pub fn backup_digest(key: &[u8], subkey: &[u8], value: Bytes) -> Sum {
+    let version = Position::default();
+    let record = Record { version, expires_at_ms: None, content_type: None, value };
+    of_record(&[key, subkey].concat(), &record)
+}
+
 /// The identity of a collection's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct CollectionId(pub(crate) u64);
+pub struct CollectionId(pub(crate) u64);
 
 impl CollectionId {
+    /// The lowest id.
+    pub const FIRST: Self = Self(1);
+
+    /// Returns the id after this one.
+    #[must_use]
+    pub const fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+
+    /// Returns the id in `record`, if that is a readable header with one.
+    #[must_use]
+    pub fn of_header(record: &Record) -> Option<Self> {
+        if Header::is_header(record) { Header::decode(&record.value)?.id } else { None }
+    }
+
+    /// Returns the id whose owner record has `key`.
+    #[must_use]
+    pub fn of_owner_key(key: &[u8]) -> Option<Self> {
+        let (id, rest) = Self::split_key(OWNER_PREFIX, key)?;
+        rest.is_empty().then_some(id)
+    }
+
+    /// Returns the id in any key of [`SPACE`] except the counter's.
+    #[must_use]
+    pub fn of_key(key: &[u8]) -> Option<Self> {
+        let split = Self::split_key(RECORD_PREFIX, key).or(Self::split_key(OWNER_PREFIX, key));
+        split.map(|(id, _)| id)
+    }
+
+    /// Returns the id in the value of the counter.
+    #[must_use]
+    pub fn of_counter(value: &[u8]) -> Option<Self> {
+        Some(Self(u64::from_be_bytes(value.try_into().ok()?)))
+    }
+
+    /// Returns the value of the counter after it has assigned this id.
+    #[must_use]
+    pub fn counter_value(self) -> Bytes {
+        Bytes::copy_from_slice(&self.0.to_be_bytes())
+    }
+
+    /// Returns the value of a header with this id in place of its own, or `None` if it is unreadable.
+    #[must_use]
+    pub fn assign_to(self, header: &Bytes) -> Option<Bytes> {
+        Some(Header { id: Some(self), ..Header::decode(header)? }.encode())
+    }
+
     /// Splits a key that starts with `prefix` into the id and the rest.
     pub(crate) fn split_key<'a>(prefix: &[u8], key: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (id, rest) = key.strip_prefix(prefix)?.split_first_chunk()?;
         Some((Self(u64::from_be_bytes(*id)), rest))
     }
 
-    pub(crate) fn owner_key(self) -> Bytes {
+    /// Returns the key of its owner record.
+    #[must_use]
+    pub fn owner_key(self) -> Bytes {
         self.key(OWNER_PREFIX, &[])
     }
 
@@ -66,12 +141,19 @@ impl CollectionId {
         self.key(OWNER_PREFIX, start)
     }
 
-    pub(crate) fn record_key(self, subkey: &[u8]) -> Bytes {
+    /// Returns the key of one of its records.
+    #[must_use]
+    pub fn record_key(self, subkey: &[u8]) -> Bytes {
         self.key(RECORD_PREFIX, subkey)
     }
 
-    /// Returns the subkey of a result of [`Self::record_key`] or [`Self::discarded_range_key`].
-    pub(crate) fn subkey(key: &Bytes) -> Bytes {
+    /// Returns the subkey of a result of [`Self::record_key`], or the start in the key of a discarded
+    /// range.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `key` is too short to have an id.
+    pub fn subkey(key: &Bytes) -> Bytes {
         key.slice(RECORD_PREFIX.len() + ID_BYTES..)
     }
 

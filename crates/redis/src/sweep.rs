@@ -12,13 +12,19 @@ use crate::keyspace::Store;
 
 /// The number of records that one step checks, and the number that it deletes.
 const STEP_RECORDS: usize = 1024;
+/// The number of records that the first read of a range requests. Most discarded ranges are short, and
+/// a read continues beyond their end.
+const FIRST_READ_RECORDS: usize = 32;
 
-/// One pass over all owner records and discarded ranges, in steps that each fit into a log entry.
+/// One pass over owner records and discarded ranges, in steps that each fit into a log entry. By default
+/// it checks all of them.
 ///
 /// A record that is unused in a committed state stays unused, so the caller may log the deletions at
 /// any later time. A pass never reads a key twice, and so does not wait for its own deletions.
 #[derive(Debug, Default)]
 pub struct Sweep {
+    /// The keys that remain to be checked, if the caller has selected them.
+    selected: Option<std::vec::IntoIter<Bytes>>,
     /// The last owner record or discarded range that was checked.
     checked: Option<Bytes>,
     has_checked_all: bool,
@@ -35,9 +41,17 @@ struct UnusedRange {
     start: Bound<Bytes>,
     /// The exclusive end, or `None` for all records with `prefix`.
     end: Option<Bytes>,
+    /// The number of records that the next read requests.
+    read_len: usize,
 }
 
 impl Sweep {
+    /// Creates a pass that checks only the owner records and discarded ranges with these keys.
+    #[must_use]
+    pub fn of(keys: Vec<Bytes>) -> Self {
+        Self { selected: Some(keys.into_iter()), ..Self::default() }
+    }
+
     /// Returns the deletions of the next step, which may have none, or `None` after the last step.
     ///
     /// `store` must show a committed state that does not change during the call. It must also return
@@ -61,6 +75,14 @@ impl Sweep {
     }
 
     fn find_unused_ranges(&mut self, store: &mut dyn Store) -> Result<()> {
+        if let Some(selected) = &mut self.selected {
+            for key in selected.take(STEP_RECORDS) {
+                let Some(record) = store.get(&key)? else { continue };
+                self.unused.extend(UnusedRange::of(store, &key, &record.value)?);
+            }
+            self.has_checked_all = selected.as_slice().is_empty();
+            return Ok(());
+        }
         let prefix = Bytes::from_static(OWNER_PREFIX);
         let start = self.checked.clone().map_or(Bound::Included(prefix.clone()), Bound::Excluded);
         let (records, has_more) = store.list_with_values(&prefix, start, STEP_RECORDS)?;
@@ -88,12 +110,14 @@ impl UnusedRange {
             prefix: id.record_key(&[]),
             start: Bound::Included(id.record_key(start)),
             end: (!is_owner_record).then(|| id.record_key(value)),
+            read_len: if is_owner_record { STEP_RECORDS } else { FIRST_READ_RECORDS },
         }))
     }
 
     /// Adds keys of the range until `keys` fills a step. Returns whether the range has ended.
     fn collect_keys(&mut self, store: &mut dyn Store, keys: &mut Vec<Bytes>) -> Result<bool> {
-        let limit = STEP_RECORDS - keys.len();
+        let limit = self.read_len.min(STEP_RECORDS - keys.len());
+        self.read_len = STEP_RECORDS.min(2 * self.read_len);
         let (records, mut has_more) = store.list(&self.prefix, self.start.clone(), limit)?;
         for (key, _) in records {
             if self.end.as_ref().is_some_and(|end| key >= *end) {

@@ -168,9 +168,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
             migration::maintenance::run(replica.clone(), job).untraced()
         });
     }
-    jobs.spawn("compaction", |job| {
-        replica::compaction::run(replica.clone(), context.tasks.clone(), job)
-    });
+    spawn_cleanup(&context, &jobs, &replica);
     if !redis_addresses.is_empty() || context.config.store.eviction_limit().is_some() {
         let tasks = context.tasks.clone();
         let counting =
@@ -279,6 +277,7 @@ fn assemble(
             progress: context.progress().clone(),
             promotion,
             survey,
+            sweep_due: Arc::clone(&driver.sweep_due),
             lease,
         }),
     };
@@ -310,6 +309,13 @@ fn spawn_supervision(
     copy_progress::observe(context, jobs, replica.shared.copies.clone(), describe);
     let files = Arc::new(NodeFiles::new(replica.clone()));
     chassis::scrub::spawn(context, jobs, context.config.scrub, files);
+}
+
+/// Starts the jobs that return the disk space of deleted keys.
+fn spawn_cleanup(context: &Context<Settings>, jobs: &Jobs, replica: &ReplicaHandle) {
+    let tasks = &context.tasks;
+    jobs.spawn("sweep", |job| replica::sweep::run(replica.clone(), tasks.clone(), job));
+    jobs.spawn("compaction", |job| replica::compaction::run(replica.clone(), tasks.clone(), job));
 }
 
 /// Starts the lease task, or with manual failover the task that restores a lost primary.

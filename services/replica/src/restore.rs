@@ -12,9 +12,11 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use chassis::StartError;
 use chassis::clock::Clock;
 use clap::Parser as _;
+use redis::elements::{CollectionId, OWNER_PREFIX};
 use replication::command::Record;
 use replication::{Epoch, Epochs, Hash, Head, Index, Position};
 use storage::data_dir::{DataDirError, RestoreTarget};
@@ -26,7 +28,7 @@ use crate::driver::claim_key;
 use crate::encoding::from_wire;
 use crate::encoding::snapshot::{GroupContents, SnapshotError, SnapshotHeader, SnapshotReader};
 use crate::log::{GROUP, nonce};
-use crate::store::elements;
+use crate::store::elements::{self, CollectionChecker};
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, Engine as _, EngineError};
@@ -46,6 +48,11 @@ pub(crate) enum RestoreError {
     NoGroup { group: String, present: String },
     #[error("group `{0}` cannot name a directory; restore each group with --group")]
     GroupName(String),
+    #[error(
+        "the snapshot's collection {0:?} does not have the elements that its header describes; \
+         restore an unedited snapshot, or take a new one"
+    )]
+    Collection(String),
     #[error("cannot write the restored keys")]
     Engine(#[from] EngineError),
     #[error("cannot create the WAL")]
@@ -143,6 +150,7 @@ fn load_group(
     let (_, store) = Generations::open(dir.join("state"), &header.group, cache_bytes)?;
     let contents =
         reader.read_group(header, |chunk| store.load(chunk).map_err(RestoreError::from))?;
+    check_collections(&store)?;
     let version = from_wire(header.position);
     if let Some(claim) = &contents.claim {
         let value = serde_json::to_vec(claim).expect("a claim is always serializable").into();
@@ -151,6 +159,23 @@ fn load_group(
     }
     start_history(&store, dir, version, header.epochs.as_ref())?;
     Ok(contents)
+}
+
+/// Reads every large collection. The checksum of a snapshot is optional, and anyone can compute it.
+fn check_collections(store: &Store) -> Result<(), RestoreError> {
+    let snapshot = store.snapshot()?;
+    let checker = CollectionChecker::new();
+    for found in elements::with_prefix(&*snapshot, Bytes::from_static(OWNER_PREFIX)) {
+        let (owner_key, owner) = found?;
+        let key = owner.value;
+        // A key that is listed twice has only its last header.
+        let id = snapshot.get(&key)?.as_ref().and_then(CollectionId::of_header);
+        let is_owner = id.is_some_and(|id| id.owner_key() == owner_key);
+        if !is_owner || !checker.is_intact(&*snapshot, &key)? {
+            return Err(RestoreError::Collection(String::from_utf8_lossy(&key[1..]).into_owned()));
+        }
+    }
+    Ok(())
 }
 
 /// Makes the loaded records the state after the first entry of a new, unique history.

@@ -17,7 +17,7 @@ use super::{CollectedBytes, ElementStore, KeyRecord, Stored, Type, check_element
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 
-const TAG: u8 = b'l';
+pub(super) const TAG: u8 = b'l';
 const RUN_TREE: u32 = 0;
 /// Leaves 2^55 serial numbers for pushes at the left.
 const FIRST_SERIAL: u64 = 1 << 55;

@@ -14,6 +14,7 @@ mod element_store;
 mod key_record;
 mod list;
 mod page;
+pub(crate) mod repair;
 mod sorted_set;
 pub(crate) mod stream;
 #[cfg(test)]

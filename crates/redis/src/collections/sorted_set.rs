@@ -64,7 +64,7 @@ fn sortable(score: f64) -> u64 {
 }
 
 /// Decodes the score at the start of `stored`.
-fn decode_score(stored: &[u8]) -> Result<f64> {
+pub(super) fn decode_score(stored: &[u8]) -> Result<f64> {
     let bits = u64::from_be_bytes(*stored.first_chunk().ok_or_else(corrupt)?);
     Ok(f64::from_bits(if bits & SIGN_BIT == 0 { !bits } else { bits & !SIGN_BIT }))
 }

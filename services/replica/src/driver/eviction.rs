@@ -2,6 +2,9 @@
 //!
 //! The primary deletes the keys that would expire first, which is Redis's policy `volatile-ttl`. It
 //! logs ordinary deletions, so replicas need neither the setting nor this code.
+//!
+//! The elements of a deleted collection stay until the sweep has removed them. They must not cause
+//! further evictions meanwhile, so a round then uses the size that the sweep has last measured.
 
 use redis::EventClass;
 use replication::Index;
@@ -43,12 +46,21 @@ impl Driver {
         }
         self.eviction = EvictionRound::Idle;
         let Some(max_bytes) = self.config.store.eviction_limit() else { return };
+        let Some(excluded_bytes) = self.unswept_bytes(counts.bytes()) else { return };
+        let max_bytes = max_bytes.saturating_add(excluded_bytes);
         if counts.bytes() > max_bytes && self.may_write().is_ok() {
             let task = ApplyTask::Evictable { max_bytes, limit: EVICTED_MAX };
             if self.apply.try_send(task).is_ok() {
                 self.eviction = EvictionRound::Selecting;
             }
         }
+    }
+
+    /// Returns the part of `total_bytes` that may be waiting for the sweep, or `None` if it is unknown.
+    fn unswept_bytes(&self, total_bytes: u64) -> Option<u64> {
+        let Some(unused) = self.engine.unused_elements() else { return Some(0) };
+        // A failover may have truncated the log since the last round.
+        unused.excluded_bytes(total_bytes, self.evicted_through.min(self.core.head().index()))
     }
 
     /// Starts the next round as soon as a full one is applied, to keep up with fast writers.
@@ -89,6 +101,7 @@ impl Driver {
             self.messages.push(position.index, messages);
             self.key_statistics.evicted += count;
         }
-        self.eviction = EvictionRound::Logged { index: self.core.head().index(), is_full };
+        self.evicted_through = self.core.head().index();
+        self.eviction = EvictionRound::Logged { index: self.evicted_through, is_full };
     }
 }

@@ -18,6 +18,7 @@ use crate::log::{self, GROUP, Log};
 use crate::store::apply::ApplyTask;
 use crate::store::engine::Engine;
 use crate::store::engine::generations::Generations;
+use crate::store::engine::unused::UnusedElements;
 
 pub(super) const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of expired keys in one entry: the limit of a client's batch.
@@ -112,6 +113,7 @@ impl Driver {
         self.observe_disk_latency();
         self.manage_disk_space()?;
         self.check_size();
+        self.wake_sweep();
         self.expire_fences();
         self.expire_conflict();
         self.waiters.remove_matching(BlockingWrite::is_cancelled);
@@ -138,6 +140,13 @@ impl Driver {
     pub(super) fn follow_primary_time(&self) {
         if let Some(offset_ms) = self.as_replica.lag.offset_ms() {
             self.time.follow(offset_ms);
+        }
+    }
+
+    fn wake_sweep(&self) {
+        let has_work = self.engine.unused_elements().is_some_and(UnusedElements::has_work);
+        if has_work && self.core.is_primary() && self.quarantine.is_none() {
+            self.sweep_due.notify_one();
         }
     }
 

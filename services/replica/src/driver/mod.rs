@@ -39,7 +39,7 @@ use replication::command::UnknownCommand;
 use replication::wire::FromReplica;
 use replication::{Effect, Entry, Epochs, Head, Index, IoToken};
 use storage::{Durable, SubmitError, WriteError as LogWriteError};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -154,6 +154,10 @@ pub(crate) struct Driver {
     pub(crate) stored_growth: watch::Sender<Vec<StoredPoint>>,
     reclamation: Reclamation,
     eviction: eviction::EvictionRound,
+    /// The last entry of the latest round of evictions.
+    evicted_through: Index,
+    /// Wakes the sweep.
+    pub(crate) sweep_due: Arc<Notify>,
     key_statistics: KeyStatistics,
     element_marker: ElementMarker,
     epochs: Arc<Epochs>,

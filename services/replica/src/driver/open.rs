@@ -135,6 +135,8 @@ pub(crate) fn open(
         stored_growth: watch::Sender::default(),
         reclamation: Default::default(),
         eviction: Default::default(),
+        evicted_through: Index::ZERO,
+        sweep_due: Arc::default(),
         key_statistics: Default::default(),
         element_marker: dir.marker.clone(),
         epochs: Arc::new(core.epochs().clone()),

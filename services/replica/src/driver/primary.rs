@@ -421,7 +421,8 @@ impl Driver {
                 self.on_appended(wal_token, token, entries);
                 return Ok(());
             }
-            Err(SubmitError::QueueFull) => LogRejection::QueueFull,
+            // No single write is too large, so each of them fits when its client retries.
+            Err(SubmitError::QueueFull | SubmitError::TooLarge { .. }) => LogRejection::QueueFull,
             Err(SubmitError::DiskFull) => LogRejection::DiskFull,
             Err(error) => return Err(error.into()),
         };

@@ -1,5 +1,7 @@
 //! Conversions between API formats and internal types, shared by the handlers and `restore`.
 
+mod collections;
+pub(crate) mod element_line;
 pub(crate) mod ndjson;
 pub(crate) mod snapshot;
 

@@ -1,7 +1,8 @@
 //! Reads and verifies a snapshot file.
 //!
-//! A group's snapshot is a header line, a line per key and a final line. The file of a sharded
-//! store starts with a manifest line, which is followed by the snapshot of each group.
+//! A group's snapshot is a header line, a line per key and a final line. The key of a large Redis
+//! collection is followed by [its elements](super::element_line). The file of a sharded store starts
+//! with a manifest line, which is followed by the snapshot of each group.
 
 use std::collections::BTreeSet;
 use std::io::BufRead;
@@ -9,6 +10,7 @@ use std::io::BufRead;
 use api::replica::Item;
 use bytes::Bytes;
 use chassis::extract::strip_bom;
+use redis::elements::{backup_digest, is_header_type};
 use replication::Epochs;
 use replication::command::{Record, Space};
 use replication::digest::{Sum, of_record};
@@ -19,11 +21,14 @@ use replication::slots::{
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use super::collections::CollectionLoader;
+use super::element_line::{ElementLine, HeaderLine, decode_value};
 use super::ndjson::{decode_line, is_blank};
 use super::{from_wire, percent_decode};
 
-/// Number of records per chunk.
+/// Number of records, and size of their lines, at which a chunk is stored.
 const CHUNK: usize = 1000;
+const CHUNK_BYTES: usize = 16 << 20;
 const MANIFEST_VERSION: u32 = 1;
 
 type Result<T, E = SnapshotError> = std::result::Result<T, E>;
@@ -74,24 +79,34 @@ impl SnapshotHeader {
 #[derive(Debug, Deserialize)]
 struct SnapshotTrailer {
     count: u64,
-    /// The digest of the listed records.
+    /// The digest of the listed keys and elements.
     records: Option<String>,
 }
 
 /// Any line after the first.
 enum Line {
     Item(Box<Item>),
+    Element(ElementLine),
     Trailer(SnapshotTrailer),
 }
 
 impl Line {
     fn parse(text: &[u8], number: u64) -> Result<Self> {
+        // The attempt to decode a key would double the time for the lines of a large collection.
+        if text.starts_with(br#"{"element":"#)
+            && let Ok(element) = decode_line(text, number)
+        {
+            return Ok(Self::Element(element));
+        }
         let error = match decode_line(text, number) {
-            Ok(item) => return Ok(Self::Item(item)),
+            Ok(item) => return Self::of_key(item, text, number),
             Err(error) => error,
         };
         if let Ok(last) = decode_line(text, number) {
             return Ok(Self::Trailer(last));
+        }
+        if let Ok(element) = decode_line(text, number) {
+            return Ok(Self::Element(element));
         }
         match serde_json::from_slice::<IgnoredAny>(strip_bom(text)) {
             Err(syntax) if syntax.is_eof() => {
@@ -99,6 +114,19 @@ impl Line {
             }
             _ => Err(SnapshotError::Malformed(error)),
         }
+    }
+
+    /// Completes the line of a key, which has been decoded as `item`.
+    fn of_key(item: Box<Item>, text: &[u8], number: u64) -> Result<Self> {
+        if item.content_type.as_deref().is_some_and(is_header_type) {
+            let cause = format!("line {number}: `content_type` is not a valid media type");
+            return Err(SnapshotError::Malformed(cause));
+        }
+        let has_value = item.value.is_some() || item.value_base64.is_some();
+        if !has_value && let Ok(header) = decode_line::<HeaderLine>(text, number) {
+            return Ok(Self::Item(Box::new(header.decode())));
+        }
+        Ok(Self::Item(item))
     }
 }
 
@@ -161,22 +189,37 @@ impl<R: BufRead> SnapshotReader<R> {
         let mut digest = Sum::default();
         let mut used = SlotSet::default();
         let mut is_tagged = true;
+        let mut chunk_bytes = 0;
+        let mut collections = CollectionLoader::default();
         let trailer = loop {
             self.expect_line("the final line is missing")?;
-            let item = match Line::parse(&self.line, self.number)? {
-                Line::Item(item) => *item,
+            let malformed = |cause| self.malformed(cause);
+            match Line::parse(&self.line, self.number)? {
+                Line::Item(item) => {
+                    is_tagged &= is_foreign(from_wire(item.version));
+                    let (key, record) = record(*item, tag).map_err(malformed)?;
+                    used.insert(Slot::of(&key[1..]));
+                    count += 1;
+                    digest = digest.plus(of_record(&key, &record));
+                    collections.add_key(key, record, &mut chunk).map_err(malformed)?;
+                }
+                Line::Element(line) => {
+                    let element = line.decode().map_err(malformed)?;
+                    if let Some(key) = collections.open_key() {
+                        let value = element.value.clone();
+                        digest = digest.plus(backup_digest(key, &element.subkey, value));
+                    }
+                    collections.add_element(element, &mut chunk).map_err(malformed)?;
+                }
                 Line::Trailer(trailer) => break trailer,
-            };
-            is_tagged &= is_foreign(from_wire(item.version));
-            let (key, record) = record(item, tag).map_err(|cause| self.malformed(cause))?;
-            used.insert(Slot::of(&key[1..]));
-            count += 1;
-            digest = digest.plus(of_record(&key, &record));
-            chunk.push((key, record));
-            if chunk.len() == CHUNK {
+            }
+            chunk_bytes += self.line.len();
+            if chunk.len() >= CHUNK || chunk_bytes >= CHUNK_BYTES {
                 store(std::mem::take(&mut chunk))?;
+                chunk_bytes = 0;
             }
         };
+        collections.finish(&mut chunk);
         store(chunk)?;
         let corrupt = |cause| Err(SnapshotError::Incomplete(cause).into());
         if trailer.count != count {
@@ -244,15 +287,7 @@ impl<R: BufRead> SnapshotReader<R> {
 
 /// Converts a snapshot line to a key and its record.
 fn record(item: Item, tag: GroupTag) -> Result<(Bytes, Record), &'static str> {
-    use base64::Engine as _;
-    let value = match (item.value, item.value_base64) {
-        (Some(text), None) => Bytes::from(text),
-        (None, Some(encoded)) => {
-            let decoded = base64::engine::general_purpose::STANDARD.decode(encoded);
-            decoded.map_err(|_| "`value_base64` is not valid base64")?.into()
-        }
-        _ => return Err("a key must have exactly one of `value` and `value_base64`"),
-    };
+    let value = decode_value(item.value, item.value_base64)?;
     let record = Record {
         version: tag.take(from_wire(item.version)),
         expires_at_ms: item.expires_at_ms,

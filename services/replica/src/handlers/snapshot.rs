@@ -19,6 +19,7 @@ use chassis::routing::get;
 use futures_util::StreamExt as _;
 use http::request::Parts;
 use http::{HeaderValue, header};
+use redis::elements::{CollectionId, backup_digest, is_header};
 use replication::command::Space;
 use replication::digest::{Sum, of_record};
 use replication::slots::{GroupTag, Slot, SlotSet, Table};
@@ -33,9 +34,11 @@ use super::item::{in_wall_time, item};
 use super::openapi::GroupParameter;
 use crate::blocking;
 use crate::driver::table_key;
+use crate::encoding::element_line::{ElementLine, HeaderLine};
 use crate::encoding::to_wire;
 use crate::replica::ReplicaHandle;
 use crate::replica::backup::LocalState;
+use crate::store::elements::CollectionRecords;
 use crate::store::engine::{EngineError, Snapshot};
 
 /// Capacity of the queue between the reader thread and the response body.
@@ -66,7 +69,9 @@ pub(super) struct SnapshotQuery {
 ///
 /// Streams the committed state as NDJSON: a header line with the position and digest, one line per
 /// key, and a final line with the key count and checksum. A download without the final line is
-/// incomplete. In a sharded store it covers one group, whose hash slots the header lists.
+/// incomplete. In a sharded store it covers one group, whose hash slots the header lists. The line of
+/// a large Redis collection or a stream has the field `collection` and no value. It is followed by lines
+/// with the field `element`, which hold its contents in an internal form.
 ///
 /// The snapshot contains every write that was acknowledged before the request. A node that cannot
 /// confirm this with the primary rejects the request unless `stale=true` is set.
@@ -189,7 +194,8 @@ fn write(
     if applied.head.position.epoch.0 >= RECOVERED_EPOCH_MIN {
         first["epochs"] = json!(applied.epochs);
     }
-    let mut chunk = line(&first);
+    let mut lines = LineWriter { chunks, chunk: Vec::new(), is_closed: false };
+    lines.write(&first);
     let mut count = 0_u64;
     let mut records = Sum::default();
     for record in snapshot.records(Bound::Included(Space::User.key(b""))) {
@@ -200,18 +206,41 @@ fn write(
         }
         let record = in_wall_time(record, skew);
         records = records.plus(of_record(&key, &record));
-        chunk.extend(line(&item(&key, &record, tag)));
+        let item = item(&key, &record, tag);
+        if is_header(&record) {
+            lines.write(&HeaderLine::encode(item, &record));
+        } else {
+            lines.write(&item);
+        }
         count += 1;
-        if chunk.len() >= CHUNK_BYTES
-            && chunks.blocking_send(std::mem::take(&mut chunk).into()).is_err()
-        {
-            // The client has disconnected.
+        if let Some(id) = CollectionId::of_header(&record) {
+            records = records.plus(write_elements(snapshot, &key, id, &mut lines)?);
+        }
+        if lines.is_closed {
             return Ok(());
         }
     }
-    chunk.extend(line(&json!({ "end": true, "count": count, "records": records.to_string() })));
-    let _ = chunks.blocking_send(chunk.into());
+    lines.write(&json!({ "end": true, "count": count, "records": records.to_string() }));
+    lines.flush();
     Ok(())
+}
+
+/// Writes the elements of the collection at `key`, and returns their digest.
+fn write_elements(
+    snapshot: &dyn Snapshot,
+    key: &[u8],
+    id: CollectionId,
+    lines: &mut LineWriter<'_>,
+) -> Result<Sum, EngineError> {
+    let mut digest = Sum::default();
+    let mut elements = CollectionRecords::new(snapshot, id)?;
+    while !lines.is_closed
+        && let Some(element) = elements.read()?
+    {
+        lines.write(&ElementLine::encode(&element));
+        digest = digest.plus(backup_digest(key, &element.subkey, element.value));
+    }
+    Ok(digest)
 }
 
 /// Returns the slots that this group owns in `snapshot`.
@@ -223,8 +252,26 @@ fn slots(snapshot: &dyn Snapshot, tag: Option<GroupTag>) -> Result<SlotSet, Engi
     Ok(table.map(|table| *table.mine()).unwrap_or_default())
 }
 
-fn line(value: &impl serde::Serialize) -> Vec<u8> {
-    let mut line = serde_json::to_vec(value).expect("a snapshot line is always serializable");
-    line.push(b'\n');
-    line
+/// Sends lines to the response body in chunks.
+struct LineWriter<'a> {
+    chunks: &'a mpsc::Sender<Bytes>,
+    chunk: Vec<u8>,
+    /// The client has disconnected.
+    is_closed: bool,
+}
+
+impl LineWriter<'_> {
+    fn write(&mut self, value: &impl serde::Serialize) {
+        serde_json::to_writer(&mut self.chunk, value)
+            .expect("a snapshot line is always serializable");
+        self.chunk.push(b'\n');
+        if self.chunk.len() >= CHUNK_BYTES {
+            self.flush();
+        }
+    }
+
+    fn flush(&mut self) {
+        self.is_closed |=
+            self.chunks.blocking_send(std::mem::take(&mut self.chunk).into()).is_err();
+    }
 }

@@ -1,5 +1,6 @@
 //! The errors of the destination's side of slot migration.
 
+use bytes::Bytes;
 use chassis::problem::chain;
 use replication::slots::CoverageError;
 use replication::wire::InvalidFrame;
@@ -43,6 +44,12 @@ pub(super) enum MoveError {
          give up the keys of missing slots with `quartet replica move --adopt`"
     )]
     Coverage(#[from] CoverageError),
+    #[error(
+        "key {:?} is a large Redis collection or a stream, which cannot move to another group; save \
+         and delete it, or cancel the move",
+        String::from_utf8_lossy(.0.get(1..).unwrap_or_default())
+    )]
+    Unmovable(Bytes),
     #[error("the slot move was cancelled")]
     Cancelled,
 }

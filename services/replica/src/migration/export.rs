@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chassis::clock_file::Skew;
+use redis::elements;
 use replication::command::{Command, Mutation, UnknownCommand};
 use replication::slots::{GroupTag, Slot, SlotSet, Table};
 use replication::{Entry, Index, Position, wire};
@@ -96,6 +97,16 @@ pub(crate) enum ExportFrame {
     Broken,
     /// Sent only in response to a [`SliceRequest`].
     Slice(SliceFrame),
+    /// This stored key is a large Redis collection or a stream, whose elements belong to no slot.
+    Unmovable(Bytes),
+}
+
+impl ExportFrame {
+    /// Returns the frame that ends an export of `records`, if one of them cannot move.
+    fn rejecting(records: &[Mutation]) -> Option<Self> {
+        let is_header = |(_, record): &&Mutation| record.as_ref().is_some_and(elements::is_header);
+        records.iter().find(is_header).map(|(key, _)| Self::Unmovable(key.clone()))
+    }
 }
 
 /// Converts versions and expiry times to the form that groups exchange.
@@ -154,6 +165,11 @@ async fn changes(
             else {
                 return Ok(ExportFrame::Broken);
             };
+            // Only a member that has not been restarted as part of the sharded store logs a header. The
+            // copy restarts, and finds it among the records unless it has been deleted.
+            if ExportFrame::rejecting(&found).is_some() {
+                return Ok(ExportFrame::Broken);
+            }
             scanned += entry.command.len() + 1;
             if !found.is_empty() {
                 bytes += entry.command.len();
@@ -271,6 +287,9 @@ fn read(
     loop {
         let ScannedFrame { records, is_end } =
             scan(&mut stored, &request.slots, origin, &mut last_key)?;
+        if let Some(rejection) = ExportFrame::rejecting(&records) {
+            return Ok(rejection);
+        }
         frame_count += 1;
         let next = match request.slice {
             _ if is_end => SliceContinuation::End,

@@ -420,8 +420,10 @@ fn size_of_records(records: &[Mutation]) -> u64 {
 
 async fn next_frame(stream: &mut Streaming, buffer: &mut BytesMut) -> Result<ExportFrame> {
     loop {
-        if let Some(exported) = wire::decode(buffer)? {
-            return Ok(exported);
+        match wire::decode(buffer)? {
+            Some(ExportFrame::Unmovable(key)) => return Err(MoveError::Unmovable(key)),
+            Some(exported) => return Ok(exported),
+            None => (),
         }
         let chunk = stream.chunk().await?.ok_or(MoveError::Truncated)?;
         buffer.extend_from_slice(&chunk);

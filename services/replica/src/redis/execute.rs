@@ -309,6 +309,7 @@ impl Server {
             state,
             is_writable: false,
             has_own_thread: false,
+            features: &self.replica.shared.features,
             time,
             now_ms,
             skew: time.skew(),

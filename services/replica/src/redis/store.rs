@@ -11,6 +11,7 @@ use redis::Error;
 use replication::command::Record;
 use replication::{Index, Position};
 
+use crate::features::FeatureGate;
 use crate::store::engine::{EngineError, Snapshot};
 use crate::time::GroupTime;
 use crate::view::{Page, Range, View};
@@ -25,6 +26,7 @@ pub(super) struct Store<'a> {
     pub(super) is_writable: bool,
     /// The run is on a blocking thread.
     pub(super) has_own_thread: bool,
+    pub(super) features: &'a FeatureGate,
     pub(super) time: &'a GroupTime,
     /// The group time at which the current command sees keys expire.
     pub(super) now_ms: u64,
@@ -108,7 +110,7 @@ impl redis::Store for Store<'_> {
     }
 
     fn supports_elements(&self) -> bool {
-        true
+        self.features.allows_elements()
     }
 
     fn has_own_thread(&self) -> bool {

@@ -5,6 +5,8 @@ use telemetry::metrics::{Counter, Family, Gauge, Histogram, Overflow, Registry, 
 use telemetry::trace::TraceContext;
 
 use super::ReplicaHandle;
+use crate::config::Role;
+use crate::store::engine::unused::UnusedElements;
 use crate::view::{RoleState, View};
 
 /// Outcome label of a success. Its series are cached, because a lookup locks and allocates.
@@ -91,6 +93,7 @@ struct KeyMetrics {
     bytes: Gauge,
     expired: Counter,
     evicted: Counter,
+    unswept: Gauge,
 }
 
 impl KeyMetrics {
@@ -109,6 +112,11 @@ impl KeyMetrics {
                 "replica_evicted_keys",
                 "Keys that this node has evicted as the primary, because of store.evict_above_bytes",
             ),
+            unswept: registry.gauge(
+                "replica_sweep_pending_ranges",
+                "Deleted Redis collections and trimmed ranges whose elements this node still has to \
+                 remove as the primary",
+            ),
         }
     }
 
@@ -117,6 +125,8 @@ impl KeyMetrics {
         self.bytes.set(counts.map_or(f64::NAN, |(_, counts)| counts.bytes() as f64));
         self.expired.catch_up(view.key_statistics.expired);
         self.evicted.catch_up(view.key_statistics.evicted);
+        let unused = view.engine.unused_elements().filter(|_| view.role == Role::Primary);
+        self.unswept.set_count(unused.map_or(0, UnusedElements::pending_count) as u64);
     }
 }
 
@@ -126,6 +136,7 @@ pub(crate) struct Metrics {
     pub(crate) reads: Reads,
     pub(crate) promotions: Counter,
     pub(crate) throttled_frames: Counter,
+    pub(crate) swept_records: Counter,
     lease_seconds: Gauge,
     resyncs: Family<Counter>,
     lag_ms: Family<Gauge>,
@@ -151,6 +162,11 @@ impl Metrics {
             throttled_frames: registry.counter(
                 "replica_copy_throttled_frames",
                 "Snapshot frames after which this node waited for the copy limit",
+            ),
+            swept_records: registry.counter(
+                "replica_swept_records",
+                "Records of deleted or trimmed Redis collections that this node has removed as the \
+                 primary",
             ),
             lease_seconds: registry.gauge(
                 "replica_lease_certain_seconds",

@@ -15,6 +15,7 @@ pub(crate) mod ready;
 mod slots;
 pub(crate) mod stalls;
 pub(crate) mod status;
+pub(crate) mod sweep;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,7 +27,7 @@ use chassis::timer::timeout_at;
 use replication::ack::count;
 use replication::slots::GroupTag;
 use replication::{AckLevel, Index, Position};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::config::Settings;
 use crate::driver::{Input, Proposal};
@@ -93,6 +94,8 @@ pub(crate) struct Shared {
     pub(crate) progress: Progress,
     pub(crate) promotion: Promotion,
     pub(crate) survey: Survey,
+    /// The driver notifies it while the primary has unused element records.
+    pub(crate) sweep_due: Arc<Notify>,
     /// Present with `failover = "lease"`.
     pub(crate) lease: Option<Lease>,
 }

@@ -4,6 +4,7 @@
 //! unconditional, so each can be applied without its predecessors, and applying them again recovers
 //! recently written keys from a damaged table. The result starts a new history, as after a restore.
 
+mod collections;
 mod state;
 
 use std::path::Path;
@@ -22,6 +23,7 @@ use crate::restore::start_history;
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, DecodedEntry, Engine as _, EngineError};
+use collections::Collections;
 use state::{StateCopy, user_key};
 
 /// The loss of a directory that has neither a log nor a state.
@@ -111,6 +113,11 @@ impl OfflineData for ReplicaData {
             ));
         } else if self.log.may_lack_newest_writes() {
             report.lost.push(format!("any writes after index {last}"));
+        }
+        if !report.lost.is_empty() {
+            // A repaired collection needs a version that none of its earlier states has had.
+            let version = Position { epoch: complete.epoch, index: last.next() };
+            report.lost.extend(Collections::new(&store, version).repair()?);
         }
         let epochs = self.state.as_ref().map(|state| &state.snapshot.applied().epochs);
         start_history(&store, to, complete, epochs)?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use bytes::Bytes;
+use redis::elements;
 use replication::command::{Record, Space};
 
 use crate::log::nonce;
@@ -77,10 +78,16 @@ impl StateCopy {
                         Some(key) => user_key(key),
                         None => Some("the end".to_owned()),
                     };
-                    lost.push(match to {
-                        Some(to) => format!("keys between {from} and {to}"),
-                        None => "idempotency keys or the slot table".to_owned(),
-                    });
+                    // The element space comes first.
+                    let may_have_elements = last[0] <= elements::SPACE && self.may_have_elements();
+                    if may_have_elements {
+                        lost.push("elements of large Redis collections or streams".to_owned());
+                    }
+                    match to {
+                        Some(to) => lost.push(format!("keys between {from} and {to}")),
+                        None if resume.as_ref().is_some_and(|key| elements::is_in_space(key)) => (),
+                        None => lost.push("idempotency keys or the slot table".to_owned()),
+                    }
                     let Some(resume) = resume else { break };
                     last = resume.clone();
                     records = self.snapshot.records(Bound::Included(resume));
@@ -89,6 +96,12 @@ impl StateCopy {
             }
         }
         Ok(lost)
+    }
+
+    /// Returns whether the element space has a record, or starts in a damaged block.
+    fn may_have_elements(&self) -> bool {
+        let mut records = self.snapshot.records_with_prefix(&[elements::SPACE], Bound::Unbounded);
+        records.next().is_some()
     }
 
     /// Returns the first key that a scan reads from `prefix` followed by `byte`. Fails if that scan

@@ -117,7 +117,8 @@ pub(crate) fn http() -> Client {
 /// Returns the value of a series on the node at `url`.
 pub(crate) async fn metric(url: &str, series: &str) -> u64 {
     let response = send(http().get(format!("{url}/metrics"))).await;
-    let samples = response.text().lines().filter_map(|line| line.rsplit_once(' '));
+    let lines = response.text().lines().filter(|line| !line.starts_with('#'));
+    let samples = lines.filter_map(|line| line.rsplit_once(' '));
     let mut values = samples.filter(|(name, _)| name.ends_with(series));
     let (_, value) = values.next().unwrap_or_else(|| panic!("no {series}: {}", response.text()));
     value.parse::<f64>().expect("a number") as u64

@@ -3,7 +3,9 @@
 use anyhow::{Context as _, bail, ensure};
 use api::replica::Item;
 use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use client::replica::decode_key;
+use redis::elements::{HEADER_TYPE_PREFIX, backup_digest};
 use replication::command::{Record, Space};
 use replication::digest::{Sum, of_record};
 use replication::slots::GroupTag;
@@ -23,6 +25,22 @@ struct Header {
     group: String,
 }
 
+/// The fields that the line of a large collection has in place of a value.
+#[derive(Deserialize)]
+struct Collection {
+    collection: String,
+    header: String,
+}
+
+/// A record of the large collection whose key was listed last.
+#[derive(Deserialize)]
+struct Element {
+    /// The subkey in base64.
+    element: String,
+    value: Option<String>,
+    value_base64: Option<String>,
+}
+
 /// The final line of a snapshot.
 #[derive(Deserialize)]
 struct Trailer {
@@ -38,7 +56,11 @@ pub(super) struct SnapshotVerifier {
     line: Vec<u8>,
     /// The tag of the snapshot's group, once the header was read.
     group: Option<GroupTag>,
+    /// The number of lines after the header, and the number of keys among them.
+    lines: u64,
     count: u64,
+    /// The stored key of the last line with a key.
+    last_key: Vec<u8>,
     digest: Sum,
     trailer: Option<Trailer>,
 }
@@ -51,9 +73,21 @@ impl SnapshotVerifier {
             self.group = Some(GroupTag::of(&header.group));
             return Ok(());
         };
-        let number = self.count + 2;
+        self.lines += 1;
+        let number = self.lines + 1;
         let corrupt = || format!("line {number} of the snapshot is corrupt; retry");
-        if let Ok(item) = serde_json::from_slice(&self.line) {
+        if self.line.starts_with(br#"{"element":"#) {
+            let element = serde_json::from_slice(&self.line).ok();
+            let digest = element.and_then(|element| element_digest(&self.last_key, element));
+            self.digest = self.digest.plus(digest.with_context(corrupt)?);
+        } else if let Ok(mut item) = serde_json::from_slice::<Item>(&self.line) {
+            if item.value.is_none() && item.value_base64.is_none() {
+                let line: Collection =
+                    serde_json::from_slice(&self.line).ok().with_context(corrupt)?;
+                item.content_type = Some([HEADER_TYPE_PREFIX, &line.collection].concat());
+                item.value_base64 = Some(line.header);
+            }
+            self.last_key = Space::User.key(&decode_key(&item.key)).into();
             self.digest = self.digest.plus(digest(item, group).with_context(corrupt)?);
             self.count += 1;
         } else {
@@ -93,10 +127,7 @@ impl BackupVerifier for SnapshotVerifier {
 
 /// The digest of one key, or `None` if its value is missing or invalid.
 fn digest(item: Item, group: GroupTag) -> Option<Sum> {
-    let value = match item.value {
-        Some(text) => text.into_bytes(),
-        None => base64::engine::general_purpose::STANDARD.decode(item.value_base64?).ok()?,
-    };
+    let value = decode_value(item.value, item.value_base64)?;
     let version = Position { epoch: Epoch(item.version.epoch), index: Index(item.version.index) };
     let record = Record {
         version: group.take(version),
@@ -106,6 +137,20 @@ fn digest(item: Item, group: GroupTag) -> Option<Sum> {
     };
     let key = decode_key(&item.key);
     Some(of_record(&Space::User.key(&key), &record))
+}
+
+/// The digest of one element of the collection at the stored key `key`, or `None` if it is invalid.
+fn element_digest(key: &[u8], line: Element) -> Option<Sum> {
+    let subkey = STANDARD.decode(line.element).ok()?;
+    let value = decode_value(line.value, line.value_base64)?;
+    Some(backup_digest(key, &subkey, value.into()))
+}
+
+fn decode_value(text: Option<String>, base64: Option<String>) -> Option<Vec<u8>> {
+    match text {
+        Some(text) => Some(text.into_bytes()),
+        None => STANDARD.decode(base64?).ok(),
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The number and the size of the users' keys, by Redis database.
 
-use replication::command::Space;
+use redis::elements::CollectionId;
+use replication::command::{Record, Space};
 
 use super::{Batch, Footprint};
 
@@ -16,6 +17,11 @@ pub(crate) fn stored_bytes(key: &[u8], footprint: Footprint) -> i64 {
     bytes.cast_signed()
 }
 
+/// Like [`stored_bytes`], for an element record, which never has a TTL.
+pub(crate) fn stored_record_bytes(key: &[u8], record: &Record) -> u64 {
+    (key.len() + record.value.len()) as u64 + RECORD_OVERHEAD_BYTES
+}
+
 /// The keys of one database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DatabaseCounts {
@@ -27,7 +33,7 @@ pub(crate) struct DatabaseCounts {
 }
 
 /// The totals of a state, or the difference between those of two states. They include expired keys
-/// until their removal is logged, and no record outside [`Space::User`].
+/// until their removal is logged. The size also includes the element records, until they are swept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyCounts {
     pub(crate) databases: [DatabaseCounts; redis::DATABASES as usize],
@@ -42,8 +48,12 @@ impl KeyCounts {
 
     /// Accounts for a change of `key`. `None` is an absent key.
     pub(crate) fn replace(&mut self, key: &[u8], old: Option<Footprint>, new: Option<Footprint>) {
-        let Some(name) = key.strip_prefix(&[Space::User as u8]) else { return };
-        let database = redis::database_of(name);
+        let database = match key.strip_prefix(&[Space::User as u8]) {
+            Some(name) => redis::database_of(name),
+            // The counter of ids stays in an empty store.
+            None if CollectionId::of_key(key).is_some() => None,
+            None => return,
+        };
         for (footprint, sign) in [(old, -1), (new, 1)] {
             let Some(footprint) = footprint else { continue };
             self.bytes += sign * stored_bytes(key, footprint);

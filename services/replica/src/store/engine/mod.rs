@@ -16,6 +16,7 @@ pub(crate) mod memory;
 mod memtables;
 #[cfg(test)]
 mod model;
+pub(crate) mod unused;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,6 +25,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use redis::elements::CollectionId;
 use replication::command::{Command, Mutation, Record, UnknownCommand};
 use replication::digest::{Digest, Sum, of_record};
 use replication::{Epochs, Hash, Head, Index, Position};
@@ -31,6 +33,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use self::key_counts::KeyCounts;
+use self::unused::UnusedElements;
 
 pub(crate) type Result<T, E = EngineError> = std::result::Result<T, E>;
 
@@ -221,6 +224,11 @@ pub(crate) trait Engine: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
+    /// Returns the work for the sweep, if the engine tracks it.
+    fn unused_elements(&self) -> Option<&UnusedElements> {
+        None
+    }
+
     /// Syncs everything applied so far to disk.
     fn persist(&self) -> Result<()>;
 
@@ -312,12 +320,19 @@ pub(crate) struct Footprint {
     pub(crate) sum: Sum,
     pub(crate) bytes: u64,
     pub(crate) expires_at_ms: Option<u64>,
+    /// The element records that it owns, if it is the header of a large collection.
+    pub(crate) collection: Option<CollectionId>,
 }
 
 impl Footprint {
     pub(crate) fn of(key: &[u8], record: &Record) -> Self {
         let bytes = (key.len() + record.value.len()) as u64;
-        Self { sum: of_record(key, record), bytes, expires_at_ms: record.expires_at_ms }
+        Self {
+            sum: of_record(key, record),
+            bytes,
+            expires_at_ms: record.expires_at_ms,
+            collection: CollectionId::of_header(record),
+        }
     }
 }
 

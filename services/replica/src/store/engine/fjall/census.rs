@@ -7,12 +7,17 @@ use std::ops::Bound;
 use std::sync::{MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use redis::elements::{self, CollectionId};
 use replication::Index;
 use replication::command::Space;
 
 use super::{EXPIRY, EXPIRY_KEY_HEAD_BYTES, Store};
-use crate::store::engine::key_counts::{KeyCounts, stored_bytes};
+use crate::store::elements::with_prefix;
+use crate::store::engine::key_counts::{KeyCounts, stored_bytes, stored_record_bytes};
 use crate::store::engine::{EvictionCandidate, Footprint, Result, Snapshot as _};
+
+/// Maximum number of element records that one selection measures. The apply thread runs it.
+const MEASURED_ELEMENTS_MAX: usize = 16_384;
 
 impl Store {
     /// Locks the counts of the records that existed when the database was opened. They are `None` until
@@ -36,7 +41,8 @@ impl Store {
         drop(between_batches);
 
         let mut counts = KeyCounts::default();
-        for found in snapshot.records_with_prefix(&[Space::User as u8], Bound::Unbounded) {
+        let space = |space: u8| snapshot.records_with_prefix(&[space], Bound::Unbounded);
+        for found in space(elements::SPACE).chain(space(Space::User as u8)) {
             if should_stop() {
                 return Ok(());
             }
@@ -64,6 +70,7 @@ impl Store {
         }
         let opened = self.writer()?;
         let mut first_evictable = None;
+        let mut measurable = MEASURED_ELEMENTS_MAX;
         for guard in opened.keyspace.range(start..end.clone()) {
             let (index_key, _version) = guard.into_inner()?;
             // An idempotency key has a TTL too, and a retry must still find it.
@@ -74,8 +81,12 @@ impl Store {
             let key = index_key.slice(EXPIRY_KEY_HEAD_BYTES..);
             first_evictable.get_or_insert(index_key);
             let Some(record) = opened.get(&key)? else { continue };
-            let freed_bytes = stored_bytes(&key, Footprint::of(&key, &record));
-            excess_bytes = excess_bytes.saturating_sub(freed_bytes.cast_unsigned());
+            let footprint = Footprint::of(&key, &record);
+            excess_bytes =
+                excess_bytes.saturating_sub(stored_bytes(&key, footprint).cast_unsigned());
+            if let Some(id) = footprint.collection {
+                excess_bytes -= self.measure_elements(id, excess_bytes, &mut measurable)?;
+            }
             let expires_at_ms = record.expires_at_ms.unwrap_or(u64::MAX);
             candidates.push(EvictionCandidate { key, version: record.version, expires_at_ms });
             if excess_bytes == 0 || candidates.len() == limit {
@@ -84,6 +95,28 @@ impl Store {
         }
         self.index_bounds().eviction = first_evictable.unwrap_or_else(|| end.into());
         Ok(candidates)
+    }
+
+    /// Returns the size of a collection's element records, up to `max_bytes`. A collection with more
+    /// than `measurable` records counts as that large: the next selection sees what it has freed.
+    fn measure_elements(
+        &self,
+        id: CollectionId,
+        max_bytes: u64,
+        measurable: &mut usize,
+    ) -> Result<u64> {
+        let (snapshot, _) = self.pin()?;
+        let mut bytes = 0;
+        let owner_records = with_prefix(&snapshot, id.owner_key());
+        for found in owner_records.chain(with_prefix(&snapshot, id.record_key(&[]))) {
+            let (key, record) = found?;
+            bytes += stored_record_bytes(&key, &record);
+            if bytes >= max_bytes || *measurable == 0 {
+                return Ok(max_bytes);
+            }
+            *measurable -= 1;
+        }
+        Ok(bytes)
     }
 }
 

@@ -43,6 +43,7 @@ use self::reclaim::Compaction;
 use self::record_cache::RecordCache;
 use self::slow_disk::SlowDisk;
 use super::key_counts::KeyCounts;
+use super::unused::UnusedElements;
 use super::{
     Applied, Batch, DecodedEntry, Engine, EngineError, EvictionCandidate, Footprint, NetChange,
     Records, Result, Snapshot, TableFile, io_error, journal, memtables,
@@ -69,6 +70,7 @@ pub(crate) struct Store {
     /// deleted, `u64::MAX` if the tables hold no garbage.
     compact_at_free_bytes: AtomicU64,
     garbage: Garbage,
+    unused: UnusedElements,
     slow_disk: SlowDisk,
 }
 
@@ -198,6 +200,7 @@ impl Store {
             index_bounds: Mutex::default(),
             initial_counts: Mutex::new(is_new.then(KeyCounts::default)),
             garbage: Garbage::default(),
+            unused: UnusedElements::default(),
             slow_disk: SlowDisk::default(),
             compact_at_free_bytes: AtomicU64::new(0),
         })
@@ -295,6 +298,7 @@ impl Engine for Store {
         next.record(&batch);
         self.garbage.complete_live_size(&mut next.live);
         self.write(&batch, &next)?;
+        self.unused.record(&batch);
         *self.metadata() = next;
         footprints.update(&batch, &opened.records);
         self.garbage.record(&batch);
@@ -356,6 +360,10 @@ impl Engine for Store {
 
     fn evictable(&self, max_bytes: u64, limit: usize) -> Result<Vec<EvictionCandidate>> {
         self.find_evictable(max_bytes, limit)
+    }
+
+    fn unused_elements(&self) -> Option<&UnusedElements> {
+        Some(&self.unused)
     }
 
     fn persist(&self) -> Result<()> {
