@@ -22,6 +22,8 @@ const RUN_TIME: Duration = Duration::from_millis(10);
 const RUN_BYTES: usize = 1 << 20;
 /// Time limit of a command or transaction for which other clients wait.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time after which a write starts again on a thread of its own, where it delays no read.
+const SHORT_WRITE_TIME: Duration = Duration::from_millis(10);
 /// Time limit of a read on a thread of its own. A scan of keys has no limit.
 const LONG_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The commands that read only the record at their key, whatever its type.
@@ -118,7 +120,7 @@ impl Work {
     /// driver does not need to run gets a thread of its own, which it shares only with its kind.
     fn may_follow(&self, first: &Self, store: &dyn Store, shared: &Shared) -> bool {
         if store.is_writable() {
-            !self.is_read_only_script(shared)
+            !store.has_own_thread() && !self.is_read_only_script(shared)
         } else if first.has_script() {
             self.is_read_only_script(shared)
         } else if store.has_own_thread() {
@@ -212,6 +214,9 @@ pub struct Output {
     /// The run has ended before a read that visits many elements, possibly without any reply. That read
     /// must run against a store that [has its own thread](Store::has_own_thread).
     pub needs_own_thread: bool,
+    /// The run has ended before a write that takes long, possibly without any reply. That write must run
+    /// against a writable store that has its own thread. Such a run has only one command.
+    pub has_long_write: bool,
     /// The keys and the timeout of a batch of [`Kind::Blocking`], unless it has failed early. A batch of
     /// [`Kind::BlockingRead`] has them only if it has found nothing.
     pub wait: Option<Box<Wait>>,
@@ -231,6 +236,7 @@ impl Output {
         self.errors.extend(next.errors);
         self.wakes_waiters = next.wakes_waiters;
         self.needs_own_thread = next.needs_own_thread;
+        self.has_long_write = next.has_long_write;
     }
 
     /// Reserves the node's memory for `reply`, before the changes of its command are kept.
@@ -321,8 +327,18 @@ impl Batch {
         self.units[index].work.is_read_only_script(shared)
     }
 
+    /// Returns whether `work` gives up after [`SHORT_WRITE_TIME`]. `WATCH` needs the store's counters.
+    fn is_movable_write(&self, work: &Work, store: &dyn Store) -> bool {
+        self.kind == Kind::Write
+            && store.is_writable()
+            && store.moves_long_writes()
+            && !store.has_own_thread()
+            && !work.is_plain_read()
+            && !matches!(work, Work::Watch(_))
+    }
+
     /// Runs at least one command, starting with that at the index `from`, unless that command
-    /// [needs its own thread](Output::needs_own_thread).
+    /// [needs its own thread](Output::needs_own_thread) or [is a long write](Output::has_long_write).
     pub fn run(&self, from: usize, store: &mut dyn Store, shared: &Shared) -> Output {
         let units = &self.units[from..];
         let mut output = Output::default();
@@ -345,9 +361,13 @@ impl Batch {
             }
             keyspace.context = Arc::clone(&unit.context);
             let has_own_thread = keyspace.store.has_own_thread();
+            let is_movable_write = self.is_movable_write(&unit.work, keyspace.store);
             keyspace.deadline = match self.kind {
                 Kind::Scan => None,
-                _ if has_own_thread => Some(now + LONG_READ_TIMEOUT),
+                _ if is_movable_write => Some(now + SHORT_WRITE_TIME),
+                _ if has_own_thread && !keyspace.store.is_writable() => {
+                    Some(now + LONG_READ_TIMEOUT)
+                }
                 _ => Some(now + COMMAND_TIMEOUT),
             };
             let may_move = !has_own_thread && unit.work.is_plain_read();
@@ -362,6 +382,11 @@ impl Batch {
                 output.needs_own_thread = true;
                 break;
             }
+            if is_movable_write && result.is_err() && keyspace.check_time().is_err() {
+                output.has_long_write = true;
+                break;
+            }
+            keyspace.notify_watchers();
             output.push(unit, &result.unwrap_or_else(Reply::Error));
             keyspace.outbox.complete_command();
             if keyspace.wakes_waiters {

@@ -115,6 +115,11 @@ pub(crate) trait State {
     /// and must log all further changes in this way too.
     fn append_step(&mut self, effects: Effects) -> Result<bool, WriteError>;
 
+    /// Returns whether the procedure runs on a blocking thread, where it delays no read.
+    fn has_own_thread(&self) -> bool {
+        false
+    }
+
     /// Returns whether the disk is full, so that the driver accepts only effects that shrink the store.
     fn is_full(&self) -> bool {
         false

@@ -8,6 +8,7 @@ mod messages;
 mod no_store;
 mod store;
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -94,6 +95,8 @@ pub(crate) struct Keyspace<'a> {
     pub(crate) read_budget: ReadBudget,
     pub(crate) outbox: Outbox,
     event_flags: EventFlags,
+    /// The keys whose watchers must fail once the running command, transaction or script has ended.
+    touched_keys: BTreeSet<Bytes>,
     /// The changes of the completed commands of the batch.
     complete: Layer,
     /// Those of each running transaction, script and command, outermost first.
@@ -134,6 +137,7 @@ impl<'a> Keyspace<'a> {
             read_budget: ReadBudget::Unlimited,
             outbox: Outbox::default(),
             event_flags: resources.pubsub.event_flags(),
+            touched_keys: BTreeSet::new(),
             complete: Layer::default(),
             running: Vec::new(),
         }
@@ -283,7 +287,15 @@ impl<'a> Keyspace<'a> {
     }
 
     fn abort_watchers_of(&mut self, key: &Bytes) {
-        self.store.watch(key).fetch_add(1, Relaxed);
+        self.touched_keys.insert(key.clone());
+    }
+
+    /// Tells the watchers about the keys that the latest command, transaction or script has touched.
+    /// If it starts again instead, it must not find that it has changed its own watched keys.
+    pub(crate) fn notify_watchers(&mut self) {
+        while let Some(key) = self.touched_keys.pop_first() {
+            self.store.watch(&key).fetch_add(1, Relaxed);
+        }
     }
 
     /// Returns the error for a write to a name that no record can have.

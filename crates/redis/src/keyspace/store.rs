@@ -78,6 +78,11 @@ pub trait Store {
         false
     }
 
+    /// Returns whether the caller handles [`Output::has_long_write`](crate::Output::has_long_write).
+    fn moves_long_writes(&self) -> bool {
+        false
+    }
+
     /// Returns the position of the newest entry that reads see, if the store has a log. A record that
     /// is written later has a higher version.
     fn position(&self) -> Option<Position> {

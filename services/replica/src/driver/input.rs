@@ -10,7 +10,7 @@ use replication::{Head, Index, MemberId};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::{RoleChange, SlotCommand};
+use super::{PauseRequest, RoleChange, SlotCommand};
 use crate::blocking_write::BlockingWrite;
 use crate::log::pins::LogPin;
 use crate::store::engine::Engine;
@@ -60,6 +60,8 @@ pub(crate) enum Input {
 pub(crate) enum Proposal {
     Write(Write, WriteResponder),
     Blocking(Box<BlockingWrite>),
+    /// Requests the state for a write that is evaluated on another thread.
+    Pause(PauseRequest),
     /// Acknowledged at the `quorum` level.
     Slots(Box<SlotCommand>, WriteResponder),
 }

@@ -116,6 +116,7 @@ impl Driver {
         self.wake_sweep();
         self.expire_fences();
         self.expire_conflict();
+        self.pause.cancel_if_overdue(self.clock.now());
         self.waiters.remove_matching(BlockingWrite::is_cancelled);
         self.follow_primary_time();
         // A replica reports a new applied index on the next tick, and sends a heartbeat every second.

@@ -16,6 +16,7 @@ mod input;
 mod maintenance;
 mod messages;
 mod open;
+mod pause;
 mod primary;
 mod quarantine;
 mod replica;
@@ -70,6 +71,8 @@ use self::disk_space::Reclamation;
 pub(crate) use self::input::{Connection, Input, JoinContext, Proposal, StreamSession};
 use self::maintenance::Maintenance;
 pub(crate) use self::open::{DriverHandle, open};
+use self::pause::Pause;
+pub(crate) use self::pause::{PauseRequest, PausedWrites};
 use self::primary::PrimaryState;
 use self::replica::ReplicaState;
 pub(crate) use self::roles::{RoleChange, Switchover};
@@ -118,6 +121,7 @@ pub(crate) struct Driver {
     durable: watch::Receiver<Durable>,
     inbox: mpsc::Receiver<Input>,
     writes: mpsc::Receiver<Proposal>,
+    pause: Pause,
     tail: Tail,
     turn: turn::Turn,
     put_counters: appended::PutCounters,
@@ -224,6 +228,7 @@ impl Driver {
                     }
                 }
                 result = self.apply_results.recv() => self.on_apply_result(result.ok_or(DriverError::EngineGone)?)?,
+                () = self.pause.wait_for_write() => (),
                 () = &mut batch_timer, if has_batch_timer => (),
                 () = &mut waiter_timer, if has_waiter_timer => (),
                 _ = ticks.tick() => self.tick()?,
@@ -257,8 +262,12 @@ impl Driver {
         stop: &CancellationToken,
     ) -> Result<()> {
         let end = self.clock.now() + BURST_TIME;
+        self.end_pause()?;
         let mut rest = proposals.drain(..);
-        loop {
+        while !self.pause.is_active() {
+            if self.as_primary.unlogged_bytes >= BURST_BYTES {
+                self.execute_effects(stop).await?;
+            }
             if self.has_waiter_to_serve() {
                 // One push can wake many waiters, whose entries must not overflow the WAL's queue.
                 if !self.accepts_proposals() {
@@ -269,9 +278,6 @@ impl Driver {
                 let Some(next) = rest.next() else { break };
                 // A key that has expired for one proposal must not be live for the next.
                 self.propose(next, self.time.now_ms())?;
-            }
-            if self.as_primary.unlogged_bytes >= BURST_BYTES {
-                self.execute_effects(stop).await?;
             }
             if self.clock.now() > end {
                 break;
@@ -300,7 +306,7 @@ impl Driver {
     /// Returns whether to receive proposals. A primary batches them while a WAL write is in flight;
     /// a replica only rejects them.
     fn accepts_proposals(&self) -> bool {
-        self.tokens.is_empty() || !self.core.is_primary()
+        (self.tokens.is_empty() && !self.pause.is_active()) || !self.core.is_primary()
     }
 
     fn handle(&mut self, input: Input) -> Result<()> {
@@ -428,6 +434,7 @@ impl Driver {
 
     /// Drops the in-memory state of the entries after `last`.
     fn truncate_tail(&mut self, last: Index) {
+        self.pause.cancel();
         self.tail.truncate(last);
         self.messages.truncate(last);
         if let Some(slots) = &mut self.slots {

@@ -134,6 +134,7 @@ pub(crate) fn open(
         ),
         stored_growth: watch::Sender::default(),
         reclamation: Default::default(),
+        pause: Default::default(),
         eviction: Default::default(),
         evicted_through: Index::ZERO,
         sweep_due: Arc::default(),

@@ -148,6 +148,10 @@ impl Driver {
                 (self.slot_command(*command), AckLevel::Quorum, responder)
             }
             Proposal::Blocking(write) => return self.propose_blocking(*write, now_ms),
+            Proposal::Pause(request) => {
+                self.start_pause(request, now_ms);
+                return Ok(());
+            }
         };
         let result = match result {
             Ok(accepted) => Ok(accepted),
@@ -280,6 +284,9 @@ impl Driver {
         }
         if self.is_unrecoverable {
             return Err(WriteError::Corrupt);
+        }
+        if self.pause.is_active() {
+            return Err(WriteError::Overloaded);
         }
         if bytes >= max {
             return Err(WriteError::TailFull { bytes });

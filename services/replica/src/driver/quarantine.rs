@@ -20,6 +20,7 @@ impl Driver {
     pub(super) fn start_quarantine(&mut self, quarantine: Quarantine) {
         tracing::error!(%quarantine, "node quarantined; rejecting reads");
         self.generations.set_quarantined(true);
+        self.pause.cancel();
         self.quarantine = Some(quarantine);
     }
 

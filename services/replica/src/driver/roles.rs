@@ -136,6 +136,7 @@ impl Driver {
             stream.end.cancel();
         }
         self.roles.switchover = None;
+        self.pause.cancel();
         self.messages = Default::default();
         self.tail_cache.clear();
         self.end_waits();

@@ -197,7 +197,8 @@ impl Server {
         state: &mut dyn State,
         now_ms: u64,
     ) -> Result<(ChargedOutput, Effects), WriteError> {
-        let mut store = Store { is_writable: true, ..self.store(state, now_ms) };
+        let has_own_thread = state.has_own_thread();
+        let mut store = Store { is_writable: true, has_own_thread, ..self.store(state, now_ms) };
         let mut output = batch.run(from, &mut store, &self.shared);
         if let Some(failure) = store.failure {
             return Err(failure.into());
@@ -300,7 +301,11 @@ impl Server {
         });
         self.write(Action::Run(Arc::clone(&commands) as _), deadline).await?;
         let output = commands.output.lock().unwrap_or_else(PoisonError::into_inner).take();
-        Ok(output.expect("an acknowledged procedure has run").output)
+        let output = output.expect("an acknowledged procedure has run").output;
+        if output.has_long_write && output.count == 0 {
+            return Box::pin(self.run_long_write(batch, from)).await;
+        }
+        Ok(output)
     }
 
     fn store<'a>(&'a self, state: &'a mut dyn State, now_ms: u64) -> Store<'a> {

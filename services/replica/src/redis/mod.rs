@@ -13,6 +13,7 @@ mod connection;
 mod execute;
 mod failover;
 mod lanes;
+mod long_write;
 mod metrics;
 mod publish;
 mod read_promise;

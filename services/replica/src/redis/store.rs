@@ -117,6 +117,10 @@ impl redis::Store for Store<'_> {
         self.has_own_thread
     }
 
+    fn moves_long_writes(&self) -> bool {
+        true
+    }
+
     fn position(&self) -> Option<Position> {
         Some(self.state.position())
     }
@@ -148,14 +152,21 @@ pub(super) struct Published<'a> {
     pub(super) newest: Index,
 }
 
-impl State for Published<'_> {
-    fn get(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError> {
+impl Published<'_> {
+    /// Returns the record of `key`, even if it has expired.
+    pub(super) fn stored_record(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError> {
         let (record, written_at) = match &self.snapshot {
             Some(snapshot) => self.view.get_in(&**snapshot, key)?,
             None => self.view.get(key)?,
         };
         self.newest = self.newest.max(written_at.unwrap_or_default());
-        Ok(record.filter(|record| record.is_live(self.now_ms)))
+        Ok(record)
+    }
+}
+
+impl State for Published<'_> {
+    fn get(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError> {
+        Ok(self.stored_record(key)?.filter(|record| record.is_live(self.now_ms)))
     }
 
     fn list(&mut self, range: &Range) -> Result<Page, EngineError> {

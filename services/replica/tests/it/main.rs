@@ -34,6 +34,7 @@ mod redis_commands;
 mod redis_every_node;
 mod redis_group;
 mod redis_large;
+mod redis_long_commands;
 mod redis_operations;
 mod redis_protocol;
 mod redis_pubsub;

@@ -186,7 +186,7 @@ async fn forced_cluster_keeps_collections_and_sweeps() {
     let (mut cluster, mut client) = start_group(3).await;
     fill_all(&mut client, 0..300).await;
     let expected = contents(&mut client).await;
-    let expected_bytes = used_bytes(&mut client).await;
+    let expected_bytes = used_bytes(&cluster, &mut client).await;
     fill(&mut client, "SADD", "deleted", 0..300).await;
     client.expect(&[("DEL deleted", ":1")]).await;
     for node in 0..3 {

@@ -76,8 +76,13 @@ pub(crate) async fn contents(client: &mut RedisClient) -> Vec<String> {
     replies
 }
 
-/// Returns the size of the keys and of all element records, once the node has counted it.
-pub(crate) async fn used_bytes(client: &mut RedisClient) -> u64 {
+/// Returns the size of the keys and of all element records, including those of all earlier writes.
+pub(crate) async fn used_bytes(cluster: &Cluster, client: &mut RedisClient) -> u64 {
+    cluster.converged().await;
+    reported_bytes(client).await
+}
+
+async fn reported_bytes(client: &mut RedisClient) -> u64 {
     eventually("the node has counted its keys", async || {
         info_field(client, "used_memory").await?.parse().ok()
     })
@@ -86,7 +91,7 @@ pub(crate) async fn used_bytes(client: &mut RedisClient) -> u64 {
 
 pub(crate) async fn await_used_bytes_below(client: &mut RedisClient, limit: u64) {
     eventually("the sweep has deleted the unused elements", async || {
-        let bytes = used_bytes(client).await;
+        let bytes = reported_bytes(client).await;
         if bytes < limit { Ok(()) } else { Err(format!("{bytes} bytes")) }
     })
     .await;

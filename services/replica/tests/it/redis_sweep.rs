@@ -39,7 +39,7 @@ async fn every_way_to_lose_header_frees_its_elements() {
     for removal in removals {
         client.expect(&[("FLUSHALL", "+OK"), ("SET other 1", "+OK")]).await;
         fill(&mut client, "RPUSH", "list", 0..300).await;
-        assert!(used_bytes(&mut client).await > 10 * FEW_KEYS_BYTES);
+        assert!(used_bytes(&cluster, &mut client).await > 10 * FEW_KEYS_BYTES);
         assert!(!client.call(removal).await.unwrap().starts_with('-'), "{removal}");
         await_used_bytes_below(&mut client, FEW_KEYS_BYTES).await;
     }
@@ -61,7 +61,7 @@ async fn sweep_spares_renamed_and_recreated_collections_under_writes() {
     let (cluster, mut client) = start_group(3).await;
     fill_all(&mut client, 0..300).await;
     let expected = contents(&mut client).await;
-    let expected_bytes = used_bytes(&mut client).await;
+    let expected_bytes = used_bytes(&cluster, &mut client).await;
     for _ in 0..10 {
         client.expect(&[("RENAME hash moved", "+OK"), ("DEL list", ":1")]).await;
         fill(&mut client, "RPUSH", "list", 0..300).await;
@@ -133,7 +133,7 @@ async fn eviction_counts_elements_and_removes_no_more_than_necessary() {
         fill(&mut client, "SADD", &format!("cache{number}"), 0..1000).await;
         client.expect(&[(&format!("EXPIRE cache{number} {}", 100_000 + number), ":1")]).await;
     }
-    let set_bytes = used_bytes(&mut client).await / 10;
+    let set_bytes = used_bytes(&cluster, &mut client).await / 10;
     cluster.kill(0).await;
     let limit = 6 * set_bytes + set_bytes / 2;
     cluster.newer_settings["store"] = json!({ "evict_above_bytes": limit });

@@ -1,0 +1,108 @@
+//! Pauses the primary's writes while a long one is evaluated on another thread.
+//!
+//! A script can run for up to a second. In the driver, it would also hold up the acknowledgements of
+//! earlier writes and the leadership checks of linearizable reads. During a pause the driver goes on with
+//! those, and only appends nothing that changes a record.
+//!
+//! **Invariant:** the write that ends a pause is evaluated first, and only if the state is still that of
+//! the paused view.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+
+use super::{Driver, Proposal, Result};
+use crate::view::View;
+use crate::write::WriteError;
+
+/// Time after which writes resume, although the long one has not arrived. It exceeds the time limit of
+/// every command.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A granted pause. Dropping it resumes the writes.
+pub(crate) struct PausedWrites {
+    /// The state after all appended entries, durable or not. Only its records and `visible` are set.
+    pub(crate) view: View,
+    /// The group time at which keys count as expired.
+    pub(crate) now_ms: u64,
+    /// Takes the write, unless the pause has been cancelled.
+    pub(crate) resume: oneshot::Sender<Proposal>,
+}
+
+pub(crate) type PauseRequest = oneshot::Sender<Result<PausedWrites, WriteError>>;
+
+/// The driver's end of a pause.
+#[derive(Default)]
+pub(super) enum Pause {
+    #[default]
+    None,
+    Waiting {
+        write: oneshot::Receiver<Proposal>,
+        deadline: Instant,
+    },
+    /// The write has arrived, and waits for the next turn.
+    Ending(Box<Proposal>),
+}
+
+impl Pause {
+    pub(super) const fn is_active(&self) -> bool {
+        !matches!(self, Self::None)
+    }
+
+    /// Waits until the write arrives or its sender has gone. Cancel-safe.
+    pub(super) async fn wait_for_write(&mut self) {
+        let Self::Waiting { write, .. } = self else { return std::future::pending().await };
+        *self = write.await.map_or(Self::None, |write| Self::Ending(Box::new(write)));
+    }
+
+    /// Ends the pause because its view is no longer the state. The write, if it still comes, fails
+    /// without an effect.
+    pub(super) fn cancel(&mut self) {
+        let write = match std::mem::take(self) {
+            Self::None => None,
+            Self::Waiting { mut write, .. } => {
+                write.close();
+                write.try_recv().ok()
+            }
+            Self::Ending(write) => Some(*write),
+        };
+        if let Some(Proposal::Write(_, responder)) = write {
+            let _ = responder.reply.send(Err(WriteError::Overloaded));
+        }
+    }
+
+    pub(super) fn cancel_if_overdue(&mut self, now: Instant) {
+        if matches!(self, Self::Waiting { deadline, .. } if now > *deadline) {
+            self.cancel();
+        }
+    }
+}
+
+impl Driver {
+    pub(super) fn start_pause(&mut self, request: PauseRequest, now_ms: u64) {
+        if let Err(error) = self.may_write() {
+            let _ = request.send(Err(error));
+            return;
+        }
+        self.seal_shared_entry();
+        let view = View {
+            overlay: self.tail.overlay(),
+            visible: self.core.head().position,
+            ..View::empty(Arc::clone(&self.engine))
+        };
+        let (resume, write) = oneshot::channel();
+        if request.send(Ok(PausedWrites { view, now_ms, resume })).is_ok() {
+            self.pause = Pause::Waiting { write, deadline: self.clock.now() + PAUSE_TIMEOUT };
+        }
+    }
+
+    /// Evaluates the write that ends the pause, if it has arrived.
+    pub(super) fn end_pause(&mut self) -> Result<()> {
+        match std::mem::take(&mut self.pause) {
+            Pause::Ending(write) => return self.propose(*write, self.time.now_ms()),
+            other => self.pause = other,
+        }
+        Ok(())
+    }
+}

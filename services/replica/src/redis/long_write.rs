@@ -1,0 +1,183 @@
+//! Runs a write that is too long for the driver on a blocking thread, while the driver
+//! [pauses](crate::driver::PausedWrites) all other writes. Reads go on meanwhile.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use redis::{Batch, Error, Output};
+use replication::command::Record;
+use replication::{Index, Position};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout_at};
+
+use super::Server;
+use super::execute::{ChargedOutput, RETRY_DELAY, write_error};
+use super::store::Published;
+use crate::driver::{PausedWrites, Proposal};
+use crate::store::engine::EngineError;
+use crate::view::{Page, Range};
+use crate::write::{
+    Action, Effects, PendingWrite, Placement, Procedure, State, Write, WriteError, WriteResponder,
+};
+
+impl Server {
+    /// Runs the command at the index `from`. It retries while the node rejects writes for a reason that
+    /// passes soon.
+    pub(super) async fn run_long_write(
+        self: &Arc<Self>,
+        batch: &Arc<Batch>,
+        from: usize,
+    ) -> Result<Output, Error> {
+        let deadline = self.replica.deadline_or_default(None);
+        loop {
+            match self.attempt_long_write(batch, from).await {
+                Err(error)
+                    if error.is_transient() && self.replica.shared.clock.now() < deadline =>
+                {
+                    sleep(RETRY_DELAY).await;
+                }
+                result => return result.map_err(write_error),
+            }
+        }
+    }
+
+    async fn attempt_long_write(
+        self: &Arc<Self>,
+        batch: &Arc<Batch>,
+        from: usize,
+    ) -> Result<Output, WriteError> {
+        let (request, granted) = oneshot::channel();
+        self.replica.submit(Proposal::Pause(request))?;
+        let granted = timeout_at(self.replica.deadline_or_default(None).into(), granted).await;
+        let granted = granted.map_err(|_elapsed| WriteError::Overloaded)?;
+        let paused = granted.map_err(|_closed| WriteError::Stopped)??;
+
+        let server = Arc::clone(self);
+        let batch = Arc::clone(batch);
+        let evaluated = crate::blocking::run(move || server.evaluate(paused, &batch, from));
+        let (charged, pending) = evaluated.await?;
+        let deadline = self.replica.deadline_or_default(None);
+        self.replica.acknowledged(pending, self.ack(), deadline).await?;
+        Ok(charged.output)
+    }
+
+    /// Runs the command against the paused state, and passes its effects to the driver.
+    fn evaluate(
+        &self,
+        paused: PausedWrites,
+        batch: &Batch,
+        from: usize,
+    ) -> Result<(ChargedOutput, PendingWrite), WriteError> {
+        let PausedWrites { view, now_ms, resume } = paused;
+        let snapshot = Some(view.engine.snapshot()?);
+        let mut state = PausedState {
+            records: Published { view: &view, snapshot, now_ms, newest: Index::ZERO },
+            is_full: self.replica.shared.disk.is_low(),
+            touched_keys: BTreeSet::new(),
+        };
+        let (output, effects) = match self.run_commands(batch, from, &mut state, now_ms) {
+            Err(WriteError::Engine(error)) if error.is_corruption() => {
+                self.replica.read_error(&view.engine, error);
+                return Err(WriteError::Quarantined);
+            }
+            result => result?,
+        };
+        let evaluated =
+            Evaluated { effects: Mutex::new(effects), touched_keys: state.touched_keys };
+        let write = Write {
+            compares: Vec::new(),
+            action: Action::Run(Arc::new(evaluated)),
+            request: None,
+            ack: self.ack(),
+            slot: None,
+        };
+        let (responder, pending) = WriteResponder::new();
+        resume.send(Proposal::Write(write, responder)).map_err(|_| WriteError::Overloaded)?;
+        Ok((output, pending))
+    }
+}
+
+/// The primary's state during a pause.
+struct PausedState<'a> {
+    records: Published<'a>,
+    is_full: bool,
+    /// The keys whose watchers must fail, although the keys may have no net change.
+    touched_keys: BTreeSet<Bytes>,
+}
+
+impl State for PausedState<'_> {
+    fn get(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError> {
+        self.records.get(key)
+    }
+
+    fn has_expired(&mut self, key: &Bytes) -> Result<bool, EngineError> {
+        let record = self.records.stored_record(key)?;
+        Ok(record.is_some_and(|record| !record.is_live(self.records.now_ms)))
+    }
+
+    fn list(&mut self, range: &Range) -> Result<Page, EngineError> {
+        self.records.list(range)
+    }
+
+    fn position(&self) -> Position {
+        self.records.position()
+    }
+
+    /// `WATCH` never runs here, so the caller wants to increment the counter.
+    fn count_puts(&mut self, key: &Bytes) -> Arc<AtomicU64> {
+        self.touched_keys.insert(key.clone());
+        Arc::default()
+    }
+
+    /// The run has one command, after which the driver serves the waiters anyway.
+    fn is_awaited(&self, _: &Bytes) -> bool {
+        false
+    }
+
+    fn append_step(&mut self, effects: Effects) -> Result<bool, WriteError> {
+        self.records.append_step(effects)
+    }
+
+    fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    fn has_own_thread(&self) -> bool {
+        true
+    }
+}
+
+/// A procedure whose effects are already known.
+struct Evaluated {
+    effects: Mutex<Effects>,
+    touched_keys: BTreeSet<Bytes>,
+}
+
+impl std::fmt::Debug for Evaluated {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Evaluated").finish_non_exhaustive()
+    }
+}
+
+impl Procedure for Evaluated {
+    fn name(&self) -> &'static str {
+        "REDIS"
+    }
+
+    fn keys(&self) -> &[Bytes] {
+        &[]
+    }
+
+    fn placement(&self) -> Placement {
+        Placement::SharedEntry
+    }
+
+    fn run(&self, state: &mut dyn State, _: u64) -> Result<Effects, WriteError> {
+        for key in &self.touched_keys {
+            state.count_puts(key).fetch_add(1, Relaxed);
+        }
+        Ok(std::mem::take(&mut *self.effects.lock().unwrap_or_else(PoisonError::into_inner)))
+    }
+}
