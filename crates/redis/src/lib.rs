@@ -49,7 +49,7 @@ mod watch;
 
 pub use batch::{Batch, Flush, Output};
 pub use collections::compact::{CollectionType, StoredCollection};
-pub use collections::repair::CollectionRepair;
+pub use collections::repair::{CollectionRepair, DamagedCollection};
 pub use commands::Kind;
 pub use error::Error;
 pub use keyspace::{Access, Store, database_of, database_prefix};

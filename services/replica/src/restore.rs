@@ -12,12 +12,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use chassis::StartError;
 use chassis::clock::Clock;
 use clap::Parser as _;
-use redis::elements::{CollectionId, OWNER_PREFIX};
-use replication::command::Record;
+use replication::command::{Record, Space};
 use replication::{Epoch, Epochs, Hash, Head, Index, Position};
 use storage::data_dir::{DataDirError, RestoreTarget};
 use storage::{FileSystem as _, RealFileSystem, Wal};
@@ -28,10 +26,11 @@ use crate::driver::claim_key;
 use crate::encoding::from_wire;
 use crate::encoding::snapshot::{GroupContents, SnapshotError, SnapshotHeader, SnapshotReader};
 use crate::log::{GROUP, nonce};
-use crate::store::elements::{self, CollectionChecker};
+use crate::store::elements;
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, Engine as _, EngineError};
+use crate::store::repair::CollectionRepair;
 
 /// Exit code for an invalid command line.
 const USAGE: u8 = 2;
@@ -163,15 +162,14 @@ fn load_group(
 
 /// Reads every large collection. The checksum of a snapshot is optional, and anyone can compute it.
 fn check_collections(store: &Store) -> Result<(), RestoreError> {
+    if !elements::are_stored_in(store)? {
+        return Ok(());
+    }
     let snapshot = store.snapshot()?;
-    let checker = CollectionChecker::new();
-    for found in elements::with_prefix(&*snapshot, Bytes::from_static(OWNER_PREFIX)) {
-        let (owner_key, owner) = found?;
-        let key = owner.value;
-        // A key that is listed twice has only its last header.
-        let id = snapshot.get(&key)?.as_ref().and_then(CollectionId::of_header);
-        let is_owner = id.is_some_and(|id| id.owner_key() == owner_key);
-        if !is_owner || !checker.is_intact(&*snapshot, &key)? {
+    let repair = CollectionRepair::new();
+    for found in elements::with_prefix(&*snapshot, Space::User.key(b"")) {
+        let (key, record) = found?;
+        if redis::elements::is_header(&record) && !repair.is_intact(&*snapshot, &key)? {
             return Err(RestoreError::Collection(String::from_utf8_lossy(&key[1..]).into_owned()));
         }
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use replication::command::{Change, Record};
 
+use super::stream::{self, Counters, Direction, GroupOffset, Stream, StreamEntry};
 use super::{Dictionary, End, Entry, List, Pair, ScanStep, SortedSet, Type, corrupt};
 use super::{element_map, list, sorted_set};
 use crate::error::Result;
@@ -16,6 +17,8 @@ use crate::resources::Resources;
 
 /// The number of elements that a check reads at a time.
 const PAGE_ELEMENTS: usize = 1024;
+/// More than the size in a reply of all entries that a stream can keep in its first block.
+const FIRST_ENTRIES_BYTES: usize = 256 << 10;
 
 /// Runs `work` with the database and the name of the stored key `key`.
 fn with_key<T>(
@@ -57,30 +60,120 @@ impl CollectionRepair {
                 Type::SortedSet => {
                     check_sorted_set(&mut SortedSet::open(keyspace, name)?, keyspace)
                 }
-                Type::Stream | Type::String => Err(corrupt()),
+                Type::Stream => Stream::open(keyspace, name)?.ok_or_else(corrupt)?.check(keyspace),
+                Type::String => Err(corrupt()),
             }
         })
     }
 
-    /// Returns the changes that add remaining elements of a damaged collection to a new one at `key`.
+    /// Reads what the header of a damaged collection still tells, before the caller deletes it.
+    pub fn describe(&self, store: &mut dyn Store, key: &Bytes) -> Result<DamagedCollection> {
+        with_key(store, &self.0, key, |mut keyspace, name| {
+            let header = keyspace.get(name)?.ok_or_else(corrupt)?;
+            let collection_type = type_of_header(&header)?;
+            let mut stream = DamagedStream::default();
+            if collection_type == Type::Stream {
+                stream = DamagedStream::read(&mut keyspace, name)?;
+            }
+            let expires_at_ms = header.expires_at_ms;
+            Ok(DamagedCollection { key: key.clone(), collection_type, expires_at_ms, stream })
+        })
+    }
+
+    /// Returns the changes that add remaining elements of `damaged` to a new collection at its key.
     ///
-    /// `header` is the old header. `records` are the next subkeys and values of the old collection, in
-    /// order, and those that are not elements are ignored. A list gets the order of the serial numbers,
-    /// which is its own unless elements were inserted in its middle.
+    /// `records` are its next subkeys and values, in order, and those that are not elements are ignored.
+    /// A list gets the order of the serial numbers, which is its own unless elements were inserted in its
+    /// middle. The groups of a stream start again at its first entry, so that no pending entry is lost.
     pub fn rebuild(
         &self,
         store: &mut dyn Store,
-        key: &Bytes,
-        header: &Record,
+        damaged: &DamagedCollection,
         records: Vec<(Bytes, Bytes)>,
     ) -> Result<Vec<Change>> {
-        with_key(store, &self.0, key, |mut keyspace, name| {
-            add_elements(&mut keyspace, name, type_of_header(header)?, records)?;
+        with_key(store, &self.0, &damaged.key, |mut keyspace, name| {
+            add_elements(&mut keyspace, name, damaged, records)?;
             if let Some(record) = keyspace.get(name)? {
-                keyspace.put(name, Record { expires_at_ms: header.expires_at_ms, ..record })?;
+                keyspace.put(name, Record { expires_at_ms: damaged.expires_at_ms, ..record })?;
             }
             Ok(keyspace.into_changes())
         })
+    }
+}
+
+/// The properties of a collection that its rebuild keeps.
+pub struct DamagedCollection {
+    key: Bytes,
+    collection_type: Type,
+    expires_at_ms: Option<u64>,
+    /// Empty for the other types.
+    stream: DamagedStream,
+}
+
+#[derive(Default)]
+struct DamagedStream {
+    counters: Counters,
+    /// They include the entries that have no record of their own.
+    first_entries: Vec<StreamEntry>,
+    group_names: Vec<Bytes>,
+}
+
+impl DamagedStream {
+    fn read(keyspace: &mut Keyspace<'_>, name: &Bytes) -> Result<Self> {
+        let mut stream = Stream::open(keyspace, name)?.ok_or_else(corrupt)?;
+        let mut first_entries = Vec::new();
+        let mut bytes = 0;
+        while first_entries.len() < stream.entries.len() && bytes < FIRST_ENTRIES_BYTES {
+            let position = first_entries.len()..first_entries.len() + 1;
+            let read = stream.entries.read(keyspace, position, Direction::OldestFirst, 0);
+            let Some(entry) = read.ok().and_then(|mut entries| entries.pop()) else { break };
+            bytes += entry.reply_bytes();
+            first_entries.push(entry);
+        }
+        let group_names = stream.group_names(keyspace).unwrap_or_default();
+        Ok(Self { counters: stream.counters, first_entries, group_names })
+    }
+
+    fn add_entries(
+        &self,
+        keyspace: &mut Keyspace<'_>,
+        name: &Bytes,
+        records: Vec<(Bytes, Bytes)>,
+    ) -> Result<()> {
+        let mut entries = Vec::new();
+        let mut stream = match Stream::open(keyspace, name)? {
+            Some(stream) => stream,
+            None => {
+                entries.clone_from(&self.first_entries);
+                self.create(keyspace, name)?
+            }
+        };
+        for (subkey, stored) in records {
+            if subkey.first() == Some(&stream::ENTRY_TAG) {
+                entries.push(StreamEntry::decode(&stored)?);
+            }
+        }
+        let mut last_id = stream.entries.last_id(keyspace)?;
+        for StreamEntry { id, fields } in entries {
+            if Some(id) > last_id {
+                stream.add(keyspace, id, &fields)?;
+                last_id = Some(id);
+            }
+        }
+        stream.counters = Counters {
+            last_id: last_id.unwrap_or_default().max(self.counters.last_id),
+            max_deleted_id: self.counters.max_deleted_id,
+            entries_added: self.counters.entries_added.max(stream.entries.len() as u64),
+        };
+        stream.save(keyspace)
+    }
+
+    fn create(&self, keyspace: &mut Keyspace<'_>, name: &Bytes) -> Result<Stream> {
+        let mut stream = Stream::create(keyspace, name)?;
+        for group in &self.group_names {
+            stream.create_group(keyspace, group, GroupOffset::default())?;
+        }
+        Ok(stream)
     }
 }
 
@@ -144,10 +237,10 @@ fn check_sorted_set(set: &mut SortedSet, keyspace: &mut Keyspace<'_>) -> Result<
 fn add_elements(
     keyspace: &mut Keyspace<'_>,
     name: &Bytes,
-    collection_type: Type,
+    damaged: &DamagedCollection,
     records: Vec<(Bytes, Bytes)>,
 ) -> Result<()> {
-    match collection_type {
+    match damaged.collection_type {
         Type::Hash => add_fields(Dictionary::open_hash(keyspace, name)?, keyspace, records),
         Type::Set => add_fields(Dictionary::open_set(keyspace, name)?, keyspace, records),
         Type::List => {
@@ -167,7 +260,8 @@ fn add_elements(
             }
             set.save(keyspace)
         }
-        Type::Stream | Type::String => Err(corrupt()),
+        Type::Stream => damaged.stream.add_entries(keyspace, name, records),
+        Type::String => Err(corrupt()),
     }
 }
 

@@ -15,8 +15,9 @@ const MAX_SUBKEY_BYTES: usize = 4096;
 /// The collections of one group's snapshot.
 #[derive(Default)]
 pub(super) struct CollectionLoader {
-    /// The last id that was assigned, with the version of its header.
-    last_id: Option<(CollectionId, Position)>,
+    last_id: Option<CollectionId>,
+    /// The version of the last header.
+    header_version: Option<Position>,
     /// The collection whose elements may follow.
     open: Option<OpenCollection>,
 }
@@ -40,21 +41,24 @@ impl CollectionLoader {
         key: Bytes,
         mut record: Record,
         chunk: &mut Vec<(Bytes, Record)>,
-    ) -> Result<(), &'static str> {
+    ) {
         self.open = None;
         if elements::is_header(&record) {
-            let id = self.last_id.map_or(CollectionId::FIRST, |(id, _)| id.next());
-            record.value = id
-                .assign_to(&record.value)
-                .ok_or("the header of the collection is corrupt, or requires a newer version")?;
+            self.header_version = Some(record.version);
+        }
+        // A short stream has no id. An unreadable header fails the check that follows the load.
+        let id = self.last_id.map_or(CollectionId::FIRST, CollectionId::next);
+        if CollectionId::of_header(&record).is_some()
+            && let Some(header) = id.assign_to(&record.value)
+        {
+            record.value = header;
             let version = record.version;
             chunk.push((id.owner_key(), element_record(key.clone(), version)));
-            self.last_id = Some((id, version));
+            self.last_id = Some(id);
             self.open =
                 Some(OpenCollection { key: key.clone(), id, version, last_subkey: Bytes::new() });
         }
         chunk.push((key, record));
-        Ok(())
     }
 
     /// Returns the stored key of the collection whose elements may follow.
@@ -78,7 +82,8 @@ impl CollectionLoader {
 
     /// Adds the counter of ids to `chunk`, if there was a collection.
     pub(super) fn finish(self, chunk: &mut Vec<(Bytes, Record)>) {
-        if let Some((id, version)) = self.last_id {
+        if let Some(version) = self.header_version {
+            let id = self.last_id.unwrap_or(CollectionId::FIRST);
             let counter = element_record(id.counter_value(), version);
             chunk.push((Bytes::from_static(COUNTER_KEY), counter));
         }

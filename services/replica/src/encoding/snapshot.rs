@@ -201,7 +201,7 @@ impl<R: BufRead> SnapshotReader<R> {
                     used.insert(Slot::of(&key[1..]));
                     count += 1;
                     digest = digest.plus(of_record(&key, &record));
-                    collections.add_key(key, record, &mut chunk).map_err(malformed)?;
+                    collections.add_key(key, record, &mut chunk);
                 }
                 Line::Element(line) => {
                     let element = line.decode().map_err(malformed)?;

@@ -14,9 +14,10 @@ use replication::Position;
 use replication::command::{Change, Command, Record, Space};
 
 use super::state::user_key;
-use crate::store::elements::{CollectionChecker, CollectionRecords, StoredRecords, with_prefix};
+use crate::store::elements::{CollectionRecords, with_prefix};
 use crate::store::engine::fjall::Store;
 use crate::store::engine::{DecodedEntry, Engine as _, Result, Snapshot};
+use crate::store::repair::CollectionRepair;
 
 /// Limits on the elements that one write adds to a rebuilt collection.
 const WRITE_ELEMENTS: usize = 1024;
@@ -27,7 +28,7 @@ pub(super) struct Collections<'a> {
     store: &'a Store,
     /// The version of the records that the repair writes.
     version: Position,
-    checker: CollectionChecker,
+    repair: CollectionRepair,
 }
 
 /// The header that owns an id.
@@ -38,7 +39,7 @@ struct Owner {
 
 impl<'a> Collections<'a> {
     pub(super) fn new(store: &'a Store, version: Position) -> Self {
-        Self { store, version, checker: CollectionChecker::new() }
+        Self { store, version, repair: CollectionRepair::new() }
     }
 
     /// Repairs all collections, and describes the losses.
@@ -49,7 +50,7 @@ impl<'a> Collections<'a> {
         let snapshot = self.store.snapshot()?;
         for found in with_prefix(&*snapshot, Space::User.key(b"")) {
             let (key, record) = found?;
-            if is_header(&record) && !self.checker.is_intact(&*snapshot, &key)? {
+            if is_header(&record) && !self.repair.is_intact(&*snapshot, &key)? {
                 self.rebuild(&*snapshot, &key, &record)?;
                 let name = user_key(&key).unwrap_or_default();
                 lost.push(match self.store.get(&key)? {
@@ -110,30 +111,22 @@ impl<'a> Collections<'a> {
     }
 
     /// Replaces the collection at `key` with one that has its remaining elements, if there are any.
-    fn rebuild(&self, damaged: &dyn Snapshot, key: &Bytes, header: &Record) -> Result<()> {
+    fn rebuild(&self, old: &dyn Snapshot, key: &Bytes, header: &Record) -> Result<()> {
         self.apply(vec![Change::Delete { key: key.clone() }])?;
         let Some(id) = CollectionId::of_header(header) else { return Ok(()) };
-        let mut remaining = CollectionRecords::new(damaged, id)?;
+        let Some(damaged) = self.repair.describe(old, key)? else { return Ok(()) };
+        let mut remaining = CollectionRecords::new(old, id)?;
         loop {
-            let mut records = Vec::new();
-            let mut bytes = 0;
-            while records.len() < WRITE_ELEMENTS
-                && bytes < WRITE_BYTES
-                && let Some(element) = remaining.read()?
-            {
-                bytes += element.value.len();
-                records.push((element.subkey, element.value));
-            }
-            if records.is_empty() {
-                return Ok(());
-            }
-            let current = self.store.snapshot()?;
-            let mut current = StoredRecords::new(&*current);
-            let changes = self.checker.0.rebuild(&mut current, key, header, records);
-            current.check_engine()?;
+            let records = next_records(&mut remaining)?;
+            let is_last = records.is_empty();
             // Elements that cannot be decoded are part of the reported loss.
-            if let Ok(changes) = changes {
+            if let Some(changes) =
+                self.repair.rebuild(&*self.store.snapshot()?, &damaged, records)?
+            {
                 self.apply(changes)?;
+            }
+            if is_last {
+                return Ok(());
             }
         }
     }
@@ -150,6 +143,20 @@ impl<'a> Collections<'a> {
         let entry = DecodedEntry { head: self.store.applied().head, mutations, check: None };
         self.store.apply(&[Arc::new(entry)]).map(drop)
     }
+}
+
+/// Returns the subkeys and values for one write.
+fn next_records(remaining: &mut CollectionRecords<'_>) -> Result<Vec<(Bytes, Bytes)>> {
+    let mut records = Vec::new();
+    let mut bytes = 0;
+    while records.len() < WRITE_ELEMENTS
+        && bytes < WRITE_BYTES
+        && let Some(element) = remaining.read()?
+    {
+        bytes += element.value.len();
+        records.push((element.subkey, element.value));
+    }
+    Ok(records)
 }
 
 /// Returns the ids that have an element or a page, with one read for each.

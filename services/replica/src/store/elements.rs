@@ -4,12 +4,10 @@
 
 use std::collections::HashMap;
 use std::ops::Bound;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use chassis::clock::Clock;
 use redis::elements::{self, CollectionId};
 use replication::command::{Mutation, Record};
 
@@ -177,28 +175,5 @@ impl redis::Store for StoredRecords<'_> {
 
     fn reserve(&mut self, _: usize) -> bool {
         true
-    }
-}
-
-/// Checks collections that come from a backup or from a damaged data directory.
-pub(crate) struct CollectionChecker(pub(crate) redis::CollectionRepair);
-
-impl CollectionChecker {
-    pub(crate) fn new() -> Self {
-        let clock = Clock::system();
-        Self(redis::CollectionRepair::new(move || clock.now()))
-    }
-
-    /// Returns whether the collection at the stored key `key` has exactly what its header describes.
-    pub(crate) fn is_intact(
-        &self,
-        snapshot: &dyn Snapshot,
-        key: &Bytes,
-    ) -> Result<bool, EngineError> {
-        let mut records = StoredRecords::new(snapshot);
-        // The code of a collection may index its pages by counts that contradict each other here.
-        let checked = catch_unwind(AssertUnwindSafe(|| self.0.check(&mut records, key)));
-        records.check_engine()?;
-        Ok(matches!(checked, Ok(Ok(()))))
     }
 }

@@ -7,4 +7,5 @@ pub(crate) mod elements;
 pub(crate) mod engine;
 pub(crate) mod idempotency;
 pub(crate) mod overlay;
+pub(crate) mod repair;
 pub(crate) mod verify;

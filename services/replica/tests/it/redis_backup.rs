@@ -47,6 +47,7 @@ async fn restored_group_has_collections_without_their_deleted_elements() {
     let (source, mut client) = start_group(1).await;
     fill(&mut client, "SADD", "deleted", 9000..9300).await;
     fill_all(&mut client, 0..1000).await;
+    client.expect(&[("XADD short 1-1 a b", "$3 1-1"), ("XTRIM stream MAXLEN 700", ":300")]).await;
     client.expect(&[("EXPIRE hash 100000", ":1"), ("SELECT 3", "+OK")]).await;
     fill(&mut client, "RPUSH", "list", 7000..7300).await;
     client
@@ -59,11 +60,12 @@ async fn restored_group_has_collections_without_their_deleted_elements() {
         assert!(snapshot.contains("\"element-500\"") && !snapshot.contains("\"element-499\""));
         let mut cluster = prepare_group(2).await;
         let restored = restore(&snapshot, &cluster.dir(0));
-        assert!(String::from_utf8_lossy(&restored.stderr).contains("5 keys"), "{restored:?}");
+        assert!(String::from_utf8_lossy(&restored.stderr).contains("7 keys"), "{restored:?}");
         assert!(Manifest::load(&cluster.dir(0)).unwrap().unwrap().requires_release_0_3());
         cluster.launch().await;
         let mut client = lead(&cluster, 1).await;
         assert_eq!(contents(&mut client).await, expected);
+        client.expect(&[("XLEN short", ":1")]).await;
         assert_ne!(client.call("TTL hash").await.unwrap(), ":-1");
         let other_database = client.pipeline(&["SELECT 3", "LINDEX list -1", "SELECT 0"]).await;
         assert_eq!(other_database[1], "$12 element-7299");
@@ -92,7 +94,7 @@ async fn restore_rejects_header_without_its_elements_even_without_checksum() {
         assert!(!target.exists());
     };
 
-    for key in ["hash", "list", "set", "zset"] {
+    for key in ["hash", "list", "set", "stream", "zset"] {
         assert_rejected(&|lines| drop(lines.remove(line_of(key) + 5)), &format!("{key:?}"));
     }
     let forge = |lines: &mut Vec<Value>| {
@@ -143,10 +145,11 @@ async fn salvage_rebuilds_collections_that_lost_write_has_left_inconsistent() {
         "RPUSH list lost-write",
         "SADD set lost-write",
         "ZREM zset member-5",
+        "XADD stream 299-2 field lost-write",
         "RENAME old-name new-name",
         "EXEC",
     ];
-    assert_eq!(client.pipeline(&lost).await[6], "*5 :1 :301 :1 :1 +OK");
+    assert_eq!(client.pipeline(&lost).await[7], "*6 :1 :301 :1 :1 $5 299-2 +OK");
     fill_all(&mut client, 300..400).await;
     client.expect(&[("SADD new-name more", ":1"), ("EXPIRE list 100000", ":1")]).await;
     source.kill(0).await;
@@ -158,7 +161,7 @@ async fn salvage_rebuilds_collections_that_lost_write_has_left_inconsistent() {
     salvage.arg("salvage").arg("--data-dir").arg(source.dir(0)).arg("--to").arg(cluster.dir(0));
     let output = salvage.output().unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
-    for key in ["hash", "list", "set", "zset", "old-name"] {
+    for key in ["hash", "list", "set", "zset", "stream", "old-name"] {
         assert!(report.contains(&format!("the collection {key:?}")), "{key}: {output:?}");
     }
     assert!(!report.contains("intact"), "{report}");
@@ -172,6 +175,11 @@ async fn salvage_rebuilds_collections_that_lost_write_has_left_inconsistent() {
             ("LRANGE list 299 300", "*2 $11 element-299 $11 element-300"),
             ("SCARD set", ":400"),
             ("ZCARD zset", ":400"),
+            ("XLEN stream", ":400"),
+            (
+                "XREADGROUP GROUP workers worker COUNT 1 STREAMS stream >",
+                "*1 *2 $6 stream *1 *2 $3 0-1 *2 $5 field $7 entry-0",
+            ),
             ("SCARD intact", ":300"),
             ("SCARD new-name", ":301"),
             ("EXISTS old-name", ":0"),

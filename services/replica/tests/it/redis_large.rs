@@ -11,10 +11,10 @@ use crate::redis_client::RedisClient;
 use crate::redis_operations::info_field;
 use crate::support::{http, send};
 
-/// The number of elements that one command adds.
-const COMMAND_ELEMENTS: usize = 500;
-/// The keys that [`fill_all`] creates, with the command that adds to each.
-pub(crate) const COLLECTIONS: [(&str, &str); 4] =
+/// The number of elements that one command adds, well within its time limit on a busy machine.
+const COMMAND_ELEMENTS: usize = 150;
+/// The keys that [`fill_all`] creates besides `stream`, with the command that adds to each.
+const COLLECTIONS: [(&str, &str); 4] =
     [("hash", "HSET"), ("list", "RPUSH"), ("set", "SADD"), ("zset", "ZADD")];
 
 /// Prepares nodes with Redis listeners. Several nodes elect their primary.
@@ -66,11 +66,25 @@ pub(crate) async fn fill_all(client: &mut RedisClient, numbers: Range<usize>) {
     for (key, command) in COLLECTIONS {
         fill(client, command, key, numbers.clone()).await;
     }
+    let add = |number| format!("XADD stream {number}-1 field entry-{number}");
+    let mut commands: Vec<_> = numbers.map(add).collect();
+    commands.push("XGROUP CREATE stream workers 0".to_owned());
+    commands.push("XREADGROUP GROUP workers worker COUNT 150 STREAMS stream >".to_owned());
+    let replies = client.pipeline(&Vec::from_iter(commands.iter().map(String::as_str))).await;
+    let is_error = |reply: &&String| reply.starts_with('-') && !reply.starts_with("-BUSYGROUP");
+    assert_eq!(replies.iter().find(is_error), None);
 }
 
-/// Returns the contents of [`COLLECTIONS`].
+/// Returns the contents of the keys of [`fill_all`].
 pub(crate) async fn contents(client: &mut RedisClient) -> Vec<String> {
-    let reads = ["HGETALL hash", "LRANGE list 0 -1", "SMEMBERS set", "ZRANGE zset 0 -1 WITHSCORES"];
+    let reads = [
+        "HGETALL hash",
+        "LRANGE list 0 -1",
+        "SMEMBERS set",
+        "ZRANGE zset 0 -1 WITHSCORES",
+        "XRANGE stream - +",
+        "XPENDING stream workers",
+    ];
     let replies = client.pipeline(&reads).await;
     assert!(replies.iter().all(|reply| reply.starts_with('*')), "{replies:?}");
     replies

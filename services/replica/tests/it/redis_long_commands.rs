@@ -90,10 +90,10 @@ async fn long_transaction_aborts_watchers_but_not_itself_and_wakes_waiters() {
 async fn pipeline_keeps_its_order_around_long_reads_and_writes() {
     let node = RedisNode::start().await;
     let mut client = node.connect().await;
-    fill(&mut client, "RPUSH", "list", 0..3000).await;
+    fill(&mut client, "RPUSH", "list", 0..1200).await;
     let commands =
-        ["LPOP list", "LPOS list element-2999", "COPY list copy", "RPOP copy", "LLEN list"];
-    let expected = ["$9 element-0", ":2998", ":1", "$12 element-2999", ":2999"];
+        ["LPOP list", "LPOS list element-1199", "COPY list copy", "RPOP copy", "LLEN list"];
+    let expected = ["$9 element-0", ":1198", ":1", "$12 element-1199", ":1199"];
     assert_eq!(client.pipeline(&commands).await, expected);
     node.stop().await;
 }

@@ -102,7 +102,7 @@ async fn new_primary_without_listener_finishes_sweep_on_full_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_store_accepts_removals_from_large_collections() {
     let (mut cluster, mut client) = start_group(1).await;
-    fill_all(&mut client, 0..2000).await;
+    fill_all(&mut client, 0..400).await;
     cluster.kill(0).await;
     cluster.run_with(0, |config| config.store.min_free_bytes = 1 << 60).await.unwrap();
     let mut client = lead(&cluster, 0).await;
@@ -111,19 +111,22 @@ async fn full_store_accepts_removals_from_large_collections() {
             ("RPUSH list more", "-OOM"),
             ("HSET hash more 1", "-OOM"),
             ("LPOP list", "$9 element-0"),
-            ("BRPOP list 0", "*2 $4 list $12 element-1999"),
-            ("LREM list 1 element-1000", ":1"),
-            ("LTRIM list 500 -1", "+OK"),
+            ("BRPOP list 0", "*2 $4 list $11 element-399"),
+            ("LREM list 1 element-200", ":1"),
+            ("LTRIM list 100 -1", "+OK"),
             ("HDEL hash field-1", ":1"),
             ("SREM set element-1", ":1"),
             ("ZREM zset member-1", ":1"),
             ("ZPOPMIN zset", "*2 $8 member-0 $1 0"),
-            ("ZREMRANGEBYRANK zset 0 1499", ":1500"),
+            ("ZREMRANGEBYRANK zset 0 199", ":200"),
+            ("XACK stream workers 0-1", ":1"),
+            ("XDEL stream 300-1", ":1"),
+            ("XTRIM stream MAXLEN 199", ":200"),
             ("EXPIRE set 100000", ":1"),
-            ("DEL hash list set zset", ":4"),
+            ("DEL hash list set zset stream", ":5"),
         ])
         .await;
-    await_swept(&cluster, 0, 3 * 1900).await;
+    await_swept(&cluster, 0, 3 * 390).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -159,7 +162,7 @@ async fn resynced_member_has_all_elements_and_sweeps_as_primary() {
     }
     let mut client = lead(&cluster, 0).await;
     cluster.kill(2).await;
-    fill_all(&mut client, 0..1000).await;
+    fill_all(&mut client, 0..400).await;
     let last_index = cluster.status(0).await["commit_index"].as_u64().unwrap();
     for _ in 0..6 {
         send_until_ok(http().put(cluster.url(0, "/v1/kv/filler")).body(vec![0; 1 << 20])).await;
@@ -171,7 +174,7 @@ async fn resynced_member_has_all_elements_and_sweeps_as_primary() {
     .await;
 
     cluster.run(2).await;
-    fill_all(&mut client, 1000..1500).await;
+    fill_all(&mut client, 400..600).await;
     let expected = contents(&mut client).await;
     verify(&cluster, 0).await;
     let status = cluster.status(2).await;

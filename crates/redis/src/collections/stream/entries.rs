@@ -23,7 +23,7 @@ use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
 use crate::{ITEM_BYTES, MAX_VALUE_BYTES};
 
-const ENTRY_TAG: u8 = b's';
+pub(crate) const ENTRY_TAG: u8 = b's';
 const ROOT_SUBKEY: &[u8] = b"r";
 /// A stream without records keeps new entries in its header up to this size.
 const MAX_INLINE_BYTES: usize = 1024;

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::entries::EntryIndex;
-pub(crate) use self::entries::{Direction, StreamEntries, StreamEntry};
+pub(crate) use self::entries::{Direction, ENTRY_TAG, StreamEntries, StreamEntry};
 use self::group::GroupId;
 pub(crate) use self::group::{Consumer, Group, GroupOffset};
 pub(crate) use self::id::StreamId;
