@@ -5,10 +5,10 @@ import sys
 from pathlib import Path
 
 from qa import ROOT, namespaces
-from qa.compatibility import fixtures, record, surface
+from qa.compatibility import fixtures, record, surface, workloads
 
 RELEASED = Path(__file__).parent / "released"
-UNRELEASED = ROOT / "services/broker/tests/fixtures/unreleased"
+UNRELEASED = {service: ROOT / f"services/{service}/tests/fixtures/unreleased" for service in workloads.UNRELEASED}
 
 
 def check(release: Path) -> list[str]:
@@ -36,7 +36,11 @@ def main() -> int:
         help="record the programs on PATH, built from CHECKOUT, as the release COMMIT",
     )
     parser.add_argument(
-        "--record-unreleased", action="store_true", help="record the fixtures of the formats that no release has yet"
+        "--record-unreleased",
+        nargs="*",
+        metavar="SERVICE",
+        choices=UNRELEASED,
+        help="record the fixtures of the formats that no release has yet, by default for all services",
     )
     arguments = parser.parse_args()
     namespaces.enter_if_available()
@@ -44,11 +48,12 @@ def main() -> int:
         commit, checkout = arguments.record
         record.release(RELEASED / commit, Path(checkout))
         return 0
-    if arguments.record_unreleased:
-        record.unreleased(UNRELEASED)
+    if arguments.record_unreleased is not None:
+        record.unreleased({service: UNRELEASED[service] for service in arguments.record_unreleased or UNRELEASED})
         return 0
     failures = [failure for release in sorted(RELEASED.iterdir()) for failure in check(release)]
-    failures += check_fixtures(UNRELEASED)
+    for directory in UNRELEASED.values():
+        failures += check_fixtures(directory)
     for failure in failures:
         print(failure, file=sys.stderr)
     return 1 if failures else 0

@@ -28,11 +28,13 @@ def release(destination: Path, checkout: Path) -> None:
         run(workload, destination)
 
 
-def unreleased(destination: Path) -> None:
+def unreleased(destinations: dict[str, Path]) -> None:
+    """`destinations` has the directory of each service whose fixtures are recorded."""
     hide_boot_id()
-    destination.mkdir(exist_ok=True)
-    for workload in workloads.UNRELEASED:
-        run(workload, destination)
+    for service, destination in destinations.items():
+        destination.mkdir(exist_ok=True)
+        for workload in workloads.UNRELEASED[service]:
+            run(workload, destination)
 
 
 def run(workload: Callable[[Path], Recorded], destination: Path) -> None:

@@ -37,6 +37,8 @@ pub(crate) struct View {
     pub(crate) epochs: Arc<Epochs>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) overlay: Overlay,
+    /// The engine is so far behind that this replica must receive no further entries for now.
+    pub(crate) is_backlogged: bool,
     /// The reason why this node has stopped accepting writes or replicating.
     pub(crate) fault: Option<Arc<str>>,
     /// Set while the state must not be read. The log is not affected.
@@ -188,6 +190,7 @@ impl View {
             epochs: Arc::default(),
             engine,
             overlay: Overlay::default(),
+            is_backlogged: false,
             fault: None,
             quarantine: None,
             role_state: RoleState::Replica {

@@ -113,8 +113,13 @@ impl KeyRecord {
         if value.len() > max_bytes {
             return Err(if keyspace.store.is_full() {
                 Error::disk_full()
-            } else {
+            } else if keyspace.store.supports_elements() {
                 Error::too_large(&format!("the {type_name}"), max_bytes)
+            } else {
+                let error = Error::too_large(&format!("the {type_name}"), max_bytes);
+                Error::fatal(format_args!(
+                    "{error}. The limit ends when `quartet replica status` lists no node to upgrade"
+                ))
             });
         }
         if self.old.as_ref().is_some_and(|old| old.value == value) {

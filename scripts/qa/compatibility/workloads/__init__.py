@@ -1,6 +1,16 @@
 """Workloads that write the data of the fixtures. Each node is killed, so its WAL has a tail."""
 
-from qa.compatibility.workloads import broker, consul, coordinator, gateway, kafka, kafka_batches, redis, replica
+from qa.compatibility.workloads import (
+    broker,
+    consul,
+    coordinator,
+    gateway,
+    kafka,
+    kafka_batches,
+    redis,
+    redis_elements,
+    replica,
+)
 
 ALL = (
     coordinator.cluster,
@@ -8,6 +18,7 @@ ALL = (
     replica.group,
     replica.sharded,
     redis.group,
+    redis_elements.group,
     gateway.cache,
     gateway.protected_routes,
     broker.cluster,
@@ -16,5 +27,5 @@ ALL = (
     kafka_batches.cluster,
 )
 
-UNRELEASED = (kafka_batches.cluster,)
-"""The workloads whose formats no release has recorded yet."""
+UNRELEASED = {"broker": (kafka_batches.cluster,), "replica": (redis_elements.group,)}
+"""The workloads whose formats no release has recorded yet, by the service that keeps their fixtures."""

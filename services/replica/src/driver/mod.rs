@@ -562,6 +562,7 @@ impl Driver {
             epochs: Arc::clone(&self.epochs),
             engine: Arc::clone(&self.engine),
             overlay: self.tail.overlay(),
+            is_backlogged: self.is_backlogged(),
             fault: self.fault.clone().or_else(|| self.conflict_reason()),
             quarantine: self.quarantine,
             role_state: self.role_state(),

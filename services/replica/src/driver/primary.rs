@@ -267,7 +267,7 @@ impl Driver {
     }
 
     pub(super) fn may_write(&mut self) -> Result<(), WriteError> {
-        let bytes = self.tail.bytes();
+        let bytes = self.tail.memory_bytes();
         let max = self.config.store.max_tail_bytes;
         if self.roles.is_switching_over() {
             return Err(WriteError::SwitchingOver);

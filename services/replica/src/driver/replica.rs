@@ -236,6 +236,15 @@ impl Driver {
         Err(DriverError::EngineGone)
     }
 
+    /// Returns whether the unapplied entries take too much memory, and the engine can reduce them without
+    /// a further message from the primary. On a full disk, it may need the deletes that are still to come.
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.tail.memory_bytes() / 2 >= self.config.store.max_tail_bytes
+            && self.applied < self.core.commit()
+            && !self.disk.is_low()
+            && !self.is_unrecoverable
+    }
+
     /// Reports progress to the primary if a report is due.
     pub(super) fn send_report(&mut self) {
         if !std::mem::take(&mut self.as_replica.report_due) {

@@ -26,11 +26,11 @@ pub(crate) struct HeaderLine {
 }
 
 impl HeaderLine {
-    /// `item` describes the key whose record is `header`.
+    /// `item` describes the key whose record is `header`, with the content type that a listing shows.
     pub(crate) fn encode(item: Item, header: &Record) -> Self {
         let content_type = header.content_type.as_deref().unwrap_or_default();
         let collection = content_type.trim_start_matches(HEADER_TYPE_PREFIX).to_owned();
-        let item = Item { value: None, value_base64: None, content_type: None, ..item };
+        let item = Item { value: None, value_base64: None, ..item };
         Self { item, collection, header: STANDARD.encode(&header.value) }
     }
 

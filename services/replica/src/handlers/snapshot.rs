@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::headers;
 use api::problem::{Code, ProblemDetails};
-use api::replica::{Consistency, SNAPSHOT};
+use api::replica::{Consistency, Item, SNAPSHOT};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
@@ -38,6 +38,7 @@ use crate::encoding::element_line::{ElementLine, HeaderLine};
 use crate::encoding::to_wire;
 use crate::replica::ReplicaHandle;
 use crate::replica::backup::LocalState;
+use crate::replica::collections::omitted_content_type;
 use crate::store::elements::CollectionRecords;
 use crate::store::engine::{EngineError, Snapshot};
 
@@ -208,7 +209,8 @@ fn write(
         records = records.plus(of_record(&key, &record));
         let item = item(&key, &record, tag);
         if is_header(&record) {
-            lines.write(&HeaderLine::encode(item, &record));
+            let content_type = record.content_type.as_deref().map(omitted_content_type);
+            lines.write(&HeaderLine::encode(Item { content_type, ..item }, &record));
         } else {
             lines.write(&item);
         }

@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicU64;
 
 use api::replica::ELEMENTS_CONTENT_TYPE;
 use bytes::Bytes;
+use redis::elements::is_header;
 use redis::inspect::{self, ElementPage, PageError, PageLimits};
 use replication::Position;
 use replication::command::Record;
@@ -22,11 +23,6 @@ const MAX_LISTED_COLLECTION_BYTES: usize = 1 << 20;
 const MAX_WASTED_BYTES: usize = 16 << 20;
 /// The size at which one range read of element records ends.
 const RANGE_BYTES: usize = 256 << 10;
-
-/// Returns whether a record is the header of a large collection or a stream.
-pub(crate) fn is_header(record: &Record) -> bool {
-    record.content_type.as_deref().is_some_and(redis::elements::is_header_type)
-}
 
 /// Returns whether a record stands for a collection or a stream whose value is omitted.
 pub(crate) fn is_omitted(record: &Record) -> bool {

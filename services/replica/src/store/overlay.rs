@@ -18,6 +18,8 @@ use super::engine::DecodedEntry;
 
 /// Number of layers above which they are merged. The engine rarely lags that far.
 const LAYERS_MAX: usize = 8;
+/// The memory of a change besides its key and value: the mutation, two allocations and two indexes.
+const CHANGE_OVERHEAD_BYTES: usize = 256;
 /// Capacity that the driver's key index keeps while it is empty.
 const IDLE_INDEX_KEYS: usize = 4096;
 
@@ -142,12 +144,15 @@ pub(crate) struct Tail {
     newest: HashMap<Bytes, (Index, usize)>,
     indexed: usize,
     bytes: usize,
+    /// The number of changes in all entries.
+    changes: usize,
 }
 
 impl Tail {
     /// Appends an entry. `bytes` is its size in the log.
     pub(crate) fn push(&mut self, entry: DecodedEntry, bytes: usize) {
         self.bytes += bytes;
+        self.changes += entry.mutations.len();
         self.unlayered += 1;
         self.entries.push_back((Arc::new(entry), bytes));
     }
@@ -220,6 +225,7 @@ impl Tail {
         {
             self.unindex(&entry);
             self.bytes -= bytes;
+            self.changes -= entry.mutations.len();
         }
         let is_applied = |layer: &Arc<Layer>| {
             layer.entries.last().is_none_or(|entry| entry.head.index() <= through)
@@ -236,10 +242,11 @@ impl Tail {
         self.seal_layer();
         self.newest = HashMap::default();
         self.indexed = 0;
-        while let Some((_, bytes)) =
+        while let Some((entry, bytes)) =
             self.entries.pop_back_if(|(entry, _)| last < entry.head.index())
         {
             self.bytes -= bytes;
+            self.changes -= entry.mutations.len();
         }
         let layers = Arc::make_mut(&mut self.overlay.layers);
         while let Some(layer) = layers
@@ -261,6 +268,11 @@ impl Tail {
 
     pub(crate) fn head_at(&self, index: Index) -> Option<Head> {
         self.entry_at(index).map(|entry| entry.head)
+    }
+
+    /// Estimates the memory of the entries. For short elements, it is many times their size in the log.
+    pub(crate) const fn memory_bytes(&self) -> usize {
+        self.bytes + self.changes * CHANGE_OVERHEAD_BYTES
     }
 
     /// Returns the total size of the entries in the log.
@@ -346,7 +358,7 @@ mod tests {
         tail.applied(Index(1));
         assert_eq!((tail.bytes(), tail.between(Index(0), Index(9), 9).len()), (10, 1));
         tail.applied(Index(2));
-        assert!(tail.overlay.layers.is_empty() && tail.bytes() == 0);
+        assert!(tail.overlay.layers.is_empty() && tail.memory_bytes() == 0);
     }
 
     #[derive(Clone, Debug)]

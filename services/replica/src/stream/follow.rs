@@ -237,6 +237,9 @@ impl<S: ByteStream> OpenStream<'_, S> {
             _ => None,
         };
         self.welcomed |= plan.is_some();
+        if matches!(message, FromPrimary::Entries { .. }) {
+            self.wait_for_engine().await?;
+        }
         self.send_to_driver(message).await?;
         if plan == Some(Plan::Snapshot) {
             let permission = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.permission.recv()).await;
@@ -244,6 +247,17 @@ impl<S: ByteStream> OpenStream<'_, S> {
             self.install(at).await?;
         } else if plan.is_some() {
             self.follower.snapshots.discard().await;
+        }
+        Ok(())
+    }
+
+    /// Bounds the memory of a replica whose engine is slower than the primary's. The unread stream then
+    /// holds the primary back, or leaves this node behind if the quorum does not need it.
+    async fn wait_for_engine(&self) -> Result<()> {
+        let views = &self.follower.shared.view;
+        if views.borrow().is_backlogged {
+            let mut views = views.clone();
+            views.wait_for(|view| !view.is_backlogged).await.map_err(|_| PeerError::Stopped)?;
         }
         Ok(())
     }

@@ -1,10 +1,18 @@
 //! `quartet replica status`: the replication state of a node and of its replicas.
 
 use api::replica::{PrimaryStatus, ReplicaStatus, ReplicationStatus, Role};
+use serde::Deserialize;
 
 use super::super::{Session, copy_wait, or_dash};
 use crate::http;
 use crate::output::{Table, say};
+
+/// The part of the response that the released [`ReplicationStatus`] has no field for.
+#[derive(Deserialize)]
+struct Releases {
+    #[serde(default)]
+    outdated_nodes: Vec<String>,
+}
 
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let request = session.replica()?.replication();
@@ -33,6 +41,10 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     }
     for follower in &status.followers {
         say!("follower {}: durable index {}", follower.node, follower.durable_index);
+    }
+    let Releases { outdated_nodes } = response.reply().json()?;
+    if !outdated_nodes.is_empty() {
+        say!("upgrade to use large Redis collections and streams: {}", outdated_nodes.join(", "));
     }
     copy_wait::print_copies(&copy_wait::copies_in(&response)?);
     Ok(())

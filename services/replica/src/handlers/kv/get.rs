@@ -8,6 +8,7 @@ use bytes::Bytes;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use http::{HeaderName, StatusCode, header};
+use redis::elements::is_header;
 use replication::command::{Record, Space};
 
 use super::fallback::read_elsewhere;
@@ -19,7 +20,7 @@ use crate::handlers::input::{self, Call, Key, OwnedParts, ReadQuery};
 use crate::handlers::openapi::{Binary, ConditionProblem, KeyParameter, ReadHeaders, ReadProblems};
 use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
-use crate::replica::collections::{is_header, is_omitted};
+use crate::replica::collections::is_omitted;
 use crate::replica::read::{Freshness, ReadError, ReadResult};
 use crate::write::WriteError;
 
