@@ -15,7 +15,7 @@ use std::time::Duration;
 use chassis::StartError;
 use chassis::clock::Clock;
 use clap::Parser as _;
-use replication::command::Record;
+use replication::command::{Record, Space};
 use replication::{Epoch, Epochs, Hash, Head, Index, Position};
 use storage::data_dir::{DataDirError, RestoreTarget};
 use storage::{FileSystem as _, RealFileSystem, Wal};
@@ -30,6 +30,7 @@ use crate::store::elements;
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, Engine as _, EngineError};
+use crate::store::repair::CollectionRepair;
 
 /// Exit code for an invalid command line.
 const USAGE: u8 = 2;
@@ -46,6 +47,11 @@ pub(crate) enum RestoreError {
     NoGroup { group: String, present: String },
     #[error("group `{0}` cannot name a directory; restore each group with --group")]
     GroupName(String),
+    #[error(
+        "the snapshot's collection {0:?} does not have the elements that its header describes; \
+         restore an unedited snapshot, or take a new one"
+    )]
+    Collection(String),
     #[error("cannot write the restored keys")]
     Engine(#[from] EngineError),
     #[error("cannot create the WAL")]
@@ -143,6 +149,7 @@ fn load_group(
     let (_, store) = Generations::open(dir.join("state"), &header.group, cache_bytes)?;
     let contents =
         reader.read_group(header, |chunk| store.load(chunk).map_err(RestoreError::from))?;
+    check_collections(&store)?;
     let version = from_wire(header.position);
     if let Some(claim) = &contents.claim {
         let value = serde_json::to_vec(claim).expect("a claim is always serializable").into();
@@ -151,6 +158,22 @@ fn load_group(
     }
     start_history(&store, dir, version, header.epochs.as_ref())?;
     Ok(contents)
+}
+
+/// Reads every large collection. The checksum of a snapshot is optional, and anyone can compute it.
+fn check_collections(store: &Store) -> Result<(), RestoreError> {
+    if !elements::are_stored_in(store)? {
+        return Ok(());
+    }
+    let snapshot = store.snapshot()?;
+    let repair = CollectionRepair::new();
+    for found in elements::with_prefix(&*snapshot, Space::User.key(b"")) {
+        let (key, record) = found?;
+        if redis::elements::is_header(&record) && !repair.is_intact(&*snapshot, &key)? {
+            return Err(RestoreError::Collection(String::from_utf8_lossy(&key[1..]).into_owned()));
+        }
+    }
+    Ok(())
 }
 
 /// Makes the loaded records the state after the first entry of a new, unique history.

@@ -148,6 +148,10 @@ impl Driver {
                 (self.slot_command(*command), AckLevel::Quorum, responder)
             }
             Proposal::Blocking(write) => return self.propose_blocking(*write, now_ms),
+            Proposal::Pause(request) => {
+                self.start_pause(request, now_ms);
+                return Ok(());
+            }
         };
         let result = match result {
             Ok(accepted) => Ok(accepted),
@@ -263,7 +267,7 @@ impl Driver {
     }
 
     pub(super) fn may_write(&mut self) -> Result<(), WriteError> {
-        let bytes = self.tail.bytes();
+        let bytes = self.tail.memory_bytes();
         let max = self.config.store.max_tail_bytes;
         if self.roles.is_switching_over() {
             return Err(WriteError::SwitchingOver);
@@ -280,6 +284,9 @@ impl Driver {
         }
         if self.is_unrecoverable {
             return Err(WriteError::Corrupt);
+        }
+        if self.pause.is_active() {
+            return Err(WriteError::Overloaded);
         }
         if bytes >= max {
             return Err(WriteError::TailFull { bytes });
@@ -421,7 +428,8 @@ impl Driver {
                 self.on_appended(wal_token, token, entries);
                 return Ok(());
             }
-            Err(SubmitError::QueueFull) => LogRejection::QueueFull,
+            // No single write is too large, so each of them fits when its client retries.
+            Err(SubmitError::QueueFull | SubmitError::TooLarge { .. }) => LogRejection::QueueFull,
             Err(SubmitError::DiskFull) => LogRejection::DiskFull,
             Err(error) => return Err(error.into()),
         };

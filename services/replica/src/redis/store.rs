@@ -11,6 +11,7 @@ use redis::Error;
 use replication::command::Record;
 use replication::{Index, Position};
 
+use crate::features::FeatureGate;
 use crate::store::engine::{EngineError, Snapshot};
 use crate::time::GroupTime;
 use crate::view::{Page, Range, View};
@@ -25,6 +26,7 @@ pub(super) struct Store<'a> {
     pub(super) is_writable: bool,
     /// The run is on a blocking thread.
     pub(super) has_own_thread: bool,
+    pub(super) features: &'a FeatureGate,
     pub(super) time: &'a GroupTime,
     /// The group time at which the current command sees keys expire.
     pub(super) now_ms: u64,
@@ -108,11 +110,15 @@ impl redis::Store for Store<'_> {
     }
 
     fn supports_elements(&self) -> bool {
-        true
+        self.features.allows_elements()
     }
 
     fn has_own_thread(&self) -> bool {
         self.has_own_thread
+    }
+
+    fn moves_long_writes(&self) -> bool {
+        true
     }
 
     fn position(&self) -> Option<Position> {
@@ -146,14 +152,21 @@ pub(super) struct Published<'a> {
     pub(super) newest: Index,
 }
 
-impl State for Published<'_> {
-    fn get(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError> {
+impl Published<'_> {
+    /// Returns the record of `key`, even if it has expired.
+    pub(super) fn stored_record(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError> {
         let (record, written_at) = match &self.snapshot {
             Some(snapshot) => self.view.get_in(&**snapshot, key)?,
             None => self.view.get(key)?,
         };
         self.newest = self.newest.max(written_at.unwrap_or_default());
-        Ok(record.filter(|record| record.is_live(self.now_ms)))
+        Ok(record)
+    }
+}
+
+impl State for Published<'_> {
+    fn get(&mut self, key: &Bytes) -> Result<Option<Record>, EngineError> {
+        Ok(self.stored_record(key)?.filter(|record| record.is_live(self.now_ms)))
     }
 
     fn list(&mut self, range: &Range) -> Result<Page, EngineError> {
