@@ -20,7 +20,7 @@
 //! - `registry`, `health_checks`: service instances and their HTTP, TCP and gRPC health checks.
 //! - `consul`: blocking queries, filters, DNS and other datacenters for the Consul-compatible API.
 //! - `authn`: password verification and login tokens.
-//! - [`backup`]: the backup file format, its streaming and its restore.
+//! - [`backup`]: the backup file format, its streaming and its restore, and continuous backups.
 //! - `migration`: copies the state of an etcd cluster.
 //! - `maintenance`: the leader's lease expiry and automatic compaction.
 //! - `cluster`: startup, bootstrap, disaster recovery and readiness of this member.

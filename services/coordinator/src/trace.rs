@@ -69,6 +69,15 @@ pub(crate) fn read(range: &KeyRange) {
     }
 }
 
+/// Describes a response to the archiver on the request's server span.
+pub(crate) fn archive(name: &'static str, checkpoint: &archive::Checkpoint) {
+    if trace::is_recorded() {
+        trace::annotate_request("db.system.name", Value::constant(SYSTEM));
+        trace::annotate_request("db.operation.name", Value::constant(name));
+        trace::annotate_request("quartet.archive.position", checkpoint.position.clone());
+    }
+}
+
 /// Ends the span of a command. A transaction whose comparisons do not hold has not failed.
 pub(crate) fn finish(mut span: OperationSpan, outcome: Result<&Reply, Failure>) {
     let Some(recorded) = span.recorded() else { return span.succeed() };

@@ -9,6 +9,7 @@
 //!
 //! **Invariant:** an interrupted backup never looks complete, because it lacks the checksum.
 
+pub(crate) mod archive;
 pub(crate) mod restore;
 pub(crate) mod salvage;
 pub(crate) mod source;
@@ -55,6 +56,12 @@ pub(crate) struct Backup {
 /// Limits concurrent backups. Each occupies a thread and a copy-on-write clone of the store.
 #[derive(Clone, Debug)]
 pub(crate) struct Backups(Arc<Semaphore>);
+
+impl Backups {
+    pub(crate) fn admit(&self) -> Result<OwnedSemaphorePermit, BackupStartError> {
+        Arc::clone(&self.0).try_acquire_owned().map_err(|_full| BackupStartError::TooMany)
+    }
+}
 
 impl Default for Backups {
     fn default() -> Self {
@@ -110,12 +117,11 @@ pub enum BackupError {
 impl Backup {
     /// Starts a backup. A first pass computes the length and checksum for the response headers.
     pub(crate) async fn start(
-        Backups(permits): &Backups,
+        backups: &Backups,
         store: Snapshot,
         padding: Padding,
     ) -> Result<Self, BackupStartError> {
-        let permit =
-            Arc::clone(permits).try_acquire_owned().map_err(|_full| BackupStartError::TooMany)?;
+        let permit = backups.admit()?;
         let measured = Snapshot::clone(&store);
         // The task holds the permit, so it stays in use even if the request is cancelled.
         let measured =

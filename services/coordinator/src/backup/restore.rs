@@ -38,10 +38,11 @@ impl Restore {
     /// `checksum` identifies the backup.
     pub(crate) async fn write(
         &self,
-        backup: Store,
+        mut backup: Store,
         checksum: &[u8],
         dir: &Path,
     ) -> Result<Store, ImportError> {
+        backup.record_ancestor();
         let mut store = backup.restored(Restoring {
             cluster_id: self.cluster_id(checksum),
             bump_revision: self.bump_revision.unwrap_or(0),

@@ -17,7 +17,8 @@ pub(crate) async fn recover(
     let bump_revision = settings.force_bump_revision;
     let is_default = bump_revision == Settings::default().force_bump_revision;
     let now_ms = context.clock.unix_ms();
-    let fork = move |store: Store| {
+    let fork = move |mut store: Store| {
+        store.record_ancestor();
         let bump_revision =
             if is_default { store.bump_within_clock(bump_revision, now_ms) } else { bump_revision };
         let (cluster_id, _) = uuid::Uuid::new_v4().as_u64_pair();

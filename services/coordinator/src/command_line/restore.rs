@@ -1,13 +1,15 @@
 //! `quartet-coordinator restore`: creates a data directory from a backup.
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use archive::ReplayOptions;
 use clap::{CommandFactory as _, Parser};
 use sha2::{Digest as _, Sha256};
 use storage::data_dir::{DataDirError, RestoreTarget};
 
 use super::cluster_options::{ClusterOptions, ClusterOptionsError};
+use crate::backup::archive::replay::{Replayed, StoreReplayError, replay};
 use crate::backup::restore::{MAX_REVISION, Restore};
 use crate::backup::{self, BackupError};
 use crate::migration::has_bolt_header;
@@ -21,8 +23,10 @@ use crate::store::{Revision, Store};
 #[command(name = "restore", bin_name = "quartet-coordinator restore", version = chassis::VERSION)]
 pub(super) struct Options {
     /// Backup file
-    #[arg(long, value_name = "FILE")]
-    from: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "archive_stream")]
+    from: Option<PathBuf>,
+    #[command(flatten)]
+    replay: ReplayOptions,
     /// Data directory to create; it must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
@@ -51,6 +55,8 @@ enum RestoreError {
     #[error("cannot restore {}", path.display())]
     Backup { path: PathBuf, source: BackupError },
     #[error(transparent)]
+    Replay(#[from] StoreReplayError),
+    #[error(transparent)]
     Target(#[from] DataDirError),
     #[error("cannot initialize {}", dir.display())]
     Import { dir: PathBuf, source: raft_node::ImportError },
@@ -74,7 +80,7 @@ pub(crate) fn command() -> clap::Command {
 }
 
 pub(super) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
-    let (store, from) = restore(options)?;
+    let Restored { store, from, time_ms } = restore(options)?;
     let reissues_revisions = (options.bump_revision == Some(0)).then(|| {
         format!(
             "with --bump-revision 0, the new cluster issues the revisions and fencing tokens after \
@@ -83,8 +89,12 @@ pub(super) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
         )
     });
     super::warn(reissues_revisions.into_iter().chain(options.cluster.warnings()));
+    let source = match time_ms {
+        Some(time_ms) => format!("an archive at {} and", archive::format_time(time_ms)),
+        None => "a backup at".to_owned(),
+    };
     telemetry::note!(
-        "restored {} keys and {} leases from a backup at revision {from}; the new cluster is at \
+        "restored {} keys and {} leases from {source} revision {from}; the new cluster is at \
          revision {}\nstart it with: {}",
         store.mvcc.live_keys(),
         store.leases.len(),
@@ -94,23 +104,49 @@ pub(super) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn restore(options: &Options) -> Result<(Store, Revision), RestoreError> {
+struct Restored {
+    store: Store,
+    /// The revision of the backup.
+    from: Revision,
+    /// The time that the replay of an archive has reached.
+    time_ms: Option<u64>,
+}
+
+/// The state to restore.
+struct Source {
+    store: Store,
+    /// Identifies the state, and is the same for all members.
+    checksum: [u8; 32],
+    time_ms: Option<u64>,
+}
+
+fn read_file(path: &Path) -> Result<Source, RestoreError> {
+    let file = std::fs::read(path)
+        .map_err(|source| RestoreError::Unreadable { path: path.to_owned(), source })?;
+    if has_bolt_header(&file) {
+        return Err(RestoreError::EtcdSnapshot { path: path.to_owned() });
+    }
+    let store = backup::read(&file)
+        .map_err(|source| RestoreError::Backup { path: path.to_owned(), source })?;
+    Ok(Source { store, checksum: Sha256::digest(&file).into(), time_ms: None })
+}
+
+fn read_archive(options: &ReplayOptions) -> Result<Source, RestoreError> {
+    let Replayed { store, time_ms } = replay(std::io::stdin().lock(), options.target())?;
+    Ok(Source { checksum: backup::checksum(&store), store, time_ms: Some(time_ms) })
+}
+
+fn restore(options: &Options) -> Result<Restored, RestoreError> {
     let dir = &options.data_dir;
     let cluster = options.cluster.parse()?;
-    if options.from.is_dir() {
-        return Err(RestoreError::Directory { path: options.from.clone() });
+    if let Some(path) = options.from.clone().filter(|path| path.is_dir()) {
+        return Err(RestoreError::Directory { path });
     }
     let target = RestoreTarget::prepare(dir)?;
-    let path = || options.from.clone();
-    let file = std::fs::read(&options.from)
-        .map_err(|source| RestoreError::Unreadable { path: path(), source })?;
-    if has_bolt_header(&file) {
-        return Err(RestoreError::EtcdSnapshot { path: path() });
-    }
-    let backup =
-        backup::read(&file).map_err(|source| RestoreError::Backup { path: path(), source })?;
-    let checksum = Sha256::digest(&file);
-    drop(file);
+    let Source { store: backup, checksum, time_ms } = match &options.from {
+        Some(path) => read_file(path)?,
+        None => read_archive(&options.replay)?,
+    };
     let from = backup.revision();
     let Options { bump_revision, mark_compacted, .. } = *options;
     if bump_revision.unwrap_or(0) > MAX_REVISION.saturating_sub(from.0) {
@@ -123,5 +159,5 @@ fn restore(options: &Options) -> Result<(Store, Revision), RestoreError> {
         .block_on(restore.write(backup, &checksum, target.path()))
         .map_err(|source| RestoreError::Import { dir: dir.clone(), source })?;
     target.commit()?;
-    Ok((store, from))
+    Ok(Restored { store, from, time_ms })
 }

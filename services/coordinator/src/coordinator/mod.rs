@@ -1,5 +1,6 @@
 //! The [`Coordinator`] handle, through which all APIs propose commands and read snapshots.
 
+mod archive;
 mod consul;
 mod node_command;
 
@@ -20,7 +21,7 @@ use crate::state_machine::recent_history::HistoryReader;
 use crate::state_machine::{Outcome, SharedStore, StoreMachine};
 use crate::store::{
     Access, Actor, AlarmKind, AuthCommand, AuthError, Author, Command, Compacted, Denied,
-    Deregistered, Enqueue, EnqueueError, GrantError, Identity, KeyRange, Lease, LeaseId,
+    Deregistered, Enqueue, EnqueueError, EntryTime, GrantError, Identity, KeyRange, Lease, LeaseId,
     LeaseNotFound, LeaseSeen, RangeReads, Registered, Registration, Reply, Request, Revision,
     RevisionError, Revoked, Snapshot, Stamp, Store, Subject, TokenDigest, Txn, TxnError, TxnResult,
     Waiter,
@@ -543,6 +544,8 @@ impl Coordinator {
 
     /// Appends an encoded command to the log and waits until it has been applied.
     async fn replicate(&self, encoded: Bytes, space: SpaceUse) -> Result<Outcome, Failure> {
+        let is_maintenance = matches!(self.subject, Subject::Node);
+        let encoded = EntryTime { unix_ms: self.unix_ms(), is_maintenance }.append_to(encoded);
         let group = &self.inner.group;
         let proposed = std::pin::pin!(async {
             match space {

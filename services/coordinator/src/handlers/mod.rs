@@ -1,6 +1,7 @@
 //! HTTP handlers: the native API under `/v1`, the etcd-compatible API ([`etcd`]), and the
 //! Consul-compatible API ([`consul`]).
 
+mod archive;
 mod audit;
 mod caller;
 mod chunked_body;
@@ -308,6 +309,7 @@ pub(crate) fn public_routes(app: App) -> (Router, Option<FastPath>) {
         .merge(administration)
         .merge(safe_to_stop::router())
         .merge(connections::router())
+        .merge(archive::router())
         .merge(snapshot::router());
     let access = app.inner.access.clone();
     let (router, fast_path) = native.merge(etcd::routes(&app)).with_state(app);
@@ -381,6 +383,8 @@ pub(crate) fn monitoring_routes(app: App) -> Router {
         cluster::remove,
         cluster::transfer,
         snapshot::snapshot,
+        archive::base,
+        archive::changes,
         version::version,
     ),
     components(schemas(

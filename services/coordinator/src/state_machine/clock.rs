@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use chassis::clock::Clock;
 
-use crate::store::Command;
+use crate::store::{Command, EntryTime};
 
 /// Milliseconds since the store was created, excluding time without a leader.
 ///
@@ -61,7 +61,15 @@ impl StoreClock {
     /// Returns the hook that restamps forwarded commands with this leader's time.
     pub(crate) fn adopt(&self) -> raft_node::Adopt {
         let time = self.clone();
-        raft_node::Adopt::new(move |command| Command::restamp(command, time.now_ms()))
+        raft_node::Adopt::new(move |command| {
+            let proposed = EntryTime { unix_ms: time.unix_ms(), is_maintenance: false };
+            proposed.append_to(Command::restamp(command, time.now_ms()))
+        })
+    }
+
+    /// Returns the wall-clock time, which only continuous backups use.
+    pub(crate) fn unix_ms(&self) -> u64 {
+        self.0.clock.unix_ms()
     }
 
     fn elapsed_ms(&self) -> i64 {

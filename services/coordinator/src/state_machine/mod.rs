@@ -8,6 +8,7 @@ pub(crate) mod clock;
 pub(crate) mod freed;
 pub(crate) mod pins;
 pub(crate) mod recent_history;
+pub(crate) mod removals;
 
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -26,6 +27,7 @@ use crate::store::{
 use freed::FreedMemory;
 use pins::Pins;
 use recent_history::RecentHistory;
+use removals::{RemovalLookup, Removals, StoreCounters};
 
 /// The coordinator's only Raft group.
 pub(crate) const GROUP: GroupId = GroupId(1);
@@ -69,6 +71,7 @@ struct State {
     last_command: Option<LogPosition>,
     /// Set while `store` is a [placeholder](Store::placeholder), which no client may read.
     is_placeholder: bool,
+    removals: Removals,
 }
 
 /// Identifies a log entry.
@@ -150,6 +153,11 @@ impl SharedStore {
         let last_command = state.last_command.map_or(Index::ZERO, |position| position.index);
         let applied = *group.applied().borrow();
         (state.snapshot(), last_command.max(applied))
+    }
+
+    /// Returns the effect of the entry at `index`. Blocks like [`load`](Self::load).
+    pub(crate) fn removal_at(&self, index: Index) -> RemovalLookup {
+        self.0.lock().removals.lookup(index)
     }
 
     pub(crate) fn cluster_id(&self) -> u64 {
@@ -314,7 +322,10 @@ impl StateMachine for StoreMachine {
         let mut pinned = None;
         let mut is_retained = false;
         let bytes_before = shared.charged_bytes();
+        let before = StoreCounters::of(&state.store);
+        let mut may_remove = false;
         let outcome = apply_entry(&mut state.store, entry, |command, store| {
+            may_remove = removals::may_remove(command);
             if let Some(at) = command.compaction_revision() {
                 if !shared.pins.is_empty() {
                     pinned = Some(store.mvcc.clone());
@@ -322,6 +333,11 @@ impl StateMachine for StoreMachine {
                 is_retained = shared.recent_history.prepare_compaction(at, store, Instant::now());
             }
         });
+        let State { store, removals, .. } = &mut *state;
+        removals.advance(entry.index);
+        if may_remove || outcome.consul.is_some() {
+            removals.record(entry.index, before, store, &outcome);
+        }
         state.last_command = Some(LogPosition { index: entry.index, term: entry.term });
         shared.update_mirrors(&state.store);
         drop(state);

@@ -25,7 +25,7 @@ use super::wait_queue::Enqueue;
 /// The newest version of a [`Command`].
 const VERSION: u8 = 5;
 /// The newest version that every release can apply.
-const BASELINE_VERSION: u8 = 2;
+pub(super) const BASELINE_VERSION: u8 = 2;
 
 /// A change to the store, replicated through the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

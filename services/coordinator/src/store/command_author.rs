@@ -9,7 +9,7 @@ use super::auth::{Author, Caller};
 use super::command::{Command, DecodeError, Stamp};
 
 /// The first command version that may end with a user name.
-const VERSION: u8 = 5;
+pub(super) const VERSION: u8 = 5;
 
 impl Command {
     /// Like [`encode`](Self::encode), for any author.

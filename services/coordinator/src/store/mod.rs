@@ -15,6 +15,7 @@ mod command;
 mod command_author;
 mod compaction;
 pub(crate) mod consul;
+mod entry_time;
 mod footprint;
 mod gaps;
 mod hash;
@@ -58,6 +59,7 @@ pub(crate) use auth::{
 };
 pub use command::{AlarmKind, Command, DecodeError, Stamp};
 pub use compaction::Compacted;
+pub(crate) use entry_time::{AnyCommand, EntryTime, TimedCommand};
 pub use hash::KeysHash;
 pub use idempotency::{
     MAX_REQUEST_BYTES, MAX_REQUESTS, REQUEST_WINDOW_MS, RepeatError, Request, Requests,
@@ -95,6 +97,8 @@ pub struct Store {
     rejected_bytes: Option<u64>,
     /// 0 until the first leader has assigned the ID.
     cluster_id: u64,
+    /// The IDs of the clusters from which this one was restored, oldest first.
+    ancestors: Arc<[u64]>,
     /// The highest timestamp of any applied command.
     now_ms: u64,
     /// Raft term of the last command, or 0 if none was recorded.

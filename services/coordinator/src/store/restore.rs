@@ -6,6 +6,9 @@ use super::Store;
 use super::gaps::distance_to_clock;
 use super::ids::Revision;
 
+/// The number of ancestors that a store remembers.
+const MAX_ANCESTORS: usize = 64;
+
 /// Options for restoring a store from a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restoring {
@@ -28,6 +31,19 @@ impl Store {
         self.cluster_id = cluster_id;
         self.leases.renew_ids(cluster_id);
         self.auth.forget_tokens();
+    }
+
+    /// Returns the IDs of the clusters from which this one was restored, oldest first.
+    pub(crate) fn ancestors(&self) -> &[u64] {
+        &self.ancestors
+    }
+
+    /// Adds the current cluster ID to the ancestors, before a restore replaces it.
+    pub(crate) fn record_ancestor(&mut self) {
+        if self.cluster_id != 0 {
+            let dropped = self.ancestors.len().saturating_sub(MAX_ANCESTORS - 1);
+            self.ancestors = [&self.ancestors[dropped..], &[self.cluster_id]].concat().into();
+        }
     }
 
     /// Marks this store as restored with a revision gap, which is empty until

@@ -4,7 +4,8 @@
 //! 1. the [`Head`];
 //! 2. the revision [`Gaps`] (since version 3);
 //! 3. the number of records, and each record (by key, oldest first within a key);
-//! 4. a list of [`Section`]s (since version 2).
+//! 4. a list of [`Section`]s (since version 2);
+//! 5. the IDs of the cluster's ancestors, if it has any. Releases before 0.3.0 ignore them.
 //!
 //! A store is written with the oldest version that reads it correctly. Version 4 has the layout of
 //! version 3, and is for state that only commands of version 5 create. Version 5 adds the section
@@ -122,7 +123,7 @@ impl Store {
             buffer = write(record, buffer);
             sink(&buffer)?;
         }
-        sink(&write(&self.sections(), Vec::new()))
+        sink(&self.encode_tail())
     }
 
     /// As [`Store::encode_to`], but drops each record once it is written. A record that the live
@@ -132,7 +133,7 @@ impl Store {
         mut sink: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         sink(&self.encode_head())?;
-        let sections = self.sections();
+        let tail = self.encode_tail();
         let keys = std::mem::take(&mut self.mvcc.keys);
         self.mvcc = Mvcc::default();
         let mut buffer = Vec::new();
@@ -143,7 +144,7 @@ impl Store {
                 sink(&buffer)?;
             }
         }
-        sink(&write(&sections, Vec::new()))
+        sink(&tail)
     }
 
     /// Returns the oldest version that reads this store correctly.
@@ -177,6 +178,12 @@ impl Store {
             buffer = write(&self.mvcc.log.gaps, buffer);
         }
         write(&(self.mvcc.record_count() as u64), buffer)
+    }
+
+    /// Encodes everything that follows the records.
+    fn encode_tail(&self) -> Vec<u8> {
+        let buffer = write(&self.sections(), Vec::new());
+        if self.ancestors.is_empty() { buffer } else { write(&self.ancestors(), buffer) }
     }
 
     fn head(&self) -> Head {
@@ -289,6 +296,8 @@ impl Store {
         if version != WITHOUT_SECTIONS {
             let sections: Vec<Section> = input.take()?;
             sections.iter().try_for_each(|section| store.read_section(section))?;
+            // The zeros that pad a backup are an empty list.
+            store.ancestors = input.take::<Vec<u64>>().unwrap_or_default().into();
         }
         Ok(store)
     }

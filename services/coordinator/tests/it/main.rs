@@ -41,6 +41,7 @@ mod model;
 mod paging;
 mod patch;
 mod pki;
+mod point_in_time;
 mod process;
 mod quorum_loss;
 mod rate_limits;
