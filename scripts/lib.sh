@@ -27,8 +27,8 @@ source "$root/scripts/lib/cluster.sh"
 # Builds all programs and shows Cargo's progress.
 build() { build_targets --bins; }
 
-# Builds only the services and the CLI, which is all that a local cluster needs.
-build_without_benchmarks() { build_targets --bin=quartet{,-coordinator,-broker,-replica,-gateway}; }
+# Builds only the services, the CLI and the archiver, which is all that a local cluster needs.
+build_without_benchmarks() { build_targets --bin=quartet{,-backup,-coordinator,-broker,-replica,-gateway}; }
 
 # Like `build_without_benchmarks`. With the `dev` profile, `scripts/test` reuses every crate that this compiles.
 build_for_local_cluster() {
@@ -40,7 +40,7 @@ build_for_local_cluster() {
     # Cargo enables the features that the tests need, such as Tokio's `test-util`, only if the build includes a test or
     # an example. With other features, it would compile Tokio and every crate above it a second time for the tests.
     build_targets --workspace --exclude quartet --example check_name \
-        --bin=quartet{,-coordinator,-broker,-replica,-gateway}
+        --bin=quartet{,-backup,-coordinator,-broker,-replica,-gateway}
     link_into_quick_directory
 }
 
@@ -53,7 +53,7 @@ disable_incremental_unless_used() {
 link_into_quick_directory() {
     local program
     mkdir -p "$target/quick"
-    for program in quartet{,-coordinator,-broker,-replica,-gateway}; do
+    for program in quartet{,-backup,-coordinator,-broker,-replica,-gateway}; do
         ln -sf "../debug/$program" "$target/quick/$program"
     done
 }

@@ -20,7 +20,7 @@ ARG PROFILE=release
 COPY --from=skeleton /source .
 # With --bin, unlike --package, all programs use the same features of a dependency, which is then compiled once.
 RUN cargo build --locked --profile "$PROFILE" \
-    --bin quartet-coordinator --bin quartet-broker --bin quartet-replica --bin quartet-gateway
+    --bin quartet-coordinator --bin quartet-broker --bin quartet-replica --bin quartet-gateway --bin quartet-backup
 
 COPY . .
 RUN mkdir /data && sh deploy/notices/generate >THIRD-PARTY-NOTICES

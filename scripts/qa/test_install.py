@@ -7,7 +7,7 @@ from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parents[2] / "deploy/install"
 SERVICES = {"coordinator", "broker", "replica", "gateway"}
-PROGRAMS = {name: f"quartet-{name}" for name in SERVICES} | {"cli": "quartet", "bench": "quartet-bench"}
+PROGRAMS = {name: f"quartet-{name}" for name in SERVICES | {"backup", "bench"}} | {"cli": "quartet"}
 
 
 def resolve(feature: str) -> tuple[set[str], set[str]]:
@@ -32,6 +32,9 @@ class InstallTest(unittest.TestCase):
     def test_cli_compiles_no_lua(self) -> None:
         self.assertNotIn("mlua", resolve("cli")[0])
         self.assertIn("mlua", resolve("replica")[0])
+
+    def test_only_archiver_compiles_s3_client(self) -> None:
+        self.assertEqual([feature for feature in PROGRAMS if "object_store" in resolve(feature)[0]], ["backup"])
 
     def test_standard_feature_installs_everything_but_the_benchmarks(self) -> None:
         crates, programs = resolve("standard")

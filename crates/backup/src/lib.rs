@@ -1,1 +1,109 @@
-//! Continuous backup and recovery to a point in time.
+//! `quartet-backup`: archives a running service, and restores it to a point in time.
+//!
+//! An archive consists of sets. A set is a base backup and the chain of changes after it. This program
+//! understands no service's data: it stores the frames of the crate `archive`, and pipes them to the
+//! `restore` command of the service. `docs/design/archive.md` describes the files.
+//!
+//! # Modules
+//!
+//! Each module imports only those listed after it.
+//!
+//! - `commands`: `list`, `operations`, `restore`, `verify` and `prune`.
+//! - `run`: the archiver.
+//! - `restore`: the choice of a set, and the pipe to the service's program.
+//! - `retention`, `lease`: the removal of old files, and the protection of those in use.
+//! - `catalog`: the sets and their recoverable ranges.
+//! - `repository`: reading and checking single files.
+//! - `format`: the names, the container and the headers of files.
+//! - `storage`: a directory or an S3 bucket.
+//! - `clock`, `progress`, `service`: times, progress output and the names of the services.
+//!
+//! # Invariants
+//!
+//! - A file is checked before any of its bytes reach a service.
+//! - Manifests, chunks and batches are written once and never changed.
+//! - No step needs memory in proportion to the service's data, apart from the list of its chunks.
+
+mod clock;
+mod progress;
+mod service;
+
+mod format;
+mod storage;
+
+mod catalog;
+mod lease;
+mod repository;
+mod retention;
+
+mod commands;
+mod restore;
+mod run;
+#[cfg(test)]
+mod tests;
+
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+use cli::companion::SharedArgs;
+
+use crate::commands::{list, operations, prune, verify};
+
+/// Archives a running service continuously, and restores it to a point in time.
+///
+/// An archive is a directory or s3://BUCKET/PREFIX, and holds one service. For S3, set
+/// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, or give the machine or pod a role. For a
+/// server other than Amazon's, also set AWS_ENDPOINT_URL.
+#[derive(Debug, Parser)]
+#[command(name = "quartet-backup", bin_name = "quartet backup", version)]
+struct Args {
+    #[command(subcommand)]
+    command: Command,
+
+    #[command(flatten)]
+    shared: SharedArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Archive a service: a base backup, and then its changes as they happen.
+    ///
+    /// Runs until SIGTERM or Ctrl-C, and resumes where it stopped. Pass all nodes with --endpoint, so
+    /// that it can fail over.
+    ///
+    /// Example: quartet backup run broker --to s3://backups/broker
+    Run(run::RunArgs),
+    /// Show the time ranges that can be restored, and the gaps between them.
+    List(list::ListArgs),
+    /// Show destructive operations, each with the target that undoes it.
+    Operations(operations::OperationsArgs),
+    /// Create the data directory of a new cluster from a point of an archive.
+    ///
+    /// Needs the service's program next to this one or on PATH. To restore several members of a
+    /// coordinator cluster, give each the same absolute time or position.
+    ///
+    /// Example: quartet backup restore --from archive --until "5 minutes ago" --data-dir restored
+    Restore(commands::restore::RestoreArgs),
+    /// Restore to a temporary directory, and check every file of the archive.
+    Verify(verify::VerifyArgs),
+    /// Remove old sets and the remains of crashes, as `run` does regularly.
+    Prune(prune::PruneArgs),
+}
+
+/// Parses the command line and executes the command.
+#[must_use]
+pub fn run() -> ExitCode {
+    let line: Vec<_> = std::env::args_os().collect();
+    let Args { command, mut shared } = Args::parse_from(&line);
+    shared.join_endpoints(&line);
+    cli::block_on(Box::pin(async move {
+        match command {
+            Command::Run(args) => run::run(args, &shared).await,
+            Command::List(args) => list::run(args, &shared).await,
+            Command::Operations(args) => operations::run(args, &shared).await,
+            Command::Restore(args) => commands::restore::run(args, &shared).await,
+            Command::Verify(args) => verify::run(args, &shared).await,
+            Command::Prune(args) => prune::run(args, &shared).await,
+        }
+    }))
+}

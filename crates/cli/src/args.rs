@@ -3,11 +3,13 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use anyhow::Context as _;
 use clap::{ArgAction, Parser, Subcommand};
 
 use crate::cluster::control::NodeCommand;
 use crate::cluster::plan::OtlpArgs;
 use crate::cluster::{Cluster, DataDir, Node, Service};
+use crate::commands::backup::BackupArgs;
 use crate::commands::bench::BenchArgs;
 use crate::commands::broker::BrokerCommand;
 use crate::commands::consumer_group::ConsumerGroupCommand;
@@ -60,20 +62,7 @@ impl Args {
     /// Parses a command line, or exits. Repeated `--endpoint` flags are joined with commas.
     pub(crate) fn from_line(line: &[OsString]) -> Self {
         let mut args = Self::parse_from(line);
-        // clap keeps the flags of only one level, so `--endpoint a queue ls --endpoint b` loses `a`.
-        let mut words =
-            line.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
-        let mut lists = Vec::new();
-        while let Some(word) = words.next() {
-            let value =
-                if word == "--endpoint" { words.next() } else { word.strip_prefix("--endpoint=") };
-            if let Some(Ok(list)) = value.map(url::endpoint_list) {
-                lists.push(list);
-            }
-        }
-        if let Some(endpoint) = &mut args.global.endpoint {
-            *endpoint = lists.join(",");
-        }
+        args.global.join_endpoints(line);
         args
     }
 }
@@ -110,6 +99,38 @@ pub struct GlobalArgs {
     #[arg(long, global = true, default_value = "0", value_name = "N",
           value_parser = clap::value_parser!(u16).range(..=i64::from(Cluster::MAX_PORT_OFFSET)))]
     pub port_offset: u16,
+}
+
+impl GlobalArgs {
+    /// Joins the repeated `--endpoint` flags of the command line that was parsed.
+    pub(crate) fn join_endpoints(&mut self, line: &[OsString]) {
+        // clap keeps the flags of only one level, so `--endpoint a queue ls --endpoint b` loses `a`.
+        let mut words =
+            line.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
+        let mut lists = Vec::new();
+        while let Some(word) = words.next() {
+            let value =
+                if word == "--endpoint" { words.next() } else { word.strip_prefix("--endpoint=") };
+            if let Some(Ok(list)) = value.map(url::endpoint_list) {
+                lists.push(list);
+            }
+        }
+        if let Some(endpoint) = &mut self.endpoint {
+            *endpoint = lists.join(",");
+        }
+    }
+}
+
+/// Returns the list of `--endpoint`, or else that of `QUARTET_ENDPOINT`.
+pub(crate) fn endpoints_or_variable(flag: Option<String>) -> anyhow::Result<Option<String>> {
+    // Not read by clap, which would fail local commands too if the value were invalid or empty.
+    let variable = std::env::var_os("QUARTET_ENDPOINT").unwrap_or_default();
+    let variable = variable.to_string_lossy();
+    if flag.is_some() || variable.trim().is_empty() {
+        return Ok(flag);
+    }
+    let list = url::endpoint_list(&variable).map_err(anyhow::Error::msg);
+    list.context("QUARTET_ENDPOINT is invalid").map(Some)
 }
 
 #[derive(Debug, Subcommand)]
@@ -211,6 +232,9 @@ pub(crate) enum Command {
     /// The services check the whole file before the first write. Omitted settings take their
     /// defaults, as with PUT. Resources that the file does not name are kept.
     Apply(ApplyArgs),
+    /// Archive a service continuously, and restore it to a point in time (requires the separate
+    /// program quartet-backup).
+    Backup(BackupArgs),
     /// Show live request, queue and topic rates, read through the gateway.
     Top(TopArgs),
     /// Check the cluster for common problems and suggest fixes.

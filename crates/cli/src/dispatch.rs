@@ -6,20 +6,20 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use clap::CommandFactory;
 
-use crate::args::{Args, Command, GlobalArgs, UpArgs};
+use crate::args::{Args, Command, GlobalArgs, UpArgs, endpoints_or_variable};
 use crate::cluster::{Cluster, control, described, down, listeners, monitor, status, up};
 use crate::commands::definitions::{apply, export};
 use crate::commands::replica::ReplicaCommand;
 use crate::commands::{
-    Session, bench, broker, consumer_group, coordinator, doctor, election, gateway, kv, lease,
-    lock, queue, raw_request, replica, rpc, safe_to_stop, service, storage_limit, sub, token, top,
-    topic, trace, transaction,
+    Session, backup, bench, broker, consumer_group, coordinator, doctor, election, gateway, kv,
+    lease, lock, queue, raw_request, replica, rpc, safe_to_stop, service, storage_limit, sub,
+    token, top, topic, trace, transaction,
 };
+use crate::demo;
 use crate::endpoints::Endpoints;
 use crate::experiment;
 use crate::http::Http;
 use crate::output::{self, Output};
-use crate::{demo, url};
 
 /// Executes the parsed command line.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
@@ -27,6 +27,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         output::note!("warning: {flag} has no effect on this command");
     }
     let Args { global, certificate, command } = args;
+    if let Command::Backup(args) = &command {
+        return backup::run(args, &global, &certificate);
+    }
     let GlobalArgs { output, endpoint, token, ca_file, port_offset } = global;
     let http = || Http::new(token.as_deref(), ca_file.as_deref(), &certificate);
     let endpoints = if calls_service(&command) {
@@ -71,6 +74,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Upstreams => gateway::upstreams(&session()?).await,
         Command::Token(command) => token::run(command, output),
         Command::Trace(args) => trace::run(&session()?, &args).await,
+        Command::Backup(_) => unreachable!("it has replaced this process"),
         Command::Bench(args) => bench::run(args, port_offset, output),
         Command::Completion { shell } => {
             let mut script = Vec::new();
@@ -126,16 +130,10 @@ const fn is_local(command: &Command) -> bool {
 /// Probes the endpoints of `--endpoint`, or else those of `QUARTET_ENDPOINT`.
 async fn connect(
     http: &Http,
-    mut list: Option<String>,
+    list: Option<String>,
     command: &Command,
 ) -> anyhow::Result<Endpoints> {
-    // Not read by clap, which would fail local commands too if the value were invalid or empty.
-    let variable = std::env::var_os("QUARTET_ENDPOINT").unwrap_or_default();
-    let variable = variable.to_string_lossy();
-    if list.is_none() && !variable.trim().is_empty() {
-        let parsed = url::endpoint_list(&variable).map_err(anyhow::Error::msg);
-        list = Some(parsed.context("QUARTET_ENDPOINT is invalid")?);
-    }
+    let list = endpoints_or_variable(list)?;
     let endpoints = Endpoints::connect(http, split(list.as_deref())).await?;
     let promotes_receiver =
         matches!(command, Command::Replica(ReplicaCommand::Promote { node: None }));

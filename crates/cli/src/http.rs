@@ -133,7 +133,7 @@ impl Http {
     }
 
     /// Disables retries and the circuit breaker, so that every error comes from the service.
-    fn config(&self) -> Config {
+    pub(crate) fn config(&self) -> Config {
         let mut config = Config {
             timeout: REQUEST_TIMEOUT,
             trust: Arc::clone(&self.trust),

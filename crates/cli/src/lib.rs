@@ -45,6 +45,7 @@ mod url;
 
 pub mod cluster;
 mod commands;
+pub mod companion;
 
 mod demo;
 mod dispatch;

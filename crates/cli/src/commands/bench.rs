@@ -20,9 +20,10 @@ pub(crate) struct BenchArgs {
 }
 
 /// Turns `quartet help bench NAME` into `quartet bench help NAME`: only `quartet-bench` knows the
-/// individual benchmarks.
+/// individual benchmarks. The same applies to `quartet backup`.
 pub(crate) fn forward_help(mut line: Vec<OsString>) -> Vec<OsString> {
-    if matches!(&line[..], [_, help, bench, _, ..] if help == "help" && bench == "bench") {
+    if matches!(&line[..], [_, help, name, _, ..] if help == "help" && (name == "bench" || name == "backup"))
+    {
         line.swap(1, 2);
     }
     line

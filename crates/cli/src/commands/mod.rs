@@ -1,5 +1,6 @@
 //! The API commands, one module per noun of the command line, and the [`Session`] that they share.
 
+pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod broker;
 pub(crate) mod consumer_group;

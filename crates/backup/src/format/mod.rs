@@ -1,0 +1,128 @@
+//! The files of an archive. `docs/design/archive.md` describes the format.
+
+pub(crate) mod container;
+pub(crate) mod layout;
+
+use std::collections::BTreeSet;
+
+use archive::{Checkpoint, Frame};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use container::{Container, Defect};
+
+/// A place in the history of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Point {
+    pub(crate) time_ms: u64,
+    /// Empty if the service has many logs.
+    pub(crate) position: String,
+}
+
+impl Point {
+    /// Returns the point of a checkpoint that follows this one. Its time does not go back, because the
+    /// promise of an earlier checkpoint stays valid.
+    pub(crate) fn advance(&self, checkpoint: &Checkpoint) -> Self {
+        Self {
+            time_ms: self.time_ms.max(checkpoint.time_ms),
+            position: checkpoint.position.clone(),
+        }
+    }
+}
+
+/// The description of a base, whose creation commits a set. The body is the base's checkpoint.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(crate) set: u64,
+    pub(crate) service: String,
+    pub(crate) history: String,
+    pub(crate) ancestors: Vec<String>,
+    pub(crate) point: Point,
+    /// The start of the base by the archiver's clock, from which it schedules the next base.
+    pub(crate) created_ms: u64,
+    /// The reason why the base was taken, for operators.
+    pub(crate) reason: String,
+    /// The frames of the base, in order.
+    pub(crate) segments: Vec<Segment>,
+}
+
+impl Manifest {
+    /// Returns the uploads that have chunks of this base.
+    pub(crate) fn uploads(&self) -> BTreeSet<&str> {
+        self.segments.iter().map(|segment| segment.upload.as_str()).collect()
+    }
+
+    /// Returns the stored size of the base, with the parts that it shares.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.segments.iter().flat_map(|segment| &segment.chunks).map(|chunk| chunk.bytes).sum()
+    }
+}
+
+/// Consecutive frames of a base: one reusable part, or anything between such parts.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Segment {
+    pub(crate) reusable_part: Option<String>,
+    pub(crate) upload: String,
+    pub(crate) chunks: Vec<ChunkRef>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ChunkRef {
+    pub(crate) number: u64,
+    /// The size of the file.
+    pub(crate) bytes: u64,
+    pub(crate) checksum: u64,
+}
+
+/// The header of a chunk, whose body is frames of a base.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ChunkHeader {
+    pub(crate) history: String,
+}
+
+/// The header of a batch, whose body is one response with changes. The head of a set is a batch
+/// without changes, which has the sequence number of the next one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct BatchHeader {
+    pub(crate) history: String,
+    /// Counts from 0 in each set.
+    pub(crate) sequence: u64,
+    /// The checksum of the previous batch, or of the manifest for the first one.
+    pub(crate) previous: u64,
+    pub(crate) point: Point,
+    /// The nearest earlier batch with destructive operations. A search follows these links.
+    pub(crate) previous_operations: Option<u64>,
+    pub(crate) has_operations: bool,
+}
+
+impl BatchHeader {
+    /// Returns the newest batch with destructive operations, up to and including this one.
+    pub(crate) fn last_operations(&self) -> Option<u64> {
+        if self.has_operations { Some(self.sequence) } else { self.previous_operations }
+    }
+}
+
+/// The header of a lease, which has no body.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LeaseHeader {
+    pub(crate) expires_ms: u64,
+    /// The folders from which retention must not delete.
+    pub(crate) folders: BTreeSet<String>,
+}
+
+/// Decodes the frames of a body, one at a time.
+pub(crate) fn frames(mut body: &[u8]) -> impl Iterator<Item = Result<Frame, Defect>> {
+    std::iter::from_fn(move || {
+        let frame = (!body.is_empty()).then(|| archive::read(&mut body))?;
+        Some(frame.map_err(|_| Defect::Damaged("it has an unreadable frame")))
+    })
+}
+
+/// Returns the checkpoint in the body of a manifest or a batch.
+pub(crate) fn checkpoint<H>(container: &Container<H>) -> Result<Checkpoint, Defect> {
+    for frame in frames(&container.body()?) {
+        if let Frame::Checkpoint(checkpoint) = frame? {
+            return Ok(checkpoint);
+        }
+    }
+    Err(Defect::Damaged("it has no checkpoint"))
+}

@@ -1,0 +1,119 @@
+//! Restores a point of an archive into a new data directory, through the service's own program.
+
+pub(crate) mod feed;
+pub(crate) mod selection;
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::Stdio;
+
+use anyhow::{Context as _, Result, bail};
+use archive::Target;
+use cli::output::note;
+use tokio::process::{Child, Command};
+use tokio_util::sync::CancellationToken;
+
+use self::feed::{Feed, OutputClosed};
+use self::selection::describe;
+use crate::catalog::Set;
+use crate::format::layout;
+use crate::lease::Lease;
+use crate::progress::Progress;
+use crate::repository::Repository;
+use crate::service::Service;
+
+/// A restore from one set, as [`selection::Selection::choose`] returns it.
+pub(crate) struct Restore<'a> {
+    pub(crate) repository: &'a Repository,
+    pub(crate) set: &'a Set,
+    pub(crate) until: &'a Target,
+    /// The service creates this directory only on success.
+    pub(crate) data_dir: &'a Path,
+    /// Further options of the service's `restore` command.
+    pub(crate) service_options: &'a [OsString],
+    /// Ends the restore early, so that it creates nothing.
+    pub(crate) stop: &'a CancellationToken,
+}
+
+impl Restore<'_> {
+    /// Restores, and returns the summary that the service has printed.
+    pub(crate) async fn run(self) -> Result<String> {
+        let lease = protect(self.repository, self.set).await?;
+        let outcome = self.pipe_to_service().await;
+        if let Some(lease) = lease {
+            lease.release().await;
+        }
+        outcome.with_context(|| format!("cannot restore to {}", describe(self.until)))
+    }
+
+    async fn pipe_to_service(&self) -> Result<String> {
+        let program = service_of(self.set)?.program();
+        let mut child = self.spawn(&program)?;
+        let output = child.stdin.take().expect("standard input is a pipe");
+        let mut progress = Progress::new("restoring", self.set.stored_bytes());
+        let feed =
+            Feed { repository: self.repository, set: self.set, output, progress: &mut progress };
+        // The feed closes the pipe when it ends, and the service then cleans up after itself.
+        let feed = self.stop.run_until_cancelled(Box::pin(feed.write_all(self.until)));
+        let (fed, exit) = tokio::join!(feed, child.wait_with_output());
+
+        let exit = exit.with_context(|| format!("cannot wait for {program}"))?;
+        let text = String::from_utf8_lossy(&[exit.stdout, exit.stderr].concat()).trim().to_owned();
+        // The service stops reading at its target, so a failure of the feed may lie beyond it.
+        if exit.status.success() {
+            return Ok(text);
+        }
+        match fed {
+            None => bail!("the restore was interrupted"),
+            Some(Err(error)) if !error.is::<OutputClosed>() => Err(error),
+            _ if text.is_empty() => bail!("{program} failed ({})", exit.status),
+            _ => bail!("{program} failed: {}", text.trim_start_matches("error: ")),
+        }
+    }
+
+    fn spawn(&self, program: &str) -> Result<Child> {
+        let mut command = Command::new(cli::companion::find_program(program)?);
+        command.args(["restore", "--archive-stream", "--data-dir"]).arg(self.data_dir);
+        if let Target::Time(time_ms) = self.until {
+            command.arg(format!("--until-ms={time_ms}"));
+        }
+        if let Some(position) = self.until.position() {
+            command.arg(format!("--until-position={position}"));
+        }
+        command.args(self.service_options);
+        // The service would take these for its own settings.
+        for variable in ["ARCHIVE", "ENDPOINT", "TOKEN", "CA_FILE", "CERT_FILE", "KEY_FILE"] {
+            command.env_remove(format!("QUARTET_{variable}"));
+        }
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        // Ctrl-C must not end the service before it has removed its temporary files.
+        command.process_group(0);
+        command.spawn().with_context(|| format!("cannot run {program}"))
+    }
+}
+
+/// Returns the service whose data a set has.
+pub(crate) fn service_of(set: &Set) -> Result<Service> {
+    let name = &set.manifest.header.service;
+    Service::from_name(name)
+        .with_context(|| format!("the archive has the unknown service {name:?}"))
+}
+
+/// Keeps retention away from `set`. Returns `None` if the archive is read-only.
+pub(crate) async fn protect(repository: &Repository, set: &Set) -> Result<Option<Lease>> {
+    let uploads = set.manifest.header.uploads().into_iter().map(layout::upload_folder);
+    let folders: BTreeSet<_> = uploads.chain([layout::changes_folder(set.number())]).collect();
+    let lease = match Lease::acquire(repository, folders).await {
+        Ok(lease) => lease,
+        Err(error) => {
+            note!("warning: retention could remove the files while they are read: {error:#}");
+            return Ok(None);
+        }
+    };
+    if let Err(error) = repository.manifest(set.number()).await {
+        lease.release().await;
+        return Err(error);
+    }
+    Ok(Some(lease))
+}

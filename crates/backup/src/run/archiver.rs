@@ -1,0 +1,399 @@
+//! The archiver's loop, which follows the changes and schedules bases and retention.
+//!
+//! The archive is its only state, so a restart continues wherever a crash has left it.
+//!
+//! A base starts a new set. Until that set has caught up, the archiver also extends the set before it,
+//! so the two overlap and the newest recoverable point keeps advancing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use futures_util::FutureExt as _;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::base::BaseJob;
+use super::chain::{Chain, Polled};
+use super::lineage::{self, Admission};
+use super::maintenance::{Maintenance, SetDefect};
+use super::metrics::Metrics;
+use super::source::{ServiceError, Source};
+use crate::catalog::Set;
+use crate::clock;
+use crate::format::layout;
+use crate::repository::{Repository, separate_bad_file};
+use crate::storage::{Creation, Misconfigured};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before another endpoint is tried, and between checks of a running first base.
+const SHORT_INTERVAL: Duration = Duration::from_millis(100);
+/// The limit of each of the two steps of a shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval at which the archiver looks for a set of another archiver.
+const REFRESH_INTERVAL_MS: u64 = 10_000;
+const MAX_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
+/// The longest delays between attempts to take a base, with and without a set that can be extended.
+const MAX_SCHEDULED_BASE_DELAY_MS: u64 = 300_000;
+const MAX_URGENT_BASE_DELAY_MS: u64 = 15_000;
+/// The number of batches after which a set ends, which bounds the memory of its listing.
+const MAX_BATCHES: u64 = 200_000;
+/// While failures continue, only the first few and then one in this many are logged.
+const FAILURE_LOG_INTERVAL: usize = 30;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) base_interval: Duration,
+    pub(crate) keep: Duration,
+    pub(crate) admission: Admission,
+}
+
+pub(crate) struct Archiver {
+    repository: Repository,
+    source: Arc<dyn Source>,
+    settings: Settings,
+    metrics: Metrics,
+    stop: CancellationToken,
+    is_storage_checked: bool,
+    /// The newest set in the archive, and the time at which that was last checked.
+    newest_set: Option<u64>,
+    refreshed_ms: Option<u64>,
+    /// The newest set, unless it cannot be continued.
+    current: Option<Chain>,
+    previous: Option<Chain>,
+    /// The reason why there is no current set.
+    end_reason: String,
+    base: JoinSet<Result<()>>,
+    /// The number of bases that were started since the archiver last needed none.
+    base_attempts: u32,
+    base_finished_ms: u64,
+    maintenance: JoinSet<Option<SetDefect>>,
+    maintained_ms: Option<u64>,
+    consecutive_failures: usize,
+    consecutive_rejections: usize,
+}
+
+impl Archiver {
+    pub(crate) fn new(
+        repository: Repository,
+        source: Arc<dyn Source>,
+        settings: Settings,
+        metrics: Metrics,
+        stop: CancellationToken,
+    ) -> Self {
+        Self {
+            repository,
+            source,
+            settings,
+            metrics,
+            stop,
+            is_storage_checked: false,
+            newest_set: None,
+            refreshed_ms: None,
+            current: None,
+            previous: None,
+            end_reason: String::new(),
+            base: JoinSet::new(),
+            base_attempts: 0,
+            base_finished_ms: 0,
+            maintenance: JoinSet::new(),
+            maintained_ms: None,
+            consecutive_failures: 0,
+            consecutive_rejections: 0,
+        }
+    }
+
+    /// Archives until it is stopped. Fails only if a retry cannot help.
+    pub(crate) async fn run(mut self) -> Result<()> {
+        let stop = self.stop.clone();
+        let steps = async {
+            loop {
+                let started = Instant::now();
+                match self.step(clock::now_ms()).await {
+                    Ok(interval) => sleep_until(started + interval).await,
+                    Err(error) => return error,
+                }
+            }
+        };
+        // A step can be cancelled anywhere, because it must also survive a crash there.
+        if let Some(error) = stop.run_until_cancelled(steps.boxed()).await {
+            return Err(error);
+        }
+        match timeout(SHUTDOWN_TIMEOUT, self.store_last_changes()).await {
+            Ok(Ok(())) => (),
+            Ok(Err(error)) => tracing::warn!(error = format!("{error:#}"), "the last poll failed"),
+            Err(_elapsed) => tracing::warn!("the last poll timed out"),
+        }
+        if timeout(SHUTDOWN_TIMEOUT, self.base.join_next()).await.is_err() {
+            tracing::warn!("an incomplete base backup stays until retention removes it");
+        }
+        let newest_point = self.metrics.newest_point_ms().map(clock::format_time);
+        tracing::info!(newest_point, "stopped");
+        Ok(())
+    }
+
+    /// Does the work that is due, and returns the interval from this step to the next.
+    pub(crate) async fn step(&mut self, now_ms: u64) -> Result<Duration> {
+        match self.try_step(now_ms).await {
+            Ok(interval) => Ok(interval),
+            Err(error) => self.handle_failure(error),
+        }
+    }
+
+    /// Waits until the background jobs have ended, and leaves their results to the next step.
+    #[cfg(test)]
+    pub(crate) async fn settle(&mut self) {
+        if let Some(outcome) = self.base.join_next().await {
+            self.base.spawn(async { outcome? });
+        }
+        if let Some(outcome) = self.maintenance.join_next().await {
+            self.maintenance.spawn(async { outcome.unwrap() });
+        }
+        tokio::task::yield_now().await;
+    }
+
+    async fn try_step(&mut self, now_ms: u64) -> Result<Duration> {
+        if !self.is_storage_checked {
+            check_storage(&self.repository).await?;
+            self.is_storage_checked = true;
+        }
+        if let Some(outcome) = self.base.try_join_next() {
+            self.base_finished_ms = now_ms;
+            self.refreshed_ms = None;
+            outcome??;
+        }
+        if self.refreshed_ms.is_none() {
+            self.refresh(now_ms).await?;
+        }
+        let is_behind = self.poll(now_ms).await?;
+        if self.refreshed_ms.is_none_or(|last| now_ms.abs_diff(last) >= REFRESH_INTERVAL_MS) {
+            self.refresh(now_ms).await?;
+        }
+        self.maintain(now_ms);
+        self.start_base_if_due(now_ms);
+        Ok(match self.current {
+            Some(_) if is_behind => Duration::ZERO,
+            Some(_) => POLL_INTERVAL,
+            None => SHORT_INTERVAL,
+        })
+    }
+
+    /// Switches to the newest set of the archive, if that has changed.
+    async fn refresh(&mut self, now_ms: u64) -> Result<()> {
+        let sets = self.repository.set_numbers().await?;
+        if sets.last().copied() != self.newest_set {
+            self.switch_to_newest(&sets, now_ms).await?;
+        }
+        self.refreshed_ms = Some(now_ms);
+        Ok(())
+    }
+
+    async fn switch_to_newest(&mut self, sets: &[u64], now_ms: u64) -> Result<()> {
+        let mut newest_first = sets.iter().rev().copied();
+        let mut newest = None;
+        if let Some(set) = newest_first.next() {
+            match separate_bad_file(self.resume(set, now_ms).await)? {
+                Ok(chain) => {
+                    tracing::info!(set, cluster = chain.manifest.history, "archiving changes");
+                    newest = Some(chain);
+                }
+                Err(bad_file) => self.end_current(bad_file.to_string()),
+            }
+        }
+        // After a restart, the set before the newest may not have reached the newest base yet.
+        if let Some(set) = newest_first.next()
+            && self.newest_set.is_none()
+        {
+            self.current = separate_bad_file(self.resume(set, now_ms).await)?.ok();
+        }
+        let history = newest.as_ref().map(|chain| &chain.manifest.history);
+        self.previous =
+            self.current.take().filter(|chain| Some(&chain.manifest.history) == history);
+        self.current = newest;
+        self.newest_set = sets.last().copied();
+        Ok(())
+    }
+
+    async fn resume(&self, set: u64, now_ms: u64) -> Result<Chain> {
+        let set = Set::load(&self.repository, self.repository.manifest(set).await?).await?;
+        let chain = Chain::resume(&self.repository, &self.metrics, set, now_ms).await?;
+        self.metrics.observe_point(chain.end_ms);
+        Ok(chain)
+    }
+
+    /// Stores the next changes, and returns true if more are waiting.
+    async fn poll(&mut self, now_ms: u64) -> Result<bool> {
+        let Some(current) = &mut self.current else { return Ok(false) };
+        let polled = current.poll(&*self.source, now_ms).await?;
+        self.metrics.observe_point(current.end_ms);
+        let base_ms = current.manifest.point.time_ms;
+        let is_behind = match polled {
+            Polled::CaughtUp => false,
+            Polled::Behind => true,
+            Polled::Ended(reason) => {
+                self.end_current(reason);
+                return Ok(false);
+            }
+            Polled::OtherCluster(start) => {
+                let manifests = self.repository.manifests().await?;
+                lineage::admit(&start, &manifests, self.settings.admission)?;
+                self.end_current("the endpoint is another cluster".to_owned());
+                return Ok(false);
+            }
+        };
+        self.handle_success();
+
+        let is_needed = |previous: &Chain| is_behind || previous.end_ms < base_ms;
+        self.previous = self.previous.take().filter(is_needed);
+        let Some(previous) = &mut self.previous else { return Ok(is_behind) };
+        previous.expire_head();
+        let polled = previous.poll(&*self.source, now_ms).await?;
+        self.metrics.observe_point(previous.end_ms);
+        match polled {
+            Polled::Behind => return Ok(true),
+            Polled::CaughtUp => (),
+            Polled::Ended(_) | Polled::OtherCluster(_) => self.previous = None,
+        }
+        Ok(is_behind)
+    }
+
+    async fn store_last_changes(&mut self) -> Result<()> {
+        while let Some(current) = &mut self.current {
+            current.expire_head();
+            if !self.poll(clock::now_ms()).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn end_current(&mut self, reason: String) {
+        tracing::warn!(
+            reason,
+            "cannot continue the changes; the archive has a gap until a new base"
+        );
+        self.metrics.gaps.inc();
+        self.end_reason = reason;
+        self.current = None;
+        self.previous = None;
+    }
+
+    fn start_base_if_due(&mut self, now_ms: u64) {
+        if !self.base.is_empty() {
+            return;
+        }
+        let interval_ms = clock::millis(self.settings.base_interval);
+        let (reason, max_delay_ms) = match &self.current {
+            None => (self.end_reason.as_str(), MAX_URGENT_BASE_DELAY_MS),
+            Some(_) if self.previous.is_some() => return,
+            Some(current)
+                if now_ms.abs_diff(current.manifest.created_ms) >= interval_ms
+                    || current.batch_count() >= MAX_BATCHES =>
+            {
+                ("a scheduled base was due", MAX_SCHEDULED_BASE_DELAY_MS)
+            }
+            Some(_) => {
+                self.base_attempts = 0;
+                return;
+            }
+        };
+        // Each endpoint gets one attempt before the exponential backoff starts.
+        let rounds = self.base_attempts / self.source.endpoint_count() as u32;
+        let delay_ms = (500 * ((1_u64 << rounds.min(16)) - 1)).min(max_delay_ms);
+        if now_ms.abs_diff(self.base_finished_ms) < delay_ms {
+            return;
+        }
+        let job = BaseJob {
+            repository: self.repository.clone(),
+            source: Arc::clone(&self.source),
+            metrics: self.metrics.clone(),
+            admission: self.settings.admission,
+            reason: reason.to_owned(),
+            newest_set: self.newest_set,
+            now_ms,
+            stop: self.stop.clone(),
+        };
+        self.base_attempts = self.base_attempts.saturating_add(1);
+        self.base.spawn(job.run().boxed());
+    }
+
+    /// Handles the result of the last maintenance job, and starts the next one if it is due.
+    fn maintain(&mut self, now_ms: u64) {
+        let Some(set) = self.current.as_ref().map(|current| current.manifest.set) else { return };
+        if let Some(Ok(Some(defect))) = self.maintenance.try_join_next()
+            && defect.set == set
+        {
+            self.end_current(defect.bad_file.to_string());
+            return;
+        }
+        let Settings { base_interval, keep, .. } = self.settings;
+        let interval_ms = clock::millis(base_interval.min(keep).min(MAX_MAINTENANCE_INTERVAL));
+        let is_due = self.maintained_ms.is_none_or(|last| now_ms.abs_diff(last) >= interval_ms);
+        if is_due && self.previous.is_none() && self.maintenance.is_empty() {
+            self.maintained_ms = Some(now_ms);
+            let job = Maintenance {
+                repository: self.repository.clone(),
+                metrics: self.metrics.clone(),
+                set,
+                keep,
+                now_ms,
+            };
+            self.maintenance.spawn(job.run().boxed());
+        }
+    }
+
+    fn handle_success(&mut self) {
+        if self.consecutive_failures > 0 {
+            tracing::info!(failures = self.consecutive_failures, "archiving has resumed");
+        }
+        self.consecutive_failures = 0;
+        self.consecutive_rejections = 0;
+        // The operator has admitted one cluster, not every one that appears at the endpoint later.
+        self.settings.admission = Admission::Related;
+    }
+
+    /// Returns the delay before a retry, or the error if no endpoint and no retry can help.
+    fn handle_failure(&mut self, error: anyhow::Error) -> Result<Duration> {
+        let service_error = error.downcast_ref::<ServiceError>();
+        self.consecutive_rejections = match service_error {
+            Some(ServiceError::Rejected(_)) => self.consecutive_rejections + 1,
+            _ => 0,
+        };
+        let endpoints = self.source.endpoint_count();
+        let is_misconfigured = !self.is_storage_checked && error.is::<Misconfigured>();
+        if is_misconfigured || self.consecutive_rejections >= endpoints {
+            return Err(error);
+        }
+        if service_error.is_some() {
+            self.metrics.service_failures.inc();
+            self.source.fail_over();
+        } else {
+            self.metrics.storage_failures.inc();
+        }
+        self.consecutive_failures += 1;
+        let failures = self.consecutive_failures;
+        if failures <= endpoints || failures.is_multiple_of(FAILURE_LOG_INTERVAL) {
+            tracing::warn!(error = format!("{error:#}"), failures, "archiving failed; retrying");
+        }
+        let has_untried_endpoint = service_error.is_some() && !failures.is_multiple_of(endpoints);
+        Ok(if has_untried_endpoint { SHORT_INTERVAL } else { POLL_INTERVAL })
+    }
+}
+
+/// Marks the location as an archive, and checks that the storage honors conditional writes.
+async fn check_storage(repository: &Repository) -> Result<()> {
+    const TEXT: &str = "This is an archive of `quartet backup`. Do not change its files.\n";
+    for _ in 0..2 {
+        if repository.storage().create(layout::MARKER, TEXT.into()).await?
+            == Creation::AlreadyExists
+        {
+            return Ok(());
+        }
+    }
+    Err(Misconfigured(format!(
+        "{repository} ignores conditional writes (If-None-Match), so a retried write could corrupt \
+         the archive; upgrade the server, or use another storage"
+    ))
+    .into())
+}

@@ -1,0 +1,114 @@
+//! The [`Source`] that reaches a service over HTTP, directly or through a gateway.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use client::Url;
+use client::http::{Client, Config, Method};
+use futures_util::{StreamExt as _, stream};
+use http::StatusCode;
+use serde_json::Value;
+use tokio::sync::OnceCell;
+
+use super::source::{Body, ServiceError, Source};
+use crate::service::Service;
+
+/// The time after which the archiver leaves a stalled node.
+const CHANGES_TIMEOUT: Duration = Duration::from_secs(10);
+/// The limit of the wait for the start of a base, and for each further chunk of it.
+const BASE_TIMEOUT: Duration = Duration::from_secs(120);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) struct Endpoints {
+    endpoints: Vec<Endpoint>,
+    current: AtomicUsize,
+    config: Config,
+    /// The service that the user has named.
+    service: Option<Service>,
+}
+
+struct Endpoint {
+    url: Url,
+    /// Created once the endpoint has identified itself.
+    client: OnceCell<Client>,
+}
+
+impl Endpoints {
+    /// `urls` must not be empty.
+    pub(crate) fn new(urls: Vec<Url>, config: Config, service: Option<Service>) -> Self {
+        let endpoints = urls.into_iter().map(|url| Endpoint { url, client: OnceCell::new() });
+        Self { endpoints: endpoints.collect(), current: AtomicUsize::new(0), config, service }
+    }
+
+    /// Identifies the program at `url`, and returns a client of the service behind it.
+    async fn connect(&self, url: &Url) -> Result<Client, ServiceError> {
+        let client_of = |url: Url| {
+            let client = Client::new(self.config.clone(), [url]);
+            client.map_err(|error| ServiceError::Rejected(error.detail.into()))
+        };
+        let direct = client_of(url.clone())?;
+        // A path is a gateway's prefix, which selects the service.
+        if url.path() != "/" {
+            return Ok(direct);
+        }
+        let reply = direct.call(Method::GET, "/version").timeout(IDENTIFY_TIMEOUT).send().await;
+        let version: Value =
+            reply.map_err(|error| failure(url, &error))?.json().unwrap_or_default();
+        match (version["service"].as_str().unwrap_or_default(), self.service) {
+            ("quartet-gateway", Some(service)) => {
+                let mut prefixed = url.clone();
+                prefixed.set_path(service.name());
+                client_of(prefixed)
+            }
+            ("quartet-gateway", None) => Err(ServiceError::Rejected(format!(
+                "{url} is a gateway; name the service, as in `quartet backup run broker`"
+            ))),
+            (found, Some(service)) if found != service.program() => {
+                Err(ServiceError::Rejected(format!("{url} is not a {}", service.name())))
+            }
+            _ => Ok(direct),
+        }
+    }
+}
+
+#[async_trait]
+impl Source for Endpoints {
+    async fn post(&self, route: &'static str, request: Bytes) -> Result<Body, ServiceError> {
+        let index = self.current.load(Ordering::Relaxed) % self.endpoints.len();
+        let Endpoint { url, client } = &self.endpoints[index];
+        let client = client.get_or_try_init(|| self.connect(url)).await?;
+        let timeout = if route == archive::BASE_ROUTE { BASE_TIMEOUT } else { CHANGES_TIMEOUT };
+        let call = client.call(Method::POST, route).body(archive::MEDIA_TYPE, request);
+        let response = call.accept(archive::MEDIA_TYPE).timeout(timeout).stream().await;
+        let response = response.map_err(|error| failure(url, &error))?.idle_timeout(timeout);
+        let chunks =
+            stream::try_unfold((response, url.clone()), |(mut response, url)| async move {
+                let chunk = response.chunk().await.map_err(|error| failure(&url, &error))?;
+                Ok(chunk.map(|chunk| (chunk, (response, url))))
+            });
+        Ok(chunks.boxed())
+    }
+
+    fn fail_over(&self) {
+        self.current.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn endpoint_count(&self) -> usize {
+        self.endpoints.len()
+    }
+}
+
+fn failure(url: &Url, error: &client::Error) -> ServiceError {
+    let text = format!("the request to {url} failed: {} ({})", error.detail, error.code);
+    match error.status {
+        Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+            ServiceError::Rejected(format!("{text}; check --token or QUARTET_TOKEN"))
+        }
+        Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) => ServiceError::Rejected(
+            format!("{text}; archiving needs a coordinator, broker or replica of 0.3.0 or later"),
+        ),
+        _ => ServiceError::Failed(text),
+    }
+}

@@ -1,0 +1,87 @@
+//! `quartet backup run`: archives a running service.
+
+pub(crate) mod archiver;
+mod base;
+mod chain;
+pub(crate) mod chunk_writer;
+mod endpoints;
+pub(crate) mod lineage;
+mod maintenance;
+pub(crate) mod metrics;
+pub(crate) mod source;
+mod status;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use cli::companion::SharedArgs;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use self::archiver::{Archiver, Settings};
+use self::endpoints::Endpoints;
+use self::lineage::Admission;
+use self::metrics::Metrics;
+use crate::clock;
+use crate::repository::Repository;
+use crate::service::Service;
+use crate::storage::Location;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RunArgs {
+    /// Service to archive. It can be omitted if --endpoint names its nodes.
+    service: Option<Service>,
+
+    /// Archive to write: a directory, or s3://BUCKET/PREFIX.
+    #[arg(long, env = "QUARTET_ARCHIVE", value_name = "ARCHIVE")]
+    to: Location,
+
+    /// Interval between base backups. A restore replays the changes since the last one.
+    #[arg(long, default_value = "24h", value_name = "DURATION", value_parser = clock::parse_duration)]
+    base_every: Duration,
+
+    /// Period for which every point stays recoverable. Older files are deleted.
+    #[arg(long, default_value = "7d", value_name = "DURATION", value_parser = clock::parse_duration)]
+    keep: Duration,
+
+    /// Continue the archive of a cluster from which this one was not restored.
+    #[arg(long)]
+    allow_other_cluster: bool,
+
+    /// Serve /metrics, /livez and /readyz at this address, without TLS or tokens.
+    #[arg(long, value_name = "ADDRESS")]
+    listen: Option<SocketAddr>,
+}
+
+pub(crate) async fn run(args: RunArgs, shared: &SharedArgs) -> Result<()> {
+    let mut urls = shared.endpoints()?;
+    if urls.is_empty() {
+        let service = args.service.context(
+            "name the service to archive, as in `quartet backup run broker`, or pass --endpoint",
+        )?;
+        urls = shared.local_urls(service.into())?;
+    }
+    let source = Arc::new(Endpoints::new(urls, shared.client_config()?, args.service));
+    let repository = Repository::new(args.to.open_or_create(shared.ca_file()).await?);
+
+    let _tracing = client::app::init_tracing("quartet-backup")?;
+    let registry = client::app::metrics();
+    telemetry::register_process_metrics(registry, "backup", env!("CARGO_PKG_VERSION"));
+    let metrics = Metrics::register(registry);
+    let stop = client::app::shutdown_signal()?;
+    let mut server = JoinSet::new();
+    if let Some(address) = args.listen {
+        let listener = TcpListener::bind(address).await;
+        let listener = listener.with_context(|| format!("cannot listen at {address}"))?;
+        tracing::info!(address = %listener.local_addr()?, "serving metrics");
+        server.spawn(status::serve(listener, metrics.clone()));
+    }
+
+    let admission = if args.allow_other_cluster { Admission::Any } else { Admission::Related };
+    let settings = Settings { base_interval: args.base_every, keep: args.keep, admission };
+    let keep = humantime::format_duration(args.keep);
+    tracing::info!(archive = %repository, %keep, "started");
+    Box::pin(Archiver::new(repository, source, settings, metrics, stop).run()).await
+}

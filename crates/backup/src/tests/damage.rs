@@ -1,0 +1,105 @@
+//! Missing, damaged and foreign files.
+
+use archive::Target;
+use tokio_util::sync::CancellationToken;
+
+use super::fixture::{DAY, Fixture};
+use crate::commands::verify::find_defects;
+use crate::format::layout;
+
+/// Returns one set with 3 batches and a head after them.
+async fn small_archive(history: &str) -> Fixture {
+    let mut fixture = Fixture::new(DAY, DAY);
+    fixture.service.state().history = history.to_owned();
+    for _ in 0..5 {
+        fixture.write("initial");
+    }
+    fixture.steps(2).await;
+    fixture.archive(&["a", "b", "c"]).await;
+    fixture.steps(1).await;
+    fixture
+}
+
+fn files_of_sets(fixture: &Fixture) -> Vec<String> {
+    let mut paths = fixture.storage.paths("");
+    paths.retain(|path| path != layout::MARKER);
+    paths
+}
+
+#[tokio::test]
+async fn restore_and_verify_name_each_damaged_file() {
+    let fixture = small_archive("a").await;
+    let intact = fixture.storage.state().files.clone();
+    for path in files_of_sets(&fixture) {
+        let mut damaged = intact[&path].to_vec();
+        damaged[20] ^= 1;
+        fixture.storage.state().files.insert(path.clone(), damaged.into());
+        let error = fixture.restore_error(Target::Latest).await;
+        assert!(error.contains(&format!("the file {path} is damaged")), "{error}");
+        let catalog = fixture.catalog().await;
+        let defects = find_defects(&fixture.repository, &catalog, &CancellationToken::new()).await;
+        assert_eq!(defects.unwrap()[0].path, path);
+        fixture.storage.state().files = intact.clone();
+    }
+}
+
+#[tokio::test]
+async fn restore_and_list_name_each_missing_chunk_and_batch() {
+    let fixture = small_archive("a").await;
+    let intact = fixture.storage.state().files.clone();
+    for path in files_of_sets(&fixture) {
+        if path == layout::manifest(1) || path == layout::head(1) {
+            continue;
+        }
+        fixture.storage.state().files.remove(&path);
+        let expected = format!("the file {path} is missing");
+        assert!(fixture.restore_error(Target::Latest).await.contains(&expected), "{path}");
+        assert!(fixture.restore_error(Target::Time(fixture.now_ms())).await.contains(&expected));
+        assert_eq!(fixture.listing().await.defects, [expected]);
+        fixture.storage.state().files = intact.clone();
+    }
+}
+
+#[tokio::test]
+async fn batch_of_other_cluster_archive_or_place_is_rejected() {
+    let fixture = small_archive("a").await;
+    let path = layout::batch(1, 1);
+    let other_cluster = small_archive("b").await.storage.state().files[&path].clone();
+    let other_archive = small_archive("a").await.storage.state().files[&path].clone();
+    let other_place = fixture.storage.state().files[&layout::batch(1, 0)].clone();
+    for (content, cause) in [
+        (other_cluster, r#"belongs to the cluster "b", not to "a""#),
+        (other_archive, "does not continue the file before it"),
+        (other_place, "does not continue the file before it"),
+    ] {
+        fixture.storage.state().files.insert(path.clone(), content);
+        let error = fixture.restore_error(Target::Latest).await;
+        assert!(error.contains(&format!("{path} {cause}")), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn archiver_replaces_set_with_missing_file_and_earlier_points_stay_recoverable() {
+    let mut fixture = small_archive("a").await;
+    let first_ms = fixture.entries_until(u64::MAX)[5].time_ms;
+    let reusable_chunk = fixture.storage.paths(layout::BASES).remove(1);
+    fixture.storage.state().files.remove(&layout::batch(1, 1));
+    assert_eq!(fixture.restore(Target::Time(first_ms)).await.unwrap().len(), 6);
+
+    fixture.storage.state().files.remove(&reusable_chunk);
+    fixture.restart();
+    fixture.steps(3).await;
+    assert_eq!(fixture.service.state().reused_parts, 0);
+    assert_eq!(fixture.restore(Target::Latest).await.unwrap().len(), 8);
+}
+
+#[tokio::test]
+async fn running_archiver_notices_missing_file_and_takes_new_base() {
+    let mut fixture = small_archive("a").await;
+    fixture.storage.state().files.remove(&layout::batch(1, 1));
+    fixture.pass(DAY / 24);
+    fixture.steps(3).await;
+    assert_eq!(fixture.restore(Target::Latest).await.unwrap().len(), 8);
+    assert_eq!(fixture.metrics.gaps.get(), 1);
+    assert!(fixture.listing().await.gaps[0].reason.ends_with("0000000001.batch is missing"));
+}

@@ -1,0 +1,8 @@
+//! Tests of the whole program, with a model of a service and a storage in memory.
+
+mod archiving;
+mod damage;
+mod faults;
+mod fixture;
+mod model_service;
+mod retention;

@@ -1,0 +1,146 @@
+//! A service whose state is the list of its log entries.
+
+use std::sync::{Mutex, MutexGuard};
+
+use archive::{BaseRequest, ChangesRequest, Checkpoint, Frame, Operation, Start};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+
+use crate::run::source::{Body, ServiceError, Source};
+
+/// The number of entries in a reusable part.
+pub(super) const PART_ENTRIES: usize = 4;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) time_ms: u64,
+    /// Counts from 1.
+    pub(super) position: usize,
+    pub(super) text: String,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) service: String,
+    pub(super) history: String,
+    pub(super) ancestors: Vec<String>,
+    pub(super) now_ms: u64,
+    pub(super) entries: Vec<Entry>,
+    /// The number of entries that the log no longer has.
+    pub(super) compacted: usize,
+    /// Ends the next response after this share of its bytes, in percent.
+    pub(super) next_response_percent: Option<usize>,
+    /// A base does not start until this is false.
+    pub(super) are_bases_stalled: bool,
+    pub(super) reused_parts: usize,
+    pub(super) reported_archived_ms: u64,
+}
+
+#[derive(Default)]
+pub(super) struct ModelService(Mutex<State>);
+
+impl ModelService {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap()
+    }
+}
+
+impl State {
+    /// Appends an entry. A text that starts with `purge` is a destructive operation.
+    pub(super) fn write(&mut self, text: &str) {
+        self.now_ms += 1;
+        let position = self.entries.len() + 1;
+        self.entries.push(Entry { time_ms: self.now_ms, position, text: text.to_owned() });
+    }
+
+    fn start(&self) -> Frame {
+        Frame::Start(Start {
+            version: archive::VERSION,
+            service: self.service.clone(),
+            history: self.history.clone(),
+            ancestors: self.ancestors.clone(),
+        })
+    }
+
+    fn end(&self) -> [Frame; 2] {
+        let position = self.entries.len().to_string();
+        let cursor = position.clone().into();
+        [Frame::Checkpoint(Checkpoint { time_ms: self.now_ms, position, cursor }), Frame::End]
+    }
+
+    fn base(&mut self, request: &BaseRequest) -> Vec<Frame> {
+        let mut frames = vec![self.start()];
+        frames.push(Frame::Part { name: "settings".to_owned(), is_reusable: false });
+        for (number, entries) in self.entries.chunks(PART_ENTRIES).enumerate() {
+            let name = format!("part-{number}");
+            if request.history == self.history && request.stored_parts.contains(&name) {
+                self.reused_parts += 1;
+                frames.push(Frame::Reused { name });
+            } else {
+                frames.push(Frame::Part { name, is_reusable: entries.len() == PART_ENTRIES });
+                frames.extend(entries.iter().map(data));
+            }
+        }
+        frames.extend(self.end());
+        frames
+    }
+
+    fn changes(&mut self, request: &ChangesRequest) -> Vec<Frame> {
+        let after: usize = std::str::from_utf8(&request.cursor).unwrap().parse().unwrap();
+        if request.history != self.history || after < self.compacted {
+            return vec![self.start(), Frame::NeedsBase("the log was compacted".to_owned())];
+        }
+        self.reported_archived_ms = request.archived_ms;
+        let mut frames = vec![self.start()];
+        for entry in &self.entries[after..] {
+            if entry.text.starts_with("purge") {
+                frames.push(Frame::Operation(Operation {
+                    time_ms: entry.time_ms,
+                    position_before: (entry.position - 1).to_string(),
+                    kind: "purge".to_owned(),
+                    target: entry.text.clone(),
+                    count: None,
+                }));
+            }
+            frames.push(data(entry));
+        }
+        frames.extend(self.end());
+        frames
+    }
+}
+
+fn data(entry: &Entry) -> Frame {
+    Frame::Data(archive::encode(entry))
+}
+
+#[async_trait]
+impl Source for ModelService {
+    async fn post(&self, route: &'static str, request: Bytes) -> Result<Body, ServiceError> {
+        let is_base = route == archive::BASE_ROUTE;
+        let frames = if is_base {
+            self.state().base(&archive::read(&mut &request[..]).unwrap())
+        } else {
+            self.state().changes(&archive::read(&mut &request[..]).unwrap())
+        };
+        while is_base && self.state().are_bases_stalled {
+            tokio::task::yield_now().await;
+        }
+        let mut body = Vec::new();
+        for frame in &frames {
+            body.extend_from_slice(&archive::encode(frame));
+        }
+        if let Some(percent) = self.state().next_response_percent.take() {
+            body.truncate(body.len() * percent / 100);
+        }
+        let second_half = body.split_off(body.len() / 2);
+        Ok(stream::iter([Ok(body.into()), Ok(second_half.into())]).boxed())
+    }
+
+    fn fail_over(&self) {}
+
+    fn endpoint_count(&self) -> usize {
+        1
+    }
+}

@@ -1,0 +1,76 @@
+//! The flags and lookups that `quartet` shares with the programs which it runs, such as
+//! `quartet-backup`.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use client::Url;
+
+use crate::args::GlobalArgs;
+use crate::cluster::{Cluster, Node, Service};
+use crate::http::{CertificateArgs, Http};
+use crate::output::Output;
+use crate::program;
+
+// The global flags of `quartet`. A doc comment would replace the description of the program.
+#[derive(Debug, clap::Args)]
+pub struct SharedArgs {
+    #[command(flatten)]
+    global: GlobalArgs,
+
+    #[command(flatten)]
+    certificate: CertificateArgs,
+}
+
+impl SharedArgs {
+    /// Joins the repeated `--endpoint` flags of the command line that was parsed.
+    pub fn join_endpoints(&mut self, line: &[OsString]) {
+        self.global.join_endpoints(line);
+    }
+
+    /// Returns the format of `--output`.
+    #[must_use]
+    pub const fn output(&self) -> Output {
+        self.global.output
+    }
+
+    /// Returns the file of `--ca-file`.
+    #[must_use]
+    pub fn ca_file(&self) -> Option<&Path> {
+        self.global.ca_file.as_deref()
+    }
+
+    /// Returns the distinct URLs of `--endpoint`, or else those of `QUARTET_ENDPOINT`.
+    pub fn endpoints(&self) -> anyhow::Result<Vec<Url>> {
+        let list = crate::args::endpoints_or_variable(self.global.endpoint.clone())?;
+        let mut urls = Vec::new();
+        for url in list.iter().flat_map(|list| list.split(',')) {
+            let url = url.parse()?;
+            if !urls.contains(&url) {
+                urls.push(url);
+            }
+        }
+        Ok(urls)
+    }
+
+    /// Returns the URLs of the nodes that `service` can have in the local cluster.
+    pub fn local_urls(&self, service: Service) -> anyhow::Result<Vec<Url>> {
+        // The data directory is a placeholder: the URLs do not depend on it.
+        let cluster = Cluster::new(Path::new("data"), self.global.port_offset)?;
+        let nodes = Node::all().filter(|node| node.service == service);
+        nodes.map(|node| Ok(cluster.url(node).parse()?)).collect()
+    }
+
+    /// Returns the settings of a client with the token and the certificates. It does not retry.
+    pub fn client_config(&self) -> anyhow::Result<client::http::Config> {
+        Ok(Http::new(self.global.token.as_deref(), self.ca_file(), &self.certificate)?.config())
+    }
+}
+
+/// Returns the path of a Quartet program, which is next to the running one or on `PATH`.
+pub fn find_program(name: &str) -> anyhow::Result<PathBuf> {
+    program::find(&program::own_directory()?, name).with_context(|| {
+        format!("cannot find {name} next to this program or on PATH; install it on this machine")
+    })
+}
