@@ -17,7 +17,7 @@ use crate::storage::Location;
 #[derive(Debug, clap::Args)]
 pub(crate) struct ArchiveArgs {
     /// Archive to use: a directory, or s3://BUCKET/PREFIX.
-    #[arg(long, env = "QUARTET_ARCHIVE", value_name = "ARCHIVE")]
+    #[arg(long, value_name = "ARCHIVE")]
     from: Location,
 
     /// Print JSON, like --output json.

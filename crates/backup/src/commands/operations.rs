@@ -67,6 +67,13 @@ pub(crate) struct OperationRow {
     pub(crate) until: Option<String>,
 }
 
+impl OperationRow {
+    /// Returns the fields that do not depend on the set in which the operation was found.
+    fn identity(&self) -> Self {
+        Self { until: None, ..self.clone() }
+    }
+}
+
 pub(crate) async fn run(args: OperationsArgs, shared: &SharedArgs) -> Result<()> {
     let repository = args.archive.open(shared).await?;
     let catalog = Catalog::load_existing(&repository).await?;
@@ -110,7 +117,7 @@ pub(crate) async fn search(
     let mut rows: Vec<OperationRow> = Vec::new();
     for set in catalog.sets.iter().rev() {
         // Consecutive sets overlap, so both have the operations that happened during a base.
-        let in_newer_sets: HashSet<_> = rows.iter().cloned().collect();
+        let in_newer_sets: HashSet<_> = rows.iter().map(OperationRow::identity).collect();
         let mut next = set.last_batch.as_ref().and_then(BatchHeader::last_operations);
         while let Some(sequence) = next.filter(|_| rows.len() < limit) {
             let (header, operations) =
@@ -125,7 +132,7 @@ pub(crate) async fn search(
             let matching =
                 operations.into_iter().rev().filter(|operation| filter.matches(operation));
             let found = matching.map(|operation| row(catalog, set, operation));
-            rows.extend(found.filter(|row| !in_newer_sets.contains(row)));
+            rows.extend(found.filter(|row| !in_newer_sets.contains(&row.identity())));
             let is_too_old = filter.since.is_some_and(|since_ms| header.point.time_ms < since_ms);
             next = header.previous_operations.filter(|_| !is_too_old);
         }
@@ -156,7 +163,9 @@ fn row(catalog: &Catalog, set: &Set, operation: Operation) -> OperationRow {
     // A base that was taken after the operation can have the same position, if the operation has none.
     let precedes_operation = |target: Target| {
         Selection::of(target).choose(catalog).is_ok_and(|chosen| {
-            chosen.history() == set.history() && chosen.number() <= set.number()
+            let is_base_older =
+                chosen.number() == set.number() || chosen.start().time_ms < operation.time_ms;
+            chosen.history() == set.history() && is_base_older
         })
     };
     let before_ms = operation.time_ms.saturating_sub(1);

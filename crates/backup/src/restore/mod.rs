@@ -68,7 +68,10 @@ impl Restore<'_> {
             None => bail!("the restore was interrupted"),
             Some(Err(error)) if !error.is::<OutputClosed>() => Err(error),
             _ if text.is_empty() => bail!("{program} failed ({})", exit.status),
-            _ => bail!("{program} failed: {}", text.trim_start_matches("error: ")),
+            _ => {
+                let reason = text.trim_start_matches(&format!("{program}: "));
+                bail!("{program} failed: {}", reason.trim_start_matches("error: "))
+            }
         }
     }
 
@@ -82,10 +85,6 @@ impl Restore<'_> {
             command.arg(format!("--until-position={position}"));
         }
         command.args(self.service_options);
-        // The service would take these for its own settings.
-        for variable in ["ARCHIVE", "ENDPOINT", "TOKEN", "CA_FILE", "CERT_FILE", "KEY_FILE"] {
-            command.env_remove(format!("QUARTET_{variable}"));
-        }
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         // Ctrl-C must not end the service before it has removed its temporary files.
         command.process_group(0);

@@ -35,7 +35,7 @@ pub(crate) struct RunArgs {
     service: Option<Service>,
 
     /// Archive to write: a directory, or s3://BUCKET/PREFIX.
-    #[arg(long, env = "QUARTET_ARCHIVE", value_name = "ARCHIVE")]
+    #[arg(long, value_name = "ARCHIVE")]
     to: Location,
 
     /// Interval between base backups. A restore replays the changes since the last one.

@@ -6,6 +6,7 @@ use tokio_util::sync::CancellationToken;
 use super::fixture::{DAY, Fixture};
 use crate::commands::verify::find_defects;
 use crate::format::layout;
+use crate::storage::{Directory, Storage as _};
 
 /// Returns one set with 3 batches and a head after them.
 async fn small_archive(history: &str) -> Fixture {
@@ -102,4 +103,24 @@ async fn running_archiver_notices_missing_file_and_takes_new_base() {
     assert_eq!(fixture.restore(Target::Latest).await.unwrap().len(), 8);
     assert_eq!(fixture.metrics.gaps.get(), 1);
     assert!(fixture.listing().await.gaps[0].reason.ends_with("0000000001.batch is missing"));
+}
+
+#[tokio::test]
+async fn archive_of_first_version_is_intact() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/coordinator-v1");
+    let fixture = Fixture::new(DAY, DAY);
+    // A copy, because the check writes a lease.
+    let directory = Directory::open(path.as_ref()).unwrap();
+    let upload = layout::upload_folder(&directory.folders(layout::BASES).await.unwrap()[0]);
+    for folder in [layout::SETS, &upload, &layout::changes_folder(1)] {
+        for file in directory.files(folder).await.unwrap() {
+            let path = format!("{folder}/{}", file.name);
+            let content = directory.read(&path).await.unwrap().unwrap();
+            fixture.storage.state().files.insert(path, content);
+        }
+    }
+    let catalog = fixture.catalog().await;
+    let defects = find_defects(&fixture.repository, &catalog, &CancellationToken::new()).await;
+    assert_eq!(defects.unwrap(), []);
+    assert_eq!(fixture.listing().await.ranges[0].until.time, "2026-12-31T00:55:07.713Z");
 }

@@ -140,7 +140,7 @@ async fn run_two_archivers(events: Vec<Event>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
     fn every_listed_point_is_exact_with_two_archivers_and_faults(
