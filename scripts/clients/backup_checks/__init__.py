@@ -1,0 +1,1 @@
+"""Checks of `quartet backup` with real clusters and a real S3 server."""

@@ -1,0 +1,67 @@
+"""The errors, targets and endpoints of `quartet backup`."""
+
+import re
+import shutil
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+
+from clients.backup_checks.scenario import Scenario
+from qa import servers
+
+FIXTURE = Path(__file__).parents[3] / "crates/backup/tests/fixtures/coordinator-v1"
+
+
+class CommandTest(Scenario):
+    def test_archive_of_first_version_restores(self) -> None:
+        shutil.copytree(FIXTURE, self.archive.location)
+        (mistake,) = self.archive.query("operations")["operations"]
+        self.assertEqual(self.restore("coordinator", mistake["until"]).records("orders"), {"in-base", "in-changes"})
+
+    def test_damaged_file_is_named_and_restore_leaves_nothing(self) -> None:
+        shutil.copytree(FIXTURE, self.archive.location)
+        batch = Path(self.archive.location, "changes/0000000001/0000000000.batch")
+        batch.write_bytes(batch.read_bytes()[:-1])
+        parent = self.directory / "parent"
+        parent.mkdir()
+        for arguments in (["restore", "--data-dir", str(parent / "data")], ["verify", "--temp-dir", str(parent)]):
+            result = self.archive.attempt(*arguments)
+            self.assertEqual(result.returncode, 1)
+            self.assertIn("changes/0000000001/0000000000.batch is damaged", result.stderr)
+            self.assertEqual(list(parent.iterdir()), [])
+
+    def test_error_of_service_is_shown(self) -> None:
+        shutil.copytree(FIXTURE, self.archive.location)
+        result = self.archive.attempt("restore", "--data-dir", str(self.directory / "data"), "--", "--no-such-option")
+        self.assertEqual(result.returncode, 1)
+        self.assertRegex(result.stderr, "quartet-coordinator failed: .*--no-such-option")
+
+    def test_unrelated_cluster_and_wrong_token_end_archiver(self) -> None:
+        shutil.copytree(FIXTURE, self.archive.location)
+        cluster = self.start_cluster("coordinator", count=1)
+        self.assertEqual(self.archive.start_archiver(cluster).wait(180), 1)
+        self.assertIn("pass --allow-other-cluster", self.archive.log.read_text())
+        self.assertEqual(self.archive.start_archiver(cluster, "--token=wrong").wait(180), 1)
+        self.assertIn("check --token", self.archive.log.read_text())
+        self.archive.start_archiver(cluster, "--allow-other-cluster")
+        self.archive.await_present()
+
+    def test_idle_service_restores_to_time_with_offset_and_archiver_serves_metrics(self) -> None:
+        cluster = self.start_cluster("coordinator", count=1)
+        self.archive.start_archiver(cluster, "--listen=127.0.0.1:0")
+        self.archive.await_present()
+        cluster.write("orders", "early")
+        self.archive.await_present()
+        moment = datetime.now(timezone(timedelta(hours=5, minutes=30)))
+        self.archive.await_present()
+        cluster.write("orders", "late")
+        self.archive.await_present()
+
+        address = re.search(r"serving metrics.*127\.0\.0\.1:(\d+)", self.archive.log.read_text())
+        assert address
+        port = int(address[1])
+        servers.succeed(port, "GET", "/readyz")
+        metrics = servers.succeed(port, "GET", "/metrics").body.decode()
+        self.assertIn("archiver_bases_total 1\n", metrics)
+        self.assertRegex(metrics, r'archiver_stored_bytes_total\{kind="changes"\} [1-9]')
+        self.assertRegex(metrics, r"\narchiver_newest_point_age_seconds \d")
+        self.assertEqual(self.restore("coordinator", str(moment)).records("orders"), {"early"})
