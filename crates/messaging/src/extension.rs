@@ -55,6 +55,13 @@ impl Purge {
     /// The entry version that introduced this command.
     pub const VERSION: u8 = 8;
 
+    /// Returns true if the log entry `payload` is a purge.
+    #[must_use]
+    pub fn is_in(payload: &[u8]) -> bool {
+        let decoded = ExtensionCommand::decode(payload);
+        decoded.is_some_and(|decoded| matches!(decoded.command, ExtensionCommand::Purge(_)))
+    }
+
     /// A purge without sizes and times, which suffices for a compacted partition.
     #[must_use]
     pub const fn before(before: Offset) -> Self {

@@ -31,6 +31,28 @@ pub(super) type Record = (Key, Vec<u8>);
 #[non_exhaustive]
 pub struct UnknownFormat;
 
+/// The thing that a stored key describes, with the name of its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeySubject<'a> {
+    /// The group itself.
+    Group(&'a str),
+    /// A committed offset of the group.
+    Offset(&'a str),
+}
+
+impl<'a> KeySubject<'a> {
+    /// Returns `None` for any other key.
+    #[must_use]
+    pub fn of(key: &'a str) -> Option<Self> {
+        match Key::parse(key).ok()? {
+            (group, Key::Generation | Key::Epoch) => Some(Self::Group(group)),
+            (group, Key::Offset(_)) => Some(Self::Offset(group)),
+            _ => None,
+        }
+    }
+}
+
 /// The key of a record within its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Key {

@@ -23,6 +23,26 @@ pub struct RestoredCatalog {
     pub groups: BTreeMap<GroupId, GroupId>,
 }
 
+/// The group ids of a restored cluster.
+#[derive(Debug)]
+pub struct RestoredIds {
+    next: u64,
+    assigned: BTreeMap<GroupId, GroupId>,
+}
+
+impl RestoredIds {
+    /// Returns the new id of a group, which is the same in every call.
+    pub fn assign(&mut self, old: GroupId, kind: &Kind) -> GroupId {
+        if matches!(kind, Kind::Queue { .. }) {
+            return old;
+        }
+        *self.assigned.entry(old).or_insert_with(|| {
+            self.next += 1;
+            GroupId(self.next - 1)
+        })
+    }
+}
+
 impl Catalog {
     /// The current state, without the values of requests: the backup may lack their effects.
     #[must_use]
@@ -38,10 +58,25 @@ impl Catalog {
     /// deduplication keys of dead letters combine the group id with an offset. Queues keep their
     /// ids, to which dead letters refer.
     #[must_use]
-    pub fn into_restored(mut self, node: NodeId, now: Millis) -> RestoredCatalog {
+    pub fn into_restored(self, node: NodeId, now: Millis) -> RestoredCatalog {
+        let ids = self.restored_ids(now);
+        self.into_renumbered(node, ids)
+    }
+
+    /// Starts to assign the group ids of a cluster that is restored from this state or a later one.
+    #[must_use]
+    pub fn restored_ids(&self, now: Millis) -> RestoredIds {
+        let next = self.state.next_group.saturating_add(ID_GAP).max(now);
+        RestoredIds { next, assigned: BTreeMap::new() }
+    }
+
+    /// Like [`into_restored`](Self::into_restored), for a caller that has already assigned some ids.
+    #[must_use]
+    pub fn into_renumbered(mut self, node: NodeId, mut ids: RestoredIds) -> RestoredCatalog {
         self.kafka.brokers.clear();
+        self.copy_limit = None;
+        self.history.end();
         let state = &mut self.state;
-        state.next_group = state.next_group.saturating_add(ID_GAP).max(now);
         state.next_subscription += SUBSCRIPTION_GAP;
         state.forgotten.extend(std::mem::take(&mut state.brokers).keys().copied());
         state.forgotten = state.forgotten.skip(state.forgotten.len().saturating_sub(MAX_FORGOTTEN));
@@ -49,14 +84,11 @@ impl Catalog {
 
         let mut groups = BTreeMap::new();
         for (old, placement) in std::mem::take(&mut state.groups) {
-            let mut new = old;
-            if !matches!(placement.kind, Kind::Queue { .. }) {
-                new = GroupId(state.next_group);
-                state.next_group += 1;
-            }
+            let new = ids.assign(old, &placement.kind);
             groups.insert(old, new);
             state.groups.insert(new, Arc::new(placed_on(node, &placement)));
         }
+        state.next_group = ids.next;
         self.update_resources(&groups);
         RestoredCatalog { snapshot: self.snapshot()(), groups }
     }

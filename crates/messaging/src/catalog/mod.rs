@@ -21,6 +21,7 @@ mod command;
 mod copy_limit;
 mod export;
 mod groups;
+mod history;
 mod kafka;
 mod requests;
 mod salvage;
@@ -48,7 +49,7 @@ pub use brokers::{BrokerEntry, BrokerRegistration, Brokers};
 pub use brokers::{MAX_BROKER_TEXT, MAX_BROKERS, MAX_FORGOTTEN, VERSION};
 pub use changes::{ChangedItem, MAX_CHANGES};
 pub use command::{CatalogCommand, ReplicationFactor};
-pub use export::RestoredCatalog;
+pub use export::{RestoredCatalog, RestoredIds};
 pub use groups::{COMEBACK_MS, MAX_REPLICAS};
 pub use groups::{Kind, Load, Move, Placement, Replica, ReplicaStart, Share};
 pub use kafka::{KafkaBroker, KafkaCommand, KeyHash};
@@ -137,6 +138,7 @@ pub struct Catalog {
     /// The bandwidth limit for replica copies, in MiB/s.
     copy_limit: Option<u64>,
     deleted_topics: DeletedNames,
+    history: history::History,
     kafka: kafka::KafkaState,
     requests: RequestResults,
     storage_limits: StorageLimits,
@@ -148,6 +150,7 @@ pub struct Catalog {
 impl PartialEq for Catalog {
     fn eq(&self, other: &Self) -> bool {
         self.state == other.state
+            && self.history == other.history
             && self.kafka == other.kafka
             && self.requests == other.requests
             && self.storage_limits == other.storage_limits
@@ -235,6 +238,12 @@ impl Catalog {
     #[must_use]
     pub fn now(&self) -> Millis {
         self.state.now
+    }
+
+    /// The id of the next group. Every group so far has a lower one.
+    #[must_use]
+    pub fn next_group(&self) -> GroupId {
+        GroupId(self.state.next_group)
     }
 
     /// The id of the next subscription.

@@ -4,11 +4,12 @@
 //!
 //! | Order | Tag | Content | Written if |
 //! | --- | --- | --- | --- |
-//! | 1 | [`WITH_TOPIC_SETTINGS`] | Topic settings | a topic has more than the implied ones |
-//! | 2 | [`WITH_REQUESTS`] | Request results | there are results, or section 3 or 4 follows |
-//! | 3 | [`storage_limits::TAG`] | Storage limits | a limit is set |
-//! | 4 | [`copy_limit::TAG`] | Copy limit | the limit is set |
-//! | 5 | [`WITH_KAFKA`] | Kafka state | the cluster has served Kafka |
+//! | 1 | [`WITH_TOPIC_SETTINGS`] | Topic settings | a topic has more than the implied ones, or section 2 follows |
+//! | 2 | [`history::TAG`] | History | the cluster or an ancestor has been archived |
+//! | 3 | [`WITH_REQUESTS`] | Request results | there are results, or section 4 or 5 follows |
+//! | 4 | [`storage_limits::TAG`] | Storage limits | a limit is set |
+//! | 5 | [`copy_limit::TAG`] | Copy limit | the limit is set |
+//! | 6 | [`WITH_KAFKA`] | Kafka state | the cluster has served Kafka |
 //! | Body | [`WITH_COMPACTION`] | State, compacted topics, deleted topics | a topic is compacted |
 //! | Body | [`VERSION`] | State, deleted topics | no topic is compacted |
 //!
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use super::changes::Changes;
+use super::history::{self, History};
 use super::kafka::KafkaState;
 use super::{Catalog, Load, State, StorageLimits, TopicSettings, copy_limit, storage_limits};
 use crate::deleted_names::DeletedNames;
@@ -39,6 +41,7 @@ impl Catalog {
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let captured = CatalogSnapshot {
             topic_settings: self.topic_settings.clone(),
+            history: self.history.clone(),
             requests: self.requests.clone(),
             storage_limits: self.storage_limits.clone(),
             copy_limit: self.copy_limit,
@@ -50,8 +53,15 @@ impl Catalog {
 
     /// Replaces the state with a snapshot.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
-        let CatalogSnapshot { topic_settings, requests, storage_limits, copy_limit, kafka, body } =
-            CatalogSnapshot::decode(snapshot)?;
+        let CatalogSnapshot {
+            topic_settings,
+            history,
+            requests,
+            storage_limits,
+            copy_limit,
+            kafka,
+            body,
+        } = CatalogSnapshot::decode(snapshot)?;
         let Body { state, deleted_topics } = body;
 
         // The snapshot does not store the fields that follow from the placements.
@@ -70,6 +80,7 @@ impl Catalog {
             changes: Changes::default(),
             copy_limit,
             deleted_topics,
+            history,
             kafka,
             requests,
             storage_limits,
@@ -82,6 +93,7 @@ impl Catalog {
 /// The content of a snapshot, in the stored order.
 struct CatalogSnapshot {
     topic_settings: OrdMap<Name, TopicSettings>,
+    history: History,
     requests: RequestResults,
     storage_limits: StorageLimits,
     copy_limit: Option<u64>,
@@ -92,8 +104,12 @@ struct CatalogSnapshot {
 impl CatalogSnapshot {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        if !self.topic_settings.is_empty() {
+        let has_history = self.history != History::default();
+        if has_history || !self.topic_settings.is_empty() {
             append_section(&mut bytes, WITH_TOPIC_SETTINGS, &self.topic_settings);
+        }
+        if has_history {
+            append_section(&mut bytes, history::TAG.tag, &self.history);
         }
         // The tags of the limits are not versions. Both limits belong to version 10, so the
         // request results must precede them, even if there are none.
@@ -116,12 +132,13 @@ impl CatalogSnapshot {
 
     fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
         let topic_settings = take_section(&mut bytes, WITH_TOPIC_SETTINGS)?.unwrap_or_default();
+        let history = take_section(&mut bytes, history::TAG.tag)?.unwrap_or_default();
         let requests = take_section(&mut bytes, WITH_REQUESTS)?.unwrap_or_default();
         let storage_limits = take_section(&mut bytes, storage_limits::TAG)?.unwrap_or_default();
         let copy_limit = take_section(&mut bytes, copy_limit::TAG)?;
         let kafka = take_section(&mut bytes, WITH_KAFKA)?.unwrap_or_default();
         let body = Body::decode(bytes)?;
-        Ok(Self { topic_settings, requests, storage_limits, copy_limit, kafka, body })
+        Ok(Self { topic_settings, history, requests, storage_limits, copy_limit, kafka, body })
     }
 }
 

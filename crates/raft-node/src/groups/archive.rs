@@ -31,10 +31,9 @@ impl Groups {
         self.shared.pins.renew(holder, pin)
     }
 
-    /// Returns true if this node has any pin.
-    #[must_use]
-    pub fn has_log_pins(&self) -> bool {
-        !self.shared.pins.is_empty()
+    /// Drops all pins of this node.
+    pub fn drop_log_pins(&self) {
+        self.shared.pins.clear();
     }
 
     /// Returns the lowest position at which `group` is pinned.

@@ -38,6 +38,12 @@ impl LogPin {
         Self { positions, next_group }
     }
 
+    /// Returns false if `other` needs a group that this pin has released.
+    fn has_groups_of(&self, other: &Self) -> bool {
+        self.next_group <= other.next_group
+            && other.positions.keys().all(|group| self.position(*group).is_some())
+    }
+
     fn position(&self, group: GroupId) -> Option<Index> {
         let of_new_group = (group >= self.next_group).then_some(Index::ZERO);
         self.positions.get(&group).copied().or(of_new_group)
@@ -73,7 +79,9 @@ impl LogPins {
     pub(crate) fn renew(&self, holder: u64, pin: LogPin) -> Duration {
         let now = Instant::now();
         let mut state = self.lock();
-        let created = state.holders.get(&holder).map_or(now, |existing| existing.created);
+        let continued =
+            state.holders.get(&holder).filter(|existing| existing.pin.has_groups_of(&pin));
+        let created = continued.map_or(now, |existing| existing.created);
         state.holders.insert(holder, Holder { pin, created, renewed: now });
         if state.holders.len() > MAX_PINS {
             state.evict_stalest();
@@ -81,8 +89,8 @@ impl LogPins {
         now - created
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.lock().holders.is_empty()
+    pub(crate) fn clear(&self) {
+        self.lock().holders.clear();
     }
 
     /// Returns the lowest position at which a holder has pinned `group`.
@@ -216,7 +224,17 @@ mod tests {
         assert_eq!(pins.position(GROUP), Some(Index(9)));
         tokio::time::advance(TTL).await;
         assert!(pins.enforce_limits(u64::MAX));
-        assert!(pins.is_empty());
+        assert_eq!(pins.position(GROUP), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pin_counts_as_interrupted_if_it_needs_released_group_again() {
+        let pins = LogPins::default();
+        let second = Duration::from_secs(1);
+        pins.renew(1, pin_at(1));
+        tokio::time::advance(second).await;
+        assert_eq!(pins.renew(1, LogPin::new(BTreeMap::new(), GroupId(5))), second);
+        assert_eq!(pins.renew(1, pin_at(1)), Duration::ZERO);
     }
 
     #[test]
@@ -228,7 +246,7 @@ mod tests {
             pins.renew(1, pin_at(1));
             delay_compaction(&pins, 9, bytes);
             assert_eq!(pins.enforce_limits(free_bytes), is_dropped);
-            assert_eq!(pins.is_empty(), is_dropped);
+            assert_eq!(pins.position(GROUP).is_none(), is_dropped);
         }
     }
 

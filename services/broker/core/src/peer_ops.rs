@@ -10,6 +10,7 @@ use futures_util::FutureExt as _;
 use messaging::catalog::CATALOG;
 use telemetry::trace::{Span, Value, WithContext as _};
 
+use crate::backup::continuous::{ReadLogs, SurveyLogs};
 use crate::backup::{Sessions, SourceRequest};
 use crate::catalog::{CatalogAdmin, CatalogWrite, configure};
 use crate::cluster::copies::CopiesQuery;
@@ -156,6 +157,9 @@ impl PeerOps {
             OpKind::WriteCatalog => self.write_catalog(op).await,
             OpKind::StorageUsage => self.storage_usage(op).await,
             OpKind::Backup => self.backup(group, op).await,
+            OpKind::ExchangeTime => Some(wire::encode_reply(&Ok::<_, MessageError>(()))),
+            OpKind::SurveyLogs => self.survey_logs(op),
+            OpKind::ReadLogs => self.read_logs(op).await,
             OpKind::RecoverReplica => self.recover_replica(group, op).await,
         }
     }
@@ -166,7 +170,7 @@ impl PeerOps {
         let wal = self.router.node.groups.wal().stats();
         TimeResponse {
             unix_ms: time.wall_ms(),
-            cluster_ms: Some(time.now_ms()),
+            cluster_ms: Some(time.physical_ms()),
             is_new: time.is_new(),
             kafka_listeners: self.router.peers.own_kafka_listeners().cloned().unwrap_or_default(),
             is_impaired: wal.disk_full
@@ -220,6 +224,22 @@ impl PeerOps {
         let reply = span.instrument(Box::pin(request.execute(&self.backup_sessions, group))).await;
         span.succeed();
         Some(wire::encode_reply(&Ok::<_, MessageError>(reply)))
+    }
+
+    fn survey_logs(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let request: SurveyLogs = wire::decode(request)?;
+        let span = peer_span(OpKind::SurveyLogs, CATALOG);
+        let survey = request.execute(&self.router.node);
+        span.succeed();
+        Some(wire::encode_reply(&Ok::<_, MessageError>(survey)))
+    }
+
+    async fn read_logs(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let request: ReadLogs = wire::decode(request)?;
+        let span = peer_span(OpKind::ReadLogs, CATALOG);
+        let logs = span.instrument(Box::pin(request.execute(&self.router.node))).await;
+        span.succeed();
+        Some(wire::encode_reply(&Ok::<_, MessageError>(logs)))
     }
 
     async fn copies(&self, query: &[u8]) -> Option<Vec<u8>> {

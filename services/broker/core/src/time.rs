@@ -7,8 +7,12 @@
 //! Brokers compare both clocks with each other, and a broker that disagrees with the majority
 //! adopts its time. That matters because a group never goes back behind a stamp: after one from
 //! tomorrow, its timers would stand still until then.
+//!
+//! In a cluster that has been archived, cluster time is also a hybrid logical clock: it is never behind
+//! a stamp that this broker has applied, or a time that it has received with a peer call. A command that
+//! a broker proposes as the result of another one then never has the earlier stamp.
 
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -17,6 +21,9 @@ use chassis::clock_file::Skew;
 
 /// Clocks that differ by no more than this agree; it covers the latency of the comparison.
 pub const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
+/// The most by which the time of another broker can move this one's ahead. Two clocks that agree with
+/// the majority differ by no more, and a wrong one must not spread.
+pub(crate) const MAX_LEAD_MS: u64 = 2_000;
 /// Time after joining for which a broker without a clock file defers to the others.
 const NEW_BROKER_MS: i64 = 30_000;
 
@@ -47,6 +54,10 @@ struct Inner {
     skew_ms: AtomicI64,
     /// The wall clock minus that of most brokers.
     ahead_ms: AtomicI64,
+    /// Set once cluster time follows the times that it [observes](Time::observe).
+    is_causal: AtomicBool,
+    /// The highest observed time.
+    observed_ms: AtomicU64,
     /// The clocks at the last check for a suspension.
     last_reading: Mutex<Option<UptimeReading>>,
 }
@@ -80,6 +91,8 @@ impl Time {
             start_ms: start_ms.into(),
             skew_ms: Skew::default().updated(start_ms - wall_ms).ms().into(),
             ahead_ms: AtomicI64::new(0),
+            is_causal: AtomicBool::new(false),
+            observed_ms: AtomicU64::new(0),
             last_reading: Mutex::new(
                 clock.uptime().map(|uptime| UptimeReading { uptime, elapsed_ms: 0 }),
             ),
@@ -89,6 +102,35 @@ impl Time {
 
     /// Cluster time in milliseconds.
     pub(crate) fn now_ms(&self) -> u64 {
+        let physical_ms = self.physical_ms();
+        let observed_ms = self.0.observed_ms.load(Relaxed);
+        // The physical clock may have been corrected since the observation.
+        if observed_ms > physical_ms + MAX_LEAD_MS {
+            physical_ms
+        } else {
+            physical_ms.max(observed_ms)
+        }
+    }
+
+    /// Makes cluster time a hybrid logical clock, for the rest of this process.
+    pub(crate) fn make_causal(&self) {
+        self.0.is_causal.store(true, Relaxed);
+    }
+
+    pub(crate) fn is_causal(&self) -> bool {
+        self.0.is_causal.load(Relaxed)
+    }
+
+    /// Advances a causal cluster time to `time_ms`, unless that is more than [`MAX_LEAD_MS`] ahead.
+    pub(crate) fn observe(&self, time_ms: u64) {
+        let is_new = self.is_causal() && time_ms > self.0.observed_ms.load(Relaxed);
+        if is_new && time_ms <= self.physical_ms() + MAX_LEAD_MS {
+            self.0.observed_ms.fetch_max(time_ms, Relaxed);
+        }
+    }
+
+    /// Cluster time without the observed times.
+    pub(crate) fn physical_ms(&self) -> u64 {
         self.0.start_ms.load(Relaxed).saturating_add(self.elapsed_ms()).max(0).cast_unsigned()
     }
 
@@ -131,6 +173,9 @@ impl Time {
         let skew = previous_skew.updated(cluster_time(own, others) - wall);
         self.0.start_ms.store(wall + skew.ms(), Relaxed);
         self.0.skew_ms.store(skew.ms(), Relaxed);
+        if self.0.observed_ms.load(Relaxed) > self.physical_ms() + MAX_LEAD_MS {
+            self.0.observed_ms.store(0, Relaxed);
+        }
         if skew != previous_skew {
             tracing::warn!(
                 skew_ms = skew.ms(),
@@ -239,6 +284,21 @@ mod tests {
         assert_eq!(cluster_time(new(DAY), &[new(0), new(0)]), 0);
         assert_eq!(cluster_time(old(DAY), &[old(0)]), 0);
         assert_eq!(cluster_time(old(DAY), &[old(DAY), released]), 0);
+    }
+
+    #[test]
+    fn causal_time_follows_observed_time_unless_that_is_far_ahead() {
+        let clock = Clock::manual(10_000);
+        let time = Time::new(clock.clone(), None);
+        time.observe(10_500);
+        assert_eq!(time.now_ms(), 10_000);
+        time.make_causal();
+        for observed_ms in [10_500, 10_200, 10_001 + MAX_LEAD_MS] {
+            time.observe(observed_ms);
+            assert_eq!(time.now_ms(), 10_500);
+        }
+        clock.advance(Duration::from_secs(1));
+        assert_eq!(time.now_ms(), 11_000);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The routes of cluster administration.
 
+mod archive;
 mod cluster;
 mod copy_limit;
 mod recover;
@@ -8,6 +9,7 @@ mod snapshot;
 
 use std::sync::Arc;
 
+use ::archive::{BASE_ROUTE, CHANGES_ROUTE};
 use api::auth::Role::{Admin, Read};
 use api::broker::{
     CLUSTER, CLUSTER_GROUPS, MEMBER, MEMBER_DRAIN, MEMBER_UNDRAIN, MEMBERS, RECOVER, SNAPSHOT,
@@ -18,11 +20,14 @@ use axum::Router;
 use broker_core::Broker;
 use chassis::auth::Need::All;
 use chassis::auth::{Rule, rule};
+use chassis::limit_overrides::LimitOverride;
 use chassis::problem::Problem;
 use utoipa::OpenApi as _;
 use utoipa::openapi::OpenApi;
 
-pub use snapshot::LIMIT_OVERRIDES;
+/// Capturing many groups can take longer than the request timeout.
+pub const LIMIT_OVERRIDES: &[(&str, LimitOverride)] =
+    &[(SNAPSHOT, LimitOverride::Time), (BASE_ROUTE, LimitOverride::Time)];
 
 /// The role that each route requires.
 pub const RULES: &[Rule] = &[
@@ -36,13 +41,18 @@ pub const RULES: &[Rule] = &[
     rule(MEMBER_UNDRAIN, All(Admin), All(Admin)),
     // A backup contains every message and the webhook secrets.
     rule(SNAPSHOT, All(Admin), All(Admin)),
+    rule(BASE_ROUTE, All(Admin), All(Admin)),
+    rule(CHANGES_ROUTE, All(Admin), All(Admin)),
     rule(RECOVER, All(Admin), All(Admin)),
     rule(TRANSFER, All(Admin), All(Admin)),
 ];
 
 /// Returns the routes of cluster administration.
 pub fn router() -> Router<Arc<Broker>> {
-    cluster::router().merge(safe_to_stop::router()).merge(snapshot::router())
+    cluster::router()
+        .merge(safe_to_stop::router())
+        .merge(snapshot::router())
+        .merge(archive::router())
 }
 
 /// Builds the OpenAPI document of these routes.
@@ -50,6 +60,7 @@ pub fn openapi() -> OpenApi {
     let mut document = cluster::Api::openapi();
     document.merge(chassis::safe_to_stop::openapi());
     document.merge(snapshot::Api::openapi());
+    document.merge(archive::Api::openapi());
     document
 }
 

@@ -11,14 +11,10 @@ use broker_core::Broker;
 use broker_core::backup::Freshness;
 use broker_core::handlers::params::BinaryPayload;
 use chassis::extract::Query;
-use chassis::limit_overrides::LimitOverride;
 use chassis::problem::Problem;
 use chassis::routing::get;
 use http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TYPE};
 use serde::Deserialize;
-
-/// Capturing many groups can take longer than the request timeout.
-pub const LIMIT_OVERRIDES: &[(&str, LimitOverride)] = &[(SNAPSHOT, LimitOverride::Time)];
 
 #[derive(utoipa::OpenApi)]
 #[openapi(paths(snapshot))]

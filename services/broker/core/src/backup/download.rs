@@ -19,11 +19,11 @@ use crate::storage::capture::Capturable as _;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
 /// Chunks that wait for the client.
-const QUEUED_CHUNKS: usize = 2;
+pub(super) const QUEUED_CHUNKS: usize = 2;
 /// A download that makes no progress for this long is aborted, because it holds disk space.
-const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time for which the source of a group may be unreachable.
-const READ_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A backup whose content is fixed.
 pub struct Download {
@@ -39,11 +39,18 @@ pub struct Aborted;
 
 impl Download {
     pub fn into_stream(self) -> impl Stream<Item = Result<Bytes, Aborted>> + Send {
-        stream::try_unfold(self.chunks, |mut chunks| async {
-            let chunk = chunks.recv().await.ok_or(Aborted)?;
-            Ok(chunk.map(|chunk| (chunk, chunks)))
-        })
+        body_stream(self.chunks)
     }
+}
+
+/// Streams the chunks up to `None`, and fails if the sender is dropped before that.
+pub(super) fn body_stream(
+    chunks: mpsc::Receiver<Option<Bytes>>,
+) -> impl Stream<Item = Result<Bytes, Aborted>> + Send {
+    stream::try_unfold(chunks, |mut chunks| async {
+        let chunk = chunks.recv().await.ok_or(Aborted)?;
+        Ok(chunk.map(|chunk| (chunk, chunks)))
+    })
 }
 
 impl Backups {

@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 
 use api::broker::{BACKUP_MAGIC, BackupSummary, MAX_BACKUP_SUMMARY_BYTES};
 use bytes::Bytes;
-use consensus::{EntryKind, GroupId, Index};
+use consensus::{Entry, EntryKind, GroupId, Index};
 use messaging::export::{Export, StatePart};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -68,27 +68,48 @@ pub(super) fn write_group(
     let mut ranges = export.encode(&mut |part| Record::State(part).write(output))?;
     let mut remaining = ranges.as_mut_slice();
     while !remaining.is_empty() {
-        let next_ranges = next_read(remaining);
-        let entries = wal.read_ranges(id, &next_ranges, READ_BYTES).map_err(io::Error::other)?;
-        let mut payloads = Vec::with_capacity(entries.len());
-        let mut entries = entries.into_iter();
-        while let Some(range) = remaining.first_mut() {
-            let index = *range.start();
-            let entry = match entries.next() {
-                Some(entry) if entry.index == index => entry,
-                None if !payloads.is_empty() => break,
-                _ => return Err(io::Error::other(format!("log entry {index} is missing"))),
-            };
-            let is_command = entry.kind == EntryKind::Command;
-            payloads.push((index, if is_command { entry.payload } else { Bytes::new() }));
-            *range = index.next()..=*range.end();
-            if range.start() > range.end() {
-                remaining = &mut remaining[1..];
-            }
-        }
-        Record::Entries(payloads).write(output)?;
+        Record::Entries(read_next(wal, id, &mut remaining)?).write(output)?;
     }
     Ok(())
+}
+
+/// Reads at least one entry from the start of `remaining`, and removes those that it has read. The
+/// payload is empty unless the entry is a command.
+pub(super) fn read_next(
+    wal: &Wal,
+    id: GroupId,
+    remaining: &mut &mut [RangeInclusive<Index>],
+) -> io::Result<Vec<(Index, Bytes)>> {
+    let next_ranges = next_read(remaining);
+    let entries = wal.read_ranges(id, &next_ranges, READ_BYTES).map_err(io::Error::other)?;
+    let mut payloads = Vec::with_capacity(entries.len());
+    let mut entries = entries.into_iter();
+    while let Some(range) = remaining.first() {
+        let index = *range.start();
+        let entry = match entries.next() {
+            Some(entry) if entry.index == index => entry,
+            None if !payloads.is_empty() => break,
+            _ => return Err(io::Error::other(format!("log entry {index} is missing"))),
+        };
+        payloads.push((index, command_of(entry)));
+        skip_through(remaining, index);
+    }
+    Ok(payloads)
+}
+
+/// Returns the payload of a command, and no bytes for any other entry.
+pub(super) fn command_of(entry: Entry) -> Bytes {
+    if entry.kind == EntryKind::Command { entry.payload } else { Bytes::new() }
+}
+
+/// Removes the indexes up to `last` from ascending ranges.
+pub fn skip_through(remaining: &mut &mut [RangeInclusive<Index>], last: Index) {
+    while remaining.first().is_some_and(|range| *range.end() <= last) {
+        remaining.split_off_first_mut();
+    }
+    if let Some(range) = remaining.first_mut() {
+        *range = last.next().max(*range.start())..=*range.end();
+    }
 }
 
 /// The first [`READ_ENTRIES`] indexes of `ranges`.

@@ -1,4 +1,5 @@
 //! Online backup of a whole cluster, and its restore. `docs/design/broker-backup.md` has the design.
+//! [`continuous`] serves the archiver of continuous backups, and uses the same sources.
 //!
 //! ```text
 //! GET /v1/snapshot ─▶ plan ─────── Open, Seal ─▶ source (on a broker with a replica) ─▶ capture
@@ -15,6 +16,7 @@
 //! **Invariant:** an interrupted backup never appears complete: it has no checksum, and its response
 //! body is aborted.
 
+pub mod continuous;
 mod download;
 pub mod format;
 mod lease;

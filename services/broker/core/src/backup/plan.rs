@@ -16,9 +16,9 @@ use crate::node::Node;
 use crate::storage::state_machine::CatalogMachine;
 
 /// Groups that are opened or sealed concurrently.
-const CONCURRENCY: usize = 64;
+pub(super) const CONCURRENCY: usize = 64;
 /// Time for which a group may be unavailable, for example during an election.
-const GROUP_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const GROUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a stale backup waits for the catalog's quorum before it does without.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of catalog reads in one attempt.
@@ -128,10 +128,10 @@ impl Planner {
 
     async fn open(&self, catalog: &Catalog, id: GroupId) -> Result<Origin, BackupError> {
         let placement = &catalog.groups()[&id];
-        let replicas = self.replicas(placement);
+        let replicas = self.lease.backups().replicas(placement);
         let opened = tokio::select! {
             opened = self.lease.call(&replicas, id, Step::Open, GROUP_TIMEOUT) => opened,
-            () = self.deleted(catalog, id) => return Ok(Origin::Deleted),
+            () = self.lease.backups().deleted(catalog, id) => return Ok(Origin::Deleted),
         };
         match opened {
             Ok((node, reply)) => {
@@ -200,7 +200,7 @@ impl Planner {
                 let group = || catalog.groups()[&id].kind.to_string();
                 sealed.map(|_| origin).map_err(|cause| BackupError::Group { group: group(), cause })
             }
-            () = self.deleted(catalog, id) => Ok(Origin::Deleted),
+            () = self.lease.backups().deleted(catalog, id) => Ok(Origin::Deleted),
         }
     }
 
@@ -224,7 +224,7 @@ impl Planner {
 
     /// Selects the most up-to-date log, as a Raft election would.
     async fn open_log(&self, id: GroupId, placement: &Arc<Placement>) -> Origin {
-        let replies = self.replicas(placement).into_iter().map(|node| async move {
+        let replies = self.lease.backups().replicas(placement).into_iter().map(|node| async move {
             let step = Step::OpenLog(placement.kind.clone());
             self.lease.call(&[node], id, step, Duration::ZERO).await
         });
@@ -240,21 +240,22 @@ impl Planner {
             None => Origin::Missing,
         }
     }
+}
 
+impl Backups {
     /// The brokers with an intact replica: this one first, and unresponsive ones last.
-    fn replicas(&self, placement: &Placement) -> Vec<NodeId> {
-        let backups = self.lease.backups();
+    pub(super) fn replicas(&self, placement: &Placement) -> Vec<NodeId> {
         let intact = placement.replicas.iter().filter(|replica| !replica.damaged);
         let mut nodes: Vec<NodeId> = intact.map(|replica| replica.node).collect();
         nodes.sort_by_key(|node| {
-            (*node != backups.node.id(), backups.router.peers.is_unresponsive(*node))
+            (*node != self.node.id(), self.router.peers.is_unresponsive(*node))
         });
         nodes
     }
 
     /// Resolves when a group of `catalog` has been deleted.
-    async fn deleted(&self, catalog: &Catalog, id: GroupId) {
-        let mut directory = self.lease.backups().node.directory.subscribe();
+    pub(super) async fn deleted(&self, catalog: &Catalog, id: GroupId) {
+        let mut directory = self.node.directory.subscribe();
         let revision = catalog.revision();
         // The sender lives as long as the broker.
         let _ = directory

@@ -13,6 +13,7 @@ use raft_node::{Group, Groups};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+use super::continuous::{ExactState, PartName};
 use super::{Sessions, SourceError, format};
 use crate::directory::{AnyGroup, GroupRoute, RouteTarget, with_handle};
 use crate::node::Node;
@@ -47,6 +48,9 @@ pub(super) enum Step {
     Renew,
     /// Drops all sources of the backup.
     Release,
+    /// Catches up with the leader and captures the state for a base backup, whose archive has these
+    /// parts of the group.
+    OpenExact(Vec<PartName>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -62,6 +66,11 @@ pub(crate) enum SourceReply {
     },
     /// Bytes of the backup file. A chunk without bytes is the last of its group.
     Chunk(Bytes),
+    /// The position of the last entry that the state includes.
+    OpenedExact {
+        term: Term,
+        index: Index,
+    },
 }
 
 pub(crate) type SourceResult = Result<SourceReply, SourceError>;
@@ -84,6 +93,7 @@ pub(super) enum Content {
     Captured(Export),
     /// Replayed when it is read, so that only one such state is in memory at a time.
     Log(GroupKind),
+    Exact(ExactState),
 }
 
 impl Source {
@@ -98,7 +108,7 @@ impl Source {
 impl SourceRequest {
     pub(crate) async fn execute(&self, sessions: &Arc<Sessions>, group: GroupId) -> SourceResult {
         match &self.step {
-            Step::Open | Step::Seal => {
+            Step::Open | Step::Seal | Step::OpenExact(_) => {
                 let handle = sessions.node.directory().groups.get(&group).cloned();
                 let handle = handle.ok_or_else(SourceError::no_replica)?;
                 with_handle!(handle, |handle| self.capture(sessions, &handle.route).await)
@@ -133,11 +143,30 @@ impl SourceRequest {
         if !is_complete(&group).await? {
             return Err(SourceError::no_replica());
         }
+        if let Step::OpenExact(stored_parts) = &self.step {
+            return self.open_exact(sessions, group, stored_parts.clone()).await;
+        }
         let open = |machine: &mut M| (machine.open(), machine.has_moved_messages());
         let (capture, has_moved_messages) = group.local(open).await?;
         compact_after_release(&sessions.node, group, &capture);
         sessions.insert(self.backup, route.id, Source::Open(capture));
         Ok(SourceReply::Opened { has_moved_messages })
+    }
+
+    async fn open_exact<M: Capturable>(
+        &self,
+        sessions: &Arc<Sessions>,
+        group: Group<M>,
+        stored_parts: Vec<PartName>,
+    ) -> SourceResult {
+        let id = group.id();
+        let open = |machine: &mut M, index| ExactState::capture(machine, index, stored_parts);
+        let (capture, state) = group.at_applied(open).await?;
+        let index = state.index;
+        let term = sessions.node.groups.wal().term(id, index).unwrap_or(Term(0));
+        compact_after_release(&sessions.node, group, &capture);
+        sessions.insert(self.backup, id, Source::Sealed(capture, Content::Exact(state)));
+        Ok(SourceReply::OpenedExact { term, index })
     }
 
     async fn seal<M: Capturable>(&self, sessions: &Sessions, group: &Group<M>) -> SourceResult {
@@ -236,6 +265,7 @@ impl Content {
             Self::Captured(export) => {
                 return format::write_group(output, group, export, groups.wal());
             }
+            Self::Exact(state) => return state.write(output, group, groups.wal()),
             Self::Log(kind) => kind,
         };
         match kind {

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::{catalog_startup, force};
 use crate::config::{SERVICE_NAME, Settings};
 use crate::node::Node;
-use crate::storage::state_machine::CatalogMachine;
+use crate::storage::state_machine::{CatalogMachine, StampObserver};
 use crate::time::Time;
 
 /// Maximum time that a stopping broker waits for its leadership transfers.
@@ -98,6 +98,9 @@ impl Member {
         let recovery = force::recover_catalog(context, &local).await?;
         let initial = local.initial_membership(on_wait).await.map_err(StartError::from_error)?;
         let catalog = catalog_startup::start(&local, initial, context, &check).await?;
+        let stamps = StampObserver::new(&time);
+        let observing = catalog.local(move |machine| machine.stamps = stamps);
+        observing.await.map_err(StartError::from_error)?;
         let status = catalog.status().await.map_err(StartError::from_error)?;
         let is_alone = status.membership.members().into_iter().eq([groups.node()])
             && !status.membership.is_joint();
@@ -177,7 +180,10 @@ fn settings(context: &Context<Settings>, time: Time) -> raft_node::Config {
     settings.commands = Commands { newest: frame::VERSION.into(), needed: frame::needed };
     settings.copy_bytes_per_second = config.cluster.move_mib_per_second << 20;
     settings.trust = Arc::clone(&context.peer_trust);
-    settings.adopt = Adopt::new(move |command| frame::restamp(command, time.now_ms()));
+    settings.adopt = Adopt::new(move |command| {
+        time.observe(frame::stamp(&command).unwrap_or(0));
+        frame::restamp(command, time.now_ms())
+    });
     settings
 }
 

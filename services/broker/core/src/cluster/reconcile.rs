@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::catalog_startup::START_BYTES;
 use crate::admission::BatchAdmission;
-use crate::backup::Sessions;
+use crate::backup::{Sessions, continuous};
 use crate::directory::{
     AnyGroup, BrokerView, Directory, GroupRoute, InitialGap, LocalReplica, PartitionHandle,
     QueueHandle, ReplicaFault, StreamsHandle, SubscriptionHandle, TopicHandle, WaitQueue,
@@ -55,7 +55,7 @@ pub(crate) struct Reconciler {
     failed: BTreeSet<GroupId>,
     /// The failed groups that an outdated catalog restarted here after their removal.
     stray: BTreeSet<GroupId>,
-    /// Groups whose replicas are removed once a backup has read them.
+    /// Groups whose replicas are removed once a backup or an archiver has read them.
     deferred: BTreeSet<GroupId>,
 }
 
@@ -124,6 +124,9 @@ impl Reconciler {
     async fn apply_catalog(&mut self) -> Result<(), AdminError> {
         let router = self.router.clone();
         let catalog = router.node.local_catalog().await?;
+        if catalog.history().is_some() {
+            router.node.time.make_causal();
+        }
         let before = router.node.directory();
         let mut directory = Directory::clone(&before);
         let mut changes = changed_items(&catalog, &before);
@@ -375,7 +378,7 @@ impl Reconciler {
                 if let Some(handle) = existing {
                     handle.detach_replica();
                 }
-                if !is_stray && self.is_pinned_by_backup(id) {
+                if !is_stray && self.is_pinned_by_backup(catalog, id) {
                     self.deferred.insert(id);
                     continue;
                 }
@@ -412,12 +415,19 @@ impl Reconciler {
     }
 
     /// A backup delays the removal of a replica, unless the disk is full and needs the space.
-    fn is_pinned_by_backup(&self, group: GroupId) -> bool {
-        self.backup_sessions.needs(group)
-            && !matches!(
-                self.router.node.groups.wal().room_for(START_BYTES, false),
-                Err(SubmitError::DiskFull)
-            )
+    fn is_pinned_by_backup(&self, catalog: &Catalog, group: GroupId) -> bool {
+        let node = &self.router.node;
+        let is_unarchived = continuous::needs_replica(node, catalog, group);
+        if !is_unarchived && !self.backup_sessions.needs(group) {
+            return false;
+        }
+        let is_full =
+            matches!(node.groups.wal().room_for(START_BYTES, false), Err(SubmitError::DiskFull));
+        if is_full && is_unarchived {
+            // An archiver relies on every replica of a broker whose pin was not interrupted.
+            node.groups.drop_log_pins();
+        }
+        !is_full
     }
 
     /// Starts a replica unless it is running. Returns the group's id if the start must be retried.
@@ -592,7 +602,7 @@ async fn start_group<M: HostedMachine>(
         ReplicaStart::Join => InitialMembership::Member,
     };
     let started = match groups.wal().room_for(START_BYTES, true) {
-        Ok(()) => groups.start_with(id, M::default(), initial).await,
+        Ok(()) => groups.start_with(id, M::new(&router.node.time), initial).await,
         Err(_) => Err(StartError::DiskFull),
     };
     started.map_err(|error| match error {

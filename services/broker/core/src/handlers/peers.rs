@@ -10,12 +10,12 @@ use axum::response::IntoResponse;
 use chassis::extract::Json;
 use chassis::problem::Problem;
 use chassis::routing::{get, post};
-use http::HeaderValue;
 use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue};
 use raft_node::PeerService;
 
 use crate::peer_ops::PeerOps;
-use crate::route::{peer_probe, wire};
+use crate::route::{causal_time, peer_probe, wire};
 
 /// The routes of the Raft transport.
 const RAFT_PATH: &str = "/peer/v1/{*path}";
@@ -33,9 +33,17 @@ pub(crate) fn router(peer_ops: StartupCell, raft: PeerService) -> Router {
         .route_service(RAFT_PATH, raft)
 }
 
-async fn serve(State(cell): State<StartupCell>, body: Bytes) -> Result<impl IntoResponse, Problem> {
-    let reply = started(&cell)?.dispatch(&body).await?;
-    Ok(([(CONTENT_TYPE, HeaderValue::from_static(wire::MEDIA_TYPE))], reply))
+async fn serve(
+    State(cell): State<StartupCell>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<impl IntoResponse, Problem> {
+    let peer_ops = started(&cell)?;
+    let time = &peer_ops.router.node.time;
+    causal_time::receive(time, &headers);
+    let reply = peer_ops.dispatch(&body).await?;
+    let time = causal_time::header_value(time).map(|time| [(causal_time::HEADER, time)]);
+    Ok(([(CONTENT_TYPE, HeaderValue::from_static(wire::MEDIA_TYPE))], time, reply))
 }
 
 async fn time(State(cell): State<StartupCell>) -> Result<Json<peer_probe::TimeResponse>, Problem> {

@@ -23,6 +23,7 @@
 //! **Invariant:** an operation is retried only if it was certainly not applied, or if it is
 //! idempotent.
 
+pub(crate) mod causal_time;
 mod op;
 mod peer;
 pub(crate) mod peer_probe;

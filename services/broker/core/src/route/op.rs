@@ -137,6 +137,9 @@ pub(crate) enum OpKind {
     FetchBatches,
     ListOffset,
     ReplicaStates,
+    ExchangeTime,
+    SurveyLogs,
+    ReadLogs,
 }
 
 /// The replica that can execute an operation.

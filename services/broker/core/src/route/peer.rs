@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use super::peer_probe::PeerProbe;
 use super::served_by::Recorder;
 use super::wire::{self, Header};
-use super::{Op, OpKind};
+use super::{Op, OpKind, causal_time};
 use crate::directory::{KafkaAddress, NamedKafkaAddresses};
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
@@ -129,6 +129,11 @@ impl Peers {
         others.map(|(_, peer)| (peer.name.clone(), peer.probe.clone())).collect()
     }
 
+    /// Returns the IDs of all known brokers, which may include this one.
+    pub(super) fn nodes(&self) -> Vec<NodeId> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+    }
+
     pub(crate) fn name(&self, node: NodeId) -> Option<Arc<str>> {
         Some(self.get(node)?.name)
     }
@@ -165,6 +170,10 @@ impl Peers {
             .timeout(CALL_TIMEOUT + Duration::from_millis(op.wait_ms()))
             .repeat(Repeat::Unsafe);
         let call = if op.wait_ms() == 0 { call } else { call.long_poll() };
+        let call = match causal_time::header_value(&node.time) {
+            Some(time) => call.header(causal_time::HEADER, &time),
+            None => call,
+        };
         let unresponsive =
             || LogError::Unreachable { reason: format!("{} does not respond", peer.name) };
         let sent = if O::IDEMPOTENT {
@@ -177,6 +186,7 @@ impl Peers {
         };
         match sent {
             Ok(reply) => {
+                causal_time::receive(&node.time, &reply.headers);
                 recorder.record(&peer.name);
                 let decoded = wire::decode::<Result<O::Reply, MessageError>>(&reply.body);
                 decoded.unwrap_or_else(|| Err(LogError::Indeterminate.into()))

@@ -115,7 +115,7 @@ impl PeerProbe {
 
     async fn send(&self, time: &Time, timeout: Duration) {
         let Some(client) = &self.client else { return };
-        let before = time.now_ms();
+        let before = time.physical_ms();
         let call = client.call(Method::GET, PATH).timeout(timeout).repeat(Repeat::Unsafe);
         let (responded, response) = match call.send().untraced().await {
             Ok(reply) => (true, serde_json::from_slice::<TimeResponse>(&reply.body).ok()),
@@ -129,7 +129,7 @@ impl PeerProbe {
         }
         let failed = !responded;
         self.has_failed.send_if_modified(|previous| std::mem::replace(previous, failed) != failed);
-        let round_trip_ms = time.now_ms().saturating_sub(before);
+        let round_trip_ms = time.physical_ms().saturating_sub(before);
         match response {
             // Assumes that the peer read its clocks halfway through the round trip.
             Some(TimeResponse { unix_ms, cluster_ms, is_new, .. })

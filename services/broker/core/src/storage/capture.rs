@@ -67,6 +67,18 @@ impl Capture {
 pub(crate) struct Captures(Vec<Weak<Capture>>);
 
 impl Captures {
+    /// Keeps `entries` in the log until the result is dropped.
+    pub(crate) fn retain(&mut self, entries: Vec<RangeInclusive<Index>>) -> Arc<Capture> {
+        self.attach(Stage::Sealed(entries))
+    }
+
+    fn attach(&mut self, stage: Stage) -> Arc<Capture> {
+        let capture = Capture::new(stage);
+        self.0.retain(|other| other.strong_count() > 0);
+        self.0.push(Arc::downgrade(&capture));
+        capture
+    }
+
     /// Passes an applied entry of a queue to the open captures.
     pub(crate) fn observe(&mut self, entry: &Entry, reply: &QueueReply) {
         self.0.retain(|capture| {
@@ -140,6 +152,9 @@ pub(crate) trait Capturable: HostedMachine {
 
     fn captures(&mut self) -> &mut Captures;
 
+    /// Returns the entries that the state needs, without those of the captures.
+    fn message_entries(&self) -> Vec<RangeInclusive<Index>>;
+
     fn draft(&self) -> Draft;
 
     /// Completes a draft. Returns `None` if it is that of another kind of state machine.
@@ -150,11 +165,8 @@ pub(crate) trait Capturable: HostedMachine {
 
     /// Fixes which messages count as settled.
     fn open(&mut self) -> Arc<Capture> {
-        let capture = Capture::new(Stage::Open(self.draft()));
-        let captures = &mut self.captures().0;
-        captures.retain(|other| other.strong_count() > 0);
-        captures.push(Arc::downgrade(&capture));
-        capture
+        let stage = Stage::Open(self.draft());
+        self.captures().attach(stage)
     }
 
     /// Fixes which messages exist. Returns `None` unless `capture` is open on this state machine.
@@ -185,6 +197,10 @@ impl Capturable for QueueMachine {
         &mut self.captures
     }
 
+    fn message_entries(&self) -> Vec<RangeInclusive<Index>> {
+        self.state.retained()
+    }
+
     fn draft(&self) -> Draft {
         Draft::Queue(Box::new(self.state.draft()))
     }
@@ -207,6 +223,10 @@ impl Capturable for PartitionMachine {
 
     fn captures(&mut self) -> &mut Captures {
         &mut self.captures
+    }
+
+    fn message_entries(&self) -> Vec<RangeInclusive<Index>> {
+        self.state.retained()
     }
 
     fn draft(&self) -> Draft {
@@ -232,6 +252,10 @@ impl Capturable for StreamsMachine {
 
     fn captures(&mut self) -> &mut Captures {
         &mut self.captures
+    }
+
+    fn message_entries(&self) -> Vec<RangeInclusive<Index>> {
+        self.state.retained()
     }
 
     fn draft(&self) -> Draft {

@@ -7,6 +7,7 @@ pub(crate) mod capture;
 pub(crate) mod entry_cache;
 pub(crate) mod log;
 pub(crate) mod partition_waiters;
+pub(crate) mod removals;
 mod reply_waiters;
 pub(crate) mod state_machine;
 mod stream_waiters;

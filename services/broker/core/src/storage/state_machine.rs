@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use consensus::Index;
 use messaging::catalog::{Catalog, CatalogReply};
+use messaging::frame;
 use messaging::ids::{Epoch, Millis};
 use messaging::partition::{Partition, PartitionReply};
 use messaging::queue::{Queue, QueueReply};
@@ -16,12 +17,16 @@ use tokio::sync::Notify;
 use super::batch_cache::ReplicaKey;
 use super::capture::Captures;
 use super::partition_waiters::PartitionWaiters;
+use super::removals::RemovalJournal;
 use super::reply_waiters::ReplyWaiters;
 use super::stream_waiters::StreamWaiters;
+use crate::time::Time;
 
 #[derive(Debug, Default)]
 pub(crate) struct CatalogMachine {
     pub state: Catalog,
+    pub removals: RemovalJournal,
+    pub stamps: StampObserver,
 }
 
 #[derive(Debug, Default)]
@@ -31,6 +36,7 @@ pub(crate) struct PartitionMachine {
     pub cache_key: ReplicaKey,
     waker: MaintenanceWaker,
     pub captures: Captures,
+    stamps: StampObserver,
 }
 
 #[derive(Debug, Default)]
@@ -39,6 +45,7 @@ pub(crate) struct QueueMachine {
     pub reply_waiters: ReplyWaiters,
     waker: MaintenanceWaker,
     pub captures: Captures,
+    stamps: StampObserver,
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +53,25 @@ pub(crate) struct StreamsMachine {
     pub state: Streams,
     pub waiters: StreamWaiters,
     pub captures: Captures,
+    stamps: StampObserver,
+}
+
+/// Passes the stamps of applied entries to [cluster time](Time::observe).
+#[derive(Debug, Default)]
+pub(crate) struct StampObserver(Option<Time>);
+
+impl StampObserver {
+    pub(crate) fn new(time: &Time) -> Self {
+        Self(Some(time.clone()))
+    }
+
+    fn observe(&self, entry: &Entry) {
+        if let Some(time) = &self.0
+            && let Ok(stamp) = frame::stamp(&entry.payload)
+        {
+            time.observe(stamp);
+        }
+    }
 }
 
 /// Wakes the maintenance task of a group that this node leads. The task sleeps until work is due,
@@ -72,6 +98,8 @@ impl MaintenanceWaker {
 
 /// A state machine with leader-local state, such as leases.
 pub(crate) trait HostedMachine: StateMachine + Default {
+    /// Creates the empty state machine of a running replica.
+    fn new(time: &Time) -> Self;
     /// Starts leadership. `epoch` identifies this term's leases, and `maintenance` wakes the leader
     /// task.
     fn lead(&mut self, epoch: Epoch, maintenance: Arc<Notify>);
@@ -83,7 +111,8 @@ impl StateMachine for CatalogMachine {
     type Reply = CatalogReply;
 
     fn apply(&mut self, entry: &Entry) -> CatalogReply {
-        self.state.apply(&entry.payload)
+        self.stamps.observe(entry);
+        self.removals.apply(&mut self.state, entry)
     }
 
     fn snapshot(&self) -> Encode {
@@ -92,6 +121,7 @@ impl StateMachine for CatalogMachine {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.removals = RemovalJournal::default();
         self.state.restore(snapshot).map_err(unreadable)
     }
 }
@@ -100,6 +130,7 @@ impl StateMachine for PartitionMachine {
     type Reply = PartitionReply;
 
     fn apply(&mut self, entry: &Entry) -> PartitionReply {
+        self.stamps.observe(entry);
         let due = self.state.next_trim();
         let was_dirty = self.state.is_dirty();
         let reply = self.state.apply(entry.index, &entry.payload);
@@ -129,6 +160,10 @@ impl StateMachine for PartitionMachine {
 }
 
 impl HostedMachine for PartitionMachine {
+    fn new(time: &Time) -> Self {
+        Self { stamps: StampObserver::new(time), ..Self::default() }
+    }
+
     fn lead(&mut self, epoch: Epoch, maintenance: Arc<Notify>) {
         self.state.lead(epoch);
         self.waker = MaintenanceWaker(Some(maintenance));
@@ -144,6 +179,7 @@ impl StateMachine for QueueMachine {
     type Reply = QueueReply;
 
     fn apply(&mut self, entry: &Entry) -> QueueReply {
+        self.stamps.observe(entry);
         let due = self.state.dispatcher().next_due();
         let was_sparse = MessageStore::Queue(&self.state).is_sparse();
         let reply = self.state.apply(entry.index, &entry.payload);
@@ -175,6 +211,10 @@ impl StateMachine for QueueMachine {
 }
 
 impl HostedMachine for QueueMachine {
+    fn new(time: &Time) -> Self {
+        Self { stamps: StampObserver::new(time), ..Self::default() }
+    }
+
     fn lead(&mut self, epoch: Epoch, maintenance: Arc<Notify>) {
         self.state.lead(epoch);
         self.waker = MaintenanceWaker(Some(maintenance));
@@ -192,6 +232,7 @@ impl StateMachine for StreamsMachine {
     type Reply = StreamReply;
 
     fn apply(&mut self, entry: &Entry) -> StreamReply {
+        self.stamps.observe(entry);
         let reply = self.state.apply(entry.index, &entry.payload);
         self.waiters.notify(self.state.touched());
         reply
@@ -214,6 +255,10 @@ impl StateMachine for StreamsMachine {
 }
 
 impl HostedMachine for StreamsMachine {
+    fn new(time: &Time) -> Self {
+        Self { stamps: StampObserver::new(time), ..Self::default() }
+    }
+
     /// Creates and reads wake the expiry task themselves, with `TouchStream`.
     fn lead(&mut self, epoch: Epoch, _: Arc<Notify>) {
         self.state.lead(epoch);

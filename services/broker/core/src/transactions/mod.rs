@@ -215,6 +215,10 @@ impl Op<Arc<Shards>> for TransactionCall {
         let ctx = OpContext::new(&router, &handle, group, led, ());
         let Self(request) = self;
         let is_change = matches!(request, Request::Change { .. });
+        if matches!(request, Request::Change { change: Change::End { .. }, .. }) {
+            // The decision must not get an earlier stamp than a record that another broker has stored.
+            Box::pin(router.exchange_time()).await;
+        }
         let outcome = shards.call(&ctx, request).await?;
         // A successful change has been written in this term. Any other reply may be that of a deposed
         // leader, which could fence a valid producer, or miss a commit that a hold should have delayed.

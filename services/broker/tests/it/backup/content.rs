@@ -21,7 +21,7 @@ async fn post(broker: &Broker, path: &str, headers: &[(&str, &str)], body: &str)
     read(broker.post_raw(path, headers, body).await).await
 }
 
-async fn populate(broker: &Broker) {
+pub(super) async fn populate(broker: &Broker) {
     broker.put("/v1/queues/dead", json!({})).await;
     broker.put("/v1/queues/jobs", json!({ "max_deliveries": 1, "dead_letter": "dead" })).await;
     broker.send("jobs", &["acked", "failed", "ready"]).await;
@@ -44,7 +44,7 @@ async fn populate(broker: &Broker) {
     sqs(broker, "CreateQueue", json!({ "QueueName": "tagged", "tags": { "team": "a" } })).await;
 }
 
-async fn assert_populated(broker: &Broker) {
+pub(super) async fn assert_populated(broker: &Broker) {
     assert_eq!(payloads(&broker.get("/v1/queues/jobs/peek").await), ["ready"]);
     assert_eq!(broker.post("/v1/queues/dead/redrive", json!({})).await["moved"], 1);
     assert_eq!(data(&broker.receive("/v1/queues/jobs/receive", 9, 0.0).await), ["ready", "failed"]);

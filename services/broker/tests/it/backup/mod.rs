@@ -3,6 +3,7 @@
 mod cluster;
 mod concurrent;
 mod content;
+mod continuous;
 mod extended;
 mod files;
 mod gaps;

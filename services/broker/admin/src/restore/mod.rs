@@ -1,5 +1,8 @@
 //! `quartet-broker restore`: creates the data directory of a new single-broker cluster.
 
+mod archive_base;
+mod archive_stream;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Write};
@@ -7,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use api::broker::BackupSummary;
+use archive::{ReplayError, ReplayOptions};
 use broker_core::backup::format::{FormatError, Reader, Record};
 use broker_core::encoding::timestamp::rfc3339;
 use bytes::Bytes;
@@ -34,8 +38,10 @@ const USAGE: u8 = 2;
 #[command(name = "restore", bin_name = "quartet-broker restore", version = chassis::VERSION)]
 struct Options {
     /// Backup file, as written by `quartet broker snapshot` or GET /v1/snapshot
-    #[arg(long, value_name = "FILE")]
-    from: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "archive_stream")]
+    from: Option<PathBuf>,
+    #[command(flatten)]
+    replay: ReplayOptions,
     /// Data directory to create; it must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
@@ -45,6 +51,14 @@ struct Options {
 enum RestoreError {
     #[error(transparent)]
     Backup(#[from] FormatError),
+    #[error(transparent)]
+    Replay(#[from] ReplayError),
+    #[error("it has a newer format than this release reads; use the release that wrote it")]
+    ArchiveFormat,
+    #[error(
+        "a broker has a log per partition and queue, and no single position; restore to a time"
+    )]
+    Position,
     #[error(transparent)]
     Target(#[from] DataDirError),
     #[error(transparent)]
@@ -62,24 +76,27 @@ pub(crate) fn command() -> clap::Command {
 
 /// Runs `restore`. `arguments` starts with the name of the program.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {
-    let Options { from, data_dir } = match Options::try_parse_from(arguments.iter().skip(1)) {
+    let Options { from, replay, data_dir } = match Options::try_parse_from(arguments.iter().skip(1))
+    {
         Ok(options) => options,
         Err(error) => {
             let _ = error.print();
             return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
         }
     };
-    match restore(&from, &data_dir) {
-        Ok(summary) => {
-            report(&summary, &data_dir);
+    let restored = match &from {
+        Some(file) => restore(file, &data_dir).map(|summary| report(&summary)),
+        None => archive_stream::restore(io::stdin().lock(), replay.target(), &data_dir)
+            .map(|summary| report_archive(&summary)),
+    };
+    match restored {
+        Ok(()) => {
+            telemetry::note!("start it with: quartet-broker --data-dir {}", data_dir.display());
             ExitCode::SUCCESS
         }
         Err(error) => {
-            telemetry::note!(
-                "quartet-broker: cannot restore {}: {}",
-                from.display(),
-                chain(&error)
-            );
+            let source = from.map_or("the archive".to_owned(), |file| file.display().to_string());
+            telemetry::note!("quartet-broker: cannot restore {source}: {}", chain(&error));
             ExitCode::FAILURE
         }
     }
@@ -89,7 +106,13 @@ pub(crate) fn count(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-fn report(summary: &BackupSummary, data_dir: &Path) {
+fn report_archive(summary: &archive_stream::Summary) {
+    let topics = count(summary.topics, "topic");
+    let queues = count(summary.queues, "queue");
+    telemetry::note!("restored {topics} and {queues} as of {}", rfc3339(summary.time_ms));
+}
+
+fn report(summary: &BackupSummary) {
     let BackupSummary { taken_ms, topics, queues, stale, missing, .. } = summary;
     let topics = count(*topics, "topic");
     let queues = count(*queues, "queue");
@@ -101,14 +124,22 @@ fn report(summary: &BackupSummary, data_dir: &Path) {
     for group in missing {
         telemetry::note!("warning: {group} is empty, because the backup lacks its messages");
     }
-    telemetry::note!("start it with: quartet-broker --data-dir {}", data_dir.display());
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, RestoreError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    runtime.map_err(RestoreError::Runtime)
+}
+
+/// The membership of a restored partition, queue or stream group.
+fn sole_voter(importer: &Importer) -> Membership {
+    Membership { voters: [importer.node()].into_iter().collect(), ..Membership::default() }
 }
 
 fn restore(from: &Path, data_dir: &Path) -> Result<BackupSummary, RestoreError> {
     let file = File::open(from).map_err(FormatError::Io)?;
     let (reader, summary) = Reader::open(BufReader::new(file))?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    let runtime = runtime.map_err(RestoreError::Runtime)?;
+    let runtime = runtime()?;
     // New ids derive from this time, so a clock that is far behind must not lower it.
     let now = Clock::system().unix_ms().max(summary.taken_ms);
     let cluster_ms = Skew::from_ms(summary.clock_skew_ms).to_service(now);
@@ -163,8 +194,7 @@ impl Restore {
     }
 
     async fn import_group(&mut self, id: GroupId, last_index: Index) -> Result<(), RestoreError> {
-        let voters = [self.importer.node()].into_iter().collect();
-        let members = Membership { voters, ..Membership::default() };
+        let members = sole_voter(&self.importer);
         // `encode` can return only errors of the written file, so it leaves those of the backup here.
         let mut read_result = Ok(());
         let encode = |file: &mut dyn Write| loop {
@@ -193,12 +223,15 @@ pub(crate) async fn import_catalog(
     catalog: Catalog,
     now: Millis,
 ) -> Result<BTreeMap<GroupId, GroupId>, ImportError> {
-    let node = importer.node();
-    let restored = catalog.into_restored(node, now);
-    // The broker records its name and addresses when it starts.
-    let members = Membership::of([(node, MemberInfo::default().encode())]);
-    let encode = |file: &mut dyn Write| file.write_all(&restored.snapshot);
-    importer.begin(CATALOG, Index(1), &members, encode).await?;
-    importer.end(CATALOG).await?;
+    let restored = catalog.into_restored(importer.node(), now);
+    write_catalog(importer, &restored.snapshot).await?;
     Ok(restored.groups)
+}
+
+async fn write_catalog(importer: &mut Importer, snapshot: &[u8]) -> Result<(), ImportError> {
+    // The broker records its name and addresses when it starts.
+    let members = Membership::of([(importer.node(), MemberInfo::default().encode())]);
+    let encode = |file: &mut dyn Write| file.write_all(snapshot);
+    importer.begin(CATALOG, Index(1), &members, encode).await?;
+    importer.end(CATALOG).await
 }

@@ -1,0 +1,341 @@
+//! `restore --archive-stream`: restores a base backup and the changes up to one time.
+//!
+//! Only the catalog's entries are applied here. Those of the other groups are appended to their logs,
+//! and the broker applies them at its first start, so memory does not depend on the number of messages.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{Read, Write};
+use std::path::Path;
+
+use archive::{Change, Checkpoint, Replay, ReplayError, Target};
+use broker_core::backup::continuous::{BatchClock, CursorHead, Record, SERVICE};
+use bytes::Bytes;
+use chassis::clock::Clock;
+use chassis::clock_file::Skew;
+use consensus::{GroupId, Index, Term};
+use messaging::catalog::{CATALOG, Catalog, Kind, RestoredIds};
+use messaging::partition::Partition;
+use messaging::queue::Queue;
+use messaging::skip::SkipIds;
+use messaging::stream::Streams;
+use raft_node::Importer;
+use storage::data_dir::RestoreTarget;
+
+use super::archive_base::{BaseReader, decode};
+use super::{RestoreError, runtime, sole_voter, write_catalog};
+use crate::cluster_time::ClusterTime;
+
+/// The index of a new group's initial membership, after which its archived log starts.
+const FIRST_INDEX: Index = Index(1);
+
+/// The result of a restore.
+pub(super) struct Summary {
+    pub(super) topics: usize,
+    pub(super) queues: usize,
+    pub(super) time_ms: u64,
+}
+
+pub(super) fn restore(
+    input: impl Read,
+    target: Target,
+    data_dir: &Path,
+) -> Result<Summary, RestoreError> {
+    let until_ms = match target {
+        Target::Time(until_ms) => Some(until_ms),
+        Target::Latest => None,
+        _ => return Err(RestoreError::Position),
+    };
+    let directory = RestoreTarget::prepare(data_dir)?;
+    let mut replay = Replay::open(input, SERVICE, target)?;
+    let summary = runtime()?.block_on(async {
+        let mut restore = Restore::from_base(&mut replay, until_ms, directory.path()).await?;
+        restore.checkpoint(replay.checkpoint()).await?;
+        // The base may already reach the target.
+        while until_ms.is_none_or(|until_ms| restore.time_ms < until_ms) {
+            match replay.next_change()? {
+                Some(Change::Data(data)) => restore.add_changes(decode(&data)?).await?,
+                Some(Change::Checkpoint(checkpoint)) => restore.checkpoint(&checkpoint).await?,
+                None => break,
+            }
+        }
+        restore.finish(directory.path()).await
+    })?;
+    directory.commit()?;
+    Ok(summary)
+}
+
+/// A restore in progress.
+///
+/// A batch can have entries that are later than its checkpoint. They are written at once, but are
+/// *provisional* until a checkpoint covers them: without a target, the last one ends the restore.
+struct Restore {
+    importer: Importer,
+    until_ms: Option<u64>,
+    /// The time up to which all entries are final.
+    time_ms: u64,
+    skew: Skew,
+    /// The clock of the current batch.
+    clock: Option<BatchClock>,
+    entry_count: u64,
+    /// The catalog with its final entries.
+    catalog: Catalog,
+    /// The catalog with its provisional entries too, which knows the groups of the current batch.
+    newest_catalog: Catalog,
+    provisional_catalog: VecDeque<(u64, Bytes)>,
+    catalog_log: LogProgress,
+    ids: RestoredIds,
+    /// The groups by their archived IDs, until their deletion is final.
+    groups: BTreeMap<GroupId, RestoredGroup>,
+    /// The groups that have provisional entries.
+    provisional_groups: BTreeMap<GroupId, ProvisionalEntries>,
+}
+
+struct RestoredGroup {
+    id: GroupId,
+    kind: Kind,
+    /// `None` for a group of the base that has not been read.
+    log: Option<LogProgress>,
+    /// The index of the last final entry.
+    last_final: Index,
+}
+
+/// The time and the last index of each run of entries that have the same time.
+type ProvisionalEntries = VecDeque<(u64, Index)>;
+
+/// The last entry that the input has had for a group.
+#[derive(Clone, Copy)]
+struct LogProgress {
+    index: Index,
+    time_ms: u64,
+}
+
+impl LogProgress {
+    const fn at(index: Index) -> Self {
+        Self { index, time_ms: 0 }
+    }
+
+    fn check_next(self, first: Index, title: &dyn std::fmt::Display) -> Result<(), ReplayError> {
+        if first == self.index.next() {
+            return Ok(());
+        }
+        Err(ReplayError::Gap(format!("entry {first} of {title} follows entry {}", self.index)))
+    }
+
+    /// Advances by one entry. Returns false if that is after the target.
+    fn advance(&mut self, time_ms: u64, until_ms: Option<u64>) -> bool {
+        self.index = self.index.next();
+        self.time_ms = self.time_ms.max(time_ms);
+        until_ms.is_none_or(|until_ms| self.time_ms <= until_ms)
+    }
+}
+
+impl Restore {
+    async fn from_base(
+        replay: &mut Replay<impl Read>,
+        until_ms: Option<u64>,
+        data_dir: &Path,
+    ) -> Result<Self, RestoreError> {
+        let (mut base, base_ms) = BaseReader::open(replay)?;
+        // New ids derive from this time, so a clock that is far behind must not lower it.
+        let now = Clock::system().unix_ms().max(base_ms);
+        let (catalog, catalog_index) = base.read_catalog()?;
+        let mut ids = catalog.restored_ids(now);
+        let mut groups = BTreeMap::new();
+        for (old, placement) in catalog.groups() {
+            let kind = placement.kind.clone();
+            let id = ids.assign(*old, &kind);
+            groups.insert(*old, RestoredGroup { id, kind, log: None, last_final: Index::ZERO });
+        }
+        let mut restore = Self {
+            // Ack ids name the term of their delivery. No earlier cluster has reached this one.
+            importer: Importer::open(data_dir, Term(now))?,
+            until_ms,
+            time_ms: 0,
+            skew: Skew::default(),
+            clock: None,
+            entry_count: 0,
+            newest_catalog: catalog.clone(),
+            catalog,
+            provisional_catalog: VecDeque::new(),
+            catalog_log: LogProgress::at(catalog_index),
+            ids,
+            groups,
+            provisional_groups: BTreeMap::new(),
+        };
+        while let Some(record) = base.next_record()? {
+            let Record::Group { id, index } = record else {
+                restore.add_changes(record).await?;
+                continue;
+            };
+            let group = restore.groups.get_mut(&id).filter(|group| group.log.is_none());
+            let group = group.ok_or(ReplayError::Order("a group of the catalog"))?;
+            base.import_group(&mut restore.importer, group.id, index, &group.kind.to_string())
+                .await?;
+            group.log = Some(LogProgress::at(index));
+            group.last_final = index;
+        }
+        Ok(restore)
+    }
+
+    async fn add_changes(&mut self, record: Record) -> Result<(), RestoreError> {
+        match (record, self.clock) {
+            (Record::Batch(clock), _) => {
+                self.clock = Some(clock);
+                Ok(())
+            }
+            (Record::Entries { group, first, payloads }, Some(clock)) => {
+                self.entry_count += payloads.len() as u64;
+                if group == CATALOG {
+                    self.add_catalog_entries(clock, first, payloads).await
+                } else {
+                    self.add_entries(clock, group, first, payloads).await
+                }
+            }
+            _ => Err(ReplayError::Order("log entries").into()),
+        }
+    }
+
+    async fn add_catalog_entries(
+        &mut self,
+        clock: BatchClock,
+        first: Index,
+        payloads: Vec<Bytes>,
+    ) -> Result<(), RestoreError> {
+        self.catalog_log.check_next(first, &"the catalog")?;
+        for payload in payloads {
+            let is_included = self.catalog_log.advance(clock.time_of(&payload), self.until_ms);
+            if !is_included || payload.is_empty() {
+                continue;
+            }
+            let first_new = self.newest_catalog.next_group();
+            // The archived cluster has rejected the same commands.
+            let _ = self.newest_catalog.apply(&payload);
+            self.provisional_catalog.push_back((self.catalog_log.time_ms, payload));
+            let created = self.newest_catalog.groups().range(first_new..);
+            let created: Vec<_> = created.map(|(id, group)| (*id, group.kind.clone())).collect();
+            for (old, kind) in created {
+                self.create_group(old, kind).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn create_group(&mut self, old: GroupId, kind: Kind) -> Result<(), RestoreError> {
+        let snapshot = match kind {
+            Kind::Partition { .. } => Partition::default().snapshot()(),
+            Kind::Queue { .. } => Queue::default().snapshot()(),
+            Kind::Streams { .. } => Streams::default().snapshot()(),
+        };
+        let id = self.ids.assign(old, &kind);
+        let members = sole_voter(&self.importer);
+        let encode = |file: &mut dyn Write| file.write_all(&snapshot);
+        self.importer.begin(id, FIRST_INDEX, &members, encode).await?;
+        self.importer.end(id).await?;
+        let log = Some(LogProgress::at(FIRST_INDEX));
+        self.groups.insert(old, RestoredGroup { id, kind, log, last_final: FIRST_INDEX });
+        Ok(())
+    }
+
+    async fn add_entries(
+        &mut self,
+        clock: BatchClock,
+        old: GroupId,
+        first: Index,
+        payloads: Vec<Bytes>,
+    ) -> Result<(), RestoreError> {
+        // Any other group was created after the target, or is deleted.
+        let Some(group) = self.groups.get_mut(&old) else { return Ok(()) };
+        let log = group.log.as_mut().ok_or_else(|| missing_group(&group.kind))?;
+        log.check_next(first, &group.kind)?;
+        let mut entries = Vec::with_capacity(payloads.len());
+        let provisional = self.provisional_groups.entry(old).or_default();
+        for payload in payloads {
+            if log.advance(clock.time_of(&payload), self.until_ms) {
+                provisional.pop_back_if(|(time_ms, _)| *time_ms == log.time_ms);
+                provisional.push_back((log.time_ms, log.index));
+                entries.push((log.index, payload));
+            }
+        }
+        if !entries.is_empty() {
+            self.importer.append_uncommitted(group.id, entries).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that no entry is missing, and makes those up to the checkpoint final.
+    async fn checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), RestoreError> {
+        let head = CursorHead::decode(&checkpoint.cursor).ok_or(RestoreError::ArchiveFormat)?;
+        if head.entry_count != self.entry_count {
+            return Err(RestoreError::Replay(ReplayError::Gap(format!(
+                "the checkpoint at {} follows {} log entries, but the input has had {}",
+                archive::format_time(checkpoint.time_ms),
+                head.entry_count,
+                self.entry_count
+            ))));
+        }
+        self.skew = Skew::from_ms(head.skew_ms);
+        self.clock = None;
+        self.time_ms = checkpoint.time_ms.min(self.until_ms.unwrap_or(u64::MAX));
+        let final_ms = self.time_ms;
+        self.provisional_groups.retain(|old, entries| {
+            let Some(group) = self.groups.get_mut(old) else { return false };
+            while let Some((_, index)) = entries.pop_front_if(|(time_ms, _)| *time_ms <= final_ms) {
+                group.last_final = index;
+            }
+            !entries.is_empty()
+        });
+        let revision = self.catalog.revision();
+        while let Some((_, payload)) =
+            self.provisional_catalog.pop_front_if(|(time_ms, _)| *time_ms <= final_ms)
+        {
+            let _ = self.catalog.apply(&payload);
+        }
+        if self.catalog.revision() != revision {
+            self.remove_unlisted_groups(self.catalog.next_group()).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the groups with IDs below `end` that the final catalog does not have.
+    async fn remove_unlisted_groups(&mut self, end: GroupId) -> Result<(), RestoreError> {
+        let listed = self.catalog.groups();
+        let unlisted = self.groups.extract_if(..end, |old, _| !listed.contains_key(old));
+        let ids: Vec<GroupId> = unlisted.map(|(_, group)| group.id).collect();
+        for id in ids {
+            self.importer.remove(id).await?;
+        }
+        Ok(())
+    }
+
+    async fn finish(mut self, data_dir: &Path) -> Result<Summary, RestoreError> {
+        self.remove_unlisted_groups(GroupId(u64::MAX)).await?;
+        let now = Clock::system().unix_ms().max(self.time_ms);
+        let cluster_ms = self.skew.to_service(now);
+        let cluster_time = ClusterTime::start(Clock::system(), cluster_ms);
+        let skip_ids = SkipIds::payload(cluster_ms, now);
+        for (old, group) in &self.groups {
+            if group.log.is_none() {
+                return Err(missing_group(&group.kind).into());
+            }
+            let next = group.last_final.next();
+            if self.provisional_groups.contains_key(old) {
+                self.importer.truncate(group.id, next).await?;
+            }
+            self.importer.append(group.id, next, skip_ids.clone()).await?;
+        }
+        let summary = Summary {
+            topics: broker_core::directory::user_topic_count(&self.catalog),
+            queues: self.catalog.queues().len(),
+            time_ms: self.time_ms,
+        };
+        let restored = self.catalog.into_renumbered(self.importer.node(), self.ids);
+        write_catalog(&mut self.importer, &restored.snapshot).await?;
+        self.importer.finish().await?;
+        cluster_time.save(data_dir).map_err(RestoreError::Clock)?;
+        Ok(summary)
+    }
+}
+
+fn missing_group(kind: &Kind) -> ReplayError {
+    ReplayError::Gap(format!("the base backup lacks {kind}"))
+}

@@ -1,0 +1,224 @@
+//! Captures and streams a base backup.
+//!
+//! The groups are captured at different times. The base therefore ends with the changes up to a time
+//! after the last capture, which is the first to which it can be restored.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use archive::{BaseRequest, Frame, Start};
+use bytes::Bytes;
+use chassis::operation_span::OperationSpan;
+use chassis::problem::Problem;
+use consensus::{GroupId, NodeId, Term};
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use messaging::catalog::{CATALOG, Catalog};
+use telemetry::trace::Span;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::cursor::{Cursor, LogPosition};
+use super::exact_state::{PartName, write_state};
+use super::{ArchiveError, FORMAT_VERSION, Record, finish_span};
+use crate::backup::download::{Aborted, QUEUED_CHUNKS, READ_TIMEOUT, STALL_TIMEOUT, body_stream};
+use crate::backup::lease::Lease;
+use crate::backup::plan::{CONCURRENCY, GROUP_TIMEOUT};
+use crate::backup::sessions::RENEW_INTERVAL;
+use crate::backup::source::{SourceReply, Step};
+use crate::backup::{BackupError, Backups, SourceError};
+use crate::storage::state_machine::CatalogMachine;
+
+/// Delay after a batch that an unavailable group has held back.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A base whose groups are captured.
+struct Base {
+    start: Start,
+    lease: Lease,
+    catalog: Catalog,
+    /// The broker that has the capture of each group. Groups that were deleted meanwhile are absent.
+    origins: BTreeMap<GroupId, NodeId>,
+    cursor: Cursor,
+    /// No capture has an entry with a later Unix time.
+    captured_ms: u64,
+}
+
+struct CapturedGroup {
+    id: GroupId,
+    node: NodeId,
+    position: LogPosition,
+}
+
+impl Backups {
+    /// Captures the whole cluster, and starts to encode its frames in a background task.
+    pub async fn archive_base(
+        &self,
+        request: BaseRequest,
+    ) -> Result<BoxStream<'static, Result<Bytes, Aborted>>, Problem> {
+        let permit = self.sessions.admit_download()?;
+        let draining = self.node.draining.clone();
+        let span = OperationSpan::child(|| Span::internal("capture base"));
+        let capture = draining.run_until_cancelled(Box::pin(self.capture_base(request)));
+        let base = span.instrument(capture).await.unwrap_or(Err(BackupError::Draining.into()));
+        let base = finish_span(span, base)?;
+        let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS);
+        self.node.tasks.spawn(async move {
+            let _permit = permit;
+            let written = draining.run_until_cancelled(Box::pin(base.write(Output(sender)))).await;
+            match written.unwrap_or(Err(BackupError::Draining.into())) {
+                Ok(()) => tracing::info!("base backup completed"),
+                Err(error) => tracing::warn!(%error, "base backup aborted"),
+            }
+        });
+        Ok(body_stream(chunks).boxed())
+    }
+
+    async fn capture_base(&self, request: BaseRequest) -> Result<Base, ArchiveError> {
+        let start = self.start_frame().await?;
+        let mut stored_parts: BTreeMap<GroupId, Vec<PartName>> = BTreeMap::new();
+        if request.history == start.history {
+            for part in request.stored_parts.iter().filter_map(|name| PartName::parse(name)) {
+                stored_parts.entry(part.group).or_default().push(part);
+            }
+        }
+        // Every log is pinned before the first capture, so that it continues after that.
+        let mut cursor = Cursor::new();
+        self.survey(&self.node.local_catalog().await?, &cursor).await;
+        cursor.head.time_ms = self.wall_ms();
+
+        self.node.catalog.barrier().await?;
+        let read_catalog = |machine: &mut CatalogMachine, index| (machine.state.clone(), index);
+        let (catalog, index) = self.node.catalog.at_applied(read_catalog).await?;
+        let term = self.node.groups.wal().term(CATALOG, index).unwrap_or(Term(0));
+        cursor.groups.insert(CATALOG, LogPosition::new(index, term));
+        cursor.next_group = catalog.next_group();
+
+        let lease = Lease::new(self);
+        let ids: Vec<GroupId> = catalog.groups().keys().copied().collect();
+        let captures = stream::iter(ids).map(|id| {
+            let stored_parts = stored_parts.remove(&id).unwrap_or_default();
+            capture_group(&lease, &catalog, id, stored_parts)
+        });
+        let captured: Vec<_> = captures.buffer_unordered(CONCURRENCY).try_collect().await?;
+        let mut origins = BTreeMap::new();
+        for CapturedGroup { id, node, position } in captured.into_iter().flatten() {
+            origins.insert(id, node);
+            cursor.groups.insert(id, position);
+        }
+        let captured_ms = self.wall_ms().max(cursor.head.time_ms + 1);
+        Ok(Base { start, lease, catalog, origins, cursor, captured_ms })
+    }
+}
+
+/// Returns `None` if the group has been deleted since the catalog was read.
+async fn capture_group(
+    lease: &Lease,
+    catalog: &Catalog,
+    id: GroupId,
+    stored_parts: Vec<PartName>,
+) -> Result<Option<CapturedGroup>, ArchiveError> {
+    let placement = &catalog.groups()[&id];
+    let replicas = lease.backups().replicas(placement);
+    let opened = tokio::select! {
+        opened = lease.call(&replicas, id, Step::OpenExact(stored_parts), GROUP_TIMEOUT) => opened,
+        () = lease.backups().deleted(catalog, id) => return Ok(None),
+    };
+    let failed = |cause| ArchiveError::Group { group: placement.kind.to_string(), cause };
+    let (node, SourceReply::OpenedExact { term, index }) = opened.map_err(failed)? else {
+        return Err(failed(SourceError::Lost));
+    };
+    Ok(Some(CapturedGroup { id, node, position: LogPosition::new(index, term) }))
+}
+
+impl Base {
+    async fn write(self, output: Output) -> Result<(), ArchiveError> {
+        tokio::select! {
+            written = self.write_groups(&output) => written?,
+            never = self.renew_pins() => match never {},
+        }
+        let cursor = self.write_changes(&output).await?;
+        output.send_frame(&cursor.checkpoint()).await?;
+        output.send_frame(&Frame::End).await?;
+        output.send(None).await
+    }
+
+    async fn renew_pins(&self) -> std::convert::Infallible {
+        loop {
+            self.lease.backups().survey(&self.catalog, &self.cursor).await;
+            tokio::time::sleep(RENEW_INTERVAL).await;
+        }
+    }
+
+    async fn write_groups(&self, output: &Output) -> Result<(), ArchiveError> {
+        output.send_frame(&Frame::Start(self.start.clone())).await?;
+        output.send_frame(&Frame::Part { name: "header".to_owned(), is_reusable: false }).await?;
+        let header = Record::Base { version: FORMAT_VERSION, time_ms: self.captured_ms };
+        output.send(Some(header.frame())).await?;
+
+        let mut frames = Vec::new();
+        let snapshot = self.catalog.snapshot()();
+        let encode = Box::new(move |file: &mut dyn std::io::Write| file.write_all(&snapshot));
+        write_state(&mut frames, CATALOG, self.cursor.groups[&CATALOG].index, encode)
+            .expect("writing to a Vec cannot fail");
+        output.send(Some(frames.into())).await?;
+        for (id, node) in &self.origins {
+            self.write_group(output, *id, *node).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_group(
+        &self,
+        output: &Output,
+        id: GroupId,
+        node: NodeId,
+    ) -> Result<(), ArchiveError> {
+        let group = || self.catalog.groups()[&id].kind.to_string();
+        let failed = |cause| ArchiveError::Group { group: group(), cause };
+        for number in 0.. {
+            let reply = self.lease.call(&[node], id, Step::Read(number), READ_TIMEOUT).await;
+            let (_node, reply) = reply.map_err(failed)?;
+            match reply {
+                SourceReply::Chunk(chunk) if chunk.is_empty() => break,
+                SourceReply::Chunk(chunk) => output.send(Some(chunk)).await?,
+                _ => return Err(failed(SourceError::Lost)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the cursor at the end of the base.
+    async fn write_changes(&self, output: &Output) -> Result<Cursor, ArchiveError> {
+        output.send_frame(&Frame::Part { name: "changes".to_owned(), is_reusable: false }).await?;
+        let mut cursor = self.cursor.clone();
+        let mut last_available = Instant::now();
+        while cursor.head.time_ms < self.captured_ms {
+            let batch = self.lease.backups().next_batch(cursor).await?;
+            cursor = batch.cursor;
+            for frame in batch.data {
+                output.send(Some(frame)).await?;
+            }
+            match batch.unavailable {
+                Some(error) if last_available.elapsed() > READ_TIMEOUT => return Err(error),
+                Some(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+                None => last_available = Instant::now(),
+            }
+        }
+        Ok(cursor)
+    }
+}
+
+/// The body of the response. `None` marks its regular end.
+struct Output(mpsc::Sender<Option<Bytes>>);
+
+impl Output {
+    async fn send_frame(&self, frame: &Frame) -> Result<(), ArchiveError> {
+        self.send(Some(archive::encode(frame))).await
+    }
+
+    async fn send(&self, chunk: Option<Bytes>) -> Result<(), ArchiveError> {
+        let sent = self.0.send_timeout(chunk, STALL_TIMEOUT).await;
+        sent.map_err(|_| BackupError::ClientGone.into())
+    }
+}
