@@ -462,6 +462,12 @@ pub struct Flush {
 }
 
 impl Flush {
+    /// Returns the databases that may still have keys.
+    #[must_use]
+    pub fn databases(&self) -> Range<u8> {
+        self.databases.clone()
+    }
+
     /// Returns the deletions of the next step, or `None` after the last.
     pub fn step(&mut self, store: &mut dyn Store, shared: &Shared) -> Result<Option<Vec<Change>>> {
         if self.databases.is_empty() {

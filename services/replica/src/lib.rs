@@ -3,6 +3,7 @@
 //! Modules, from the top layer down:
 //!
 //! - `handlers`: the public and peer HTTP APIs.
+//! - `archiving`: base backups and changes for the archiver, and their replay.
 //! - `redis`: the listener for Redis clients.
 //! - `stream`: both ends of the replication stream, and of the links for Pub/Sub.
 //! - `divergence`: digest comparison, and repair of a diverged node.
@@ -38,6 +39,7 @@
 //! `TESTING.md` maps known failures of replicated stores to the tests that cover them;
 //! `docs/design/engine.md` explains the choice of fjall.
 
+mod archiving;
 mod blocking;
 mod blocking_write;
 mod config;

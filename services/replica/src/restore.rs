@@ -20,6 +20,7 @@ use replication::{Epoch, Epochs, Hash, Head, Index, Position};
 use storage::data_dir::{DataDirError, RestoreTarget};
 use storage::{FileSystem as _, RealFileSystem, Wal};
 
+use crate::archiving;
 use crate::config::restore_options::RestoreOptions;
 use crate::data_dir::unowned_manifest;
 use crate::driver::claim_key;
@@ -58,24 +59,28 @@ pub(crate) enum RestoreError {
     Log(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-struct Restored {
-    group: String,
-    count: u64,
-    from: Position,
-    data_dir: PathBuf,
-    is_shard: bool,
+pub(crate) struct Restored {
+    pub(crate) group: String,
+    pub(crate) count: u64,
+    pub(crate) from: Position,
+    /// The time that the replay of an archive has reached.
+    pub(crate) time_ms: Option<u64>,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) is_shard: bool,
 }
 
 impl Restored {
     fn report(&self) {
-        let Self { group, count, from, data_dir, is_shard } = self;
+        let Self { group, count, from, time_ms, data_dir, is_shard } = self;
+        let time = time_ms.map(|time_ms| format!("{} and ", archive::format_time(time_ms)));
+        let time = time.unwrap_or_default();
         let is_default = *group == crate::config::Replication::default().group;
         let setting =
             if is_default { String::new() } else { format!(" --set replication.group={group}") };
         let sharding =
             if *is_shard { "\nit also needs the store's replication.groups" } else { "" };
         telemetry::note!(
-            "restored {count} keys of group `{group}` at position {from}\nstart the node with: \
+            "restored {count} keys of group `{group}` at {time}position {from}\nstart the node with: \
              quartet-replica --data-dir {}{setting}{sharding}",
             data_dir.display()
         );
@@ -98,16 +103,41 @@ pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            telemetry::note!("quartet-replica: {}", chassis::problem::chain(&error));
+            telemetry::note!("quartet-replica: {}", chassis::problem::chain(&*error));
             ExitCode::FAILURE
         }
     }
 }
 
-/// Restores all selected groups or none. The other groups in the file are only verified.
-fn restore(options: &RestoreOptions) -> Result<Vec<Restored>, RestoreError> {
+/// Restores all selected groups or none.
+fn restore(options: &RestoreOptions) -> Result<Vec<Restored>, Box<dyn std::error::Error>> {
     let target = RestoreTarget::prepare(&options.data_dir)?;
-    let file = File::open(&options.from).map_err(io_error("read", &options.from))?;
+    let restored = match &options.from {
+        Some(path) => restore_snapshot(path, options, target.path())?,
+        None => archiving::restore::restore(std::io::stdin().lock(), options, target.path())?,
+    };
+    target.commit()?;
+    Ok(restored)
+}
+
+/// Returns the subdirectory of `dir` for `group`, or `dir` itself without a group.
+pub(crate) fn group_dir(dir: &Path, group: Option<&String>) -> Result<PathBuf, RestoreError> {
+    match group {
+        Some(group) if group.is_empty() || group.starts_with('.') || group.contains('/') => {
+            Err(RestoreError::GroupName(group.clone()))
+        }
+        Some(group) => Ok(dir.join(group)),
+        None => Ok(dir.to_owned()),
+    }
+}
+
+/// Loads the selected groups into `staging`. The other groups in the file are only verified.
+fn restore_snapshot(
+    path: &Path,
+    options: &RestoreOptions,
+    staging: &Path,
+) -> Result<Vec<Restored>, RestoreError> {
+    let file = File::open(path).map_err(io_error("read", path))?;
     let (mut reader, headers) = SnapshotReader::open(BufReader::new(file))?;
     let names: Vec<_> = headers.iter().map(|header| &*header.group).collect();
     if let Some(group) = options.group.clone().filter(|group| !names.contains(&&**group)) {
@@ -120,22 +150,15 @@ fn restore(options: &RestoreOptions) -> Result<Vec<Restored>, RestoreError> {
             reader.read_group(header, |_| Ok::<(), SnapshotError>(()))?;
             continue;
         }
-        let mut staging = target.path().to_owned();
-        let mut data_dir = options.data_dir.clone();
-        if reader.has_manifest() && options.group.is_none() {
-            if group.is_empty() || group.starts_with('.') || group.contains('/') {
-                return Err(RestoreError::GroupName(group));
-            }
-            staging.push(&group);
-            data_dir.push(&group);
-        }
+        let subdirectory = (reader.has_manifest() && options.group.is_none()).then_some(&group);
+        let staging = group_dir(staging, subdirectory)?;
+        let data_dir = group_dir(&options.data_dir, subdirectory)?;
         let GroupContents { count, claim } = load_group(&mut reader, header, &staging)?;
         let is_shard = claim.is_some_and(|claim| count > 0 || !claim.is_inferred);
         let from = from_wire(header.position);
-        restored.push(Restored { group, count, from, data_dir, is_shard });
+        restored.push(Restored { group, count, from, time_ms: None, data_dir, is_shard });
     }
     reader.finish()?;
-    target.commit()?;
     Ok(restored)
 }
 

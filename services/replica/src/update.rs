@@ -91,7 +91,7 @@ impl Procedure for Update {
 
     fn run(&self, state: &mut dyn State, now_ms: u64) -> Result<Effects, WriteError> {
         let (change, reply) = self.evaluate(state.get(&self.key)?, now_ms);
-        Ok(Effects { changes: Vec::from_iter(change), reply: reply.encode(), messages: None })
+        Ok(Effects { changes: Vec::from_iter(change), reply: reply.encode(), ..Effects::default() })
     }
 }
 

@@ -11,6 +11,7 @@ use replication::slots::{self, Slot};
 use replication::{AckLevel, Epoch, Position};
 use tokio::sync::oneshot;
 
+use crate::log::annotation::Deletion;
 use crate::store::engine::EngineError;
 use crate::view::{Page, Range};
 
@@ -28,7 +29,7 @@ pub(crate) struct Write {
 impl Write {
     pub(crate) fn placement(&self) -> Placement {
         match &self.action {
-            Action::Apply(_) => Placement::OwnEntry,
+            Action::Apply(_) | Action::Delete(..) => Placement::OwnEntry,
             Action::Run(procedure) => procedure.placement(),
         }
     }
@@ -49,15 +50,24 @@ pub(crate) enum Placement {
 pub(crate) enum Action {
     /// Changes that do not depend on the current state.
     Apply(Vec<Change>),
+    /// Like `Apply`, for one step of a deletion.
+    Delete(Vec<Change>, DeletionStep),
     /// Changes that the primary computes.
     Run(Arc<dyn Procedure>),
+}
+
+/// A write's place in a deletion that takes several writes. Continuous backups report only the first.
+#[derive(Clone, Debug)]
+pub(crate) enum DeletionStep {
+    First(Deletion),
+    Later,
 }
 
 impl Action {
     /// Returns the keys that the action may change.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let (changes, declared): (&[Change], &[Bytes]) = match self {
-            Self::Apply(changes) => (changes, &[]),
+            Self::Apply(changes) | Self::Delete(changes, _) => (changes, &[]),
             Self::Run(procedure) => (&[], procedure.keys()),
         };
         let changed = changes.iter().map(|change| match change {
@@ -135,6 +145,7 @@ pub(crate) struct Effects {
     /// The Pub/Sub messages of Redis commands. For any other write, the driver derives keyspace
     /// notifications from the changes.
     pub(crate) messages: Option<Vec<Message>>,
+    pub(crate) deletion_step: Option<DeletionStep>,
 }
 
 /// A precondition on a key's version.

@@ -33,7 +33,7 @@ pub(super) fn router() -> Router<App> {
 /// protocol, and include users and password hashes.
 #[utoipa::path(post, path = "/v1/archive/base", tag = "cluster", operation_id = "archive_base",
     request_body(content = inline(Binary), content_type = "application/vnd.quartet.archive",
-        description = "One encoded request for a base backup."),
+        description = "One encoded request for a base backup.", example = json!("<binary request>")),
     responses(
         (status = 200, body = inline(Binary), content_type = "application/vnd.quartet.archive",
             description = "The frames of the base backup."),
@@ -76,7 +76,7 @@ pub(super) async fn base(
 /// size. If it no longer has these entries, the response says that the archive needs a new base.
 #[utoipa::path(post, path = "/v1/archive/changes", tag = "cluster", operation_id = "archive_changes",
     request_body(content = inline(Binary), content_type = "application/vnd.quartet.archive",
-        description = "One encoded request for changes."),
+        description = "One encoded request for changes.", example = json!("<binary request>")),
     responses(
         (status = 200, body = inline(Binary), content_type = "application/vnd.quartet.archive",
             description = "The frames of one batch of changes."),

@@ -32,6 +32,9 @@ pub(super) const RULES: &[Rule] = &[
     // These two expose values.
     rule(DISCARDED, All(Read), All(Admin)),
     rule(SNAPSHOT, All(Read), All(Admin)),
+    // A `POST` that only reads.
+    rule(archive::BASE_ROUTE, All(Read), All(Read)),
+    rule(archive::CHANGES_ROUTE, All(Read), All(Read)),
     rule(VERIFY, All(Read), All(Read)),
     rule(DIGEST, All(Read), All(Read)),
 ];

@@ -12,8 +12,10 @@ use clap::Parser;
 #[command(name = "restore", bin_name = "quartet-replica restore", version = chassis::VERSION)]
 pub(crate) struct RestoreOptions {
     /// Snapshot file, as written by `quartet replica snapshot` or GET /v1/snapshot
-    #[arg(long, value_name = "FILE")]
-    pub(crate) from: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "archive_stream")]
+    pub(crate) from: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) replay: archive::ReplayOptions,
     /// Restore only this group of a sharded store, directly into the data directory
     #[arg(long, value_name = "GROUP")]
     pub(crate) group: Option<String>,

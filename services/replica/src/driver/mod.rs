@@ -8,6 +8,7 @@
 mod appended;
 mod conflict;
 mod core;
+mod deletions;
 mod disk_latency;
 mod disk_space;
 mod eviction;

@@ -17,6 +17,7 @@ use super::appended::Appended;
 use super::{Core, Driver, JoinContext, Proposal, Result, StreamSession};
 use crate::config::Settings;
 use crate::log;
+use crate::log::annotation::Annotation;
 use crate::store::engine::DecodedEntry;
 use crate::store::idempotency::{self, RecordedOutcome};
 use crate::view::{RoleState, position_at};
@@ -299,6 +300,9 @@ impl Driver {
         let placement = write.placement();
         let mut effects = match write.action {
             Action::Apply(changes) => Effects { changes, ..Effects::default() },
+            Action::Delete(changes, step) => {
+                Effects { changes, deletion_step: Some(step), ..Effects::default() }
+            }
             Action::Run(procedure) => {
                 let mut state = Appended::new(self, now_ms);
                 let effects = procedure.run(&mut state, now_ms)?;
@@ -323,16 +327,17 @@ impl Driver {
         placement: Placement,
     ) -> Result<AcceptedWrite, WriteError> {
         let messages = self.take_messages(&mut effects)?;
-        let Effects { changes, reply, .. } = effects;
+        let Effects { changes, reply, deletion_step, .. } = effects;
         if changes.is_empty() {
             // The reply may depend on any appended entry.
             let position = self.newest_position();
             self.messages.push(position.index, messages);
             return Ok(AcceptedWrite { position, outcome: Outcome::Unchanged { reply } });
         }
-        let position = match placement {
-            Placement::OwnEntry => self.append_changes(changes)?,
-            Placement::SharedEntry => self.append_shared(changes)?,
+        let position = match (self.deletion_by(&changes, deletion_step), placement) {
+            (Some(deletion), _) => self.append_deletion(changes, deletion)?,
+            (None, Placement::OwnEntry) => self.append_changes(changes)?,
+            (None, Placement::SharedEntry) => self.append_shared(changes)?,
         };
         self.messages.push(position.index, messages);
         Ok(AcceptedWrite { position, outcome: Outcome::Written { replayed: false, reply } })
@@ -391,7 +396,9 @@ impl Driver {
     pub(super) fn append_to_core(&mut self, command: Command) -> Result<AppendedEntry, Refused> {
         let primary = self.core.primary().filter(|_| !self.as_primary.is_overloaded());
         let Some(primary) = primary else { return Err(Refused::Full) };
-        let encoded = command.encode();
+        let annotation =
+            Annotation { unix_ms: self.clock.unix_ms(), deletion: self.turn.deletion.take() };
+        let encoded = annotation.encode_after(&command);
         let bytes = encoded.len();
         let position = primary.append(encoded)?;
         let decoded = DecodedEntry {

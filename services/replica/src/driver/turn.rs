@@ -14,11 +14,14 @@ use replication::{AckLevel, Index, Position};
 
 use super::Driver;
 use super::shared_entry::{self, SharedEntry, key_of, size_of_changes};
+use crate::log::annotation::Deletion;
 use crate::write::{ReplySender, WriteError};
 
 #[derive(Default)]
 pub(super) struct Turn {
     pub(super) entry: SharedEntry,
+    /// The operation that the next entry starts.
+    pub(super) deletion: Option<Deletion>,
     groups: Vec<AckGroup>,
 }
 

@@ -83,16 +83,20 @@ pub(super) async fn wait_before_retry(replica: &ReplicaHandle) {
 
 /// Forwards a request to the primary, unless it was already forwarded.
 pub(super) async fn forward_to_primary(call: Call<'_>, body: Bytes) -> Result<Response> {
+    let primary = primary_to_forward_to(call)?;
+    charge_at_peer(&call.parts.extensions);
+    send(call, &call.replica.shared.forward, &primary, body).await.map(to_response)
+}
+
+/// Returns the name of the primary. Fails if it is unknown, or if the request was already forwarded.
+pub(super) fn primary_to_forward_to(call: Call<'_>) -> Result<std::sync::Arc<str>> {
     let Call { replica, parts, .. } = call;
     let primary = match &replica.view().role_state {
         RoleState::Replica { primary, .. } => primary.clone(),
         RoleState::Primary { .. } => None,
     };
-    let Some(primary) = primary.filter(|_| !Forwarder::is_forwarded(&parts.headers)) else {
-        return Err(Problem::new(Code::NoLeader, without_primary(replica)));
-    };
-    charge_at_peer(&parts.extensions);
-    send(call, &replica.shared.forward, &primary, body).await.map(to_response)
+    let primary = primary.filter(|_| !Forwarder::is_forwarded(&parts.headers));
+    primary.ok_or_else(|| Problem::new(Code::NoLeader, without_primary(replica)))
 }
 
 fn without_primary(replica: &ReplicaHandle) -> String {

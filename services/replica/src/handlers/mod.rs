@@ -1,5 +1,6 @@
 //! The public and peer HTTP APIs. No other module depends on axum.
 
+mod archive;
 mod change_event;
 mod changes;
 mod copy_limit;
@@ -40,7 +41,7 @@ pub(crate) fn public(
     checker: DivergenceChecker,
     draining: CancellationToken,
 ) -> (Router, FastPath) {
-    let routes = kv::routes().merge(slots::router());
+    let routes = kv::routes().merge(slots::router()).merge(archive::router());
     let (router, fast_path) = routes.with_state(replica.clone());
     let router = router.merge(safe_to_stop::router(replica.clone(), draining.clone()));
     (router.merge(group_routes(replica, checker, draining)), fast_path)
@@ -128,6 +129,8 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
         verify::verify,
         digest::digest,
         snapshot::snapshot,
+        archive::base,
+        archive::changes,
         slots::slots,
         slots::move_slots
     ),

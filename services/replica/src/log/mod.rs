@@ -1,5 +1,6 @@
 //! The replication log: hash-chained entries stored in the WAL.
 
+pub(crate) mod annotation;
 pub(crate) mod discarded;
 pub(crate) mod growth_file;
 pub(crate) mod lag_history;

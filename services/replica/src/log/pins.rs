@@ -11,6 +11,11 @@ use replication::Index;
 /// Maximum number of pins. Further pins have no effect.
 const READERS_MAX: usize = 100_000;
 
+/// Maximum number of archives with a pin. A further one replaces the pin that expires first.
+const ARCHIVES_MAX: usize = 16;
+/// Time for which the log stays pinned after a request of an archiver.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
 /// The set of all pins. Clones share it.
 #[derive(Clone)]
 pub(crate) struct LogPins {
@@ -22,6 +27,13 @@ pub(crate) struct LogPins {
 struct PinTable {
     last_id: u64,
     pins: BTreeMap<u64, PinState>,
+    /// The pins of continuous backups, by the holder in their cursor.
+    archives: BTreeMap<u64, ArchivePin>,
+}
+
+struct ArchivePin {
+    after: Index,
+    until: Instant,
 }
 
 struct PinState {
@@ -57,6 +69,18 @@ impl LogPins {
         self.add(after, Some(follower.into()))
     }
 
+    /// Creates or moves the pin of an archive, which expires unless it is renewed.
+    pub(crate) fn renew_archive(&self, holder: u64, after: Index) {
+        let until = self.clock.now() + ARCHIVE_TIMEOUT;
+        let archives = &mut self.lock().archives;
+        archives.insert(holder, ArchivePin { after, until });
+        if archives.len() > ARCHIVES_MAX
+            && let Some((&oldest, _)) = archives.iter().min_by_key(|(_, pin)| pin.until)
+        {
+            archives.remove(&oldest);
+        }
+    }
+
     fn add(&self, after: Index, follower: Option<Arc<str>>) -> LogPin {
         let mut readers = self.lock();
         readers.last_id += 1;
@@ -72,7 +96,9 @@ impl LogPins {
         let now = self.clock.now();
         let mut readers = self.lock();
         readers.pins.retain(|_, pin| pin.until.is_none_or(|until| now < until));
-        readers.pins.values().map(|pin| pin.after).min()
+        readers.archives.retain(|_, pin| now < pin.until);
+        let archives = readers.archives.values().map(|pin| pin.after);
+        readers.pins.values().map(|pin| pin.after).chain(archives).min()
     }
 
     /// Returns the non-member followers and the last index of each.
@@ -112,6 +138,21 @@ impl Drop for LogPin {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn archive_pin_follows_its_holder_and_expires() {
+        let clock = Clock::manual(0);
+        let pins = LogPins::new(clock.clone());
+        pins.renew_archive(1, Index(3));
+        pins.renew_archive(2, Index(4));
+        clock.advance(ARCHIVE_TIMEOUT / 2);
+        pins.renew_archive(1, Index(9));
+        assert_eq!(pins.slowest(), Some(Index(4)));
+        clock.advance(ARCHIVE_TIMEOUT / 2);
+        assert_eq!(pins.slowest(), Some(Index(9)));
+        clock.advance(ARCHIVE_TIMEOUT / 2);
+        assert_eq!(pins.slowest(), None);
+    }
 
     #[test]
     fn slowest_or_lingering_pin_retains_log() {

@@ -21,10 +21,11 @@ use super::store::{Published, Store};
 use super::trace::{self, Tracer};
 use crate::config::Role;
 use crate::encoding::level;
+use crate::log::annotation::Deletion;
 use crate::replica::read::{Freshness, ReadError};
 use crate::store::engine::EngineError;
 use crate::view::View;
-use crate::write::{Action, Effects, Placement, Procedure, State, Write, WriteError};
+use crate::write::{Action, DeletionStep, Effects, Placement, Procedure, State, Write, WriteError};
 
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(5);
 
@@ -77,6 +78,7 @@ struct FlushStep {
 #[derive(Debug)]
 struct FlushedPage {
     deletions: Vec<Change>,
+    step: DeletionStep,
 }
 
 impl Procedure for FlushedPage {
@@ -90,7 +92,8 @@ impl Procedure for FlushedPage {
 
     fn run(&self, _: &mut dyn State, _: u64) -> Result<Effects, WriteError> {
         let changes = self.deletions.clone();
-        Ok(Effects { changes, reply: Bytes::new(), messages: Some(Vec::new()) })
+        let deletion_step = Some(self.step.clone());
+        Ok(Effects { changes, reply: Bytes::new(), messages: Some(Vec::new()), deletion_step })
     }
 }
 
@@ -207,6 +210,7 @@ impl Server {
             changes: std::mem::take(&mut output.changes),
             reply: Bytes::new(),
             messages: Some(std::mem::take(&mut output.messages)),
+            deletion_step: None,
         };
         Ok((ChargedOutput { output, charge: store.charge }, effects))
     }
@@ -446,9 +450,18 @@ impl Server {
     /// Runs `FLUSHDB` or `FLUSHALL` in steps, so that other writes can run in between.
     async fn flush(self: &Arc<Self>, batch: &Batch, level: ReadLevel) -> Result<Output, Error> {
         let mut flush = batch.flush()?;
+        let deletion = match flush.databases() {
+            databases if databases.len() == 1 => Deletion::FlushDatabase(databases.start),
+            _ => Deletion::FlushAll,
+        };
         let mut has_deleted_keys = false;
         loop {
-            match self.flush_step(flush, level).await {
+            let step = if has_deleted_keys {
+                DeletionStep::Later
+            } else {
+                DeletionStep::First(deletion.clone())
+            };
+            match self.flush_step(flush, step, level).await {
                 Ok(Some(step)) => {
                     has_deleted_keys |= step.has_deleted_keys;
                     flush = step.remaining;
@@ -469,6 +482,7 @@ impl Server {
     async fn flush_step(
         self: &Arc<Self>,
         mut flush: Flush,
+        step: DeletionStep,
         level: ReadLevel,
     ) -> Result<Option<FlushStep>, Error> {
         // The flush moves to the blocking thread and back.
@@ -479,7 +493,7 @@ impl Server {
         let (deletions, remaining) = self.scan(level, find_keys).await?;
         let Some(deletions) = deletions? else { return Ok(None) };
         let has_deleted_keys = !deletions.is_empty();
-        let page = Action::Run(Arc::new(FlushedPage { deletions }));
+        let page = Action::Run(Arc::new(FlushedPage { deletions, step }));
         self.write(page, self.replica.deadline_or_default(None)).await?;
         Ok(Some(FlushStep { remaining, has_deleted_keys }))
     }

@@ -237,7 +237,7 @@ impl Procedure for Deletions {
     }
 
     fn run(&self, _: &mut dyn State, _: u64) -> Result<Effects, WriteError> {
-        Ok(Effects { changes: self.0.clone(), reply: Bytes::new(), messages: Some(Vec::new()) })
+        Ok(Effects { changes: self.0.clone(), messages: Some(Vec::new()), ..Effects::default() })
     }
 }
 

@@ -22,6 +22,7 @@ mod force_new_cluster;
 mod forwarding;
 mod kv;
 mod lease;
+mod point_in_time;
 mod prefix;
 mod rate_limits;
 mod redis_addresses;

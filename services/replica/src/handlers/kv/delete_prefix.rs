@@ -34,10 +34,11 @@ use crate::handlers::forward::{
 use crate::handlers::input::{self, Call, OwnedParts};
 use crate::handlers::openapi::{SessionHeader, WriteProblems};
 use crate::handlers::{Result, sharding};
+use crate::log::annotation;
 use crate::replica::ReplicaHandle;
 use crate::replica::read::Freshness;
 use crate::view::Range;
-use crate::write::{Action, Write, WriteError};
+use crate::write::{Action, DeletionStep, Write, WriteError};
 
 /// Maximum number of concurrent writes. A sharded store needs one write per hash slot of a page.
 const CONCURRENCY: usize = 64;
@@ -101,7 +102,8 @@ pub(crate) async fn delete(
     }
     let call = Call::new(replica, parts);
     let prefix = Space::User.key(prefix);
-    let mut deletion = Deletion { call, prefix, ack, deleted: 0, session: Vec::new() };
+    let mut deletion =
+        Deletion { call, prefix, ack, deleted: 0, has_started_here: false, session: Vec::new() };
     loop {
         let result = deletion.attempt().await;
         if !should_retry(call, &result) {
@@ -126,6 +128,8 @@ struct Deletion<'a> {
     ack: AckLevel,
     /// Keys deleted by all attempts.
     deleted: u64,
+    /// This node has logged a step of the deletion.
+    has_started_here: bool,
     /// Session tokens of the groups of a sharded store.
     session: Vec<Position>,
 }
@@ -235,15 +239,32 @@ impl Deletion<'_> {
             let slot = sharding::slot(replica, &key[1..]);
             by_slot.entry(slot).or_default().push(Change::Delete { key });
         }
+        let write = move |slot, changes: Vec<Change>, step| {
+            let count = changes.len() as u64;
+            let action = Action::Delete(changes, step);
+            let write =
+                Write { compares: Vec::new(), action, request: None, ack: level(ack), slot };
+            async move { (slot, count, replica.write(write, deadline).await) }
+        };
+        // The step that names the operation must precede all others in the log.
+        let mut first_results = Vec::new();
+        while !self.has_started_here
+            && let Some((slot, changes)) = by_slot.pop_first()
+        {
+            let step = DeletionStep::First(annotation::Deletion::Prefix(self.prefix.slice(1..)));
+            let (slot, count, result) = write(slot, changes, step).await;
+            self.has_started_here = result.is_ok();
+            if result.as_ref().is_err_and(|error| !matches!(error, WriteError::SlotMoving)) {
+                by_slot.clear();
+            }
+            first_results.push((slot, count, result));
+        }
         let mut writes = Vec::new();
         for (slot, changes) in by_slot {
-            let count = changes.len() as u64;
-            let ack = level(ack);
-            let action = Action::Apply(changes);
-            let write = Write { compares: Vec::new(), action, request: None, ack, slot };
-            writes.push(async move { (slot, count, replica.write(write, deadline).await) });
+            writes.push(write(slot, changes, DeletionStep::Later));
         }
-        let mut results = stream::iter(writes).buffer_unordered(CONCURRENCY);
+        let later_results = stream::iter(writes).buffer_unordered(CONCURRENCY);
+        let mut results = stream::iter(first_results).chain(later_results);
         let mut last = None;
         let mut failure = None::<Problem>;
         while let Some((slot, count, result)) = results.next().await {

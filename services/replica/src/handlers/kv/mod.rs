@@ -10,7 +10,7 @@ pub(crate) mod list;
 mod merged_list;
 mod page;
 mod response;
-mod spans;
+pub(super) mod spans;
 pub(crate) mod update;
 pub(crate) mod write;
 

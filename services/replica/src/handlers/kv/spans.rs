@@ -46,8 +46,13 @@ pub(super) fn batch_get(replica: &ReplicaHandle, count: usize) -> OperationSpan 
     OperationSpan::child(|| operation(replica, "BATCH GET").attr(BATCH_SIZE, count))
 }
 
+/// The span of a request of the archiver, up to the start of its response.
+pub(crate) fn archive(replica: &ReplicaHandle, name: &'static str) -> OperationSpan {
+    OperationSpan::child(|| operation(replica, name))
+}
+
 /// Ends a span with the outcome of its operation.
-pub(super) fn finish<T>(span: OperationSpan, result: &Result<T>) {
+pub(crate) fn finish<T>(span: OperationSpan, result: &Result<T>) {
     let Err(problem) = result else { return span.succeed() };
     match problem.code() {
         // As for a read, a missing key is a result.
