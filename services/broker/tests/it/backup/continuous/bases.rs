@@ -10,7 +10,7 @@ use crate::backup::content::{assert_populated, populate};
 use crate::backup::payloads;
 use crate::server::Broker;
 
-const MESSAGE_BYTES: usize = 250_000;
+const MESSAGE_BYTES: usize = 100_000;
 
 /// Appends `count` large messages.
 pub(super) async fn fill(broker: &Broker, path: &str, count: usize) {
@@ -47,7 +47,7 @@ async fn version_1_fixture_is_restored() {
 async fn new_base_sends_only_new_messages_also_after_purge() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
-    fill(&broker, "/v1/topics/t/messages", 40).await;
+    fill(&broker, "/v1/topics/t/messages", 100).await;
     let mut archive = Archive::start(&broker).await;
     broker.post("/v1/topics/t/purge", json!({ "before": 3 })).await;
     fill(&broker, "/v1/topics/t/messages", 2).await;
@@ -56,8 +56,8 @@ async fn new_base_sends_only_new_messages_also_after_purge() {
     broker.stop().await;
 
     let restored = archive.start_restored(None).await;
-    assert_eq!(restored.get("/v1/topics/t").await["messages"], 39);
-    for offset in [3, 39, 41] {
+    assert_eq!(restored.get("/v1/topics/t").await["messages"], 99);
+    for offset in [3, 99, 101] {
         let page = restored.get(&format!("/v1/topics/t/messages?from={offset}&limit=1")).await;
         assert_eq!(payloads(&page), ["x".repeat(MESSAGE_BYTES)]);
     }
@@ -72,7 +72,7 @@ async fn restore_omits_entries_of_backlog_that_no_checkpoint_covers() {
     }
     let mut archive = Archive::start(&broker).await;
     broker.send("b", &["first"]).await;
-    fill(&broker, "/v1/queues/a/messages", 40).await;
+    fill(&broker, "/v1/queues/a/messages", 100).await;
     broker.put("/v1/queues/late", json!({})).await;
     // The first queue fills this batch, so the archive lacks the earlier message of the second.
     let bytes = archive.poll(&broker).await.unwrap();
@@ -85,7 +85,7 @@ async fn restore_omits_entries_of_backlog_that_no_checkpoint_covers() {
     archive.catch_up(&broker).await;
     broker.stop().await;
     let restored = archive.start_restored(None).await;
-    for (queue, ready) in [("a", 40), ("b", 1), ("late", 0)] {
+    for (queue, ready) in [("a", 100), ("b", 1), ("late", 0)] {
         assert_eq!(restored.get(&format!("/v1/queues/{queue}")).await["stats"]["ready"], ready);
     }
     restored.stop().await;

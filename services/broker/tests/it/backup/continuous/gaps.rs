@@ -14,7 +14,7 @@ use crate::server::{Broker, problem, read};
 async fn purge_and_compact(broker: &Broker) {
     for _ in 0..4 {
         broker.post("/v1/queues/q/purge", json!({})).await;
-        fill(broker, "/v1/queues/q/messages", 20).await;
+        fill(broker, "/v1/queues/q/messages", 50).await;
     }
 }
 
