@@ -141,7 +141,9 @@ impl IfExists {
     fn allows(self, keyspace: &mut Keyspace<'_>, destination: &[u8]) -> Result<bool> {
         match self {
             Self::Replace => keyspace.remove(destination).map(|_| true),
-            Self::Keep => Ok(keyspace.get(destination)?.is_none()),
+            Self::Keep => {
+                Ok(keyspace.without_events(|keyspace| keyspace.get(destination))?.is_none())
+            }
         }
     }
 }

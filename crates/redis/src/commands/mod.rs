@@ -124,6 +124,18 @@ pub(crate) struct Command {
     run: fn(&mut Keyspace<'_>, Arguments<'_>) -> Result<Reply>,
 }
 
+impl Command {
+    /// Returns whether a key that the command looks up and does not find has the event `keymiss`.
+    fn reports_misses(&self) -> bool {
+        match self.name {
+            "memory" | "object" | "restore" => false,
+            "bitop" | "copy" | "getdel" | "getex" | "getset" | "pfmerge" | "sort" | "xack"
+            | "xread" => true,
+            name => self.effect == Effect::Read || name.ends_with("store"),
+        }
+    }
+}
+
 static COMMANDS: LazyLock<BTreeMap<&str, &Command>> = LazyLock::new(|| {
     let tables = [
         blocking::COMMANDS,
@@ -236,8 +248,10 @@ impl Call {
             }
         }
         keyspace.counts_lookups = command.effect == Effect::Read;
+        keyspace.report_misses(keyspace.selects_misses() && command.reports_misses());
         let reply = (command.run)(keyspace, self.arguments());
         keyspace.counts_lookups = false;
+        keyspace.report_misses(false);
         keyspace.outbox.check_size()?;
         reply
     }

@@ -285,6 +285,7 @@ fn set(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Repl
 
     let old_record = if options.returns_old_value {
         keyspace.context.access.require(Role::Read, arguments.command())?;
+        keyspace.report_misses(true);
         Type::String.get(keyspace, key)?
     } else if options.precondition.is_some() || keeps_ttl {
         keyspace.get(key)?

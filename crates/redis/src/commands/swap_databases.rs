@@ -67,6 +67,9 @@ fn remove_all(keyspace: &mut Keyspace<'_>) -> Result<Vec<(Bytes, Record)>> {
     }
 }
 
+/// As in Redis, the keys have no event `new`.
 fn put_all(keyspace: &mut Keyspace<'_>, keys: Vec<(Bytes, Record)>) -> Result<()> {
-    keys.into_iter().try_for_each(|(name, record)| move_to_key(keyspace, &name, record))
+    keyspace.without_events(|keyspace| {
+        keys.into_iter().try_for_each(|(name, record)| move_to_key(keyspace, &name, record))
+    })
 }

@@ -4,6 +4,8 @@
 //! its change. The keyspace itself reports `new`, `keymiss`, and `expired` for a key that a command
 //! replaces before the node has removed it.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::Keyspace;
@@ -95,6 +97,34 @@ impl Keyspace<'_> {
             self.notify(EventClass::Generic, "del", name);
         }
         Ok(has_existed)
+    }
+
+    /// Runs `work` without notifications.
+    pub(crate) fn without_events<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let flags = std::mem::take(&mut self.event_flags);
+        let result = work(self);
+        self.event_flags = flags;
+        result
+    }
+
+    /// Returns whether the event `keymiss` is selected.
+    pub(crate) const fn selects_misses(&self) -> bool {
+        self.event_flags.selects(EventClass::KeyMiss)
+    }
+
+    /// Starts or stops reporting the keys that are not found.
+    pub(crate) fn report_misses(&mut self, is_on: bool) {
+        self.missed_keys = is_on.then(BTreeSet::new);
+    }
+
+    /// Reports a missing key once, although a command may look it up several times.
+    pub(super) fn notify_miss(&mut self, name: &[u8]) {
+        if self.selects_misses()
+            && let Some(missed_keys) = &mut self.missed_keys
+            && missed_keys.insert(Bytes::copy_from_slice(name))
+        {
+            self.notify(EventClass::KeyMiss, "keymiss", name);
+        }
     }
 
     /// Reports the events of a put that is about to create the key `name`, whose stored key is `key`.

@@ -26,7 +26,7 @@ use self::messages::Outbox;
 pub(crate) use self::no_store::NoStore;
 pub use self::store::Store;
 use crate::error::{Error, Result, excerpt};
-use crate::pubsub::{EventClass, EventFlags};
+use crate::pubsub::EventFlags;
 use crate::reply::Protocol;
 use crate::resources::Resources;
 use crate::wait::Wait;
@@ -97,6 +97,8 @@ pub(crate) struct Keyspace<'a> {
     event_flags: EventFlags,
     /// The keys whose watchers must fail once the running command, transaction or script has ended.
     touched_keys: BTreeSet<Bytes>,
+    /// The keys that the running command has not found, if it reports them with the event `keymiss`.
+    missed_keys: Option<BTreeSet<Bytes>>,
     /// The changes of the completed commands of the batch.
     complete: Layer,
     /// Those of each running transaction, script and command, outermost first.
@@ -138,6 +140,7 @@ impl<'a> Keyspace<'a> {
             outbox: Outbox::default(),
             event_flags: resources.pubsub.event_flags(),
             touched_keys: BTreeSet::new(),
+            missed_keys: None,
             complete: Layer::default(),
             running: Vec::new(),
         }
@@ -213,9 +216,9 @@ impl<'a> Keyspace<'a> {
         let record = self.newest_record(&key)?.filter(|record| record.is_live(self.now_ms));
         if self.counts_lookups {
             self.resources.lookups.count(record.is_some());
-            if record.is_none() {
-                self.notify(EventClass::KeyMiss, "keymiss", name);
-            }
+        }
+        if record.is_none() {
+            self.notify_miss(name);
         }
         Ok(record)
     }
@@ -238,7 +241,7 @@ impl<'a> Keyspace<'a> {
 
     /// Deletes a key if it exists, and returns its record.
     pub(crate) fn remove(&mut self, name: &[u8]) -> Result<Option<Record>> {
-        let record = self.get(name)?;
+        let record = self.without_events(|keyspace| keyspace.get(name))?;
         if record.is_some() {
             self.delete(name)?;
         }
