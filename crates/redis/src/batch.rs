@@ -24,6 +24,8 @@ const RUN_BYTES: usize = 1 << 20;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which a write starts again on a thread of its own, where it delays no read.
 const SHORT_WRITE_TIME: Duration = Duration::from_millis(10);
+/// Time limit of a write on a thread of its own. Other writes wait for it, by default for 5 seconds.
+const LONG_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit of a read on a thread of its own. A scan of keys has no limit.
 const LONG_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The commands that read only the record at their key, whatever its type.
@@ -365,9 +367,10 @@ impl Batch {
             keyspace.deadline = match self.kind {
                 Kind::Scan => None,
                 _ if is_movable_write => Some(now + SHORT_WRITE_TIME),
-                _ if has_own_thread && !keyspace.store.is_writable() => {
-                    Some(now + LONG_READ_TIMEOUT)
+                _ if has_own_thread && keyspace.store.is_writable() => {
+                    Some(now + LONG_WRITE_TIMEOUT)
                 }
+                _ if has_own_thread => Some(now + LONG_READ_TIMEOUT),
                 _ => Some(now + COMMAND_TIMEOUT),
             };
             let may_move = !has_own_thread && unit.work.is_plain_read();

@@ -12,7 +12,7 @@ from unittest import mock
 import redis
 from qa.servers import request, start, succeed, wait_until
 
-from .cluster import Cluster
+from .cluster import LOOPBACK, Cluster
 from .test_operations import contents, fill
 
 ELEMENTS = 10_000
@@ -20,6 +20,7 @@ HALF_MIB = b"x" * 2**19
 
 
 def status(node):
+    wait_until("the node has started", lambda: request(node.port, "GET", "/v1/replication").status == 200)
     return succeed(node.port, "GET", "/v1/replication").json()
 
 
@@ -132,7 +133,8 @@ class Upgrade(unittest.TestCase):
         self.promote(first)
         writer.await_progress()
         wait_until("one node is left to upgrade", lambda: status(first).get("outdated_nodes") == [third.name])
-        self.assertIn(third.name, self.cluster.run("quartet", "replica", "status", f"--endpoint=127.0.0.1:{first.port}"))
+        printed = self.cluster.run("quartet", "replica", "status", f"--endpoint=127.0.0.1:{first.port}")
+        self.assertIn(f"collections and streams: {third.name}", printed)
         with self.assertRaisesRegex(redis.ResponseError, "would exceed 1048576 bytes.*to upgrade"):
             self.cluster.client().rpush("growing", HALF_MIB)
         with self.assertRaisesRegex(redis.ResponseError, "cannot create a stream"):
@@ -188,15 +190,17 @@ class Upgrade(unittest.TestCase):
 
     def test_old_follower_delays_conversion_and_is_rejected_after_it(self):
         self.require_old_listener()
-        first = self.cluster.nodes[0]
+        first, second, _ = self.cluster.nodes
         self.cluster.start()
         self.promote(first)
-        settings = re.sub("redis.*", "", first.settings).replace('failover = "lease"', f'follow = "{first.name}"')
+        source = f'role = "replica", follow = "{second.name}"'
+        settings = re.sub("redis.*", "", first.settings).replace('failover = "lease"', source)
         follower = replace(first, name="follower", port=first.port + 20, settings=settings)
 
         def start_follower(name, path):
             with mock.patch.dict(os.environ, PATH=path):
                 self.cluster.processes[name] = start(replace(follower, name=name), self.cluster.directory)
+            self.cluster.await_listener(name, LOOPBACK, follower.port)
 
         start_follower("follower", os.environ["OTHER_VERSION_BIN"])
         wait_until("the follower is noticed", lambda: status(first).get("outdated_nodes") == ["follower"])
@@ -210,5 +214,5 @@ class Upgrade(unittest.TestCase):
 
         self.cluster.kill("follower")
         start_follower("late", os.environ["OTHER_VERSION_BIN"])
-        wait_until("the follower reports why", lambda: b"need release 0.3.0" in request(follower.port, "GET", "/v1/replication").body)
+        wait_until("the follower reports why", lambda: "need release 0.3.0" in (status(follower).get("fault") or ""))
         self.assertEqual(status(follower)["commit_index"], 0)

@@ -1,5 +1,6 @@
 """Element records: large collections of each type, and streams with consumer groups."""
 
+from dataclasses import replace
 from pathlib import Path
 
 from qa.compatibility.fixtures import Fixture
@@ -25,8 +26,9 @@ def collection_writes() -> list[Command]:
         writes.append(["SADD", "set", *numbers])
         writes.append(["RPUSH", "list", *numbers])
         writes.append(["ZADD", "zset", *(part for number in numbers for part in (number % 7, f"member-{number}"))])
-    # Each insertion splits a run of the list.
-    writes += [["LINSERT", "list", "BEFORE", number, "inserted"] for number in range(300, ELEMENTS, 2)]
+    # Each insertion splits a run of the list. A script is one log entry, which keeps the fixture small.
+    insert = "for n = ARGV[1], ARGV[1] + 18, 2 do redis.call('LINSERT', 'list', 'BEFORE', n, 'inserted') end"
+    writes += [["EVAL", insert, 0, first] for first in range(300, ELEMENTS, 20)]
     return [
         *writes,
         ["HSET", "hash", LONG, BINARY_TEXT, "", ""],
@@ -39,7 +41,8 @@ def collection_writes() -> list[Command]:
 
 
 def stream_writes() -> list[Command]:
-    entries: list[Command] = [["XADD", "stream", f"{number}-1", "number", number] for number in range(ELEMENTS)]
+    append = "for n = ARGV[1], ARGV[1] + 49 do redis.call('XADD', 'stream', n .. '-1', 'number', n) end"
+    entries: list[Command] = [["EVAL", append, 0, first] for first in range(0, ELEMENTS, 50)]
     return [
         *entries,
         ["XADD", "short", "1-1", "field", BINARY_TEXT],
@@ -77,7 +80,8 @@ def queries() -> list[Command]:
 def group(directory: Path) -> Recorded:
     nodes = replica.primary_and_replica()
     nodes[0].settings += LISTENER
-    with running(nodes, directory):
+    recording = [replace(nodes[0], settings=nodes[0].settings + "script_timeout_ms = 1000\n"), nodes[1]]
+    with running(recording, directory):
         until_served(lambda: redis.call(REDIS, DATABASE, "DEL", "deleted"))
         for command in (*collection_writes(), *stream_writes(), *removals()):
             redis.call(REDIS, DATABASE, *command)

@@ -1,6 +1,6 @@
 //! Pauses the primary's writes while a long one is evaluated on another thread.
 //!
-//! A script can run for up to a second. In the driver, it would also hold up the acknowledgements of
+//! A script or a command can run for seconds. In the driver, it would also hold up the acknowledgements of
 //! earlier writes and the leadership checks of linearizable reads. During a pause the driver goes on with
 //! those, and only appends nothing that changes a record.
 //!

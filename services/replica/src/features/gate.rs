@@ -30,6 +30,8 @@ struct Peers {
     members: BTreeMap<String, Option<FeatureLevel>>,
     /// The non-member followers that lack the feature, with the rounds since their last request.
     outdated_followers: BTreeMap<String, u32>,
+    /// Those of each other member, according to its latest report.
+    reported_followers: BTreeMap<String, Vec<String>>,
 }
 
 impl Peers {
@@ -37,7 +39,9 @@ impl Peers {
         let members = self.members.iter().filter_map(|(name, level)| {
             level.is_some_and(|level| !level.supports_elements()).then_some(name)
         });
-        members.chain(self.outdated_followers.keys())
+        members
+            .chain(self.outdated_followers.keys())
+            .chain(self.reported_followers.values().flatten())
     }
 }
 
@@ -49,7 +53,11 @@ impl FeatureGate {
             let level = recorded.get(&name).copied();
             members.insert(name, level);
         }
-        let peers = Peers { members, outdated_followers: BTreeMap::new() };
+        let peers = Peers {
+            members,
+            outdated_followers: BTreeMap::new(),
+            reported_followers: BTreeMap::new(),
+        };
         let has_outdated_peer = peers.outdated().next().is_some().into();
         Self(Arc::new(Shared { marker, has_outdated_peer, peers: Mutex::new(peers) }))
     }
@@ -92,6 +100,18 @@ impl FeatureGate {
         });
     }
 
+    /// Records the outdated followers of another member. A follower contacts only its source.
+    pub(crate) fn learn_followers(&self, member: &str, followers: &[String]) {
+        self.update(|peers| {
+            peers.reported_followers.insert(member.to_owned(), followers.to_vec());
+        });
+    }
+
+    /// Returns the outdated followers that have contacted this node.
+    pub(crate) fn own_outdated_followers(&self) -> Vec<String> {
+        self.peers().outdated_followers.keys().cloned().collect()
+    }
+
     /// Forgets the followers that have sent no request for [`FOLLOWER_ROUNDS`].
     pub(crate) fn end_round(&self) {
         self.update(|peers| {
@@ -114,7 +134,10 @@ impl FeatureGate {
 
     /// Returns the names of the members and followers that last ran a release without the feature.
     pub(crate) fn outdated_nodes(&self) -> Vec<String> {
-        self.peers().outdated().cloned().collect()
+        let mut names: Vec<_> = self.peers().outdated().cloned().collect();
+        names.sort();
+        names.dedup();
+        names
     }
 
     fn update(&self, change: impl FnOnce(&mut Peers)) {
@@ -188,6 +211,12 @@ mod tests {
             assert!(!gate.allows_elements());
             gate.end_round();
         }
+        assert!(gate.allows_elements());
+
+        gate.learn_followers("b", &["remote".to_owned()]);
+        assert_eq!(gate.outdated_nodes(), ["remote"]);
+        assert!(gate.own_outdated_followers().is_empty(), "a report must not circulate forever");
+        gate.learn_followers("b", &[]);
         assert!(gate.allows_elements());
     }
 }

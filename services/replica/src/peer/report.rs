@@ -116,6 +116,9 @@ pub(crate) struct Report {
     /// The node's knowledge of the other members' releases. Releases before 0.3.0 do not send it.
     #[serde(skip_serializing_if = "MemberLevels::is_empty")]
     pub(crate) member_levels: MemberLevels,
+    /// The non-member followers with such a release that have recently contacted the node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) outdated_followers: Vec<String>,
 }
 
 /// Outcome of a survey request to one member.

@@ -228,6 +228,7 @@ impl Survey {
             durable: None,
             copies: Vec::new(),
             member_levels: self.shared.features.member_levels(),
+            outdated_followers: self.shared.features.own_outdated_followers(),
         }
     }
 }

@@ -11,6 +11,8 @@ impl Survey {
     pub(super) fn record_release(&self, member: MemberId, reply: &Reply) {
         let name = self.shared.members.name(member);
         let features = &self.shared.features;
+        let followers = reply.report().map_or(&[][..], |report| &report.outdated_followers);
+        features.learn_followers(name, followers);
         match reply {
             Reply::Report(report) => {
                 features.observe(name, report.profile.process.level);
