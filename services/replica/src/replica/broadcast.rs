@@ -11,7 +11,7 @@ use crate::pubsub::frames::Broadcast;
 use crate::pubsub::{Connectivity, Forwarding};
 use crate::view::{RoleState, View};
 
-/// Poll interval while a link is congested or missing.
+/// Poll interval while a link is congested, or while the bus has yet to follow a change of role.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The reason why a node cannot use the bus. Only `Indeterminate` may have reached a subscriber.
@@ -21,7 +21,7 @@ pub(crate) enum BusError {
     Disconnected,
     #[error("Pub/Sub is unavailable until the primary runs a release later than 0.2.0")]
     Unsupported,
-    #[error("too many messages are waiting for the primary; retry shortly")]
+    #[error("too many messages are waiting for another node; retry shortly")]
     Congested,
     #[error("the outcome is unknown: the primary did not confirm the command in time")]
     Indeterminate,
@@ -68,33 +68,36 @@ impl ReplicaHandle {
     ) -> Result<(), BusError> {
         let bus = &self.shared.bus;
         loop {
-            let is_primary = self.announced_index().is_some();
-            if is_primary && !bus.needs_pause() {
-                // After a pause of this process, another primary may have all the subscribers.
-                let is_confirmed =
-                    self.may_ack_without_quorum() || self.check_leadership(deadline).await.is_ok();
-                if let Some(after) = self.announced_index().filter(|_| is_confirmed) {
-                    bus.deliver(broadcast, after);
-                    return Ok(());
-                }
-            }
-            let forwarding = if is_primary { Forwarding::NoLink } else { bus.forward(broadcast) };
-            let failure = match forwarding {
+            self.wait_for_bus(deadline).await?;
+            let failure = match bus.forward(broadcast) {
                 Forwarding::Sent(accepted) => {
                     let accepted = timeout_at(deadline.into(), accepted).await;
                     return accepted.ok().and_then(Result::ok).ok_or(BusError::Indeterminate);
                 }
                 Forwarding::Congested => BusError::Congested,
-                Forwarding::NoLink => BusError::Disconnected,
+                Forwarding::NoLink if bus.needs_pause() => BusError::Congested,
+                Forwarding::NoLink => match self.confirmed_index(deadline).await {
+                    Some(after) => {
+                        bus.deliver(broadcast, after);
+                        return Ok(());
+                    }
+                    None => BusError::Disconnected,
+                },
             };
-            if bus.connectivity() == Connectivity::Unsupported {
-                return Err(BusError::Unsupported);
-            }
             if self.shared.clock.now() >= deadline {
                 return Err(failure);
             }
             sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Like [`Self::announced_index`], with a leadership check if the lease has expired. After a pause
+    /// of this process, another primary may have all the subscribers.
+    async fn confirmed_index(&self, deadline: Instant) -> Option<Index> {
+        if !self.may_ack_without_quorum() {
+            self.check_leadership(deadline).await.ok()?;
+        }
+        self.announced_index()
     }
 
     /// Waits until this node receives the messages of the current epoch, and returns the generation.

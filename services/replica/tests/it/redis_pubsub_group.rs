@@ -144,9 +144,11 @@ async fn switchover_disconnects_subscribers_but_not_sentinel_clients() {
     expect_messages(&mut sentinel_client, &["news 1"]).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_without_primary_rejects_pubsub_but_serves_sentinel_clients() {
-    let cluster = start().await;
+    let mut cluster = start().await;
+    cluster.kill(2).await;
+    cluster.run_with(2, |config| config.replication.wait_timeout_ms = 200).await.unwrap();
     let mut subscriber = subscriber_of(&cluster, 2, "SUBSCRIBE news").await;
     cluster.link(0, Link::Cut);
     assert_eq!(subscriber.receive().await, None);
