@@ -1,6 +1,7 @@
 import signal
 import subprocess
 import unittest
+from contextlib import suppress
 
 import redis
 from qa.servers import request, wait_until
@@ -58,6 +59,14 @@ class ClusterTest(unittest.TestCase):
             meanwhile()
         finally:
             process.send_signal(signal.SIGCONT)
+
+        def is_replica():
+            # The node closes its connections when it steps down.
+            with suppress(redis.ConnectionError):
+                return self.connect(old).info("replication").get("master_link_status") == "up"
+            return False
+
+        wait_until("the former primary follows the new one", is_replica)
         self.await_members()
 
     def run_through_pause(self, *command, token=None):

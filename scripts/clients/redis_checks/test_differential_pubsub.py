@@ -87,7 +87,7 @@ class PubSubComparisons:
             self.compare(publishers, [["pubsub", "channels"], ["pubsub", "numpat"], ["pubsub", "shardchannels"]])
 
     def test_transactions_and_scripts_publish_same_messages(self):
-        script = "redis.call('set', 'a', 1) return {redis.call('publish', '__key', 'a'), redis.call('pubsub', 'numpat')}"
+        script = "redis.call('set', 'a', 1) return redis.call('publish', '__key', redis.call('pubsub', 'numpat'))"
         transaction = [["publish", "__key", "first"], ["set", "a", 2], ["lpush", "a", 1], ["publish", "__key", "last"]]
         writers, subscribers = self.subscribe_to_events("KEg$ln")
         for commands in (

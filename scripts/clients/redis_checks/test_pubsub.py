@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from unittest import mock
 
 import redis
@@ -206,10 +207,8 @@ class PubSub(ClusterTest):
             # A subscription takes effect, or is restored, some time after the call that asks for it.
             probing = asyncio.gather(*[receive(*member, phase) for member in members])
             while not probing.done():
-                try:
+                with suppress(redis.RedisError):
                     await layers[0].group_send("room", {"type": phase})
-                except redis.RedisError:
-                    pass
                 await asyncio.wait([probing], timeout=0.5)
             for number, layer in enumerate(layers[:10]):
                 message = {"type": "chat", "number": number}
