@@ -216,3 +216,28 @@ class Upgrade(unittest.TestCase):
         start_follower("late", os.environ["OTHER_VERSION_BIN"])
         wait_until("the follower reports why", lambda: "need release 0.3.0" in (status(follower).get("fault") or ""))
         self.assertEqual(status(follower)["commit_index"], 0)
+
+    def test_pubsub_works_unless_primary_is_old(self):
+        first, second, old = self.cluster.nodes
+        for node in self.cluster.nodes:
+            self.restart(node, is_old=node == old)
+        replica = redis.Redis.from_url(self.cluster.url(second))
+
+        def is_rejected():
+            try:
+                replica.publish("news", "lost")
+            except redis.RedisError as error:
+                return "later than 0.2.0" in str(error)
+            return False
+
+        self.promote(old)
+        wait_until("PUBLISH names the old release", is_rejected)
+
+        self.promote(first)
+        wait_until("the replica has a link", lambda: status(second)["pubsub"]["connected"])
+        with replica.pubsub() as subscriber:
+            subscriber.subscribe("news")
+            self.assertEqual(subscriber.get_message(timeout=60)["type"], "subscribe")
+            redis.Redis.from_url(self.cluster.url(first)).pipeline().set("a", 1).publish("news", "written").execute()
+            self.assertEqual(subscriber.get_message(timeout=60)["data"], b"written")
+        self.assertIn(b'"equal":true', succeed(first.port, "GET", "/v1/replication/verify").body)
