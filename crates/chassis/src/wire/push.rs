@@ -1,9 +1,10 @@
 //! Messages that other tasks send to a connection without waiting for it.
 
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
+use std::task::{Poll, Waker};
 
 use bytes::Bytes;
-use tokio::sync::Notify;
 
 use super::CloseReason;
 use crate::budget::Charge;
@@ -25,7 +26,6 @@ pub(super) struct PushQueue(Arc<Shared>);
 struct Shared {
     max_bytes: usize,
     state: Mutex<State>,
-    changed: Notify,
 }
 
 #[derive(Debug)]
@@ -34,6 +34,10 @@ struct State {
     bytes: usize,
     charge: Charge,
     closed: Option<CloseReason>,
+    /// A push has happened since the connection last looked.
+    is_changed: bool,
+    /// It stays registered between two waits, so that a connection without messages pays only a lock.
+    waker: Option<Waker>,
 }
 
 impl State {
@@ -70,16 +74,27 @@ impl Pusher {
             state.messages.push(message);
         }
         let is_queued = state.closed.is_none();
+        state.is_changed = true;
+        let waker = state.waker.take();
         drop(state);
-        self.0.changed.notify_one();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
         is_queued
     }
 }
 
 impl PushQueue {
     pub(super) fn new(max_bytes: usize, charge: Charge) -> Self {
-        let state = State { messages: Vec::new(), bytes: 0, charge, closed: None };
-        Self(Arc::new(Shared { max_bytes, state: Mutex::new(state), changed: Notify::new() }))
+        let state = State {
+            messages: Vec::new(),
+            bytes: 0,
+            charge,
+            closed: None,
+            is_changed: false,
+            waker: None,
+        };
+        Self(Arc::new(Shared { max_bytes, state: Mutex::new(state) }))
     }
 
     pub(super) fn pusher(&self) -> Pusher {
@@ -88,7 +103,15 @@ impl PushQueue {
 
     /// Waits until a message may have been pushed. It is cancel-safe.
     pub(super) async fn changed(&self) {
-        self.0.changed.notified().await;
+        poll_fn(|cx| {
+            let mut state = lock(&self.0.state);
+            if std::mem::take(&mut state.is_changed) {
+                return Poll::Ready(());
+            }
+            state.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+            Poll::Pending
+        })
+        .await;
     }
 
     /// Fails if the queue has overflowed.
@@ -98,6 +121,7 @@ impl PushQueue {
 
     pub(super) fn take_messages(&self) -> Result<Vec<Bytes>, CloseReason> {
         let mut state = lock(&self.0.state);
+        state.is_changed = false;
         match state.closed {
             Some(reason) => Err(reason),
             None => Ok(state.take_messages()),
@@ -107,6 +131,9 @@ impl PushQueue {
 
 impl Drop for PushQueue {
     fn drop(&mut self) {
-        lock(&self.0.state).close(CloseReason::Finished);
+        let mut state = lock(&self.0.state);
+        state.close(CloseReason::Finished);
+        // A pusher that outlives the connection must not keep its task in memory.
+        state.waker = None;
     }
 }

@@ -39,6 +39,9 @@ impl SendBuffer {
             Encoded::Contiguous(bytes) if self.tail.is_empty() => self.tail = bytes,
             Encoded::Contiguous(bytes) => self.tail.extend_from_slice(&bytes),
             Encoded::Parts(parts) => {
+                let copied =
+                    parts.iter().map(Bytes::len).take_while(|len| *len <= MAX_COPIED_BYTES);
+                self.tail.reserve(copied.sum());
                 for part in parts {
                     self.append_part(part);
                 }
