@@ -20,7 +20,7 @@
 //! **Invariant:** a header and its owner record change in the same log entry.
 //! **Invariant:** no id is assigned twice, and no subkey of a discarded range is written again.
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use replication::Position;
 use replication::command::Record;
 use replication::digest::{Sum, of_record};
@@ -155,6 +155,12 @@ impl CollectionId {
     /// Panics if `key` is too short to have an id.
     pub fn subkey(key: &Bytes) -> Bytes {
         key.slice(RECORD_PREFIX.len() + ID_BYTES..)
+    }
+
+    /// Like [`Self::subkey`]. It saves the allocation with which two values would share the key.
+    pub(crate) fn into_subkey(mut key: Bytes) -> Bytes {
+        key.advance(RECORD_PREFIX.len() + ID_BYTES);
+        key
     }
 
     fn key(self, prefix: &[u8], rest: &[u8]) -> Bytes {

@@ -172,7 +172,9 @@ fn write_line(marker: u8, text: &str, out: &mut Vec<u8>) {
 }
 
 pub(crate) fn write_number(marker: u8, number: impl itoa::Integer, out: &mut Vec<u8>) {
-    write_line(marker, itoa::Buffer::new().format(number), out);
+    out.push(marker);
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    out.extend_from_slice(LINE_END);
 }
 
 pub(crate) fn write_bulk(marker: u8, bytes: &[u8], out: &mut Vec<u8>) {

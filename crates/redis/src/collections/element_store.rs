@@ -82,7 +82,7 @@ impl ElementStore {
             let page = keyspace.element_page(&prefix, &start, remaining.min(PAGE_RECORDS))?;
             for (key, record) in page.records.into_iter().take(remaining) {
                 remaining -= 1;
-                if visit(CollectionId::subkey(&key), record.value)?.is_break() {
+                if visit(CollectionId::into_subkey(key), record.value)?.is_break() {
                     return Ok(());
                 }
             }

@@ -136,8 +136,7 @@ impl KeyRecord {
         elements: &ElementStore,
         index: &impl Serialize,
     ) -> Result<()> {
-        let index = postcard::to_stdvec(index).expect("an index is always serializable");
-        let header = Header { id: elements.id(), index: index.into() };
+        let header = Header { id: elements.id(), index: super::encode(index) };
         let content_type = [HEADER_TYPE_PREFIX, self.collection_type.name()].concat();
         self.put(keyspace, content_type, header.encode())?;
         elements.record_owner(keyspace, &self.name)

@@ -342,8 +342,10 @@ fn take_from_end(indexes: &mut Range<usize>, end: End, count: usize) -> Range<us
     }
 }
 
-fn subkey(serial: u64) -> Vec<u8> {
-    [&[TAG][..], &serial.to_be_bytes()].concat()
+fn subkey(serial: u64) -> [u8; 1 + size_of::<u64>()] {
+    let mut subkey = [TAG; _];
+    subkey[1..].copy_from_slice(&serial.to_be_bytes());
+    subkey
 }
 
 fn run(first_serial: u64, len: usize) -> Item {
@@ -418,7 +420,7 @@ impl LargeList {
                     &subkey(serials.start),
                     len - 1,
                     |found, element| {
-                        if serials.next().map(subkey).as_deref() != Some(&found[..]) {
+                        if serials.next().is_none_or(|serial| subkey(serial) != *found) {
                             return Err(corrupt());
                         }
                         visitor(element).map(Continue)

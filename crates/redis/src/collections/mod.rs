@@ -23,6 +23,7 @@ pub(crate) mod tree;
 
 use bytes::Bytes;
 use replication::command::Record;
+use serde::Serialize;
 
 pub(crate) use self::dictionary::Dictionary;
 pub(crate) use self::element_map::{Pair, ScanStep};
@@ -114,6 +115,20 @@ pub(crate) fn check_element_size(element: &Bytes) -> Result<()> {
         return Err(Error::too_large("the element", MAX_VALUE_BYTES));
     }
     Ok(())
+}
+
+/// Encodes with postcard. Measuring first is cheaper than growing the buffer, and wastes no memory.
+fn encode(value: &impl Serialize) -> Bytes {
+    append(Vec::with_capacity(encoded_len(value)), value).into()
+}
+
+fn encoded_len(value: &impl Serialize) -> usize {
+    let counter = postcard::ser_flavors::Size::default();
+    postcard::serialize_with_flavor(value, counter).expect("a collection is always serializable")
+}
+
+fn append(buffer: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, buffer).expect("a collection is always serializable")
 }
 
 /// Returns the error for a header or a page that is unreadable, or that names a missing record.

@@ -10,7 +10,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
-use super::corrupt;
+use super::{append, corrupt, encoded_len};
 use crate::error::Result;
 
 /// A change rewrites one page per level, so pages are small. A million UUIDs need four levels.
@@ -52,21 +52,6 @@ pub(super) struct ItemRef<'a> {
 
 fn serialize_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(bytes)
-}
-
-impl ItemRef<'_> {
-    fn stored_bytes(&self) -> usize {
-        stored_size(self)
-    }
-}
-
-fn stored_size(value: &impl Serialize) -> usize {
-    let size = postcard::ser_flavors::Size::default();
-    postcard::serialize_with_flavor(value, size).expect("a page is always serializable")
-}
-
-fn append(buffer: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, buffer).expect("a page is always serializable")
 }
 
 /// The unread bytes of a page. Its methods return `None` for a corrupt page.
@@ -150,7 +135,7 @@ impl Page {
     }
 
     pub(super) fn new(height: u8, items: &[ItemRef<'_>]) -> Self {
-        let items_start = stored_size(&(height, items.len()));
+        let items_start = encoded_len(&(height, items.len()));
         let buffer = Vec::with_capacity(items_start + bytes_of(items));
         let stored = append(buffer, &(height, items)).into();
         Self { height, len: items.len(), stored, items_start, is_changed: true }
@@ -213,7 +198,7 @@ impl Page {
         let len = self.len + items.len() - usize::from(!span.is_empty());
         let before = &self.stored[self.items_start..span.start];
         let after = &self.stored[span.end..];
-        let items_start = stored_size(&(self.height, len));
+        let items_start = encoded_len(&(self.height, len));
         let bytes = items_start + before.len() + bytes_of(items) + after.len();
         let mut buffer = append(Vec::with_capacity(bytes), &(self.height, len));
         buffer.extend_from_slice(before);
@@ -239,7 +224,7 @@ const fn min_items(height: u8) -> usize {
 }
 
 fn bytes_of(items: &[ItemRef<'_>]) -> usize {
-    items.iter().map(ItemRef::stored_bytes).sum()
+    items.iter().map(encoded_len).sum()
 }
 
 /// Halves a sequence of items until every part fits into a page.
@@ -259,7 +244,7 @@ fn add_parts(height: u8, lower_bound: Bytes, items: &mut [ItemRef<'_>], parts: &
     }
     let mut left_bytes = 0;
     let in_left_half = items.iter().take_while(|item| {
-        left_bytes += item.stored_bytes();
+        left_bytes += encoded_len(item);
         left_bytes <= bytes / 2
     });
     let middle = in_left_half.count().clamp(min_items, items.len() - min_items);

@@ -430,13 +430,17 @@ impl<'a> Keyspace<'a> {
     }
 
     pub(crate) fn into_changes(self) -> Vec<Change> {
-        let change = |(key, record)| match record {
-            Some(Record { expires_at_ms, content_type, value, .. }) => {
-                Change::Put { key, value, content_type, expires_at_ms }
-            }
-            None => Change::Delete { key },
-        };
-        self.complete.changes.into_iter().map(change).collect()
+        // `collect` would reserve four elements for the single change of most batches.
+        let mut changes = Vec::with_capacity(self.complete.changes.len());
+        for (key, record) in self.complete.changes {
+            changes.push(match record {
+                Some(Record { expires_at_ms, content_type, value, .. }) => {
+                    Change::Put { key, value, content_type, expires_at_ms }
+                }
+                None => Change::Delete { key },
+            });
+        }
+        changes
     }
 }
 

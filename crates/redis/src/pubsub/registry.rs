@@ -12,54 +12,61 @@ use crate::keyspace::{Access, Context};
 use crate::reply::Protocol;
 use crate::resources::lock;
 
-/// The ids of the subscribed connections, by channel or pattern. No set is empty.
-type SubscriberIds = BTreeMap<Bytes, BTreeSet<u64>>;
+/// The part of a subscriber that a delivery needs. Each of its subscriptions has a copy, which saves a
+/// lookup per message and subscriber.
+#[derive(Clone)]
+struct Receiver {
+    context: Arc<Context>,
+    send: Arc<dyn Fn(Bytes) -> bool + Send + Sync>,
+}
+
+/// The subscribers of one channel or pattern, by the id of their connection.
+type Receivers = BTreeMap<u64, Receiver>;
+/// The receivers of each channel or pattern that has any.
+type Table = BTreeMap<Bytes, Receivers>;
 
 struct Subscriber {
-    context: Arc<Context>,
+    receiver: Receiver,
     subscriptions: BTreeSet<Subscription>,
-    send: Box<dyn Fn(Bytes) -> bool + Send>,
+}
+
+/// Returns those of `receivers` that may receive `message`.
+fn permitted<'a>(
+    receivers: &'a Receivers,
+    message: &Message,
+) -> impl Iterator<Item = &'a Receiver> {
+    receivers.values().filter(|receiver| receiver.context.access.may_receive(message))
 }
 
 #[derive(Default)]
 struct Registry {
     subscribers: BTreeMap<u64, Subscriber>,
     /// Indexed by [`Selector`].
-    tables: [SubscriberIds; 3],
+    tables: [Table; 3],
 }
 
 impl Registry {
-    const fn table(&self, selector: Selector) -> &SubscriberIds {
+    const fn table(&self, selector: Selector) -> &Table {
         &self.tables[selector as usize]
     }
 
     /// Returns the subscribers of the message's channel, and then those of each matching pattern.
-    fn matches(&self, message: &Message) -> impl Iterator<Item = (Option<&[u8]>, &BTreeSet<u64>)> {
+    fn matches(&self, message: &Message) -> impl Iterator<Item = (Option<&[u8]>, &Receivers)> {
         let is_sharded = message.kind == MessageKind::Sharded;
         let selector = if is_sharded { Selector::ShardChannel } else { Selector::Channel };
-        let by_channel = self.table(selector).get(&message.channel).map(|ids| (None, ids));
+        let by_channel = self.table(selector).get(&message.channel).map(|found| (None, found));
         let patterns = (!is_sharded).then(|| self.table(Selector::Pattern)).into_iter().flatten();
         let by_pattern = patterns
             .filter(|(pattern, _)| glob::matches(pattern, &message.channel))
-            .map(|(pattern, ids)| (Some(&pattern[..]), ids));
+            .map(|(pattern, receivers)| (Some(&pattern[..]), receivers));
         by_channel.into_iter().chain(by_pattern)
-    }
-
-    /// Returns those of the subscribers `ids` that may receive `message`.
-    fn receivers(
-        &self,
-        ids: &BTreeSet<u64>,
-        message: &Message,
-    ) -> impl Iterator<Item = &Subscriber> {
-        let subscribers = ids.iter().filter_map(|id| self.subscribers.get(id));
-        subscribers.filter(|subscriber| subscriber.context.access.may_receive(message))
     }
 
     fn remove_from_table(&mut self, id: u64, subscription: &Subscription) {
         let table = &mut self.tables[subscription.selector as usize];
-        let Some(ids) = table.get_mut(&subscription.name) else { return };
-        ids.remove(&id);
-        if ids.is_empty() {
+        let Some(receivers) = table.get_mut(&subscription.name) else { return };
+        receivers.remove(&id);
+        if receivers.is_empty() {
             table.remove(&subscription.name);
         }
     }
@@ -107,23 +114,25 @@ impl PubSub {
         &self,
         id: u64,
         update: &PubSubUpdate,
-        send: impl Fn(Bytes) -> bool + Send + 'static,
+        send: impl Fn(Bytes) -> bool + Send + Sync + 'static,
     ) {
         let Registry { subscribers, tables } = &mut *lock(&self.registry);
         if update.added.is_empty() && !subscribers.contains_key(&id) {
             return;
         }
         let subscriber = subscribers.entry(id).or_insert_with(|| Subscriber {
-            context: Arc::clone(&update.context),
+            receiver: Receiver { context: Arc::clone(&update.context), send: Arc::new(send) },
             subscriptions: BTreeSet::new(),
-            send: Box::new(send),
         });
-        subscriber.context = Arc::clone(&update.context);
-        for subscription in &update.added {
+        let Subscriber { receiver, subscriptions } = subscriber;
+        let has_new_context = !Arc::ptr_eq(&receiver.context, &update.context);
+        receiver.context = Arc::clone(&update.context);
+        let outdated = has_new_context.then_some(&*subscriptions).into_iter().flatten();
+        for subscription in outdated.chain(&update.added) {
             let table = &mut tables[subscription.selector as usize];
-            table.entry(subscription.name.clone()).or_default().insert(id);
-            subscriber.subscriptions.insert(subscription.clone());
+            table.entry(subscription.name.clone()).or_default().insert(id, receiver.clone());
         }
+        subscriptions.extend(update.added.iter().cloned());
     }
 
     /// Removes the subscriptions that the connection `id` has ended.
@@ -154,13 +163,13 @@ impl PubSub {
         let registry = lock(&self.registry);
         let mut delivery = Delivery::default();
         for message in messages {
-            for (pattern, ids) in registry.matches(message) {
+            for (pattern, receivers) in registry.matches(message) {
                 let mut encodings: [Option<Bytes>; 2] = Default::default();
-                for subscriber in registry.receivers(ids, message) {
-                    let protocol = subscriber.context.protocol;
+                for receiver in permitted(receivers, message) {
+                    let protocol = receiver.context.protocol;
                     let encoded = encodings[usize::from(protocol == Protocol::Resp3)]
                         .get_or_insert_with(|| message.encode(pattern, protocol).into());
-                    if (subscriber.send)(encoded.clone()) {
+                    if (receiver.send)(encoded.clone()) {
                         delivery.messages += 1;
                         delivery.bytes += encoded.len() as u64;
                     }
@@ -184,11 +193,11 @@ impl PubSub {
     /// Returns the number of subscriptions that would receive `message` now.
     pub(crate) fn count_receivers(&self, message: &Message) -> usize {
         let registry = lock(&self.registry);
-        registry.matches(message).map(|(_, ids)| registry.receivers(ids, message).count()).sum()
+        registry.matches(message).map(|(_, receivers)| permitted(receivers, message).count()).sum()
     }
 
     pub(crate) fn count_subscribers(&self, selector: Selector, channel: &[u8]) -> usize {
-        lock(&self.registry).table(selector).get(channel).map_or(0, BTreeSet::len)
+        lock(&self.registry).table(selector).get(channel).map_or(0, Receivers::len)
     }
 
     /// Returns the channels or patterns that have subscribers, as far as `access` may see them.

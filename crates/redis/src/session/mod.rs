@@ -235,6 +235,10 @@ impl Session {
                 break;
             }
             batch.kind = batch.kind.max(kind);
+            if batch.units.is_empty() {
+                // Most batches have one command, and a first push would reserve four.
+                batch.units.reserve_exact(1);
+            }
             batch.units.push(unit);
             if runs_alone {
                 break;

@@ -14,6 +14,7 @@ use chassis::connections::Listing;
 use chassis::rate_limit::Pause;
 use chassis::wire::{self, CloseReason, Input, Reply};
 use futures_util::StreamExt as _;
+use futures_util::stream::{SelectAll, select_all};
 use redis::{
     Access, Batch, ConnectedClient, Error, Kind, Member, Node, Output, PubSubUpdate, Session,
     Statistics, Topology, Unblock, Violation,
@@ -156,8 +157,9 @@ pub(super) struct Connection {
     is_demoted: bool,
     /// The last primary that the client knows of.
     primary: Option<Member>,
-    /// A stream stays registered between two requests, whereas registering again is costly.
-    primary_changes: WatchStream<Option<Member>>,
+    /// A stream stays registered between two requests, whereas registering again is costly. `SelectAll`
+    /// polls it only after its wakeup, which saves a lock that all connections share.
+    primary_changes: SelectAll<WatchStream<Option<Member>>>,
     listing: Listing,
     /// The client's name in `listing`, which takes a lock to set.
     listed_name: Option<Bytes>,
@@ -173,7 +175,7 @@ impl Connection {
     ) -> Self {
         let client = Client::new(Arc::clone(server), listener, accepted);
         // The subscription comes first, so that no change after the reads below is missed.
-        let primary_changes = WatchStream::from_changes(server.primary.subscribe());
+        let primary_changes = select_all([WatchStream::from_changes(server.primary.subscribe())]);
         let view = server.replica.view();
         client.promise.observe(view.role);
         let anonymous_access = server.tokens.is_none().then(|| access(&client.caller));

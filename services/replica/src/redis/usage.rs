@@ -82,10 +82,14 @@ impl Usage {
 
 /// The totals of the commands that one connection has used. A lookup in [`Usage`] takes a lock.
 #[derive(Default)]
-pub(super) struct UsageCache(BTreeMap<&'static str, Arc<CommandUsage>>);
+pub(super) struct UsageCache {
+    /// By the address and the length of the name, which are cheaper to compare than its text.
+    commands: BTreeMap<(usize, usize), Arc<CommandUsage>>,
+}
 
 impl UsageCache {
     pub(super) fn command(&mut self, usage: &Usage, name: &'static str) -> &CommandUsage {
-        self.0.entry(name).or_insert_with(|| usage.command(name))
+        let key = (name.as_ptr().addr(), name.len());
+        self.commands.entry(key).or_insert_with(|| usage.command(name))
     }
 }

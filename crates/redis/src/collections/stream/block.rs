@@ -1,5 +1,7 @@
 //! The ids of up to 100 consecutive entries of a stream, in about 4 bytes each.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +32,20 @@ struct StoredSlot<'a> {
     sequence: u64,
     /// It is empty for an entry that has a record.
     inline: &'a [u8],
+}
+
+fn take_slot<'a>(slots: &mut &'a [u8]) -> Result<StoredSlot<'a>> {
+    let (slot, rest) = postcard::take_from_bytes(slots).map_err(|_| corrupt())?;
+    *slots = rest;
+    Ok(slot)
+}
+
+/// Returns the bytes after the first `count` slots.
+fn skip_slots(mut slots: &[u8], count: usize) -> Result<&[u8]> {
+    for _ in 0..count {
+        take_slot(&mut slots)?;
+    }
+    Ok(slots)
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -77,45 +93,56 @@ impl Block {
             self.base_id = slot.id;
             self.base_serial = slot.serial;
         }
-        self.slots = [self.slots.clone(), self.encode_slot(slot)].concat().into();
+        self.slots = [&self.slots[..], &self.encode_slot(slot)].concat().into();
         self.appended += 1;
         self.appended_bytes += entry_bytes;
         self.len += 1;
     }
 
     /// Removes the slots at `indexes`. A block that becomes empty starts again.
-    pub(super) fn remove(&mut self, indexes: std::ops::Range<usize>) -> Result<()> {
-        let mut slots = self.slots()?;
-        slots.drain(indexes);
-        if slots.is_empty() {
+    pub(super) fn remove(&mut self, indexes: Range<usize>) -> Result<()> {
+        if indexes.len() == self.len() {
             *self = Self::default();
             return Ok(());
         }
-        let encoded: Vec<Bytes> = slots.iter().map(|slot| self.encode_slot(slot)).collect();
-        self.slots = encoded.concat().into();
-        self.len = slots.len() as u8;
+        let from_start = skip_slots(&self.slots, indexes.start)?;
+        let before = &self.slots[..self.slots.len() - from_start.len()];
+        let after = skip_slots(from_start, indexes.len())?;
+        self.slots = [before, after].concat().into();
+        self.len -= indexes.len() as u8;
         Ok(())
     }
 
-    pub(super) fn slots(&self) -> Result<Vec<Slot>> {
-        let mut slots = Vec::with_capacity(self.len());
-        let mut rest = &self.slots[..];
-        while !rest.is_empty() {
-            let stored: StoredSlot<'_>;
-            (stored, rest) = postcard::take_from_bytes(rest).map_err(|_| corrupt())?;
-            let ms = self.base_id.ms.checked_add(stored.ms_offset).ok_or_else(corrupt)?;
+    /// Returns the slots at `indexes`. It decodes none after them.
+    pub(super) fn slots(&self, indexes: Range<usize>) -> Result<Vec<Slot>> {
+        let mut slots = Vec::with_capacity(indexes.len());
+        let mut rest = skip_slots(&self.slots, indexes.start)?;
+        let includes_last = indexes.end == self.len();
+        for _ in indexes {
+            let stored = take_slot(&mut rest)?;
             slots.push(Slot {
-                id: StreamId { ms, sequence: stored.sequence },
+                id: self.id_of(&stored)?,
                 serial: self.base_serial.saturating_add(stored.serial_offset.into()),
                 inline: (!stored.inline.is_empty()).then(|| self.slots.slice_ref(stored.inline)),
             });
         }
-        if slots.len() == self.len() { Ok(slots) } else { Err(corrupt()) }
+        if rest.is_empty() == includes_last { Ok(slots) } else { Err(corrupt()) }
+    }
+
+    fn id_of(&self, stored: &StoredSlot<'_>) -> Result<StreamId> {
+        let ms = self.base_id.ms.checked_add(stored.ms_offset).ok_or_else(corrupt)?;
+        Ok(StreamId { ms, sequence: stored.sequence })
     }
 
     /// Returns the number of its entries whose id is smaller than `id`.
     pub(super) fn rank(&self, id: StreamId) -> Result<usize> {
-        Ok(self.slots()?.partition_point(|slot| slot.id < id))
+        let mut rest = &self.slots[..];
+        for index in 0..self.len() {
+            if self.id_of(&take_slot(&mut rest)?)? >= id {
+                return Ok(index);
+            }
+        }
+        Ok(self.len())
     }
 
     /// Decodes the value of an item of the tree, which must have `weight` entries.

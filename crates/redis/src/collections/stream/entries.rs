@@ -214,7 +214,7 @@ impl StreamEntries {
             let mut slots = Vec::with_capacity(chunk.len());
             let mut largest_average = 1;
             self.visit_blocks(keyspace, chunk, |block, indexes| {
-                slots.extend(block.slots()?.drain(indexes));
+                slots.extend(block.slots(indexes)?);
                 largest_average = largest_average.max(block.average_entry_bytes());
                 Ok(())
             })?;
@@ -414,7 +414,7 @@ impl StreamEntries {
     fn slots(&mut self, keyspace: &mut Keyspace<'_>, positions: Range<usize>) -> Result<Vec<Slot>> {
         let mut slots = Vec::new();
         self.visit_blocks(keyspace, positions, |block, indexes| {
-            slots.extend(block.slots()?.drain(indexes));
+            slots.extend(block.slots(indexes)?);
             Ok(())
         })?;
         Ok(slots)

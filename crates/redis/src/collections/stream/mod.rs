@@ -22,7 +22,7 @@ pub(crate) use self::group::{Consumer, Group, GroupOffset};
 pub(crate) use self::id::StreamId;
 pub(crate) use self::pending::{Delivery, PendingEntry};
 use super::tree::{Root, Tree};
-use super::{ElementStore, KeyRecord, Stored, Type, corrupt};
+use super::{ElementStore, KeyRecord, Stored, Type, corrupt, encode};
 use crate::elements::Header;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
@@ -228,10 +228,6 @@ fn check_name(kind: &str, name: &[u8]) -> Result<()> {
         return Err(Error::too_large(&format!("the name of the {kind}"), MAX_NAME_BYTES));
     }
     Ok(())
-}
-
-fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(value).expect("a part of a stream is always serializable").into()
 }
 
 fn decode<T: DeserializeOwned>(stored: &Bytes) -> Result<T> {
