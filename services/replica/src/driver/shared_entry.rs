@@ -8,6 +8,7 @@ use std::collections::hash_map::Entry;
 
 use bytes::Bytes;
 use foldhash::HashMap;
+use redis::elements::is_header_type;
 use replication::Position;
 use replication::command::{Change, Record, Space};
 
@@ -34,7 +35,7 @@ pub(super) fn size_of_changes(changes: &[Change]) -> usize {
 }
 
 fn is_header(change: &Change) -> bool {
-    matches!(change, Change::Put { content_type: Some(name), .. } if name.starts_with('\0'))
+    matches!(change, Change::Put { content_type: Some(name), .. } if is_header_type(name))
 }
 
 impl SharedEntry {
