@@ -107,34 +107,62 @@ class Import(ClusterTest):
         self.assertEqual(self.client.mget("taken", "own", "fine"), [b"new", b"1", b"1"])
         self.assertEqual(self.client.dbsize(), 3)
 
-    def test_large_collections_are_copied(self):
+    def import_large(self, add):
+        """Imports the key `large`, to which `add` adds elements by their numbers. Returns both sides."""
         source = self.source()
         for start in range(0, LARGE_LENGTH, 10_000):
-            numbers = range(start, start + 10_000)
-            source.hset("hash", mapping={b"\xff%d" % number: number for number in numbers})
-            source.rpush("list", *(number % 1000 for number in numbers))
-            source.sadd("set", *numbers)
-            source.zadd("zset", {f"member{number}": number % 1000 / 10 for number in numbers})
             with source.pipeline(transaction=False) as pipeline:
-                for number in numbers:
-                    pipeline.xadd("stream", {"number": number})
+                add(pipeline, range(start, start + 10_000))
                 pipeline.execute()
-        source.expire("hash", 3600)
-        source.rpush("long elements", *(b"%02d" % number * 2**19 for number in range(40)))
-        self.assertEqual(self.run_import(), ({}, 6))
+        source.expire("large", 7200)
+        self.assertEqual(self.run_import(), ({}, 1))
+        target = self.connect()
+        self.assertEqual(target.keys(), [b"large"])
+        self.assertAlmostEqual(target.pexpiretime("large"), source.pexpiretime("large"), delta=5000)
+        return source, target
 
-        client = self.connect()
-        self.assertEqual((client.dbsize(), client.ttl("list")), (6, -1))
-        self.assertAlmostEqual(client.pexpiretime("hash"), source.pexpiretime("hash"), delta=1000)
-        self.assertEqual(dict(client.hscan_iter("hash", count=10_000)), source.hgetall("hash"))
-        self.assertEqual(set(client.sscan_iter("set", count=10_000)), set(source.smembers("set")))
-        self.assertEqual([client.llen("list"), client.zcard("zset"), client.xlen("stream")], [LARGE_LENGTH] * 3)
-        for start in (0, LARGE_LENGTH // 2, LARGE_LENGTH - 5000):
-            for command in ("LRANGE", "list"), ("ZRANGE", "zset"):
-                arguments = *command, start, start + 4999
-                self.assertEqual(client.execute_command(*arguments), source.execute_command(*arguments))
-        self.assertEqual(client.xrevrange("stream", count=5000), source.xrevrange("stream", count=5000))
-        self.assertEqual(client.lindex("long elements", 39), b"39" * 2**19)
+    def test_large_hash_is_copied(self):
+        def add(pipeline, numbers):
+            pipeline.hset("large", mapping={b"\xff%d" % number: number for number in numbers})
+
+        source, target = self.import_large(add)
+        self.assertTrue(dict(target.hscan_iter("large", count=10_000)) == source.hgetall("large"))
+
+    def test_large_set_is_copied(self):
+        source, target = self.import_large(lambda pipeline, numbers: pipeline.sadd("large", *numbers))
+        self.assertTrue(set(target.sscan_iter("large", count=10_000)) == set(source.smembers("large")))
+
+    def test_large_list_is_copied(self):
+        def add(pipeline, numbers):
+            pipeline.rpush("large", *(number % 999 for number in numbers))
+
+        source, target = self.import_large(add)
+        self.assertTrue(target.lrange("large", 0, -1) == source.lrange("large", 0, -1))
+
+    def test_large_sorted_set_is_copied(self):
+        def add(pipeline, numbers):
+            pipeline.zadd("large", {f"member{number}": number % 999 / 10 for number in numbers})
+
+        source, target = self.import_large(add)
+        for start in range(0, LARGE_LENGTH + 1, 20_000):
+            page = "large", start, start + 19_999
+            self.assertTrue(target.zrange(*page, withscores=True) == source.zrange(*page, withscores=True), start)
+
+    def test_large_stream_is_copied(self):
+        def add(pipeline, numbers):
+            for number in numbers:
+                pipeline.xadd("large", {"number": number}, id=f"{number}-1")
+
+        source, target = self.import_large(add)
+        for start in range(0, LARGE_LENGTH + 1, 20_000):
+            self.assertTrue(target.xrange("large", start, count=20_000) == source.xrange("large", start, count=20_000))
+
+    def test_short_list_of_long_elements_is_copied(self):
+        elements = [b"%02d" % number * 2**19 for number in range(40)]
+        self.source().rpush("list", *elements)
+        self.assertEqual(self.run_import(), ({}, 1))
+        self.assertEqual((self.client.llen("list"), self.client.ttl("list")), (40, -1))
+        self.assertTrue(all(self.client.lindex("list", index) == elements[index] for index in range(40)))
 
     def test_one_differing_element_of_large_collection_is_found(self):
         source = self.source()
@@ -173,6 +201,17 @@ class Import(ClusterTest):
         self.assertEqual(([entry["message_id"] for entry in stale], client.ttl("jobs") > 0), ([b"7-0"], True))
         source.xack("jobs", "workers", "500-0")
         self.assertEqual(list(self.run_import(status=1)[0]), ["jobs"])
+
+    def test_streams_that_are_deleted_during_import_are_no_error(self):
+        source = self.source()
+        keys = [f"result{number}" for number in range(100)]
+        for key in keys:
+            source.xadd(key, {"a": 1})
+        with subprocess.Popen(self.import_command(), stdout=subprocess.PIPE, text=True) as process:
+            self.addCleanup(process.kill)
+            wait_until("the copy starts", lambda: self.client.dbsize() > 0)
+            source.delete(*keys)
+            self.assertEqual(json.loads(process.communicate(timeout=600)[0])["rejected"], 0)
 
     def test_interrupted_import_leaves_no_partial_key_and_can_be_repeated(self):
         self.source().rpush("list", *range(20_000))

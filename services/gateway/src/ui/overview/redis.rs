@@ -83,7 +83,8 @@ impl RedisState {
                 thead { tr {
                     th { "Node" } th { "State" } th.number { "Subscribers" } th.number { "Channels" }
                     th.number { "Patterns" } th.number { "Shard channels" } th.number { "Published" }
-                    th.number { "Delivered" } th.number { "Slow subscribers disconnected" } th { "Keyspace events" }
+                    th.number { "Delivered" } th.number title="Subscribers that were disconnected because they read too slowly" { "Too slow" }
+                    th title="notify-keyspace-events" { "Events" }
                 } }
                 tbody {
                     @for state in &self.0 {

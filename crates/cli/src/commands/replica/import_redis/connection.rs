@@ -24,6 +24,13 @@ const TOO_LARGE: &str = "ERR the value or one of its elements is too large";
 #[error("{0}")]
 pub(super) struct KeyRejected(pub(super) String);
 
+impl KeyRejected {
+    /// Returns whether the key or one of its groups was deleted or replaced between two commands.
+    pub(super) fn is_concurrent_change(&self) -> bool {
+        ["ERR no such key", "NOGROUP", "WRONGTYPE"].iter().any(|start| self.0.starts_with(start))
+    }
+}
+
 /// Turns an error reply into [`KeyRejected`] if it concerns only the key, and otherwise ends the import.
 pub(super) fn expect_success(reply: Reply) -> anyhow::Result<Reply> {
     let Reply::Error(error) = reply else { return Ok(reply) };

@@ -396,8 +396,13 @@ impl Import {
 
     /// Reports the key if `error` concerns only it, and otherwise returns the error.
     fn reject_or_fail(&mut self, key: &Bytes, error: anyhow::Error) -> anyhow::Result<()> {
-        let KeyRejected(reason) = error.downcast()?;
-        self.reject(key, &reason);
+        let rejected: KeyRejected = error.downcast()?;
+        if rejected.is_concurrent_change() && !self.only_compares {
+            // The next pass tries again.
+            self.differences += 1;
+        } else {
+            self.reject(key, &rejected.0);
+        }
         Ok(())
     }
 
