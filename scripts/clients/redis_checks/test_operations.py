@@ -207,7 +207,7 @@ class Import(ClusterTest):
         keys = [f"result{number}" for number in range(100)]
         for key in keys:
             source.xadd(key, {"a": 1})
-        with subprocess.Popen(self.import_command(), stdout=subprocess.PIPE, text=True) as process:
+        with subprocess.Popen(self.import_command(), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
             self.addCleanup(process.kill)
             wait_until("the copy starts", lambda: self.client.dbsize() > 0)
             source.delete(*keys)
