@@ -52,7 +52,7 @@ zdiff 2 OPERAND OPERAND; zintercard 2 OPERAND OPERAND; zdiffstore z3 2 z3 OPERAN
 copy h1 h2 replace; copy l1 l2 replace; rename t1 t2; rename z1 z2; del KEY; expire KEY SECONDS; ttl KEY; type KEY
 sort LIST alpha limit FEW FEW store l3|l2
 """
-KEYS = "h1 h2 l1 l2 l3 t1 t2 t3 x1 z1 z2 z3".split()
+KEYS = ["h1", "h2", "l1", "l2", "l3", "t1", "t2", "t3", "x1", "z1", "z2", "z3"]
 
 
 def expand(template: list[str], random: Random) -> Command:
