@@ -42,6 +42,7 @@ mod redis_pubsub_group;
 mod redis_reads;
 mod redis_rest;
 mod redis_scripts;
+mod redis_streams;
 mod redis_sweep;
 mod redis_time;
 mod redis_transactions;

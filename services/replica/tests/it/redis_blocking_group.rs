@@ -7,7 +7,7 @@ use crate::redis_blocking::{block, connect, wait_for_blocked};
 use crate::redis_client::{RedisClient, prepare_cluster};
 
 /// Starts a group whose primary is node 0, and whose links can isolate that node.
-async fn start() -> Cluster {
+pub(crate) async fn start() -> Cluster {
     let mut cluster = prepare_cluster(3, "quorum").await;
     for other in [1, 2] {
         cluster.dedicate_link(0, other, Link::Open).await;
@@ -18,7 +18,7 @@ async fn start() -> Cluster {
     cluster
 }
 
-fn set_links_of_primary(cluster: &Cluster, link: Link) {
+pub(crate) fn set_links_of_primary(cluster: &Cluster, link: Link) {
     cluster.link(0, link);
     cluster.set_dedicated_links(0, link);
 }

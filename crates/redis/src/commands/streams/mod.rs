@@ -5,8 +5,12 @@ mod entries;
 mod groups;
 mod info;
 mod lag;
+#[cfg(test)]
+mod model_tests;
 mod pending;
 pub(super) mod read;
+#[cfg(test)]
+mod tests;
 mod trim;
 
 use std::ops::RangeInclusive;
