@@ -11,7 +11,7 @@ from statistics import median
 import redis
 from qa.servers import request, wait_until
 
-from . import partition, rates
+from . import bullmq_partition, partition, rates
 from .cluster import LOOPBACK, Cluster, accepts_writes
 
 
@@ -48,13 +48,8 @@ def memory(keys: int) -> None:
 
 def lost_writes() -> None:
     print("| Primary cut off with its client | Acknowledged | Lost |\n| --- | --- | --- |")
-    systems: dict[str, Callable[[], tuple[int, int]]] = {
-        "Quartet": partition.of_quartet,
-        "Redis with Sentinel": lambda: partition.of_redis(""),
-        "The same with `min-replicas-to-write 1`": lambda: partition.of_redis("min-replicas-to-write 1\n"),
-    }
-    for name, measure in systems.items():
-        print("| {} | {:,} | {:,} |".format(name, *measure()), flush=True)
+    for name, (acknowledged, lost) in partition.compare(partition.count_lost):
+        print(f"| {name} | {acknowledged:,} | {lost:,} |", flush=True)
 
 
 def main() -> None:
@@ -63,6 +58,7 @@ def main() -> None:
         "failover": lambda: failover(arguments.runs),
         "memory": lambda: memory(arguments.keys),
         "partition": lost_writes,
+        "bullmq": bullmq_partition.report,
     }
     parser = argparse.ArgumentParser(prog="scripts/bench-redis", description=__doc__)
     parser.add_argument("--runs", type=int, default=3, help="runs per measurement (default: 3)")

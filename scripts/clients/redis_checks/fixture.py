@@ -69,15 +69,22 @@ class ClusterTest(unittest.TestCase):
         wait_until("the former primary follows the new one", is_replica)
         self.await_members()
 
-    def run_through_pause(self, *command, token=None):
-        """Like `run_through_failover`, but the primary is paused, and resumes when it has been replaced."""
+    def run_through_pause(self, *command, token=None, stays_paused=False):
+        """Like `run_through_failover`, but the primary is paused until it is replaced, or until the program ends."""
         ports = [str(port) for _, port in self.cluster.addresses]
         arguments = [*command, self.cluster.url(), token or self.cluster.token, *ports]
         with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
             try:
                 self.assertEqual(process.stdout.readline(), "ready\n")
-                self.pause_primary_until_replaced()
-                self.assertEqual(process.communicate("\n", 300)[0], "done\n")
+
+                def finish():
+                    self.assertEqual(process.communicate("\n", 300)[0], "done\n")
+
+                if stays_paused:
+                    self.pause_primary_until_replaced(finish)
+                else:
+                    self.pause_primary_until_replaced()
+                    finish()
             finally:
                 process.kill()
 

@@ -6,9 +6,9 @@ It needs a private network namespace. As a program, it is that client: `partitio
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from typing import Any
+from typing import Any, TypeVar
 
 import redis
 from qa.servers import wait_until
@@ -21,6 +21,10 @@ BEFORE_SECONDS, CUT_SECONDS, AFTER_SECONDS = 3, 15, 20
 # The shortest detection time that Sentinel's documentation shows.
 SENTINEL = f"sentinel monitor main {MINORITY} 6379 2\nsentinel down-after-milliseconds main 5000\n"
 SYNCED = "appendonly yes\nappendfsync always\n"
+
+Outcome = TypeVar("Outcome")
+# Gets the addresses of the Sentinels, and the command that runs a program on the side of the primary.
+Workload = Callable[[list[tuple[str, int]], list[str]], Outcome]
 
 
 def ip(arguments: str, launcher: Sequence[str] = ()) -> None:
@@ -45,22 +49,26 @@ def minority() -> Iterator[list[str]]:
         ip("link delete cable")
 
 
+def cut_cable() -> None:
+    time.sleep(BEFORE_SECONDS)
+    ip("link set cable down")
+    time.sleep(CUT_SECONDS)
+    ip("link set cable up")
+
+
 def count_lost(sentinels: list[tuple[str, int]], launcher: list[str]) -> tuple[int, int]:
     """Returns the numbers of the acknowledged writes and of the lost ones."""
     client = find_primary(sentinels)
     wait_until("the group has a primary", lambda: accepts_writes(client))
     command = [*launcher, sys.executable, "-m", __name__, *(f"{host}:{port}" for host, port in sentinels)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as writer:
-        time.sleep(BEFORE_SECONDS)
-        ip("link set cable down")
-        time.sleep(CUT_SECONDS)
-        ip("link set cable up")
+        cut_cable()
         acknowledged = writer.communicate()[0].split()
     client = find_primary(sentinels[::-1])
     return len(acknowledged), list(client.mget(acknowledged)).count(None)
 
 
-def of_quartet() -> tuple[int, int]:
+def of_quartet(workload: Workload[Outcome]) -> Outcome:
     with minority() as launcher, closing(Cluster(HOSTS)) as cluster:
         first = cluster.nodes[0]
         cluster.launchers[first.name] = launcher
@@ -69,10 +77,10 @@ def of_quartet() -> tuple[int, int]:
         wait_until(
             "the first node leads", lambda: subprocess.run(promote, capture_output=True, check=False).returncode == 0
         )
-        return count_lost(cluster.addresses, launcher)
+        return workload(cluster.addresses, launcher)
 
 
-def of_redis(settings: str) -> tuple[int, int]:
+def of_redis(workload: Workload[Outcome], settings: str) -> Outcome:
     with minority() as launcher, closing(Processes()) as servers:
         sentinels = [(host, 26379 + number) for number, host in enumerate(HOSTS)]
         for number, host in enumerate(HOSTS):
@@ -85,7 +93,14 @@ def of_redis(settings: str) -> tuple[int, int]:
         wait_until(
             "the Sentinels know each other", lambda: all(it("main")["num-other-sentinels"] == 2 for it in states)
         )
-        return count_lost(sentinels, launcher)
+        return workload(sentinels, launcher)
+
+
+def compare(workload: Workload[Outcome]) -> Iterator[tuple[str, Outcome]]:
+    """Runs a workload that cuts the cable on each system."""
+    yield "Quartet", of_quartet(workload)
+    yield "Redis with Sentinel", of_redis(workload, "")
+    yield "The same with `min-replicas-to-write 1`", of_redis(workload, "min-replicas-to-write 1\n")
 
 
 def write() -> None:

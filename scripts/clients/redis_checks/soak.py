@@ -1,8 +1,9 @@
-"""Counters and a lock of Sentinel clients in the soak run: `soak.py ADDRESSES TOKEN`.
+"""Counters, a lock, a queue and a stream of Sentinel clients in the soak run: `soak.py ADDRESSES TOKEN`.
 
 `crates/e2e/tests/faults/soak/libraries.rs` describes the commands on standard input.
 """
 
+import operator
 import sys
 import threading
 import time
@@ -12,17 +13,12 @@ import redis
 from qa.servers import wait_until
 
 from .cluster import accepts_writes, find_primary
+from .soak_queues import QueueLoad, changed_nothing
 
 CLIENTS = 3
 WAIT_SECONDS = 180
 THINK_SECONDS = 0.05
 LOCK_SECONDS = 10
-
-
-def changed_nothing(error: Exception) -> bool:
-    """Returns whether the error tells a client that it may retry."""
-    is_refusal = isinstance(error, redis.ReadOnlyError | redis.sentinel.MasterNotFoundError)
-    return is_refusal or str(error).startswith(("TRYAGAIN", "OOM", "MASTERDOWN"))
 
 
 class Load:
@@ -35,8 +31,10 @@ class Load:
         """The periods in which a client was certain to hold the lock."""
         self.is_running = threading.Event()
         self.is_running.set()
-        self.busy = [threading.Lock() for _ in range(2 * CLIENTS)]
-        for work, busy in zip([self.count, self.hold] * CLIENTS, self.busy, strict=True):
+        self.queues = QueueLoad(self.sentinels, token)
+        works = [*[self.count, self.hold] * CLIENTS, *self.queues.works()]
+        self.busy = [threading.Lock() for _ in works]
+        for work, busy in zip(works, self.busy, strict=True):
             threading.Thread(target=self.repeat, args=(work, busy), daemon=True).start()
 
     def repeat(self, work: Callable[[redis.Redis], None], busy: threading.Lock) -> None:
@@ -70,9 +68,15 @@ class Load:
             # The lock expires.
             return
 
+    def progress(self) -> list[int]:
+        return [len(self.sums), len(self.holds), *self.queues.progress()]
+
+    def await_progress(self) -> None:
+        before = self.progress()
+        wait_until("the clients advance", lambda: all(map(operator.gt, self.progress(), before)), WAIT_SECONDS)
+
     def suspend_and_check(self) -> str:
-        sums, holds = len(self.sums), len(self.holds)
-        wait_until("the clients advance", lambda: len(self.sums) > sums and len(self.holds) > holds, WAIT_SECONDS)
+        self.await_progress()
         self.is_running.clear()
         for busy in self.busy:
             with busy:
@@ -85,7 +89,8 @@ class Load:
         periods = sorted(period for period in self.holds if period[0] < period[1])
         if any(later[0] < earlier[1] for earlier, later in zip(periods, periods[1:], strict=False)):
             raise AssertionError("two clients have held the lock, or one has lost it")
-        return f"{acknowledged} Redis increments ({len(self.unknown)} more unknown) and {len(periods)} locks"
+        queues = self.queues.check(client)
+        return f"{acknowledged} Redis increments ({len(self.unknown)} more unknown), {len(periods)} locks, {queues}"
 
 
 def main() -> None:

@@ -8,6 +8,10 @@
 #   frameworks    Django, django-redis, Flask-Session, Flask-Caching and limits
 #   queues        a reliable queue with 500 workers through a stall of the primary, Dramatiq and Django Channels
 #   pubsub        Celery, the Socket.IO adapter and Channels' Pub/Sub layer through a pause of the primary; needs npm
+#   rq            RQ, with 10 workers through a stall of the primary
+#   bullmq        BullMQ: every kind of job, and 10,000 jobs through a stall of the primary; needs npm
+#   socketio_streams  20 Socket.IO servers with the adapter for streams, through a stall of the primary; needs npm
+#   soak          the clients of `scripts/chaos soak` through two failovers, and their checks on known-bad histories
 #   node          ioredis, node-redis, connect-redis, redlock and two rate limiters; needs npm
 #   go            go-redis; needs Go
 #   java          Lettuce and Redisson through Sentinel; needs Java 17 and Maven
@@ -17,7 +21,8 @@
 # The benchmark measures the replica's Redis listener and Redis 8.8; see scripts/bench-redis.
 
 services=(replica coordinator)
-all_parts=(python differential operations frameworks queues pubsub node go java exporter ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(python differential operations frameworks queues pubsub rq bullmq socketio_streams soak node go java exporter
+    ${OTHER_VERSION_BIN:+upgrade})
 short_parts=("${all_parts[@]}")
 
 ci_steps() {
@@ -39,6 +44,10 @@ install_tool() {
                 install_node_packages "$tools/socket-io" @socket.io/redis-adapter@8.3.0 ioredis@6.2.0 redis@6.4.0 \
                     socket.io@4.8.4 socket.io-client@4.8.4
             ;;
+        rq) install_python_packages "$tools/rq" redis==8.2.1 rq==3.1.0 ;;
+        bullmq) install_node_packages "$tools/bullmq" bullmq@6.9.0 ioredis@6.2.0 ;;
+        socketio_streams) install_node_packages "$tools/socketio_streams" @socket.io/redis-streams-adapter@0.3.1 \
+            ioredis@6.2.0 socket.io@4.8.4 socket.io-client@4.8.4 ;;
         go) go build -C "$suite/go" -o "$tools/go-redis" . ;;
         exporter) GOBIN="$tools" go install github.com/oliver006/redis_exporter@v1.74.0 ;;
         java) mvn --quiet --batch-mode --file "$suite/java" dependency:copy-dependencies -DoutputDirectory="$tools/java" ;;
@@ -51,14 +60,16 @@ install_tool() {
 # Each test class starts its own cluster, with cluster.py.
 run_part() {
     local environment=python
-    case "$1" in frameworks | pubsub | queues) environment=$1 ;; esac
+    case "$1" in frameworks | pubsub | queues | rq) environment=$1 ;; esac
     REDIS_SEEDS="$seeds" REDIS_TOOLS="$tools" TMPDIR="$work" isolated "$tools/$environment/bin/python3" \
         -m unittest --verbose "${test_flags[@]}" "clients.redis_checks.test_$1"
 }
 
 benchmark() {
-    "$root/scripts/test-suite" redis --only python --install >&2
+    local needed=python
+    [[ "$*" == *--only* && "$*" != *bullmq* ]] || needed=bullmq
+    "$root/scripts/test-suite" redis --only "$needed" --install >&2
     find_redis_server || die "cannot install Redis"
     [[ " $* " == *" --help "* ]] || build_suite
-    isolated "$tools/python/bin/python3" -m clients.redis_checks.benchmark "$@"
+    REDIS_TOOLS="$tools" isolated "$tools/python/bin/python3" -m clients.redis_checks.benchmark "$@"
 }

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import signal
 import threading
 import time
 import unittest
@@ -96,12 +95,7 @@ class Queues(ClusterTest):
         wait_until("the workers are listed as consumers", lambda: listed_workers() >= WORKERS)
         queue.may_produce.set()
         queue.await_jobs()
-        primary = self.cluster.processes[self.cluster.primary().name]
-        primary.send_signal(signal.SIGSTOP)
-        try:
-            queue.await_jobs()
-        finally:
-            primary.send_signal(signal.SIGCONT)
+        self.pause_primary_until_replaced(queue.await_jobs)
         queue.await_jobs()
         queue.may_produce.clear()
         queue.await_idle_workers()
@@ -198,3 +192,4 @@ class Spans(unittest.TestCase):
         expected = {"bzpopmin", "blpop", "subscribe", "publish"}
         wait_until("the spans are exported", lambda: expected <= set(collector.names))
         self.assertNotIn("brpop", collector.names)
+        self.assertEqual(collector.names.count("xread"), 1)
