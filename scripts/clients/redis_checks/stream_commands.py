@@ -67,6 +67,8 @@ LONG_VALUES: dict[str, list[Any]] = {
 VARYING_FIELDS = {b"idle", b"seen-time", b"radix-tree-keys", b"radix-tree-nodes"}
 # These are -1 for a consumer that has received nothing, and otherwise depend on the clock.
 ACTIVITY_FIELDS = {b"inactive", b"active-time"}
+# Redis 8 has added the fields with these prefixes.
+NEWER_FIELDS = (b"idmp-", b"pids-", b"iids-", b"nacked-")
 
 
 def fill_long(random: Random) -> list[Command]:
@@ -88,6 +90,8 @@ def normalize_info(reply: Reply) -> Reply:
         return kind, [normalize_info(item) for item in items]
     fields = []
     for (_, name), value in zip(items[::2], items[1::2], strict=True):
+        if name.startswith(NEWER_FIELDS):
+            continue
         if name in VARYING_FIELDS:
             fields.append((name, value[0]))
         elif name in ACTIVITY_FIELDS:
@@ -104,6 +108,9 @@ def normalize_info(reply: Reply) -> Reply:
 def normalize(command: Command, reply: Reply) -> Reply:
     """Removes the parts of a reply that differ between two correct servers."""
     kind, value = reply
+    if kind == "-" and value.startswith(b"ERR Unbalanced"):
+        # The rest lists the special ids, of which Redis 8 has one more.
+        return kind, value.partition(b":")[0]
     if kind not in "*%":
         return reply
     if command[0] == "xinfo":

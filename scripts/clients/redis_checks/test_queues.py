@@ -189,7 +189,10 @@ class Spans(unittest.TestCase):
             subscriber.subscribe("news")
             subscriber.get_message(timeout=WAIT_SECONDS)
             self.assertEqual(client.publish("news", "message"), 1)
-        expected = {"bzpopmin", "blpop", "subscribe", "publish"}
+        self.assertFalse(client.xread({"events": "$"}, block=10))
+        client.xadd("events", {"type": "test"})
+        self.assertTrue(client.xread({"events": "0"}, block=1000))
+        expected = {"bzpopmin", "blpop", "subscribe", "publish", "xadd", "xread"}
         wait_until("the spans are exported", lambda: expected <= set(collector.names))
         self.assertNotIn("brpop", collector.names)
         self.assertEqual(collector.names.count("xread"), 1)
