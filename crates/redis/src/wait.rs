@@ -50,6 +50,12 @@ impl Wait {
         }
     }
 
+    /// Returns whether the deletion of a key ends the wait.
+    #[must_use]
+    pub const fn ends_with_key(&self) -> bool {
+        matches!(self.awaited, Awaited::Group(_))
+    }
+
     /// Returns whether the command should run again, now that one of its keys has this record.
     #[must_use]
     pub fn is_met_by(&self, record: Option<&Record>) -> bool {

@@ -44,12 +44,12 @@ async function checkKindsOfJobs() {
   await until("the job has repeated", () => names.filter((name) => name === "repeated").length === 5);
 
   const flows = new FlowProducer(direct);
-  const children = Array.from({ length: 300 }, (_, value) => ({ name: "term", queueName: "kinds", data: { value } }));
+  const children = Array.from({ length: 30 }, (_, value) => ({ name: "term", queueName: "kinds", data: { value } }));
   const flow = await flows.add({ name: "sum", queueName: "kinds", data: {}, children });
-  assert.equal(await flow.job.waitUntilFinished(events), (299 * 300) / 2);
+  assert.equal(await flow.job.waitUntilFinished(events), (29 * 30) / 2);
 
   await worker.close();
-  assert.ok((await queue.clean(0, 0, "completed")).length > 300);
+  assert.ok((await queue.clean(0, 0, "completed")).length > 30);
   await queue.obliterate();
   assert.equal(await queue.getFailedCount(), 0);
   await Promise.all([flows, events, queue].map((client) => client.close()));

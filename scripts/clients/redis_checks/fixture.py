@@ -42,8 +42,12 @@ class ClusterTest(unittest.TestCase):
             wait_until("the node is ready", lambda node=node: request(node.port, "GET", "/readyz").status == 200)
 
             def knows_others(node=node):
-                with redis.Redis.from_url(self.cluster.url(node), protocol=2) as client:
-                    others = client.execute_command("SENTINEL", "sentinels", "main")
+                try:
+                    with redis.Redis.from_url(self.cluster.url(node), protocol=2) as client:
+                        others = client.execute_command("SENTINEL", "sentinels", "main")
+                except redis.ConnectionError:
+                    # A former primary closes its connections when it steps down.
+                    return False
                 return sum(b"sentinel" in other for other in others) == len(self.cluster.nodes) - 1
 
             wait_until("the node knows the others", knows_others)

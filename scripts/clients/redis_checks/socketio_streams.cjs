@@ -31,10 +31,10 @@ async function main() {
   const nodes = await Promise.all(Array.from({ length: SERVERS }, startServer));
   const [sender, recovering] = nodes;
   const sent = [];
-  const broadcast = async (count) => {
+  const broadcast = (count) => {
     for (let index = 0; index < count; index++) {
+      sender.server.emit("number", sent.length);
       sent.push(sent.length);
-      await sender.server.of("/").adapter.broadcast({ type: 2, data: ["number", sent.at(-1)] }, { rooms: new Set(), except: new Set() });
     }
   };
   const awaitDelivery = async () => {
@@ -44,7 +44,7 @@ async function main() {
   const readers = async () => Number(/blocked_clients:(\d+)/.exec(await sender.redis.info("clients"))[1]);
   await until("all servers read the stream", async () => (await readers()) === SERVERS);
   await until("all servers subscribe", async () => (await sender.server.of("/").adapter.serverCount()) === SERVERS);
-  await broadcast(MESSAGES);
+  broadcast(MESSAGES);
   await awaitDelivery();
   assert.equal((await sender.server.timeout(60_000).emitWithAck("question")).length, SERVERS);
   assert.equal((await sender.server.timeout(60_000).fetchSockets()).length, SERVERS);
@@ -54,7 +54,7 @@ async function main() {
   recovering.client.io.engine.close();
   await disconnected;
   await until("the session is stored", async () => (await sender.redis.keys("sio:session:*")).length === 1);
-  await broadcast(300);
+  broadcast(300);
   await until("its server has read them", () => nodes.at(-1).numbers.length === sent.length);
   await until("all servers wait again", async () => (await readers()) === SERVERS);
   await once(recovering.client.connect(), "connect");
@@ -64,7 +64,7 @@ async function main() {
   console.log("ready");
   await once(process.stdin, "data");
   await retry("the group has a new primary", () => sender.redis.set("probe", 1));
-  await broadcast(MESSAGES);
+  broadcast(MESSAGES);
   await awaitDelivery();
   console.log("done");
   process.exit();

@@ -24,7 +24,7 @@ enum Source {
 /// The titles of the sections, in Redis's order.
 const SECTIONS: [(&str, Source); 11] = [
     ("Server", Source::Statistics(server)),
-    ("Clients", Source::Topology(clients)),
+    ("Clients", Source::Statistics(clients)),
     ("Memory", Source::Statistics(memory)),
     ("Persistence", Source::Topology(persistence)),
     ("Stats", Source::Statistics(stats)),
@@ -120,11 +120,13 @@ fn server(fields: &mut Fields, topology: &Topology, statistics: &Statistics) {
     fields.add("uptime_in_days", topology.uptime_seconds / SECONDS_PER_DAY);
 }
 
-fn clients(fields: &mut Fields, topology: &Topology) {
+fn clients(fields: &mut Fields, topology: &Topology, statistics: &Statistics) {
     fields.add("connected_clients", topology.connections);
     fields.add("maxclients", topology.max_connections);
     fields.add("blocked_clients", topology.blocked_clients);
     fields.add("pubsub_clients", topology.pubsub.subscribers);
+    fields.add("total_blocking_keys", statistics.awaited_keys);
+    fields.add("total_blocking_keys_on_nokey", statistics.awaited_existing_keys);
 }
 
 /// Dashboards divide `used_memory` by `maxmemory`, so both refer to the size of the data.

@@ -41,6 +41,9 @@ pub struct Statistics {
     pub resident_bytes: Option<u64>,
     pub user_cpu_time: Option<Duration>,
     pub system_cpu_time: Option<Duration>,
+    /// The keys for which blocked clients wait, and those of them whose deletion ends a wait.
+    pub awaited_keys: u64,
+    pub awaited_existing_keys: u64,
     pub accepted_connections: u64,
     pub input_bytes: u64,
     pub output_bytes: u64,

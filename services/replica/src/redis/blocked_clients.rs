@@ -1,17 +1,19 @@
 //! The connections that wait in a blocking command, for the gauge, `INFO` and `CLIENT UNBLOCK`.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api::auth::Role;
 use chassis::Caller;
-use redis::{Error, Unblock};
+use redis::{Error, Statistics, Unblock, Wait};
 use telemetry::metrics::{Gauge, Registry};
 use tokio::sync::oneshot;
 
 struct BlockedClient {
     caller: Caller,
     unblock: oneshot::Sender<Unblock>,
+    /// It is known once the command has run.
+    wait: Option<Arc<Wait>>,
 }
 
 /// The blocked connections by their id.
@@ -50,9 +52,30 @@ impl BlockedClients {
 
     pub(super) fn register(&self, id: u64, caller: Caller) -> Registration<'_> {
         let (unblock, unblocked) = oneshot::channel();
-        self.lock().insert(id, BlockedClient { caller, unblock });
+        self.lock().insert(id, BlockedClient { caller, unblock, wait: None });
         self.gauge.inc();
         Registration { clients: self, id, unblocked }
+    }
+
+    /// Records the keys for which the connection `id` waits.
+    pub(super) fn set_wait(&self, id: u64, wait: &Arc<Wait>) {
+        if let Some(client) = self.lock().get_mut(&id) {
+            client.wait = Some(Arc::clone(wait));
+        }
+    }
+
+    pub(super) fn count_awaited_keys(&self, statistics: &mut Statistics) {
+        let waits = Vec::from_iter(self.lock().values().filter_map(|client| client.wait.clone()));
+        let mut keys = BTreeSet::new();
+        let mut existing_keys = BTreeSet::new();
+        for wait in &waits {
+            keys.extend(&wait.keys);
+            if wait.ends_with_key() {
+                existing_keys.extend(&wait.keys);
+            }
+        }
+        statistics.awaited_keys = keys.len() as u64;
+        statistics.awaited_existing_keys = existing_keys.len() as u64;
     }
 
     /// Ends the wait of the connection `id` for `requester`. Returns false if it does not wait.

@@ -76,7 +76,7 @@ pub(super) enum Next {
 
 /// The results of the first run of a command in the driver.
 struct FirstRun {
-    wait: Box<Wait>,
+    wait: Arc<Wait>,
     _consumptions: Vec<Consumption>,
 }
 
@@ -139,6 +139,7 @@ impl BlockingCommand {
             tokio::task::yield_now().await;
         }
         let server = &self.server;
+        let mut registration = server.blocked.register(self.worker.id, self.worker.caller.clone());
         let (claimed, receiver) = oneshot::channel();
         let procedure = Arc::clone(self);
         let write =
@@ -148,7 +149,6 @@ impl BlockingCommand {
             return;
         }
         let mut submission = Submission { command: self, claimed: receiver };
-        let mut registration = server.blocked.register(self.worker.id, self.worker.caller.clone());
         let end = tokio::select! {
             biased;
             claimed = &mut submission.claimed => claimed.ok().map(WaitEnd::Claimed),
@@ -266,10 +266,12 @@ impl BlockingProcedure for BlockingCommand {
         // A command with invalid arguments has only its error.
         if let Some(wait) = output.output.wait.take() {
             let is_blocked = wait.is_blocked;
-            let FirstRun { wait, .. } = self
-                .first_run
-                .get_or_init(|| FirstRun { _consumptions: self.worker.list_consumer(&wait), wait });
+            let FirstRun { wait, .. } = self.first_run.get_or_init(|| FirstRun {
+                _consumptions: self.worker.list_consumer(&wait),
+                wait: wait.into(),
+            });
             if is_blocked {
+                self.server.blocked.set_wait(self.worker.id, wait);
                 let awaited =
                     |key: &Bytes| AwaitedKey { key: key.clone(), condition: wait.condition() };
                 let keys = wait.keys.iter().map(awaited).collect();

@@ -36,7 +36,7 @@ pub(super) struct BlockingRead {
     pub(super) server: Arc<Server>,
     /// The command, with the ids that `$` had in its first run.
     pub(super) resumed: Arc<Batch>,
-    pub(super) wait: Box<Wait>,
+    pub(super) wait: Arc<Wait>,
     pub(super) worker: Worker,
     pub(super) promise: ReadPromise,
     pub(super) tracer: Tracer,
@@ -68,6 +68,7 @@ impl BlockingRead {
         let server = &self.server;
         let _consumptions = self.worker.list_consumer(&self.wait);
         let mut registration = server.blocked.register(self.worker.id, self.worker.caller.clone());
+        server.blocked.set_wait(self.worker.id, &self.wait);
         let output = tokio::select! {
             output = self.read_when_ready() => output,
             Ok(reason) = &mut registration.unblocked => match reason {

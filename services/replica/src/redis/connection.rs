@@ -310,7 +310,7 @@ impl Connection {
         let read = BlockingRead {
             server: Arc::clone(server),
             resumed: Arc::new(resumed),
-            wait,
+            wait: wait.into(),
             worker: self.worker(),
             promise: promise.clone(),
             tracer: tracer.clone(),

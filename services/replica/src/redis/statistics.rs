@@ -31,6 +31,7 @@ impl Server {
                 statistics.databases = databases(&counts, self.replica.now_ms());
             }
         }
+        self.blocked.count_awaited_keys(&mut statistics);
         statistics.accepted_connections = self.clients.accepted_count();
         statistics.input_bytes = self.usage.input_bytes.load(Relaxed);
         let pubsub = &self.replica.shared.bus.metrics;

@@ -48,6 +48,8 @@ async fn each_group_delivers_entry_to_its_longest_waiting_consumer_that_is_still
         producer.call("XINFO CONSUMERS s a").await.unwrap().starts_with("*3 ")
     })
     .await;
+    let info = producer.call("INFO clients").await.unwrap();
+    assert!(info.contains("total_blocking_keys:1 total_blocking_keys_on_nokey:1"), "{info}");
     drop(gone);
     wait_for_blocked(&node.running, 3).await;
 
@@ -88,7 +90,8 @@ async fn failover_keeps_ids_deliveries_and_pending_entries() {
     let mut cluster = start().await;
     let mut client = RedisClient::of_node(&cluster, 0).await;
     client.expect(&[("XGROUP CREATE s g $ MKSTREAM", "+OK")]).await;
-    let [mut reader] = block(cluster.nodes[2].as_ref().unwrap(), ["XREAD BLOCK 0 STREAMS s 2"]).await;
+    let [mut reader] =
+        block(cluster.nodes[2].as_ref().unwrap(), ["XREAD BLOCK 0 STREAMS s 2"]).await;
     client
         .expect(&[
             ("XADD s 1 f acked", "$3 1-0"),
@@ -157,6 +160,7 @@ async fn replica_shows_entry_to_xread_only_when_it_is_committed() {
         cluster.nodes[node].take().unwrap().stop().await;
     }
     producer.send_bytes(b"XADD s 1 f v\r\n").await;
-    eventually("the replica has the entry", async || reader.call("XLEN s").await.unwrap() == ":1").await;
+    eventually("the replica has the entry", async || reader.call("XLEN s").await.unwrap() == ":1")
+        .await;
     reader.expect(&[("XREAD STREAMS s 0", "-MASTERDOWN")]).await;
 }

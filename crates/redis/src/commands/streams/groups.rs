@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{no_group, parse_bound, parse_id, see_consumer, subcommand_syntax_error};
 use crate::arguments::{Arguments, Keyword};
-use crate::collections::stream::{Group, GroupOffset, Stream};
+use crate::collections::stream::{Group, GroupOffset, Stream, StreamId};
 use crate::commands::object::help;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
@@ -81,6 +81,12 @@ impl OffsetOptions {
         Ok(parsed)
     }
 
+    /// As in Redis 8, a group cannot have read more entries than were added, so its lag is never negative.
+    fn offset(&self, stream: &Stream, last_delivered_id: StreamId) -> GroupOffset {
+        let entries_read = self.entries_read.map(|count| count.min(stream.counters.entries_added));
+        GroupOffset { last_delivered_id, entries_read }
+    }
+
     fn check_repetitions(&self) -> Result<()> {
         self.repetition_error.clone().map_or(Ok(()), Err)
     }
@@ -116,7 +122,7 @@ fn create(
     if stream.has_group(keyspace, name)? {
         return Err(Error::new("BUSYGROUP Consumer Group name already exists"));
     }
-    let offset = GroupOffset { last_delivered_id, entries_read: options.entries_read };
+    let offset = options.offset(&stream, last_delivered_id);
     stream.create_group(keyspace, name, offset)?;
     stream.save(keyspace)?;
     keyspace.notify(EventClass::Stream, "xgroup-create", key);
@@ -133,7 +139,7 @@ fn set_id(
     let (mut stream, mut group) = open_existing(keyspace, key, name)?;
     options.check_repetitions()?;
     let last_delivered_id = if id == b"$" { stream.counters.last_id } else { parse_bound(id, 0)? };
-    group.offset = GroupOffset { last_delivered_id, entries_read: options.entries_read };
+    group.offset = options.offset(&stream, last_delivered_id);
     stream.save_group(keyspace, group)?;
     // Writing the header wakes the consumers of the group, for which there may be entries again.
     stream.save(keyspace)?;

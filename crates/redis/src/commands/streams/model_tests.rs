@@ -13,15 +13,35 @@ const GROUPS: [&str; 2] = ["g0", "g1"];
 /// The id `N-0` is the number N. An operation names an id by its distance from the last id.
 #[derive(Clone, Debug)]
 enum Operation {
-    Add { count: usize, value_len: usize },
-    Delete { back: u64, count: u64, step: usize },
+    Add {
+        count: usize,
+        value_len: usize,
+    },
+    Delete {
+        back: u64,
+        count: u64,
+        step: usize,
+    },
     TrimToLen(usize),
-    TrimBefore { back: u64 },
-    Range { back: u64, len: u64, count: usize, is_reversed: bool },
+    TrimBefore {
+        back: u64,
+    },
+    Range {
+        back: u64,
+        len: u64,
+        count: usize,
+        is_reversed: bool,
+    },
     /// Trims all entries and lowers the last id, so that ids occur again.
     Restart,
-    Wait { ms: u64 },
-    InGroup { group: &'static str, consumer: String, operation: GroupOperation },
+    Wait {
+        ms: u64,
+    },
+    InGroup {
+        group: &'static str,
+        consumer: String,
+        operation: GroupOperation,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -144,13 +164,17 @@ impl Comparison {
                 for _ in 0..count {
                     self.last_id += 1;
                     let value = format!("{:0value_len$}", self.last_id);
-                    self.expect(&format!("xadd k {} f {value}", self.last_id), &id_reply(self.last_id));
+                    self.expect(
+                        &format!("xadd k {} f {value}", self.last_id),
+                        &id_reply(self.last_id),
+                    );
                     self.entries.insert(self.last_id, value);
                 }
             }
             Operation::Delete { back, count, step } => {
                 let ids = Vec::from_iter((id_at(back)..id_at(back) + count).step_by(step));
-                let deleted = Vec::from_iter(ids.iter().filter(|id| self.entries.remove(id).is_some()));
+                let deleted =
+                    Vec::from_iter(ids.iter().filter(|id| self.entries.remove(id).is_some()));
                 if let Some(&&newest) = deleted.last() {
                     self.max_deleted_id = self.max_deleted_id.max(newest);
                 }
@@ -201,7 +225,8 @@ impl Comparison {
         let group = self.groups.get_mut(name).unwrap();
         let now_ms = self.server.store.now_ms;
         let id_at = |back: u64| self.last_id.saturating_sub(back);
-        let delivered = |deliveries| Pending { consumer: consumer.into(), time_ms: now_ms, deliveries };
+        let delivered =
+            |deliveries| Pending { consumer: consumer.into(), time_ms: now_ms, deliveries };
         match *operation {
             GroupOperation::ReadNew { count } => {
                 let mut replies = Vec::new();
@@ -223,7 +248,8 @@ impl Comparison {
                     }
                     replies.push(entry_reply(id, self.entries.get(&id)));
                 }
-                let command = format!("xreadgroup group {name} {consumer} count {count} streams k {after}");
+                let command =
+                    format!("xreadgroup group {name} {consumer} count {count} streams k {after}");
                 (command, read_reply(replies))
             }
             GroupOperation::Acknowledge { back, count } => {
@@ -237,7 +263,8 @@ impl Comparison {
                 let mut claimed = Vec::new();
                 let mut deleted = Vec::new();
                 let mut examined = 0;
-                while examined < ids.len().min(10 * count) && claimed.len() + deleted.len() < count {
+                while examined < ids.len().min(10 * count) && claimed.len() + deleted.len() < count
+                {
                     let id = ids[examined];
                     examined += 1;
                     let Pending { time_ms, deliveries, .. } = group.pending[&id];
@@ -250,7 +277,8 @@ impl Comparison {
                     }
                 }
                 let cursor = id_reply(ids.get(examined).copied().unwrap_or(0));
-                let command = format!("xautoclaim k {name} {consumer} {min_idle_ms} {start} count {count}");
+                let command =
+                    format!("xautoclaim k {name} {consumer} {min_idle_ms} {start} count {count}");
                 (command, array([cursor, array(claimed), array(deleted)]))
             }
             GroupOperation::ListPending { back, is_of_consumer } => {
@@ -263,7 +291,10 @@ impl Comparison {
                     array([id_reply(*id), bulk(&pending.consumer), idle, deliveries])
                 };
                 let filter = if is_of_consumer { consumer } else { "" };
-                (format!("xpending k {name} {start} + 200 {filter}"), array(listed.take(200).map(describe)))
+                (
+                    format!("xpending k {name} {start} + 200 {filter}"),
+                    array(listed.take(200).map(describe)),
+                )
             }
             GroupOperation::Rewind { back } => {
                 group.last_delivered = id_at(back);
@@ -290,7 +321,12 @@ impl Comparison {
                     let count = pending.values().filter(|it| it.consumer == *consumer).count();
                     array([bulk(consumer), bulk(&count.to_string())])
                 });
-                array([format!(":{}", pending.len()), id_reply(*first), id_reply(*last), array(counts)])
+                array([
+                    format!(":{}", pending.len()),
+                    id_reply(*first),
+                    id_reply(*last),
+                    array(counts),
+                ])
             }
         };
         self.expect(&format!("xpending k {name}"), &expected);

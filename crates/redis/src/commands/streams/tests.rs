@@ -34,7 +34,10 @@ fn short_stream_is_one_record() {
     let mut server = Server::new();
     server.add_entries(20);
     assert_eq!(server.records().len(), 1);
-    assert_eq!(server.send("xdel k 2; xrange k 1 3"), ":1 *2 *2 $3 1-0 *2 $1 f $1 v *2 $3 3-0 *2 $1 f $1 v");
+    assert_eq!(
+        server.send("xdel k 2; xrange k 1 3"),
+        ":1 *2 *2 $3 1-0 *2 $1 f $1 v *2 $3 3-0 *2 $1 f $1 v"
+    );
 }
 
 #[test]
@@ -84,14 +87,25 @@ fn pending_entries_of_deleted_consumer_vanish_at_once_and_are_removed_by_later_c
     let mut server = Server::new();
     server.add_entries(3002);
     server.send("xgroup create k g 0; xreadgroup group g stays count 1 streams k >");
-    server.send("xreadgroup group g leaves count 3000 streams k >; xreadgroup group g stays streams k >");
-    assert_eq!(server.send("xgroup delconsumer k g leaves; xgroup createconsumer k g leaves"), ":3000 :1");
+    server.send(
+        "xreadgroup group g leaves count 3000 streams k >; xreadgroup group g stays streams k >",
+    );
+    assert_eq!(
+        server.send("xgroup delconsumer k g leaves; xgroup createconsumer k g leaves"),
+        ":3000 :1"
+    );
     let with_orphans = server.element_records();
     assert_eq!(server.send("xpending k g"), "*4 :2 $3 1-0 $6 3002-0 *1 *2 $5 stays $1 2");
     assert_eq!(server.send("xpending k g 2 + 9"), "*1 *4 $6 3002-0 $5 stays :0 :1");
-    assert_eq!(server.send("xack k g 3001; xclaim k g stays 0 3000; xpending k g - + 9 leaves"), ":0 *0 *0");
+    assert_eq!(
+        server.send("xack k g 3001; xclaim k g stays 0 3000; xpending k g - + 9 leaves"),
+        ":0 *0 *0"
+    );
     assert_eq!(server.send("xclaim k g leaves 0 2999 force justid"), "*1 $6 2999-0");
-    assert_eq!(server.send("xautoclaim k g stays 0 2 justid"), "*3 $3 0-0 *2 $6 2999-0 $6 3002-0 *0");
+    assert_eq!(
+        server.send("xautoclaim k g stays 0 2 justid"),
+        "*3 $3 0-0 *2 $6 2999-0 $6 3002-0 *0"
+    );
     for _ in 0..30 {
         server.send("xreadgroup group g stays streams k >");
     }
@@ -107,7 +121,8 @@ fn full_store_accepts_every_removal_and_idle_polls() {
         // The id of the deleted entry is longer than the entry.
         server.send("xadd tiny 18446744073709551615-18446744073709551615 a b");
         server.add_entries(count);
-        server.send("xgroup create k g 0; xgroup create k empty $; xreadgroup group g c streams k >");
+        server
+            .send("xgroup create k g 0; xgroup create k empty $; xreadgroup group g c streams k >");
         server.store.is_full = true;
         server.store.now_ms += 1000;
         assert_contains(&server.send("xadd k * f v"), "-OOM");
@@ -133,7 +148,10 @@ fn approximate_trimming_removes_whole_blocks_unless_entries_are_large() {
     let mut server = Server::new();
     server.add_entries(1000);
     assert_eq!(server.send("xtrim k maxlen ~ 950; xtrim k maxlen ~ 0 limit 99"), ":0 :0");
-    assert_eq!(server.send("xtrim k maxlen ~ 0 limit 250; xtrim k minid ~ 555; xlen k"), ":200 :300 :500");
+    assert_eq!(
+        server.send("xtrim k maxlen ~ 0 limit 250; xtrim k minid ~ 555; xlen k"),
+        ":200 :300 :500"
+    );
 
     let value = "v".repeat(5000);
     for _ in 0..30 {
@@ -156,7 +174,10 @@ fn read_without_count_ends_before_reply_limit_and_continues() {
     assert!(server.send("xreadgroup group g c streams k >").starts_with("*1 *2 $1 k *4 "));
     assert!(server.send("xreadgroup group g c streams k 0").starts_with("*1 *2 $1 k *8 "));
     assert!(server.send("xautoclaim k g d 0 0").starts_with("*3 $3 9-0 *8 "));
-    assert_contains(&server.call(&["xadd", "k", "*", "f", &value, "g", &value]), "the stream entry would");
+    assert_contains(
+        &server.call(&["xadd", "k", "*", "f", &value, "g", &value]),
+        "the stream entry would",
+    );
 }
 
 #[test]
@@ -196,7 +217,9 @@ fn reader_needs_only_read_role_and_prefix_of_every_key() {
     assert_contains(&server.send("xread streams app:k other 0 0"), "-NOPERM");
     assert_contains(&server.send("xreadgroup group g c streams app:k >"), "-NOPERM");
     server.session = Session::new(3, Some(Access::new(false, true, &[])));
-    for command in ["xreadgroup group g c streams app:k >", "xclaim app:k g c 0 1 force", "xinfo stream other"] {
+    for command in
+        ["xreadgroup group g c streams app:k >", "xclaim app:k g c 0 1 force", "xinfo stream other"]
+    {
         assert_contains(&server.send(command), "-NOPERM");
     }
 }
@@ -213,7 +236,9 @@ fn changes_within_group_do_not_abort_watch() {
 fn copy_has_own_entries_and_groups() {
     let mut server = Server::new();
     server.add_entries(500);
-    server.send("xtrim k maxlen 200; xgroup create k g 0; xreadgroup group g c streams k >; copy k copy");
+    server.send(
+        "xtrim k maxlen 200; xgroup create k g 0; xreadgroup group g c streams k >; copy k copy",
+    );
     let described = server.send("xinfo stream k full count 0");
     server.send("xack k g 400; del k");
     server.sweep();
