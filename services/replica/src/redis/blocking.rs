@@ -139,7 +139,6 @@ impl BlockingCommand {
             tokio::task::yield_now().await;
         }
         let server = &self.server;
-        let mut registration = server.blocked.register(self.worker.id, self.worker.caller.clone());
         let (claimed, receiver) = oneshot::channel();
         let procedure = Arc::clone(self);
         let write =
@@ -149,6 +148,11 @@ impl BlockingCommand {
             return;
         }
         let mut submission = Submission { command: self, claimed: receiver };
+        let mut registration = server.blocked.register(self.worker.id, self.worker.caller.clone());
+        // The driver may have run the command before it was registered.
+        if let Some(run) = self.first_run.get() {
+            server.blocked.set_wait(self.worker.id, &run.wait);
+        }
         let end = tokio::select! {
             biased;
             claimed = &mut submission.claimed => claimed.ok().map(WaitEnd::Claimed),

@@ -4,7 +4,7 @@ use testkit::{Link, eventually};
 
 use crate::redis_blocking::{block, connect, wait_for_blocked};
 use crate::redis_blocking_group::{set_links_of_primary, start};
-use crate::redis_client::{RedisClient, RedisNode};
+use crate::redis_client::{RedisClient, RedisNode, prepare_cluster};
 
 /// Returns the reply of a read that finds one entry, whose id has 3 characters, in the stream `s`.
 fn one_entry(id: &str, value: &str) -> String {
@@ -146,7 +146,10 @@ async fn isolated_primary_shows_uncommitted_entry_to_no_reader() {
 /// In a group of five, the primary and one replica are no majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_shows_entry_to_xread_only_when_it_is_committed() {
-    let mut cluster = crate::redis_client::prepare_cluster(5, "quorum").await;
+    let mut cluster = prepare_cluster(5, "quorum").await;
+    for other in 2..5 {
+        cluster.dedicate_link(0, other, Link::Open).await;
+    }
     cluster.launch().await;
     cluster.promote(0).await;
     assert_eq!(cluster.put(0, "probe?ack=all", "1").await.status, 200);
@@ -156,9 +159,7 @@ async fn replica_shows_entry_to_xread_only_when_it_is_committed() {
         producer.call("XGROUP CREATE s g $ MKSTREAM").await.unwrap() == "+OK"
     })
     .await;
-    for node in 2..5 {
-        cluster.nodes[node].take().unwrap().stop().await;
-    }
+    cluster.set_dedicated_links(0, Link::Paused);
     producer.send_bytes(b"XADD s 1 f v\r\n").await;
     eventually("the replica has the entry", async || reader.call("XLEN s").await.unwrap() == ":1")
         .await;
