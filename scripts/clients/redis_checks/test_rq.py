@@ -24,7 +24,7 @@ class Rq(ClusterTest):
     def spawn(self, *arguments):
         process = subprocess.Popen([sys.executable, "-m", *arguments])
         self.addCleanup(process.wait)
-        self.addCleanup(process.terminate)
+        self.addCleanup(process.kill)
         return process
 
     def test_worker_with_url_runs_retried_dependent_and_scheduled_jobs(self):

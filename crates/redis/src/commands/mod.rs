@@ -38,6 +38,7 @@ mod streams;
 #[cfg(test)]
 mod string_and_key_tests;
 mod strings;
+mod subcommands;
 mod swap_databases;
 pub(crate) mod unsupported;
 
@@ -201,6 +202,7 @@ pub(crate) struct Call {
 impl Call {
     pub(crate) fn new(command: &'static Command, request: Vec<Bytes>) -> Result<Self> {
         command.arity.check(command.name, &request)?;
+        subcommands::check_arity(command.name, &request)?;
         Ok(Self { command, request })
     }
 

@@ -148,7 +148,7 @@ async fn isolated_primary_shows_uncommitted_entry_to_no_reader() {
 async fn replica_shows_entry_to_xread_only_when_it_is_committed() {
     let mut cluster = prepare_cluster(5, "quorum").await;
     for other in 2..5 {
-        cluster.dedicate_link(0, other, Link::Open).await;
+        cluster.dedicate_link(other, 0, Link::Open).await;
     }
     cluster.launch().await;
     cluster.promote(0).await;
@@ -159,7 +159,9 @@ async fn replica_shows_entry_to_xread_only_when_it_is_committed() {
         producer.call("XGROUP CREATE s g $ MKSTREAM").await.unwrap() == "+OK"
     })
     .await;
-    cluster.set_dedicated_links(0, Link::Paused);
+    for other in 2..5 {
+        cluster.set_dedicated_links(other, Link::Paused);
+    }
     producer.send_bytes(b"XADD s 1 f v\r\n").await;
     eventually("the replica has the entry", async || reader.call("XLEN s").await.unwrap() == ":1")
         .await;

@@ -42,10 +42,6 @@ pub(super) fn xgroup(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) 
             create_consumer(keyspace, key, group, consumer)
         }
         ("delconsumer", [key, group, consumer]) => delete_consumer(keyspace, key, group, consumer),
-        (
-            name @ ("help" | "create" | "setid" | "destroy" | "createconsumer" | "delconsumer"),
-            _,
-        ) => Err(Error::arity(&format!("xgroup|{name}"))),
         _ => Err(Error::subcommand("XGROUP", subcommand)),
     }
 }

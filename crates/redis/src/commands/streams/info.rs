@@ -44,9 +44,6 @@ pub(super) fn xinfo(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -
         }
         ("groups", [key]) => describe_groups(keyspace, key),
         ("consumers", [key, group]) => describe_consumers(keyspace, key, group),
-        (name @ ("help" | "stream" | "groups" | "consumers"), _) => {
-            Err(Error::arity(&format!("xinfo|{name}")))
-        }
         _ => Err(Error::subcommand("XINFO", subcommand)),
     }
 }
