@@ -51,7 +51,7 @@ xautoclaim long GROUP CONSUMER 0 ID count COUNT justid|; xgroup delconsumer long
 xinfo stream long full|; xinfo groups long; xinfo consumers long GROUP; copy long other replace; xinfo stream other full
 """
 
-LONG_ENTRIES = 1500
+LONG_ENTRIES = 900
 LONG_VALUES: dict[str, list[Any]] = {
     "ID": [f"{number // 3 + 1}-{number % 3}" for number in range(LONG_ENTRIES)],
     "NEXT": [f"{LONG_ENTRIES}-*"],

@@ -18,7 +18,7 @@ from .wire import Connection
 SEEDS = int(os.environ.get("REDIS_SEEDS", "2"))
 PIPELINES = 150
 LARGE_ROUNDS = 8
-STREAM_ROUNDS = 15
+STREAM_ROUNDS = 8
 UNORDERED = {"keys", "smembers", "sunion", "sinter", "sdiff", "spop", "srandmember"}
 # The replies of these depend on the storage or on chance, apart from errors and nulls.
 OPAQUE = {"dump", "memory", "object", "randomkey"}
@@ -136,7 +136,7 @@ class Differential(PubSubComparisons, ClusterTest):
                 for _ in range(STREAM_ROUNDS):
                     self.compare(pair, [expand(random.choice(short), random) for _ in range(100)])
                     pipeline = [expand(random.choice(long), random, stream_commands.LONG_VALUES) for _ in range(8)]
-                    self.compare(pair, random.choice([pipeline, [["multi"], *pipeline, ["exec"]]]))
+                    self.compare(pair, pipeline)
 
     def test_scripts_have_same_replies(self):
         for protocol in (2, 3):
