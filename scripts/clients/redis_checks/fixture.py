@@ -1,6 +1,7 @@
 import signal
 import subprocess
 import unittest
+from contextlib import suppress
 
 import redis
 from qa.servers import request, wait_until
@@ -41,8 +42,12 @@ class ClusterTest(unittest.TestCase):
             wait_until("the node is ready", lambda node=node: request(node.port, "GET", "/readyz").status == 200)
 
             def knows_others(node=node):
-                with redis.Redis.from_url(self.cluster.url(node), protocol=2) as client:
-                    others = client.execute_command("SENTINEL", "sentinels", "main")
+                try:
+                    with redis.Redis.from_url(self.cluster.url(node), protocol=2) as client:
+                        others = client.execute_command("SENTINEL", "sentinels", "main")
+                except redis.ConnectionError:
+                    # A former primary closes its connections when it steps down.
+                    return False
                 return sum(b"sentinel" in other for other in others) == len(self.cluster.nodes) - 1
 
             wait_until("the node knows the others", knows_others)
@@ -58,17 +63,32 @@ class ClusterTest(unittest.TestCase):
             meanwhile()
         finally:
             process.send_signal(signal.SIGCONT)
+
+        def is_replica():
+            # The node closes its connections when it steps down.
+            with suppress(redis.ConnectionError):
+                return self.connect(old).info("replication").get("master_link_status") == "up"
+            return False
+
+        wait_until("the former primary follows the new one", is_replica)
         self.await_members()
 
-    def run_through_pause(self, *command, token=None):
-        """Like `run_through_failover`, but the primary is paused, and resumes when it has been replaced."""
+    def run_through_pause(self, *command, token=None, stays_paused=False):
+        """Like `run_through_failover`, but the primary is paused until it is replaced, or until the program ends."""
         ports = [str(port) for _, port in self.cluster.addresses]
         arguments = [*command, self.cluster.url(), token or self.cluster.token, *ports]
         with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
             try:
                 self.assertEqual(process.stdout.readline(), "ready\n")
-                self.pause_primary_until_replaced()
-                self.assertEqual(process.communicate("\n", 300)[0], "done\n")
+
+                def finish():
+                    self.assertEqual(process.communicate("\n", 300)[0], "done\n")
+
+                if stays_paused:
+                    self.pause_primary_until_replaced(finish)
+                else:
+                    self.pause_primary_until_replaced()
+                    finish()
             finally:
                 process.kill()
 

@@ -38,6 +38,7 @@ mod streams;
 #[cfg(test)]
 mod string_and_key_tests;
 mod strings;
+mod subcommands;
 mod swap_databases;
 pub(crate) mod unsupported;
 
@@ -124,6 +125,18 @@ pub(crate) struct Command {
     run: fn(&mut Keyspace<'_>, Arguments<'_>) -> Result<Reply>,
 }
 
+impl Command {
+    /// Returns whether a key that the command looks up and does not find has the event `keymiss`.
+    fn reports_misses(&self) -> bool {
+        match self.name {
+            "memory" | "object" | "restore" => false,
+            "bitop" | "copy" | "getdel" | "getex" | "getset" | "pfmerge" | "sort" | "xack"
+            | "xread" => true,
+            name => self.effect == Effect::Read || name.ends_with("store"),
+        }
+    }
+}
+
 static COMMANDS: LazyLock<BTreeMap<&str, &Command>> = LazyLock::new(|| {
     let tables = [
         blocking::COMMANDS,
@@ -189,6 +202,7 @@ pub(crate) struct Call {
 impl Call {
     pub(crate) fn new(command: &'static Command, request: Vec<Bytes>) -> Result<Self> {
         command.arity.check(command.name, &request)?;
+        subcommands::check_arity(command.name, &request)?;
         Ok(Self { command, request })
     }
 
@@ -236,8 +250,10 @@ impl Call {
             }
         }
         keyspace.counts_lookups = command.effect == Effect::Read;
+        keyspace.report_misses(keyspace.selects_misses() && command.reports_misses());
         let reply = (command.run)(keyspace, self.arguments());
         keyspace.counts_lookups = false;
+        keyspace.report_misses(false);
         keyspace.outbox.check_size()?;
         reply
     }
