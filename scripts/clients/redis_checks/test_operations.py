@@ -218,7 +218,7 @@ class Import(ClusterTest):
         with subprocess.Popen(self.import_command(), stdout=subprocess.DEVNULL) as process:
             wait_until("the copy starts", lambda: self.client.dbsize() > 0)
             process.kill()
-        for key in self.client.keys():
+        for key in self.client.keys("*"):
             is_temporary = key.startswith(b"list:quartet-import:") and self.client.ttl(key) > 0
             self.assertTrue(is_temporary or (key, self.client.llen(key)) == (b"list", 20_000), key)
         self.assertEqual(self.run_import(), ({}, 1))

@@ -129,6 +129,26 @@ pub struct Host {
     pub metrics: Registry,
 }
 
+/// The opened content of a node's data directory.
+struct DataDir {
+    wal: Wal,
+    recovery: Recovery,
+    node: NodeId,
+    joined: Option<Index>,
+    snapshots: Arc<SnapshotStore>,
+}
+
+impl DataDir {
+    fn open(config: &Config, open_wal: OpenWal) -> Result<Self, OpenError> {
+        let file_system = Arc::new(RealFileSystem);
+        let dir = |name: &str| config.data_dir.join(name);
+        let (wal, recovery) = open_wal(file_system.clone(), &dir("wal"), config.wal.clone())?;
+        let Identity { node, joined } = identity::load_or_generate(&config.data_dir)?;
+        let snapshots = Arc::new(SnapshotStore::open(file_system, &dir("snapshots"))?);
+        Ok(Self { wal, recovery, node, joined, snapshots })
+    }
+}
+
 impl Groups {
     /// Opens the WAL and the snapshots in `config.data_dir`, and spawns the driver and the apply
     /// task, which run until `host.stop`.
@@ -143,11 +163,7 @@ impl Groups {
     pub(crate) fn open_with(config: Config, host: Host, open: OpenWal) -> Result<Self, OpenError> {
         let Host { tasks, stop, links, metrics } = host;
         config.check()?;
-        let file_system = Arc::new(RealFileSystem);
-        let dir = |name: &str| config.data_dir.join(name);
-        let (wal, recovery) = open(file_system.clone(), &dir("wal"), config.wal.clone())?;
-        let Identity { node, joined } = identity::load_or_generate(&config.data_dir)?;
-        let snapshots = Arc::new(SnapshotStore::open(file_system, &dir("snapshots"))?);
+        let DataDir { wal, recovery, node, joined, snapshots } = DataDir::open(&config, open)?;
 
         let (driver_sender, driver_inbox) = mpsc::channel(INBOX_MAX);
         let (apply_sender, apply_inbox) = mpsc::channel(APPLY_INBOX_MAX);

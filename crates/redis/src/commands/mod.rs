@@ -227,9 +227,8 @@ impl Call {
     /// Returns `None` for a command that uses a range of keys.
     pub(crate) fn first_key(&self) -> Option<&Bytes> {
         let position = match self.command.name {
-            "bitop" | "lmpop" | "memory" | "object" | "sintercard" => 2,
-            "zdiff" | "zinter" | "zintercard" | "zmpop" | "zunion" => 2,
-            "xgroup" | "xinfo" => 2,
+            "bitop" | "lmpop" | "memory" | "object" | "sintercard" | "xgroup" | "xinfo"
+            | "zdiff" | "zinter" | "zintercard" | "zmpop" | "zunion" => 2,
             "blmpop" | "bzmpop" => 3,
             "xread" | "xreadgroup" => return streams::read::first_key(self.arguments()),
             _ => 1,
