@@ -148,6 +148,7 @@ async fn cluster_is_restored_to_moment_before_mistake_across_leader_loss() {
     let operations = archive.operations();
     let kinds: Vec<_> = operations.iter().map(|operation| &*operation.kind).collect();
     assert_eq!(kinds, ["delete-prefix", "revoke-lease", "delete-user", "compact"]);
+    assert_eq!(operations[2].position_before, "", "only a time restores a user reliably");
     let mistake = operations[0];
     assert_eq!((&*mistake.target, mistake.count), ("app/", Some(150)));
     assert_eq!(mistake.position_before, revision);

@@ -8,6 +8,8 @@ use crate::store::{AnyCommand, AuthCommand, Command, KeyRange};
 
 /// A compaction runs in steps, each of which is a command.
 pub(super) const COMPACT: &str = "compact";
+const DELETE_USER: &str = "delete-user";
+const DELETE_ROLE: &str = "delete-role";
 
 struct Description {
     kind: &'static str,
@@ -38,7 +40,10 @@ pub(super) fn operation(
         let branch = if removal.ran_failure_branch { &txn.failure } else { &txn.success };
         description = describe_range(deleted_range(branch)?);
     }
-    let position_before = removal.map(|removal| removal.revision_before.to_string());
+    // Users and roles have no revision, so a restore to the last one may precede their creation.
+    let has_position = !matches!(description.kind, DELETE_USER | DELETE_ROLE);
+    let position_before =
+        removal.filter(|_| has_position).map(|removal| removal.revision_before.to_string());
     Some(Operation {
         time_ms,
         position_before: position_before.unwrap_or_default(),
@@ -64,8 +69,8 @@ fn describe(command: &Command) -> Option<Description> {
         Command::Compact { revision } => (COMPACT, revision.to_string()),
         Command::Revoke { id } => ("revoke-lease", id.to_string()),
         Command::Deregister { key, .. } => ("deregister-instance", text(key)),
-        Command::Auth(AuthCommand::DeleteUser { name }) => ("delete-user", name.clone()),
-        Command::Auth(AuthCommand::DeleteRole { name }) => ("delete-role", name.clone()),
+        Command::Auth(AuthCommand::DeleteUser { name }) => (DELETE_USER, name.clone()),
+        Command::Auth(AuthCommand::DeleteRole { name }) => (DELETE_ROLE, name.clone()),
         _ => return None,
     };
     Some(Description { kind, target })
