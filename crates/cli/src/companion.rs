@@ -3,6 +3,7 @@
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::Context;
 use client::Url;
@@ -73,4 +74,63 @@ pub fn find_program(name: &str) -> anyhow::Result<PathBuf> {
     program::find(&program::own_directory()?, name).with_context(|| {
         format!("cannot find {name} next to this program or on PATH; install it on this machine")
     })
+}
+
+/// Returns a command that runs `program` with the global flags that `quartet` has parsed.
+pub(crate) fn command(
+    program: &Path,
+    global: &GlobalArgs,
+    certificate: &CertificateArgs,
+) -> Command {
+    let mut command = Command::new(program);
+    if global.output == Output::Json {
+        command.arg("--output=json");
+    }
+    if global.port_offset > 0 {
+        command.arg(format!("--port-offset={}", global.port_offset));
+    }
+    if let Some(endpoint) = &global.endpoint {
+        command.arg(format!("--endpoint={endpoint}"));
+    }
+    // Other users can read the arguments of a process, but not its environment.
+    if let Some(token) = &global.token {
+        command.env("QUARTET_TOKEN", token);
+    }
+    for (variable, file) in [
+        ("QUARTET_CA_FILE", &global.ca_file),
+        ("QUARTET_CERT_FILE", &certificate.cert_file),
+        ("QUARTET_KEY_FILE", &certificate.key_file),
+    ] {
+        if let Some(file) = file {
+            command.env(variable, file);
+        }
+    }
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::{self, Args};
+
+    #[test]
+    fn arguments_are_forwarded_and_token_moves_to_environment() {
+        let line =
+            "quartet --token secret -o json backup --endpoint a:1 restore --from x -- --name b";
+        let line: Vec<_> = line.split(' ').map(OsString::from).collect();
+        let Args { command: args::Command::Backup(args), global, certificate } =
+            Args::from_line(&line)
+        else {
+            panic!("not backup")
+        };
+        let mut command = command(Path::new("program"), &global, &certificate);
+        command.args(args.arguments);
+        let arguments: Vec<_> = command.get_args().collect();
+        assert_eq!(
+            arguments.join(" ".as_ref()),
+            "--output=json --endpoint=http://a:1 restore --from x -- --name b"
+        );
+        let token = ("QUARTET_TOKEN".as_ref(), Some("secret".as_ref()));
+        assert!(command.get_envs().any(|variable| variable == token));
+    }
 }

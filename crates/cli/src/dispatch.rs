@@ -15,11 +15,11 @@ use crate::commands::{
     lease, lock, queue, raw_request, replica, rpc, safe_to_stop, service, storage_limit, sub,
     token, top, topic, trace, transaction,
 };
-use crate::demo;
 use crate::endpoints::Endpoints;
 use crate::experiment;
 use crate::http::Http;
 use crate::output::{self, Output};
+use crate::{companion, demo};
 
 /// Executes the parsed command line.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
@@ -28,7 +28,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     }
     let Args { global, certificate, command } = args;
     if let Command::Backup(args) = &command {
-        return backup::run(args, &global, &certificate);
+        let program = companion::find_program(backup::PROGRAM)?;
+        return backup::run(args, companion::command(&program, &global, &certificate));
     }
     let GlobalArgs { output, endpoint, token, ca_file, port_offset } = global;
     let http = || Http::new(token.as_deref(), ca_file.as_deref(), &certificate);

@@ -12,6 +12,7 @@
 //! Each module imports only those listed after it.
 //!
 //! - `dispatch`: runs the parsed command.
+//! - [`companion`]: the flags that `quartet` shares with the programs which it runs.
 //! - `args`: the top level of the command line.
 //! - `commands`: the API commands, one module per noun, each with its flags.
 //! - `demo`, `experiment`: `quartet demo` and `quartet experiment`.
