@@ -120,7 +120,7 @@ impl BlockingRead {
     async fn stalled(&self) -> String {
         let progress = &self.server.replica.shared.progress;
         if self.promise.level(self.server.ack()) != ReadLevel::Primary {
-            return progress.stalled().await.reason.to_string();
+            return progress.stalled().await.reason;
         }
         // The ack levels `async` and `semi` work without a quorum.
         progress.stalled_by(Cause::Disk).await;

@@ -215,6 +215,44 @@ impl Comparison {
         self.expect("xlen k", &format!(":{}", self.entries.len()));
     }
 
+    /// Changes the model as `XAUTOCLAIM` does, and returns the expected reply.
+    fn auto_claim(
+        &mut self,
+        name: &str,
+        consumer: &str,
+        start: u64,
+        min_idle_ms: u64,
+        count: usize,
+    ) -> String {
+        let group = self.groups.get_mut(name).unwrap();
+        let now_ms = self.server.store.now_ms;
+        let ids = Vec::from_iter(group.pending.range(start..).map(|(id, _)| *id));
+        let mut claimed = Vec::new();
+        let mut deleted = Vec::new();
+        let mut examined = 0;
+        while examined < ids.len().min(10 * count) && claimed.len() + deleted.len() < count {
+            let id = ids[examined];
+            examined += 1;
+            let Pending { time_ms, deliveries, .. } = group.pending[&id];
+            if !self.entries.contains_key(&id) {
+                group.pending.remove(&id);
+                deleted.push(id_reply(id));
+            } else if now_ms - time_ms >= min_idle_ms {
+                group.pending.insert(
+                    id,
+                    Pending {
+                        consumer: consumer.into(),
+                        time_ms: now_ms,
+                        deliveries: deliveries + 1,
+                    },
+                );
+                claimed.push(entry_reply(id, self.entries.get(&id)));
+            }
+        }
+        let cursor = id_reply(ids.get(examined).copied().unwrap_or(0));
+        array([cursor, array(claimed), array(deleted)])
+    }
+
     /// Changes the model, and returns the command with its expected reply.
     fn apply_in_group(
         &mut self,
@@ -259,27 +297,9 @@ impl Comparison {
             }
             GroupOperation::AutoClaim { back, min_idle_ms, count } => {
                 let start = id_at(back);
-                let ids = Vec::from_iter(group.pending.range(start..).map(|(id, _)| *id));
-                let mut claimed = Vec::new();
-                let mut deleted = Vec::new();
-                let mut examined = 0;
-                while examined < ids.len().min(10 * count) && claimed.len() + deleted.len() < count
-                {
-                    let id = ids[examined];
-                    examined += 1;
-                    let Pending { time_ms, deliveries, .. } = group.pending[&id];
-                    if !self.entries.contains_key(&id) {
-                        group.pending.remove(&id);
-                        deleted.push(id_reply(id));
-                    } else if now_ms - time_ms >= min_idle_ms {
-                        group.pending.insert(id, delivered(deliveries + 1));
-                        claimed.push(entry_reply(id, self.entries.get(&id)));
-                    }
-                }
-                let cursor = id_reply(ids.get(examined).copied().unwrap_or(0));
                 let command =
                     format!("xautoclaim k {name} {consumer} {min_idle_ms} {start} count {count}");
-                (command, array([cursor, array(claimed), array(deleted)]))
+                (command, self.auto_claim(name, consumer, start, min_idle_ms, count))
             }
             GroupOperation::ListPending { back, is_of_consumer } => {
                 let start = id_at(back);
