@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use replication::command::Change;
 
+use crate::access::{Context, Role};
 use crate::commands::{Call, Kind, resumed_xread, scan};
 use crate::error::{Error, Result};
-use crate::keyspace::{Context, Keyspace, NoStore, ReadBudget, Role, Store};
+use crate::keyspace::{Keyspace, NoStore, ReadBudget, Store};
 use crate::pubsub::{Message, PubSubUpdate};
 use crate::reply::{Reply, check_size};
 use crate::script::ScriptCall;

@@ -83,6 +83,13 @@ impl Error {
     }
 }
 
+/// Returns the error for a header or a page that is unreadable, or that names a missing record.
+pub(crate) fn corrupt() -> Error {
+    Error::fatal(
+        "ERR the records of the collection are corrupt, or were written by a newer version",
+    )
+}
+
 /// Returns the start of a client's bytes as printable text.
 pub(crate) fn excerpt(bytes: &[u8]) -> impl fmt::Display {
     bytes[..bytes.len().min(128)].escape_ascii()

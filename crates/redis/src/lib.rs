@@ -16,11 +16,13 @@
 //!
 //! **Invariant:** a command, a transaction or a script that exceeds a limit changes nothing.
 
+mod access;
 mod arguments;
 mod batch;
 mod collections;
 mod commands;
 mod cursors;
+mod database;
 pub mod elements;
 mod error;
 #[cfg(test)]
@@ -28,8 +30,10 @@ mod fuzz;
 mod glob;
 mod inline;
 pub mod inspect;
+mod key_type;
 mod keyspace;
 mod murmur;
+mod mutex;
 mod number;
 mod pubsub;
 mod rdb;
@@ -39,6 +43,7 @@ mod resources;
 mod script;
 mod session;
 mod shared;
+mod stream_id;
 mod sweep;
 #[cfg(test)]
 mod test_server;
@@ -47,12 +52,14 @@ mod tests;
 mod wait;
 mod watch;
 
+pub use access::Access;
 pub use batch::{Batch, Flush, Output};
 pub use collections::compact::{CollectionType, StoredCollection};
 pub use collections::repair::{CollectionRepair, DamagedCollection};
 pub use commands::Kind;
+pub use database::{database_of, database_prefix};
 pub use error::Error;
-pub use keyspace::{Access, Store, database_of, database_prefix};
+pub use keyspace::Store;
 pub use pubsub::{
     Delivery, EventClass, EventFlags, Interest, Message, MessageKind, PubSub, PubSubCounts,
     PubSubUpdate, Subscription,

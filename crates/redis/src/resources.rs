@@ -2,10 +2,11 @@
 //! numbers.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use crate::cursors::CursorTable;
+use crate::mutex::lock;
 use crate::pubsub::PubSub;
 
 /// `TIME` follows a clock that is set back by this much or more, instead of standing nearly still.
@@ -35,10 +36,6 @@ impl Lookups {
         let counter = if is_hit { &self.hits } else { &self.misses };
         counter.fetch_add(1, Relaxed);
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Resources {

@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use replication::command::Record;
 
-use crate::collections::Type;
-use crate::collections::stream::{Stream, StreamId};
 use crate::error::{Error, Result};
+use crate::key_type::Type;
 use crate::number::{parse_float, parse_integer};
+use crate::stream_id::StreamId;
 
 /// The keys and the timeout of a blocking command that has run.
 #[derive(Debug)]
@@ -62,17 +62,6 @@ impl Wait {
         match self.awaited {
             Awaited::Elements(value_type) => record.map(Type::of) == Some(value_type),
             Awaited::Entries(_) | Awaited::Group(_) => true,
-        }
-    }
-
-    /// Like [`Self::is_met_by`], and more precise for the key at `index`.
-    #[must_use]
-    pub fn is_met_at(&self, index: usize, record: Option<&Record>) -> bool {
-        match &self.awaited {
-            Awaited::Entries(last_ids) => {
-                record.and_then(Stream::last_id_of) > last_ids.get(index).copied()
-            }
-            Awaited::Elements(_) | Awaited::Group(_) => self.is_met_by(record),
         }
     }
 }

@@ -6,8 +6,9 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use replication::Position;
 
+use crate::access::Context;
 use crate::error::Result;
-use crate::keyspace::{Context, Keyspace};
+use crate::keyspace::Keyspace;
 
 /// A watched key. The session creates it, and the watch starts when the batch runs.
 #[derive(Debug)]

@@ -63,6 +63,7 @@ mod redis;
 mod repair;
 mod replica;
 mod restore;
+mod restore_command;
 mod salvage;
 mod store;
 mod stream;
@@ -116,7 +117,7 @@ use view::{RoleState, View};
 pub fn run() -> ExitCode {
     let args = ProcessArgs::current();
     if args.arguments.get(1).is_some_and(|first| first == "restore") {
-        restore::run(args.arguments)
+        restore_command::run(args.arguments)
     } else {
         chassis::offline::run::<salvage::ReplicaData>(&args.arguments)
             .unwrap_or_else(|| chassis::run_service(args, start_service))

@@ -1,4 +1,4 @@
-//! `quartet-replica restore`: creates a data directory from the output of `GET /v1/snapshot`.
+//! Creates a data directory from the output of `GET /v1/snapshot`.
 //!
 //! Keys keep their versions and expiry times, so conditional writes that clients have prepared
 //! still work. The history is a new one: see [`first_position`]. Members with data of the old
@@ -8,19 +8,16 @@
 use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::StartError;
 use chassis::clock::Clock;
-use clap::Parser as _;
 use replication::command::{Record, Space};
 use replication::{Epoch, Epochs, Hash, Head, Index, Position};
-use storage::data_dir::{DataDirError, RestoreTarget};
+use storage::data_dir::DataDirError;
 use storage::{FileSystem as _, RealFileSystem, Wal};
 
-use crate::archiving;
 use crate::config::restore_options::RestoreOptions;
 use crate::data_dir::unowned_manifest;
 use crate::driver::claim_key;
@@ -32,9 +29,6 @@ use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, Engine as _, EngineError};
 use crate::store::repair::CollectionRepair;
-
-/// Exit code for an invalid command line.
-const USAGE: u8 = 2;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoreError {
@@ -69,57 +63,6 @@ pub(crate) struct Restored {
     pub(crate) is_shard: bool,
 }
 
-impl Restored {
-    fn report(&self) {
-        let Self { group, count, from, time_ms, data_dir, is_shard } = self;
-        let time = time_ms.map(|time_ms| format!("{} and ", archive::format_time(time_ms)));
-        let time = time.unwrap_or_default();
-        let is_default = *group == crate::config::Replication::default().group;
-        let setting =
-            if is_default { String::new() } else { format!(" --set replication.group={group}") };
-        let sharding =
-            if *is_shard { "\nit also needs the store's replication.groups" } else { "" };
-        telemetry::note!(
-            "restored {count} keys of group `{group}` at {time}position {from}\nstart the node with: \
-             quartet-replica --data-dir {}{setting}{sharding}",
-            data_dir.display()
-        );
-    }
-}
-
-pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
-    let options = match RestoreOptions::try_parse_from(arguments.into_iter().skip(1)) {
-        Ok(options) => options,
-        Err(error) => {
-            let _ = error.print();
-            return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
-        }
-    };
-    match restore(&options) {
-        Ok(groups) => {
-            for group in &groups {
-                group.report();
-            }
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            telemetry::note!("quartet-replica: {}", chassis::problem::chain(&*error));
-            ExitCode::FAILURE
-        }
-    }
-}
-
-/// Restores all selected groups or none.
-fn restore(options: &RestoreOptions) -> Result<Vec<Restored>, Box<dyn std::error::Error>> {
-    let target = RestoreTarget::prepare(&options.data_dir)?;
-    let restored = match &options.from {
-        Some(path) => restore_snapshot(path, options, target.path())?,
-        None => archiving::restore::restore(std::io::stdin().lock(), options, target.path())?,
-    };
-    target.commit()?;
-    Ok(restored)
-}
-
 /// Returns the subdirectory of `dir` for `group`, or `dir` itself without a group.
 pub(crate) fn group_dir(dir: &Path, group: Option<&String>) -> Result<PathBuf, RestoreError> {
     match group {
@@ -132,7 +75,7 @@ pub(crate) fn group_dir(dir: &Path, group: Option<&String>) -> Result<PathBuf, R
 }
 
 /// Loads the selected groups into `staging`. The other groups in the file are only verified.
-fn restore_snapshot(
+pub(crate) fn restore_snapshot(
     path: &Path,
     options: &RestoreOptions,
     staging: &Path,

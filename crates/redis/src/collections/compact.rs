@@ -10,8 +10,6 @@ use crate::error::Error;
 use crate::reply::{write_bulk, write_number};
 use crate::request::{LINE_END, parse_header};
 
-/// The content type of a compact collection is this prefix, followed by the name of its type.
-pub(crate) const CONTENT_TYPE_PREFIX: &str = "application/vnd.quartet.redis-";
 /// The usual size of the header and the line ends of a short item.
 pub(super) const ITEM_FRAMING_BYTES: usize = 8;
 

@@ -5,10 +5,11 @@ use replication::command::Record;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::compact::{self, CONTENT_TYPE_PREFIX, ITEM_FRAMING_BYTES};
+use super::compact::{self, ITEM_FRAMING_BYTES};
 use super::{ElementStore, Type, corrupt};
 use crate::elements::{HEADER_TYPE_PREFIX, Header};
 use crate::error::{Error, Result};
+use crate::key_type::CONTENT_TYPE_PREFIX;
 use crate::keyspace::{Keyspace, new_record};
 use crate::{MAX_COLLECTION_BYTES, MAX_ELEMENT_WRITE_BYTES, MAX_VALUE_BYTES};
 

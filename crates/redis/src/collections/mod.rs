@@ -31,60 +31,13 @@ pub(crate) use self::element_store::{ElementStore, copy_for_key, move_to_key};
 pub(crate) use self::key_record::{KeyRecord, Stored};
 pub(crate) use self::list::{End, List};
 pub(crate) use self::sorted_set::{Cut, Entry, Side, SortedSet};
-use crate::elements::HEADER_TYPE_PREFIX;
+pub(crate) use crate::error::corrupt;
 use crate::error::{Error, Result};
+pub(crate) use crate::key_type::Type;
 use crate::keyspace::Keyspace;
 use crate::{ITEM_BYTES, MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 
-/// The type of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Type {
-    String,
-    Hash,
-    List,
-    Set,
-    SortedSet,
-    Stream,
-}
-
 impl Type {
-    const COLLECTIONS: [Self; 5] =
-        [Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream];
-
-    /// Returns the name that `TYPE` reports, which is also part of the stored content type.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::String => "string",
-            Self::Hash => "hash",
-            Self::List => "list",
-            Self::Set => "set",
-            Self::SortedSet => "zset",
-            Self::Stream => "stream",
-        }
-    }
-
-    /// A record with any other content type, or with none, is a string.
-    pub(crate) fn of(record: &Record) -> Self {
-        let content_type = record.content_type.as_deref().unwrap_or_default();
-        Self::of_header(content_type)
-            .or_else(|| Self::of_compact(content_type))
-            .unwrap_or(Self::String)
-    }
-
-    pub(crate) fn of_header(content_type: &str) -> Option<Self> {
-        Self::of_name(content_type.strip_prefix(HEADER_TYPE_PREFIX)?)
-    }
-
-    /// A stream always has a header.
-    fn of_compact(content_type: &str) -> Option<Self> {
-        let name = content_type.strip_prefix(compact::CONTENT_TYPE_PREFIX)?;
-        Self::of_name(name).filter(|found| *found != Self::Stream)
-    }
-
-    fn of_name(name: &str) -> Option<Self> {
-        Self::COLLECTIONS.into_iter().find(|candidate| candidate.name() == name)
-    }
-
     /// Returns the record of a key, which must have this type.
     pub(crate) fn get(self, keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Option<Record>> {
         match keyspace.get(key)? {
@@ -129,11 +82,4 @@ fn encoded_len(value: &impl Serialize) -> usize {
 
 fn append(buffer: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, buffer).expect("a collection is always serializable")
-}
-
-/// Returns the error for a header or a page that is unreadable, or that names a missing record.
-pub(crate) fn corrupt() -> Error {
-    Error::fatal(
-        "ERR the records of the collection are corrupt, or were written by a newer version",
-    )
 }

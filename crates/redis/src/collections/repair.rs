@@ -11,8 +11,10 @@ use replication::command::{Change, Record};
 use super::stream::{self, Counters, Direction, GroupOffset, Stream, StreamEntry};
 use super::{Dictionary, End, Entry, List, Pair, ScanStep, SortedSet, Type, corrupt};
 use super::{element_map, list, sorted_set};
+use crate::access::{Access, Context};
+use crate::database::{database_of, database_prefix};
 use crate::error::Result;
-use crate::keyspace::{Access, Context, Keyspace, Store, database_of, database_prefix};
+use crate::keyspace::{Keyspace, Store};
 use crate::resources::Resources;
 
 /// The number of elements that a check reads at a time.

@@ -48,9 +48,10 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 pub(crate) use self::streams::read::resumed_xread;
+use crate::access::Role;
 use crate::arguments::{Arguments, Arity, Keyword};
 use crate::error::{Error, Result};
-use crate::keyspace::{Keyspace, Role};
+use crate::keyspace::Keyspace;
 use crate::reply::Reply;
 
 /// The work that a batch needs from the node.

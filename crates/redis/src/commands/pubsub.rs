@@ -5,10 +5,11 @@
 use bytes::Bytes;
 
 use super::{Command, Effect};
+use crate::access::Role;
 use crate::arguments::Arity::{AtLeast, Exactly};
 use crate::arguments::{Arguments, Keyword};
 use crate::error::{Error, Result};
-use crate::keyspace::{Keyspace, Role};
+use crate::keyspace::Keyspace;
 use crate::pubsub::{Message, MessageKind, Selector, check_name};
 use crate::reply::Reply;
 use crate::{MAX_VALUE_BYTES, glob};

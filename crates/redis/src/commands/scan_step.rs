@@ -14,8 +14,9 @@ use crate::cursors::{Cursor, OFFSET_BITS, Pass, Progress};
 use crate::error::Result;
 use crate::keyspace::Page;
 use crate::murmur;
+use crate::mutex::lock;
 use crate::reply::check_size;
-use crate::resources::{Resources, lock};
+use crate::resources::Resources;
 
 /// Maximum number of records in one read of the store.
 pub(super) const PAGE_RECORDS: usize = 1000;

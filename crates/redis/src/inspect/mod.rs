@@ -20,8 +20,10 @@ pub use self::page::{ElementPage, PageError, PageLimits, read_page};
 pub use self::stream::{GroupSummary, StreamSummary};
 pub use self::value::{compact_content_type, read_compact_value};
 use crate::ITEM_BYTES;
+use crate::access::{Access, Context};
 use crate::collections::{Entry, Pair, Type};
-use crate::keyspace::{Access, Context, Keyspace, Store, database_of, database_prefix};
+use crate::database::{database_of, database_prefix};
+use crate::keyspace::{Keyspace, Store};
 use crate::number::score_text;
 use crate::resources::Resources;
 

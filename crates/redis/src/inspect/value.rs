@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::in_database_of;
 use crate::collections::{Dictionary, List, SortedSet, Type, compact, corrupt};
 use crate::error::Result;
+use crate::key_type::CONTENT_TYPE_PREFIX;
 use crate::keyspace::{Keyspace, Store};
 use crate::number::score_text;
 
@@ -14,7 +15,7 @@ const MIN_ITEM_BYTES: usize = b"$0\r\n\r\n".len();
 /// Returns the content type of the compact form of a type, such as `hash`.
 #[must_use]
 pub fn compact_content_type(type_name: &str) -> String {
-    [compact::CONTENT_TYPE_PREFIX, type_name].concat()
+    [CONTENT_TYPE_PREFIX, type_name].concat()
 }
 
 /// Returns the value that the collection at `key` would have as one record. Returns `None` for a

@@ -1,7 +1,6 @@
 //! The keys of one database as a command sees them: the store, plus the changes that are not logged
 //! yet. Permissions and limits are enforced here, so they also hold inside scripts.
 
-mod access;
 mod element_records;
 mod layer;
 mod messages;
@@ -18,54 +17,21 @@ use bytes::Bytes;
 use replication::command::{Change, Record, Space};
 use replication::growth::Growth;
 
-pub use self::access::Access;
-pub(crate) use self::access::Role;
 pub(crate) use self::element_records::ReadBudget;
 use self::layer::{Layer, merge_page};
 use self::messages::Outbox;
 pub(crate) use self::no_store::NoStore;
 pub use self::store::Store;
+use crate::access::Context;
+use crate::database::{OTHER_DATABASES, database_prefix};
 use crate::error::{Error, Result, excerpt};
 use crate::pubsub::EventFlags;
-use crate::reply::Protocol;
 use crate::resources::Resources;
 use crate::wait::Wait;
 use crate::{MAX_ELEMENT_WRITE_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, MAX_WRITE_BYTES};
 
-/// The keys of databases other than 0 start with this. No token's prefix does, since it is not text.
-const OTHER_DATABASES: &[u8] = b"\xffdb";
 /// A stored key starts with its key space, which does not count against [`MAX_KEY_BYTES`].
 const KEY_SPACE_BYTES: usize = 1;
-
-/// Returns the prefix that the keys of a database have in the REST API.
-#[must_use]
-pub fn database_prefix(database: u8) -> Vec<u8> {
-    match database {
-        0 => Vec::new(),
-        number => [OTHER_DATABASES, format!("{number}/").as_bytes()].concat(),
-    }
-}
-
-/// Returns the database that has a key of the REST API, or `None` if no command can reach the key.
-#[must_use]
-pub fn database_of(key: &[u8]) -> Option<u8> {
-    match key.strip_prefix(OTHER_DATABASES) {
-        None => Some(0),
-        Some([digit @ b'1'..=b'9', b'/', ..]) => Some(digit - b'0'),
-        Some([b'1', digit @ b'0'..=b'9', b'/', ..]) => {
-            Some(10 + (digit - b'0')).filter(|number| *number < crate::DATABASES)
-        }
-        Some(_) => None,
-    }
-}
-
-/// The settings of a connection at the time of a command.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Context {
-    pub(crate) database: u8,
-    pub(crate) protocol: Protocol,
-    pub(crate) access: Access,
-}
 
 /// Returns the size of the value and the content type.
 pub(crate) fn record_bytes(record: Option<&Record>) -> usize {

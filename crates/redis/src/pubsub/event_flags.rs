@@ -8,8 +8,8 @@ use std::str::FromStr;
 use bytes::Bytes;
 
 use super::{Message, MessageKind};
+use crate::database::{database_of, database_prefix};
 use crate::error::Error;
-use crate::keyspace::{database_of, database_prefix};
 
 /// The letters in the order in which Redis prints them. A letter's index is its bit.
 const LETTERS: &str = "g$lshzxetdnKEm";

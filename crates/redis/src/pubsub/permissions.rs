@@ -6,9 +6,9 @@
 //! client that could never receive a message.
 
 use super::{Message, Selector, sentinel_channels};
+use crate::access::{Access, Role};
 use crate::error::{Error, Result, excerpt};
 use crate::glob;
-use crate::keyspace::{Access, Role};
 
 const KEYSPACE: &[u8] = b"__keyspace@";
 const KEYEVENT: &[u8] = b"__keyevent@";

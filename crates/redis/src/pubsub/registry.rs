@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use super::{EventFlags, Message, MessageKind, PubSubUpdate, Selector, Subscription};
+use crate::access::{Access, Context};
 use crate::glob;
-use crate::keyspace::{Access, Context};
+use crate::mutex::lock;
 use crate::reply::Protocol;
-use crate::resources::lock;
 
 /// The part of a subscriber that a delivery needs. Each of its subscriptions has a copy, which saves a
 /// lookup per message and subscriber.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{EventFlags, sentinel_channels};
-use crate::keyspace::Context;
+use crate::access::Context;
 
 /// The way in which a subscription selects messages. Its value is an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,13 +12,14 @@ use super::dispatch::Writes;
 use super::interpreter::{Interpreter, Run};
 use super::limits::{MAX_SCRIPT_BYTES, out_of_memory};
 use super::shebang::{self, Declaration};
+use crate::access::Role;
 use crate::arguments::{Arguments, Keyword};
 use crate::commands::scan::is_flush_mode;
 use crate::error::{Error, Result};
-use crate::keyspace::{Keyspace, Role};
+use crate::keyspace::Keyspace;
+use crate::mutex::lock;
 use crate::number::integer;
 use crate::reply::Reply;
-use crate::resources::lock;
 
 /// The scripts of a node. No lock is held while a script runs, so none waits for another.
 pub(crate) struct ScriptEngine {

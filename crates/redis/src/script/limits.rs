@@ -8,7 +8,8 @@ use mlua::Lua;
 
 use crate::error::Error;
 use crate::keyspace::Keyspace;
-use crate::resources::{Clock, lock};
+use crate::mutex::lock;
+use crate::resources::Clock;
 
 /// Maximum size of a script. Compiling cannot be interrupted, and its time can be quadratic.
 pub(super) const MAX_SCRIPT_BYTES: usize = 64 << 10;

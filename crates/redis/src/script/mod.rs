@@ -43,11 +43,12 @@ mod without_lua;
 
 use bytes::Bytes;
 
+use crate::access::Role;
 use crate::arguments::Arity::AtLeast;
 use crate::arguments::{Arguments, Arity};
 use crate::commands::Kind;
 use crate::error::{Error, Result};
-use crate::keyspace::{Keyspace, Role};
+use crate::keyspace::Keyspace;
 use crate::reply::Reply;
 
 #[cfg(feature = "lua")]

@@ -1,9 +1,9 @@
 //! `CONFIG SET`, which changes only `notify-keyspace-events`.
 
 use super::{Node, Session};
+use crate::access::Role;
 use crate::arguments::{Arguments, Keyword};
 use crate::error::{Error, Result, excerpt};
-use crate::keyspace::Role;
 use crate::pubsub::EventFlags;
 use crate::reply::Reply;
 

@@ -22,11 +22,11 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use crate::MAX_REQUEST_BYTES;
+use crate::access::{Access, Context};
 use crate::arguments::{Arguments, Arity, Keyword};
 use crate::batch::{Batch, Unit, Work};
 use crate::commands::{Call, Kind, unsupported};
 use crate::error::{Error, Result};
-use crate::keyspace::{Access, Context};
 use crate::pubsub::{Interest, PubSubUpdate};
 use crate::reply::Reply;
 use crate::request::{Parser, Violation};

@@ -7,7 +7,6 @@
 mod block;
 mod entries;
 mod group;
-mod id;
 mod pending;
 
 use bytes::Bytes;
@@ -19,13 +18,13 @@ use self::entries::EntryIndex;
 pub(crate) use self::entries::{Direction, ENTRY_TAG, StreamEntries, StreamEntry};
 use self::group::GroupId;
 pub(crate) use self::group::{Consumer, Group, GroupOffset};
-pub(crate) use self::id::StreamId;
 pub(crate) use self::pending::{Delivery, PendingEntry};
 use super::tree::{Root, Tree};
 use super::{ElementStore, KeyRecord, Stored, Type, corrupt, encode};
 use crate::elements::Header;
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
+pub(crate) use crate::stream_id::StreamId;
 
 /// The numbers of a stream's own trees. Those of its groups start at 4.
 const ENTRY_TREE: u32 = 0;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use replication::command::Record;
 
 use super::lag::StreamProgress;
 use super::{
@@ -383,5 +384,18 @@ impl GroupRead<'_> {
             replies.push(entry_reply(entry));
         }
         Ok(Reply::Array(replies))
+    }
+}
+
+impl Wait {
+    /// Like [`Self::is_met_by`], and more precise for the key at `index`.
+    #[must_use]
+    pub fn is_met_at(&self, index: usize, record: Option<&Record>) -> bool {
+        match &self.awaited {
+            Awaited::Entries(last_ids) => {
+                record.and_then(Stream::last_id_of) > last_ids.get(index).copied()
+            }
+            Awaited::Elements(_) | Awaited::Group(_) => self.is_met_by(record),
+        }
     }
 }

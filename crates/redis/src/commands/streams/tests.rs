@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::Session;
-use crate::keyspace::Access;
+use crate::access::Access;
 use crate::test_server::{Server, assert_contains};
 
 impl Server {

@@ -5,8 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::collections::corrupt;
-use crate::error::Result;
+use crate::error::{Result, corrupt};
 
 /// A time in Unix milliseconds and a sequence number. Its stored form has a fixed size, so that
 /// replacing an id never makes a record grow on a full disk.
@@ -46,12 +45,12 @@ impl StreamId {
     }
 
     /// Returns a key for a tree. Keys have the order of their ids.
-    pub(super) fn to_key(self) -> [u8; 16] {
+    pub(crate) fn to_key(self) -> [u8; 16] {
         self.to_number().to_be_bytes()
     }
 
     /// Reads the id at the end of the key of a tree.
-    pub(super) fn from_key(key: &Bytes) -> Result<Self> {
+    pub(crate) fn from_key(key: &Bytes) -> Result<Self> {
         key.last_chunk().map(|id| Self::from(*id)).ok_or_else(corrupt)
     }
 

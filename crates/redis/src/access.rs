@@ -1,8 +1,17 @@
-//! The roles and key prefixes of a connection's token.
+//! The roles and key prefixes of a connection's token, and the other settings that its commands see.
 
 use bytes::Bytes;
 
 use crate::error::{Error, Result};
+use crate::reply::Protocol;
+
+/// The settings of a connection at the time of a command.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Context {
+    pub(crate) database: u8,
+    pub(crate) protocol: Protocol,
+    pub(crate) access: Access,
+}
 
 /// The permissions of a connection.
 #[derive(Clone, Debug, Default)]
