@@ -83,15 +83,20 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             output::bytes(&script);
             Ok(())
         }
-        Command::Man { to: None } => {
-            let mut page = Vec::new();
-            clap_mangen::Man::new(Args::command()).render(&mut page)?;
-            output::bytes(&page);
-            Ok(())
-        }
-        Command::Man { to: Some(to) } => clap_mangen::generate_to(Args::command(), &to)
-            .with_context(|| format!("cannot write to {}", to.display())),
+        Command::Man { to } => write_manual(to.as_deref()),
     }
+}
+
+/// Writes the man pages into `directory`, or the main page to the standard output.
+fn write_manual(directory: Option<&std::path::Path>) -> anyhow::Result<()> {
+    if let Some(directory) = directory {
+        return clap_mangen::generate_to(Args::command(), directory)
+            .with_context(|| format!("cannot write to {}", directory.display()));
+    }
+    let mut page = Vec::new();
+    clap_mangen::Man::new(Args::command()).render(&mut page)?;
+    output::bytes(&page);
+    Ok(())
 }
 
 /// Returns true if the command sends its requests to any healthy node of a service.
