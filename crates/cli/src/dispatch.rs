@@ -88,7 +88,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Writes the man pages into `directory`, or the main page to the standard output.
-fn write_manual(directory: Option<&std::path::Path>) -> anyhow::Result<()> {
+fn write_manual(directory: Option<&Path>) -> anyhow::Result<()> {
     if let Some(directory) = directory {
         return clap_mangen::generate_to(Args::command(), directory)
             .with_context(|| format!("cannot write to {}", directory.display()));
