@@ -31,8 +31,8 @@ pub use target::{ReplayOptions, Target, format_time};
 pub const BASE_ROUTE: &str = "/v1/archive/base";
 /// The route that returns the committed changes after a cursor.
 pub const CHANGES_ROUTE: &str = "/v1/archive/changes";
-/// The media type of requests and responses.
-pub const MEDIA_TYPE: &str = "application/vnd.quartet.archive";
+/// The media type of requests and responses. Generators of API clients support no custom type.
+pub const MEDIA_TYPE: &str = "application/octet-stream";
 /// The version of this protocol.
 pub const VERSION: u32 = 1;
 /// A service ends a batch of changes soon after this size.

@@ -32,10 +32,10 @@ pub(super) fn router() -> Router<App> {
 /// continues. `quartet backup` calls it. The request and the response are binary frames of the archive
 /// protocol, and include users and password hashes.
 #[utoipa::path(post, path = "/v1/archive/base", tag = "cluster", operation_id = "archive_base",
-    request_body(content = inline(Binary), content_type = "application/vnd.quartet.archive",
+    request_body(content = inline(Binary), content_type = "application/octet-stream",
         description = "One encoded request for a base backup.", example = json!("<binary request>")),
     responses(
-        (status = 200, body = inline(Binary), content_type = "application/vnd.quartet.archive",
+        (status = 200, body = inline(Binary), content_type = "application/octet-stream",
             description = "The frames of the base backup."),
         (status = 503, description = "`no-leader`: this node cannot reach a quorum. `overloaded`: it \
             is already streaming 4 backups."),
@@ -75,10 +75,10 @@ pub(super) async fn base(
 /// ones. `quartet backup` calls it. The node retains the log after the cursor for a limited time and
 /// size. If it no longer has these entries, the response says that the archive needs a new base.
 #[utoipa::path(post, path = "/v1/archive/changes", tag = "cluster", operation_id = "archive_changes",
-    request_body(content = inline(Binary), content_type = "application/vnd.quartet.archive",
+    request_body(content = inline(Binary), content_type = "application/octet-stream",
         description = "One encoded request for changes.", example = json!("<binary request>")),
     responses(
-        (status = 200, body = inline(Binary), content_type = "application/vnd.quartet.archive",
+        (status = 200, body = inline(Binary), content_type = "application/octet-stream",
             description = "The frames of one batch of changes."),
         (status = 503, description = "`no-leader`: this node cannot reach a quorum. `overloaded`: it \
             is already streaming 4 backups."),

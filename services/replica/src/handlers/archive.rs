@@ -48,10 +48,10 @@ pub(super) fn router() -> Router<ReplicaHandle> {
 /// `quartet backup` calls it. The request and the response are binary frames of the archive protocol.
 #[utoipa::path(
     post, path = "/v1/archive/base", tag = "replication", operation_id = "archive_base",
-    request_body(content = inline(ArchiveFrames), content_type = "application/vnd.quartet.archive",
+    request_body(content = inline(ArchiveFrames), content_type = "application/octet-stream",
         description = "One encoded request for a base backup.", example = json!("<binary request>")),
     responses(
-        (status = 200, body = inline(ArchiveFrames), content_type = "application/vnd.quartet.archive",
+        (status = 200, body = inline(ArchiveFrames), content_type = "application/octet-stream",
             description = "The frames of the base backup."),
         (status = 503, body = ProblemDetails,
             description = "`no-leader`: a group has no confirmed primary. `slot-moving`: a slot has no owner. `overloaded`: a primary is already serving 8 downloads.")
@@ -75,10 +75,10 @@ pub(super) async fn base(
 /// new base.
 #[utoipa::path(
     post, path = "/v1/archive/changes", tag = "replication", operation_id = "archive_changes",
-    request_body(content = inline(ArchiveFrames), content_type = "application/vnd.quartet.archive",
+    request_body(content = inline(ArchiveFrames), content_type = "application/octet-stream",
         description = "One encoded request for changes.", example = json!("<binary request>")),
     responses(
-        (status = 200, body = inline(ArchiveFrames), content_type = "application/vnd.quartet.archive",
+        (status = 200, body = inline(ArchiveFrames), content_type = "application/octet-stream",
             description = "The frames of one batch of changes."),
         (status = 503, body = ProblemDetails,
             description = "`no-leader`: a group has no confirmed primary. `overloaded`: a primary is already serving 8 downloads.")

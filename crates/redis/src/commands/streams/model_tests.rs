@@ -280,7 +280,9 @@ impl Comparison {
                 let after = id_at(back);
                 let later = group.pending.range_mut(after + 1..);
                 let mut replies = Vec::new();
-                for (&id, pending) in later.filter(|(_, it)| it.consumer == consumer).take(count) {
+                for (&id, pending) in
+                    later.filter(|(_, entry)| entry.consumer == consumer).take(count)
+                {
                     if self.entries.contains_key(&id) {
                         *pending = delivered(pending.deliveries + 1);
                     }
@@ -304,7 +306,8 @@ impl Comparison {
             GroupOperation::ListPending { back, is_of_consumer } => {
                 let start = id_at(back);
                 let later = group.pending.range(start..);
-                let listed = later.filter(|(_, it)| !is_of_consumer || it.consumer == consumer);
+                let listed =
+                    later.filter(|(_, entry)| !is_of_consumer || entry.consumer == consumer);
                 let describe = |(id, pending): (&u64, &Pending)| {
                     let idle = format!(":{}", now_ms - pending.time_ms);
                     let deliveries = format!(":{}", pending.deliveries);
@@ -321,7 +324,8 @@ impl Comparison {
                 (format!("xgroup setid k {name} {}", id_at(back)), "+OK".into())
             }
             GroupOperation::DeleteConsumer => {
-                let removed = group.pending.extract_if(.., |_, it| it.consumer == consumer).count();
+                let removed =
+                    group.pending.extract_if(.., |_, entry| entry.consumer == consumer).count();
                 (format!("xgroup delconsumer k {name} {consumer}"), format!(":{removed}"))
             }
             GroupOperation::Recreate => {
@@ -336,9 +340,10 @@ impl Comparison {
         let expected = match pending.keys().next().zip(pending.keys().next_back()) {
             None => "*4 :0 $-1 $-1 *-1".to_owned(),
             Some((first, last)) => {
-                let consumers = BTreeSet::from_iter(pending.values().map(|it| &it.consumer));
+                let consumers = BTreeSet::from_iter(pending.values().map(|entry| &entry.consumer));
                 let counts = consumers.into_iter().map(|consumer| {
-                    let count = pending.values().filter(|it| it.consumer == *consumer).count();
+                    let count =
+                        pending.values().filter(|entry| entry.consumer == *consumer).count();
                     array([bulk(consumer), bulk(&count.to_string())])
                 });
                 array([

@@ -23,7 +23,7 @@ use crate::reply::{Reply, check_size};
 use crate::wait::{Awaited, Wait, parse_timeout_ms};
 
 /// A reply takes no further entry at this size. The client reads the rest with its next command, whereas
-/// an error would stop it for good.
+/// an error would stop it permanently.
 pub(super) const MAX_READ_BYTES: usize = MAX_REPLY_BYTES / 4 * 3;
 /// The number of entries that one `XREADGROUP` delivers at most without `COUNT`, and with it. Their
 /// pending entries must fit into the time and the size of one write.

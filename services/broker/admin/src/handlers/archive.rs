@@ -32,10 +32,10 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// cluster, without the parts of messages that the request lists as stored. If the backup fails
 /// midway, the broker aborts the response.
 #[utoipa::path(post, path = "/v1/archive/base", tag = "cluster", operation_id = "archive_base",
-    request_body(content = inline(BinaryPayload), content_type = "application/vnd.quartet.archive",
+    request_body(content = inline(BinaryPayload), content_type = "application/octet-stream",
         description = "The history of the archive, and the names of its stored parts."),
     responses(
-        (status = 200, content_type = "application/vnd.quartet.archive",
+        (status = 200, content_type = "application/octet-stream",
             body = inline(BinaryPayload), description = "The frames of the base backup."),
         (status = 409, description = "`conflict`: a broker runs an older release."),
         (status = 503, description = "`no-leader` or `unavailable`: the catalog or another group \
@@ -53,10 +53,10 @@ async fn base(
 /// Used by `quartet backup`. Returns one batch of committed log entries of the whole cluster, and
 /// keeps the entries after the cursor on all brokers for a limited time.
 #[utoipa::path(post, path = "/v1/archive/changes", tag = "cluster", operation_id = "archive_changes",
-    request_body(content = inline(BinaryPayload), content_type = "application/vnd.quartet.archive",
+    request_body(content = inline(BinaryPayload), content_type = "application/octet-stream",
         description = "The history of the archive, and the cursor of its last checkpoint."),
     responses(
-        (status = 200, content_type = "application/vnd.quartet.archive",
+        (status = 200, content_type = "application/octet-stream",
             body = inline(BinaryPayload),
             description = "The frames of the batch, or the reason why a new base backup is needed."),
         (status = 409, description = "`conflict`: a broker runs an older release."),
