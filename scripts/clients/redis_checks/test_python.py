@@ -96,8 +96,8 @@ class Listener(ClusterTest):
 
     def test_unsupported_features_name_alternative(self):
         connection = self.wire()
-        for command in ("xadd events * a 1",):
-            self.assertRegex(connection.call(*command.split())[1], b"^ERR .* not supported; use .* broker")
+        for command in ("fcall name 0", "migrate host 6379 key 0 1000", "bgsave"):
+            self.assertRegex(connection.call(*command.split())[1], b"^ERR .* not supported; use ")
 
     def test_invalid_input_gets_error_and_end_of_stream(self):
         post = b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nset a 1\r\n"
