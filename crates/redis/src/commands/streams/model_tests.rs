@@ -127,6 +127,12 @@ fn entry_reply(id: u64, value: Option<&String>) -> String {
     array([id_reply(id), fields])
 }
 
+fn pending_reply(id: u64, pending: &Pending, now_ms: u64) -> String {
+    let idle = format!(":{}", now_ms - pending.time_ms);
+    let deliveries = format!(":{}", pending.deliveries);
+    array([id_reply(id), bulk(&pending.consumer), idle, deliveries])
+}
+
 fn read_reply(entries: Vec<String>) -> String {
     array([array([bulk("k"), array(entries)])])
 }
@@ -308,11 +314,7 @@ impl Comparison {
                 let later = group.pending.range(start..);
                 let listed =
                     later.filter(|(_, entry)| !is_of_consumer || entry.consumer == consumer);
-                let describe = |(id, pending): (&u64, &Pending)| {
-                    let idle = format!(":{}", now_ms - pending.time_ms);
-                    let deliveries = format!(":{}", pending.deliveries);
-                    array([id_reply(*id), bulk(&pending.consumer), idle, deliveries])
-                };
+                let describe = |(id, pending): (&u64, _)| pending_reply(*id, pending, now_ms);
                 let filter = if is_of_consumer { consumer } else { "" };
                 (
                     format!("xpending k {name} {start} + 200 {filter}"),
