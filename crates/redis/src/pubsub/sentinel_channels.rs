@@ -33,7 +33,7 @@ pub(crate) fn contains(channel: &[u8]) -> bool {
 }
 
 /// Returns whether `pattern` matches an event of Sentinel. An application's pattern, such as `f*`, can
-/// match a spelling without a sign by chance, so those do not count.
+/// happen to match a spelling without a sign, so those do not count.
 pub(crate) fn is_matched_by(pattern: &[u8]) -> bool {
     let mut events = SORTED.iter().filter(|channel| matches!(channel, [b'+' | b'-', ..]));
     events.any(|event| glob::matches(pattern, event))
