@@ -40,6 +40,7 @@ pub const BATCH_BYTES: usize = 8 << 20;
 
 /// The body of a request for a base backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct BaseRequest {
     /// The history to which `stored_parts` belong. A service with another history ignores them.
     pub history: String,
@@ -47,8 +48,16 @@ pub struct BaseRequest {
     pub stored_parts: Vec<String>,
 }
 
+impl BaseRequest {
+    /// Creates a request for a base that reuses these parts.
+    pub const fn new(history: String, stored_parts: Vec<String>) -> Self {
+        Self { history, stored_parts }
+    }
+}
+
 /// The body of a request for changes. The archiver has durably stored everything up to its cursor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ChangesRequest {
     /// See [`Start::history`].
     pub history: String,
@@ -56,6 +65,13 @@ pub struct ChangesRequest {
     pub cursor: Bytes,
     /// The time of the newest recoverable point in the archive, which the service reports to operators.
     pub archived_ms: u64,
+}
+
+impl ChangesRequest {
+    /// Creates a request for the changes after `cursor`.
+    pub const fn new(history: String, cursor: Bytes, archived_ms: u64) -> Self {
+        Self { history, cursor, archived_ms }
+    }
 }
 
 /// A unit of a response.
@@ -91,6 +107,7 @@ pub enum Frame {
 
 /// The origin of a response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Start {
     /// See [`VERSION`].
     pub version: u32,
@@ -102,8 +119,16 @@ pub struct Start {
     pub ancestors: Vec<String>,
 }
 
+impl Start {
+    /// Creates the start of a response in the current [`VERSION`].
+    pub fn new(service: &str, history: String, ancestors: Vec<String>) -> Self {
+        Self { version: VERSION, service: service.to_owned(), history, ancestors }
+    }
+}
+
 /// A point to which a service can be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Checkpoint {
     /// Unix time in milliseconds, by the service's wall clock.
     ///
@@ -116,8 +141,16 @@ pub struct Checkpoint {
     pub cursor: Bytes,
 }
 
+impl Checkpoint {
+    /// Creates a checkpoint.
+    pub const fn new(time_ms: u64, position: String, cursor: Bytes) -> Self {
+        Self { time_ms, position, cursor }
+    }
+}
+
 /// A change that destroys data, which an operator may want to undo.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Operation {
     /// The time of the change, like [`Checkpoint::time_ms`]. A restore to any earlier time omits it.
     pub time_ms: u64,
@@ -129,4 +162,23 @@ pub struct Operation {
     pub target: String,
     /// The number of keys or messages that it has removed, if that is known.
     pub count: Option<u64>,
+}
+
+impl Operation {
+    /// Creates an operation without a position and a count.
+    pub fn new(time_ms: u64, kind: &str, target: String) -> Self {
+        Self { time_ms, position_before: String::new(), kind: kind.to_owned(), target, count: None }
+    }
+
+    /// Sets [`Self::position_before`].
+    #[must_use]
+    pub fn with_position_before(self, position_before: String) -> Self {
+        Self { position_before, ..self }
+    }
+
+    /// Sets [`Self::count`].
+    #[must_use]
+    pub fn with_count(self, count: Option<u64>) -> Self {
+        Self { count, ..self }
+    }
 }

@@ -47,10 +47,8 @@ impl BaseJob {
         let set = self.next_set(&manifests).await?;
         let newest = manifests.readable.last().map(|manifest| &manifest.header);
         let mut stored_parts = self.stored_parts(newest).await?;
-        let request = BaseRequest {
-            history: newest.map(|newest| newest.history.clone()).unwrap_or_default(),
-            stored_parts: stored_parts.keys().cloned().collect(),
-        };
+        let history = newest.map(|newest| newest.history.clone()).unwrap_or_default();
+        let request = BaseRequest::new(history, stored_parts.keys().cloned().collect());
         let body = self.source.post(archive::BASE_ROUTE, archive::encode(&request)).await?;
         let mut response = Response::new(body);
         let (start, encoded_start) = response.start().await?;

@@ -56,18 +56,13 @@ impl State {
     }
 
     fn start(&self) -> Frame {
-        Frame::Start(Start {
-            version: archive::VERSION,
-            service: self.service.clone(),
-            history: self.history.clone(),
-            ancestors: self.ancestors.clone(),
-        })
+        Frame::Start(Start::new(&self.service, self.history.clone(), self.ancestors.clone()))
     }
 
     fn end(&self) -> [Frame; 2] {
         let position = self.entries.len().to_string();
         let cursor = position.clone().into();
-        [Frame::Checkpoint(Checkpoint { time_ms: self.now_ms, position, cursor }), Frame::End]
+        [Frame::Checkpoint(Checkpoint::new(self.now_ms, position, cursor)), Frame::End]
     }
 
     fn base(&mut self, request: &BaseRequest) -> Vec<Frame> {
@@ -96,13 +91,10 @@ impl State {
         let mut frames = vec![self.start()];
         for entry in &self.entries[after..] {
             if entry.text.starts_with("purge") {
-                frames.push(Frame::Operation(Operation {
-                    time_ms: entry.time_ms,
-                    position_before: (entry.position - 1).to_string(),
-                    kind: "purge".to_owned(),
-                    target: entry.text.clone(),
-                    count: None,
-                }));
+                let purge = Operation::new(entry.time_ms, "purge", entry.text.clone());
+                frames.push(Frame::Operation(
+                    purge.with_position_before((entry.position - 1).to_string()),
+                ));
             }
             frames.push(data(entry));
         }

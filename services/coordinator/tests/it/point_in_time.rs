@@ -47,7 +47,7 @@ impl Archive {
     async fn changes(&self, node: &Node) -> Vec<Frame> {
         let history = self.start().history.clone();
         let cursor = self.checkpoint().cursor.clone();
-        let request = archive::encode(&ChangesRequest { history, cursor, archived_ms: 0 });
+        let request = archive::encode(&ChangesRequest::new(history, cursor, 0));
         frames(node, archive::CHANGES_ROUTE, request).await
     }
 

@@ -165,5 +165,7 @@ fn operation(deletion: Deletion, cursor: &GroupCursor) -> Operation {
         Deletion::Collection(key) => ("delete-collection", text(&key), None),
     };
     let position_before = cursor.position();
-    Operation { time_ms: cursor.next_ms, position_before, kind: kind.to_owned(), target, count }
+    Operation::new(cursor.next_ms, kind, target)
+        .with_position_before(position_before)
+        .with_count(count)
 }

@@ -79,11 +79,9 @@ impl GroupCursor {
     }
 
     pub(super) fn checkpoint(self) -> Checkpoint {
-        Checkpoint {
-            time_ms: self.next_ms.saturating_sub(1),
-            position: self.position(),
-            cursor: Cursor { groups: vec![self] }.encode(),
-        }
+        let time_ms = self.next_ms.saturating_sub(1);
+        let position = self.position();
+        Checkpoint::new(time_ms, position, Cursor { groups: vec![self] }.encode())
     }
 }
 

@@ -119,7 +119,7 @@ impl Merger {
         }
         let time_ms = self.time_ms.ok_or_else(malformed)?;
         let cursor = self.cursor.encode();
-        Ok(Frame::Checkpoint(Checkpoint { time_ms, position: String::new(), cursor }))
+        Ok(Frame::Checkpoint(Checkpoint::new(time_ms, String::new(), cursor)))
     }
 }
 

@@ -36,12 +36,7 @@ fn ancestors_key() -> Bytes {
 /// Returns the first frame of a group's response.
 fn start(history: Hash, ancestors: Option<Record>) -> Frame {
     let ancestors = ancestors.and_then(|record| serde_json::from_slice(&record.value).ok());
-    Frame::Start(Start {
-        version: archive::VERSION,
-        service: SERVICE.to_owned(),
-        history: history.to_string(),
-        ancestors: ancestors.unwrap_or_default(),
-    })
+    Frame::Start(Start::new(SERVICE, history.to_string(), ancestors.unwrap_or_default()))
 }
 
 fn no_history() -> Problem {

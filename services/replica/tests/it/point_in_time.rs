@@ -48,7 +48,7 @@ impl Archive {
     async fn changes(&self, cluster: &Cluster, node: usize) -> Vec<Frame> {
         let history = self.start().history.clone();
         let cursor = self.checkpoint().cursor.clone();
-        let request = archive::encode(&ChangesRequest { history, cursor, archived_ms: 0 });
+        let request = archive::encode(&ChangesRequest::new(history, cursor, 0));
         frames(cluster, node, archive::CHANGES_ROUTE, request).await
     }
 

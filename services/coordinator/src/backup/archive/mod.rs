@@ -50,11 +50,7 @@ impl Cursor {
     }
 
     pub(crate) fn checkpoint(self) -> Checkpoint {
-        Checkpoint {
-            time_ms: self.next_ms.saturating_sub(1),
-            position: self.revision.to_string(),
-            cursor: encode(&self),
-        }
+        Checkpoint::new(self.next_ms.saturating_sub(1), self.revision.to_string(), encode(&self))
     }
 }
 
@@ -71,12 +67,8 @@ struct ArchivedEntry {
 
 /// Returns the first frame of a response from this store.
 pub(crate) fn start(store: &Store) -> Start {
-    Start {
-        version: archive::VERSION,
-        service: SERVICE.to_owned(),
-        history: store.cluster_id().to_string(),
-        ancestors: store.ancestors().iter().map(u64::to_string).collect(),
-    }
+    let ancestors = store.ancestors().iter().map(u64::to_string).collect();
+    Start::new(SERVICE, store.cluster_id().to_string(), ancestors)
 }
 
 fn encode(value: &impl Serialize) -> Bytes {

@@ -44,13 +44,9 @@ pub(super) fn operation(
     let has_position = !matches!(description.kind, DELETE_USER | DELETE_ROLE);
     let position_before =
         removal.filter(|_| has_position).map(|removal| removal.revision_before.to_string());
-    Some(Operation {
-        time_ms,
-        position_before: position_before.unwrap_or_default(),
-        kind: description.kind.to_owned(),
-        target: description.target,
-        count: removal.map(|removal| removal.deleted_keys).filter(|count| *count > 0),
-    })
+    let count = removal.map(|removal| removal.deleted_keys).filter(|count| *count > 0);
+    let operation = Operation::new(time_ms, description.kind, description.target);
+    Some(operation.with_position_before(position_before.unwrap_or_default()).with_count(count))
 }
 
 fn without_idempotency_key(command: &Command) -> &Command {

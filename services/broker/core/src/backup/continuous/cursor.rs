@@ -86,7 +86,7 @@ impl Cursor {
     pub(super) fn checkpoint(&self) -> Frame {
         let cursor = postcard::to_stdvec(self).expect("encoding a cursor into a Vec cannot fail");
         let time_ms = self.head.time_ms;
-        Frame::Checkpoint(Checkpoint { time_ms, position: String::new(), cursor: cursor.into() })
+        Frame::Checkpoint(Checkpoint::new(time_ms, String::new(), cursor.into()))
     }
 
     /// Returns `None` if the archive needs nothing more of the group.

@@ -143,12 +143,7 @@ impl Backups {
             let catalog = self.node.current_catalog().await?;
             if let Some(history) = catalog.history() {
                 self.node.time.make_causal();
-                return Ok(Start {
-                    version: archive::VERSION,
-                    service: SERVICE.to_owned(),
-                    history: history.to_owned(),
-                    ancestors: catalog.ancestors().to_vec(),
-                });
+                return Ok(Start::new(SERVICE, history.to_owned(), catalog.ancestors().to_vec()));
             }
             crate::node::require_version(&catalog, Catalog::HISTORY_VERSION)?;
             let id = format!("{:032x}", rand::random::<u128>());

@@ -53,13 +53,10 @@ impl<'a> OperationList<'a> {
             later == first && *later_ms - *first_ms < MERGE_WINDOW_MS
         });
         self.found.sort_by_key(|(_, time_ms)| *time_ms);
-        let operations = self.found.into_iter().map(|(removal, time_ms)| Operation {
-            time_ms,
-            position_before: String::new(),
-            kind: removal.kind.to_owned(),
-            target: removal.target,
-            count: None,
-        });
+        let operations = self
+            .found
+            .into_iter()
+            .map(|(removal, time_ms)| Operation::new(time_ms, removal.kind, removal.target));
         operations.collect()
     }
 

@@ -107,7 +107,7 @@ async fn invalid_request_or_cursor_is_rejected() {
     for path in [BASE_ROUTE, CHANGES_ROUTE] {
         problem(broker.post_raw(path, &[], "{}").await, 400).await;
     }
-    let request = ChangesRequest { history, cursor: "other".into(), archived_ms: 0 };
+    let request = ChangesRequest::new(history, "other".into(), 0);
     let request = broker.request(Method::POST, CHANGES_ROUTE).body(archive::encode(&request));
     problem(request.send().await.unwrap(), 400).await;
     broker.stop().await;

@@ -82,7 +82,7 @@ impl Archive {
     async fn poll(&mut self, endpoint: &impl Endpoint) -> Result<usize, String> {
         let Checkpoint { time_ms, cursor, .. } = self.checkpoint().clone();
         let history = self.origin().history.clone();
-        let request = archive::encode(&ChangesRequest { history, cursor, archived_ms: time_ms });
+        let request = archive::encode(&ChangesRequest::new(history, cursor, time_ms));
         let request = endpoint.archive_request(CHANGES_ROUTE).body(request);
         let batch = frames(request.send_when_available().await).await;
         if let Some(Frame::NeedsBase(reason)) = batch.get(1) {
