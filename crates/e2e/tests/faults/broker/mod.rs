@@ -23,8 +23,8 @@ use crate::record::{Evidence, Recorder};
 use load::Load;
 use record::Partition;
 
-const QUEUE: &str = "/v1/queues/work";
-const TOPIC: &str = "/v1/topics/log";
+pub(crate) const QUEUE: &str = "/v1/queues/work";
+pub(crate) const TOPIC: &str = "/v1/topics/log";
 const PARTITIONS: u32 = 2;
 
 /// A temporary fault of a broker.

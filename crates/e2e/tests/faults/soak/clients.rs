@@ -114,15 +114,21 @@ impl Clients {
     /// that all nodes have the same data.
     pub(super) async fn check_store(&self, service: Service) {
         let _suspended = self.gates[service as usize].write().await;
-        let (strong, local) = consistency_levels(service);
+        let (_, local) = consistency_levels(service);
         let stored = until("all nodes have the same data", async || {
-            let stored = list(service, &self.endpoints[service.nodes().start], strong).await?;
+            let stored = stored_keys(service, &self.endpoints[service.nodes().start]).await?;
             for endpoint in &self.endpoints[service.nodes()] {
                 require(list(service, endpoint, local).await? == stored, &endpoint.url)?;
             }
             Ok(stored)
         })
         .await;
+        self.check_contents(service, &stored);
+    }
+
+    /// Records `stored` as a read of every key that was ever used, and checks that the whole history
+    /// is linearizable. The clients of `service` must be suspended.
+    pub(super) fn check_contents(&self, service: Service, stored: &BTreeMap<String, String>) {
         let history = self.recorder.record().kv.clone();
         let keys =
             history.operations().iter().filter_map(|operation| key_in(service, &operation.op));
@@ -179,6 +185,14 @@ fn consistency_levels(service: Service) -> (&'static str, &'static str) {
 fn key_in(service: Service, op: &Op) -> Option<&String> {
     let (Op::Get { key } | Op::Put { key, .. }) = op else { return None };
     key.starts_with(service.name()).then_some(key)
+}
+
+/// Lists the keys of the clients with a linearizable read.
+pub(super) async fn stored_keys(
+    service: Service,
+    endpoint: &Endpoint,
+) -> Result<BTreeMap<String, String>, String> {
+    list(service, endpoint, consistency_levels(service).0).await
 }
 
 async fn list(

@@ -110,6 +110,12 @@ fn settings(directory: &Path, locations: &[Location], node: usize) -> String {
     }
 }
 
+/// Returns false for the programs of a release before 0.3.0.
+pub(super) fn supports_archiving() -> bool {
+    let help = run(Command::new(program("quartet-broker")).args(["restore", "--help"]));
+    help.contains("--archive-stream")
+}
+
 /// Returns the file that `slow_sync.c` reads.
 pub(super) fn sync_delay_file(member: &Member) -> PathBuf {
     member.log_file().with_file_name("sync-delay")

@@ -3,8 +3,10 @@
 //!
 //! After each fault, the run checks the history and the [`liveness`] of the service. It ends with a
 //! period without faults, in which the use of [`resources`] must level off, and draws a [`picture`]
-//! of its [`timeline`]. It reports recovery times and does not assert them.
+//! of its [`timeline`]. It reports recovery times and does not assert them. The stateful services
+//! write [`archives`] throughout, from which the run restores them.
 
+mod archives;
 mod clients;
 mod deployment;
 mod faults;
@@ -18,6 +20,7 @@ mod redis_reads;
 mod resources;
 mod timeline;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +36,7 @@ use crate::load::Intensity;
 use crate::nemesis;
 use crate::network::MEMBERS;
 use crate::record::{Evidence, Recorder};
+use archives::Archive;
 use clients::{BULK_TOPIC, COMPACTED_TOPIC, Clients};
 use deployment::{GATEWAY, Service};
 use faults::{FAULTS, Fault};
@@ -49,6 +53,7 @@ struct Soak {
     tasks: JoinSet<()>,
     messages: broker::load::Load,
     libraries: Libraries,
+    archives: BTreeMap<Service, Archive>,
     _evidence: Evidence,
     _picture: Picture,
     cluster: Cluster,
@@ -89,6 +94,10 @@ impl Soak {
         ] {
             broker::put(&brokers[0], path, settings).await;
         }
+        let mut archives = archives::start(directory.path(), &endpoints, &token);
+        for archive in archives.values_mut() {
+            archive.await_present().await;
+        }
         let messages = broker::load::Load::start(brokers, Intensity::Light, &mut rng);
         libraries.start(&cluster.network.locations(), &token).await;
 
@@ -109,6 +118,7 @@ impl Soak {
             tasks,
             messages,
             libraries,
+            archives,
             _evidence,
             _picture,
             cluster,
@@ -196,9 +206,17 @@ impl Soak {
         self.check_growth(0.0).await;
         self.check_growth(quiet_since).await;
         assert!(self.tasks.try_join_next().is_none(), "a client has stopped");
+        let clients = Arc::clone(&self.clients);
+        let mut suspensions = Vec::new();
+        for gate in &clients.gates {
+            suspensions.push(gate.write().await);
+        }
         self.tasks.shutdown().await;
         self.libraries.stop();
         self.messages.drain(&self.clients.endpoints[Service::Broker.nodes().start]).await;
+        for service in Service::ALL {
+            Box::pin(self.check_archive(service)).await;
+        }
         self.check_idle().await;
         for member in &self.cluster.members {
             assert!(!member.log().contains("panicked"), "{} has panicked", member.name());

@@ -1,7 +1,8 @@
 //! Restores and forced recoveries, as the runbooks in `docs/operations` describe them.
 //!
 //! The service's clients are suspended meanwhile, so no acknowledged write may be lost, and the
-//! history continues in the recovered cluster. The other services keep running.
+//! history continues in the recovered cluster. The other services keep running. So does the service's
+//! archiver, which must continue its archive with a new base.
 
 use std::fs;
 use std::process::Command;
@@ -23,6 +24,7 @@ impl Soak {
         if service == Service::Broker {
             self.messages.drain(&clients.endpoints[node]).await;
         }
+        Box::pin(self.check_archive(service)).await;
         let backup = until("the node serves a backup", async || {
             let request = clients.endpoints[node].request(Method::GET, "/v1/snapshot");
             let request = request.timeout(4 * REQUEST_TIMEOUT);
