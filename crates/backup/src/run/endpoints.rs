@@ -1,6 +1,7 @@
 //! The [`Source`] that reaches a service over HTTP, directly or through a gateway.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,6 +14,7 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 
 use super::source::{Body, ServiceError, Source};
+use super::standby_pins::StandbyPins;
 use crate::service::Service;
 
 /// The time after which the archiver leaves a stalled node.
@@ -27,6 +29,9 @@ pub(crate) struct Endpoints {
     config: Config,
     /// The service that the user has named.
     service: Option<Service>,
+    /// An endpoint has identified itself as a coordinator.
+    is_coordinator: AtomicBool,
+    standby_pins: Mutex<StandbyPins>,
 }
 
 struct Endpoint {
@@ -39,7 +44,14 @@ impl Endpoints {
     /// `urls` must not be empty.
     pub(crate) fn new(urls: Vec<Url>, config: Config, service: Option<Service>) -> Self {
         let endpoints = urls.into_iter().map(|url| Endpoint { url, client: OnceCell::new() });
-        Self { endpoints: endpoints.collect(), current: AtomicUsize::new(0), config, service }
+        Self {
+            endpoints: endpoints.collect(),
+            current: AtomicUsize::new(0),
+            config,
+            service,
+            is_coordinator: AtomicBool::new(false),
+            standby_pins: Mutex::default(),
+        }
     }
 
     /// Identifies the program at `url`, and returns a client of the service behind it.
@@ -68,8 +80,18 @@ impl Endpoints {
             (found, Some(service)) if found != service.program() => {
                 Err(ServiceError::Rejected(format!("{url} is not a {}", service.name())))
             }
-            _ => Ok(direct),
+            (found, _) => {
+                let is_coordinator = found == Service::Coordinator.program();
+                self.is_coordinator.fetch_or(is_coordinator, Ordering::Relaxed);
+                Ok(direct)
+            }
         }
+    }
+
+    fn renew_standby_pins(&self, current: &Url, request: &Bytes) {
+        let urls = self.endpoints.iter().map(|endpoint| &endpoint.url);
+        let mut pins = self.standby_pins.lock().unwrap_or_else(PoisonError::into_inner);
+        pins.renew(&self.config, urls.filter(|url| *url != current), request);
     }
 }
 
@@ -79,6 +101,9 @@ impl Source for Endpoints {
         let index = self.current.load(Ordering::Relaxed) % self.endpoints.len();
         let Endpoint { url, client } = &self.endpoints[index];
         let client = client.get_or_try_init(|| self.connect(url)).await?;
+        if route == archive::CHANGES_ROUTE && self.is_coordinator.load(Ordering::Relaxed) {
+            self.renew_standby_pins(url, &request);
+        }
         let timeout = if route == archive::BASE_ROUTE { BASE_TIMEOUT } else { CHANGES_TIMEOUT };
         let call = client.call(Method::POST, route).body(archive::MEDIA_TYPE, request);
         let response = call.accept(archive::MEDIA_TYPE).timeout(timeout).stream().await;

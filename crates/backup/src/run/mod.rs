@@ -9,6 +9,7 @@ pub(crate) mod lineage;
 mod maintenance;
 pub(crate) mod metrics;
 pub(crate) mod source;
+mod standby_pins;
 mod status;
 
 use std::net::SocketAddr;
