@@ -14,10 +14,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::format::{Content, FRAME_BYTES, GroupCursor, GroupData, PART};
-use super::{Frames, ancestors_key, no_history, start};
+use super::{Frames, no_history, start};
 use crate::blocking;
 use crate::driver::table_key;
 use crate::replica::ReplicaHandle;
+use crate::store::ancestors;
 use crate::store::engine::{EngineError, Snapshot};
 
 /// Capacity of the queue between the reader thread and the response body.
@@ -81,7 +82,7 @@ struct BaseWriter<'a> {
 
 impl BaseWriter<'_> {
     fn write(&self) -> Result<(), WriteError> {
-        self.send(start(self.cursor.history, self.snapshot.get(&ancestors_key())?))?;
+        self.send(start(self.cursor.history, self.snapshot.get(&ancestors::key())?))?;
         self.send(Frame::Part { name: PART.to_owned(), is_reusable: false })?;
         let applied = self.snapshot.applied().clone();
         self.send_data(Content::Header { applied, table: self.table()? })?;

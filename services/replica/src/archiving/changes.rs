@@ -11,11 +11,12 @@ use futures_util::{StreamExt as _, stream};
 use replication::{Entry, Hash, Index};
 
 use super::format::{ArchivedEntry, Content, Cursor, FRAME_BYTES, GroupCursor, GroupData};
-use super::{Frames, ancestors_key, no_history, start};
+use super::{Frames, no_history, start};
 use crate::blocking;
 use crate::log::annotation::{Annotation, Deletion};
 use crate::log::{Log, LogError};
 use crate::replica::ReplicaHandle;
+use crate::store::ancestors;
 
 /// Returns the response for the entries after `cursor`. The caller must have read `confirmed_ms` from the
 /// wall clock, and then have confirmed that this node has every acknowledged write.
@@ -31,7 +32,7 @@ pub(crate) async fn stream(
     let engine = Arc::clone(&view.engine);
     drop(view);
     let source = Arc::clone(&engine);
-    let ancestors = blocking::run(move || source.get(&ancestors_key())).await;
+    let ancestors = blocking::run(move || source.get(&ancestors::key())).await;
     let ancestors = ancestors.map_err(|error| replica.read_error(&engine, error))?;
     let batch = match own_cursor(replica, cursor, history, commit) {
         Ok(cursor) => {

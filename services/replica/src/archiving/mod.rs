@@ -17,26 +17,21 @@ pub(crate) mod restore;
 
 use api::problem::Code;
 use archive::{Frame, Start};
-use bytes::Bytes;
 use chassis::problem::Problem;
 use futures_util::stream::BoxStream;
 use replication::Hash;
-use replication::command::{Record, Space};
+use replication::command::Record;
+
+use crate::store::ancestors;
 
 const SERVICE: &str = "replica";
 
 /// A response. An error aborts it.
 pub(crate) type Frames = BoxStream<'static, Result<Frame, Problem>>;
 
-/// Returns the key under which a restore stores the group's ancestors, as a JSON list.
-fn ancestors_key() -> Bytes {
-    Space::Slots.key(b"ancestors")
-}
-
 /// Returns the first frame of a group's response.
 fn start(history: Hash, ancestors: Option<Record>) -> Frame {
-    let ancestors = ancestors.and_then(|record| serde_json::from_slice(&record.value).ok());
-    Frame::Start(Start::new(SERVICE, history.to_string(), ancestors.unwrap_or_default()))
+    Frame::Start(Start::new(SERVICE, history.to_string(), ancestors::decode(ancestors)))
 }
 
 fn no_history() -> Problem {

@@ -21,8 +21,9 @@ use crate::log::{self, Log};
 use crate::peer::PeerConnector;
 use crate::peer::report::{Reply, query_all};
 use crate::peer::rpc::Members;
+use crate::store::ancestors;
 use crate::store::apply::BATCH_MAX;
-use crate::store::engine::{Applied, Engine as _};
+use crate::store::engine::{Applied, DecodedEntry, Engine, EngineError};
 
 /// Lower bound on the distance to the highest epoch that the survivor knows. The lost members may
 /// have started later epochs.
@@ -192,6 +193,7 @@ fn start_new_history(
     epochs.push(position);
     let head = Head { position, hash: history };
     engine.loaded(Applied { head, history: Some(history), epochs }).map_err(engine_error)?;
+    record_ancestors(&engine, &dir).map_err(engine_error)?;
     restart_log(&log, position)?;
 
     dir.record_config(&single_node(config));
@@ -208,6 +210,21 @@ fn start_new_history(
          start without --force-new-cluster, and the other members need new data directories"
     );
     Ok(dir)
+}
+
+/// Adds the replaced histories to the group's ancestors, durably. They come from the manifest, which
+/// also has those of an attempt that a crash has interrupted.
+fn record_ancestors(engine: &impl Engine, dir: &DataDir) -> Result<(), EngineError> {
+    let mut all = ancestors::decode(engine.get(&ancestors::key())?);
+    for history in dir.replaced_histories() {
+        if !all.contains(&history) {
+            all.push(history);
+        }
+    }
+    let head = engine.applied().head;
+    let mutations = vec![ancestors::mutation(&all, head.position)];
+    engine.apply(&[Arc::new(DecodedEntry { head, mutations, check: None })])?;
+    engine.persist()
 }
 
 /// Makes the log continue after `position`, durably.

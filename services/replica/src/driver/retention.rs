@@ -166,6 +166,9 @@ impl Driver {
     /// Compacts the entries that are past their retention and that neither a restart nor a reader
     /// needs.
     pub(super) fn compact(&mut self) -> Result<()> {
+        if !self.core.is_primary() {
+            self.pins.abandon_archives();
+        }
         let replicas = self.as_primary.streams.values().map(|stream| stream.needs);
         let needed = replicas.chain(self.pins.slowest()).min();
         let growth = &self.maintenance.growth;

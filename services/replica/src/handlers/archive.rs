@@ -15,8 +15,8 @@ use chassis::routing::post;
 use client::http::{Path, Streaming};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, stream};
-use http::header;
 use http::request::Parts;
+use http::{StatusCode, header};
 use serde::de::DeserializeOwned;
 
 use super::Result;
@@ -180,9 +180,21 @@ impl Export<'_> {
             ForwardedRequest::new(parts, Path::encoded(parts.uri.path()), self.body.clone());
         let timeout = deadline.saturating_duration_since(replica.shared.clock.now());
         let reply = forwarder.stream(node, request, timeout).await;
-        let reply = reply.map_err(|error| forwarded_problem(error, advice(replica)))?;
+        let reply = reply.map_err(|error| match error.status {
+            // The archiver would exit at a 404, although a switchover or an upgrade ends this state.
+            Some(StatusCode::NOT_FOUND) => outdated_primary(node),
+            _ => forwarded_problem(error, advice(replica)),
+        })?;
         Ok(decode_frames(reply.idle_timeout(IDLE_TIMEOUT)))
     }
+}
+
+fn outdated_primary(node: &str) -> Problem {
+    let detail = format!(
+        "the primary `{node}` runs a release before 0.3.0, which cannot be archived; upgrade it, or \
+         promote an upgraded node"
+    );
+    Problem::new(Code::NoLeader, detail)
 }
 
 /// Time after which the response of an unresponsive primary is aborted.

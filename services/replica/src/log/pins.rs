@@ -16,6 +16,9 @@ const ARCHIVES_MAX: usize = 16;
 /// Time for which the log stays pinned after a request of an archiver.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
+/// The same on a node that is not the primary, and therefore gets no further requests.
+const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The set of all pins. Clones share it.
 #[derive(Clone)]
 pub(crate) struct LogPins {
@@ -78,6 +81,14 @@ impl LogPins {
             && let Some((&oldest, _)) = archives.iter().min_by_key(|(_, pin)| pin.until)
         {
             archives.remove(&oldest);
+        }
+    }
+
+    /// Makes the pins of all archives expire soon, because their archivers have moved to another node.
+    pub(crate) fn abandon_archives(&self) {
+        let until = self.clock.now() + FORMER_PRIMARY_TIMEOUT;
+        for pin in self.lock().archives.values_mut() {
+            pin.until = pin.until.min(until);
         }
     }
 
@@ -152,6 +163,21 @@ mod tests {
         assert_eq!(pins.slowest(), Some(Index(9)));
         clock.advance(ARCHIVE_TIMEOUT / 2);
         assert_eq!(pins.slowest(), None);
+    }
+
+    #[test]
+    fn abandoned_archive_pin_expires_early_unless_renewed() {
+        let clock = Clock::manual(0);
+        let pins = LogPins::new(clock.clone());
+        pins.renew_archive(1, Index(3));
+        pins.renew_archive(2, Index(4));
+        pins.abandon_archives();
+        clock.advance(FORMER_PRIMARY_TIMEOUT / 2);
+        pins.abandon_archives();
+        pins.renew_archive(2, Index(9));
+        assert_eq!(pins.slowest(), Some(Index(3)));
+        clock.advance(FORMER_PRIMARY_TIMEOUT / 2);
+        assert_eq!(pins.slowest(), Some(Index(9)));
     }
 
     #[test]

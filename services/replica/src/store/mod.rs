@@ -1,6 +1,7 @@
 //! The key-value state. Logged entries wait in the [`overlay`] until they are committed, and the
 //! [`apply`] thread then writes them to the [`engine`].
 
+pub(crate) mod ancestors;
 pub(crate) mod apply;
 pub(crate) mod disk_space;
 pub(crate) mod elements;

@@ -277,6 +277,21 @@ async fn restore_rejects_gap_foreign_changes_and_unreachable_target() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forced_recovery_needs_base_and_keeps_old_history_as_ancestor() {
+    let mut source = Cluster::start(3, |_| ()).await;
+    source.put(0, "key", "v").await;
+    source.converged().await;
+    let archive = Archive::base(&source, 0).await;
+    for node in 0..3 {
+        source.kill(node).await;
+    }
+    source.run_forced(1).await.unwrap();
+    assert!(archive.needs_base(&source, 1).await);
+    let next = Archive::base(&source, 1).await;
+    assert_eq!(next.start().ancestors, [archive.start().history.clone()]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archive_needs_base_after_its_pin_yields_to_byte_limit() {
     let mut source = Cluster::start(1, |config| {
         config.store.log_retention_bytes = 1 << 20;

@@ -16,7 +16,7 @@ use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, DecodedEntry, Engine as _, EngineError, io_error};
 
 /// The engines of all groups are open together, so each has a small cache.
-const CACHE_BYTES: u64 = 8 << 20;
+const CACHE_BYTES: u64 = 2 << 20;
 /// Number of deletions in one batch.
 const DELETIONS_MAX: usize = 4096;
 
@@ -44,6 +44,14 @@ impl GroupEngine {
     pub(super) fn apply(&self, head: Head, mutations: Vec<Mutation>) -> Result<(), EngineError> {
         let entry = DecodedEntry { head, mutations, check: None };
         self.store.apply(&[Arc::new(entry)]).map(drop)
+    }
+
+    pub(super) fn buffered_bytes(&self) -> u64 {
+        self.store.buffered_bytes()
+    }
+
+    pub(super) fn flush_buffers(&self) -> Result<(), EngineError> {
+        self.store.flush_buffers()
     }
 
     /// Deletes the keys of `slots`, and returns the number of the other keys.

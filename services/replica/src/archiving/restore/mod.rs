@@ -8,7 +8,6 @@ use std::io::Read;
 use std::path::Path;
 
 use archive::{BaseItem, Change, Checkpoint, Replay, ReplayError, Target};
-use bytes::Bytes;
 use chassis::clock_file::Skew;
 use replication::Position;
 use replication::command::{Mutation, Record, UnknownCommand};
@@ -18,13 +17,18 @@ use replication::slots::{Claim, InvalidTable, SlotSet, Table};
 use self::engine::GroupEngine;
 use self::group::{GroupReplay, Limit, Phase};
 use self::slots::SlotCopies;
+use super::SERVICE;
 use super::format::{Content, Cursor, GroupData, PART};
-use super::{SERVICE, ancestors_key};
 use crate::config::restore_options::RestoreOptions;
 use crate::driver::claim_key;
 use crate::encoding::from_wire;
 use crate::restore::{RestoreError, Restored, group_dir};
+use crate::store::ancestors;
 use crate::store::engine::EngineError;
+
+/// The limit on the write buffers of all groups together, beyond which the largest is flushed. It is
+/// above what one engine buffers by itself.
+const MAX_BUFFERED_BYTES: u64 = 96 << 20;
 
 type Result<T, E = ArchiveError> = std::result::Result<T, E>;
 
@@ -134,7 +138,8 @@ impl StoreReplay<'_> {
     fn add(&mut self, data: &[u8]) -> Result<()> {
         let GroupData { group: name, skew_ms, content } = postcard::from_bytes(data)?;
         if let Some(group) = self.groups.iter_mut().find(|group| group.name == name) {
-            return group.add(content, Skew::from_ms(skew_ms), &self.limit);
+            group.add(content, Skew::from_ms(skew_ms), &self.limit)?;
+            return self.limit_buffers();
         }
         let Content::Header { applied, table } = content else { return Err(missing_group(&name)) };
         let slots = table.map(|table| Table::decode(&table)).transpose()?.map(SlotCopies::new);
@@ -149,6 +154,16 @@ impl StoreReplay<'_> {
         }
         let phase = Phase::Loading(0);
         self.groups.push(GroupReplay { name, engine, slots, applied, phase, time_ms: 0 });
+        Ok(())
+    }
+
+    /// Keeps the memory of a restore independent of the number of groups.
+    fn limit_buffers(&self) -> Result<()> {
+        let engines = || self.groups.iter().filter_map(|group| group.engine.as_ref());
+        while engines().map(GroupEngine::buffered_bytes).sum::<u64>() > MAX_BUFFERED_BYTES {
+            let largest = engines().max_by_key(|engine| engine.buffered_bytes());
+            largest.map_or(Ok(()), GroupEngine::flush_buffers)?;
+        }
         Ok(())
     }
 
@@ -184,9 +199,9 @@ impl StoreReplay<'_> {
             let from = applied.head.position;
             let owned = claim.as_ref().map_or(SlotSet::ALL, |claim| claim.slots);
             let count = engine.delete_slots(&SlotSet::ALL.without(&owned))?;
-            let mut records = vec![json_record(ancestors_key(), &ancestors, from)];
+            let mut records = vec![ancestors::mutation(ancestors, from)];
             if let Some(claim) = &claim {
-                records.push(json_record(claim_key(), claim, from));
+                records.push(claim_mutation(claim, from));
             }
             engine.apply(applied.head, records)?;
             engine.finish(&applied)?;
@@ -204,7 +219,7 @@ fn missing_group(name: &str) -> ArchiveError {
     ReplayError::Gap(format!("group `{}` is missing from the base", name.escape_debug())).into()
 }
 
-fn json_record(key: Bytes, value: &impl serde::Serialize, version: Position) -> Mutation {
-    let value = serde_json::to_vec(value).expect("restore records are always serializable").into();
-    (key, Some(Record { version, expires_at_ms: None, content_type: None, value }))
+fn claim_mutation(claim: &Claim, version: Position) -> Mutation {
+    let value = serde_json::to_vec(claim).expect("a claim is always serializable").into();
+    (claim_key(), Some(Record { version, expires_at_ms: None, content_type: None, value }))
 }

@@ -39,14 +39,32 @@ pub(super) fn make_room(
             // A watermark of 0 keeps every version that an open snapshot may read.
             keyspace.tree.flush(&keyspace.tree.get_flush_lock(), 0)?;
         } else {
-            // Writes nothing, but reports a failed worker.
-            database.persist(PersistMode::Buffer)?;
-            #[allow(
-                clippy::disallowed_methods,
-                reason = "fjall does not signal the end of a flush"
-            )]
-            std::thread::sleep(POLL_INTERVAL);
+            await_worker(database)?;
         }
     }
+    Ok(())
+}
+
+/// Blocks until the worker has written every memtable to a table. Only the writer may call it.
+///
+/// # Errors
+///
+/// Fails if the worker has failed.
+pub(super) fn flush_all(database: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
+    while keyspace.sealed_memtable_count() >= SEALED_MAX {
+        await_worker(database)?;
+    }
+    keyspace.rotate_memtable()?;
+    while keyspace.sealed_memtable_count() > 0 {
+        await_worker(database)?;
+    }
+    Ok(())
+}
+
+fn await_worker(database: &Database) -> fjall::Result<()> {
+    // Writes nothing, but reports a failed worker.
+    database.persist(PersistMode::Buffer)?;
+    #[allow(clippy::disallowed_methods, reason = "fjall does not signal the end of a flush")]
+    std::thread::sleep(POLL_INTERVAL);
     Ok(())
 }

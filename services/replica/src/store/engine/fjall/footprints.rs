@@ -31,6 +31,10 @@ pub(super) struct FootprintCache {
 }
 
 impl FootprintCache {
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Updates `digest` with `entries` and collects their net changes. `read` returns the stored
     /// record of a key that is neither in this cache nor in `records`.
     pub(super) fn batch<'a>(

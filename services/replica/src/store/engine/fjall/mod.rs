@@ -206,6 +206,21 @@ impl Store {
         })
     }
 
+    /// Returns the memory that recent writes occupy: the memtables and the cached footprints.
+    pub(crate) fn buffered_bytes(&self) -> u64 {
+        let Ok(opened) = self.writer() else { return 0 };
+        let sealed = opened.keyspace.sealed_memtable_count() as u64 * memtables::BYTES;
+        let footprints = self.footprints.lock().unwrap_or_else(PoisonError::into_inner).bytes();
+        opened.memtable_bytes() + sealed + footprints as u64
+    }
+
+    /// Frees the memory that [`Store::buffered_bytes`] reports. Blocks until the tables are written.
+    pub(crate) fn flush_buffers(&self) -> Result<()> {
+        *self.footprints.lock().unwrap_or_else(PoisonError::into_inner) = FootprintCache::default();
+        let opened = self.writer()?;
+        Ok(memtables::flush_all(&opened.database, &opened.keyspace)?)
+    }
+
     fn reader(&self) -> Result<Arc<OpenDatabase>> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         state.opened.clone().filter(|_| state.is_readable).ok_or(EngineError::Reopening)
