@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use serde_json::Value;
 use testkit::{Process, free_ports};
@@ -23,6 +23,8 @@ use crate::network::MEMBERS;
 
 pub(super) struct Archive {
     directory: PathBuf,
+    /// The arguments of `quartet-backup`, apart from the archive.
+    arguments: Vec<String>,
     archiver: Process,
 }
 
@@ -38,20 +40,31 @@ pub(super) fn start(
         return archives;
     }
     for service in Service::ALL {
-        let name = format!("{}-archive", service.name());
+        let directory = directory.join(format!("{}-archive", service.name()));
         let urls: Vec<&str> = endpoints[service.nodes()].iter().map(|node| &*node.url).collect();
-        let mut command = Command::new(program("quartet-backup"));
-        command.args(["run", service.name(), "--token", token, "--endpoint", &urls.join(",")]);
-        command.arg("--to").arg(directory.join(&name));
-        command.env_remove("OTEL_EXPORTER_OTLP_ENDPOINT");
-        let archiver = Process::spawn(&name, &mut command, directory.join(format!("{name}.log")));
-        let archiver = archiver.expect("the archiver starts");
-        archives.insert(service, Archive { directory: directory.join(name), archiver });
+        let arguments = ["run", service.name(), "--token", token, "--endpoint", &urls.join(",")];
+        let arguments = arguments.map(str::to_owned).to_vec();
+        let archiver = spawn_archiver(&directory, &arguments);
+        archives.insert(service, Archive { directory, arguments, archiver });
     }
     archives
 }
 
+fn spawn_archiver(directory: &Path, arguments: &[String]) -> Process {
+    let mut command = Command::new(program("quartet-backup"));
+    command.args(arguments).arg("--to").arg(directory).env_remove("OTEL_EXPORTER_OTLP_ENDPOINT");
+    let archiver = Process::spawn("the archiver", &mut command, directory.with_extension("log"));
+    archiver.expect("the archiver starts")
+}
+
 impl Archive {
+    /// Restarts the archiver so that it accepts a cluster that does not know its ancestors.
+    pub(super) async fn allow_other_cluster(&mut self) {
+        self.archiver.kill().await.expect("SIGKILL is delivered");
+        let arguments = [&self.arguments[..], &["--allow-other-cluster".to_owned()]].concat();
+        self.archiver = spawn_archiver(&self.directory, &arguments);
+    }
+
     fn command(&self, name: &str) -> Command {
         let mut command = Command::new(program("quartet-backup"));
         command.args([name, "--json", "--from"]).arg(&self.directory);
@@ -61,7 +74,7 @@ impl Archive {
     /// Waits until the archive has every write that was acknowledged before this call, and returns its
     /// listing.
     pub(super) async fn await_present(&mut self) -> Value {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970");
+        let now_ms = UNIX_EPOCH.elapsed().expect("the clock is after 1970").as_millis();
         until("the archive reaches the present", async || {
             let status = self.archiver.exit_status();
             assert!(status.is_none(), "the archiver has exited: {}", self.archiver.log());
@@ -69,7 +82,7 @@ impl Archive {
             let listing: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
             let newest = listing["ranges"].as_array().and_then(|ranges| ranges.last());
             let newest_ms = newest.and_then(|range| range["until"]["time_ms"].as_u64());
-            let is_present = newest_ms.is_some_and(|time_ms| u128::from(time_ms) > now.as_millis());
+            let is_present = newest_ms.is_some_and(|time_ms| u128::from(time_ms) > now_ms);
             require(is_present, self.archiver.log_tail(10)).map(|()| listing)
         })
         .await

@@ -39,6 +39,12 @@ impl Soak {
         for peer in service.peers_of(node) {
             self.cluster.members[peer].leave().await;
         }
+        // A snapshot of the replica service does not name its cluster.
+        if (service, fault) == (Service::Replica, Fault::Restore)
+            && let Some(archive) = self.archives.get_mut(&service)
+        {
+            archive.allow_other_cluster().await;
+        }
         match fault {
             Fault::Restore => self.restore(service, node, &backup).await,
             _ => self.force(node).await,
