@@ -17,3 +17,20 @@ unpack_release() {
     fi
     echo "$directory"
 }
+
+# build_release VERSION|COMMIT: builds its services once, and prints their directory. OTHER_VERSION_BIN names a
+# directory with programs that are built already.
+build_release() {
+    local tree
+    if [ -n "${OTHER_VERSION_BIN:-}" ]; then
+        [ -x "$OTHER_VERSION_BIN/quartet-coordinator" ] ||
+            die "OTHER_VERSION_BIN=$OTHER_VERSION_BIN has no quartet-coordinator"
+        realpath "$OTHER_VERSION_BIN"
+        return
+    fi
+    tree=$(unpack_release "$1") || return
+    echo "building $1" >&2
+    (cd "$tree" && CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+        cargo build --locked --quiet --bin=quartet-{coordinator,broker,replica,gateway} --target-dir target) || return
+    echo "$tree/target/debug"
+}

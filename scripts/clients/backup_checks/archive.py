@@ -70,6 +70,9 @@ class Archive:
         except TimeoutError as error:
             raise TimeoutError(f"{error}:\n{self.log.read_text()}") from None
 
+    def restore_directory(self, data_dir: Path, until: str, *service_options: str) -> None:
+        self.query("restore", "--until", until, "--data-dir", str(data_dir), "--", *service_options)
+
     def restore(self, service: str, directory: Path, until: str) -> Cluster:
         """Restores and starts a cluster. That of the broker has one node, to which an operator adds the others."""
         cluster = Cluster(service, directory, count=1 if service == "broker" else 3)
@@ -77,7 +80,7 @@ class Archive:
         members = ",".join(f"{node.name}=http://{node.addresses['peer_listen']}" for node in cluster.nodes)
         # The other replica nodes start empty, and copy the data of the first.
         for node in cluster.nodes if service == "coordinator" else cluster.nodes[:1]:
-            options = ["--", "--name", node.name, "--initial-cluster", members] if service == "coordinator" else []
-            self.query("restore", "--until", until, "--data-dir", str(cluster.data_dirs[node.name]), *options)
+            options = ["--name", node.name, "--initial-cluster", members] if service == "coordinator" else []
+            self.restore_directory(cluster.data_dirs[node.name], until, *options)
         cluster.start()
         return cluster

@@ -29,10 +29,12 @@ class Cluster:
         self.nodes: list[launcher.Process] = []
         self.data_dirs: dict[str, Path] = {}
         self.token = ""
+        self.shared_settings: dict[str, Any] = {}
+        """Further top-level keys of the cluster description."""
 
     def start(self, *flags: str) -> None:
-        nodes = [group | {"program": launcher.find_program(group["service"])} for group in self.groups]
-        description = json.dumps({"nodes": nodes, "tokens": {"admin": {"roles": ["admin"]}}})
+        nodes = [{"program": launcher.find_program(group["service"])} | group for group in self.groups]
+        description = json.dumps({"nodes": nodes, "tokens": {"admin": {"roles": ["admin"]}}} | self.shared_settings)
         arguments = ["up", "--file=-", "--detach", f"--owner={os.getpid()}", *flags]
         started = launcher.run_launcher(arguments, self.directory, description)
         self.token = started["tokens"]["admin"]
@@ -113,20 +115,20 @@ class Cluster:
         broker_path = f"/v1/topics/{collection}"
         self.insist("DELETE", broker_path if self.service == "broker" else f"/v1/kv/{collection}/?prefix=true")
 
-    def leader(self) -> launcher.Process:
-        """Waits for the primary, the leader, or the broker that leads the topic `load`."""
+    def leader(self, topic: str = "load") -> launcher.Process:
+        """Waits for the primary, the leader, or the broker that leads `topic`."""
         leaders: list[launcher.Process] = []
 
         def has_leader() -> bool:
-            leaders.extend(node for node in self.nodes if self.is_leader(node))
+            leaders.extend(node for node in self.nodes if self.is_leader(node, topic))
             return bool(leaders)
 
         servers.wait_until("the cluster has a leader", has_leader)
         return leaders[0]
 
-    def is_leader(self, node: launcher.Process) -> bool:
-        path = {"broker": "/v1/topics/load", "coordinator": "/v1/cluster", "replica": "/v1/replication"}[self.service]
-        response = self.request(node, "GET", path)
+    def is_leader(self, node: launcher.Process, topic: str = "load") -> bool:
+        paths = {"broker": f"/v1/topics/{topic}", "coordinator": "/v1/cluster", "replica": "/v1/replication"}
+        response = self.request(node, "GET", paths[self.service])
         if response is None:
             return False
         status = response.json()

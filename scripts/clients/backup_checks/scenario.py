@@ -50,13 +50,15 @@ class Load:
 
 
 class Scenario(unittest.TestCase):
+    cluster_type = Cluster
+
     def setUp(self) -> None:
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.archive = Archive(str(self.directory / "archive"), self.directory)
         self.addCleanup(lambda: self.archive.kill_archiver())
 
     def start_cluster(self, service: str, name: str = "original", count: int = 3) -> Cluster:
-        cluster = Cluster(service, self.directory / name, count)
+        cluster = self.cluster_type(service, self.directory / name, count)
         self.addCleanup(cluster.kill)
         cluster.start()
         cluster.create_collections()

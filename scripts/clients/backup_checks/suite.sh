@@ -4,25 +4,45 @@
 #
 # Parts:
 #   failover  each service through a kill of its leader; with --short only the coordinator
+#   stall     each service while its leader is stopped with SIGSTOP
+#   tls       each service with TLS for clients and between nodes; needs OpenSSL 3
+#   shards    a sharded replica store, through a slot move and a failover
+#   broker    a restored broker that grows to three nodes, webhooks, the cleaner and relocation
+#   forced    each service through --force-new-cluster
+#   upgrade   the two stores with one node of release 0.2.0; builds it, unless OTHER_VERSION_BIN has its programs
 #   crashes   each service while the archiver is killed at random
 #   s3        each service into SeaweedFS, which is paused and killed; needs micromamba
 #   loss      kills all nodes, and prints the age of the oldest acknowledged write that the archive lacks
 #   commands  errors, signals, metrics, and the archive of an earlier release
 
 services=(backup broker coordinator replica)
-all_parts=(failover crashes s3 loss commands)
+all_parts=(failover stall tls shards broker forced upgrade crashes s3 loss commands)
 short_parts=(failover)
 
 ci_steps() {
     step default backup-short programs "A restore to the moment before a mistake" scripts/test-suite backup --short
-    step full backup "programs clients:backup:s3" "Continuous backups of all services, with faults" scripts/test-suite backup
+    step full backup "programs git clients:backup:s3,broker" "Continuous backups of all services, with faults" scripts/test-suite backup
 }
 
 install_tool() {
-    [ "$1" != s3 ] || find_conda_package seaweedfs 4.18
+    case $1 in
+        s3) find_conda_package seaweedfs 4.18 ;;
+        tls) has_programs openssl ;;
+        broker) install_python_packages "$tools/kafka" confluent-kafka==2.16.2 ;;
+    esac
 }
 
 run_part() {
-    TMPDIR="$work" isolated python3 -m unittest --verbose ${short:+-k coordinator} "${test_flags[@]}" \
+    local python=python3
+    case $1 in
+        broker) python=$tools/kafka/bin/python3 ;;
+        upgrade)
+            # shellcheck source=scripts/lib/releases.sh
+            source "$root/scripts/lib/releases.sh"
+            OTHER_VERSION_BIN=$(build_release 0.2.0)
+            export OTHER_VERSION_BIN
+            ;;
+    esac
+    TMPDIR="$work" isolated "$python" -m unittest --verbose ${short:+-k coordinator} "${test_flags[@]}" \
         "clients.backup_checks.test_$1"
 }
