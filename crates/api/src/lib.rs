@@ -32,6 +32,7 @@ pub mod merge_patch;
 pub mod problem;
 pub mod unknown_fields;
 
+pub mod archive_status;
 pub mod broker;
 pub mod connections;
 pub mod coordinator;

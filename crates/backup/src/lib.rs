@@ -88,6 +88,11 @@ enum Command {
     Verify(verify::VerifyArgs),
     /// Remove old sets and the remains of crashes, as `run` does regularly.
     Prune(prune::PruneArgs),
+    /// Record that a service is no longer archived on purpose. Stop its archiver first.
+    ///
+    /// This ends the alert and the findings of `quartet doctor` about the age of the archive, until an
+    /// archiver runs again. It changes no archive, and needs the role admin.
+    Retire(run::retire::RetireArgs),
 }
 
 /// Parses the command line and executes the command.
@@ -104,6 +109,7 @@ pub fn run() -> ExitCode {
             Command::Restore(args) => commands::restore::run(args, &shared).await,
             Command::Verify(args) => verify::run(args, &shared).await,
             Command::Prune(args) => prune::run(args, &shared).await,
+            Command::Retire(args) => run::retire::run(args, &shared).await,
         }
     }))
 }

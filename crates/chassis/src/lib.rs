@@ -15,7 +15,7 @@
 //! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
 //! | Requests | [`extract`], `options`, `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
 //! | Responses | [`problem`], [`error_formats`], [`grpc`], [`sse`], [`long_poll`], [`paging`] |
-//! | Observability | [`access_log`], [`operation_span`], `background` (untraced requests), [`wal_metrics`], [`disk_metrics`], [`group_health`], [`jobs`] (background jobs), [`copy_progress`] |
+//! | Observability | [`access_log`], [`operation_span`], `background` (untraced requests), [`wal_metrics`], [`disk_metrics`], [`group_health`], [`jobs`] (background jobs), [`copy_progress`], [`archive_status`] |
 //! | Stored data | [`scrub`] (background verification), [`offline`] (`verify-data`, `salvage`) |
 //! | Time | [`clock`], [`clock_file`] (service time across restarts) |
 //! | Support | [`testing`], `mutex`, `compat` (deprecated names) |
@@ -33,6 +33,7 @@
 
 pub mod access_log;
 pub mod api_conventions;
+pub mod archive_status;
 pub mod auth;
 mod background;
 pub mod browser;

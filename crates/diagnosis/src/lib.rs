@@ -9,6 +9,7 @@
 //!
 //! - `survey`: collects the responses and runs the checks on them.
 //! - `checks`: pure functions from responses to findings.
+//! - `archives`: the age of the continuous backups.
 //! - `trace_export`: tests of the nodes' span exporters.
 //! - `gateway_state`: the input from the gateway.
 //! - `node`: queries of individual nodes.
@@ -22,6 +23,7 @@
 //!   duration of a survey.
 //! - The caller's token goes only to Quartet's own services, never to a user's service.
 
+mod archives;
 mod checks;
 mod conflict;
 mod fetcher;
@@ -31,6 +33,7 @@ mod node;
 mod survey;
 mod trace_export;
 
+pub use archives::{ArchiveReport, ArchiveState};
 pub use fetcher::{Fetcher, describe};
 pub use finding::Finding;
 pub use gateway_state::GatewayState;

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use crate::checks::growth::{StoredData, check_growth};
 use crate::checks::{conflicts, gateway, nodes, open_routes, services, trace_export};
 use crate::node::{Nodes, Target};
-use crate::{ExportTests, Fetcher, Finding, GatewayState, describe};
+use crate::{ArchiveReport, ExportTests, Fetcher, Finding, GatewayState, describe};
 
 /// The coordinator's cluster status through the gateway. etcd does not serve it.
 const COORDINATOR_CLUSTER: &str = "/coordinator/v1/cluster";
@@ -45,6 +45,7 @@ pub struct Survey {
     digests: Queried<Verification>,
     /// URLs of the nodes that serve other hosts without authentication.
     unauthenticated: Vec<String>,
+    archives: Vec<ArchiveReport>,
     is_direct: bool,
     /// The gateway's routes with all of their settings.
     routes: Vec<RouteView>,
@@ -91,12 +92,14 @@ impl Survey {
             (queues, topics, storage_limits),
             digests,
             unauthenticated,
+            archives,
         ) = tokio::join!(
             Nodes::fetch(fetcher, targets.clone()),
             Box::pin(clusters),
             Box::pin(lists),
             Box::pin(digests),
             unauthenticated(fetcher, &targets),
+            Box::pin(ArchiveReport::fetch(fetcher, &targets)),
         );
         Self {
             gateway,
@@ -108,6 +111,7 @@ impl Survey {
             broker,
             digests,
             unauthenticated,
+            archives,
             is_direct,
             routes: Vec::new(),
         }
@@ -124,6 +128,12 @@ impl Survey {
     pub fn with_export_tests(mut self, tests: ExportTests) -> Self {
         tests.apply(&mut self.gateway.readiness, &mut self.nodes);
         self
+    }
+
+    /// Returns the state of the continuous backup of each service.
+    #[must_use]
+    pub fn archives(&self) -> &[ArchiveReport] {
+        &self.archives
     }
 
     /// Runs all checks. Errors come before warnings.
@@ -168,6 +178,7 @@ impl Survey {
         if let Some(digests) = response(&self.digests) {
             findings.extend(services::check_digests(digests));
         }
+        findings.extend(self.archives.iter().filter_map(ArchiveReport::finding));
         findings.sort_by_key(|finding| !finding.grave);
         findings
     }

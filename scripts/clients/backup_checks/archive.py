@@ -22,7 +22,7 @@ class Archive:
         self.archiver: subprocess.Popen[bytes] | None = None
 
     def start_archiver(self, cluster: Cluster, *flags: str) -> subprocess.Popen[bytes]:
-        command = ["quartet", "--token", cluster.token, "backup", "run", "--to", self.location]
+        command = ["quartet", "--token", cluster.archive_token, "backup", "run", "--to", self.location]
         with self.log.open("ab") as log:
             command += ["--endpoint", cluster.endpoints(), *flags]
             self.archiver = subprocess.Popen(command, env=self.environment, stdout=log, stderr=log)

@@ -29,15 +29,18 @@ class Cluster:
         self.nodes: list[launcher.Process] = []
         self.data_dirs: dict[str, Path] = {}
         self.token = ""
+        self.archive_token = ""
         self.shared_settings: dict[str, Any] = {}
         """Further top-level keys of the cluster description."""
 
     def start(self, *flags: str) -> None:
         nodes = [{"program": launcher.find_program(group["service"])} | group for group in self.groups]
-        description = json.dumps({"nodes": nodes, "tokens": {"admin": {"roles": ["admin"]}}} | self.shared_settings)
+        tokens = {"admin": {"roles": ["admin"]}, "archiver": {"roles": ["archive"]}}
+        description = json.dumps({"nodes": nodes, "tokens": tokens} | self.shared_settings)
         arguments = ["up", "--file=-", "--detach", f"--owner={os.getpid()}", *flags]
         started = launcher.run_launcher(arguments, self.directory, description)
         self.token = started["tokens"]["admin"]
+        self.archive_token = started["tokens"]["archiver"]
         self.processes = [launcher.Process(process) for process in started["processes"]]
         self.nodes = [process for process in self.processes if process.name.startswith(self.service)]
         self.data_dirs = {process["name"]: self.directory / process["data_dir"] for process in started["processes"]}

@@ -14,9 +14,10 @@
 #   s3        each service into SeaweedFS, which is paused and killed; needs micromamba
 #   loss      kills all nodes, and prints the age of the oldest acknowledged write that the archive lacks
 #   commands  errors, signals, metrics, and the archive of an earlier release
+#   deployment  the role `archive`, and the age of the archive in metrics, `doctor` and the dashboard
 
-services=(backup broker coordinator replica)
-all_parts=(failover stall tls shards broker forced upgrade crashes s3 loss commands)
+services=(backup broker coordinator gateway replica)
+all_parts=(failover stall tls shards broker forced upgrade crashes s3 loss commands deployment)
 short_parts=(failover)
 
 ci_steps() {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use chassis::archive_status::ArchiveMonitor;
 use chassis::{Context, Service, StartError};
 use futures_util::FutureExt as _;
 use utoipa::openapi::OpenApi;
@@ -32,8 +33,9 @@ pub(crate) async fn start_service(context: Context<Settings>) -> Result<Service,
     let broker_core::Started { broker, failed } = broker_core::start(&context).await?;
 
     broker_kafka::start(&context, &settings.kafka, &broker)?;
+    let archive_monitor = ArchiveMonitor::start(&context, &context.config.base.data_dir);
     let other_apis = vec![
-        broker_admin::router(),
+        broker_admin::router(archive_monitor),
         broker_sqs::router(&settings.broker.sqs, &context.metrics),
         broker_streams::router(&broker, &settings.broker.streams, &context.metrics),
     ];

@@ -73,6 +73,7 @@ mod watch;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use chassis::archive_status::ArchiveMonitor;
 use chassis::config::Listener;
 use chassis::jobs::Jobs;
 use chassis::{Context, Service, StartError};
@@ -155,7 +156,8 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     handlers::rate_limit::register(&context, &app);
     start_consul(&context, coordinator, local.groups.clone(), &app, dns)?;
     context.listeners().serve(Listener::METRICS, handlers::monitoring_routes(app.clone()));
-    let (public, fast_path) = handlers::public_routes(app);
+    let archive_monitor = ArchiveMonitor::start(&context, &context.config.base.data_dir);
+    let (public, fast_path) = handlers::public_routes(app, archive_monitor);
     Ok(Service {
         front: fast_path,
         public,

@@ -76,6 +76,7 @@ mod write;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use chassis::archive_status::ArchiveMonitor;
 use chassis::clock_file::ClockFile;
 use chassis::copy_progress::{self, CopyTracker};
 use chassis::jobs::Jobs;
@@ -182,7 +183,9 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
         redis::serve(&context, &replica, redis_addresses);
     }
     let peer = handlers::peer(&replica, checker.clone(), &context.tasks, &context.draining);
-    let (public, fast_path) = handlers::public(replica, checker, context.draining.clone());
+    let archive_monitor = ArchiveMonitor::start(&context, &context.config.base.data_dir);
+    let (public, fast_path) =
+        handlers::public(replica, checker, archive_monitor, context.draining.clone());
     Ok(Service {
         front: Some(fast_path),
         public: public.merge(chassis::connections::router(context.listeners().connections())),

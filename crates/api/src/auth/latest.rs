@@ -1,4 +1,5 @@
-//! The current format of the token file, which adds rate limits to the released one.
+//! The current format of the token file, which adds rate limits and the role `archive` to the
+//! released one.
 //!
 //! ```toml
 //! [rate_limits.default]
@@ -63,7 +64,7 @@ impl TokenFile {
 pub struct TokenEntry {
     pub name: String,
     pub sha256: String,
-    pub roles: Vec<Role>,
+    pub roles: Vec<TokenRole>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prefixes: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -90,6 +91,46 @@ impl TokenEntry {
         let is_internal =
             |prefix: &String| prefix.starts_with("quartet/") || prefix.starts_with("quartet.");
         !self.prefixes.is_empty() && self.prefixes.iter().all(is_internal)
+    }
+}
+
+/// A role in a token file: a [`Role`], or one that only the chassis checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum TokenRole {
+    /// See [`Role::Read`].
+    Read,
+    /// See [`Role::Write`].
+    Write,
+    /// See [`Role::Consume`].
+    Consume,
+    /// See [`Role::Admin`].
+    Admin,
+    /// Download the base backups and the changes of a continuous backup, which cover all names.
+    Archive,
+}
+
+impl TokenRole {
+    /// All roles.
+    pub const ALL: &[Self] = &[Self::Read, Self::Write, Self::Consume, Self::Admin, Self::Archive];
+
+    /// Returns the corresponding [`Role`], which `archive` does not have.
+    #[must_use]
+    pub const fn to_role(self) -> Option<Role> {
+        match self {
+            Self::Read => Some(Role::Read),
+            Self::Write => Some(Role::Write),
+            Self::Consume => Some(Role::Consume),
+            Self::Admin => Some(Role::Admin),
+            Self::Archive => None,
+        }
+    }
+
+    /// Returns the name of the role in the token file.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        self.to_role().map_or("archive", Role::as_str)
     }
 }
 

@@ -4,10 +4,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use anyhow::Context as _;
+use api::archive_status::ARCHIVE_STATUS;
 use async_trait::async_trait;
 use bytes::Bytes;
+use cli::companion::SharedArgs;
 use client::Url;
 use client::http::{Client, Config, Method};
+use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
 use serde_json::Value;
@@ -41,17 +45,40 @@ struct Endpoint {
 }
 
 impl Endpoints {
-    /// `urls` must not be empty.
-    pub(crate) fn new(urls: Vec<Url>, config: Config, service: Option<Service>) -> Self {
+    /// Uses the nodes that `--endpoint` lists, or else the local nodes of `service`.
+    pub(super) fn of_arguments(
+        service: Option<Service>,
+        shared: &SharedArgs,
+    ) -> anyhow::Result<Self> {
+        let mut urls = shared.endpoints()?;
+        if urls.is_empty() {
+            let service = service.context(
+                "name the service, as in `quartet backup run broker`, or pass --endpoint",
+            )?;
+            urls = shared.local_urls(service.into())?;
+        }
+        let config = shared.client_config()?;
         let endpoints = urls.into_iter().map(|url| Endpoint { url, client: OnceCell::new() });
-        Self {
+        Ok(Self {
             endpoints: endpoints.collect(),
             current: AtomicUsize::new(0),
             config,
             service,
             is_coordinator: AtomicBool::new(false),
             standby_pins: Mutex::default(),
-        }
+        })
+    }
+
+    /// Records on every node that the archiver is retired, and returns the result of each.
+    pub(super) async fn retire_on_all(&self) -> Vec<Result<(), ServiceError>> {
+        join_all(self.endpoints.iter().map(|endpoint| self.retire_on(&endpoint.url))).await
+    }
+
+    async fn retire_on(&self, url: &Url) -> Result<(), ServiceError> {
+        let client = self.connect(url).await?;
+        let call = client.call(Method::DELETE, ARCHIVE_STATUS).timeout(CHANGES_TIMEOUT);
+        call.send().await.map_err(|error| failure(url, &error))?;
+        Ok(())
     }
 
     /// Identifies the program at `url`, and returns a client of the service behind it.

@@ -8,6 +8,7 @@ mod endpoints;
 pub(crate) mod lineage;
 mod maintenance;
 pub(crate) mod metrics;
+pub(crate) mod retire;
 pub(crate) mod source;
 mod standby_pins;
 mod status;
@@ -57,14 +58,7 @@ pub(crate) struct RunArgs {
 }
 
 pub(crate) async fn run(args: RunArgs, shared: &SharedArgs) -> Result<()> {
-    let mut urls = shared.endpoints()?;
-    if urls.is_empty() {
-        let service = args.service.context(
-            "name the service to archive, as in `quartet backup run broker`, or pass --endpoint",
-        )?;
-        urls = shared.local_urls(service.into())?;
-    }
-    let source = Arc::new(Endpoints::new(urls, shared.client_config()?, args.service));
+    let source = Arc::new(Endpoints::of_arguments(args.service, shared)?);
     let repository = Repository::new(args.to.open_or_create(shared.ca_file()).await?);
 
     let _tracing = client::app::init_tracing("quartet-backup")?;

@@ -80,6 +80,12 @@ impl Caller {
         self.0.as_ref().is_none_or(|grant| grant.has(role))
     }
 
+    /// Returns true if the caller has the role `archive`, or `admin` without a prefix restriction.
+    #[must_use]
+    pub fn may_archive(&self) -> bool {
+        self.0.as_ref().is_none_or(|grant| grant.may_archive())
+    }
+
     /// The name prefixes to which the token is limited. An empty list allows all names.
     #[must_use]
     pub fn prefixes(&self) -> &[String] {

@@ -10,6 +10,7 @@
 //! **Invariant:** only hashes and SCRAM keys of tokens are stored, in memory and in files, and no token
 //! is logged.
 
+mod archiver;
 mod audit;
 mod caller;
 mod failure_limit;
@@ -29,6 +30,7 @@ use crate::budget;
 use crate::clock::Clock;
 use crate::problem::Problem;
 use crate::request_info::peer_address;
+use archiver::ArchiverRequest;
 use rules::{Names, Requirement};
 
 pub use audit::AuditRecord;
@@ -113,6 +115,14 @@ impl Authenticator {
                 Some(_) => self.reject_token(address),
             });
         };
+        if let Some(kind) = ArchiverRequest::of(request).filter(|_| grant.may_archive()) {
+            // The requests for changes, one per second, would flood the audit log.
+            let record =
+                (kind == ArchiverRequest::Base).then(|| AuditRecord::new(&grant.name, request));
+            request.extensions_mut().insert(Caller::from(grant));
+            return Ok(record.map(Box::new).map(PostAuth::Audit));
+        }
+        archiver::require_other_role(&grant)?;
         let caller = Caller::from(grant);
         let post_auth = match requirement {
             Requirement::Open | Requirement::AnyToken | Requirement::ServiceAuth => None,
@@ -165,17 +175,21 @@ impl TokenVerifier {
     ///
     /// # Errors
     ///
-    /// 401 if the token is unknown or has expired, or 429 after too many failures.
+    /// 401 if the token is unknown or has expired, or 429 after too many failures. 403 if its only role
+    /// is `archive`.
     pub fn verify(&self, token: &str, client: Option<IpAddr>) -> Result<Caller, Problem> {
         let grant = self.0.tokens.find(token, self.0.clock.unix_ms());
-        grant.map(Caller::from).ok_or_else(|| self.0.reject_token(client))
+        let grant = grant.ok_or_else(|| self.0.reject_token(client))?;
+        archiver::require_other_role(&grant)?;
+        Ok(Caller::from(grant))
     }
 
-    /// Returns every token that has not expired, for a login that does not send the token itself. The
-    /// service must check the client's proof against [`Caller::scram_credential`].
+    /// Returns every token that [`Self::verify`] accepts, for a login that does not send the token itself.
+    /// The service must check the client's proof against [`Caller::scram_credential`].
     #[must_use]
     pub fn callers(&self) -> Vec<Caller> {
-        self.0.tokens.valid(self.0.clock.unix_ms()).into_iter().map(Caller::from).collect()
+        let grants = self.0.tokens.valid(self.0.clock.unix_ms()).into_iter();
+        grants.filter(|grant| !grant.is_archive_only()).map(Caller::from).collect()
     }
 
     /// Counts a login that the service has rejected itself, and does not log it.

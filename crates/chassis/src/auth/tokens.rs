@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use api::auth::Role;
-use api::auth::latest::{TokenEntry, TokenFile};
+use api::auth::latest::{TokenEntry, TokenFile, TokenRole};
 use scram::{Credential, InvalidCredential, KeyLine};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
@@ -17,7 +17,9 @@ use crate::mutex::lock;
 #[derive(Debug)]
 pub struct Grant {
     pub(super) name: String,
+    /// The roles besides `archive`.
     pub(super) roles: Vec<Role>,
+    has_archive_role: bool,
     pub(super) prefixes: Vec<String>,
     digest: [u8; 32],
     /// The SCRAM keys, in the order of their lines.
@@ -38,12 +40,21 @@ impl Grant {
         let is_covered = |prefix: &String| self.covers(prefix.as_bytes());
         self.digest == other.digest
             && other.roles.iter().all(|role| self.has(*role))
+            && (self.may_archive() || !other.may_archive())
             && other.prefixes.iter().all(is_covered)
             && (self.prefixes.is_empty() || !other.prefixes.is_empty())
     }
 
     pub(super) fn has(&self, role: Role) -> bool {
         self.roles.iter().any(|granted| *granted == role || *granted == Role::Admin)
+    }
+
+    pub(super) fn may_archive(&self) -> bool {
+        self.has_archive_role || (self.has(Role::Admin) && self.prefixes.is_empty())
+    }
+
+    pub(super) const fn is_archive_only(&self) -> bool {
+        self.has_archive_role && self.roles.is_empty()
     }
 
     /// Returns true if the token's prefixes cover every name that starts with `name`.
@@ -203,15 +214,29 @@ fn grant(entry: TokenEntry) -> Result<Grant, &'static str> {
         return Err("`name` must not be empty");
     }
     if roles.is_empty() {
-        return Err("`roles` must list at least one of read, write, consume and admin");
+        return Err("`roles` must list at least one of read, write, consume, admin and archive");
     }
     if prefixes.iter().any(String::is_empty) {
         return Err("a prefix must not be empty; omit `prefixes` to allow all names");
     }
+    let has_archive_role = roles.contains(&TokenRole::Archive);
+    if has_archive_role && !prefixes.is_empty() {
+        return Err("the role `archive` covers all names; omit `prefixes`");
+    }
+    let roles = roles.into_iter().filter_map(TokenRole::to_role).collect();
     let digest = digest(&sha256).ok_or("`sha256` must be 64 hex digits")?;
     let expires_ms = expires.as_deref().map(parse_expiry_ms).transpose()?;
     let revoked = CancellationToken::new();
-    Ok(Grant { name, roles, prefixes, digest, scram: Vec::new(), expires_ms, revoked })
+    Ok(Grant {
+        name,
+        roles,
+        has_archive_role,
+        prefixes,
+        digest,
+        scram: Vec::new(),
+        expires_ms,
+        revoked,
+    })
 }
 
 fn parse_expiry_ms(text: &str) -> Result<u64, &'static str> {
@@ -242,6 +267,21 @@ fn digest(hex: &str) -> Option<[u8; 32]> {
 mod tests {
     use super::*;
     use crate::testing::token_entry;
+
+    #[test]
+    fn archive_grant_is_revoked_with_its_role_and_cannot_have_prefixes() {
+        let parse_token = |settings, previous: &GrantsByHash| {
+            parse("tokens.toml", &token_entry("qt_a", settings), previous)
+        };
+        let only_grant = |grants: &GrantsByHash| Arc::clone(&grants.values().next().unwrap()[0]);
+        let before = parse_token("roles = ['archive']", &GrantsByHash::new()).unwrap();
+        for (after, is_included) in [("roles = ['admin']", true), ("roles = ['read']", false)] {
+            let successor = only_grant(&parse_token(after, &before).unwrap());
+            assert_eq!(successor.includes(&only_grant(&before)), is_included, "{after}");
+        }
+        let error = parse_token("roles = ['archive']\nprefixes = ['a']", &before).unwrap_err();
+        assert!(error.to_string().contains("omit `prefixes`"), "{error}");
+    }
 
     #[test]
     fn grant_is_revoked_unless_reloaded_file_includes_it() {

@@ -11,6 +11,7 @@ use crate::service::{self, Config};
 const READER: &str = "qt_reader";
 const PREFIXED: &str = "qt_mine";
 const ADMIN: &str = "qt_admin";
+const ARCHIVER: &str = "qt_archiver";
 const EXPIRED: &str = "qt_old";
 
 async fn running(dir: &Path) -> Running<Config> {
@@ -19,6 +20,7 @@ async fn running(dir: &Path) -> Running<Config> {
         token_entry(READER, "roles = ['read']"),
         token_entry(PREFIXED, "roles = ['read', 'write']\nprefixes = ['4']"),
         token_entry(ADMIN, "roles = ['admin']"),
+        token_entry(ARCHIVER, "roles = ['archive']"),
         token_entry(EXPIRED, "roles = ['admin']\nexpires = '2020-01-01T00:00:00Z'"),
     ];
     std::fs::write(&file, tokens.concat()).unwrap();
@@ -30,6 +32,28 @@ async fn send(service: &Running<Config>, method: Method, path: &str, token: &str
     let request = Client::new().request(method, format!("{}{path}", service.url));
     let request = if token.is_empty() { request } else { request.bearer_auth(token) };
     request.send().await.unwrap()
+}
+
+#[tokio::test]
+async fn archive_token_is_accepted_only_for_requests_of_archiver() {
+    let dir = tempfile::tempdir().unwrap();
+    let service = running(dir.path()).await;
+    // This service has no archive routes, so an accepted request gets 404.
+    for (method, path, status) in [
+        (Method::POST, "/v1/archive/base", 404),
+        (Method::POST, "/v1/archive/changes", 404),
+        (Method::GET, "/v1/archive/changes", 403),
+        (Method::DELETE, "/v1/archive/status", 403),
+        (Method::GET, "/items/42", 403),
+        (Method::GET, "/metrics", 403),
+        (Method::GET, "/version", 200),
+    ] {
+        let response = send(&service, method.clone(), path, ARCHIVER).await;
+        assert_eq!(response.status(), status, "{method} {path}");
+    }
+    let verifier = service.context.token_verifier().unwrap();
+    assert!(verifier.verify(ARCHIVER, None).is_err());
+    assert_eq!(verifier.callers().len(), 3);
 }
 
 #[tokio::test]

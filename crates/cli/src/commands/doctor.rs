@@ -3,7 +3,10 @@
 use anyhow::bail;
 use api::gateway::latest::{RouteList, RouteView};
 use api::gateway::{AVAILABILITY, METHODS, MethodList, ROUTES, UPSTREAMS};
-use diagnosis::{Access, ExportTests, Fetcher, Finding, GatewayState, Readiness, Survey, Target};
+use diagnosis::{
+    Access, ArchiveReport, ArchiveState, ExportTests, Fetcher, Finding, GatewayState, Readiness,
+    Survey, Target,
+};
 
 use super::Session;
 use crate::cluster::Service;
@@ -19,8 +22,12 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
         Box::pin(Survey::collect(&fetcher, gateway, targets.clone(), Access::Gateway(&url))),
         Box::pin(ExportTests::run(&fetcher, &url, &targets)),
     );
-    let findings = survey.with_routes(routes).with_export_tests(export_tests).findings();
+    let survey = survey.with_routes(routes).with_export_tests(export_tests);
+    let findings = survey.findings();
     report(session.output, &findings)?;
+    if session.output != Output::Json {
+        report_archives(survey.archives());
+    }
     match findings.iter().filter(|finding| finding.grave).count() {
         0 => Ok(()),
         errors => bail!("found {}", count(errors as u64, "error")),
@@ -67,4 +74,14 @@ fn report(output: Output, findings: &[Finding]) -> anyhow::Result<()> {
     }
     table.print();
     Ok(())
+}
+
+/// Prints the age of each current archive. A stale one is among the findings.
+fn report_archives(reports: &[ArchiveReport]) {
+    for report in reports {
+        if let ArchiveState::Current(age) = report.state {
+            let age = count(age.as_secs(), "second");
+            say!("The newest recoverable point of the {} is {age} old.", report.service);
+        }
+    }
 }

@@ -7,8 +7,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use api::auth::Role;
-use api::auth::latest::{Rate, RateLimit, TokenEntry, TokenFile};
+use api::auth::latest::{Rate, RateLimit, TokenEntry, TokenFile, TokenRole};
 use clap::Subcommand;
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
@@ -25,11 +24,12 @@ pub(crate) enum TokenCommand {
     New {
         /// Name of the token's holder, shown in logs. It is also the user name for SCRAM.
         name: String,
-        /// Roles to grant (comma-separated): read, write, consume (receive and settle messages) or
-        /// admin (everything, including managing topics, queues and routes).
+        /// Roles to grant (comma-separated): read, write, consume (receive and settle messages),
+        /// admin (everything, including managing topics, queues and routes) or archive (only
+        /// `quartet backup run`).
         #[arg(long = "role", required = true, value_delimiter = ',', value_name = "ROLE",
               value_parser = role)]
-        roles: Vec<Role>,
+        roles: Vec<TokenRole>,
         /// Restrict the token to topics, queues, keys and routes whose names start with one of
         /// these prefixes (comma-separated).
         #[arg(long = "prefix", value_delimiter = ',', value_name = "PREFIX")]
@@ -80,15 +80,19 @@ pub(crate) struct RateLimitArgs {
     burst_seconds: Option<NonZeroU16>,
 }
 
-fn role(text: &str) -> Result<Role, String> {
-    let parsed = Role::ALL.into_iter().find(|role| role.as_str() == text);
-    parsed.ok_or_else(|| "expected read, write, consume or admin".to_owned())
+fn role(text: &str) -> Result<TokenRole, String> {
+    let parsed = TokenRole::ALL.iter().copied().find(|role| role.as_str() == text);
+    parsed.ok_or_else(|| "expected read, write, consume, admin or archive".to_owned())
 }
 
 pub(crate) fn run(command: TokenCommand, output: Output) -> anyhow::Result<()> {
     match command {
         TokenCommand::New { name, roles, prefixes, days, rate_limit, file } => {
             ensure!(prefixes.iter().all(|prefix| !prefix.is_empty()), "--prefix must not be empty");
+            ensure!(
+                prefixes.is_empty() || !roles.contains(&TokenRole::Archive),
+                "the role archive covers all names; omit --prefix"
+            );
             let expiry = days.map(|days| OffsetDateTime::now_utc() + Duration::days(days.into()));
             let expires =
                 expiry.and_then(|expiry| expiry.replace_nanosecond(0).ok()?.format(&Rfc3339).ok());
@@ -206,7 +210,7 @@ mod tests {
             let mut entry = TokenEntry::default();
             entry.name = name.to_owned();
             entry.sha256 = "0".repeat(64);
-            entry.roles = vec![Role::Read, Role::Consume];
+            entry.roles = vec![TokenRole::Read, TokenRole::Consume];
             entry.expires = expires.map(str::to_owned);
             entry
         };

@@ -2,11 +2,13 @@
 
 use api::problem::Code;
 use archive::{BaseRequest, ChangesRequest, Frame, MEDIA_TYPE};
-use axum::Router;
 use axum::body::Body;
 use axum::http::header;
+use axum::middleware::{from_extractor_with_state, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
+use axum::{Extension, Router};
 use bytes::BytesMut;
+use chassis::archive_status::{self, ArchiveMonitor};
 use chassis::extract;
 use chassis::problem::Problem;
 use chassis::routing::post;
@@ -15,15 +17,18 @@ use serde::de::DeserializeOwned;
 
 use super::openapi_parts::Binary;
 use super::params::invalid;
-use super::{App, Authenticated, snapshot};
+use super::{App, Authenticated, audit, snapshot};
 use crate::backup::archive::{Cursor, PART, changes, start};
 use crate::backup::{Backup, Interrupted, Padding};
 use crate::trace;
 
-pub(super) fn router() -> Router<App> {
-    Router::new()
+pub(super) fn router(app: &App, monitor: ArchiveMonitor) -> Router<App> {
+    let status = archive_status::router(monitor.clone())
+        .route_layer(from_extractor_with_state::<Authenticated, _>(app.clone()))
+        .route_layer(from_fn_with_state(app.clone(), audit::log));
+    status
         .route(archive::BASE_ROUTE, post(base))
-        .route(archive::CHANGES_ROUTE, post(changes))
+        .route(archive::CHANGES_ROUTE, post(changes).layer(Extension(monitor)))
 }
 
 /// Download a base backup for an archive
@@ -85,9 +90,11 @@ pub(super) async fn base(
     ))]
 pub(super) async fn changes(
     Authenticated(app): Authenticated,
+    Extension(monitor): Extension<ArchiveMonitor>,
     extract::Body(body): extract::Body,
 ) -> Result<Response, Problem> {
     let request: ChangesRequest = decode_request(&body)?;
+    let archived_ms = request.archived_ms;
     let permit = app.inner.backups.admit()?;
     let confirmed_ms = app.coordinator().unix_ms();
     app.coordinator().barrier().await?;
@@ -98,6 +105,7 @@ pub(super) async fn changes(
     let frames = frames.map_err(|error| Problem::internal(&error))?;
     if let [.., Frame::Checkpoint(checkpoint), Frame::End] = &frames[..] {
         trace::archive("archive changes", checkpoint);
+        monitor.record(archived_ms);
     }
     Ok(respond(stream::iter(frames).map(move |frame| {
         // The permit limits the memory of the batches that clients have yet to read.

@@ -26,8 +26,7 @@ impl FromRequestParts<App> for Authenticated {
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Problem> {
         let app = app.acting_for(actor(app, parts));
-        let path = chassis::route(&parts.extensions).unwrap_or_default();
-        authorize_route(&app, path).await?;
+        authorize_route(&app, parts).await?;
         Ok(Self(app))
     }
 }
@@ -128,8 +127,16 @@ const PER_KEY_ROUTES: &[&str] = &[
 ];
 
 /// Authorizes a native API route. Unlisted routes are denied by default.
-async fn authorize_route(app: &App, path: &str) -> Result<(), Problem> {
+async fn authorize_route(app: &App, parts: &Parts) -> Result<(), Problem> {
     let coordinator = app.coordinator();
+    let path = chassis::route(&parts.extensions).unwrap_or_default();
+    // The role `archive` has no counterpart among the permissions of the store.
+    if path == archive::BASE_ROUTE || path == archive::CHANGES_ROUTE {
+        let bearer = chassis::Caller::of(&parts.extensions);
+        if bearer.is_known() && bearer.may_archive() {
+            return Ok(());
+        }
+    }
     // The backup handler authorizes against the state that it returns, which may need no quorum.
     if path == api::coordinator::SNAPSHOT {
         return Ok(());
@@ -138,6 +145,11 @@ async fn authorize_route(app: &App, path: &str) -> Result<(), Problem> {
     if path == api::node::SAFE_TO_STOP {
         let store = coordinator.recent().await;
         coordinator.user(&store)?;
+        return Ok(());
+    }
+    if path == api::archive_status::ARCHIVE_STATUS && parts.method.is_safe() {
+        let store = coordinator.recent().await;
+        coordinator.may_read(&store, &KeyRange::all())?;
         return Ok(());
     }
     // These lists name the keys of any client's watches. They also need no quorum.

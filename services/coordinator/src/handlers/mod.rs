@@ -50,6 +50,7 @@ use api::etcd::EncodedEvent;
 use api::problem::Code;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
+use chassis::archive_status::ArchiveMonitor;
 use chassis::connections::Connections;
 use chassis::problem::Problem;
 use chassis::progress::Progress;
@@ -294,7 +295,10 @@ pub(crate) fn register_conventions(context: &Context<Settings>) {
 
 /// Returns the router and the fast path of the public listener. If `[access]` lists names, there is
 /// no fast path, because every request must pass the access guard.
-pub(crate) fn public_routes(app: App) -> (Router, Option<FastPath>) {
+pub(crate) fn public_routes(
+    app: App,
+    archive_monitor: ArchiveMonitor,
+) -> (Router, Option<FastPath>) {
     let administration = cluster::router().merge(txn::compaction_router());
     let administration = administration.layer(from_fn_with_state(app.clone(), audit::log));
     let native = RouteTable::new()
@@ -309,7 +313,7 @@ pub(crate) fn public_routes(app: App) -> (Router, Option<FastPath>) {
         .merge(administration)
         .merge(safe_to_stop::router())
         .merge(connections::router())
-        .merge(archive::router())
+        .merge(archive::router(&app, archive_monitor))
         .merge(snapshot::router());
     let access = app.inner.access.clone();
     let (router, fast_path) = native.merge(etcd::routes(&app)).with_state(app);
@@ -420,5 +424,6 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     document.merge(etcd::document());
     document.merge(chassis::safe_to_stop::openapi());
     document.merge(chassis::connections::openapi());
+    document.merge(chassis::archive_status::openapi());
     document
 }

@@ -32,9 +32,10 @@ pub(super) const RULES: &[Rule] = &[
     // These two expose values.
     rule(DISCARDED, All(Read), All(Admin)),
     rule(SNAPSHOT, All(Read), All(Admin)),
-    // A `POST` that only reads.
-    rule(archive::BASE_ROUTE, All(Read), All(Read)),
-    rule(archive::CHANGES_ROUTE, All(Read), All(Read)),
+    // These two pin the log. The chassis also admits the role `archive` to them.
+    rule(archive::BASE_ROUTE, All(Admin), All(Admin)),
+    rule(archive::CHANGES_ROUTE, All(Admin), All(Admin)),
+    chassis::archive_status::RULE,
     rule(VERIFY, All(Read), All(Read)),
     rule(DIGEST, All(Read), All(Read)),
 ];

@@ -4,11 +4,12 @@
 
 use api::problem::{Code, ProblemDetails};
 use archive::{BaseRequest, ChangesRequest, Frame, MEDIA_TYPE};
-use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use axum::{Extension, Router};
 use bytes::{Bytes, BytesMut};
+use chassis::archive_status::{self, ArchiveMonitor};
 use chassis::extract;
 use chassis::problem::Problem;
 use chassis::routing::post;
@@ -36,10 +37,10 @@ use crate::replica::ReplicaHandle;
 #[expect(dead_code, reason = "it only describes the API")]
 struct ArchiveFrames(Vec<u8>);
 
-pub(super) fn router() -> Router<ReplicaHandle> {
-    Router::new()
+pub(super) fn router(monitor: ArchiveMonitor) -> Router<ReplicaHandle> {
+    archive_status::router(monitor.clone())
         .route(archive::BASE_ROUTE, post(base))
-        .route(archive::CHANGES_ROUTE, post(changes))
+        .route(archive::CHANGES_ROUTE, post(changes).layer(Extension(monitor)))
 }
 
 /// Download a base backup for an archive
@@ -64,7 +65,8 @@ pub(super) async fn base(
 ) -> Result<Response> {
     // The base has no reusable parts.
     decode_request::<BaseRequest>(&body)?;
-    Export { call: Call::new(&replica, &parts), body, changes: None }.respond("ARCHIVE BASE").await
+    let export = Export { call: Call::new(&replica, &parts), body, changes: None };
+    Ok(respond(export.frames("ARCHIVE BASE").await?))
 }
 
 /// Download changes for an archive
@@ -86,12 +88,32 @@ pub(super) async fn base(
 )]
 pub(super) async fn changes(
     State(replica): State<ReplicaHandle>,
+    Extension(monitor): Extension<ArchiveMonitor>,
     parts: Parts,
     extract::Body(body): extract::Body,
 ) -> Result<Response> {
-    let request = decode_request(&body)?;
+    let request: ChangesRequest = decode_request(&body)?;
+    let archived_ms = request.archived_ms;
     let export = Export { call: Call::new(&replica, &parts), body, changes: Some(request) };
-    export.respond("ARCHIVE CHANGES").await
+    let frames = export.frames("ARCHIVE CHANGES").await?;
+    // Only the node that merges the groups checks that the archive has this store's history.
+    if Forwarder::is_forwarded(&parts.headers) {
+        return Ok(respond(frames));
+    }
+    let frames = frames.inspect(move |frame| {
+        if matches!(frame, Ok(Frame::Checkpoint(_))) {
+            monitor.record(archived_ms);
+        }
+    });
+    Ok(respond(frames.boxed()))
+}
+
+fn respond(frames: Frames) -> Response {
+    let encoded = frames.map(|frame| match frame {
+        Ok(frame) => Ok(archive::encode(&frame)),
+        Err(problem) => Err(std::io::Error::other(problem.details().detail.clone())),
+    });
+    ([(header::CONTENT_TYPE, MEDIA_TYPE)], Body::from_stream(encoded)).into_response()
 }
 
 fn decode_request<R: DeserializeOwned>(body: &[u8]) -> Result<R> {
@@ -110,15 +132,11 @@ struct Export<'a> {
 }
 
 impl Export<'_> {
-    async fn respond(&self, operation: &'static str) -> Result<Response> {
+    async fn frames(&self, operation: &'static str) -> Result<Frames> {
         let span = spans::archive(self.call.replica, operation);
         let frames = span.instrument(with_retries(self.call, || self.of_store())).await;
         spans::finish(span, &frames);
-        let encoded = frames?.map(|frame| match frame {
-            Ok(frame) => Ok(archive::encode(&frame)),
-            Err(problem) => Err(std::io::Error::other(problem.details().detail.clone())),
-        });
-        Ok(([(header::CONTENT_TYPE, MEDIA_TYPE)], Body::from_stream(encoded)).into_response())
+        frames
     }
 
     async fn of_store(&self) -> Result<Frames> {

@@ -25,6 +25,7 @@ use api::problem::ProblemDetails;
 use api::replica::{AckLevel, ChangeEvent, Consistency, Item, KeyChangeEvent, Page, Written};
 use axum::Router;
 use chassis::FastPath;
+use chassis::archive_status::ArchiveMonitor;
 use chassis::problem::Problem;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -39,9 +40,10 @@ pub(crate) type Result<T, E = Problem> = std::result::Result<T, E>;
 pub(crate) fn public(
     replica: ReplicaHandle,
     checker: DivergenceChecker,
+    archive_monitor: ArchiveMonitor,
     draining: CancellationToken,
 ) -> (Router, FastPath) {
-    let routes = kv::routes().merge(slots::router()).merge(archive::router());
+    let routes = kv::routes().merge(slots::router()).merge(archive::router(archive_monitor));
     let (router, fast_path) = routes.with_state(replica.clone());
     let router = router.merge(safe_to_stop::router(replica.clone(), draining.clone()));
     (router.merge(group_routes(replica, checker, draining)), fast_path)
@@ -86,6 +88,7 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     openapi::complete(&mut document);
     document.merge(chassis::safe_to_stop::openapi());
     document.merge(chassis::connections::openapi());
+    document.merge(chassis::archive_status::openapi());
     document
 }
 

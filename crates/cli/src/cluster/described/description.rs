@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use api::auth::Role;
+use api::auth::latest::TokenRole;
 use serde::Deserialize;
 
 use super::layout::STANDARD_LISTENERS;
@@ -65,7 +65,7 @@ pub(super) struct NodeGroup {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TokenGrant {
-    pub(super) roles: Vec<Role>,
+    pub(super) roles: Vec<TokenRole>,
     #[serde(default)]
     pub(super) prefixes: Vec<String>,
 }
@@ -202,7 +202,10 @@ impl TokenGrant {
     fn validate(&self, name: &str) -> anyhow::Result<()> {
         ensure!(is_plain_name(name), "the name is not valid; {NAME_RULE}");
         ensure!(name != SERVICES_TOKEN, "the name is reserved for the services' own token");
-        ensure!(!self.roles.is_empty(), "`roles` is empty; use read, write, consume or admin");
+        ensure!(
+            !self.roles.is_empty(),
+            "`roles` is empty; use read, write, consume, admin or archive"
+        );
         ensure!(self.prefixes.iter().all(|prefix| !prefix.is_empty()), "a prefix is empty");
         Ok(())
     }

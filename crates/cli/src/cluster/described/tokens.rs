@@ -10,8 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use api::auth::Role;
-use api::auth::latest::{TokenEntry, TokenFile};
+use api::auth::latest::{TokenEntry, TokenFile, TokenRole};
 
 use super::description::{SERVICES_TOKEN, TokenGrant};
 use crate::cluster::{Cluster, process};
@@ -38,7 +37,7 @@ impl Tokens {
             tokens.add(name, grant)?;
         }
         if !grants.is_empty() {
-            let admin = TokenGrant { roles: vec![Role::Admin], prefixes: Vec::new() };
+            let admin = TokenGrant { roles: vec![TokenRole::Admin], prefixes: Vec::new() };
             tokens.add(SERVICES_TOKEN, &admin)?;
         }
         Ok(tokens)

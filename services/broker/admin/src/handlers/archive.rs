@@ -3,14 +3,15 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use archive::{BASE_ROUTE, CHANGES_ROUTE, MEDIA_TYPE};
-use axum::Router;
+use archive::{BASE_ROUTE, CHANGES_ROUTE, ChangesRequest, Frame, MEDIA_TYPE};
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use axum::{Extension, Router};
 use broker_core::Broker;
 use broker_core::handlers::params::BinaryPayload;
 use bytes::{Bytes, BytesMut};
+use chassis::archive_status::{self, ArchiveMonitor};
 use chassis::extract;
 use chassis::problem::Problem;
 use chassis::routing::post;
@@ -22,8 +23,10 @@ use serde::de::DeserializeOwned;
 #[openapi(paths(base, changes))]
 pub(super) struct Api;
 
-pub(super) fn router() -> Router<Arc<Broker>> {
-    Router::new().route(BASE_ROUTE, post(base)).route(CHANGES_ROUTE, post(changes))
+pub(super) fn router(monitor: ArchiveMonitor) -> Router<Arc<Broker>> {
+    archive_status::router(monitor.clone())
+        .route(BASE_ROUTE, post(base))
+        .route(CHANGES_ROUTE, post(changes).layer(Extension(monitor)))
 }
 
 /// Stream a base backup
@@ -64,9 +67,15 @@ async fn base(
             has no quorum.")))]
 async fn changes(
     State(broker): State<Arc<Broker>>,
+    Extension(monitor): Extension<ArchiveMonitor>,
     extract::Body(body): extract::Body,
 ) -> Result<Response, Problem> {
-    let frames = broker.backups.archive_changes(decode(body)?).await?;
+    let request: ChangesRequest = decode(body)?;
+    let frames = broker.backups.archive_changes(request.clone()).await?;
+    let start = frames.first().and_then(|frame| decode(frame.clone()).ok());
+    if matches!(start, Some(Frame::Start(start)) if start.history == request.history) {
+        monitor.record(request.archived_ms);
+    }
     Ok(respond(Body::from_stream(stream::iter(frames.into_iter().map(Ok::<_, Infallible>)))))
 }
 

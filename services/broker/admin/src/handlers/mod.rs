@@ -18,6 +18,7 @@ use api::broker::{
 use api::problem::Code;
 use axum::Router;
 use broker_core::Broker;
+use chassis::archive_status::{self, ArchiveMonitor};
 use chassis::auth::Need::All;
 use chassis::auth::{Rule, rule};
 use chassis::limit_overrides::LimitOverride;
@@ -41,18 +42,20 @@ pub const RULES: &[Rule] = &[
     rule(MEMBER_UNDRAIN, All(Admin), All(Admin)),
     // A backup contains every message and the webhook secrets.
     rule(SNAPSHOT, All(Admin), All(Admin)),
+    // The chassis also admits the role `archive` to these two.
     rule(BASE_ROUTE, All(Admin), All(Admin)),
     rule(CHANGES_ROUTE, All(Admin), All(Admin)),
+    archive_status::RULE,
     rule(RECOVER, All(Admin), All(Admin)),
     rule(TRANSFER, All(Admin), All(Admin)),
 ];
 
 /// Returns the routes of cluster administration.
-pub fn router() -> Router<Arc<Broker>> {
+pub fn router(archive_monitor: ArchiveMonitor) -> Router<Arc<Broker>> {
     cluster::router()
         .merge(safe_to_stop::router())
         .merge(snapshot::router())
-        .merge(archive::router())
+        .merge(archive::router(archive_monitor))
 }
 
 /// Builds the OpenAPI document of these routes.
@@ -61,6 +64,7 @@ pub fn openapi() -> OpenApi {
     document.merge(chassis::safe_to_stop::openapi());
     document.merge(snapshot::Api::openapi());
     document.merge(archive::Api::openapi());
+    document.merge(archive_status::openapi());
     document
 }
 

@@ -1,5 +1,6 @@
 //! The overview page: health verdict, problems, rates, consumer lag and nodes.
 
+mod archives;
 mod copies;
 mod inventory;
 mod map;
@@ -77,6 +78,7 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Response {
         (live("broker", "Broker", &brokers))
         (live("replica", "Replica", &html! { (replicas) (redis.render()) }))
         (live("gateway", "Gateway", &tables::gateways(&nodes)))
+        (live("archives", "Continuous backups", &archives::render(survey.archives())))
     };
     render_page("Overview", &flash, &main)
 }
