@@ -1,4 +1,4 @@
-# Builds the image of one service:
+# Builds the image of one service, or of the archiver with BIN=quartet-backup:
 #   docker build -f deploy/docker/Dockerfile --build-arg BIN=quartet-broker -t quartet-broker .
 # It compiles no other service. All images share one layer with the compiled dependencies.
 # Without a registry, `scripts/images --compile` runs this file on locally built base images.

@@ -31,3 +31,9 @@ scrape_configs:
       - targets: ["coordinator-1:2379", "coordinator-2:2379", "coordinator-3:2379"]
         labels: { service: coordinator }
     # authorization: { type: Bearer, credentials_file: /etc/prometheus/quartet.token }
+
+  # The archivers of continuous backups, at the addresses of their `--listen`. The alerts expect this job name.
+  # - job_name: quartet-backup
+  #   static_configs:
+  #     - targets: ["backup-1:9190", "backup-1:9191", "backup-1:9192"]
+  #       labels: { service: backup }

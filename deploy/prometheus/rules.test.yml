@@ -973,3 +973,98 @@ tests:
             exp_annotations:
               summary: "The broker loses spans (export_failed)"
               description: "See docs/operations/troubleshooting.md#no-trace-in-jaeger."
+
+  - name: stale archive alerts until it is retired, but not after a failover or without an archiver
+    interval: 1m
+    input_series:
+      # The archiver and the node that it polls are lost after 2 minutes. Another node retires the archiver after 20.
+      - series: archive_newest_point_timestamp_seconds{service="broker",node="broker-1"}
+        values: 0+60x2 stale
+      - series: archive_retired_timestamp_seconds{service="broker",node="broker-1"}
+        values: 0x2 stale
+      - series: archive_newest_point_timestamp_seconds{service="broker",node="broker-2"}
+        values: 0x30
+      - series: archive_retired_timestamp_seconds{service="broker",node="broker-2"}
+        values: 0x19 1200x10
+      # The archiver fails over to another node.
+      - series: archive_newest_point_timestamp_seconds{service="replica",node="replica-1"}
+        values: 0+60x2 120x27
+      - series: archive_retired_timestamp_seconds{service="replica",node="replica-1"}
+        values: 0x30
+      - series: archive_newest_point_timestamp_seconds{service="replica",node="replica-2"}
+        values: 0x2 180+60x27
+      - series: archive_retired_timestamp_seconds{service="replica",node="replica-2"}
+        values: 0x30
+      # Never archived.
+      - series: archive_newest_point_timestamp_seconds{service="coordinator",node="coordinator-1"}
+        values: 0x30
+      - series: archive_retired_timestamp_seconds{service="coordinator",node="coordinator-1"}
+        values: 0x30
+    alert_rule_test:
+      - { eval_time: 7m, alertname: QuartetArchiveStale }
+      - eval_time: 12m
+        alertname: QuartetArchiveStale
+        exp_alerts:
+          - exp_labels: { severity: page, service: broker }
+            exp_annotations:
+              summary: The newest recoverable point of the broker is 10m 0s old
+              description: >-
+                Start its archiver or check the archiver's log; after about 15 minutes the archive has a gap. If you stopped it on
+                purpose, run `quartet backup retire`.
+      - { eval_time: 21m, alertname: QuartetArchiveStale }
+
+  - name: archiver alerts when it is down, behind or keeps failing
+    interval: 1m
+    input_series:
+      - series: up{job="quartet-backup",instance="a"}
+        values: 1 0x60
+      - series: up{job="quartet-backup",instance="b"}
+        values: 1x60
+      - series: archiver_newest_point_age_seconds{job="quartet-backup",instance="b"}
+        values: 0+60x60
+      - series: archiver_failures_total{job="quartet-backup",instance="b",cause="storage"}
+        values: 0+60x60
+      # One failover, and one failed run of retention.
+      - series: archiver_failures_total{job="quartet-backup",instance="b",cause="service"}
+        values: 0x20 3x40
+      - series: archiver_failures_total{job="quartet-backup",instance="b",cause="retention"}
+        values: 0x5 1x55
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: QuartetArchiverDown
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: quartet-backup, instance: a }
+            exp_annotations:
+              summary: The archiver at a is down
+              description: Check its log. It exits if a service rejects its token, or if its archive belongs to another cluster.
+      - eval_time: 40m
+        alertname: QuartetArchiverBehind
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: quartet-backup, instance: b }
+            exp_annotations:
+              summary: The archiver at b is 40m 0s behind
+              description: It is still storing a base, or the storage is slower than the writes. Check its log and its bandwidth.
+      - eval_time: 45m
+        alertname: QuartetArchiverFailing
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: quartet-backup, instance: b, cause: storage }
+            exp_annotations:
+              summary: The archiver at b keeps failing because of its storage
+              description: Its log has the error. It retries by itself once you have removed the cause.
+
+  - name: gap before the first scrape alerts for an hour
+    interval: 1m
+    input_series:
+      - series: archiver_gaps_total{job="quartet-backup",instance="a"}
+        values: 1x90
+      - series: process_start_time_seconds{job="quartet-backup",instance="a"}
+        values: 0x90
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: QuartetArchiveGap
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: quartet-backup, instance: a }
+            exp_annotations:
+              summary: The archive of the archiver at a has a new gap
+              description: The archiver takes a new base by itself. `quartet backup list` shows the times that cannot be restored.
+      - { eval_time: 65m, alertname: QuartetArchiveGap }

@@ -492,3 +492,62 @@ groups:
         annotations:
           summary: "{{ $value }} messages of {{ $labels.messaging_destination_name }} cannot be moved to the dead-letter queue"
           description: The dead-letter queue is full or unavailable. Raise its capacity or redrive its messages.
+
+  - name: quartet-backup
+    rules:
+      # Only the node that the archiver polls knows the newest point. The hour covers the loss of that node together with
+      # the archiver. A service that was never archived, or whose archiver is retired, has no such series.
+      - record: quartet:archive_age:seconds
+        expr: >
+          time() - (
+            max by (service) (max_over_time(archive_newest_point_timestamp_seconds[1h]))
+            > max by (service) (max_over_time(archive_retired_timestamp_seconds[1h]))
+          )
+
+      - alert: QuartetArchiveStale
+        expr: quartet:archive_age:seconds > 300
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "The newest recoverable point of the {{ $labels.service }} is {{ $value | humanizeDuration }} old"
+          description: >-
+            Start its archiver or check the archiver's log; after about 15 minutes the archive has a gap. If you stopped it on
+            purpose, run `quartet backup retire`.
+
+      - alert: QuartetArchiverDown
+        expr: up{job="quartet-backup"} == 0
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The archiver at {{ $labels.instance }} is down"
+          description: Check its log. It exits if a service rejects its token, or if its archive belongs to another cluster.
+
+      - alert: QuartetArchiverBehind
+        # The service cannot report this for an archive that has no base yet, or for the slower one of two archives.
+        expr: archiver_newest_point_age_seconds > 300
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The archiver at {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
+          description: It is still storing a base, or the storage is slower than the writes. Check its log and its bandwidth.
+
+      - alert: QuartetArchiverFailing
+        # Retention runs once an hour.
+        expr: >
+          increase(archiver_failures_total{cause!="retention"}[10m]) > 0
+          or increase(archiver_failures_total{cause="retention"}[3h]) > 1.5
+        for: 20m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The archiver at {{ $labels.instance }} keeps failing because of its {{ $labels.cause }}"
+          description: Its log has the error. It retries by itself once you have removed the cause.
+
+      - alert: QuartetArchiveGap
+        # An archiver often finds a gap before its first scrape, when the counter has no earlier sample.
+        expr: >
+          increase(archiver_gaps_total[1h]) > 0
+          or archiver_gaps_total > 0 and time() - process_start_time_seconds < 3600
+        labels: { severity: ticket }
+        annotations:
+          summary: "The archive of the archiver at {{ $labels.instance }} has a new gap"
+          description: The archiver takes a new base by itself. `quartet backup list` shows the times that cannot be restored.

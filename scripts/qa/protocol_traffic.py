@@ -1,12 +1,14 @@
 """Sends requests of every compatible protocol to a cluster of `quartet up`, so that each Grafana panel has data.
 
-Each protocol gets a request that succeeds and one that the server rejects. The only argument is the port offset.
+Each protocol gets a request that succeeds and one that the server rejects, and the coordinator is archived briefly.
+The only argument is the port offset.
 """
 
 import socket
 import struct
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -110,6 +112,23 @@ def send_dns(port: int) -> None:
             connection.recv(512)
 
 
+def archive_coordinator(port: int) -> None:
+    """Runs an archiver until the coordinator knows a recoverable point."""
+
+    def has_point() -> bool:
+        return succeed(port, "GET", "/v1/archive/status").json()["newest_point_ms"] is not None
+
+    if has_point():
+        return
+    with tempfile.TemporaryDirectory() as archive:
+        command = ["quartet-backup", "run", f"--endpoint=127.0.0.1:{port}", f"--to={archive}"]
+        with subprocess.Popen(command, stderr=subprocess.DEVNULL) as archiver:
+            try:
+                wait_until("the archiver reports a recoverable point", has_point)
+            finally:
+                archiver.terminate()
+
+
 def main() -> None:
     offset = int(sys.argv[1])
     send_kafka(9092 + offset)
@@ -120,6 +139,7 @@ def main() -> None:
     send_etcd_json(2379 + offset)
     send_consul(8500 + offset)
     send_dns(8600 + offset)
+    archive_coordinator(2379 + offset)
 
 
 if __name__ == "__main__":

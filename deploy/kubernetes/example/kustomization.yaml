@@ -9,11 +9,13 @@ resources: [../base]
 # configMapGenerator:
 #   - name: quartet-otlp
 #     literals: [OTEL_EXPORTER_OTLP_ENDPOINT=http://jaeger.monitoring:4318]
+# For continuous backups, also add ../components/backup to the components.
 images:
   - { name: quartet-coordinator, newName: registry.example.com/quartet-coordinator, newTag: latest }
   - { name: quartet-broker, newName: registry.example.com/quartet-broker, newTag: latest }
   - { name: quartet-replica, newName: registry.example.com/quartet-replica, newTag: latest }
   - { name: quartet-gateway, newName: registry.example.com/quartet-gateway, newTag: latest }
+  - { name: quartet-backup, newName: registry.example.com/quartet-backup, newTag: latest }
 patches:
   - target: { kind: Deployment, name: gateway }
     patch: |
