@@ -13,6 +13,8 @@ class MixedCluster(Cluster):
         super().__init__(service, directory, count - 1)
         program = f"{os.environ['OTHER_VERSION_BIN']}/quartet-{service}"
         self.groups.insert(-1, {"service": service, "program": program})
+        # The old node would reject a token file with the role `archive`.
+        self.shared_settings["tokens"] = {name: {"roles": ["admin"]} for name in ("admin", "archiver")}
 
     def create_collections(self) -> None:
         self.transfer_leadership(self.nodes[1])
