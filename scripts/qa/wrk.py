@@ -22,12 +22,14 @@ class Load:
     url: str
     connections: int = 64
     launcher: Sequence[str] = ()
+    script: str = ""
+    """Further Lua code, which can replace the request."""
 
     def run(self, seconds: int, directory: Path) -> tuple[int, float]:
         """Returns the number of requests and their rate. Fails if any request failed."""
         body = "" if self.method == "GET" else f'wrk.body = "{BODY}"'
         script = directory / "request.lua"
-        script.write_text(f'wrk.method = "{self.method}"\n{body}\n')
+        script.write_text(f'wrk.method = "{self.method}"\n{body}\n{self.script}')
         options = ["-t1", f"-c{self.connections}", f"-d{seconds}", "--timeout", "30", "-s", str(script)]
         command = [*self.launcher, "wrk", *options, self.url]
         output = subprocess.run(command, check=True, capture_output=True, text=True).stdout
