@@ -18,6 +18,7 @@
 //! **Invariant:** variants and fields are added only at the end, because archives store the frames.
 
 mod codec;
+pub mod extract;
 mod replay;
 mod target;
 

@@ -26,6 +26,10 @@ pub struct ReplayOptions {
     /// With --archive-stream, omit the writes after this position
     #[arg(long, value_name = "POSITION", conflicts_with = "from")]
     pub until_position: Option<String>,
+    /// With --archive-stream, fill this [extract](crate::extract). The data directory is then only
+    /// scratch space
+    #[arg(long, value_name = "FILE", conflicts_with = "from", hide = true)]
+    pub extract: Option<std::path::PathBuf>,
 }
 
 impl ReplayOptions {

@@ -8,6 +8,7 @@
 //!
 //! Each module imports only those listed after it.
 //!
+//! - `partial`: `restore-into`, which restores a part into a live cluster.
 //! - `commands`: `list`, `operations`, `restore`, `verify` and `prune`.
 //! - `run`: the archiver.
 //! - `restore`: the choice of a set, and the pipe to the service's program.
@@ -37,6 +38,7 @@ mod repository;
 mod retention;
 
 mod commands;
+mod partial;
 mod restore;
 mod run;
 #[cfg(test)]
@@ -84,6 +86,13 @@ enum Command {
     ///
     /// Example: quartet backup restore --from archive --until "5 minutes ago" --data-dir restored
     Restore(commands::restore::RestoreArgs),
+    /// Restore one topic, queue or key prefix into a live cluster.
+    ///
+    /// Overwrites and deletes nothing unless --if-exists or --delete-extra says so. Messages get new
+    /// offsets and IDs. Needs the service's program next to this one or on PATH.
+    ///
+    /// Example: quartet backup restore-into --from archive --until "5 minutes ago" --queue jobs --dry-run
+    RestoreInto(partial::RestoreIntoArgs),
     /// Restore to a temporary directory, and check every file of the archive.
     Verify(verify::VerifyArgs),
     /// Remove old sets and the remains of crashes, as `run` does regularly.
@@ -107,6 +116,7 @@ pub fn run() -> ExitCode {
             Command::List(args) => list::run(args, &shared).await,
             Command::Operations(args) => operations::run(args, &shared).await,
             Command::Restore(args) => commands::restore::run(args, &shared).await,
+            Command::RestoreInto(args) => partial::run(args, &shared).await,
             Command::Verify(args) => verify::run(args, &shared).await,
             Command::Prune(args) => prune::run(args, &shared).await,
             Command::Retire(args) => run::retire::run(args, &shared).await,

@@ -15,14 +15,16 @@
 #   loss      kills all nodes, and prints the age of the oldest acknowledged write that the archive lacks
 #   commands  errors, signals, metrics, and the archive of an earlier release
 #   deployment  the role `archive`, and the age of the archive in metrics, `doctor` and the dashboard
+#   partial   restores a topic, a queue and key prefixes into live nodes
+#   partial_clients  the same with Redis and Kafka clients, with shards, and with large parts while nodes fail
 
 services=(backup broker coordinator gateway replica)
-all_parts=(failover stall tls shards broker forced upgrade crashes s3 loss commands deployment)
-short_parts=(failover)
+all_parts=(failover stall tls shards broker forced upgrade crashes s3 loss commands deployment partial partial_clients)
+short_parts=(failover partial)
 
 ci_steps() {
     step default backup-short programs "A restore to the moment before a mistake" scripts/test-suite backup --short
-    step full backup "programs git clients:backup:s3,broker" "Continuous backups of all services, with faults" scripts/test-suite backup
+    step full backup "programs git clients:backup:s3,broker,partial_clients" "Continuous backups of all services, with faults" scripts/test-suite backup
 }
 
 install_tool() {
@@ -30,12 +32,15 @@ install_tool() {
         s3) find_conda_package seaweedfs 4.18 ;;
         tls) has_programs openssl ;;
         broker) install_python_packages "$tools/kafka" confluent-kafka==2.16.2 ;;
+        partial_clients) install_python_packages "$tools/python" confluent-kafka==2.16.2 redis==8.2.1 ;;
     esac
 }
 
 run_part() {
-    local python=python3
+    local python=python3 filter=()
     case $1 in
+        failover) [ -z "$short" ] || filter=(-k coordinator) ;;
+        partial_clients) python=$tools/python/bin/python3 ;;
         broker) python=$tools/kafka/bin/python3 ;;
         upgrade)
             # shellcheck source=scripts/lib/releases.sh
@@ -44,6 +49,6 @@ run_part() {
             export OTHER_VERSION_BIN
             ;;
     esac
-    TMPDIR="$work" isolated "$python" -m unittest --verbose ${short:+-k coordinator} "${test_flags[@]}" \
+    TMPDIR="$work" isolated "$python" -m unittest --verbose "${filter[@]}" "${test_flags[@]}" \
         "clients.backup_checks.test_$1"
 }

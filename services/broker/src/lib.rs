@@ -16,6 +16,7 @@
 //! Every edit of a protocol rebuilds this crate, so it must stay small.
 
 mod config_facade;
+mod extract;
 mod rules;
 mod settings;
 mod start;
@@ -32,6 +33,6 @@ pub use start::start;
 #[must_use]
 pub fn run() -> ExitCode {
     let args = ProcessArgs::current();
-    broker_admin::run_subcommand(&args.arguments)
+    broker_admin::run_subcommand(&args.arguments, extract::run)
         .unwrap_or_else(|| chassis::run_service(args, start::start_service))
 }

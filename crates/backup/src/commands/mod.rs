@@ -36,6 +36,6 @@ impl ArchiveArgs {
 }
 
 /// Formats a number with its noun: `1 set`, `2 sets`.
-fn count(number: u64, noun: &str) -> String {
+pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

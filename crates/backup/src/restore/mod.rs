@@ -11,6 +11,7 @@ use std::process::Stdio;
 use anyhow::{Context as _, Result, bail};
 use archive::Target;
 use cli::output::note;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
 use tokio_util::sync::CancellationToken;
 
@@ -36,18 +37,31 @@ pub(crate) struct Restore<'a> {
     pub(crate) stop: &'a CancellationToken,
 }
 
+/// The way in which an interrupted restore ends the service's program.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnStop {
+    /// The program removes its own files.
+    Wait,
+    /// The caller removes the parent of the data directory.
+    Kill,
+}
+
 impl Restore<'_> {
     /// Restores, and returns the summary that the service has printed.
     pub(crate) async fn run(self) -> Result<String> {
+        self.run_with(OnStop::Wait).await
+    }
+
+    pub(crate) async fn run_with(self, on_stop: OnStop) -> Result<String> {
         let lease = protect(self.repository, self.set).await?;
-        let outcome = self.pipe_to_service().await;
+        let outcome = self.pipe_to_service(on_stop).await;
         if let Some(lease) = lease {
             lease.release().await;
         }
         outcome.with_context(|| format!("cannot restore to {}", describe(self.until)))
     }
 
-    async fn pipe_to_service(&self) -> Result<String> {
+    async fn pipe_to_service(&self, on_stop: OnStop) -> Result<String> {
         let program = service_of(self.set)?.program();
         let mut child = self.spawn(&program)?;
         let output = child.stdin.take().expect("standard input is a pipe");
@@ -56,18 +70,28 @@ impl Restore<'_> {
             Feed { repository: self.repository, set: self.set, output, progress: &mut progress };
         // The feed closes the pipe when it ends, and the service then cleans up after itself.
         let feed = self.stop.run_until_cancelled(Box::pin(feed.write_all(self.until)));
-        let (fed, exit) = tokio::join!(feed, child.wait_with_output());
+        let stdout = read_all(child.stdout.take().expect("standard output is a pipe"));
+        let stderr = read_all(child.stderr.take().expect("standard error is a pipe"));
+        let exit = async {
+            if on_stop == OnStop::Kill
+                && self.stop.run_until_cancelled(child.wait()).await.is_none()
+            {
+                child.kill().await?;
+            }
+            child.wait().await
+        };
+        let (fed, exit, stdout, stderr) = tokio::join!(feed, exit, stdout, stderr);
 
         let exit = exit.with_context(|| format!("cannot wait for {program}"))?;
-        let text = String::from_utf8_lossy(&[exit.stdout, exit.stderr].concat()).trim().to_owned();
+        let text = String::from_utf8_lossy(&[stdout?, stderr?].concat()).trim().to_owned();
         // The service stops reading at its target, so a failure of the feed may lie beyond it.
-        if exit.status.success() {
+        if exit.success() {
             return Ok(text);
         }
         match fed {
-            None => bail!("the restore was interrupted"),
+            _ if self.stop.is_cancelled() => bail!("the restore was interrupted"),
             Some(Err(error)) if !error.is::<OutputClosed>() => Err(error),
-            _ if text.is_empty() => bail!("{program} failed ({})", exit.status),
+            _ if text.is_empty() => bail!("{program} failed ({exit})"),
             _ => {
                 let reason = text.trim_start_matches(&format!("{program}: "));
                 bail!("{program} failed: {}", reason.trim_start_matches("error: "))
@@ -90,6 +114,12 @@ impl Restore<'_> {
         command.process_group(0);
         command.spawn().with_context(|| format!("cannot run {program}"))
     }
+}
+
+async fn read_all(mut pipe: impl AsyncRead + Unpin) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    pipe.read_to_end(&mut bytes).await?;
+    Ok(bytes)
 }
 
 /// Returns the service whose data a set has.

@@ -46,7 +46,7 @@ struct Endpoint {
 
 impl Endpoints {
     /// Uses the nodes that `--endpoint` lists, or else the local nodes of `service`.
-    pub(super) fn of_arguments(
+    pub(crate) fn of_arguments(
         service: Option<Service>,
         shared: &SharedArgs,
     ) -> anyhow::Result<Self> {
@@ -79,6 +79,12 @@ impl Endpoints {
         let call = client.call(Method::DELETE, ARCHIVE_STATUS).timeout(CHANGES_TIMEOUT);
         call.send().await.map_err(|error| failure(url, &error))?;
         Ok(())
+    }
+
+    /// Returns the client of the endpoint at `index`, which wraps around.
+    pub(crate) async fn client(&self, index: usize) -> Result<&Client, ServiceError> {
+        let Endpoint { url, client } = &self.endpoints[index % self.endpoints.len()];
+        client.get_or_try_init(|| self.connect(url)).await
     }
 
     /// Identifies the program at `url`, and returns a client of the service behind it.

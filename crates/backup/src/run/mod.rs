@@ -4,7 +4,7 @@ pub(crate) mod archiver;
 mod base;
 mod chain;
 pub(crate) mod chunk_writer;
-mod endpoints;
+pub(crate) mod endpoints;
 pub(crate) mod lineage;
 mod maintenance;
 pub(crate) mod metrics;

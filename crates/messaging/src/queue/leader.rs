@@ -166,6 +166,14 @@ impl Queue {
         upcoming.filter_map(|id| self.peek_at(id)).skip_while(is_earlier).take(max).collect()
     }
 
+    /// Returns the messages from `first` on in the order of their ids, whatever their delivery state.
+    pub fn messages_from(
+        &self,
+        first: MessageId,
+    ) -> impl Iterator<Item = (MessageId, QueuedMessage)> + '_ {
+        self.state.table.from(first.0).map(|(id, slot)| (MessageId(id), slot.stored()))
+    }
+
     fn peek_at(&self, id: u64) -> Option<(MessageId, u32, QueuedMessage)> {
         let stored = self.state.table.get(id)?.stored();
         Some((MessageId(id), self.dispatcher.attempts(id), stored))

@@ -14,6 +14,8 @@ mod salvage;
 
 use std::process::ExitCode;
 
+use broker_core::partial_restore::extract::Extraction;
+
 pub use handlers::{LIMIT_OVERRIDES, RULES, openapi, router};
 
 /// Returns the definitions of the subcommands, for the help, the man page and the completions.
@@ -24,9 +26,13 @@ pub fn subcommands() -> Vec<clap::Command> {
 }
 
 /// Runs the subcommand that `arguments` names, if there is one. They start with the program's name.
-pub fn run_subcommand(arguments: &[String]) -> Option<ExitCode> {
+/// `extract` continues a `restore --extract`.
+pub fn run_subcommand(
+    arguments: &[String],
+    extract: fn(Extraction) -> ExitCode,
+) -> Option<ExitCode> {
     if arguments.get(1).is_some_and(|subcommand| subcommand == "restore") {
-        return Some(restore::run(arguments));
+        return Some(restore::run(arguments, extract));
     }
     chassis::offline::run::<salvage::BrokerData>(arguments)
 }

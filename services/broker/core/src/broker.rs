@@ -14,7 +14,7 @@ use crate::cluster::{ClusterAdmin, Member};
 use crate::config::{Limits, Settings};
 use crate::consumer_groups::ConsumerGroups;
 use crate::idempotency::Idempotency;
-use crate::node::Node;
+use crate::node::{Activity, Node};
 use crate::peer_ops::PeerOps;
 use crate::queues::Queues;
 use crate::request_reply::RequestReply;
@@ -55,12 +55,14 @@ impl Broker {
         member: &Member,
         client_url: String,
         webhook_caller: Caller,
+        activity: Activity,
     ) -> Self {
         let config = &context.config;
         let limits = config.broker.clone();
         let correlation = config.base.telemetry.messaging.correlation;
         let node = Arc::new(Node {
             name: context.node.as_str().into(),
+            activity,
             groups: member.local.groups.clone(),
             entry_cache: EntryCache::default(),
             catalog: member.catalog.clone(),

@@ -22,6 +22,7 @@
 //!
 //! - `start`: opens the data directory, builds the features and spawns the background tasks.
 //! - `handlers`: the peer listener, and the parts of handlers that all HTTP APIs share.
+//! - `partial_restore`: reads one topic or queue of a restored directory, and imports its messages.
 //! - `broker`: one instance of each feature, as the state of the handlers.
 //! - `peer_ops`: the dispatch table for the requests of other brokers.
 //! - `cluster`: membership, reconciliation, replica placement and recovery.
@@ -78,6 +79,7 @@ pub mod idempotency;
 mod maintenance;
 mod metrics;
 pub mod node;
+pub mod partial_restore;
 mod peer_ops;
 pub mod queues;
 mod replicas;
@@ -96,4 +98,4 @@ pub mod webhooks;
 
 pub use broker::Broker;
 pub use route::served_by;
-pub use start::{Started, start};
+pub use start::{Started, start, start_passive};

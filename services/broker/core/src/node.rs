@@ -31,9 +31,18 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a long poll outlasts a stall. Its group may still work and have messages.
 const STALL_GRACE: Duration = Duration::from_secs(1);
 
+/// The work that a broker does on its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Activity {
+    Normal,
+    /// Leaders run no maintenance task, so they do not expire, dead-letter, redrive, clean or push.
+    Passive,
+}
+
 /// This process as a node of the cluster.
 pub struct Node {
     pub name: Arc<str>,
+    pub(crate) activity: Activity,
     /// The local replicas of all Raft groups, and the WAL that they share.
     pub(crate) groups: Groups,
     /// Queue entries that were recently read from the WAL.

@@ -14,7 +14,7 @@ use crate::cluster::{self, Member, Planner, Reconciler, ReplicaMover};
 use crate::config::{SERVICE_NAME, Settings};
 use crate::maintenance::{Cleaner, Relocator};
 use crate::metrics::Metrics;
-use crate::node::Node;
+use crate::node::{Activity, Node};
 use crate::route::{Router, peer_probe};
 use crate::{backlog, handlers, storage_limits, webhooks};
 
@@ -65,7 +65,7 @@ pub fn start(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, Start
         let serve_peers =
             |raft| context.peers.open(handlers::peers::router(peer_ops.clone(), raft));
         let member = Member::open(context, serve_peers).await?;
-        let started = start_features(context, member, webhook_caller).await?;
+        let started = start_features(context, member, webhook_caller, Activity::Normal).await?;
         let broker = &started.broker;
         peer_ops.get_or_init(|| broker.peer_ops());
         chassis::disk_metrics::observe(&context.config.base.data_dir, &context.metrics);
@@ -78,19 +78,30 @@ pub fn start(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, Start
     })
 }
 
+/// Opens a restored data directory only to read it. The broker serves no peer, and leaves the messages
+/// as they are.
+pub fn start_passive(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, StartError>> {
+    Box::pin(async move {
+        let webhook_caller = webhooks::caller(&context.config)?;
+        let member = Member::open(context, drop).await?;
+        start_features(context, member, webhook_caller, Activity::Passive).await
+    })
+}
+
 /// Builds the features, and spawns their background tasks.
 async fn start_features(
     context: &Context<Settings>,
     mut member: Member,
     webhook_caller: client::webhook::Caller,
+    activity: Activity,
 ) -> Result<Started, StartError> {
     chassis::wal_metrics::observe(member.local.groups.wal(), &context.metrics, &context.health);
     let failed = member.local.groups.failed();
     let data_dir_error = member.local.monitor_data_dir(ClusterIdSource::Members).await;
 
     let registration = registration(context, member.local.startup.own());
-    let broker =
-        Arc::new(Broker::new(context, &member, registration.client_url.clone(), webhook_caller));
+    let client_url = registration.client_url.clone();
+    let broker = Arc::new(Broker::new(context, &member, client_url, webhook_caller, activity));
     let Broker { node, router, .. } = &*broker;
     let mut reconciler = reconciler(context, &broker, registration);
     if let Some(recovery) = member.recovery.take() {

@@ -7,4 +7,4 @@
 
 mod handlers;
 
-pub use handlers::{RULES, openapi, public};
+pub use handlers::{RULES, openapi, public, write_extract};

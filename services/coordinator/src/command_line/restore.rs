@@ -9,6 +9,7 @@ use sha2::{Digest as _, Sha256};
 use storage::data_dir::{DataDirError, RestoreTarget};
 
 use super::cluster_options::{ClusterOptions, ClusterOptionsError};
+use crate::backup::archive::extract::extract;
 use crate::backup::archive::replay::{Replayed, StoreReplayError, replay};
 use crate::backup::restore::{MAX_REVISION, Restore};
 use crate::backup::{self, BackupError};
@@ -80,6 +81,10 @@ pub(crate) fn command() -> clap::Command {
 }
 
 pub(super) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
+    if let Some(path) = &options.replay.extract {
+        let replayed = replay(std::io::stdin().lock(), options.replay.target())?;
+        return Ok(extract(&replayed, path)?);
+    }
     let Restored { store, from, time_ms } = restore(options)?;
     let reissues_revisions = (options.bump_revision == Some(0)).then(|| {
         format!(

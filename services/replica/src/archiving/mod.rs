@@ -12,6 +12,7 @@
 pub(crate) mod base;
 pub(crate) mod changes;
 mod format;
+pub(crate) mod import;
 pub(crate) mod merge;
 pub(crate) mod restore;
 

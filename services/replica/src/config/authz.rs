@@ -18,6 +18,8 @@ pub(super) const RULES: &[Rule] = &[
     // The keys are in the body.
     rule(BATCH, Known, Known),
     rule(BATCH_GET, Known, Known),
+    // It writes stored records, which can be inconsistent in ways that no other write allows.
+    rule(archive::extract::KEY_IMPORT_ROUTE, All(Admin), All(Admin)),
     rule(CHANGES, Below(Read, "prefix"), Below(Read, "prefix")),
     // Clients need it to route their requests.
     rule(SLOTS, Known, All(Admin)),

@@ -35,7 +35,7 @@ use crate::replica::ReplicaHandle;
 #[derive(utoipa::ToSchema)]
 #[schema(value_type = String, format = Binary)]
 #[expect(dead_code, reason = "it only describes the API")]
-struct ArchiveFrames(Vec<u8>);
+pub(super) struct ArchiveFrames(Vec<u8>);
 
 pub(super) fn router(monitor: ArchiveMonitor) -> Router<ReplicaHandle> {
     archive_status::router(monitor.clone())

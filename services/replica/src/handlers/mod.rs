@@ -121,6 +121,7 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
         kv::update::increment,
         kv::update::set_ttl,
         kv::update::remove_ttl,
+        kv::import::import,
         changes::changes,
         replication::replication,
         replication::promote,

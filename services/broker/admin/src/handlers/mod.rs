@@ -3,6 +3,7 @@
 mod archive;
 mod cluster;
 mod copy_limit;
+mod import;
 mod recover;
 mod safe_to_stop;
 mod snapshot;
@@ -46,6 +47,9 @@ pub const RULES: &[Rule] = &[
     rule(BASE_ROUTE, All(Admin), All(Admin)),
     rule(CHANGES_ROUTE, All(Admin), All(Admin)),
     archive_status::RULE,
+    // An import is exempt from the limits of a message.
+    rule(::archive::extract::TOPIC_IMPORT_ROUTE, All(Admin), All(Admin)),
+    rule(::archive::extract::QUEUE_IMPORT_ROUTE, All(Admin), All(Admin)),
     rule(RECOVER, All(Admin), All(Admin)),
     rule(TRANSFER, All(Admin), All(Admin)),
 ];
@@ -54,6 +58,7 @@ pub const RULES: &[Rule] = &[
 pub fn router(archive_monitor: ArchiveMonitor) -> Router<Arc<Broker>> {
     cluster::router()
         .merge(safe_to_stop::router())
+        .merge(import::router())
         .merge(snapshot::router())
         .merge(archive::router(archive_monitor))
 }
@@ -62,6 +67,7 @@ pub fn router(archive_monitor: ArchiveMonitor) -> Router<Arc<Broker>> {
 pub fn openapi() -> OpenApi {
     let mut document = cluster::Api::openapi();
     document.merge(chassis::safe_to_stop::openapi());
+    document.merge(import::Api::openapi());
     document.merge(snapshot::Api::openapi());
     document.merge(archive::Api::openapi());
     document.merge(archive_status::openapi());

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Write};
 use std::path::Path;
 
-use archive::{Change, Checkpoint, Replay, ReplayError, Target};
+use archive::{Change, Checkpoint, Replay, ReplayError, ReplayOptions, Target};
 use broker_core::backup::continuous::{BatchClock, CursorHead, Record, SERVICE};
 use bytes::Bytes;
 use chassis::clock::Clock;
@@ -33,13 +33,15 @@ pub(super) struct Summary {
     pub(super) topics: usize,
     pub(super) queues: usize,
     pub(super) time_ms: u64,
+    pub(super) skew: Skew,
 }
 
 pub(super) fn restore(
     input: impl Read,
-    target: Target,
+    options: &ReplayOptions,
     data_dir: &Path,
 ) -> Result<Summary, RestoreError> {
+    let target = options.target();
     let until_ms = match target {
         Target::Time(until_ms) => Some(until_ms),
         Target::Latest => None,
@@ -58,7 +60,10 @@ pub(super) fn restore(
                 None => break,
             }
         }
-        restore.finish(directory.path()).await
+        // An extract must have the messages whose retention has ended since the target.
+        let is_extract = options.extract.is_some();
+        let now = if is_extract { restore.time_ms } else { Clock::system().unix_ms() };
+        restore.finish(directory.path(), now).await
     })?;
     directory.commit()?;
     Ok(summary)
@@ -307,9 +312,9 @@ impl Restore {
         Ok(())
     }
 
-    async fn finish(mut self, data_dir: &Path) -> Result<Summary, RestoreError> {
+    async fn finish(mut self, data_dir: &Path, now: u64) -> Result<Summary, RestoreError> {
         self.remove_unlisted_groups(GroupId(u64::MAX)).await?;
-        let now = Clock::system().unix_ms().max(self.time_ms);
+        let now = now.max(self.time_ms);
         let cluster_ms = self.skew.to_service(now);
         let cluster_time = ClusterTime::start(Clock::system(), cluster_ms);
         let skip_ids = SkipIds::payload(cluster_ms, now);
@@ -327,6 +332,7 @@ impl Restore {
             topics: broker_core::directory::user_topic_count(&self.catalog),
             queues: self.catalog.queues().len(),
             time_ms: self.time_ms,
+            skew: self.skew,
         };
         let restored = self.catalog.into_renumbered(self.importer.node(), self.ids);
         write_catalog(&mut self.importer, &restored.snapshot).await?;

@@ -13,6 +13,7 @@ use api::broker::BackupSummary;
 use archive::{ReplayError, ReplayOptions};
 use broker_core::backup::format::{FormatError, Reader, Record};
 use broker_core::encoding::timestamp::rfc3339;
+use broker_core::partial_restore::extract::Extraction;
 use bytes::Bytes;
 use chassis::clock::Clock;
 use chassis::clock_file::Skew;
@@ -75,7 +76,7 @@ pub(crate) fn command() -> clap::Command {
 }
 
 /// Runs `restore`. `arguments` starts with the name of the program.
-pub(crate) fn run(arguments: &[String]) -> ExitCode {
+pub(crate) fn run(arguments: &[String], extract: fn(Extraction) -> ExitCode) -> ExitCode {
     let Options { from, replay, data_dir } = match Options::try_parse_from(arguments.iter().skip(1))
     {
         Ok(options) => options,
@@ -86,8 +87,14 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
     };
     let restored = match &from {
         Some(file) => restore(file, &data_dir).map(|summary| report(&summary)),
-        None => archive_stream::restore(io::stdin().lock(), replay.target(), &data_dir)
-            .map(|summary| report_archive(&summary)),
+        None => {
+            let restored = archive_stream::restore(io::stdin().lock(), &replay, &data_dir);
+            if let (Ok(summary), Some(file)) = (&restored, replay.extract) {
+                let archive_stream::Summary { time_ms, skew, .. } = *summary;
+                return extract(Extraction { data_dir, file, time_ms, skew });
+            }
+            restored.map(|summary| report_archive(&summary))
+        }
     };
     match restored {
         Ok(()) => {

@@ -156,7 +156,7 @@ fn outgoing(mut job: NewJob, creator: &Creator, records: &mut Records) -> Outgoi
 }
 
 /// Proposes an encoded send and converts its reply.
-async fn propose(
+pub(crate) async fn propose(
     router: &Arc<Router>,
     queue: &Arc<QueueHandle>,
     payload: Bytes,

@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::directory::{Directory, LeaderTerm};
 use crate::error::MessageError;
+use crate::node::Activity;
 use crate::route::{GroupHandle as _, OpContext, Router};
 use crate::storage::state_machine::HostedMachine;
 use corruption::report_corrupt_once;
@@ -153,7 +154,10 @@ async fn lead<T: LeaderTask>(mut ctx: OpContext<T::On>, term: Term, task: T) {
     }
     ctx.led = Some(LeaderTerm { term, since: Instant::now(), is_alone });
     ctx.handle.route().set_leader_term(ctx.led);
-    run_task(&ctx, task).await;
+    match ctx.node().activity {
+        Activity::Normal => run_task(&ctx, task).await,
+        Activity::Passive => std::future::pending().await,
+    }
 }
 
 async fn run_task<T: LeaderTask>(ctx: &OpContext<T::On>, mut task: T) {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use futures_util::future::join_all;
 use messaging::catalog::KeyHash;
 use messaging::cleaner;
-use messaging::frame::{self, RecordSize, Records};
+use messaging::frame::{self, Envelope, Record, RecordSize, Records};
 use messaging::ids::{Offset, stable_hash};
 use messaging::partition::keyed::MAX_KEYS;
 use messaging::partition::{
@@ -147,13 +147,7 @@ impl Topics {
             if dedup_key.is_some() { Deduplication::Keyed } else { Deduplication::None };
         let now = self.node.now_ms();
         let mut payloads = parts.into_iter().map(|part| {
-            let Part { partition, mut records, keys, packed } = part;
-            if let Some(packed) = packed {
-                return (partition, packed.payload(now, idempotency_key.clone(), producer.clone()));
-            }
-            let sizes = std::mem::take(&mut records.sizes);
-            let command = command(topic, keys, sizes, idempotency_key.clone(), producer.clone());
-            (partition, frame::encode(now, &command, &records))
+            (part.partition, part.payload(topic, now, idempotency_key.clone(), producer.clone()))
         });
         if is_single_partition && let Some((partition, payload)) = payloads.next() {
             let PartitionReceipt { appended, repeated } = if is_unpinned {
@@ -169,6 +163,35 @@ impl Topics {
         // Boxed, to keep the future of a publish to one partition small.
         let appends = self.append_to_each(topic, payloads.collect(), deduplication, served_by);
         Ok(AppendedBatch { appended: Box::pin(appends).await?, repeated: None })
+    }
+
+    /// Appends stored records to one partition. Also returns whether they are a duplicate.
+    pub(crate) async fn append_records(
+        &self,
+        topic: &TopicHandle,
+        partition: u32,
+        producer: Producer,
+        records: &[Record],
+    ) -> Result<(Appended, bool), MessageError> {
+        let start = self.node.clock.now();
+        let mut part = Part::new(partition, 0);
+        for Record { envelope, body } in records {
+            if topic.entry.compacted && envelope.key.is_none() {
+                return Err(MessageError::NoKey(topic.name.clone()));
+            }
+            part.push(topic, envelope, body);
+        }
+        part.prepare(topic)?;
+        let parts = std::slice::from_ref(&part);
+        let _storage_permit = self.storage_limiter.admit_to_topic(topic, parts).await?;
+        let _permit = topic.admission.admit(part.records.len()).await?;
+        let payload = part.payload(topic, self.node.now_ms(), None, Some(producer));
+        let retry = Retry::Here(Deduplication::Keyed);
+        let receipt = self.append_to(topic, partition, payload, retry, &mut ServedBy::None).await?;
+        if receipt.repeated.is_none() {
+            topic.metrics.sent(receipt.appended.count, self.node.clock.now() - start);
+        }
+        Ok((receipt.appended, receipt.repeated.is_some()))
     }
 
     /// Returns the next partition in round-robin order that is not down, or any if all are.
@@ -444,6 +467,40 @@ struct Part {
 }
 
 impl Part {
+    fn new(partition: u32, capacity: usize) -> Self {
+        Self {
+            partition,
+            records: Records::with_capacity(capacity),
+            keys: Vec::new(),
+            packed: None,
+        }
+    }
+
+    fn push(&mut self, topic: &TopicHandle, envelope: &Envelope, body: &[u8]) {
+        if uses_keyed_index(topic)
+            && let Some(key) = &envelope.key
+        {
+            self.keys.push(compaction_key(&key_bytes(key, &envelope.attributes)));
+        }
+        self.records.push(envelope, body);
+    }
+
+    /// Encodes the publish of the prepared records.
+    fn payload(
+        self,
+        topic: &TopicHandle,
+        now: u64,
+        idempotency_key: Option<String>,
+        producer: Option<Producer>,
+    ) -> bytes::Bytes {
+        let Self { mut records, keys, packed, .. } = self;
+        if let Some(packed) = packed {
+            return packed.payload(now, idempotency_key, producer);
+        }
+        let sizes = std::mem::take(&mut records.sizes);
+        frame::encode(now, &command(topic, keys, sizes, idempotency_key, producer), &records)
+    }
+
     /// Compresses the records if the topic requires that, and checks their stored size.
     fn prepare(&mut self, topic: &TopicHandle) -> Result<(), MessageError> {
         let mut bytes = self.records.len();
@@ -482,18 +539,11 @@ fn split(
         let index = match parts.binary_search_by_key(&partition, |part| part.partition) {
             Ok(index) => index,
             Err(index) => {
-                let records = Records::with_capacity(capacity);
-                parts.insert(index, Part { partition, records, keys: Vec::new(), packed: None });
+                parts.insert(index, Part::new(partition, capacity));
                 index
             }
         };
-        let part = &mut parts[index];
-        if uses_keyed_index(topic)
-            && let Some(key) = &envelope.key
-        {
-            part.keys.push(compaction_key(&key_bytes(key, &envelope.attributes)));
-        }
-        part.records.push(&envelope, &body);
+        parts[index].push(topic, &envelope, &body);
     }
     parts
 }

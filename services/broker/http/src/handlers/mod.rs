@@ -13,6 +13,7 @@ mod topic_request;
 mod cloudevents;
 mod consume;
 mod consumer_groups;
+mod extract;
 mod messages;
 mod node_header;
 mod patch;
@@ -54,6 +55,7 @@ use utoipa::openapi::tag::TagBuilder;
 use node_header::WithNodeHeader;
 
 pub use authz::RULES;
+pub use extract::write_extract;
 
 /// The introduction of the API reference.
 const DESCRIPTION: &str = "Durable topics, subscriptions and queues over HTTP. Any broker accepts \

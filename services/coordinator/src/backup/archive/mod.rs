@@ -5,6 +5,7 @@
 //! encoding of a list of consecutive [`ArchivedEntry`]s.
 
 pub(crate) mod changes;
+pub(crate) mod extract;
 mod operations;
 pub(crate) mod replay;
 

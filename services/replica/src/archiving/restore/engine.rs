@@ -13,7 +13,7 @@ use storage::{FileSystem as _, RealFileSystem};
 use crate::restore::{RestoreError, start_history};
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
-use crate::store::engine::{Applied, DecodedEntry, Engine as _, EngineError, io_error};
+use crate::store::engine::{Applied, DecodedEntry, Engine as _, EngineError, Snapshot, io_error};
 
 /// The engines of all groups are open together, so each has a small cache.
 const CACHE_BYTES: u64 = 2 << 20;
@@ -52,6 +52,10 @@ impl GroupEngine {
 
     pub(super) fn flush_buffers(&self) -> Result<(), EngineError> {
         self.store.flush_buffers()
+    }
+
+    pub(super) fn snapshot(&self) -> Result<Arc<dyn Snapshot>, EngineError> {
+        self.store.snapshot()
     }
 
     /// Deletes the keys of `slots`, and returns the number of the other keys.

@@ -1,6 +1,7 @@
 //! `restore --archive-stream`: replays an archive into a new data directory for each group.
 
 mod engine;
+mod extract;
 mod group;
 mod slots;
 
@@ -15,6 +16,7 @@ use replication::history::fingerprint;
 use replication::slots::{Claim, InvalidTable, SlotSet, Table};
 
 use self::engine::GroupEngine;
+use self::extract::GroupState;
 use self::group::{GroupReplay, Limit, Phase};
 use self::slots::SlotCopies;
 use super::SERVICE;
@@ -60,6 +62,8 @@ pub(crate) enum ArchiveError {
     Unassigned(u16),
     #[error("cannot write the restored keys")]
     Engine(#[from] EngineError),
+    #[error("cannot write the extract")]
+    Extract(#[source] std::io::Error),
     #[error(transparent)]
     Restore(#[from] RestoreError),
 }
@@ -84,6 +88,10 @@ pub(crate) fn restore(
             replayed.max(input.checkpoint().time_ms)
         }
     };
+    if let Some(path) = &options.replay.extract {
+        extract::extract(&store.group_states()?, path, time_ms)?;
+        return Ok(Vec::new());
+    }
     store.finish(&input.ancestors(), time_ms)
 }
 
@@ -188,6 +196,18 @@ impl StoreReplay<'_> {
         let heads = self.groups.iter().map(|group| group.applied.head.hash.0.to_le_bytes());
         let backup = fingerprint([heads.collect::<Vec<_>>().as_flattened()]) as u64;
         Ok(assigned.into_iter().map(|slots| Claim::listed(slots, Some(backup))).collect())
+    }
+
+    fn group_states(&self) -> Result<Vec<GroupState>> {
+        let mut claims = self.claims()?.into_iter();
+        let mut states = Vec::new();
+        for group in &self.groups {
+            let owned = claims.next().map_or(SlotSet::ALL, |claim| claim.slots);
+            if let Some(engine) = &group.engine {
+                states.push(GroupState { snapshot: engine.snapshot()?, owned });
+            }
+        }
+        Ok(states)
     }
 
     fn finish(self, ancestors: &[String], time_ms: u64) -> Result<Vec<Restored>> {

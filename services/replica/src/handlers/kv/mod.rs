@@ -6,6 +6,7 @@ pub(crate) mod delete_prefix;
 pub(crate) mod elements;
 mod fallback;
 pub(crate) mod get;
+pub(crate) mod import;
 pub(crate) mod list;
 mod merged_list;
 mod page;
@@ -36,6 +37,7 @@ pub(super) fn routes() -> RouteTable<ReplicaHandle> {
         .fast(&Method::POST, BATCH, batch::batch)
         .route(BATCH_GET, post(batch_get::batch_get))
         .route(ELEMENTS, on_get(elements::elements))
+        .route(archive::extract::KEY_IMPORT_ROUTE, post(import::import))
         .route(INCREMENT, post(update::increment))
         .route(TTL, post(update::set_ttl).or_delete(update::remove_ttl))
 }

@@ -1,0 +1,142 @@
+//! Restores the subscriptions and consumer groups of a topic. One that the live cluster has is never moved.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use api::broker::{CONSUMER_GROUP, CONSUMER_GROUP_RESET, ConsumerGroup, SEEK, SUBSCRIPTION};
+use archive::extract::Consumer;
+use client::http::{Client, Method, Path};
+use serde_json::{Value, json};
+
+use super::{MessageRestore, PartitionCopy, drop_missing_dead_letter_queue};
+use crate::partial::live::is_rejection;
+use crate::partial::report::Report;
+
+#[derive(Default)]
+pub(super) struct Consumers {
+    /// The settings of each subscription.
+    pub(super) subscriptions: BTreeMap<String, Value>,
+    /// The number of messages that each consumer had consumed, by partition.
+    pub(super) positions: BTreeMap<Consumer, BTreeMap<u32, u64>>,
+}
+
+impl Consumers {
+    /// Adds the consumers that can be restored to the report, and a warning for each other.
+    pub(super) async fn plan(
+        &mut self,
+        restore: &MessageRestore<'_>,
+        topic: Option<&Value>,
+        report: &mut Report,
+    ) -> Result<()> {
+        let live = restore.job.live;
+        let existing = topic.and_then(|topic| topic["subscriptions"].as_array());
+        for name in existing.into_iter().flatten().filter_map(Value::as_str) {
+            self.subscriptions.remove(name);
+            report.warnings.push(format!(
+                "subscription {name:?} keeps its live settings and position, and receives all \
+                 restored messages as new ones"
+            ));
+        }
+        for (name, settings) in &mut self.subscriptions {
+            if settings.get("push").is_some() && restore.source != restore.target {
+                report.warnings.push(format!(
+                    "subscription {name:?} is omitted, because its webhook would receive the \
+                     messages of a copy"
+                ));
+                continue;
+            }
+            drop_missing_dead_letter_queue(live, settings, report).await?;
+            report.subscriptions.push(name.clone());
+        }
+        for consumer in self.positions.keys() {
+            let Consumer::Group(name) = consumer else { continue };
+            let group = live.find(&Path::fill(CONSUMER_GROUP, &[name])?).await?;
+            let ConsumerGroup { members, offsets, .. } = group.unwrap_or_default();
+            let obstacle = if offsets.iter().any(|offset| offset.topic == restore.target) {
+                "offsets in the topic, and receives all restored messages as new ones"
+            } else if members.is_empty() {
+                report.consumer_groups.push(name.clone());
+                continue;
+            } else {
+                "members, so its offsets are omitted"
+            };
+            report.warnings.push(format!("consumer group {name:?} has {obstacle}"));
+        }
+        Ok(())
+    }
+
+    /// Restores the consumers that [`Self::plan`] has selected.
+    pub(super) async fn restore(
+        &self,
+        restore: &MessageRestore<'_>,
+        partitions: &BTreeMap<u32, PartitionCopy>,
+        report: &mut Report,
+    ) -> Result<()> {
+        let has_consumers = !report.subscriptions.is_empty() || !report.consumer_groups.is_empty();
+        if has_consumers && !partitions.values().all(PartitionCopy::is_contiguous) {
+            let warning = "the restored consumers start at the first message of each partition \
+                           that also has live messages";
+            report.warnings.push(warning.to_owned());
+        }
+        for name in std::mem::take(&mut report.subscriptions) {
+            let position = self.position(&Consumer::Subscription(name.clone()), partitions);
+            match self.create_subscription(restore, &name, &position).await {
+                Ok(()) => report.subscriptions.push(name),
+                Err(error) if is_rejection(&error) => report
+                    .warnings
+                    .push(format!("subscription {name:?} is missing or incomplete: {error:#}")),
+                Err(error) => return Err(error),
+            }
+        }
+        for name in std::mem::take(&mut report.consumer_groups) {
+            let position = self.position(&Consumer::Group(name.clone()), partitions);
+            let request = json!({ "topic": restore.target, "to": position });
+            let path = Path::fill(CONSUMER_GROUP_RESET, &[&name])?;
+            let reset = |client: &Client| client.call(Method::POST, path.clone()).json(&request);
+            match restore.job.live.write_once(reset).await {
+                Ok(_) => report.consumer_groups.push(name),
+                Err(error) if is_rejection(&error) => report
+                    .warnings
+                    .push(format!("the offsets of consumer group {name:?} are omitted: {error:#}")),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the new position of a consumer as `partition:offset,…`.
+    fn position(&self, consumer: &Consumer, partitions: &BTreeMap<u32, PartitionCopy>) -> String {
+        let mut offsets = Vec::new();
+        for (number, consumed) in self.positions.get(consumer).into_iter().flatten() {
+            if let Some(copy) = partitions.get(number) {
+                let skipped = if copy.is_contiguous() { *consumed } else { 0 };
+                offsets.push(format!("{number}:{}", copy.first + skipped));
+            }
+        }
+        offsets.join(",")
+    }
+
+    async fn create_subscription(
+        &self,
+        restore: &MessageRestore<'_>,
+        name: &str,
+        position: &str,
+    ) -> Result<()> {
+        let live = restore.job.live;
+        let path = Path::fill(SUBSCRIPTION, &[restore.target, name])?;
+        let settings = &self.subscriptions[name];
+        // The webhook is added after the seek, or it would receive the settled messages too.
+        let mut initial = settings.clone();
+        let push = initial.as_object_mut().and_then(|fields| fields.remove("push"));
+        initial["start"] = "earliest".into();
+        live.write(|client| client.call(Method::PUT, path.clone()).json(&initial)).await?;
+
+        let seek = Path::fill(SEEK, &[restore.target, name])?;
+        let request = json!({ "to": position });
+        live.write_once(|client| client.call(Method::POST, seek.clone()).json(&request)).await?;
+        if push.is_some() {
+            live.write(|client| client.call(Method::PUT, path.clone()).json(settings)).await?;
+        }
+        Ok(())
+    }
+}

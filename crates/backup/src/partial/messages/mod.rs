@@ -1,0 +1,319 @@
+//! Restores a topic or a queue: its settings, then its messages, then its consumers.
+//!
+//! The IDs that deduplicate the messages derive from the archive and from the state of the target. A second
+//! run therefore continues the first, while one after a purge or a deletion starts again.
+
+mod consumers;
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use api::broker::{PURGE, QUEUE, TOPIC, TOPIC_PURGE};
+use archive::extract::{
+    Item, MessageImport, MessageImportResponse, QUEUE_IMPORT_ROUTE, TOPIC_IMPORT_ROUTE,
+};
+use bytes::Bytes;
+use client::http::{Client, Method, Path};
+use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_128;
+
+use self::consumers::Consumers;
+use super::live::{LiveCluster, is_rejection};
+use super::report::Report;
+use super::{IfExists, Job};
+use crate::commands::count;
+use crate::progress::Progress;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Topic,
+    Queue,
+}
+
+pub(super) struct MessageRestore<'a> {
+    pub(super) job: Job<'a>,
+    pub(super) kind: Kind,
+    pub(super) source: &'a str,
+    pub(super) target: &'a str,
+}
+
+/// The state of the copy into one partition.
+struct PartitionCopy {
+    /// The partition's first offset before the copy.
+    first: u64,
+    /// The offset after the last batch, if the broker has returned it.
+    end: Option<u64>,
+    batches: u64,
+    messages: u64,
+}
+
+impl PartitionCopy {
+    /// Returns true if the partition starts with the archived messages, and has no other between them.
+    fn is_contiguous(&self) -> bool {
+        self.end == Some(self.first + self.messages)
+    }
+}
+
+/// A number in the JSON of a topic or queue, or 0.
+fn number(document: &Value, pointer: &str) -> u64 {
+    document.pointer(pointer).and_then(Value::as_u64).unwrap_or_default()
+}
+
+impl MessageRestore<'_> {
+    const fn noun(&self) -> &'static str {
+        match self.kind {
+            Kind::Topic => "topic",
+            Kind::Queue => "queue",
+        }
+    }
+
+    fn path(&self, of_topic: &'static str, of_queue: &'static str) -> Result<Path> {
+        let pattern = if self.kind == Kind::Topic { of_topic } else { of_queue };
+        Ok(Path::fill(pattern, &[self.target])?)
+    }
+
+    pub(super) async fn run(&self) -> Result<Report> {
+        let Job { live, if_exists, .. } = self.job;
+        let source = self.source.to_owned();
+        let target = self.target.to_owned();
+        let mut report = Report { kind: self.noun(), source, target, ..Report::default() };
+        let (mut settings, mut consumers) = self.survey(&mut report)?;
+        let path = self.path(TOPIC, QUEUE)?;
+        let existing: Option<Value> = live.find(&path).await?;
+        match &existing {
+            Some(existing) => self.check_existing(existing, &settings, &mut report)?,
+            None => drop_missing_dead_letter_queue(live, &mut settings, &mut report).await?,
+        }
+        if self.kind == Kind::Topic {
+            consumers.plan(self, existing.as_ref(), &mut report).await?;
+        }
+        report.restored = if report.refusal.is_none() { report.archived } else { 0 };
+        if self.job.is_dry_run || report.refusal.is_some() {
+            return Ok(report);
+        }
+
+        if existing.is_none() {
+            let created = self.create(&path, settings, &mut report).await;
+            created.with_context(|| format!("cannot create {} {:?}", self.noun(), self.target))?;
+        } else if if_exists == IfExists::Replace && report.conflicts > 0 {
+            report.deleted = self.purge().await?;
+        }
+        let target =
+            live.find(&path).await?.context("the target was deleted during the restore")?;
+        let partitions = self.copy(&target, &mut report).await?;
+        consumers.restore(self, &partitions, &mut report).await?;
+        Ok(report)
+    }
+
+    /// Counts the messages, and returns the settings and the consumers.
+    fn survey(&self, report: &mut Report) -> Result<(Value, Consumers)> {
+        let mut settings = Value::Null;
+        let mut consumers = Consumers::default();
+        let mut items = self.job.extract.items()?;
+        while let Some(item) = items.next()? {
+            match item {
+                Item::Settings(text) => settings = serde_json::from_str(&text)?,
+                Item::Subscription { name, settings } => {
+                    consumers.subscriptions.insert(name, serde_json::from_str(&settings)?);
+                }
+                Item::Position { consumer, partition, consumed } => {
+                    consumers.positions.entry(consumer).or_default().insert(partition, consumed);
+                }
+                Item::Messages { count, body_bytes, .. } => {
+                    report.archived += count;
+                    report.bytes += body_bytes;
+                }
+                Item::Warning(warning) => report.warnings.push(warning),
+                _ => bail!("the extract has an unknown item; use programs of the same release"),
+            }
+        }
+        Ok((settings, consumers))
+    }
+
+    /// Reports the conflicts with a target that exists, and fails if it cannot take the messages.
+    fn check_existing(&self, live: &Value, archived: &Value, report: &mut Report) -> Result<()> {
+        let title = format!("{} {:?}", self.noun(), self.target);
+        report.conflicts = number(live, "/messages") + number(live, "/stats/messages");
+        if report.conflicts > 0 && self.job.if_exists == IfExists::Fail {
+            report.refusal = Some(format!(
+                "{title} has {}; pass --if-exists append or replace, or restore under another name \
+                 with --as",
+                count(report.conflicts, "message")
+            ));
+            return Ok(());
+        }
+        if self.job.if_exists == IfExists::Replace {
+            report.deleted = report.conflicts;
+        }
+        let appends = self.job.if_exists == IfExists::Append && report.conflicts > 0;
+        let differs = |field: &&str| live.get(field) != archived.get(field);
+        let has_other_settings = match self.kind {
+            Kind::Topic => ["retention", "compact_by_key", "settings"].iter().any(differs),
+            Kind::Queue => live["config"] != *archived,
+        };
+        if has_other_settings {
+            report
+                .warnings
+                .push(format!("{title} keeps its settings, which are not the archived ones"));
+        }
+        if self.kind == Kind::Queue {
+            // The live messages may be those of an interrupted run, so they count only if the queue
+            // would drop them.
+            let drops = appends && live["config"]["overflow"] == "drop-oldest";
+            let fits = |unit: &str, needed: u64| {
+                let used = if drops { number(&live["stats"], &format!("/{unit}")) } else { 0 };
+                live["config"]["capacity"][unit].as_u64().is_none_or(|max| used + needed <= max)
+            };
+            ensure!(
+                fits("messages", report.archived) && fits("bytes", report.bytes),
+                "the capacity of {title} is too small for {}; raise it",
+                count(report.archived, "message")
+            );
+            return Ok(());
+        }
+        let partitions = number(live, "/partitions");
+        let needed = number(archived, "/partitions");
+        ensure!(
+            partitions >= needed,
+            "{title} has {}, but the archived topic has {needed}; add partitions, or use --as",
+            count(partitions, "partition")
+        );
+        ensure!(
+            live["partition_stats"].as_array().is_some_and(|up| up.len() as u64 == partitions),
+            "a partition of {title} is down; retry when it has a leader"
+        );
+        if appends && live["compact_by_key"] == true {
+            report.warnings.push(format!(
+                "{title} is compacted, so the restored messages supersede live ones with their keys"
+            ));
+        }
+        if appends && live["retention"]["bytes"].is_u64() {
+            report.warnings.push(format!(
+                "{title} has a size limit, so the restored messages can displace live ones"
+            ));
+        }
+        if ["partitions", "key_hash"].iter().any(differs) {
+            report.warnings.push(format!(
+                "{title} maps keys to other partitions than the archived topic; the restored \
+                 messages keep their partitions"
+            ));
+        }
+        Ok(())
+    }
+
+    async fn create(&self, path: &Path, mut settings: Value, report: &mut Report) -> Result<()> {
+        let put = async |settings: &Value| {
+            self.job
+                .live
+                .write(|client| client.call(Method::PUT, path.clone()).json(settings))
+                .await
+        };
+        let rejection = match put(&settings).await {
+            Err(error) if is_rejection(&error) => error,
+            outcome => return outcome.map(drop),
+        };
+        // A cluster with fewer brokers than replicas accepts only its default number.
+        let archived = number(&settings, "/replicas");
+        if let Some(fields) = settings.as_object_mut() {
+            fields.remove("replicas");
+        }
+        let created: Value = put(&settings).await?.json()?;
+        let replicas = number(&created, "/replicas") + number(&created, "/config/replicas");
+        if replicas != archived {
+            report.warnings.push(format!("the setting `replicas` is {replicas}: {rejection}"));
+        }
+        Ok(())
+    }
+
+    /// Returns the number of removed messages.
+    async fn purge(&self) -> Result<u64> {
+        let path = self.path(TOPIC_PURGE, PURGE)?;
+        let request =
+            if self.kind == Kind::Topic { json!({ "before": "latest" }) } else { json!({}) };
+        let purge = |client: &Client| client.call(Method::POST, path.clone()).json(&request);
+        Ok(number(&self.job.live.write_once(purge).await?.json()?, "/removed"))
+    }
+
+    async fn import(&self, request: &MessageImport) -> Result<MessageImportResponse> {
+        let path = self.path(TOPIC_IMPORT_ROUTE, QUEUE_IMPORT_ROUTE)?;
+        let body = archive::encode(request);
+        let import = |client: &Client| {
+            client.call(Method::POST, path.clone()).body(archive::MEDIA_TYPE, body.clone())
+        };
+        let reply = self.job.live.write(import).await;
+        let title = || format!("cannot write to {} {:?}", self.noun(), self.target);
+        Ok(reply.with_context(title)?.json()?)
+    }
+
+    /// Returns an ID that is the same in each run with this source and `target_state`.
+    fn dedup_id(&self, target_state: &Value) -> String {
+        let identity = json!([self.job.history, self.source, target_state]).to_string();
+        format!("restore-{:032x}", xxh3_128(identity.as_bytes()))
+    }
+
+    async fn start_partition(&self, partition: u32) -> Result<PartitionCopy> {
+        let producer = String::new();
+        let request = MessageImport::Topic { partition, producer, sequence: 0, data: Bytes::new() };
+        let first = self.import(&request).await?.offset.unwrap_or_default();
+        Ok(PartitionCopy { first, end: Some(first), batches: 0, messages: 0 })
+    }
+
+    async fn copy(
+        &self,
+        target: &Value,
+        report: &mut Report,
+    ) -> Result<BTreeMap<u32, PartitionCopy>> {
+        let extract = self.job.extract;
+        let mut partitions = BTreeMap::new();
+        for partition in 0..number(target, "/partitions") as u32 {
+            partitions.insert(partition, self.start_partition(partition).await?);
+        }
+        let mut progress = Progress::new("copying", extract.size_bytes);
+        let mut items = extract.items()?;
+        while let Some(item) = items.next()? {
+            let Item::Messages { partition, count, data, .. } = item else { continue };
+            let bytes = data.len() as u64;
+            let response = if let Some(copy) = partitions.get_mut(&partition) {
+                // The batches of a topic are the same only for the same time.
+                let producer = self.dedup_id(&json!([extract.time_ms, copy.first]));
+                let sequence = copy.batches;
+                let request = MessageImport::Topic { partition, producer, sequence, data };
+                let response = self.import(&request).await?;
+                copy.batches += 1;
+                copy.messages += count;
+                copy.end = response.offset;
+                response
+            } else {
+                let dedup_prefix = self.dedup_id(&target["stats"]["purged"]);
+                let idempotency_key = client::idempotency_key();
+                self.import(&MessageImport::Queue { dedup_prefix, idempotency_key, data }).await?
+            };
+            report.restored -= response.duplicates;
+            report.unchanged += response.duplicates;
+            progress.advance(bytes);
+        }
+        Ok(partitions)
+    }
+}
+
+/// Removes a dead-letter queue that the live cluster lacks from the settings of a queue or subscription.
+async fn drop_missing_dead_letter_queue(
+    live: &LiveCluster,
+    settings: &mut Value,
+    report: &mut Report,
+) -> Result<()> {
+    let Some(name) = settings["dead_letter"].as_str() else { return Ok(()) };
+    let name = name.trim_start_matches("queue/").to_owned();
+    if live.find::<Value>(&Path::fill(QUEUE, &[&name])?).await?.is_none()
+        && let Some(fields) = settings.as_object_mut()
+    {
+        fields.remove("dead_letter");
+        // Without a dead-letter queue, the limit would discard messages.
+        fields.remove("max_deliveries");
+        report.warnings.push(format!(
+            "the dead-letter queue {name:?} does not exist, so the settings `dead_letter` and \
+             `max_deliveries` are omitted"
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! The result of a restore or a dry run.
+
+use cli::output::{note, say};
+use indicatif::HumanBytes;
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+use serde::Serialize;
+use telemetry::escape;
+
+use crate::commands::count;
+
+/// Maximum number of keys that a report names.
+const MAX_NAMED_CONFLICTS: usize = 10;
+
+/// Percent-encodes the bytes of a key that are not printable ASCII.
+pub(super) fn printable(key: &[u8]) -> String {
+    const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
+    percent_encode(key, ENCODED).to_string()
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Report {
+    /// `topic`, `queue` or `prefix`.
+    pub(super) kind: &'static str,
+    pub(super) source: String,
+    pub(super) target: String,
+    pub(super) time: String,
+    pub(super) dry_run: bool,
+    /// The messages or keys of the part.
+    pub(super) archived: u64,
+    /// The size of their bodies, or of their keys and values.
+    pub(super) bytes: u64,
+    /// Those that are written.
+    pub(super) restored: u64,
+    /// Those that the live cluster has already.
+    pub(super) unchanged: u64,
+    /// The archived keys whose TTL has ended since.
+    pub(super) expired: u64,
+    /// The live keys that have another value, or the live messages.
+    pub(super) conflicts: u64,
+    pub(super) conflicting_keys: Vec<String>,
+    /// The live keys that the archive does not have.
+    pub(super) extra: u64,
+    /// The live keys or messages that are deleted.
+    pub(super) deleted: u64,
+    /// The subscriptions that are created.
+    pub(super) subscriptions: Vec<String>,
+    /// The consumer groups whose offsets are set.
+    pub(super) consumer_groups: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    /// The reason why nothing is written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) refusal: Option<String>,
+}
+
+impl Report {
+    pub(super) fn add_conflicting_key(&mut self, key: &[u8]) {
+        self.conflicts += 1;
+        if self.conflicting_keys.len() < MAX_NAMED_CONFLICTS {
+            self.conflicting_keys.push(printable(key));
+        }
+    }
+
+    pub(super) fn print(&self) {
+        let Self { kind, source, target, time, .. } = self;
+        let has_keys = *kind == "prefix";
+        let noun = if has_keys { "key" } else { "message" };
+        let archived = count(self.archived, noun);
+        say!("{kind} {source:?} at {time}: {archived}, {}", HumanBytes(self.bytes));
+        let conflict = if has_keys { "another live value" } else { "already in the live cluster" };
+        for (label, number) in [
+            (conflict, self.conflicts),
+            ("restored earlier or unchanged", self.unchanged),
+            ("expired since, and omitted", self.expired),
+            ("only in the live cluster", self.extra),
+        ] {
+            if number > 0 {
+                say!("{label}: {}", count(number, noun));
+            }
+        }
+        for key in &self.conflicting_keys {
+            say!("conflict: {key}");
+        }
+        if self.refusal.is_none() {
+            self.print_changes(noun, target);
+        }
+        for warning in &self.warnings {
+            note!("warning: {}", escape::line(warning));
+        }
+    }
+
+    fn print_changes(&self, noun: &str, target: &str) {
+        let restored = if self.dry_run { "would restore" } else { "restored" };
+        if self.deleted > 0 {
+            let deleted = if self.dry_run { "would delete" } else { "deleted" };
+            say!("{deleted} {}", count(self.deleted, noun));
+        }
+        say!("{restored} {} into {} {target:?}", count(self.restored, noun), self.kind);
+        for name in &self.subscriptions {
+            say!("{restored} subscription {name:?}");
+        }
+        for name in &self.consumer_groups {
+            say!("{restored} the offsets of consumer group {name:?}");
+        }
+    }
+}

@@ -1,0 +1,130 @@
+"""Restores a topic, a queue and key prefixes into single nodes."""
+
+import json
+from typing import Any
+
+from clients.backup_checks.partial import PartialScenario
+from qa import servers
+
+
+class KeyTest(PartialScenario):
+    def check_conflict_rules(self) -> None:
+        for name in ("a", "b", "c"):
+            self.cluster.insist("PUT", f"/v1/kv/app/{name}", name.encode())
+        self.send("PUT", "/v1/kv/app/%FF%00", b"\xff\x00", {"content-type": "image/png"})
+        self.cluster.insist("PUT", "/v1/kv/app/ttl?ttl_seconds=3600", b"t")
+        self.cluster.insist("PUT", "/v1/kv/apple", b"old")
+        archived = self.keys("app/")
+        self.mark()
+        self.cluster.insist("DELETE", "/v1/kv/app/?prefix=true")
+        for key, value in [("app/a", b"a"), ("app/b", b"wrong"), ("app/z", b"later"), ("apple", b"new")]:
+            self.cluster.insist("PUT", f"/v1/kv/{key}", value)
+        damaged = self.keys("app/")
+
+        report = self.restore_into("--prefix=app/", error="pass --if-exists")
+        self.assertEqual(report["conflicting_keys"], ["app/b"])
+        report = self.restore_into("--prefix=app/", "--if-exists=replace", "--delete-extra", "--dry-run")
+        self.assert_counts(report, archived=5, restored=4, unchanged=1, conflicts=1, deleted=1)
+        self.restore_into("--prefix=none/", "--delete-extra", error="the archive has no key")
+        self.restore_into("--topic=app", error="use --prefix")
+        self.restore_into("--prefix=app/", "--token=wrong", error="rejected --token")
+        self.assertEqual(self.keys("app/"), damaged)
+
+        self.assert_counts(self.restore_into("--prefix=app/", "--if-exists=skip"), restored=3, extra=1)
+        self.assertEqual(self.keys("app/"), archived | damaged)
+        report = self.restore_into("--prefix=app/", "--if-exists=replace", "--delete-extra")
+        self.assert_counts(report, restored=1, unchanged=4, deleted=1)
+        self.assertEqual(self.keys("app/"), archived)
+        self.assertEqual(self.cluster.insist("GET", "/v1/kv/apple").body, b"new")
+
+        self.restore_into("--prefix=app/", "--as=copy/")
+        self.assertCountEqual(self.keys("copy/").values(), archived.values())
+
+    def test_coordinator_prefix_follows_conflict_rules_and_keeps_leases(self) -> None:
+        self.start_archived("coordinator")
+        self.check_conflict_rules()
+        (key,) = self.get("/v1/kv?prefix=app/ttl")["kvs"]
+        self.assertIn(self.get(f"/v1/leases/{key['lease']}")["ttl_seconds"], range(3000, 3601))
+
+    def test_replica_prefix_follows_conflict_rules(self) -> None:
+        self.start_archived("replica")
+        self.check_conflict_rules()
+
+
+class BrokerTest(PartialScenario):
+    def post(self, path: str, body: Any) -> Any:
+        return self.cluster.insist("POST", path, body).json()
+
+    def test_deleted_topic_and_purged_queue_are_restored(self) -> None:
+        self.start_archived("broker")
+        self.fill_topic()
+        self.fill_queue()
+        self.cluster.insist("PUT", "/v1/topics/brief", {"retention": {"seconds": 3600}, "compact_by_key": True})
+        self.send_lines("/v1/topics/brief/messages", [{"key": "kept", "data": 1}, {"key": "gone"}])
+        archived = {topic: self.messages(topic) for topic in ("orders", "brief")}
+        self.mark()
+        self.cluster.insist("DELETE", "/v1/topics/orders")
+        self.post("/v1/queues/jobs/purge", {})
+
+        self.restore_into("--topic=absent", error="the archive has no topic `absent`")
+        self.check_topic(archived["orders"])
+        self.check_queue()
+        self.restore_into("--topic=brief", "--as=copy")
+        self.assertEqual(self.messages("copy"), archived["brief"])
+        copy = self.get("/v1/topics/copy")
+        self.assertEqual((copy["retention"], copy["compact_by_key"]), ({"seconds": 3600}, True))
+
+    def fill_topic(self) -> None:
+        self.cluster.insist("PUT", "/v1/topics/orders", {"partitions": 3})
+        self.cluster.insist("PUT", "/v1/topics/orders/subscriptions/billing", {"ack_deadline_seconds": 600})
+        path = "/v1/topics/orders/messages"
+        self.send_lines(path, [{"key": f"k{n}", "data": n, "attributes": {"n": str(n)}} for n in range(30)])
+        pulled: list[dict[str, Any]] = []
+
+        def has_pulled_all() -> bool:
+            pulled.extend(self.post("/v1/topics/orders/subscriptions/billing/pull", {"max": 100})["messages"])
+            return len(pulled) == 30
+
+        servers.wait_until("the subscription has delivered all messages", has_pulled_all)
+        self.post("/v1/topics/orders/subscriptions/billing/ack", {"ack_ids": [m["ack_id"] for m in pulled]})
+        for body in (b"\xff\x00", b"{broken", b"text"):
+            self.send("POST", path, body, {"content-type": "application/json"})
+
+    def check_topic(self, archived: list[dict[str, Any]]) -> None:
+        report = self.restore_into("--topic=orders", "--dry-run")
+        self.assertEqual((report["restored"], report["subscriptions"]), (33, ["billing"]))
+        self.assertTrue(self.is_absent("/v1/topics/orders"))
+        self.assertEqual(self.restore_into("--topic=orders")["warnings"], [])
+        self.assertEqual(self.messages("orders"), archived)
+        subscription = self.get("/v1/topics/orders/subscriptions/billing")
+        self.assertEqual((subscription["stats"]["lag"], subscription["config"]["ack_deadline_seconds"]), (3, 600))
+
+        self.restore_into("--topic=orders", error="has 33 messages")
+        self.assert_counts(self.restore_into("--topic=orders", "--if-exists=append"), restored=0, unchanged=33)
+        self.assert_counts(self.restore_into("--topic=orders", "--if-exists=replace"), restored=33, deleted=33)
+        self.assertEqual(self.messages("orders"), archived)
+
+    def fill_queue(self) -> None:
+        self.cluster.insist("PUT", "/v1/queues/jobs", {"ack_deadline_seconds": 600})
+        self.send_lines("/v1/queues/jobs/messages", [{"data": "acked"}, {"data": "in flight", "group": "g"}])
+        acked, _in_flight = self.post("/v1/queues/jobs/receive", {"max": 2})["messages"]
+        self.post("/v1/queues/jobs/ack", {"ack_ids": [acked["ack_id"]]})
+        lines: list[dict[str, Any]] = [
+            {"data": "behind", "group": "g"},
+            {"data": "urgent", "priority": 7, "ttl_ms": 3_600_000},
+            {"data": "delayed", "delay_ms": 3_600_000},
+        ]
+        self.send_lines("/v1/queues/jobs/messages", lines)
+
+    def check_queue(self) -> None:
+        self.cluster.insist("POST", "/v1/queues/jobs/messages", json.dumps("new").encode())
+        self.restore_into("--queue=jobs", error="has 1 message;")
+        self.assert_counts(self.restore_into("--queue=jobs", "--if-exists=append"), restored=4, deleted=0)
+        self.assert_counts(self.restore_into("--queue=jobs", "--if-exists=append"), restored=0, unchanged=4)
+        self.assert_counts(self.restore_into("--queue=jobs", "--if-exists=replace"), restored=4, deleted=5)
+        received = self.post("/v1/queues/jobs/receive", {"max": 10})["messages"]
+        self.assertEqual(
+            [(message["data"], message["priority"], message.get("group")) for message in received],
+            [("urgent", 7, None), ("in flight", 0, "g"), ("behind", 0, "g")],
+        )
+        self.assertEqual(self.get("/v1/queues/jobs")["stats"]["delayed"], 1)

@@ -1,0 +1,96 @@
+//! The routes through which `quartet backup restore-into` stores archived messages.
+
+use std::sync::Arc;
+
+use archive::extract::{
+    MessageImport, MessageImportResponse, QUEUE_IMPORT_ROUTE, TOPIC_IMPORT_ROUTE,
+};
+use axum::Router;
+use axum::extract::State;
+use broker_core::Broker;
+use broker_core::handlers::params::BinaryPayload;
+use broker_core::partial_restore::import::{self, QueueBatch, TopicBatch};
+use chassis::extract::{Body, Json, Path};
+use chassis::problem::Problem;
+use chassis::routing::post;
+use messaging::ids::Name;
+use messaging::partition::{MAX_PRODUCER_NUMBER, Producer};
+
+/// Maximum length of a producer ID, an idempotency key or the prefix of deduplication IDs.
+const MAX_ID_BYTES: usize = 128;
+
+#[derive(utoipa::OpenApi)]
+#[openapi(paths(into_topic, into_queue))]
+pub(super) struct Api;
+
+pub(super) fn router() -> Router<Arc<Broker>> {
+    Router::new()
+        .route(TOPIC_IMPORT_ROUTE, post(into_topic))
+        .route(QUEUE_IMPORT_ROUTE, post(into_queue))
+}
+
+/// Import archived messages into a topic
+///
+/// Used by `quartet backup restore-into`. Appends one batch to one partition. The request names an
+/// idempotent producer, so a retry stores nothing twice.
+#[utoipa::path(post, path = "/v1/topics/{topic}/import", tag = "cluster", operation_id = "import_topic",
+    params(("topic" = String, Path, description = "Topic name.")),
+    request_body(content = inline(BinaryPayload), content_type = "application/octet-stream",
+        description = "The partition, the producer and the messages."),
+    responses(
+        (status = 200, body = Object,
+            description = "The number of `duplicates`, and the `offset` after the batch."),
+        (status = 404, description = "`topic-not-found` or `partition-not-found`")))]
+async fn into_topic(
+    State(broker): State<Arc<Broker>>,
+    Path(topic): Path<Name>,
+    Body(body): Body,
+) -> Result<Json<MessageImportResponse>, Problem> {
+    let Ok(MessageImport::Topic { partition, producer, sequence, data }) =
+        archive::read(&mut &body[..])
+    else {
+        return Err(malformed());
+    };
+    if producer.len() > MAX_ID_BYTES || sequence > MAX_PRODUCER_NUMBER {
+        return Err(malformed());
+    }
+    if data.is_empty() {
+        return Ok(Json(import::first_offset(&broker, &topic, partition).await?));
+    }
+    let batch = TopicBatch::decode(&data).ok_or_else(malformed)?;
+    let producer = Producer { id: producer, epoch: 0, seq: sequence };
+    Ok(Json(import::into_topic(&broker, &topic, partition, producer, batch).await?))
+}
+
+/// Import archived messages into a queue
+///
+/// Used by `quartet backup restore-into`. Stores one batch atomically. The request has an idempotency
+/// key, so a retry stores nothing twice.
+#[utoipa::path(post, path = "/v1/queues/{queue}/import", tag = "cluster", operation_id = "import_queue",
+    params(("queue" = String, Path, description = "Queue name.")),
+    request_body(content = inline(BinaryPayload), content_type = "application/octet-stream",
+        description = "The messages, and the IDs that deduplicate them."),
+    responses(
+        (status = 200, body = Object, description = "The number of `duplicates`."),
+        (status = 404, description = "`queue-not-found`"),
+        (status = 429, description = "`queue-full`")))]
+async fn into_queue(
+    State(broker): State<Arc<Broker>>,
+    Path(queue): Path<Name>,
+    Body(body): Body,
+) -> Result<Json<MessageImportResponse>, Problem> {
+    let Ok(MessageImport::Queue { dedup_prefix, idempotency_key, data }) =
+        archive::read(&mut &body[..])
+    else {
+        return Err(malformed());
+    };
+    if dedup_prefix.len().max(idempotency_key.len()) > MAX_ID_BYTES {
+        return Err(malformed());
+    }
+    let batch = QueueBatch::decode(&data).ok_or_else(malformed)?;
+    Ok(Json(import::into_queue(&broker, &queue, &dedup_prefix, idempotency_key, batch).await?))
+}
+
+fn malformed() -> Problem {
+    super::invalid("the body is not a request of `quartet backup restore-into`")
+}

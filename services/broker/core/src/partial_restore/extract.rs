@@ -1,0 +1,258 @@
+//! Reads the messages of one topic or queue into an [extract](archive::extract).
+//!
+//! The broker was [started passively](crate::start_passive) on a restored directory, and leads every group.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use archive::extract::{BATCH_BYTES, BATCH_LEN, Consumer, ExtractWriter, Item};
+use chassis::clock_file::Skew;
+use kafka::transaction::{Change, Filter};
+use messaging::config::Start;
+use messaging::frame::Record;
+use messaging::ids::{MessageId, Millis};
+use serde::{Deserialize, Serialize};
+
+use crate::broker::Broker;
+use crate::delivery::long_poll::WaitLimit;
+use crate::directory::{QueueHandle, TopicHandle};
+use crate::storage::log;
+use crate::storage::state_machine::{PartitionMachine, QueueMachine};
+use crate::topics::read::{ReadMode, ReadPosition};
+use crate::transactions::TransactionError;
+
+/// Poll interval and number of polls while the coordinators end the open transactions.
+const TRANSACTION_POLL: Duration = Duration::from_millis(50);
+const MAX_TRANSACTION_POLLS: usize = 1_200;
+const NOT_RUNNING: &str = "a Raft group of the restored directory has not started";
+
+pub type ExtractResult<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
+
+/// A restored directory from which a part is extracted.
+#[derive(Clone, Debug)]
+pub struct Extraction {
+    pub data_dir: PathBuf,
+    pub file: PathBuf,
+    /// The wall-clock time that the restore has reached.
+    pub time_ms: u64,
+    /// The skew of the archived cluster.
+    pub skew: Skew,
+}
+
+/// A message of a queue in an extract. A message of a topic is a plain [`Record`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ExtractedJob {
+    pub(crate) id: MessageId,
+    pub(crate) priority: u8,
+    /// The wall-clock time of the earliest delivery.
+    pub(crate) due_ms: Millis,
+    /// The time to live that the message had left.
+    pub(crate) ttl_ms: Option<u64>,
+    pub(crate) record: Record,
+}
+
+/// Groups the messages of a partition or queue into batches.
+struct Batcher<'a, M> {
+    writer: &'a mut ExtractWriter,
+    partition: u32,
+    max_bytes: usize,
+    messages: Vec<M>,
+    bytes: usize,
+    body_bytes: u64,
+}
+
+impl<'a, M: Serialize> Batcher<'a, M> {
+    const fn new(writer: &'a mut ExtractWriter, partition: u32, max_bytes: usize) -> Self {
+        Self { writer, partition, max_bytes, messages: Vec::new(), bytes: 0, body_bytes: 0 }
+    }
+
+    fn push(&mut self, message: M, body_len: usize) -> ExtractResult {
+        let size = postcard::experimental::serialized_size(&message)?;
+        if self.bytes + size > self.max_bytes || self.messages.len() >= BATCH_LEN {
+            self.flush()?;
+        }
+        self.messages.push(message);
+        self.bytes += size;
+        self.body_bytes += body_len as u64;
+        Ok(())
+    }
+
+    fn flush(&mut self) -> ExtractResult {
+        if self.messages.is_empty() {
+            return Ok(());
+        }
+        self.writer.write(&Item::Messages {
+            partition: self.partition,
+            count: self.messages.len() as u64,
+            body_bytes: self.body_bytes,
+            data: postcard::to_extend(&self.messages, Vec::new())?.into(),
+        })?;
+        self.messages.clear();
+        self.bytes = 0;
+        self.body_bytes = 0;
+        Ok(())
+    }
+}
+
+/// Writes all messages of a queue in the order of their sends, whatever their delivery state.
+pub async fn queue(
+    broker: &Broker,
+    queue: &QueueHandle,
+    extraction: &Extraction,
+    writer: &mut ExtractWriter,
+) -> ExtractResult {
+    let group = queue.route.group().ok_or(NOT_RUNNING)?;
+    let mut batcher = Batcher::new(writer, 0, BATCH_BYTES);
+    let mut next = MessageId(0);
+    let mut dead_letters = 0;
+    loop {
+        let read_page = move |machine: &mut QueueMachine| {
+            machine.state.messages_from(next).take(BATCH_LEN).collect::<Vec<_>>()
+        };
+        let mut page = group.local(read_page).await?;
+        if page.is_empty() {
+            break;
+        }
+        page.truncate(log::reserve_fitting(&page, |(_, stored)| stored.size.total())?);
+        let located: Vec<_> = page.iter().map(|(id, stored)| (*id, stored)).collect();
+        let records = log::read_queued(&group, &located, &broker.node.entry_cache).await?;
+        for ((id, stored), record) in page.into_iter().zip(records) {
+            let expires_ms =
+                (stored.expires_ms > 0).then(|| extraction.skew.to_wall(stored.expires_ms));
+            let ttl_ms = expires_ms.map(|at_ms| at_ms.saturating_sub(extraction.time_ms).max(1));
+            let due_ms = extraction.skew.to_wall(stored.due_ms);
+            let body_len = record.body.len();
+            dead_letters += u64::from(record.envelope.dead_letter.is_some());
+            let job = ExtractedJob { id, priority: stored.priority, due_ms, ttl_ms, record };
+            batcher.push(job, body_len)?;
+            next = MessageId(id.0 + 1);
+        }
+    }
+    batcher.flush()?;
+    if dead_letters > 0 {
+        writer.write(&Item::Warning(format!(
+            "a redrive of the restored dead letters ({dead_letters}) must name its destination"
+        )))?;
+    }
+    Ok(())
+}
+
+/// Writes the committed messages of a topic, and the positions of its consumers.
+pub async fn topic(
+    broker: &Broker,
+    topic: &TopicHandle,
+    writer: &mut ExtractWriter,
+) -> ExtractResult {
+    end_open_transactions(broker).await?;
+    let mut group_offsets = group_offsets(broker, topic).await?;
+    // The live topic rejects a batch that exceeds one of these limits.
+    let limits = [topic.entry.retention.bytes, topic.settings.max_message_bytes()];
+    let max_bytes = limits.into_iter().flatten().map(|limit| limit as usize / 2);
+    let max_bytes = max_bytes.fold(BATCH_BYTES, usize::min);
+    for partition in 0..topic.partition_count() {
+        let from = ReadPosition::Start(Start::Earliest);
+        let mode = ReadMode::Pages(BATCH_LEN);
+        let mut reader = broker.topics.reader(&topic.name, Some(partition), &from, mode).await?;
+        let mut positions = subscription_offsets(topic, partition, writer).await?;
+        positions.extend(group_offsets.remove(&partition).unwrap_or_default());
+        let mut consumed = vec![0; positions.len()];
+        let mut batcher = Batcher::new(writer, partition, max_bytes);
+        loop {
+            for read in reader.read(WaitLimit { wait: Duration::ZERO, deadline: None }).await? {
+                for (count, (_, position)) in consumed.iter_mut().zip(&positions) {
+                    *count += u64::from(read.message.offset < *position);
+                }
+                let body_len = read.message.record.body.len();
+                batcher.push(read.message.record, body_len)?;
+            }
+            if !reader.has_more {
+                break;
+            }
+        }
+        batcher.flush()?;
+        for ((consumer, _), consumed) in positions.into_iter().zip(consumed) {
+            writer.write(&Item::Position { consumer, partition, consumed })?;
+        }
+    }
+    Ok(())
+}
+
+/// Aborts the ongoing transactions, which hold back the messages after them, and waits for the markers of
+/// all that are decided.
+async fn end_open_transactions(broker: &Broker) -> ExtractResult {
+    let transactions = &broker.transactions;
+    let partitions = transactions.partitions().await?;
+    for _ in 0..MAX_TRANSACTION_POLLS {
+        match transactions.list(&partitions, &Filter::open()).await {
+            Ok(open) if open.is_empty() => return Ok(()),
+            Ok(open) => {
+                for transaction in open {
+                    let terminate = Change::Terminate { number: transaction.number };
+                    // The coordinator rejects the abort of a transaction that is already decided.
+                    if let Err(TransactionError::Unavailable(error)) =
+                        transactions.change(&transaction.id, terminate).await
+                    {
+                        return Err(error.into());
+                    }
+                }
+            }
+            // A coordinator is still loading.
+            Err(TransactionError::Rejected(_)) => (),
+            Err(TransactionError::Unavailable(error)) => return Err(error.into()),
+        }
+        tokio::time::sleep(TRANSACTION_POLL).await;
+    }
+    Err("the open Kafka transactions of the restored directory did not end".into())
+}
+
+/// Returns the first unsettled offset of each subscription in a partition.
+async fn subscription_offsets(
+    topic: &TopicHandle,
+    partition: u32,
+    writer: &mut ExtractWriter,
+) -> ExtractResult<Vec<(Consumer, u64)>> {
+    let group = topic.partition(partition)?.route.group().ok_or(NOT_RUNNING)?;
+    let mut offsets = Vec::new();
+    for (name, subscription) in &topic.subscriptions {
+        let id = subscription.entry.id;
+        let read = move |machine: &mut PartitionMachine| {
+            machine.state.subscription(id).map(|state| (state.floor(), state.redriven().len()))
+        };
+        let (floor, redriven) = group.local(read).await?.unwrap_or_default();
+        if redriven > 0 {
+            writer.write(&Item::Warning(format!(
+                "the dead letters that were redriven to subscription `{name}` in partition \
+                 {partition} ({redriven}) are not delivered again"
+            )))?;
+        }
+        offsets.push((Consumer::Subscription(name.to_string()), floor));
+    }
+    Ok(offsets)
+}
+
+/// Returns the committed offsets of the consumer groups, by partition.
+async fn group_offsets(
+    broker: &Broker,
+    topic: &TopicHandle,
+) -> ExtractResult<BTreeMap<u32, Vec<(Consumer, u64)>>> {
+    let groups = &broker.consumer_groups;
+    let mut by_partition = BTreeMap::<u32, Vec<_>>::new();
+    for shard in groups.partitions().await? {
+        for (name, _protocol_type) in groups.list(&shard).await? {
+            let offsets = groups.offsets(&shard, &name).await?;
+            let offsets =
+                offsets.map_err(|code| format!("cannot read consumer group {name:?}: {code:?}"))?;
+            for ((topic_name, partition), committed) in offsets {
+                if topic_name == topic.name.as_str()
+                    && let Ok(offset) = u64::try_from(committed.offset)
+                {
+                    let positions = by_partition.entry(partition.cast_unsigned()).or_default();
+                    positions.push((Consumer::Group(name.clone()), offset));
+                }
+            }
+        }
+    }
+    Ok(by_partition)
+}

@@ -1,0 +1,149 @@
+//! Writes a key of an extract in its stored form, which includes Redis collections of any size.
+//!
+//! The elements of a collection arrive in several writes. Until the last one, their owner is a *staging
+//! header* outside the user's key space, which no client and no snapshot sees. It has a TTL, so the
+//! sweep removes the elements of an abandoned upload.
+//!
+//! **Invariant:** an imported header gets a new id or none, so it cannot name another key's elements.
+
+use archive::extract::{Elements, KeyImport, KeyRecord};
+use bytes::Bytes;
+use redis::elements::{COUNTER_KEY, CollectionId, is_header};
+use replication::Position;
+use replication::command::{Change, Record};
+
+use crate::write::{Effects, Procedure, State, WriteError};
+
+/// The start of the key of a staging header, in the key space of elements.
+const STAGING_PREFIX: &[u8] = b"es";
+/// The time after its last write at which an upload expires.
+const UPLOAD_TTL_MS: u64 = 10 * 60 * 1_000;
+
+/// The replies of an [`Import`].
+pub(crate) const DONE: &[u8] = b"true";
+pub(crate) const DIFFERENT: &[u8] = b"false";
+pub(crate) const NO_UPLOAD: &[u8] = b"no-upload";
+
+#[derive(Debug)]
+pub(crate) struct Import {
+    /// Includes the key space.
+    pub(crate) key: Bytes,
+    /// Its expiry time is in group time.
+    pub(crate) record: Record,
+    pub(crate) request: KeyImport,
+}
+
+/// Converts a key of an extract, without its expiry time.
+pub(crate) fn stored_record(record: &KeyRecord) -> Record {
+    Record {
+        version: Position::default(),
+        expires_at_ms: None,
+        content_type: record.content_type.clone(),
+        value: record.value.clone(),
+    }
+}
+
+fn staging_key(upload: &str) -> Bytes {
+    [STAGING_PREFIX, upload.as_bytes()].concat().into()
+}
+
+const fn put_element(key: Bytes, value: Bytes) -> Change {
+    Change::Put { key, value, content_type: None, expires_at_ms: None }
+}
+
+fn effects(changes: Vec<Change>, reply: &'static [u8]) -> Effects {
+    Effects { changes, reply: Bytes::from_static(reply), ..Effects::default() }
+}
+
+/// Returns the value of a record, with `id` in place of the one that it has.
+fn value_with_id(record: &Record, id: Option<CollectionId>) -> Bytes {
+    id.and_then(|id| id.assign_to(&record.value)).unwrap_or_else(|| record.value.clone())
+}
+
+impl Import {
+    fn put_record(&self, key: Bytes, id: Option<CollectionId>, expiry: Option<u64>) -> Change {
+        let value = value_with_id(&self.record, id);
+        let content_type = self.record.content_type.clone();
+        Change::Put { key, value, content_type, expires_at_ms: expiry }
+    }
+
+    fn is_equal(&self, state: &mut dyn State, elements: &Elements) -> Result<bool, WriteError> {
+        let Some(stored) = state.get(&self.key)? else { return Ok(false) };
+        let id = CollectionId::of_header(&stored);
+        let has_same_type = stored.content_type == self.record.content_type;
+        if !has_same_type || stored.value != value_with_id(&self.record, id) {
+            return Ok(false);
+        }
+        let Some(id) = id else { return Ok(elements.is_empty()) };
+        for (subkey, value) in elements {
+            if state.get(&id.record_key(subkey))?.is_none_or(|element| element.value != value) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the changes that start an upload, and its id.
+    fn start_upload(
+        state: &mut dyn State,
+        staging: &Bytes,
+    ) -> Result<(Vec<Change>, CollectionId), WriteError> {
+        let counter_key = Bytes::from_static(COUNTER_KEY);
+        let counter = state.get(&counter_key)?;
+        let last = counter.and_then(|counter| CollectionId::of_counter(&counter.value));
+        let id = last.map_or(CollectionId::FIRST, CollectionId::next);
+        let counter = put_element(counter_key, id.counter_value());
+        Ok((vec![counter, put_element(id.owner_key(), staging.clone())], id))
+    }
+
+    fn put(&self, state: &mut dyn State, upload: Option<&str>) -> Result<Effects, WriteError> {
+        let mut changes = Vec::new();
+        let mut id = None;
+        let counter_key = Bytes::from_static(COUNTER_KEY);
+        if let Some(staging) = upload.map(staging_key) {
+            id = state.get(&staging)?.as_ref().and_then(CollectionId::of_header);
+            let Some(id) = id else { return Ok(effects(changes, NO_UPLOAD)) };
+            changes.push(Change::Delete { key: staging });
+            changes.push(put_element(id.owner_key(), self.key.clone()));
+        } else if is_header(&self.record) && state.get(&counter_key)?.is_none() {
+            // The counter marks a store that has had a header.
+            changes.push(put_element(counter_key, CollectionId::FIRST.counter_value()));
+        }
+        changes.push(self.put_record(self.key.clone(), id, self.record.expires_at_ms));
+        Ok(effects(changes, DONE))
+    }
+}
+
+impl Procedure for Import {
+    fn name(&self) -> &'static str {
+        "IMPORT"
+    }
+
+    fn keys(&self) -> &[Bytes] {
+        std::slice::from_ref(&self.key)
+    }
+
+    fn run(&self, state: &mut dyn State, now_ms: u64) -> Result<Effects, WriteError> {
+        match &self.request {
+            KeyImport::Put { upload, .. } => self.put(state, upload.as_deref()),
+            KeyImport::Stage { upload, is_first, elements, .. } => {
+                let staging = staging_key(upload);
+                let started = state.get(&staging)?.as_ref().and_then(CollectionId::of_header);
+                let (mut changes, id) = match started {
+                    Some(id) => (Vec::new(), id),
+                    None if *is_first => Self::start_upload(state, &staging)?,
+                    None => return Ok(effects(Vec::new(), NO_UPLOAD)),
+                };
+                changes.push(self.put_record(staging, Some(id), Some(now_ms + UPLOAD_TTL_MS)));
+                for (subkey, value) in elements {
+                    changes.push(put_element(id.record_key(subkey), value.clone()));
+                }
+                Ok(effects(changes, DONE))
+            }
+            KeyImport::Compare { elements, .. } if self.is_equal(state, elements)? => {
+                Ok(effects(Vec::new(), DONE))
+            }
+            _ => Ok(effects(Vec::new(), DIFFERENT)),
+        }
+    }
+}
