@@ -28,9 +28,8 @@ use crate::restore::{RestoreError, Restored, group_dir};
 use crate::store::ancestors;
 use crate::store::engine::EngineError;
 
-/// The limit on the write buffers of all groups together, beyond which the largest is flushed. It is
-/// above what one engine buffers by itself.
-const MAX_BUFFERED_BYTES: u64 = 96 << 20;
+/// The limit on the write buffers of all groups together, beyond which the largest is flushed.
+const MAX_BUFFERED_BYTES: u64 = 48 << 20;
 
 type Result<T, E = ArchiveError> = std::result::Result<T, E>;
 
