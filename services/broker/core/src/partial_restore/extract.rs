@@ -186,7 +186,8 @@ async fn end_open_transactions(broker: &Broker) -> ExtractResult {
     let partitions = transactions.partitions().await?;
     for _ in 0..MAX_TRANSACTION_POLLS {
         match transactions.list(&partitions, &Filter::open()).await {
-            Ok(open) if open.is_empty() => return Ok(()),
+            // A partition can also have an open transaction that no coordinator knows.
+            Ok(open) if open.is_empty() => return Ok(transactions.end_orphans_once().await?),
             Ok(open) => {
                 for transaction in open {
                     let terminate = Change::Terminate { number: transaction.number };

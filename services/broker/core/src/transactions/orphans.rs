@@ -35,13 +35,14 @@ impl Transactions {
     pub(super) async fn end_orphans(self, job: Job) {
         loop {
             tokio::time::sleep(SEARCH_INTERVAL).await;
-            if let Err(error) = job.run(Box::pin(self.search()).untraced()).await {
+            if let Err(error) = job.run(Box::pin(self.end_orphans_once()).untraced()).await {
                 tracing::debug!(%error, "cannot end all orphaned transactions");
             }
         }
     }
 
-    async fn search(&self) -> Result<(), TransactionError> {
+    /// Ends the orphans in the participants that this broker leads.
+    pub(crate) async fn end_orphans_once(&self) -> Result<(), TransactionError> {
         let in_partitions = self.participants.open_in_partitions().await;
         let partitions_result = self.end_orphans_among(in_partitions).await;
         let in_groups = self.participants.groups.open_transactions().await;
