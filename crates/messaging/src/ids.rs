@@ -1,6 +1,10 @@
 //! Names, offsets and ids.
 
-use serde::{Deserialize, Serialize};
+use std::fmt;
+
+use consensus::NodeId;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// Milliseconds since the Unix epoch. Always supplied by the caller; this crate reads no clock.
 pub type Millis = u64;
@@ -32,9 +36,31 @@ impl RequestId {
 
 /// A validated topic, subscription or queue name: 1 to 249 characters of `A-Z a-z 0-9 . _ -`, other
 /// than `.` and `..`. Names are case-sensitive, as in SQS.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+///
+/// Queues and exchanges can also have an [extended](Self::extended) name. Parsing and text formats
+/// reject those, so that only a caller that expects one gets one. Binary formats accept them.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(into = "String")]
 pub struct Name(String);
+
+impl<'de> Deserialize<'de> for Name {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let is_text_format = deserializer.is_human_readable();
+        let name = String::deserialize(deserializer)?;
+        if is_text_format {
+            Self::try_from(name).map_err(D::Error::custom)
+        } else {
+            Self::extended(name).map_err(D::Error::custom)
+        }
+    }
+}
+
+/// An extended name is empty, too long or a dot segment.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid name `{shown}`: use 1 to 255 bytes of UTF-8, other than `.` and `..`")]
+pub struct InvalidExtendedName {
+    shown: String,
+}
 
 /// A name has an invalid character or length.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,6 +74,29 @@ impl Name {
     pub const MAX_BYTES: usize = 80;
     /// Longest name of a topic, in bytes, as in Kafka.
     pub const MAX_TOPIC_BYTES: usize = 249;
+    /// Longest extended name, in bytes, as in AMQP.
+    pub const MAX_EXTENDED_BYTES: usize = 255;
+
+    /// Validates the name of a queue or exchange that may contain any character.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the name has 1 to 255 bytes, and for `.` and `..`, which no URL can address.
+    pub fn extended(name: impl Into<String>) -> Result<Self, InvalidExtendedName> {
+        let name = name.into();
+        if (1..=Self::MAX_EXTENDED_BYTES).contains(&name.len()) && name != "." && name != ".." {
+            Ok(Self(name))
+        } else {
+            Err(InvalidExtendedName { shown: name.chars().take(40).collect() })
+        }
+    }
+
+    /// Returns true if a queue with this name needs entry version 12: the name has more than 80
+    /// bytes, or a character outside of `A-Z a-z 0-9 . _ -`.
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        !names::is_valid(&self.0, Self::MAX_BYTES)
+    }
 
     /// Returns true if the name is valid for a subscription: at most 64 bytes and no upper case. A
     /// topic with another name needs entry version 9.
@@ -80,6 +129,34 @@ pub struct SubscriptionId(pub u64);
 #[serde(transparent)]
 pub struct Epoch(pub u64);
 
+/// Identifies a client's connection, which can own exclusive queues and consumers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct SessionId {
+    broker: NodeId,
+    run: u64,
+    number: u64,
+}
+
+impl SessionId {
+    /// Identifies the session with this `number` in one run of a broker's process.
+    #[must_use]
+    pub const fn new(broker: NodeId, run: u64, number: u64) -> Self {
+        Self { broker, run, number }
+    }
+
+    /// The broker that holds the connection.
+    #[must_use]
+    pub const fn broker(self) -> NodeId {
+        self.broker
+    }
+}
+
+impl fmt::Display for SessionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}-{:x}-{}", self.broker.0, self.run, self.number)
+    }
+}
+
 /// Returns a stable 64-bit hash (FNV-1a) of a key or message group. It selects the partition and is
 /// stored instead of the text. A collision only makes two groups wait for each other.
 #[must_use]
@@ -104,6 +181,21 @@ mod tests {
         for bad in ["", ".", "..", "a/b", "a b", "ä", "a\0", &"a".repeat(250)] {
             assert!(bad.parse::<Name>().is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn extended_name_is_limited_in_bytes_and_decodes_only_from_binary_formats() {
+        for valid in ["w1@host.celery.pidbox", "a/b c", &"a".repeat(81), &"€".repeat(85)] {
+            let name = Name::extended(valid).unwrap();
+            assert!(name.is_extended(), "{valid}");
+            assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&name).unwrap()), Ok(name));
+        }
+        for bad in ["", ".", "..", &"€".repeat(86)] {
+            assert!(Name::extended(bad).is_err(), "{bad}");
+        }
+        assert!(!Name::extended("a".repeat(80)).unwrap().is_extended());
+        let text = serde::de::value::StrDeserializer::<serde::de::value::Error>::new("a/b");
+        assert!(Name::deserialize(text).is_err());
     }
 
     #[test]

@@ -53,6 +53,7 @@
 //!
 //! Mechanisms:
 //!
+//! - [`routing`]: exchanges and bindings, which are part of the catalog.
 //! - [`placement`]: replica reassignment and leader balancing.
 //! - [`subscription`]: a subscription's position and acks in one partition.
 //! - [`dispatch`]: leases, redelivery, priorities and FIFO message groups.
@@ -131,6 +132,7 @@ pub mod placement;
 
 pub mod partition;
 pub mod queue;
+pub mod routing;
 pub mod stream;
 pub mod subject;
 pub mod subscription;

@@ -24,6 +24,7 @@ mod groups;
 mod history;
 mod kafka;
 mod requests;
+mod routing;
 mod salvage;
 mod settings;
 mod snapshot;
@@ -42,6 +43,7 @@ use serde::{Deserialize, Serialize};
 use crate::deleted_names::DeletedNames;
 use crate::ids::{Millis, Name, SubscriptionId};
 use crate::request_results::RequestResults;
+use crate::routing::RoutingTable;
 use changes::Changes;
 
 pub use apply::{CatalogRejection, CatalogReply, Changed};
@@ -141,6 +143,7 @@ pub struct Catalog {
     history: history::History,
     kafka: kafka::KafkaState,
     requests: RequestResults,
+    routing: RoutingTable,
     storage_limits: StorageLimits,
     /// The settings of the topics that have more than the [implied](TopicSettings::implied) ones.
     topic_settings: OrdMap<Name, TopicSettings>,
@@ -153,6 +156,7 @@ impl PartialEq for Catalog {
             && self.history == other.history
             && self.kafka == other.kafka
             && self.requests == other.requests
+            && self.routing == other.routing
             && self.storage_limits == other.storage_limits
             && self.copy_limit == other.copy_limit
             && self.topic_settings == other.topic_settings

@@ -4,12 +4,13 @@
 //!
 //! | Order | Tag | Content | Written if |
 //! | --- | --- | --- | --- |
-//! | 1 | [`WITH_TOPIC_SETTINGS`] | Topic settings | a topic has more than the implied ones, or section 2 follows |
-//! | 2 | [`history::TAG`] | History | the cluster or an ancestor has been archived |
-//! | 3 | [`WITH_REQUESTS`] | Request results | there are results, or section 4 or 5 follows |
-//! | 4 | [`storage_limits::TAG`] | Storage limits | a limit is set |
-//! | 5 | [`copy_limit::TAG`] | Copy limit | the limit is set |
-//! | 6 | [`WITH_KAFKA`] | Kafka state | the cluster has served Kafka |
+//! | 1 | [`WITH_ROUTING`] | Routing table | the table is not empty |
+//! | 2 | [`WITH_TOPIC_SETTINGS`] | Topic settings | a topic has more than the implied ones, or section 3 follows |
+//! | 3 | [`history::TAG`] | History | the cluster or an ancestor has been archived |
+//! | 4 | [`WITH_REQUESTS`] | Request results | there are results, or section 5 or 6 follows |
+//! | 5 | [`storage_limits::TAG`] | Storage limits | a limit is set |
+//! | 6 | [`copy_limit::TAG`] | Copy limit | the limit is set |
+//! | 7 | [`WITH_KAFKA`] | Kafka state | the cluster has served Kafka |
 //! | Body | [`WITH_COMPACTION`] | State, compacted topics, deleted topics | a topic is compacted |
 //! | Body | [`VERSION`] | State, deleted topics | no topic is compacted |
 //!
@@ -28,9 +29,10 @@ use super::{Catalog, Load, State, StorageLimits, TopicSettings, copy_limit, stor
 use crate::deleted_names::DeletedNames;
 use crate::ids::Name;
 use crate::request_results::RequestResults;
+use crate::routing::RoutingTable;
 use crate::snapshot::{
-    self, SnapshotError, VERSION, WITH_COMPACTION, WITH_KAFKA, WITH_REQUESTS, append_section,
-    take_section,
+    self, SnapshotError, VERSION, WITH_COMPACTION, WITH_KAFKA, WITH_REQUESTS, WITH_ROUTING,
+    append_section, take_section,
 };
 
 /// The version of a snapshot that starts with the settings of topics.
@@ -40,6 +42,7 @@ impl Catalog {
     /// Captures the state and returns a closure that encodes it, for use on another thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let captured = CatalogSnapshot {
+            routing: self.routing.clone(),
             topic_settings: self.topic_settings.clone(),
             history: self.history.clone(),
             requests: self.requests.clone(),
@@ -54,6 +57,7 @@ impl Catalog {
     /// Replaces the state with a snapshot.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
         let CatalogSnapshot {
+            routing,
             topic_settings,
             history,
             requests,
@@ -83,6 +87,7 @@ impl Catalog {
             history,
             kafka,
             requests,
+            routing,
             storage_limits,
             topic_settings,
         };
@@ -92,6 +97,7 @@ impl Catalog {
 
 /// The content of a snapshot, in the stored order.
 struct CatalogSnapshot {
+    routing: RoutingTable,
     topic_settings: OrdMap<Name, TopicSettings>,
     history: History,
     requests: RequestResults,
@@ -104,6 +110,10 @@ struct CatalogSnapshot {
 impl CatalogSnapshot {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
+        let has_version_12 = !self.routing.is_empty();
+        if has_version_12 {
+            append_section(&mut bytes, WITH_ROUTING, &self.routing);
+        }
         let has_history = self.history != History::default();
         if has_history || !self.topic_settings.is_empty() {
             append_section(&mut bytes, WITH_TOPIC_SETTINGS, &self.topic_settings);
@@ -131,6 +141,7 @@ impl CatalogSnapshot {
     }
 
     fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
+        let routing = take_section(&mut bytes, WITH_ROUTING)?.unwrap_or_default();
         let topic_settings = take_section(&mut bytes, WITH_TOPIC_SETTINGS)?.unwrap_or_default();
         let history = take_section(&mut bytes, history::TAG.tag)?.unwrap_or_default();
         let requests = take_section(&mut bytes, WITH_REQUESTS)?.unwrap_or_default();
@@ -138,7 +149,16 @@ impl CatalogSnapshot {
         let copy_limit = take_section(&mut bytes, copy_limit::TAG)?;
         let kafka = take_section(&mut bytes, WITH_KAFKA)?.unwrap_or_default();
         let body = Body::decode(bytes)?;
-        Ok(Self { topic_settings, history, requests, storage_limits, copy_limit, kafka, body })
+        Ok(Self {
+            routing,
+            topic_settings,
+            history,
+            requests,
+            storage_limits,
+            copy_limit,
+            kafka,
+            body,
+        })
     }
 }
 

@@ -10,10 +10,10 @@ use super::capacity::EvictionIndex;
 use super::correlation_index::CorrelationIndex;
 use super::retention::{earlier, expiry};
 use super::table::{Removed, Table};
+use super::{BatchSequence, QueuedMessage, SettleReason};
 use super::{
     IDEMPOTENCY_WINDOW_MS, MoveTask, Outgoing, Queue, QueueCommand, SOURCE_WINDOW_MS, Source,
 };
-use super::{QueuedMessage, SettleReason};
 use crate::bits::Bits;
 use crate::config::QueueConfig;
 use crate::dedup::{IdempotencyKey, IdempotentResult};
@@ -120,6 +120,9 @@ impl Queue {
         match command {
             QueueCommand::Send { idempotency_key, messages } => {
                 let location = RecordLocation { index, at: records };
+                if let Some(batch) = BatchSequence::of(payload, idempotency_key.as_deref()) {
+                    return self.send_numbered(location, batch, &messages);
+                }
                 let sizes = messages.iter().map(|message| message.size);
                 let key = idempotency_key.map(|key| IdempotencyKey {
                     key,
@@ -162,7 +165,7 @@ impl Queue {
     }
 
     /// Stores a send, unless an earlier one has used its idempotency key.
-    fn send(
+    pub(super) fn send(
         &mut self,
         location: RecordLocation,
         key: Option<IdempotencyKey>,

@@ -9,6 +9,7 @@
 //! **Invariant:** a send is stored or rejected as a whole.
 
 mod apply;
+mod batch_sequence;
 mod capacity;
 mod correlation_index;
 mod export;
@@ -34,10 +35,12 @@ use crate::mutants::{self, Mutant};
 use crate::request_results::RequestResults;
 use crate::snapshot;
 use crate::sparse::{DeadBytes, MessageLocations as _, trailer};
+use batch_sequence::LatestBatches;
 use table::Table;
 
 pub use crate::redrive_task::{MAX_TASKS, MoveOrder, MoveState, MoveTask};
 pub use apply::{QueueReply, SendRejection, SendReply};
+pub use batch_sequence::BatchSequence;
 pub use export::QueueDraft;
 pub use leader::{Receipt, Received};
 pub use redrive::{MAX_RATE, MoveBatch, MoveStep, NextMove};
@@ -275,6 +278,8 @@ pub struct Queue {
     state: State,
     /// Replicated, like `state`.
     requests: RequestResults,
+    /// Replicated, like `state`.
+    batches: LatestBatches,
     dispatcher: Dispatcher,
     /// The log entries that hold a message. Derived from the table.
     live: Bits,
@@ -316,6 +321,7 @@ impl Queue {
         Self {
             state,
             requests: RequestResults::default(),
+            batches: LatestBatches::default(),
             dispatcher: Dispatcher::default(),
             live: Bits::default(),
             eviction: None,
@@ -420,6 +426,7 @@ impl Queue {
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let state = self.state.clone();
         let requests = self.requests.clone();
+        let batches = self.batches.clone();
         move || {
             let digests = state.results.digests();
             let mut bytes = match &state.masked_expiries {
@@ -427,12 +434,13 @@ impl Queue {
                 None => snapshot::encode(snapshot::VERSION, &(&state, digests)),
             };
             bytes.extend(state.trailer());
-            requests.prepend_to(bytes)
+            batches.prepend_to(requests.prepend_to(bytes))
         }
     }
 
     /// Replaces the state with a snapshot and discards the unreplicated state.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
+        let (batches, snapshot) = LatestBatches::split_from(snapshot)?;
         let (requests, snapshot) = RequestResults::split_from(snapshot)?;
         let (snapshot, dead_bytes) = trailer::split::<DeadBytes>(snapshot)?;
         let (state, digests) = match snapshot::decode_version(snapshot::EXTENDED, snapshot)? {
@@ -446,6 +454,7 @@ impl Queue {
         self.state.dead_bytes =
             dead_bytes.unwrap_or_else(|| self.estimate_dead_bytes(self.state.next.0));
         self.requests = requests;
+        self.batches = batches;
         if mutants::is(Mutant::DedupForgotten) {
             self.state.dedup = Window::new(MAX_DEDUP_IDS);
         }

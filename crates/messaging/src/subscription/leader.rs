@@ -239,6 +239,13 @@ impl SubscriptionLeader<'_> {
         self.subscription.local.dispatcher.release(offset, how, &policy);
     }
 
+    /// Returns every leased message for immediate redelivery, without counting a failure.
+    pub fn release_all(&mut self) {
+        for offset in self.subscription.local.dispatcher.ids_within(&(0..u64::MAX)) {
+            self.release(offset, Release::Free { delay_ms: 0 });
+        }
+    }
+
     /// Rolls back deliveries that did not reach their consumer.
     pub fn untake(&mut self, taken: &[LeasedMessage]) {
         if self.epoch.is_some() {

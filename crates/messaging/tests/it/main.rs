@@ -23,6 +23,7 @@ mod redrive;
 mod relocation;
 mod replay;
 mod request_ids;
+mod routing_model;
 mod salvage;
 mod simulation;
 mod stored_batches;

@@ -48,6 +48,7 @@ impl Catalog {
                 .apply_storage_limit(payload)
                 .or_else(|| self.apply_copy_limit(payload))
                 .or_else(|| self.apply_history(payload))
+                .or_else(|| self.apply_routing(payload))
                 .or_else(|| self.apply_topic_definition(payload))
                 .unwrap_or_else(|| self.apply_kafka(payload));
         };

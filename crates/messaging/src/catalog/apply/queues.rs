@@ -10,6 +10,7 @@ use crate::catalog::{
 };
 use crate::config::QueueConfig;
 use crate::ids::Name;
+use crate::routing::Destination;
 
 impl Catalog {
     pub(super) fn put_queue(
@@ -90,6 +91,7 @@ impl Catalog {
         }
         self.state.queues.remove(&name);
         self.delete_group(queue.group);
+        self.remove_bindings_to(&Destination::Queue(name.clone()));
         self.touch(ChangedItem::Queue(name));
         Ok(Changed::Deleted)
     }

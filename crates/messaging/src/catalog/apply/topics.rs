@@ -11,6 +11,7 @@ use crate::catalog::{
 use crate::catalog::{MAX_PARTITIONS_BEFORE_V11, MAX_SUBSCRIPTIONS, MAX_TOPICS, TopicSettings};
 use crate::config::{Retention, Start, SubscriptionConfig};
 use crate::ids::{Name, SubscriptionId};
+use crate::routing::Destination;
 
 /// The state that a command gives a topic.
 pub(in crate::catalog) struct TopicState {
@@ -127,6 +128,10 @@ impl Catalog {
         self.deleted_topics.insert(name.as_str());
         self.kafka.murmur2_topics.remove(&name);
         self.topic_settings.remove(&name);
+        self.remove_bindings_to(&Destination::Topic(name.clone()));
+        for subscription in topic.subscriptions.values() {
+            self.routing.remove_forward(subscription.id);
+        }
         self.touch(ChangedItem::Topic(name));
         Ok(Changed::Deleted)
     }
@@ -210,9 +215,10 @@ impl Catalog {
         let Some(entry) = self.state.topics.get_mut(&topic) else {
             return Err(CatalogRejection::NoTopic(topic));
         };
-        if !entry.subscriptions.contains_key(&name) {
+        let Some(subscription) = entry.subscriptions.get(&name) else {
             return Err(CatalogRejection::NoSubscription { topic, name });
-        }
+        };
+        self.routing.remove_forward(subscription.id);
         Arc::make_mut(entry).subscriptions.remove(&name);
         self.touch(ChangedItem::Topic(topic));
         Ok(Changed::Deleted)
