@@ -1,0 +1,1 @@
+"""Checks of the AMQP listener with RabbitMQ's clients."""

@@ -1,0 +1,98 @@
+"""pika while a leader or the client's own broker fails."""
+
+import sys
+
+from pika.exceptions import AMQPConnectionError, NackError
+
+from . import fixture
+from .servers import SOURCES
+
+COMMAND = [sys.executable, SOURCES / "pika_client.py"]
+
+
+class Leaders(fixture.RoundChecks, fixture.ClusterTest):
+    command = COMMAND
+    # pika waits for the confirm of each message.
+    round_size = 20
+    large_round_size = 2_000
+
+    def publish(self, channel, queue, bodies):
+        for body in bodies:
+            channel.basic_publish("", queue, body)
+
+    def test_unconfirmed_messages_keep_order_through_killed_leader(self):
+        leader, follower = self.declare_replicated("ordered")
+        channel = self.channel(follower)
+        bodies = [b"%d" % number for number in range(4000)]
+        self.publish(channel, "ordered", bodies[:2000])
+        with self.killed(leader):
+            self.publish(channel, "ordered", bodies[2000:])
+            self.assertEqual(self.bodies(channel, "ordered", len(bodies)), bodies)
+
+    def test_delivery_is_acknowledged_after_leader_change(self):
+        leader, follower = self.declare_replicated("held")
+        channel = self.confirming_channel(follower)
+        deliveries = self.subscribe(channel, "held")
+        channel.basic_publish("", "held", b"before")
+        self.poll_until("the message is delivered", lambda: deliveries, channel)
+
+        def is_confirmed():
+            try:
+                channel.basic_publish("", "held", b"after")
+            except NackError:
+                return False
+            return True
+
+        with self.killed(leader):
+            self.poll_until("a message is confirmed", is_confirmed, channel)
+            self.poll_until("it is delivered", lambda: deliveries[-1][2] == b"after", channel)
+            repeated = [method for method, _, body in deliveries[1:] if body == b"before"]
+            self.assertTrue(all(method.redelivered for method in repeated))
+            channel.basic_ack(0, multiple=True)
+            channel.close()
+            self.assertEqual(self.channel(follower).basic_get("held"), (None, None, None))
+
+    def test_messages_of_killed_broker_go_to_other_consumer(self):
+        leader, follower = self.declare_replicated("abandoned")
+        channel = self.confirming_channel(follower)
+        channel.queue_declare("abandoned.owned", exclusive=True)
+        deliveries = self.subscribe(channel, "abandoned")
+        channel.basic_publish("", "abandoned", b"job")
+        self.poll_until("the message is delivered", lambda: deliveries, channel)
+        with self.killed(follower):
+            ((method, _, body),) = self.receive(self.channel(leader), "abandoned")
+            self.assertEqual((body, method.redelivered), (b"job", True))
+            self.await_deletion("abandoned.owned", leader)
+
+    def test_stopped_broker_closes_connection_and_returns_messages(self):
+        leader, follower = self.declare_replicated("drained")
+        channel = self.confirming_channel(follower)
+        deliveries = self.subscribe(channel, "drained")
+        channel.basic_publish("", "drained", b"job")
+        self.poll_until("the message is delivered", lambda: deliveries, channel)
+        self.servers.processes[follower].terminate()
+        try:
+            with self.assertRaisesRegex(AMQPConnectionError, "320"):
+                self.poll_until("the connection is closed", lambda: False, channel)
+            self.assertEqual(self.bodies(self.channel(leader), "drained"), [b"job"])
+        finally:
+            self.servers.processes[follower].wait()
+            self.servers.restart(follower)
+
+    def test_confirmed_messages_and_bindings_survive_kill_of_all_nodes(self):
+        self.declare_replicated("durable")
+        channel = self.confirming_channel()
+        channel.exchange_declare("lasting", "topic", durable=True)
+        channel.queue_bind("durable", "lasting", "a.#")
+        channel.basic_publish("lasting", "a.before", b"before")
+        self.servers.crash_and_restart()
+        channel = self.confirming_channel(1)
+        channel.basic_publish("lasting", "a.after", b"after", mandatory=True)
+        self.assertEqual(self.bodies(channel, "durable", 2), [b"before", b"after"])
+
+
+class LeadersWithTokensAndTls(fixture.RoundChecks, fixture.ClusterTest):
+    command = COMMAND
+    secure = True
+    round_size = 20
+    large_round_size = 2_000

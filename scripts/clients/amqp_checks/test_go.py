@@ -1,0 +1,15 @@
+"""amqp091-go."""
+
+from . import fixture
+from .servers import TOOLS
+
+COMMAND = [TOOLS / "go/client"]
+
+
+class Defaults(fixture.BasicsCheck, fixture.RoundChecks, fixture.ClusterTest):
+    command = COMMAND
+
+
+class TokensAndTls(fixture.BasicsCheck, fixture.ClusterTest):
+    command = COMMAND
+    secure = True

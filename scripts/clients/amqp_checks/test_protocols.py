@@ -1,0 +1,110 @@
+"""pika with curl, boto3 and librdkafka on the same queues and topics."""
+
+import json
+import os
+import subprocess
+from http.server import ThreadingHTTPServer
+from threading import Thread
+
+import boto3
+import pika
+from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from qa.examples import collector
+from qa.servers import wait_until
+
+from .fixture import WAIT_SECONDS, ClusterTest
+from .servers import LOOPBACK, Brokers
+
+
+class QuietCollector(collector.Handler):
+    def log_message(self, *_arguments):
+        """Omits the access log."""
+
+
+def traced_protocols(trace_id):
+    spans = [batch["scopeSpans"][0]["spans"][0] for batch in list(collector.traces[trace_id])]
+    attributes = [attribute for span in spans for attribute in span.get("attributes", [])]
+    return {attribute["value"]["stringValue"] for attribute in attributes if attribute["key"] == "quartet.protocol"}
+
+
+class Protocols(ClusterTest):
+    @classmethod
+    def new_servers(cls):
+        server = cls.enterClassContext(ThreadingHTTPServer((LOOPBACK, 0), QuietCollector))
+        Thread(target=server.serve_forever, daemon=True).start()
+        cls.addClassCleanup(server.shutdown)
+        telemetry = {"otlp_endpoint": f"http://{LOOPBACK}:{server.server_port}", "otlp_protocol": "http/json"}
+        return Brokers(node={"listeners": ["amqp.listen", "kafka.listen"], "settings": {"telemetry": telemetry}})
+
+    def setUp(self):
+        self.endpoint = f"http://{LOOPBACK}:{self.servers.nodes[2].port()}"
+        credentials = {"aws_access_key_id": "any", "aws_secret_access_key": "any"}
+        self.sqs = boto3.client("sqs", endpoint_url=self.endpoint, region_name="us-east-1", **credentials)
+        self.kafka = {"bootstrap.servers": self.servers.nodes[1].addresses["kafka.listen"], "log_level": 2}
+
+    def curl(self, path, *options):
+        command = ["curl", "--silent", "--show-error", "--fail-with-body", "--noproxy", "*", *options]
+        return json.loads(subprocess.check_output([*command, f"{self.endpoint}/v1/{path}"]))
+
+    def receive_with_sqs(self, queue):
+        url = self.sqs.get_queue_url(QueueName=queue)["QueueUrl"]
+        options = {"WaitTimeSeconds": 20, "MessageAttributeNames": ["All"], "MessageSystemAttributeNames": ["All"]}
+        (message,) = self.sqs.receive_message(QueueUrl=url, **options)["Messages"]
+        self.sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
+        return message
+
+    def consume_with_kafka(self, topic):
+        consumer = Consumer(self.kafka | {"group.id": topic})
+        self.addCleanup(consumer.close)
+        consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
+        record = consumer.poll(WAIT_SECONDS)
+        self.assertIsNone(record.error())
+        return record
+
+    def test_rest_reads_amqp_message_from_queue_with_wide_name(self):
+        channel = self.confirming_channel()
+        channel.queue_declare("w1@host/results")
+        properties = pika.BasicProperties(content_type="application/json", headers={"tenant": "acme", "attempt": 2})
+        channel.basic_publish("", "w1@host/results", b'{"sum":3}', properties)
+        (message,) = self.curl("queues/w1%40host%2Fresults/receive", "--data", '{"wait_seconds":20}')["messages"]
+        self.assertEqual((message["data"], message["attributes"]["tenant"]), ({"sum": 3}, "acme"))
+
+    def test_amqp_reads_sqs_message(self):
+        url = self.sqs.create_queue(QueueName="from-sqs")["QueueUrl"]
+        attributes = {"tenant": {"DataType": "String", "StringValue": "acme"}}
+        self.sqs.send_message(QueueUrl=url, MessageBody="text", MessageAttributes=attributes)
+        ((method, properties, body),) = self.receive(self.channel(), "from-sqs")
+        self.assertEqual((method.routing_key, properties.headers["tenant"], body), ("from-sqs", "acme", b"text"))
+
+    def test_message_passes_four_protocols_in_one_trace(self):
+        channel = self.confirming_channel()
+        channel.exchange_declare("steps", durable=True)
+        for queue in ("placed", "billed", "shipped"):
+            channel.queue_declare(queue, durable=True)
+            channel.queue_bind(queue, "steps", queue)
+        for topic in ("checked", "invoices"):
+            self.servers.rest("PUT", f"topics/{topic}", {})
+        binding = {"destination_type": "topic", "destination": "checked", "routing_key": "checked"}
+        self.servers.rest("POST", "exchanges/steps/bindings", binding)
+        self.servers.rest("PUT", "topics/invoices/subscriptions/to-amqp", {"forward": {"exchange": "steps"}})
+        trace_id = os.urandom(16).hex()
+
+        def relay(queue, routing_key):
+            ((_, properties, body),) = self.receive(channel, queue)
+            self.assertIn(trace_id, properties.headers["traceparent"])
+            channel.basic_publish("steps", routing_key, body, properties, mandatory=True)
+
+        headers = ["-H", f"traceparent: 00-{trace_id}-{'1' * 16}-01", "-H", "content-type: text/plain"]
+        self.curl("exchanges/steps/messages?routing_key=placed", *headers, "-H", "x-attr-tenant: acme", "-d", "order")
+        relay("placed", "checked")
+        record = self.consume_with_kafka("checked")
+        carried = [(name, value) for name, value in record.headers() if name in ("traceparent", "tenant")]
+        producer = Producer(self.kafka)
+        producer.produce("invoices", record.value(), key="billed", headers=carried)
+        self.assertEqual(producer.flush(WAIT_SECONDS), 0)
+        relay("billed", "shipped")
+        message = self.receive_with_sqs("shipped")
+
+        self.assertEqual((message["Body"], message["MessageAttributes"]["tenant"]["StringValue"]), ("order", "acme"))
+        self.assertIn(trace_id, message["MessageAttributes"]["traceparent"]["StringValue"])
+        wait_until("the trace has spans of both listeners", lambda: traced_protocols(trace_id) >= {"amqp", "kafka"})
