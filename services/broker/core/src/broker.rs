@@ -13,6 +13,7 @@ use crate::catalog::CatalogAdmin;
 use crate::cluster::{ClusterAdmin, Member};
 use crate::config::{Limits, Settings};
 use crate::consumer_groups::ConsumerGroups;
+use crate::direct_replies::DirectReplies;
 use crate::idempotency::Idempotency;
 use crate::node::{Activity, Node};
 use crate::peer_ops::PeerOps;
@@ -43,6 +44,7 @@ pub struct Broker {
     pub transactions: Transactions,
     pub queues: Queues,
     pub request_reply: RequestReply,
+    pub direct_replies: DirectReplies,
     pub streams: Arc<Streams>,
     pub webhooks: Arc<Webhooks>,
     pub cluster: ClusterAdmin,
@@ -86,6 +88,7 @@ impl Broker {
         let queues = Queues::new(&router, correlation, storage_limiter.clone());
         let streams =
             Streams::new(&router, catalog.clone(), limits.max_waiters, storage_limiter.clone());
+        let direct_replies = DirectReplies::new(&router);
         let topics = Topics::new(&router, storage_limiter.clone());
         let consumer_groups =
             ConsumerGroups::new(&router, catalog.clone(), &config.consumer_groups);
@@ -102,7 +105,14 @@ impl Broker {
             topics,
             subscriptions: Subscriptions::new(&router, correlation),
             consumer_groups,
-            request_reply: RequestReply::new(&router, catalog.clone(), queues.clone(), correlation),
+            request_reply: RequestReply::new(
+                &router,
+                catalog.clone(),
+                queues.clone(),
+                direct_replies.clone(),
+                correlation,
+            ),
+            direct_replies,
             streams: Arc::new(streams),
             webhooks: Arc::new(Webhooks::new(&router, catalog.clone(), webhook_caller, config)),
             cluster: ClusterAdmin::new(
@@ -129,6 +139,7 @@ impl Broker {
             catalog: self.catalog.clone(),
             backup_sessions: self.backups.sessions.clone(),
             endpoints: self.webhooks.endpoints.clone(),
+            mailboxes: self.direct_replies.mailboxes.clone(),
             shards: self.consumer_groups.shards.clone(),
             transaction_shards: self.transactions.shards.clone(),
         }

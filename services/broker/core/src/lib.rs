@@ -35,6 +35,7 @@
 //! - `coordinator`: runs a Kafka coordinator on the partitions of a hidden topic.
 //! - `streams`: Durable Streams.
 //! - `request_reply`: request-reply over queues.
+//! - `direct_replies`: replies that go to the requester's connection without being stored.
 //! - `subscriptions`: pull, settle and seek.
 //! - `queues`: send, receive, settle, peek and redrive.
 //! - `topics`: publish, read and SSE fan-out.
@@ -49,7 +50,7 @@
 //! - `admission`: backpressure for large publishes and sends.
 //! - `storage`: the state machines, and reads of messages from the WAL.
 //! - `trace`: messaging spans.
-//! - `encoding`: incoming messages, CloudEvents, Kafka records, JSON payloads and timestamps.
+//! - `encoding`: incoming messages, CloudEvents, Kafka and AMQP messages, JSON payloads and timestamps.
 //! - `error`: the shared error types and their problem codes.
 //! - `config`: the settings.
 //! - `metrics`: the messaging counters and histograms.
@@ -71,6 +72,7 @@ pub mod config;
 mod consumer_groups;
 mod coordinator;
 pub mod delivery;
+pub mod direct_replies;
 pub mod directory;
 pub mod encoding;
 pub mod error;

@@ -18,6 +18,7 @@ use crate::cluster::{RecoverReplica, TransferLeadership};
 use crate::consumer_groups::lag::CountFrom;
 use crate::consumer_groups::{GroupCall, Shards};
 use crate::delivery::span_links;
+use crate::direct_replies::{DeliverReply, Mailboxes};
 use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::replicas::CompletenessQuery;
@@ -39,6 +40,7 @@ pub(crate) struct PeerOps {
     pub(crate) catalog: Arc<CatalogAdmin>,
     pub(crate) backup_sessions: Arc<Sessions>,
     pub(crate) endpoints: Arc<Endpoints>,
+    pub(crate) mailboxes: Arc<Mailboxes>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) transaction_shards: Arc<transactions::Shards>,
 }
@@ -153,6 +155,7 @@ impl PeerOps {
             }
             // A combined call does not contain another one.
             OpKind::Combined => None,
+            OpKind::DirectReply => self.direct_reply(op),
             OpKind::Copies => self.copies(op).await,
             OpKind::WriteCatalog => self.write_catalog(op).await,
             OpKind::StorageUsage => self.storage_usage(op).await,
@@ -224,6 +227,14 @@ impl PeerOps {
         let reply = span.instrument(Box::pin(request.execute(&self.backup_sessions, group))).await;
         span.succeed();
         Some(wire::encode_reply(&Ok::<_, MessageError>(reply)))
+    }
+
+    fn direct_reply(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let request: DeliverReply = wire::decode(request)?;
+        let span = peer_span(OpKind::DirectReply, CATALOG);
+        let outcome = request.execute(&self.mailboxes);
+        span.succeed();
+        Some(wire::encode_reply(&Ok::<_, MessageError>(outcome)))
     }
 
     fn survey_logs(&self, request: &[u8]) -> Option<Vec<u8>> {

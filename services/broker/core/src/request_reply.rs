@@ -32,7 +32,9 @@ use sha2::{Digest as _, Sha256};
 use crate::catalog::CatalogAdmin;
 use crate::delivery::long_poll::{self, WaitLimit};
 use crate::delivery::settle::{SettleAction, SettleOutcome};
+use crate::direct_replies::{self, DirectReplies, ReplyOutcome};
 use crate::directory::QueueHandle;
+use crate::encoding::amqp;
 use crate::encoding::message::{NewJob, NewMessage};
 use crate::error::{AdminError, LogError, MessageError};
 use crate::node::Node;
@@ -95,6 +97,7 @@ pub struct RequestReply {
     router: Arc<Router>,
     catalog: Arc<CatalogAdmin>,
     queues: Queues,
+    direct_replies: DirectReplies,
     correlation: Correlation,
 }
 
@@ -111,9 +114,17 @@ impl RequestReply {
         router: &Arc<Router>,
         catalog: Arc<CatalogAdmin>,
         queues: Queues,
+        direct_replies: DirectReplies,
         correlation: Correlation,
     ) -> Self {
-        Self { node: router.node.clone(), router: router.clone(), catalog, queues, correlation }
+        Self {
+            node: router.node.clone(),
+            router: router.clone(),
+            catalog,
+            queues,
+            direct_replies,
+            correlation,
+        }
     }
 
     /// Sends a request to `queue` and waits for its reply.
@@ -227,6 +238,12 @@ impl RequestReply {
             (SettleOutcome::Ok, address) => address,
             (outcome, address) => return Ok(Some((outcome, address))),
         };
+        if let Some(to) = address.reply_to.as_deref().filter(|to| direct_replies::is_address(to)) {
+            message.set_correlation_id(address.correlation_id.clone());
+            self.reply_directly(to, message).await?;
+            let outcomes = self.queues.settle_jobs(queue, &[Some(id)], SettleAction::Ack).await?;
+            return Ok(outcomes.first().map(|outcome| (*outcome, address)));
+        }
         let to = address.reply_to.as_ref().and_then(|name| name.parse::<Name>().ok());
         let Some(to) = to else { return Ok(None) };
         let Some(correlation_id) = address.correlation_id.clone() else { return Ok(None) };
@@ -253,6 +270,19 @@ impl RequestReply {
         self.queues.send_with(&to, batch, AtStorageLimit::Allow).await?;
         let outcomes = self.queues.settle_jobs(queue, &[Some(id)], SettleAction::Ack).await?;
         Ok(outcomes.first().map(|outcome| (*outcome, address)))
+    }
+
+    /// Sends a reply to the connection of an AMQP requester. If it has disconnected, the reply is dropped.
+    async fn reply_directly(&self, to: &str, mut message: NewMessage) -> Result<(), Problem> {
+        amqp::set_route(&mut message.attributes, "", to);
+        match self.direct_replies.send(to, message).await {
+            ReplyOutcome::Delivered | ReplyOutcome::NoRecipient => Ok(()),
+            ReplyOutcome::MailboxFull => {
+                let detail = "the requester has too many unread replies; retry shortly";
+                Err(Problem::new(Code::Overloaded, detail))
+            }
+            ReplyOutcome::Unknown => Err(MessageError::from(LogError::Indeterminate).into()),
+        }
     }
 
     /// Returns the name of the shared reply queue, and creates the queue if necessary.

@@ -30,7 +30,7 @@ const MAX_ATTRIBUTES: usize = 60;
 const MAX_ATTRIBUTE_BYTES: usize = 4_096;
 
 /// Returns the bytes as text if they can be sent in an HTTP header.
-fn text(bytes: &[u8]) -> Option<&str> {
+pub(super) fn text(bytes: &[u8]) -> Option<&str> {
     str::from_utf8(bytes).ok().filter(|text| !text.contains(char::is_control))
 }
 
@@ -101,9 +101,11 @@ pub(crate) fn is_tombstone(Record { envelope, body }: &Record) -> bool {
 }
 
 /// Returns `None` if the attribute [`HEADERS`] is absent or malformed.
-fn stored_headers(envelope: &Envelope) -> Option<Vec<(String, Option<Vec<u8>>)>> {
-    let pairs: Vec<(String, Option<String>)> =
-        serde_json::from_str(envelope.attribute(HEADERS)?).ok()?;
+pub(super) fn stored_headers(
+    attributes: &[(String, String)],
+) -> Option<Vec<(String, Option<Vec<u8>>)>> {
+    let (_, json) = attributes.iter().find(|(name, _)| name == HEADERS)?;
+    let pairs: Vec<(String, Option<String>)> = serde_json::from_str(json).ok()?;
     let decode = |value: Option<String>| value.map(|text| BASE64.decode(text)).transpose().ok();
     pairs.into_iter().map(|(name, value)| Some((name, decode(value)?))).collect()
 }
@@ -118,7 +120,7 @@ pub(crate) fn with_record<T>(
     let key = envelope.key.as_deref().map(|key| key_bytes(key, &envelope.attributes));
     // A message without this timestamp was published through another API.
     let produced_at = timestamp(envelope);
-    let stored = stored_headers(envelope);
+    let stored = stored_headers(&envelope.attributes);
     let is_tombstone = is_compacted && produced_at.is_none();
     let is_null = body.is_empty() && (is_tombstone || envelope.attribute(NULL) == Some("true"));
     let mut record = batch::Record::default();

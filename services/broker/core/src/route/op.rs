@@ -140,6 +140,7 @@ pub(crate) enum OpKind {
     ExchangeTime,
     SurveyLogs,
     ReadLogs,
+    DirectReply,
 }
 
 /// The replica that can execute an operation.

@@ -9,6 +9,7 @@ use messaging::frame::{Envelope, Record};
 use messaging::ids::Millis;
 use sha2::{Digest as _, Sha256};
 
+use crate::encoding::amqp;
 use crate::encoding::cloudevents::{self, Event};
 use crate::subscriptions::pull::PulledMessage;
 use crate::time::Time;
@@ -133,7 +134,10 @@ fn raw(headers: &mut HeaderMap, envelope: &Envelope) {
     }
     for (name, value) in &envelope.attributes {
         match &**name {
-            api::headers::TRACEPARENT | api::headers::TRACESTATE | cloudevents::JSON_HINTS => (),
+            api::headers::TRACEPARENT
+            | api::headers::TRACESTATE
+            | cloudevents::JSON_HINTS
+            | amqp::EXACT_PROPERTIES => (),
             name if name.starts_with(api::headers::CLOUD_EVENT_PREFIX) => {
                 put(headers, name, &cloudevents::encode(value));
             }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use broker_core::encoding::amqp::EXACT_PROPERTIES;
 use messaging::frame::Envelope;
 use serde::{Deserialize, Serialize};
 
@@ -225,11 +226,11 @@ impl AttributeFilter {
         filter
     }
 
-    fn has(&self, name: &str, is_trace: bool) -> bool {
+    fn has(&self, name: &str, is_internal: bool) -> bool {
         let named = || self.names.iter().any(|other| other == name);
         let has_prefix = || self.prefixes.iter().any(|prefix| name.starts_with(prefix.as_str()));
-        // The broker adds a trace context to every message, so only an exact name selects it.
-        named() || (!is_trace && (self.all || has_prefix()))
+        // Only an exact name selects what the broker has added, such as the trace context.
+        named() || (!is_internal && (self.all || has_prefix()))
     }
 
     /// Returns the requested attributes of a message.
@@ -244,9 +245,12 @@ impl AttributeFilter {
                 Some(name) => (name, MessageAttribute::from_stored(value)),
                 None => (key.as_str(), Some(MessageAttribute::text(value))),
             };
-            let is_trace = sqs_name.is_none()
-                && matches!(name, api::headers::TRACEPARENT | api::headers::TRACESTATE);
-            let is_selected = is_name(name) && !value.is_empty() && self.has(name, is_trace);
+            let is_internal = sqs_name.is_none()
+                && matches!(
+                    name,
+                    api::headers::TRACEPARENT | api::headers::TRACESTATE | EXACT_PROPERTIES
+                );
+            let is_selected = is_name(name) && !value.is_empty() && self.has(name, is_internal);
             let Some(attribute) = attribute else { continue };
             // An SQS attribute takes precedence over a native one of the same name.
             if is_selected && (sqs_name.is_some() || !found.contains_key(name)) {

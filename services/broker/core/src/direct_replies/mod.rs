@@ -1,0 +1,124 @@
+//! Direct replies: a responder sends a message to the connection of the requester, without a queue.
+//!
+//! The requester opens a [`Mailbox`] on its broker, and puts the mailbox's address into its requests.
+//! The address names that broker, so a reply takes at most one peer call.
+//!
+//! **Invariant:** nothing is stored, and a reply is delivered at most once. It is lost if its mailbox
+//! is closed or full.
+//! **Invariant:** an address has 128 random bits. Knowing it is the permission to reply.
+
+mod address;
+mod mailbox;
+
+use std::sync::Arc;
+
+use consensus::NodeId;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use messaging::catalog::CATALOG;
+use messaging::frame::{Envelope, Record};
+use serde::{Deserialize, Serialize};
+
+use self::address::{Address, MailboxId};
+pub use self::address::{PSEUDO_QUEUE, is_address};
+pub use self::mailbox::Mailbox;
+pub(crate) use self::mailbox::Mailboxes;
+use crate::encoding::message::NewMessage;
+use crate::error::{LogError, MessageError};
+use crate::route::{OpKind, PeerRequest, Router};
+
+/// The result of sending a direct reply. The order of the variants is part of the peer protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplyOutcome {
+    /// The reply is in the mailbox.
+    Delivered,
+    /// The address is malformed, its mailbox is closed, or its broker is unreachable.
+    NoRecipient,
+    /// The requester does not read its replies, so this one was dropped.
+    MailboxFull,
+    /// The requester's broker did not respond, and may have delivered the reply.
+    Unknown,
+}
+
+/// Opens mailboxes, and sends replies to those of any broker.
+#[derive(Clone)]
+pub struct DirectReplies {
+    router: Arc<Router>,
+    pub(crate) mailboxes: Arc<Mailboxes>,
+}
+
+impl DirectReplies {
+    pub(crate) fn new(router: &Arc<Router>) -> Self {
+        Self { router: router.clone(), mailboxes: Arc::default() }
+    }
+
+    /// Opens a mailbox on this broker.
+    pub fn open(&self) -> Mailbox {
+        self.mailboxes.open(self.router.node.id())
+    }
+
+    /// Sends a reply. To keep the order of several replies, await each before sending the next.
+    pub fn send(&self, address: &str, message: NewMessage) -> BoxFuture<'static, ReplyOutcome> {
+        let NewMessage { key, content_type, attributes, body } = message;
+        let envelope = Envelope { key, content_type, attributes, dead_letter: None };
+        self.call(address, Some(Record { envelope, body }))
+    }
+
+    /// Returns true if the mailbox with this address is open.
+    pub fn exists(&self, address: &str) -> BoxFuture<'static, bool> {
+        self.call(address, None).map(|outcome| outcome == ReplyOutcome::Delivered).boxed()
+    }
+
+    fn call(&self, address: &str, reply: Option<Record>) -> BoxFuture<'static, ReplyOutcome> {
+        let address = Address::parse(address);
+        let replies = self.clone();
+        Box::pin(async move {
+            let Some(Address { broker, mailbox }) = address else {
+                return ReplyOutcome::NoRecipient;
+            };
+            let request = DeliverReply { mailbox, reply };
+            if broker == replies.router.node.id() {
+                request.execute(&replies.mailboxes)
+            } else {
+                send_to_peer(&replies.router, broker, &request).await
+            }
+        })
+    }
+}
+
+/// The transport between brokers.
+async fn send_to_peer(router: &Router, broker: NodeId, request: &DeliverReply) -> ReplyOutcome {
+    // A call to a stalled broker would delay the responder's later replies until it times out.
+    if router.peers.is_unresponsive(broker) {
+        return ReplyOutcome::NoRecipient;
+    }
+    match router.call(broker, CATALOG, request).await {
+        Ok(outcome) => outcome,
+        Err(MessageError::Log(LogError::Unreachable { .. }, _)) => ReplyOutcome::NoRecipient,
+        Err(_) => ReplyOutcome::Unknown,
+    }
+}
+
+/// Puts a reply into a mailbox of the addressed broker.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct DeliverReply {
+    mailbox: MailboxId,
+    /// Without a reply, the request only checks that the mailbox is open.
+    reply: Option<Record>,
+}
+
+impl PeerRequest for DeliverReply {
+    const KIND: OpKind = OpKind::DirectReply;
+    const IDEMPOTENT: bool = false;
+    type Reply = ReplyOutcome;
+}
+
+impl DeliverReply {
+    pub(crate) fn execute(self, mailboxes: &Mailboxes) -> ReplyOutcome {
+        match self.reply {
+            Some(reply) => mailboxes.deliver(self.mailbox, reply),
+            None if mailboxes.is_open(self.mailbox) => ReplyOutcome::Delivered,
+            None => ReplyOutcome::NoRecipient,
+        }
+    }
+}
