@@ -5,6 +5,7 @@
 //! - [`Properties`]: the metadata of a message.
 //! - [`FieldTable`], [`Value`]: headers and arguments, with RabbitMQ's type tags.
 //! - [`Exception`], [`ReplyCode`]: the errors that close a channel or a connection.
+//! - [`session`]: the state of a connection and its channels.
 //!
 //! The crate does not use `amq-protocol`. Its release 10.9 always depends on its TCP and URI crates,
 //! and copies every body.
@@ -19,6 +20,7 @@ pub mod frame;
 mod fuzz;
 pub mod method;
 mod properties;
+pub mod session;
 mod short_string;
 mod table;
 mod wire;
