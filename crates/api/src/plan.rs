@@ -16,8 +16,8 @@ pub const HIDDEN: &str = "(hidden)";
 /// Maximum size of a response, which can quote one large resource any number of times.
 const MAX_RESPONSE_BYTES: usize = 32 * 1024 * 1024;
 
-/// Kind of a resource. The broker holds queues, topics, subscriptions and storage limits, and the
-/// gateway holds routes and methods.
+/// Kind of a resource. The broker holds queues, topics, subscriptions, exchanges, bindings and storage
+/// limits, and the gateway holds routes and methods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -35,6 +35,11 @@ pub enum ResourceKind {
     /// A storage limit of the broker. Its name is its prefix.
     #[serde(rename = "storage-limit")]
     StorageLimit,
+    /// An exchange.
+    Exchange,
+    /// A binding. Its name is that of its source exchange, and its settings are the body of the
+    /// `POST` that adds it.
+    Binding,
 }
 
 /// The `PUT` requests to check.

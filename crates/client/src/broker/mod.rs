@@ -1,11 +1,14 @@
-//! Client of the broker: topics, subscriptions and queues.
+//! Client of the broker: topics, subscriptions, queues and exchanges.
 //!
 //! A publish or send with an idempotency key is retried, and the broker deduplicates it. Without a
 //! key, it is never retried once it may have arrived. Acks are always retried: an ack ID names one
 //! delivery, so a second ack changes nothing and returns `unknown`.
 
 mod consumer;
+mod exchanges;
 mod producer;
+mod queue_options;
+mod queue_stream;
 mod queues;
 mod requests;
 mod settle;
@@ -22,7 +25,15 @@ use crate::http::{Call, Client};
 use crate::request::{Request, RequestFactory};
 
 pub use consumer::{Consumer, Message};
+pub use exchanges::{
+    Binding, BindingList, BindingSpec, DestinationType, Exchange, ExchangeList, ExchangeSpec,
+    ExchangeType, RoutingResponse,
+};
 pub use producer::{MessagePosition, Producer};
+pub use queue_options::{
+    DeadLetterExchange, LengthLimit, QueueDeclaration, QueueDetails, QueueOptions, QueueOwner,
+};
+pub use queue_stream::{DeliveryStream, QueueConsumer, QueueConsumerList, StreamOptions};
 pub use queues::SendOptions;
 pub use requests::BrokerRequests;
 pub use settle::Source;

@@ -20,7 +20,7 @@ pub struct SendOptions {
 }
 
 impl SendOptions {
-    pub(super) fn add_to(&self, request: Request<Sent>) -> Request<Sent> {
+    pub(super) fn add_to<T>(&self, request: Request<T>) -> Request<T> {
         request
             .header(headers::PRIORITY, self.priority)
             .header(headers::DELAY_MS, self.delay_ms)

@@ -293,6 +293,12 @@ impl BrokerRequests {
         settle(self.post_to(source, wire::SUBSCRIPTION_NACK, wire::QUEUE_NACK), request)
     }
 
+    /// Dead-letters deliveries of a queue immediately, or discards them if the queue has no
+    /// destination for dead letters.
+    pub fn reject(&self, queue: &str, ack_ids: Vec<String>) -> Request<Settled> {
+        settle(self.0.post("/v1/queues/{queue}/reject", &[queue]), &AckRequest { ack_ids })
+    }
+
     /// Extends the ack deadline of deliveries.
     pub fn extend(&self, source: Source<'_>, request: &ExtendRequest) -> Request<Settled> {
         settle(self.post_to(source, wire::SUBSCRIPTION_EXTEND, wire::QUEUE_EXTEND), request)

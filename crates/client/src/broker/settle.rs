@@ -42,6 +42,12 @@ impl Broker {
         self.requests().nack(source, &request).fetch().await
     }
 
+    /// Dead-letters messages of a queue immediately, or discards them if the queue has no
+    /// destination for dead letters.
+    pub async fn reject(&self, queue: &str, ack_ids: Vec<String>) -> Result<Settled, Error> {
+        self.requests().reject(queue, ack_ids).fetch().await
+    }
+
     /// Sets the ack deadline of messages to `deadline` from now. The default is the setting of the
     /// source.
     pub async fn extend(
