@@ -14,6 +14,7 @@ use crate::cluster::{ClusterAdmin, Member};
 use crate::config::{Limits, Settings};
 use crate::consumer_groups::ConsumerGroups;
 use crate::direct_replies::DirectReplies;
+use crate::exchanges::Exchanges;
 use crate::idempotency::Idempotency;
 use crate::node::{Activity, Node};
 use crate::peer_ops::PeerOps;
@@ -43,6 +44,7 @@ pub struct Broker {
     pub consumer_groups: ConsumerGroups,
     pub transactions: Transactions,
     pub queues: Queues,
+    pub exchanges: Arc<Exchanges>,
     pub request_reply: RequestReply,
     pub direct_replies: DirectReplies,
     pub streams: Arc<Streams>,
@@ -90,6 +92,13 @@ impl Broker {
             Streams::new(&router, catalog.clone(), limits.max_waiters, storage_limiter.clone());
         let direct_replies = DirectReplies::new(&router);
         let topics = Topics::new(&router, storage_limiter.clone());
+        let exchanges = Exchanges::new(
+            &router,
+            queues.clone(),
+            topics.clone(),
+            storage_limiter.clone(),
+            &context.metrics,
+        );
         let consumer_groups =
             ConsumerGroups::new(&router, catalog.clone(), &config.consumer_groups);
         let transactions = Transactions::new(
@@ -113,6 +122,7 @@ impl Broker {
                 correlation,
             ),
             direct_replies,
+            exchanges: Arc::new(exchanges),
             streams: Arc::new(streams),
             webhooks: Arc::new(Webhooks::new(&router, catalog.clone(), webhook_caller, config)),
             cluster: ClusterAdmin::new(

@@ -34,6 +34,7 @@
 //! - `consumer_groups`: the coordinators of Kafka's consumer groups.
 //! - `coordinator`: runs a Kafka coordinator on the partitions of a hidden topic.
 //! - `streams`: Durable Streams.
+//! - `exchanges`: exchanges and bindings, the publish path through them, and forwarding.
 //! - `request_reply`: request-reply over queues.
 //! - `direct_replies`: replies that go to the requester's connection without being stored.
 //! - `subscriptions`: pull, settle and seek.
@@ -76,6 +77,7 @@ pub mod direct_replies;
 pub mod directory;
 pub mod encoding;
 pub mod error;
+pub mod exchanges;
 pub mod handlers;
 pub mod idempotency;
 mod maintenance;

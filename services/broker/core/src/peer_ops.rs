@@ -21,6 +21,7 @@ use crate::delivery::span_links;
 use crate::direct_replies::{DeliverReply, Mailboxes};
 use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError};
+use crate::exchanges::freshness::AwaitRevision;
 use crate::replicas::CompletenessQuery;
 use crate::route::peer_probe::TimeResponse;
 use crate::route::scatter::CombinedCall;
@@ -157,6 +158,7 @@ impl PeerOps {
             OpKind::Combined => None,
             OpKind::DirectReply => self.direct_reply(op),
             OpKind::Copies => self.copies(op).await,
+            OpKind::AwaitRevision => self.await_revision(op).await,
             OpKind::WriteCatalog => self.write_catalog(op).await,
             OpKind::StorageUsage => self.storage_usage(op).await,
             OpKind::Backup => self.backup(group, op).await,
@@ -209,6 +211,14 @@ impl PeerOps {
         let write: CatalogWrite = wire::decode(write)?;
         let span = peer_span(OpKind::WriteCatalog, CATALOG);
         let outcome = span.instrument(write.execute(&self.catalog)).await;
+        trace::finish_peer_call(span, &outcome);
+        Some(wire::encode_reply(&outcome))
+    }
+
+    async fn await_revision(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let request: AwaitRevision = wire::decode(request)?;
+        let span = peer_span(OpKind::AwaitRevision, CATALOG);
+        let outcome = span.instrument(request.execute(&self.router.node)).await;
         trace::finish_peer_call(span, &outcome);
         Some(wire::encode_reply(&outcome))
     }

@@ -168,6 +168,7 @@ fn reconciler(
         Metrics::new(&context.metrics),
         broker.limits.max_waiters,
         broker.webhooks.clone(),
+        broker.exchanges.clone(),
         Arc::new(cleaner),
         broker.backups.sessions.clone(),
     )

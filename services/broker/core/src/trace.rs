@@ -14,6 +14,7 @@ use crate::error::MessageError;
 
 const SYSTEM: &str = "quartet";
 const MESSAGE_COUNT: &str = "messaging.batch.message_count";
+const ROUTING_KEY: &str = "messaging.rabbitmq.destination.routing_key";
 
 /// A topic, a queue, or a subscription of a topic.
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +68,41 @@ pub(crate) fn publish<'a>(
         }
         messages.filter_map(NewMessage::creation_context).fold(span, Span::link)
     })
+}
+
+/// The span of one message that is published to an exchange.
+pub(crate) fn publish_routed(exchange: &Name, key: &str, message: &NewMessage) -> OperationSpan {
+    let mut span = publish(exchange, std::iter::once(message));
+    if let Some(span) = span.recorded().filter(|_| trace::records_keys()) {
+        span.set(ROUTING_KEY, key.to_owned());
+    }
+    span
+}
+
+/// The span of one message that the default exchange sends to the queue that `key` names.
+pub(crate) fn publish_by_name(namespace: &str, key: &str, message: &NewMessage) -> OperationSpan {
+    match trace::is_recorded().then(|| Name::extended([namespace, key].concat())) {
+        Some(Ok(queue)) => publish(&queue, std::iter::once(message)),
+        _ => OperationSpan::child(|| Span::producer("publish")),
+    }
+}
+
+/// The span of a batch that a subscription forwards. No request causes it, so it has no parent.
+pub(crate) fn forward<'a>(
+    from: Destination<'_>,
+    exchange: &Name,
+    envelopes: impl ExactSizeIterator<Item = &'a Envelope>,
+) -> Span {
+    let span = Span::internal("forward");
+    if !span.is_recorded() {
+        return span;
+    }
+    let span = from
+        .describe(span, "forward", "process")
+        .attr("quartet.exchange", exchange.as_str())
+        .attr(MESSAGE_COUNT, envelopes.len());
+    let contexts = envelopes.filter_map(|envelope| creation_context(&envelope.attributes));
+    contexts.take(MAX_LINKS).fold(span, Span::link)
 }
 
 /// The span of a receive or pull. Its request is idle until [`received`] reports a message.

@@ -27,6 +27,7 @@ use crate::directory::{
     QueueHandle, ReplicaFault, StreamsHandle, SubscriptionHandle, TopicHandle, WaitQueue,
 };
 use crate::error::AdminError;
+use crate::exchanges::Exchanges;
 use crate::maintenance::{Cleaner, PartitionMaintenance, QueueMaintenance, Relocator};
 use crate::metrics::Metrics;
 use crate::replicas::{self, LeaderTask};
@@ -48,6 +49,7 @@ pub(crate) struct Reconciler {
     metrics: Metrics,
     max_waiters: usize,
     webhooks: Arc<Webhooks>,
+    exchanges: Arc<Exchanges>,
     relocator: Arc<Relocator>,
     cleaner: Arc<Cleaner>,
     backup_sessions: Arc<Sessions>,
@@ -60,12 +62,14 @@ pub(crate) struct Reconciler {
 }
 
 impl Reconciler {
+    #[expect(clippy::too_many_arguments, reason = "one for each feature that has a leader task")]
     pub(crate) fn new(
         router: &Arc<Router>,
         announced: BrokerRegistration,
         metrics: Metrics,
         max_waiters: usize,
         webhooks: Arc<Webhooks>,
+        exchanges: Arc<Exchanges>,
         cleaner: Arc<Cleaner>,
         backup_sessions: Arc<Sessions>,
     ) -> Self {
@@ -75,6 +79,7 @@ impl Reconciler {
             metrics,
             max_waiters,
             webhooks,
+            exchanges,
             relocator: cleaner.relocator.clone(),
             cleaner,
             backup_sessions,
@@ -159,6 +164,8 @@ impl Reconciler {
         directory.revision = catalog.revision();
         directory.next_subscription = catalog.next_subscription();
         directory.storage_limits = catalog.storage_limits().clone();
+        directory.routing = catalog.routing().clone();
+        directory.min_version = catalog.min_version();
         retire_metrics(&before, &directory, &changes);
         router.node.directory.send_replace(Arc::new(directory));
         self.mark_deleted_groups(&before, &changes);
@@ -439,6 +446,7 @@ impl Reconciler {
     ) -> impl Future<Output = Option<GroupId>> + use<> {
         let router = self.router.clone();
         let webhooks = self.webhooks.clone();
+        let exchanges = self.exchanges.clone();
         let relocator = self.relocator.clone();
         let cleaner = self.cleaner.clone();
         async move {
@@ -448,8 +456,9 @@ impl Reconciler {
                     start_replica(&router, queue, &placement, start_mode, new_task).await
                 }
                 AnyGroup::Partition(partition) => {
-                    let new_task =
-                        move || PartitionMaintenance::new(&webhooks, &relocator, &cleaner);
+                    let new_task = move || {
+                        PartitionMaintenance::new(&webhooks, &exchanges, &relocator, &cleaner)
+                    };
                     start_replica(&router, partition, &placement, start_mode, new_task).await
                 }
                 AnyGroup::Streams(streams) => {

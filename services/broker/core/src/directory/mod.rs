@@ -20,6 +20,7 @@ use messaging::catalog::{
 };
 use messaging::dispatch::LeasedMessage;
 use messaging::ids::{Epoch, Name, SubscriptionId};
+use messaging::routing::RoutingTable;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -75,6 +76,9 @@ pub struct Directory {
     /// Empty until a broker has a Kafka listener.
     pub brokers: Arc<BTreeMap<NodeId, BrokerView>>,
     pub storage_limits: StorageLimits,
+    pub routing: RoutingTable,
+    /// The newest entry version that every broker supports.
+    pub(crate) min_version: u32,
     pub(crate) caught_up: CaughtUp,
 }
 
@@ -366,6 +370,11 @@ impl AnyGroup {
 }
 
 impl QueueHandle {
+    /// Maps a priority from 0 to 255 to one of the queue's levels.
+    pub fn priority_level(&self, priority: u8) -> u8 {
+        priority.min(self.entry.config.max_priority)
+    }
+
     /// Returns the id of the queue's group. A re-created queue has another one.
     pub fn id(&self) -> GroupId {
         self.route.id

@@ -46,21 +46,26 @@ impl NewMessage {
 
     /// Splits the message into envelope and body. A message without a trace context gets that of
     /// `creator`.
-    pub(crate) fn envelope(self, creator: &Creator) -> (Envelope, Bytes) {
-        let Self { key, content_type, mut attributes, body } = self;
-        if creation_context(&attributes).is_none() {
-            let has = |name: &str| attributes.iter().any(|(key, _)| key == name);
-            if !has(api::headers::TRACEPARENT) {
-                let parent = creator.traceparent.clone();
-                attributes.push((api::headers::TRACEPARENT.to_owned(), parent));
-            }
-            if let Some(state) = creator.tracestate.as_ref()
-                && !attributes.iter().any(|(key, _)| key == api::headers::TRACESTATE)
-            {
-                attributes.push((api::headers::TRACESTATE.to_owned(), state.clone()));
-            }
-        }
+    pub(crate) fn envelope(mut self, creator: &Creator) -> (Envelope, Bytes) {
+        self.add_creation_context(creator);
+        let Self { key, content_type, attributes, body } = self;
         (Envelope { key, content_type, attributes, dead_letter: None }, body)
+    }
+
+    /// Gives the message the trace context of `creator`, unless it has one.
+    pub(crate) fn add_creation_context(&mut self, creator: &Creator) {
+        let attributes = &mut self.attributes;
+        if creation_context(attributes).is_some() {
+            return;
+        }
+        if !attributes.iter().any(|(key, _)| key == api::headers::TRACEPARENT) {
+            attributes.push((api::headers::TRACEPARENT.to_owned(), creator.traceparent.clone()));
+        }
+        if let Some(state) = creator.tracestate.as_ref()
+            && !attributes.iter().any(|(key, _)| key == api::headers::TRACESTATE)
+        {
+            attributes.push((api::headers::TRACESTATE.to_owned(), state.clone()));
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The representations of a message outside the log: as it arrives, as JSON and as a CloudEvent.
 
 pub mod amqp;
+pub mod arguments;
 pub mod cloudevents;
 pub mod inline_json;
 pub mod kafka;

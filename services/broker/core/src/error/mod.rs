@@ -314,6 +314,12 @@ pub enum MessageError {
          partition, including attributes; publish a smaller batch or raise max.message.bytes"
     )]
     ExceedsBatchSize { topic: Name, bytes: u64, max: u64 },
+    /// Some destinations of an exchange may have stored their copies, and another one has failed.
+    #[error(
+        "not every destination has stored the messages; retry with the same Idempotency-Key to add \
+         only the missing copies: {cause}"
+    )]
+    PartlyStored { cause: String },
 }
 
 /// The partition or queue in which an error occurred. It displays as the prefix of a message.

@@ -125,6 +125,7 @@ impl MessageError {
             Self::RedriveRunning { .. } | Self::Stream(_) | Self::NoSuchPosition => Code::Conflict,
             Self::NoRedriveTask { .. } => Code::NotFound,
             Self::IdempotencyMismatch => Code::IdempotencyMismatch,
+            Self::PartlyStored { .. } => Code::Indeterminate,
             Self::TooManyWaiting { .. } => Code::Overloaded,
             Self::QueueFull { .. } => Code::QueueFull,
             Self::ExceedsCapacity { .. }

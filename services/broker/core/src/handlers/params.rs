@@ -1,8 +1,9 @@
-//! The OpenAPI descriptions of the headers and bodies that several HTTP APIs share.
+//! The parameters, and the OpenAPI descriptions of the headers and bodies, that several HTTP APIs share.
 #![expect(dead_code, reason = "utoipa reads only the declarations")]
 
 use std::collections::BTreeMap;
 
+use messaging::ids::Name;
 use utoipa::{IntoParams, ToSchema};
 
 /// Arbitrary bytes.
@@ -31,4 +32,17 @@ pub struct RetryKeyHeader {
     /// For 5 minutes, a retry with the same key returns the first result and has no second effect.
     #[param(nullable = false)]
     idempotency_key: Option<String>,
+}
+
+/// The name of a queue or exchange: any 1 to 255 bytes of UTF-8.
+#[derive(Clone, Debug, serde::Deserialize)]
+#[serde(try_from = "String")]
+pub struct ExtendedName(pub Name);
+
+impl TryFrom<String> for ExtendedName {
+    type Error = messaging::ids::InvalidExtendedName;
+
+    fn try_from(name: String) -> Result<Self, Self::Error> {
+        Name::extended(name).map(Self)
+    }
 }

@@ -15,14 +15,17 @@ use crate::catalog::configure::configure_partition;
 use crate::catalog::upgrade;
 use crate::directory::{Directory, PartitionHandle};
 use crate::error::MessageError;
+use crate::exchanges::Exchanges;
+use crate::exchanges::forwarder::Forwarders;
 use crate::replicas::{LeaderTask, NextRun, TransferJob};
 use crate::route::{OnFullDisk, OpContext};
 use crate::storage::state_machine::PartitionMachine;
 use crate::webhooks::{Pushers, Webhooks};
 
-/// The leader task of a partition. It also runs the partition's webhook pushers.
+/// The leader task of a partition. It also runs the partition's webhook pushers and forwarders.
 pub(crate) struct PartitionMaintenance {
     pushers: Pushers,
+    forwarders: Forwarders,
     /// The jobs of the subscriptions that have had dead letters in this term.
     dead_lettering: BTreeMap<SubscriptionId, TransferJob>,
     relocator: Arc<Relocator>,
@@ -46,11 +49,13 @@ struct CleaningState {
 impl PartitionMaintenance {
     pub(crate) fn new(
         webhooks: &Arc<Webhooks>,
+        exchanges: &Arc<Exchanges>,
         relocator: &Arc<Relocator>,
         cleaner: &Arc<Cleaner>,
     ) -> Self {
         Self {
             pushers: Pushers::new(webhooks),
+            forwarders: Forwarders::new(exchanges),
             dead_lettering: BTreeMap::new(),
             relocator: relocator.clone(),
             relocation: None,
@@ -106,6 +111,7 @@ impl LeaderTask for PartitionMaintenance {
     async fn configure(&mut self, ctx: &OpContext<PartitionHandle>) -> Result<(), MessageError> {
         configure_partition(ctx).await?;
         self.pushers.reconcile(ctx);
+        self.forwarders.reconcile(ctx);
         // The catalog of a new leader can lag behind the settings in the partition's log.
         self.cleaning_state = None;
         Ok(())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::broker::WouldSend;
 use bytes::Bytes;
 use messaging::config::QueueConfig;
-use messaging::frame::{self, Record, Records};
+use messaging::frame::{self, Record, RecordSize, Records};
 use messaging::ids::{Name, stable_hash};
 use messaging::queue::{Outgoing, QueueCommand, QueueReply, SendRejection, SendReply};
 use tokio::time::Instant;
@@ -137,17 +137,23 @@ fn reject_oversized(
 }
 
 fn outgoing(mut job: NewJob, creator: &Creator, records: &mut Records) -> Outgoing {
-    let correlation = job.correlation_id.as_deref().map(|id| stable_hash(id.as_bytes()));
-    job.message.set_correlation_id(job.correlation_id);
-    let group = job.message.key.as_deref().map(|group| stable_hash(group.as_bytes()));
+    let options = take_options(&mut job);
     let (envelope, body) = job.message.envelope(creator);
     records.push(&envelope, &body);
+    Outgoing { size: *records.sizes.last().expect("a record was just pushed"), ..options }
+}
+
+/// Returns the options of a job, without a size, and stores its correlation id in its message.
+pub(crate) fn take_options(job: &mut NewJob) -> Outgoing {
+    let correlation = job.correlation_id.as_deref().map(|id| stable_hash(id.as_bytes()));
+    job.message.set_correlation_id(job.correlation_id.take());
+    let group = job.message.key.as_deref().map(|group| stable_hash(group.as_bytes()));
     Outgoing {
-        size: *records.sizes.last().expect("a record was just pushed"),
+        size: RecordSize::default(),
         priority: job.priority,
         delay_ms: job.delay_ms,
         ttl_ms: job.ttl_ms,
-        dedup_id: job.dedup_id,
+        dedup_id: job.dedup_id.take(),
         group,
         source: None,
         dead_lettered: false,

@@ -141,6 +141,7 @@ pub(crate) enum OpKind {
     SurveyLogs,
     ReadLogs,
     DirectReply,
+    AwaitRevision,
 }
 
 /// The replica that can execute an operation.

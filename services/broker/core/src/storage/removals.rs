@@ -6,9 +6,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use consensus::Index;
-use messaging::catalog::{Catalog, CatalogCommand, CatalogReply, ChangedItem, QueueEntry, Topic};
+use messaging::catalog::{
+    Catalog, CatalogCommand, CatalogReply, Changed, ChangedItem, QueueEntry, Topic,
+};
 use messaging::frame;
 use messaging::ids::Name;
+use messaging::routing::RoutingCommand;
 use raft_node::Entry;
 
 /// Maximum number of remembered removals.
@@ -47,6 +50,9 @@ impl RemovalJournal {
         let topics = catalog.topics().clone();
         let queues = catalog.queues().clone();
         let reply = catalog.apply(&entry.payload);
+        if reply == Ok(Changed::Deleted) {
+            self.record(entry.index, exchange_deletion_in(&entry.payload));
+        }
         // An entry that changes more items than the catalog remembers can only be a deletion.
         let Some(changes) = catalog.since(revision) else {
             self.record(entry.index, deletion_in(&entry.payload));
@@ -74,7 +80,7 @@ impl RemovalJournal {
     /// which it has requested.
     pub(crate) fn of_entry(&self, index: Index, payload: &[u8]) -> Vec<Removal> {
         if self.first.is_none_or(|first| index < first) {
-            return Vec::from_iter(deletion_in(payload));
+            return Vec::from_iter(deletion_in(payload).or_else(|| exchange_deletion_in(payload)));
         }
         let start = self.removals.partition_point(|(at, _)| *at < index);
         let of_entry = self.removals.range(start..).take_while(|(at, _)| *at == index);
@@ -120,6 +126,13 @@ fn queue_removal(name: &Name, before: &QueueEntry, after: Option<&QueueEntry>) -
 /// Compares two limits, of which `None` is the highest.
 fn is_lowered(before: Option<u64>, after: Option<u64>) -> bool {
     after.is_some_and(|after| before.is_none_or(|before| after < before))
+}
+
+fn exchange_deletion_in(payload: &[u8]) -> Option<Removal> {
+    match RoutingCommand::decode(payload)? {
+        RoutingCommand::Delete { name, .. } => Some(Removal::new("delete-exchange", &name)),
+        _ => None,
+    }
 }
 
 fn deletion_in(payload: &[u8]) -> Option<Removal> {

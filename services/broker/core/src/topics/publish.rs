@@ -438,11 +438,20 @@ pub(super) fn check_retention_of(
 
 /// Returns the partition of a message that has a key.
 pub(super) fn partition_of(topic: &TopicHandle, message: &NewMessage) -> Option<u32> {
-    let key = key_bytes(message.key.as_deref()?, &message.attributes);
-    Some(match topic.key_hash {
+    Some(partition_of_key(topic, message.key.as_deref()?, &message.attributes))
+}
+
+/// Returns the partition of a message with this key and these attributes.
+pub(crate) fn partition_of_key(
+    topic: &TopicHandle,
+    key: &str,
+    attributes: &[(String, String)],
+) -> u32 {
+    let key = key_bytes(key, attributes);
+    match topic.key_hash {
         KeyHash::Murmur2 => kafka::partition_for_key(&key, topic.partition_count()),
         _ => partition_for_key(key, topic.partition_count()),
-    })
+    }
 }
 
 pub(crate) fn partition_for_key(key: impl AsRef<[u8]>, partitions: u32) -> u32 {

@@ -1,0 +1,171 @@
+//! One ordered batcher per queue and partition, which all publishers of this broker share.
+//!
+//! A batcher has one log entry in flight. The messages that arrive meanwhile form the next one, so
+//! batches grow with the load and a single message does not wait. Each batch has a number by which
+//! its destination deduplicates it and rejects an overtaken copy. The batcher therefore retries an
+//! unknown outcome, and the order holds through a follower and across a leader change.
+
+use std::collections::VecDeque;
+use std::collections::hash_map::{Entry, HashMap};
+use std::hash::{Hash, Hasher};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use consensus::GroupId;
+use messaging::ids::Name;
+
+use super::Exchanges;
+use super::ticket::{Outcome, Ticket};
+use crate::error::{LogError, MessageError};
+
+/// A batch ends with the message that reaches this size.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+/// The time after its arrival for which a message waits for an unavailable destination.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// The destination of a batcher.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum BatcherKey {
+    Queue(Name),
+    Partition(Name, u32),
+}
+
+impl Hash for BatcherKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        match self {
+            Self::Queue(name) => name.as_str().hash(state),
+            Self::Partition(name, number) => (name.as_str(), number).hash(state),
+        }
+    }
+}
+
+/// The copy of a message for one destination.
+pub(super) struct PendingCopy {
+    pub(super) ticket: Arc<Ticket>,
+    /// The group that was bound. A re-created queue or topic does not inherit the binding.
+    pub(super) group: Option<GroupId>,
+}
+
+/// The batchers that have work.
+pub(super) struct Batchers {
+    /// An entry exists while its task runs.
+    pending: Mutex<HashMap<BatcherKey, VecDeque<PendingCopy>>>,
+    /// Identifies this process in the numbers of its batches.
+    pub(super) run: u64,
+    next_number: AtomicU64,
+}
+
+impl Batchers {
+    pub(super) fn new() -> Self {
+        Self { pending: Mutex::default(), run: rand::random(), next_number: AtomicU64::new(1) }
+    }
+
+    pub(super) fn next_number(&self) -> u64 {
+        self.next_number.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn pending(&self) -> MutexGuard<'_, HashMap<BatcherKey, VecDeque<PendingCopy>>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes the next batch. Returns `None`, and removes the batcher, if it has no more messages.
+    fn next_batch(&self, key: &BatcherKey) -> Option<Vec<PendingCopy>> {
+        let mut pending = self.pending();
+        let copies = pending.get_mut(key)?;
+        if copies.is_empty() {
+            pending.remove(key);
+            return None;
+        }
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while bytes < MAX_BATCH_BYTES
+            && let Some(copy) = copies.pop_front()
+        {
+            bytes += copy.ticket.bytes;
+            batch.push(copy);
+        }
+        Some(batch)
+    }
+}
+
+impl Exchanges {
+    /// Adds a copy to the batcher of its destination, and starts that batcher if it is idle.
+    pub(super) fn enqueue(self: &Arc<Self>, key: BatcherKey, copy: PendingCopy) {
+        let key = match self.batchers.pending().entry(key) {
+            Entry::Occupied(mut entry) => return entry.get_mut().push_back(copy),
+            Entry::Vacant(entry) => entry.insert_entry(VecDeque::from([copy])).key().clone(),
+        };
+        self.node.tasks.spawn(self.clone().run_batcher(key));
+    }
+
+    async fn run_batcher(self: Arc<Self>, key: BatcherKey) {
+        while let Some(batch) = self.batchers.next_batch(&key) {
+            match &key {
+                BatcherKey::Queue(name) => Box::pin(self.store_in_queue(name, batch)).await,
+                BatcherKey::Partition(topic, number) => {
+                    Box::pin(self.store_in_partition(topic, *number, batch)).await;
+                }
+            }
+        }
+    }
+
+    /// Repeats a proposal while its destination is unavailable or overloaded. `is_numbered` also
+    /// allows that after an unknown outcome.
+    ///
+    /// After an unknown outcome, only a reply of the destination's state machine is certain.
+    pub(super) async fn propose_with_retries<F: Future<Output = Result<(), MessageError>>>(
+        &self,
+        accepted_at: Instant,
+        is_numbered: bool,
+        mut propose: impl FnMut() -> F,
+    ) -> Result<(), MessageError> {
+        let mut is_unknown = false;
+        loop {
+            let Err(error) = propose().await else { return Ok(()) };
+            let may_retry = match &error {
+                MessageError::Log(LogError::Indeterminate, _) => {
+                    is_unknown = true;
+                    is_numbered
+                }
+                MessageError::Log(LogError::Overloaded | LogError::Saturated, _) => true,
+                MessageError::Log(LogError::Corrupt { .. }, _) => false,
+                MessageError::Log(..) => error.is_outage(),
+                MessageError::StorageLimit { .. } => false,
+                _ => return Err(error),
+            };
+            let has_time = self.node.clock.now() < accepted_at + PUBLISH_TIMEOUT;
+            if !may_retry || !has_time || self.node.stop.is_cancelled() {
+                return Err(if is_unknown { LogError::Indeterminate.into() } else { error });
+            }
+            tracing::debug!(%error, "cannot store a batch of published messages yet; retrying");
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Records the outcome of the first `count` copies, and removes them.
+pub(super) fn finish(batch: &mut Vec<PendingCopy>, count: usize, outcome: &Outcome) {
+    for copy in batch.drain(..count) {
+        copy.ticket.tally.record(outcome);
+    }
+}
+
+/// Records the outcome of the copies that fulfil a condition, and removes them.
+pub(super) fn finish_where(
+    batch: &mut Vec<PendingCopy>,
+    outcome: &Outcome,
+    condition: impl Fn(&PendingCopy) -> bool,
+) {
+    for copy in batch.extract_if(.., |copy| condition(copy)) {
+        copy.ticket.tally.record(outcome);
+    }
+}
+
+/// Drops the copies that were routed to another group than `current`, which has replaced it.
+pub(super) fn drop_unbound(batch: &mut Vec<PendingCopy>, current: Option<GroupId>) {
+    finish_where(batch, &Outcome::Unroutable, |copy| {
+        current.is_none() || copy.group.is_some_and(|group| Some(group) != current)
+    });
+}

@@ -1,0 +1,149 @@
+//! Exchanges: declares them and their bindings, and publishes messages through them.
+//!
+//! The rules are in [`messaging::routing`]. The broker that accepts a message routes it with its own
+//! directory, and stores one copy in each destination.
+//!
+//! | Path | Caller | Stored by |
+//! | --- | --- | --- |
+//! | [`Publisher`] | a connection that pipelines single messages | the shared batcher of each destination |
+//! | [`Exchanges::send`] | a REST request | one send or publish per destination |
+//! | `moves` | dead-lettering and forwarding | the same, deduplicated by the source of each message |
+//!
+//! **Invariant:** a message is reported as unroutable only after a read barrier on the catalog that
+//! started after the message arrived.
+//!
+//! **Invariant:** the copies of a message are not atomic. A failure can leave some of them stored.
+
+mod admin;
+mod batcher;
+pub(crate) mod forwarder;
+pub(crate) mod freshness;
+pub(crate) mod moves;
+mod partition_batch;
+mod publisher;
+mod queue_batch;
+mod send;
+mod ticket;
+mod window;
+
+use std::sync::Arc;
+
+use messaging::ids::Name;
+use messaging::routing::Destination;
+use telemetry::metrics::{Counter, Registry};
+
+use crate::directory::{Directory, INTERNAL_QUEUES};
+use crate::encoding::amqp;
+use crate::node::Node;
+use crate::queues::Queues;
+use crate::route::Router;
+use crate::storage_limits::StorageLimiter;
+use crate::topics::Topics;
+use batcher::Batchers;
+use freshness::Freshness;
+use window::BrokerWindow;
+
+pub use admin::{ExchangeError, check_command};
+pub use publisher::Publisher;
+pub use send::{ExchangeBatch, RoutedBatch};
+pub use ticket::{Confirmation, Outcome};
+
+/// The operations on exchanges.
+pub struct Exchanges {
+    node: Arc<Node>,
+    router: Arc<Router>,
+    queues: Queues,
+    topics: Topics,
+    storage_limiter: Arc<StorageLimiter>,
+    freshness: Freshness,
+    batchers: Batchers,
+    window: BrokerWindow,
+    unroutable: Counter,
+}
+
+impl Exchanges {
+    pub(crate) fn new(
+        router: &Arc<Router>,
+        queues: Queues,
+        topics: Topics,
+        storage_limiter: Arc<StorageLimiter>,
+        registry: &Registry,
+    ) -> Self {
+        Self {
+            node: router.node.clone(),
+            router: router.clone(),
+            queues,
+            topics,
+            storage_limiter,
+            freshness: Freshness::new(router),
+            batchers: Batchers::new(),
+            window: BrokerWindow::default(),
+            unroutable: registry.counter(
+                "messaging_quartet_unroutable_messages",
+                "Messages that were published or forwarded to an exchange and matched no binding",
+            ),
+        }
+    }
+}
+
+/// The address of a published message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Route {
+    pub via: Via,
+    /// The routing key, followed by any further ones.
+    pub keys: Vec<String>,
+}
+
+/// The exchange that routes a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Via {
+    Exchange(Name),
+    /// The default exchange, which sends to the queue named `namespace` followed by the routing key.
+    Default {
+        namespace: String,
+    },
+}
+
+impl Route {
+    /// Returns the distinct queues and topics for a message with these attributes, all of which are
+    /// in `directory`. A missing exchange has none.
+    pub(crate) fn destinations(
+        &self,
+        directory: &Directory,
+        attributes: &[(String, String)],
+    ) -> Vec<Destination> {
+        let namespace = match &self.via {
+            Via::Exchange(name) => {
+                let headers = || amqp::attribute_headers(attributes);
+                return directory.routing.route(name, &self.keys, &headers);
+            }
+            Via::Default { namespace } => namespace,
+        };
+        let mut destinations = Vec::with_capacity(1);
+        for key in &self.keys {
+            let name = [namespace.as_str(), key].concat();
+            if !INTERNAL_QUEUES.contains(&name.as_str())
+                && let Some(queue) = directory.queues.get(name.as_str())
+            {
+                destinations.push(Destination::Queue(queue.name.clone()));
+            }
+        }
+        destinations.sort_unstable();
+        destinations.dedup();
+        destinations
+    }
+
+    /// Returns true if a newer directory could add to `destinations`, although this one has every
+    /// confirmed binding. The creation of a queue does not wait for all brokers.
+    fn needs_read_barrier(&self, destinations: &[Destination]) -> bool {
+        match self.via {
+            Via::Exchange(_) => destinations.is_empty(),
+            Via::Default { .. } => destinations.len() < self.keys.len(),
+        }
+    }
+
+    /// Returns the key that a message without one gets in a topic.
+    fn topic_key(&self) -> Option<&str> {
+        self.keys.first().map(String::as_str).filter(|key| !key.is_empty())
+    }
+}

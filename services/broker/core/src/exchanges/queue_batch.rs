@@ -1,0 +1,99 @@
+//! Stores the batch of a batcher in a queue.
+
+use std::sync::Arc;
+
+use messaging::frame::{self, Records};
+use messaging::ids::Name;
+use messaging::queue::{BatchSequence, Outgoing, QueueCommand, SendRejection};
+use messaging::routing;
+
+use super::Exchanges;
+use super::batcher::{PendingCopy, drop_unbound, finish, finish_where};
+use super::ticket::Outcome;
+use crate::directory::QueueHandle;
+use crate::error::{LogError, MessageError, NotFound};
+use crate::queues::send;
+use crate::route::Deduplication;
+
+impl Exchanges {
+    /// Records an outcome for every copy. A send is atomic, so a batch that does not fit is split.
+    pub(super) async fn store_in_queue(&self, name: &Name, mut batch: Vec<PendingCopy>) {
+        let mut max_len = batch.len();
+        loop {
+            let queue = self.node.directory().queues.get(name).cloned();
+            drop_unbound(&mut batch, queue.as_ref().map(|queue| queue.id()));
+            let Some(queue) = queue.filter(|_| !batch.is_empty()) else { return };
+            let len = max_len.min(batch.len());
+            match self.send_copies(&queue, &batch[..len]).await {
+                Ok(()) => finish(&mut batch, len, &Outcome::Stored),
+                // An earlier attempt was rejected, and its reply was lost.
+                Err(MessageError::IdempotencyMismatch) => {}
+                Err(_) if self.was_replaced(&queue) => {}
+                Err(
+                    MessageError::QueueFull { .. }
+                    | MessageError::Log(LogError::TooLarge { .. }, _),
+                ) if len > 1 => max_len = len / 2,
+                Err(full @ MessageError::QueueFull { .. }) => reject_while_full(&mut batch, full),
+                // The queue was deleted, and may have been created again through another broker.
+                Err(deleted @ MessageError::NotFound(NotFound::Queue(_))) => {
+                    if self.freshness.catch_up().await.is_err() || !self.was_replaced(&queue) {
+                        finish(&mut batch, len, &Outcome::Rejected(Arc::new(deleted)));
+                    }
+                }
+                Err(error) => finish(&mut batch, len, &Outcome::of_error(error)),
+            }
+        }
+    }
+
+    /// Returns true if the directory has another queue of this name, or none.
+    fn was_replaced(&self, queue: &QueueHandle) -> bool {
+        let directory = self.node.directory();
+        directory.queues.get(&queue.name).is_none_or(|current| current.id() != queue.id())
+    }
+
+    async fn send_copies(
+        &self,
+        queue: &Arc<QueueHandle>,
+        copies: &[PendingCopy],
+    ) -> Result<(), MessageError> {
+        let accepted_at = copies[0].ticket.accepted_at;
+        let mut records = Records::with_capacity(copies.iter().map(|copy| copy.ticket.bytes).sum());
+        let mut messages = Vec::with_capacity(copies.len());
+        for PendingCopy { ticket, .. } in copies {
+            records.push(&ticket.record.envelope, &ticket.record.body);
+            let size = *records.sizes.last().expect("a record was just pushed");
+            let priority = queue.priority_level(ticket.outgoing.priority);
+            messages.push(Outgoing { size, priority, ..ticket.outgoing.clone() });
+        }
+        let _storage_permit =
+            self.storage_limiter.admit_to_queue(&queue.name, records.len()).await?;
+
+        let now = self.node.now_ms();
+        let is_numbered = self.node.directory().min_version >= u32::from(routing::VERSION);
+        let payload = if is_numbered {
+            let number = self.batchers.next_number();
+            let sequence = BatchSequence::new(self.node.id().0, self.batchers.run, number);
+            sequence.payload(now, messages, &records)
+        } else {
+            frame::encode(now, &QueueCommand::Send { idempotency_key: None, messages }, &records)
+        };
+        drop(records);
+        let propose = || async {
+            send::propose(&self.router, queue, payload.clone(), Deduplication::None).await.map(drop)
+        };
+        self.propose_with_retries(accepted_at, is_numbered, propose).await?;
+        queue.metrics.sent(copies.len() as u64, self.node.clock.now() - accepted_at);
+        Ok(())
+    }
+}
+
+/// Rejects the first copy, for which the queue has no capacity, and the others that need as much.
+fn reject_while_full(batch: &mut Vec<PendingCopy>, full: MessageError) {
+    let min_bytes = match full {
+        MessageError::QueueFull { rejection: SendRejection::TooBig { .. }, .. } => {
+            batch[0].ticket.bytes
+        }
+        _ => 0,
+    };
+    finish_where(batch, &Outcome::Rejected(Arc::new(full)), |copy| copy.ticket.bytes >= min_bytes);
+}

@@ -1,0 +1,193 @@
+//! A published message in flight, and the outcome that its copies add up to.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use api::problem::Code;
+use chassis::operation_span::OperationSpan;
+use messaging::frame::Record;
+use messaging::ids::Name;
+use messaging::queue::Outgoing;
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
+
+use super::Route;
+use super::window::Reservation;
+use crate::error::{LogError, MessageError, NotFound};
+
+/// The result of a publish.
+#[derive(Clone, Debug)]
+pub enum Outcome {
+    /// Every destination has its copy on a majority of its replicas.
+    Stored,
+    /// No destination exists for the message.
+    Unroutable,
+    /// The exchange does not exist.
+    NoExchange(Name),
+    /// The exchange accepts no messages from publishers.
+    Internal(Name),
+    /// A destination has certainly not stored its copy. Others may have stored theirs.
+    Rejected(Arc<MessageError>),
+    /// A destination may or may not have stored its copy.
+    Unknown,
+}
+
+impl Outcome {
+    pub(super) fn of_error(error: MessageError) -> Self {
+        match error {
+            MessageError::Log(LogError::Indeterminate, _) => Self::Unknown,
+            // The destination was deleted after the message was routed.
+            MessageError::NotFound(not_found) if not_found != NotFound::NotCaughtUp => {
+                Self::Unroutable
+            }
+            error => Self::Rejected(Arc::new(error)),
+        }
+    }
+
+    /// The outcome of a message is the most severe one of its copies.
+    const fn severity(&self) -> u8 {
+        match self {
+            Self::Unroutable => 0,
+            Self::Stored => 1,
+            Self::NoExchange(_) | Self::Internal(_) | Self::Rejected(_) => 2,
+            Self::Unknown => 3,
+        }
+    }
+
+    fn end(&self, mut span: OperationSpan) {
+        match self {
+            Self::Stored => span.succeed(),
+            Self::Unroutable => {
+                if let Some(span) = span.recorded() {
+                    span.set("quartet.unroutable", true);
+                }
+                span.succeed();
+            }
+            Self::NoExchange(_) => span.fail(Code::NotFound, "the exchange does not exist"),
+            Self::Internal(_) => span.fail(Code::Forbidden, "the exchange is internal"),
+            Self::Rejected(error) => span.fail(error.code(), error),
+            Self::Unknown => span.fail(Code::Indeterminate, "the outcome is unknown"),
+        }
+    }
+}
+
+/// The future [`Outcome`] of a publish. Dropping it does not cancel the publish.
+#[derive(Debug)]
+pub struct Confirmation(oneshot::Receiver<Outcome>);
+
+impl Confirmation {
+    /// Takes the outcome if it is known. The confirmation must not be used again after that.
+    pub fn try_outcome(&mut self) -> Option<Outcome> {
+        match self.0.try_recv() {
+            Ok(outcome) => Some(outcome),
+            Err(TryRecvError::Empty) => None,
+            Err(TryRecvError::Closed) => Some(Outcome::Unknown),
+        }
+    }
+}
+
+impl Future for Confirmation {
+    type Output = Outcome;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcome> {
+        Pin::new(&mut self.0).poll(cx).map(|outcome| outcome.unwrap_or(Outcome::Unknown))
+    }
+}
+
+/// A message that the batchers of its destinations share.
+pub(super) struct Ticket {
+    pub(super) route: Route,
+    pub(super) record: Record,
+    /// The options for a queue, with the priority that the publisher gave.
+    pub(super) outgoing: Outgoing,
+    /// The approximate size in memory and in a log entry.
+    pub(super) bytes: usize,
+    pub(super) accepted_at: Instant,
+    pub(super) tally: Tally,
+}
+
+/// Collects the outcomes of the copies. Dropping it confirms the message.
+pub(super) struct Tally {
+    state: Mutex<TallyState>,
+    span: Option<OperationSpan>,
+    reply: Option<oneshot::Sender<Outcome>>,
+    /// Released after the reply, so that an empty window implies that all outcomes are known.
+    _reservation: Reservation,
+}
+
+struct TallyState {
+    /// The number of outcomes that are still expected.
+    missing: usize,
+    outcome: Outcome,
+}
+
+impl Tally {
+    /// Returns a tally that expects one outcome.
+    pub(super) fn new(span: OperationSpan, reservation: Reservation) -> (Self, Confirmation) {
+        let (reply, confirmation) = oneshot::channel();
+        let state = Mutex::new(TallyState { missing: 1, outcome: Outcome::Unroutable });
+        let tally = Self { state, span: Some(span), reply: Some(reply), _reservation: reservation };
+        (tally, Confirmation(confirmation))
+    }
+
+    /// Sets the number of copies, before any of them is stored.
+    pub(super) fn expect(&mut self, copies: usize) {
+        self.state.get_mut().unwrap_or_else(PoisonError::into_inner).missing = copies;
+    }
+
+    pub(super) fn record(&self, outcome: &Outcome) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.missing -= 1;
+        if outcome.severity() > state.outcome.severity() {
+            state.outcome = outcome.clone();
+        }
+    }
+}
+
+impl Drop for Tally {
+    fn drop(&mut self) {
+        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
+        // A task that is cancelled at shutdown records nothing.
+        let outcome = if state.missing == 0 { state.outcome.clone() } else { Outcome::Unknown };
+        if let Some(span) = self.span.take() {
+            outcome.end(span);
+        }
+        if let Some(reply) = self.reply.take() {
+            // The publisher may not want a confirmation.
+            let _ = reply.send(outcome);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use telemetry::trace::Span;
+
+    use super::super::window::BrokerWindow;
+    use super::*;
+
+    fn outcome_of(copies: usize, recorded: &[Outcome]) -> Outcome {
+        let span = OperationSpan::child(|| Span::internal("publish"));
+        let (mut tally, mut confirmation) =
+            Tally::new(span, BrokerWindow::default().open().reserve(1));
+        tally.expect(copies);
+        for outcome in recorded {
+            tally.record(outcome);
+        }
+        assert!(confirmation.try_outcome().is_none());
+        drop(tally);
+        confirmation.try_outcome().unwrap()
+    }
+
+    #[test]
+    fn message_is_stored_only_if_no_copy_failed_or_is_missing() {
+        use Outcome::{Rejected, Stored, Unknown, Unroutable};
+        let rejected = Outcome::of_error(LogError::DiskFull.into());
+        assert!(matches!(outcome_of(2, &[Stored, Unroutable]), Stored));
+        assert!(matches!(outcome_of(2, &[rejected.clone(), Stored]), Rejected(_)));
+        assert!(matches!(outcome_of(2, &[Unknown, rejected]), Unknown));
+        assert!(matches!(outcome_of(2, &[Stored]), Unknown));
+    }
+}
