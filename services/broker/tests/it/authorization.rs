@@ -138,3 +138,34 @@ async fn consumer_may_use_both_receive_routes_and_may_not_purge() {
     }
     broker.stop().await;
 }
+
+#[tokio::test]
+async fn exchanges_give_no_access_to_names_outside_prefixes() {
+    let (broker, _file) = start().await;
+    for resource in
+        ["queues/mine.q", "queues/q", "topics/mine.t", "exchanges/mine.x", "exchanges/x"]
+    {
+        read(send(&broker, "admin", &format!("PUT /v1/{resource}"), json!({})).await).await;
+    }
+    let to = |queue: &str| json!({ "destination": queue });
+    let forward = |exchange: &str| json!({ "forward": { "exchange": exchange } });
+    let to_topic = json!({ "destination_type": "topic", "destination": "mine.t" });
+    for (token, line, body, status) in [
+        ("mine", "POST /v1/exchanges/x/bindings", to("mine.q"), 403),
+        ("mine", "POST /v1/exchanges/mine.x/bindings", to("q"), 403),
+        ("mine", "POST /v1/exchanges/mine.x/bindings", to("mine.q"), 201),
+        ("mine", "POST /v1/exchanges/x/messages", json!(1), 403),
+        ("mine", "POST /v1/exchanges/mine.x/messages", json!(1), 201),
+        ("mine", "PUT /v1/exchanges/mine.y", json!({ "alternate_exchange": "x" }), 403),
+        ("mine", "PUT /v1/topics/mine.t/subscriptions/s", forward("x"), 403),
+        ("mine", "PUT /v1/topics/mine.t/subscriptions/s", forward("mine.x"), 201),
+        ("mine", "GET /v1/bindings", json!({}), 403),
+        ("mine", "GET /v1/exchanges?prefix=mine.", json!({}), 200),
+        ("plain", "PUT /v1/exchanges/y", json!({}), 403),
+        ("plain", "POST /v1/exchanges/x/bindings", to_topic, 403),
+        ("plain", "POST /v1/exchanges/x/bindings", to("q"), 201),
+    ] {
+        assert_eq!(send(&broker, token, line, body).await.status(), status, "{token}: {line}");
+    }
+    broker.stop().await;
+}

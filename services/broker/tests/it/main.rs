@@ -17,6 +17,7 @@ mod data_dir;
 mod dead_letters;
 mod default_retention;
 mod durable_streams;
+mod exchanges;
 mod filters;
 mod force_new_cluster;
 mod idempotency_keys;

@@ -22,6 +22,9 @@ use chassis::auth::{Rule, rule};
 use chassis::problem::Problem;
 use messaging::ids::Name;
 
+use super::exchanges::bindings::{ALL_BINDINGS, BINDING, EXCHANGE_BINDINGS, QUEUE_BINDINGS};
+use super::exchanges::{EXCHANGE, EXCHANGE_MESSAGES, EXCHANGES};
+
 /// The rules of the native API.
 pub const RULES: &[Rule] = &[
     rule(TOPIC_MESSAGES, Named(Read), Named(Write)),
@@ -63,6 +66,14 @@ pub const RULES: &[Rule] = &[
     rule(REDRIVE, Named(Admin), Named(Admin)),
     rule(REDRIVES, Named(Read), Named(Admin)),
     rule(REDRIVE_TASK, Named(Read), Named(Admin)),
+    rule(EXCHANGES, Below(Read, "prefix"), All(Admin)),
+    rule(EXCHANGE, Named(Read), Named(Admin)),
+    rule(EXCHANGE_MESSAGES, Named(Write), Named(Write)),
+    rule(ALL_BINDINGS, Below(Read, "prefix"), All(Admin)),
+    rule(QUEUE_BINDINGS, Named(Read), Named(Admin)),
+    // The handlers also authorize the destination.
+    rule(EXCHANGE_BINDINGS, Named(Read), Named(Consume)),
+    rule(BINDING, Named(Read), Named(Consume)),
     // The handler authorizes each resource that the body names.
     rule(api::plan::PLAN, Known, Known),
     rule(STORAGE_LIMITS, All(Read), All(Admin)),

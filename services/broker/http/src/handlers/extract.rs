@@ -6,6 +6,7 @@ use broker_core::partial_restore::extract::{self, ExtractResult, Extraction};
 use chassis::problem::Problem;
 use client::webhook::sign;
 use messaging::ids::Name;
+use messaging::routing::Destination;
 
 use super::{queues, settings, topics};
 
@@ -41,6 +42,16 @@ pub async fn write_extract(broker: &Broker, extraction: &Extraction) -> ExtractR
                 }
                 let settings = serde_json::to_string(&spec)?;
                 writer.write(&Item::Subscription { name: name.to_string(), settings })?;
+                if let Some(forward) = directory.routing.forward(subscription.entry.id) {
+                    writer.write(&Item::Warning(format!(
+                        "subscription `{name}` forwarded to exchange `{}`, which is not restored; \
+                         set its `forward` again",
+                        forward.exchange
+                    )))?;
+                }
+            }
+            if directory.routing.bindings_to(&Destination::Topic(name)).next().is_some() {
+                writer.write(&Item::Warning(BINDINGS.to_owned()))?;
             }
             extract::topic(broker, &topic, &mut writer).await?;
         }
@@ -51,6 +62,9 @@ pub async fn write_extract(broker: &Broker, extraction: &Extraction) -> ExtractR
             writer.write(&Item::Settings(serde_json::to_string(&view.queue.config)?))?;
             if !queue.entry.notes.is_empty() {
                 writer.write(&Item::Warning(SQS_METADATA.to_owned()))?;
+            }
+            if directory.routing.bindings_to(&Destination::Queue(name)).next().is_some() {
+                writer.write(&Item::Warning(BINDINGS.to_owned()))?;
             }
             extract::queue(broker, &queue, extraction, &mut writer).await?;
         }
@@ -64,6 +78,8 @@ const KAFKA_RULES: &str = "a Kafka client created the archived topic, but a topi
 
 const SQS_METADATA: &str = "the queue's SQS tags, and the attributes that only the SQS API has, are \
     not restored";
+
+const BINDINGS: &str = "the bindings from exchanges are not restored; create them again";
 
 fn detail(problem: Problem) -> String {
     problem.details().detail.clone()

@@ -13,6 +13,7 @@ mod topic_request;
 mod cloudevents;
 mod consume;
 mod consumer_groups;
+mod exchanges;
 mod extract;
 mod messages;
 mod node_header;
@@ -65,12 +66,13 @@ const DESCRIPTION: &str = "Durable topics, subscriptions and queues over HTTP. A
     use the error formats of their protocols.";
 
 /// The native API's sections of the API reference, in order.
-const TAGS: [(&str, &str); 6] = [
+const TAGS: [(&str, &str); 7] = [
     ("topics", "Partitioned, append-only logs that any number of clients can read by offset."),
     ("subscriptions", "Durable consumer groups of a topic, with pull or webhook delivery."),
     ("consumer-groups", "The members, offsets and lag of the groups of Kafka clients."),
     ("transactions", "The open transactions of Kafka producers."),
     ("queues", "Work queues with priorities, delays, dead letters and request-reply."),
+    ("exchanges", "Routing of published messages to queues and topics, by key or attributes."),
     ("storage-limits", "Limits of the total size of the messages under a name prefix."),
 ];
 
@@ -85,6 +87,7 @@ pub fn public(broker: Arc<Broker>, other_apis: Vec<Router<Arc<Broker>>>) -> (Rou
         .merge(consumer_groups::router())
         .merge(transactions::router())
         .merge(queues::router())
+        .merge(exchanges::router())
         .merge(patch::router())
         .merge(plan::router())
         .merge(peek::router())
@@ -129,6 +132,7 @@ pub fn openapi() -> OpenApi {
     document.merge(request_reply::Api::openapi());
     document.merge(consume::openapi());
     document.merge(storage_limits::Api::openapi());
+    exchanges::describe(&mut document);
     document.info.title = "Quartet broker".to_owned();
     document.info.description = Some(DESCRIPTION.to_owned());
     let tag =

@@ -25,6 +25,7 @@ use messaging::config::QueueConfig;
 use messaging::ids::Name;
 
 use super::authz::may_send_to;
+use super::exchanges::forwarding::{ForwardRequest, ForwardSettings, SubscriptionResponse};
 use super::params::{QueueParam, SubscriptionParam, TopicParam};
 use super::subscriptions::{self, NewSettings};
 use super::topic_request::{TopicRequest, current_spec};
@@ -81,31 +82,50 @@ async fn patch_subscription(
     Path((topic, name)): Path<(Name, Name)>,
     caller: Caller,
     patch: MergePatch,
-) -> Result<Json<SubscriptionView>, Problem> {
+) -> Result<Json<SubscriptionResponse>, Problem> {
+    let catalog = broker.node.current_catalog().await?;
+    let stored_forward = ForwardSettings::stored(&catalog, &topic, &name);
+    let (forward, patch) = ForwardRequest::split_patch(&patch, stored_forward)?;
+    let patched = |catalog: &Catalog| {
+        let spec = patched_subscription(catalog, &topic, &name, &patch)?;
+        NewSettings::validate(&broker, &caller, spec)
+    };
+    let has_push = patched(&catalog)?.has_push();
+    let forward = forward.validate(&caller, &catalog, &topic, &name, has_push)?;
     let mut generated_secret = None;
     let edit = |catalog: &Catalog| {
-        let entry = catalog.topics().get(&topic).ok_or_else(|| NotFound::Topic(topic.clone()))?;
-        let missing = || NotFound::Subscription { topic: topic.clone(), name: name.clone() };
-        let entry = entry.subscriptions.get(&name).ok_or_else(missing)?;
-        // The secret is absent here, which keeps the stored one.
-        let stored = settings::subscription_spec(entry);
-        let mut spec = patch.apply(&stored)?;
-        // A client may repeat the settings with which it created the subscription.
-        if let Some(start) = &spec.start
-            && position::start(start)? != entry.start
-        {
-            return Err(settings::invalid(format!(
-                "`start` applies only to a new subscription; move this one with POST \
-                 /v1/topics/{topic}/subscriptions/{name}/seek"
-            )));
-        }
-        drop_replaced_retry(stored.retry.as_ref(), spec.retry.as_mut());
-        let new = NewSettings::validate(&broker, &caller, spec)?;
+        let new = patched(catalog)?;
         generated_secret = new.generated_secret();
         Ok::<_, Problem>(new.into_command(topic.clone(), name.clone()))
     };
-    broker.catalog.update(edit).await?;
+    forward.around(&broker, broker.catalog.update(edit)).await?;
     subscriptions::view_with_secret(&broker, &topic, &name, generated_secret).await.map(Json)
+}
+
+/// The settings of a subscription after the patch.
+fn patched_subscription(
+    catalog: &Catalog,
+    topic: &Name,
+    name: &Name,
+    patch: &MergePatch,
+) -> Result<SubscriptionSpec, Problem> {
+    let entry = catalog.topics().get(topic).ok_or_else(|| NotFound::Topic(topic.clone()))?;
+    let missing = || NotFound::Subscription { topic: topic.clone(), name: name.clone() };
+    let entry = entry.subscriptions.get(name).ok_or_else(missing)?;
+    // The secret is absent here, which keeps the stored one.
+    let stored = settings::subscription_spec(entry);
+    let mut spec = patch.apply(&stored)?;
+    // A client may repeat the settings with which it created the subscription.
+    if let Some(start) = &spec.start
+        && position::start(start)? != entry.start
+    {
+        return Err(settings::invalid(format!(
+            "`start` applies only to a new subscription; move this one with POST \
+             /v1/topics/{topic}/subscriptions/{name}/seek"
+        )));
+    }
+    drop_replaced_retry(stored.retry.as_ref(), spec.retry.as_mut());
+    Ok(spec)
 }
 
 /// Update a queue

@@ -24,6 +24,7 @@ use messaging::ids::Name;
 use serde_json::{Value, json};
 
 use super::authz::may_send_to;
+use super::exchanges::forwarding::{FORWARD, ForwardRequest, ForwardSettings};
 use super::settings::{self, invalid};
 use super::storage_limits;
 use super::subscriptions::NewSettings;
@@ -113,6 +114,17 @@ fn is_restated(current: &Value, json: &[u8]) -> bool {
     current.as_object() == Some(&requested)
 }
 
+/// Applies a command to the private catalog.
+fn try_command(
+    broker: &Broker,
+    catalog: &mut Catalog,
+    command: &CatalogCommand,
+) -> Result<(), Problem> {
+    check_name(catalog, command)?;
+    catalog.apply(&broker.node.payload(command)).map_err(AdminError::Catalog)?;
+    Ok(())
+}
+
 /// The resource that a `PUT` addresses.
 enum Target {
     Queue(Name),
@@ -163,13 +175,14 @@ impl Target {
             }
             Self::Subscription { topic, name } => {
                 settings::check_name(name)?;
-                let new = NewSettings::validate(broker, caller, decode_json(json)?)?;
-                new.into_command(topic.clone(), name.clone())
+                let (forward, json) = ForwardRequest::split_json(json)?;
+                let new = NewSettings::validate(broker, caller, decode_json(&json)?)?;
+                let forward = forward.validate(caller, catalog, topic, name, new.has_push())?;
+                try_command(broker, catalog, &new.into_command(topic.clone(), name.clone()))?;
+                return forward.try_on(broker, catalog);
             }
         };
-        check_name(catalog, &command)?;
-        catalog.apply(&broker.node.payload(&command)).map_err(AdminError::Catalog)?;
-        Ok(())
+        try_command(broker, catalog, &command)
     }
 
     fn settings(&self, catalog: &Catalog) -> Option<Value> {
@@ -180,8 +193,12 @@ impl Target {
                 json!(QueueSpec { replicas, ..settings::queue_spec(&queue.config) })
             }
             Self::Topic(name) => json!(current_spec(catalog, name)?),
-            Self::Subscription { .. } => {
-                json!(settings::subscription_spec(self.subscription(catalog)?))
+            Self::Subscription { topic, name } => {
+                let mut spec = json!(settings::subscription_spec(self.subscription(catalog)?));
+                if let Some(forward) = ForwardSettings::stored(catalog, topic, name) {
+                    spec[FORWARD] = json!(forward);
+                }
+                spec
             }
         })
     }

@@ -23,14 +23,25 @@ use http::StatusCode;
 use messaging::catalog::{CatalogCommand, NewPush, Secret};
 use messaging::config::{Start, SubscriptionConfig};
 use messaging::ids::Name;
+use serde::Serialize;
 
 use super::authz::may_send_to;
+use super::exchanges::forwarding::{FORWARD, ForwardRequest, SubscriptionResponse};
 use super::lists::{PrefixQuery, read_all, unless_deleted};
 use super::params::{SubscriptionParam, TopicParam};
 use super::{age_seconds, position, put_status, settings, webhooks};
 
-/// The fields that `GET` adds to the settings.
-const READ_ONLY: &[&str] = &["created_at", "push_paused", "push_failing", "paused", "stats"];
+/// The fields that `GET` has beside the settings in `config`.
+const BESIDE_CONFIG: &[&str] =
+    &["created_at", "push_paused", "push_failing", "paused", "stats", FORWARD];
+
+/// A [`SubscriptionList`] or [`SubscriptionPage`] whose items have the `forward` field.
+#[derive(Default, Serialize)]
+struct ListResponse {
+    subscriptions: Vec<SubscriptionResponse>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unavailable: Vec<String>,
+}
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
@@ -44,7 +55,8 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 ///
 /// Omitted fields take their defaults; use `PATCH` to change individual settings. An existing
 /// subscription keeps its position and its webhook secret. With `push`, messages are delivered to a
-/// webhook; a generated secret appears only in this response. The body may also be an edited
+/// webhook; a generated secret appears only in this response. With `forward`, they are published
+/// to an exchange. The body may also be an edited
 /// response to `GET`.
 #[utoipa::path(put, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
     params(TopicParam,
@@ -61,12 +73,18 @@ async fn put(
     Path((topic, name)): Path<(Name, Name)>,
     caller: Caller,
     body: Replacement,
-) -> Result<(StatusCode, Json<SubscriptionView>), Problem> {
+) -> Result<(StatusCode, Json<SubscriptionResponse>), Problem> {
     settings::check_name(&name)?;
-    let spec = body.settings(&[("topic", topic.as_str()), ("name", name.as_str())], READ_ONLY)?;
+    let spec =
+        body.settings(&[("topic", topic.as_str()), ("name", name.as_str())], BESIDE_CONFIG)?;
     let new = NewSettings::validate(&broker, &caller, spec)?;
     let secret = new.generated_secret();
-    let changed = broker.catalog.change(new.into_command(topic.clone(), name.clone())).await?;
+    let forward = ForwardRequest::of_put(&body)?;
+    let catalog = forward.catalog(&broker).await?;
+    let forward = forward.validate(&caller, &catalog, &topic, &name, new.has_push())?;
+    let command = new.into_command(topic.clone(), name.clone());
+    let put = async { Ok(broker.catalog.change(command).await?) };
+    let changed = forward.around(&broker, put).await?;
     let view = view_with_secret(&broker, &topic, &name, secret).await?;
     Ok((put_status(changed), Json(view)))
 }
@@ -82,8 +100,9 @@ async fn put(
 async fn show(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
-) -> Result<Json<SubscriptionView>, Problem> {
-    describe(&broker, &*broker.node.directory().topic(&topic)?, &name).await.map(Json)
+) -> Result<Json<SubscriptionResponse>, Problem> {
+    let view = describe(&broker, &*broker.node.directory().topic(&topic)?, &name).await?;
+    Ok(Json(SubscriptionResponse::new(&broker, view)))
 }
 
 /// List the subscriptions of a topic
@@ -97,18 +116,18 @@ async fn list(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
     Query(query): Query<PageQuery>,
-) -> Result<Json<Paged<SubscriptionList>>, Problem> {
+) -> Result<Json<Paged<ListResponse>>, Problem> {
     let topic = broker.node.complete_directory()?.topic(&topic)?;
-    let mut subscriptions = Vec::new();
+    let mut list = ListResponse::default();
     let mut page: Vec<_> = topic.subscriptions.keys().collect();
     let cursor = query.page(&mut page, |name| name.as_str().to_owned())?;
     let reads = page.into_iter().map(|name| describe(&broker, &topic, name).boxed()).collect();
     for subscription in read_all(reads).await {
         if let Some(subscription) = unless_deleted(subscription)? {
-            subscriptions.push(subscription);
+            list.subscriptions.push(SubscriptionResponse::new(&broker, subscription));
         }
     }
-    Ok(Json(Paged::new(SubscriptionList { subscriptions }, cursor)))
+    Ok(Json(Paged::new(list, cursor)))
 }
 
 /// List the subscriptions of all topics
@@ -124,7 +143,7 @@ async fn list_all(
     State(broker): State<Arc<Broker>>,
     Query(filter): Query<PrefixQuery>,
     Query(query): Query<PageQuery>,
-) -> Result<Json<SubscriptionPage>, Problem> {
+) -> Result<Json<Paged<ListResponse>>, Problem> {
     let directory = broker.node.complete_directory()?;
     let mut selected = Vec::new();
     for topic in directory.user_topics() {
@@ -132,8 +151,8 @@ async fn list_all(
             selected.extend(topic.subscriptions.keys().map(|name| (topic, name)));
         }
     }
-    let mut page = SubscriptionPage::default();
-    page.cursor =
+    let mut page = ListResponse::default();
+    let cursor =
         query.bounded()?.page(&mut selected, |(topic, name)| format!("{}/{name}", topic.name))?;
     let mut reads = Vec::new();
     for (topic, name) in &selected {
@@ -144,12 +163,12 @@ async fn list_all(
     let results = read_all(reads).await;
     for ((topic, name), result) in selected.iter().zip(results) {
         match unless_deleted(result) {
-            Ok(Some(subscription)) => page.subscriptions.push(subscription),
+            Ok(Some(view)) => page.subscriptions.push(SubscriptionResponse::new(&broker, view)),
             Ok(None) => (),
             Err(_) => page.unavailable.push(format!("{}/{name}", topic.name)),
         }
     }
-    Ok(Json(page))
+    Ok(Json(Paged::new(page, cursor)))
 }
 
 /// Delete a subscription
@@ -213,6 +232,10 @@ impl NewSettings {
         Ok(Self { config, push, start })
     }
 
+    pub(super) const fn has_push(&self) -> bool {
+        self.push.is_some()
+    }
+
     /// The random secret that the catalog stores if the webhook has none yet.
     pub(super) fn generated_secret(&self) -> Option<Secret> {
         self.push.as_ref().filter(|push| push.is_drawn).map(|push| push.secret.clone())
@@ -230,13 +253,13 @@ pub(super) async fn view_with_secret(
     topic: &Name,
     name: &Name,
     generated: Option<Secret>,
-) -> Result<SubscriptionView, Problem> {
+) -> Result<SubscriptionResponse, Problem> {
     let topic = broker.node.directory().topic(topic)?;
     let mut view = describe(broker, &topic, name).await?;
     if let Some(secret) = generated {
         webhooks::reveal_secret(&mut view, &*topic.subscription(name)?, &secret);
     }
-    Ok(view)
+    Ok(SubscriptionResponse::new(broker, view))
 }
 
 pub(super) async fn describe(

@@ -4,6 +4,7 @@ mod cluster;
 mod concurrent;
 mod content;
 mod continuous;
+mod exchanges;
 mod extended;
 mod files;
 mod gaps;
