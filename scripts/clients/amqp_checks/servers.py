@@ -112,7 +112,7 @@ class Servers(ABC):
     def logs(self) -> str:
         """Returns the end of each server's log."""
         files = sorted(self.directory.glob("log/*.log"))
-        return "\n".join(f"{file.name}:\n{file.read_text()[-3000:]}" for file in files)
+        return "\n".join(f"{file.name}:\n{file.read_text()[-1200:]}" for file in files)
 
     def close(self) -> None:
         for index in self.processes:

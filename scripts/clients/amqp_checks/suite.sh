@@ -33,8 +33,10 @@ ci_steps() {
 # Puts rabbitmq-server and Erlang on PATH, unless RabbitMQ 4 is there already.
 find_rabbitmq() {
     local server
-    server=$(command -v rabbitmq-server) && compgen -G "$(dirname "$(realpath "$server")")/../plugins/rabbit-4.*" >/dev/null ||
-        find_conda_package rabbitmq-server 4.2.5
+    if server=$(command -v rabbitmq-server); then
+        ! compgen -G "$(dirname "$(realpath "$server")")/../plugins/rabbit-4.*" >/dev/null || return 0
+    fi
+    find_conda_package rabbitmq-server 4.2.5
 }
 
 install_tool() {

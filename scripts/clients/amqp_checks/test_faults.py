@@ -87,8 +87,9 @@ class Leaders(fixture.RoundChecks, fixture.ClusterTest):
         channel.basic_publish("lasting", "a.before", b"before")
         self.servers.crash_and_restart()
         channel = self.confirming_channel(1)
+        self.assertEqual(self.bodies(channel, "durable"), [b"before"])
         channel.basic_publish("lasting", "a.after", b"after", mandatory=True)
-        self.assertEqual(self.bodies(channel, "durable", 2), [b"before", b"after"])
+        self.assertEqual(self.bodies(channel, "durable"), [b"after"])
 
 
 class LeadersWithTokensAndTls(fixture.RoundChecks, fixture.ClusterTest):

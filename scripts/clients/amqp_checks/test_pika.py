@@ -62,7 +62,9 @@ class Defaults(ClusterTest):
     def test_properties_and_bodies_are_preserved(self):
         headers = {"int": 1, "long": 1 << 40, "decimal": Decimal("1.5"), "none": None, "bytes": b"\xff", "Text": "ü"}
         headers |= {"time": datetime(2024, 1, 2, tzinfo=UTC), "list": [1, [True]], "table": {"key": "value"}}
-        sent = pika.BasicProperties("text/csv", "gzip", headers, 2, 200, "id", "reply", "600000", "m", 1, "t", None, "a")
+        sent = pika.BasicProperties(
+            "text/csv", "gzip", headers, 2, 200, "id", "reply", "600000", "m", 1, "t", None, "a"
+        )
         channel = self.confirming_channel(1)
         channel.queue_declare("typed")
         for body in (b"", bytes(range(256)) * 2000):

@@ -125,7 +125,8 @@ public class SpringClient {
         var frames = new StackTraceElement[5000];
         Arrays.fill(frames, new StackTraceElement("com.example.Service", "call", "Service.java", 1));
         cause.setStackTrace(frames);
-        new RepublishMessageRecoverer(template, "", "errors").recover(new Message("poison".getBytes()), cause);
+        var recoverer = new RepublishMessageRecoverer(template, "", "errors").includeStackTrace(true);
+        recoverer.recover(new Message("poison".getBytes()), cause);
         Object trace = template.receive("errors", WAIT_MS).getMessageProperties().getHeader("x-exception-stacktrace");
         Checks.equal(trace.toString().length() > 100_000, true);
     }
