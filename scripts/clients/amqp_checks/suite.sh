@@ -7,6 +7,7 @@
 #   faults     pika while a leader or the client's own broker is stalled, killed or stopped
 #   scale      pika with 1,000 queues, 1,000 channels, 200 connections and a backlog of 100,000 messages
 #   protocols  pika with curl, boto3 and librdkafka on the same queues and topics, in one trace; not for --rabbitmq
+#   differential  seeded scenarios whose results must equal those of RabbitMQ 4.2; needs micromamba
 #   soak       the clients of `scripts/chaos soak` through a stall and a kill, and their checks on known-bad histories
 #   upgrade    a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
 #
@@ -22,7 +23,7 @@
 
 services=(broker)
 original=rabbitmq
-all_parts=(pika faults scale protocols soak aio_pika celery node go java spring ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(pika faults scale protocols differential soak aio_pika celery node go java spring ${OTHER_VERSION_BIN:+upgrade})
 
 ci_steps() {
     concurrent_step default amqp-client "programs openssl clients:amqp:pika" "The AMQP listener with pika" \
@@ -44,6 +45,7 @@ install_tool() {
     install_python_packages "$tools/python" "$pika" || return
     [ -z "$against_original" ] || find_rabbitmq || return
     case "$1" in
+        differential) find_rabbitmq ;;
         protocols) install_python_packages "$tools/protocols" "$pika" boto3==1.44.5 confluent-kafka==2.16.2 ;;
         aio_pika) install_python_packages "$tools/aio_pika" aio-pika==10.2.1 ;;
         celery) install_python_packages "$tools/celery" celery==5.7.0 ;;

@@ -3,7 +3,8 @@
 import json
 import os
 import subprocess
-from http.server import ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from queue import Queue
 from threading import Thread
 
 import boto3
@@ -61,6 +62,25 @@ class Protocols(ClusterTest):
         self.assertIsNone(record.error())
         return record
 
+    def webhook(self):
+        """Returns the URL of a new endpoint, and the queue that gets the headers of its requests."""
+        requests = Queue()
+
+        class Endpoint(BaseHTTPRequestHandler):
+            def do_POST(self):
+                self.rfile.read(int(self.headers.get("content-length", 0)))
+                requests.put(self.headers)
+                self.send_response(204)
+                self.end_headers()
+
+            def log_message(self, *_arguments):
+                """Omits the access log."""
+
+        server = self.enterContext(ThreadingHTTPServer((LOOPBACK, 0), Endpoint))
+        Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.shutdown)
+        return f"http://{LOOPBACK}:{server.server_port}/", requests
+
     def test_rest_reads_amqp_message_from_queue_with_wide_name(self):
         channel = self.confirming_channel()
         channel.queue_declare("w1@host/results")
@@ -108,3 +128,63 @@ class Protocols(ClusterTest):
         self.assertEqual((message["Body"], message["MessageAttributes"]["tenant"]["StringValue"]), ("order", "acme"))
         self.assertIn(trace_id, message["MessageAttributes"]["traceparent"]["StringValue"])
         wait_until("the trace has spans of both listeners", lambda: traced_protocols(trace_id) >= {"amqp", "kafka"})
+
+    def test_every_api_delivers_empty_body_with_large_headers(self):
+        channel = self.confirming_channel()
+        channel.exchange_declare("failures", "fanout")
+        for queue in ("for-rest", "for-sqs", "for-amqp"):
+            channel.queue_declare(queue)
+            channel.queue_bind(queue, "failures")
+        self.servers.rest("PUT", "topics/failures", {})
+        self.servers.rest(
+            "POST", "exchanges/failures/bindings", {"destination_type": "topic", "destination": "failures"}
+        )
+        webhooks = []
+        for name in ("raw", "cloudevents-binary"):
+            url, requests = self.webhook()
+            self.servers.rest("PUT", f"topics/failures/subscriptions/{name}", {"push": {"url": url, "format": name}})
+            webhooks.append(requests)
+        headers = {"stacktrace": "\tat com.example.Shop\r\n" * 4_500, "tenant": "acme", "attempt": 2}
+        headers |= {f"note{number}": "v" * 100 for number in range(100)}
+        channel.basic_publish("failures", "line\r\nbreak", b"", pika.BasicProperties(headers=headers))
+
+        ((method, properties, body),) = self.receive(channel, "for-amqp")
+        self.assertEqual((method.routing_key, properties.headers, body), ("line\r\nbreak", headers, b""))
+        (received,) = self.curl("queues/for-rest/receive", "--data", '{"wait_seconds":20}')["messages"]
+        stream = ["curl", "-sN", "--noproxy", "*", "-H", "accept: text/event-stream", "--max-time", str(WAIT_SECONDS)]
+        events = subprocess.check_output(
+            [*stream, f"{self.endpoint}/v1/topics/failures/messages?limit=1&from=earliest"]
+        )
+        streamed = next(json.loads(line[5:]) for line in events.splitlines() if line.startswith(b"data:"))
+        for message in (received, streamed):
+            attributes = message["attributes"]
+            self.assertEqual((message["data"], attributes["tenant"], attributes["attempt"]), ("", "acme", "2"))
+        message = self.receive_with_sqs("for-sqs")
+        self.assertEqual((message["Body"], message["MessageAttributes"]["tenant"]["StringValue"]), ("", "acme"))
+        self.assertNotIn("quartet.amqp", message["MessageAttributes"])
+        record = self.consume_with_kafka("failures")
+        self.assertEqual((record.value(), dict(record.headers())["tenant"]), (b"", b"acme"))
+        for requests, tenant in zip(webhooks, ("x-attr-tenant", "ce-tenant"), strict=True):
+            request = requests.get(timeout=WAIT_SECONDS)
+            self.assertEqual(request[tenant], "acme")
+            self.assertLess(len(str(request)), 8_192)
+
+    def test_forged_attributes_do_not_break_amqp_consumer(self):
+        channel = self.channel()
+        channel.queue_declare("forged")
+        for value in ("!", "IAD/////", "9" * 300):
+            names = ("quartet.amqp", "amqp.priority", "amqp.type", "amqp.routing-key", "reply-to")
+            options = [option for name in names for option in ("-H", f"x-attr-{name}: {value}")]
+            self.curl("queues/forged/messages", *options, "-d", "body")
+        self.assertEqual(self.bodies(channel, "forged", 3), [b"body"] * 3)
+
+    def test_rest_worker_replies_directly_to_amqp_client(self):
+        channel = self.confirming_channel()
+        channel.queue_declare("questions")
+        replies = self.subscribe(channel, "amq.rabbitmq.reply-to", auto_ack=True)
+        properties = pika.BasicProperties(reply_to="amq.rabbitmq.reply-to", correlation_id="7")
+        channel.basic_publish("", "questions", b"sum", properties)
+        (request,) = self.curl("queues/questions/receive", "--data", '{"wait_seconds":20}')["messages"]
+        self.servers.rest("POST", "queues/questions/replies", {"ack_id": request["ack_id"], "data": 3}, index=2)
+        self.poll_until("the reply arrives", lambda: replies, channel)
+        self.assertEqual([(properties.correlation_id, body) for _, properties, body in replies], [("7", b"3")])

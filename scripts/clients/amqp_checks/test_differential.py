@@ -1,0 +1,64 @@
+"""Runs seeded scenarios on RabbitMQ and on three brokers, and compares every result.
+
+With --rabbitmq, both runs use the same RabbitMQ, which shows that the scenarios are deterministic.
+"""
+
+import os
+import unittest
+
+from . import scenarios
+from .fixture import AGAINST_RABBITMQ
+from .servers import Brokers, RabbitMq
+from .transcript import Transcript, first_difference
+
+SEEDS = range(1, int(os.environ.get("AMQP_SEEDS", "2")) + 1)
+
+
+class LosesUnbinds(Transcript):
+    """Behaves like a server that confirms `queue.unbind` without applying it."""
+
+    def call(self, method, *arguments, **options):
+        result = super().call(method, *arguments, **options)
+        if method == "queue_unbind":
+            self.clients[0].attempt(lambda channel: channel.queue_bind(*arguments))
+        return result
+
+
+def steps(scenario, servers, seed, transcript=Transcript):
+    with transcript(servers, seed) as run:
+        scenario(run)
+    return run.steps
+
+
+class DifferentialTest(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.rabbitmq = cls.enterClassContext(RabbitMq(1))
+        cls.subject = cls.rabbitmq if AGAINST_RABBITMQ else cls.enterClassContext(Brokers(3))
+
+    def compare(self, scenario, seeds=SEEDS):
+        for seed in seeds:
+            with self.subTest(seed=seed):
+                expected = steps(scenario, self.rabbitmq, seed)
+                difference = first_difference(expected, steps(scenario, self.subject, seed))
+                if difference:
+                    self.fail(difference)
+
+    def test_routing_matches(self):
+        self.compare(scenarios.routing)
+
+    def test_declarations_match(self):
+        self.compare(scenarios.declarations)
+
+    def test_dead_letters_match(self):
+        self.compare(scenarios.dead_letters)
+
+    def test_properties_match(self):
+        self.compare(scenarios.message_properties)
+
+    def test_errors_match(self):
+        self.compare(scenarios.errors, seeds=[1])
+
+    def test_lost_unbind_is_detected(self):
+        expected = steps(scenarios.routing, self.rabbitmq, 1)
+        self.assertIsNotNone(first_difference(expected, steps(scenarios.routing, self.rabbitmq, 1, LosesUnbinds)))
