@@ -211,7 +211,10 @@ impl QueueConfig {
     ) -> Result<(), Undeliverable> {
         let delay_ms = delay_ms.unwrap_or(self.delay_ms);
         match ttl_ms.into_iter().chain(self.ttl_ms).min() {
-            Some(ttl_ms) if delay_ms >= ttl_ms => Err(Undeliverable { delay_ms, ttl_ms }),
+            // A TTL of 0 still lets a waiting consumer take the message.
+            Some(ttl_ms) if delay_ms > 0 && delay_ms >= ttl_ms => {
+                Err(Undeliverable { delay_ms, ttl_ms })
+            }
             _ => Ok(()),
         }
     }

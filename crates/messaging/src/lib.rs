@@ -57,6 +57,7 @@
 //! - [`placement`]: replica reassignment and leader balancing.
 //! - [`subscription`]: a subscription's position and acks in one partition.
 //! - [`dispatch`]: leases, redelivery, priorities and FIFO message groups.
+//! - [`consumers`]: the registered consumers of a queue, with their credit and rotation.
 //! - `offset_index`: maps the offsets of a partition to log entries.
 //! - `redrive_task`: the replicated record of a dead-letter redrive.
 //! - [`relocation`]: appends the live messages of sparse log entries again.
@@ -138,6 +139,7 @@ pub mod subject;
 pub mod subscription;
 
 pub mod ack;
+pub mod consumers;
 pub mod dispatch;
 
 pub mod bits;

@@ -23,6 +23,7 @@ mod export;
 mod groups;
 mod history;
 mod kafka;
+mod queue_options;
 mod requests;
 mod routing;
 mod salvage;
@@ -55,6 +56,7 @@ pub use export::{RestoredCatalog, RestoredIds};
 pub use groups::{COMEBACK_MS, MAX_REPLICAS};
 pub use groups::{Kind, Load, Move, Placement, Replica, ReplicaStart, Share};
 pub use kafka::{KafkaBroker, KafkaCommand, KeyHash};
+pub use queue_options::QueueChange;
 pub use settings::{QueueEntry, StreamsEntry, SubscriptionEntry, Topic};
 pub use storage_limits::{MAX_STORAGE_LIMITS, StorageLimitCommand, StorageLimits};
 pub use topic_definition::TopicDefinition;
@@ -142,6 +144,7 @@ pub struct Catalog {
     deleted_topics: DeletedNames,
     history: history::History,
     kafka: kafka::KafkaState,
+    queue_options: queue_options::QueueOptionsTable,
     requests: RequestResults,
     routing: RoutingTable,
     storage_limits: StorageLimits,
@@ -155,6 +158,7 @@ impl PartialEq for Catalog {
         self.state == other.state
             && self.history == other.history
             && self.kafka == other.kafka
+            && self.queue_options == other.queue_options
             && self.requests == other.requests
             && self.routing == other.routing
             && self.storage_limits == other.storage_limits

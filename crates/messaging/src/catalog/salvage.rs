@@ -39,6 +39,7 @@ impl Catalog {
         self.state.topics.insert(name, Arc::new(topic));
     }
 
+    /// The queue gets no options, so that no lifetime or length limit removes salvaged messages.
     pub(crate) fn adopt_queue(&mut self, group: GroupId, version: u64, config: &QueueConfig) {
         let name = self.adopt(group, |name| Kind::Queue { name });
         let config = QueueConfig { dead_letter: None, ..config.clone() };

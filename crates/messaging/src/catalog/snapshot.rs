@@ -4,7 +4,8 @@
 //!
 //! | Order | Tag | Content | Written if |
 //! | --- | --- | --- | --- |
-//! | 1 | [`WITH_ROUTING`] | Routing table | the table is not empty |
+//! | 1 | [`WITH_ROUTING`] | Routing table | the table is not empty, or section 1a follows |
+//! | 1a | [`queue_options::TAG`] | Queue options | a queue has options or an extended name, or a broker was evicted |
 //! | 2 | [`WITH_TOPIC_SETTINGS`] | Topic settings | a topic has more than the implied ones, or section 3 follows |
 //! | 3 | [`history::TAG`] | History | the cluster or an ancestor has been archived |
 //! | 4 | [`WITH_REQUESTS`] | Request results | there are results, or section 5 or 6 follows |
@@ -25,6 +26,7 @@ use imbl::{OrdMap, OrdSet};
 use super::changes::Changes;
 use super::history::{self, History};
 use super::kafka::KafkaState;
+use super::queue_options::{self, QueueOptionsTable};
 use super::{Catalog, Load, State, StorageLimits, TopicSettings, copy_limit, storage_limits};
 use crate::deleted_names::DeletedNames;
 use crate::ids::Name;
@@ -43,6 +45,7 @@ impl Catalog {
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let captured = CatalogSnapshot {
             routing: self.routing.clone(),
+            queue_options: self.queue_options.clone(),
             topic_settings: self.topic_settings.clone(),
             history: self.history.clone(),
             requests: self.requests.clone(),
@@ -58,6 +61,7 @@ impl Catalog {
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
         let CatalogSnapshot {
             routing,
+            queue_options,
             topic_settings,
             history,
             requests,
@@ -86,6 +90,7 @@ impl Catalog {
             deleted_topics,
             history,
             kafka,
+            queue_options,
             requests,
             routing,
             storage_limits,
@@ -98,6 +103,7 @@ impl Catalog {
 /// The content of a snapshot, in the stored order.
 struct CatalogSnapshot {
     routing: RoutingTable,
+    queue_options: QueueOptionsTable,
     topic_settings: OrdMap<Name, TopicSettings>,
     history: History,
     requests: RequestResults,
@@ -110,9 +116,12 @@ struct CatalogSnapshot {
 impl CatalogSnapshot {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let has_version_12 = !self.routing.is_empty();
-        if has_version_12 {
+        let has_queue_options = self.queue_options != QueueOptionsTable::default();
+        if has_queue_options || !self.routing.is_empty() {
             append_section(&mut bytes, WITH_ROUTING, &self.routing);
+        }
+        if has_queue_options {
+            append_section(&mut bytes, queue_options::TAG.tag, &self.queue_options);
         }
         let has_history = self.history != History::default();
         if has_history || !self.topic_settings.is_empty() {
@@ -142,6 +151,7 @@ impl CatalogSnapshot {
 
     fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
         let routing = take_section(&mut bytes, WITH_ROUTING)?.unwrap_or_default();
+        let queue_options = take_section(&mut bytes, queue_options::TAG.tag)?.unwrap_or_default();
         let topic_settings = take_section(&mut bytes, WITH_TOPIC_SETTINGS)?.unwrap_or_default();
         let history = take_section(&mut bytes, history::TAG.tag)?.unwrap_or_default();
         let requests = take_section(&mut bytes, WITH_REQUESTS)?.unwrap_or_default();
@@ -151,6 +161,7 @@ impl CatalogSnapshot {
         let body = Body::decode(bytes)?;
         Ok(Self {
             routing,
+            queue_options,
             topic_settings,
             history,
             requests,

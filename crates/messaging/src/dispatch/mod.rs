@@ -20,9 +20,11 @@
 //!
 //! **Invariant:** a message is not delivered before `spec.due`, even if it was blocked.
 
+mod condemn;
 mod deliver;
 mod group;
 mod lease;
+mod ownership;
 mod ready;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +37,7 @@ use crate::mutants::{self, Mutant};
 
 pub use deliver::{LeasedMessage, PerGroup};
 pub use lease::{ActiveLease, PendingDeadLetter, Release, Verdict};
+pub(crate) use ownership::RECLAIM_MS;
 pub use ready::Depth;
 
 /// Number of priority levels.
@@ -196,6 +199,7 @@ pub struct Dispatcher {
     unreported: BTreeSet<u64>,
     /// Messages whose local state may differ from the replicated state.
     diverged: BTreeSet<u64>,
+    ownership: ownership::Ownership,
     now: Millis,
 }
 
@@ -228,6 +232,9 @@ impl Dispatcher {
         let forgets_leases = mutants::is(Mutant::HoldersForgotten);
         if progress.held && !forgets_leases {
             self.enter(id, State::Leased { until, epoch, since: progress.since_ms });
+            if until == ownership::OWNED {
+                self.ownership.await_owner(id);
+            }
         }
     }
 
@@ -254,6 +261,7 @@ impl Dispatcher {
         let Some(message) = self.lookup(id) else { return };
         self.leave(id, &message);
         self.tracked.remove(&id);
+        self.ownership.end(id);
         self.len -= 1;
         self.unreported.remove(&id);
         self.diverged.remove(&id);
@@ -287,7 +295,9 @@ impl Dispatcher {
     /// Removes all messages.
     pub fn clear(&mut self) {
         let now = self.now;
-        *self = Self { now, ..Self::default() };
+        let mut ownership = std::mem::take(&mut self.ownership);
+        ownership.end_all();
+        *self = Self { ownership, now, ..Self::default() };
     }
 
     /// Advances the clock: delayed messages become ready, leases time out, and messages expire. A
@@ -299,6 +309,9 @@ impl Dispatcher {
         {
             match self.tracked[&id].state {
                 State::Leased { epoch: lease::RESERVATION, .. } => self.unreserve(id),
+                State::Leased { until: ownership::OWNED, .. } if self.ownership.is_awaited(id) => {
+                    self.await_owner(id, self.now.saturating_add(RECLAIM_MS));
+                }
                 State::Leased { epoch, .. } if epoch == own => self.fail(id, None, policy),
                 // The consumer may have released the message to the previous leader.
                 State::Leased { .. } => {
@@ -430,6 +443,10 @@ impl Dispatcher {
             group,
         };
         match message.state {
+            State::Leased { .. } if self.is_assigned(id) => unleased,
+            State::Leased { since, .. } if self.ownership.contains(id) => {
+                Progress { held: true, until: ownership::OWNED, since_ms: since, ..unleased }
+            }
             State::Leased { until, epoch, since } => {
                 Progress { held: true, until, epoch, since_ms: since, ..unleased }
             }
@@ -479,6 +496,9 @@ impl Dispatcher {
     fn enter(&mut self, id: u64, state: State) {
         let message = self.lookup(id).expect("a message that changes state is tracked");
         self.leave(id, &message);
+        if matches!(message.state, State::Leased { .. }) && !matches!(state, State::Leased { .. }) {
+            self.ownership.end(id);
+        }
         let message = Tracked { state, ..message };
         match state {
             State::Ready => self.ready.insert(message.spec.priority, id),

@@ -62,6 +62,11 @@ impl Ready {
         levels.flat_map(|(priority, level)| level.ready.iter().map(move |id| (priority, id)))
     }
 
+    /// Iterates over the messages of one priority, in delivery order.
+    pub(super) fn of(&self, priority: usize) -> impl Iterator<Item = u64> + '_ {
+        self.levels.get(priority).into_iter().flat_map(|level| level.ready.iter())
+    }
+
     /// Iterates over the counts of all [`LEVELS`], lowest first.
     pub(super) fn depths(&self) -> impl Iterator<Item = Depth> + '_ {
         (0..LEVELS).map(|at| self.levels.get(at).map_or_else(Depth::default, |level| level.depth))

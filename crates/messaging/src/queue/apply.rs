@@ -1,6 +1,7 @@
 //! Applies commands to a queue.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use consensus::Index;
@@ -8,9 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use super::capacity::EvictionIndex;
 use super::correlation_index::CorrelationIndex;
+use super::dead_letters::CondemnedMessages;
+use super::length_limit::LengthCounter;
 use super::retention::{earlier, expiry};
 use super::table::{Removed, Table};
-use super::{BatchSequence, QueuedMessage, SettleReason};
+use super::{BatchSequence, QueueOptions, QueuedMessage, SettleReason};
 use super::{
     IDEMPOTENCY_WINDOW_MS, MoveTask, Outgoing, Queue, QueueCommand, SOURCE_WINDOW_MS, Source,
 };
@@ -62,7 +65,8 @@ pub enum SendRejection {
         /// The queue's maximum.
         max: u8,
     },
-    /// The queue has not applied its settings yet. Its leader is about to propose them.
+    /// The queue has not applied its settings yet, which its leader is about to propose, or it is
+    /// about to be deleted.
     #[error("the queue is still being created")]
     Unconfigured,
 }
@@ -130,7 +134,9 @@ impl Queue {
                 });
                 self.send(location, key, &messages)
             }
-            QueueCommand::Configure { version, config } => self.configure(version, config),
+            QueueCommand::Configure { version, config } => {
+                self.configure(version, config, Arc::default())
+            }
             QueueCommand::Delivered { progress } => self.record_progress(&progress),
             QueueCommand::Settle { why, items } => QueueReply::Settled(self.settle(why, &items)),
             QueueCommand::Purge => self.purge(),
@@ -140,13 +146,16 @@ impl Queue {
         }
     }
 
-    /// Applies a relocation, an upgrade or a skip. Their entries have a tag in place of the variant
+    /// Applies a relocation, a control command, an upgrade or a skip. Their entries have a tag in place of the variant
     /// index of a [`QueueCommand`].
     #[cold]
     fn apply_tagged_command(&mut self, index: Index, payload: &[u8]) -> QueueReply {
         if let Some(relocation) = Relocate::decode(payload) {
             self.relocate(index, &relocation);
             return QueueReply::Done;
+        }
+        if let Some(reply) = self.apply_control(payload) {
+            return reply;
         }
         let state = &mut self.state;
         if let Some(Decoded { stamp, command: ExtensionCommand::Upgrade, .. }) =
@@ -184,11 +193,13 @@ impl Queue {
             };
         }
         let dedup = self.find_duplicates(messages);
-        if let Err(error) = self.admit(messages, &dedup) {
+        if let Err(error) = self.admit(location, messages, &dedup) {
             self.state.counters.refused += 1;
             return QueueReply::Refused(error);
         }
         let replies = self.store(location, messages, &dedup);
+        self.assign_new_messages();
+        self.enforce_length_limit();
         if let Some(IdempotencyKey { key, digest }) = key {
             let until = now.saturating_add(IDEMPOTENCY_WINDOW_MS);
             self.state.results.insert(&key, IdempotentResult::new(runs(&replies), digest), until);
@@ -210,10 +221,18 @@ impl Queue {
         dedup.collect()
     }
 
-    fn admit(&mut self, messages: &[Outgoing], dedup: &[DedupStatus]) -> Result<(), SendRejection> {
+    fn admit(
+        &mut self,
+        location: RecordLocation,
+        messages: &[Outgoing],
+        dedup: &[DedupStatus],
+    ) -> Result<(), SendRejection> {
         // A send accepted before the limits are known could exceed them.
         let skips_check = mutants::is(Mutant::TakenUnconfigured);
         if self.state.version == 0 && !skips_check {
+            return Err(SendRejection::Unconfigured);
+        }
+        if self.is_sealed() {
             return Err(SendRejection::Unconfigured);
         }
         let max = self.state.config.max_priority;
@@ -223,7 +242,17 @@ impl Queue {
             return Err(SendRejection::Priority { priority: *priority, max });
         }
         let new = messages.iter().zip(dedup).filter(|(_, dedup)| matches!(dedup, DedupStatus::New));
-        self.ensure_capacity(new.map(|(message, _)| message))
+        let new = new.map(|(message, _)| message);
+        let Err(rejection) = self.check_length(new.clone()) else {
+            return self.ensure_capacity(new);
+        };
+        if let Some(copy) = self.overflow_copy(messages)
+            && self.ensure_capacity(new).is_ok()
+        {
+            let stored = self.store(location, &[copy], dedup);
+            self.mark_overflowed(&stored);
+        }
+        Err(rejection)
     }
 
     fn store(
@@ -258,7 +287,7 @@ impl Queue {
     }
 
     pub(super) fn store_one(&mut self, location: RecordLocation, message: &Outgoing) -> MessageId {
-        let Self { state, dispatcher, eviction, live, new_replies, .. } = self;
+        let Self { state, dispatcher, eviction, length, live, new_replies, .. } = self;
         let id = state.next;
         let now = state.now;
         // The queue's delay does not apply to dead-lettered or redriven messages.
@@ -284,6 +313,9 @@ impl Queue {
         if let Some(eviction) = eviction {
             eviction.insert(id.0, stored.priority, stored.size);
         }
+        if let Some(length) = length {
+            length.insert(stored.size);
+        }
         state.table.push(id.0, &stored);
         live.insert(stored.index.0);
         let QueuedMessage { priority, group, due_ms: due, expires_ms: expires, .. } = stored;
@@ -306,13 +338,20 @@ impl Queue {
         id
     }
 
-    fn configure(&mut self, version: u64, config: QueueConfig) -> QueueReply {
+    pub(super) fn configure(
+        &mut self,
+        version: u64,
+        config: QueueConfig,
+        options: Arc<QueueOptions>,
+    ) -> QueueReply {
         // Ignore stale settings from a leader whose catalog lags.
         let accepts_stale = mutants::is(Mutant::OldSettings);
         if version >= self.state.version || accepts_stale {
             self.state.version = version;
             let previous = std::mem::replace(&mut self.state.config, config);
             self.apply_ttl_to_backlog(previous.ttl_ms);
+            self.state.control.options = options;
+            self.length = LengthCounter::of(&self.state);
             self.eviction = EvictionIndex::of(&self.state.config, &self.state.table);
         }
         QueueReply::Done
@@ -325,6 +364,9 @@ impl Queue {
             let progress = progress.following(slot.progress());
             if Some(progress.epoch) != self.epoch {
                 self.dispatcher.restore(*id, slot.spec(), &progress);
+            }
+            if let Some(length) = &mut self.length {
+                length.report(slot, progress.held);
             }
             slot.set_progress(progress);
         }
@@ -368,6 +410,12 @@ impl Queue {
             masked.remove(id.0);
         }
         self.dispatcher.forget(id.0);
+        self.condemned.remove(id.0);
+        let overflowed = &mut self.state.control.overflowed;
+        let is_overflowed = !overflowed.is_empty() && overflowed.remove(&id.0).is_some();
+        if let Some(length) = &mut self.length {
+            length.remove(&slot, is_overflowed);
+        }
         let ignores_neighbors = mutants::is(Mutant::NeighbourDropped);
         if alone || ignores_neighbors {
             self.live.remove(slot.index.0);
@@ -380,7 +428,7 @@ impl Queue {
         }
     }
 
-    fn purge(&mut self) -> QueueReply {
+    pub(super) fn purge(&mut self) -> QueueReply {
         let removed = self.len();
         self.state.table = Table::default();
         self.state.replies = CorrelationIndex::default();
@@ -391,6 +439,9 @@ impl Queue {
         self.state.bytes = 0;
         self.state.dead_bytes = DeadBytes::default();
         self.eviction = EvictionIndex::of(&self.state.config, &self.state.table);
+        self.state.control.overflowed.clear();
+        self.length = LengthCounter::of(&self.state);
+        self.condemned = CondemnedMessages::default();
         self.state.counters.purged += removed;
         self.dispatcher.clear();
         QueueReply::Purged(removed)

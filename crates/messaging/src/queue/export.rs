@@ -78,11 +78,13 @@ impl QueueDraft {
             replies,
             masked_expiries,
             dead_bytes: _,
+            control,
         } = self.queue.state;
         let format = if masked_expiries.is_some() { EXTENDED } else { VERSION };
         // Postcard encodes a struct as the concatenation of its fields.
         Export::new(self.entries, move |writer| {
             let digests = results.digests();
+            writer.write_all(&control.section())?;
             writer.serialize(&(format, version, config, table))?;
             writer.emit(StatePart::NextMessageId(next))?;
             writer.serialize(&(bytes, now, dedup, results, counters))?;

@@ -54,6 +54,7 @@ impl Queue {
         let free_slots = self.state.config.max_in_flight.map_or(u64::MAX, unused);
         let allowed = usize::try_from(free_slots).unwrap_or(usize::MAX);
         let taken = self.dispatcher.take(max.min(allowed), PerGroup::Many, until, epoch);
+        self.consumers.note_receive(now, taken.len());
         let capped = allowed < max && taken.len() == allowed;
         let receipts = taken.into_iter().map(|taken| {
             let slot =
@@ -71,6 +72,7 @@ impl Queue {
         let policy = self.state.config.policy;
         if let Some(epoch) = self.epoch {
             self.dispatcher.advance(now, &policy, epoch);
+            self.enforce_length_limit();
         }
         policy
     }

@@ -11,9 +11,16 @@
 mod apply;
 mod batch_sequence;
 mod capacity;
+mod consumers;
+mod control;
 mod correlation_index;
+mod dead_letters;
+mod declaration;
 mod export;
 mod leader;
+mod length_limit;
+mod lifetime;
+mod options;
 mod redrive;
 mod relocate;
 mod retention;
@@ -27,6 +34,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bits::Bits;
 use crate::config::QueueConfig;
+use crate::consumers::Registry;
 use crate::dedup::{IdempotentResult, Window};
 use crate::dispatch::{Dispatcher, LEVELS, Progress};
 use crate::frame::RecordSize;
@@ -41,8 +49,13 @@ use table::Table;
 pub use crate::redrive_task::{MAX_TASKS, MoveOrder, MoveState, MoveTask};
 pub use apply::{QueueReply, SendRejection, SendReply};
 pub use batch_sequence::BatchSequence;
+pub use control::QueueControl;
+pub use dead_letters::DeadLetterCause;
+pub use declaration::{Declaration, Inequivalence, InvalidArgument};
 pub use export::QueueDraft;
 pub use leader::{Receipt, Received};
+pub use lifetime::{LifetimeStep, TAKEOVER_GRACE_MS};
+pub use options::{DeadLetterExchange, LengthLimit, LengthOverflow, QueueOptions};
 pub use redrive::{MAX_RATE, MoveBatch, MoveStep, NextMove};
 
 /// Maximum number of dedup ids per queue; beyond it, the oldest are evicted.
@@ -263,6 +276,9 @@ struct State {
     /// The snapshot's trailer stores them.
     #[serde(skip)]
     dead_bytes: DeadBytes,
+    /// A section before the other fields stores it.
+    #[serde(skip)]
+    control: control::ControlState,
 }
 
 impl State {
@@ -281,10 +297,18 @@ pub struct Queue {
     /// Replicated, like `state`.
     batches: LatestBatches,
     dispatcher: Dispatcher,
+    /// Local to the leader.
+    consumers: Registry,
     /// The log entries that hold a message. Derived from the table.
     live: Bits,
     /// Present only if the queue evicts its oldest messages when full.
     eviction: Option<capacity::EvictionIndex>,
+    /// Present only if the queue has a length limit.
+    length: Option<length_limit::LengthCounter>,
+    /// Local to the leader.
+    condemned: dead_letters::CondemnedMessages,
+    /// Local to the leader.
+    lifetime: lifetime::LifetimeClock,
     /// The leader epoch, while this node leads.
     epoch: Option<Epoch>,
     /// The earliest time of the next redrive batch. Local to the leader.
@@ -317,14 +341,19 @@ impl Queue {
             replies: correlation_index::CorrelationIndex::default(),
             masked_expiries: None,
             dead_bytes: DeadBytes::default(),
+            control: control::ControlState::default(),
         };
         Self {
             state,
             requests: RequestResults::default(),
             batches: LatestBatches::default(),
             dispatcher: Dispatcher::default(),
+            consumers: Registry::default(),
             live: Bits::default(),
             eviction: None,
+            length: None,
+            condemned: dead_letters::CondemnedMessages::default(),
+            lifetime: lifetime::LifetimeClock::default(),
             epoch: None,
             move_due: 0,
             new_replies: Vec::new(),
@@ -335,18 +364,22 @@ impl Queue {
     /// caught up with the log.
     pub fn lead(&mut self, epoch: Epoch) {
         self.epoch = Some(epoch);
+        self.consumers = Registry::new(self.state.version > 0, self.state.next.0);
         self.move_due = 0;
+        self.lifetime = lifetime::LifetimeClock::default();
     }
 
     /// Steps down and discards the unreplicated state: unreported deliveries, reservations and
     /// pending dead letters. O(messages in flight).
     pub fn follow(&mut self) {
+        self.consumers = Registry::default();
         if !mutants::is(Mutant::DeposedHandsOut) {
             self.epoch = None;
         }
         if mutants::is(Mutant::OwnKept) {
             return;
         }
+        self.condemned = dead_letters::CondemnedMessages::default();
         for id in self.dispatcher.disown() {
             if let Some(slot) = self.state.table.get(id) {
                 self.dispatcher.put(id, slot.spec(), slot.progress());
@@ -429,10 +462,15 @@ impl Queue {
         let batches = self.batches.clone();
         move || {
             let digests = state.results.digests();
-            let mut bytes = match &state.masked_expiries {
-                Some(masked) => snapshot::encode(snapshot::EXTENDED, &(&state, masked, digests)),
-                None => snapshot::encode(snapshot::VERSION, &(&state, digests)),
-            };
+            let mut bytes = state.control.section();
+            match &state.masked_expiries {
+                Some(masked) => snapshot::append_section(
+                    &mut bytes,
+                    snapshot::EXTENDED,
+                    &(&state, masked, digests),
+                ),
+                None => snapshot::append_section(&mut bytes, snapshot::VERSION, &(&state, digests)),
+            }
             bytes.extend(state.trailer());
             batches.prepend_to(requests.prepend_to(bytes))
         }
@@ -442,14 +480,15 @@ impl Queue {
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
         let (batches, snapshot) = LatestBatches::split_from(snapshot)?;
         let (requests, snapshot) = RequestResults::split_from(snapshot)?;
-        let (snapshot, dead_bytes) = trailer::split::<DeadBytes>(snapshot)?;
+        let (mut snapshot, dead_bytes) = trailer::split::<DeadBytes>(snapshot)?;
+        let control = control::ControlState::take_section(&mut snapshot)?;
         let (state, digests) = match snapshot::decode_version(snapshot::EXTENDED, snapshot)? {
             Some((state, masked, digests)) => {
                 (State { masked_expiries: Some(masked), ..state }, digests)
             }
             None => snapshot::decode(snapshot)?,
         };
-        self.state = state;
+        self.state = State { control, ..state };
         self.state.results.restore_digests(digests);
         self.state.dead_bytes =
             dead_bytes.unwrap_or_else(|| self.estimate_dead_bytes(self.state.next.0));
@@ -459,6 +498,8 @@ impl Queue {
             self.state.dedup = Window::new(MAX_DEDUP_IDS);
         }
         self.eviction = capacity::EvictionIndex::of(&self.state.config, &self.state.table);
+        self.length = length_limit::LengthCounter::of(&self.state);
+        self.condemned = dead_letters::CondemnedMessages::default();
         self.live = Bits::default();
         self.new_replies.clear();
         self.dispatcher.clear();
@@ -468,6 +509,9 @@ impl Queue {
                 Some(progress) => self.dispatcher.restore(id, slot.spec(), progress),
                 None => self.dispatcher.add(id, slot.spec()),
             }
+        }
+        for id in &self.state.control.overflowed {
+            self.dispatcher.withhold(*id);
         }
         Ok(())
     }

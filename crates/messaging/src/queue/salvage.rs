@@ -33,8 +33,10 @@ impl Queue {
         config.max_messages = u64::MAX;
         config.max_bytes = u64::MAX;
         config.max_priority = LEVELS as u8 - 1;
+        let options = std::mem::take(&mut self.state.control.options);
         self.apply(index, payload);
         self.state.config = original;
+        self.state.control.options = options;
     }
 
     /// Stores the messages of a relocation as new ones, if the entries that held them are gone.

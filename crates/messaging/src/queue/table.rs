@@ -60,6 +60,11 @@ impl Slot {
         self.extras.as_ref()?.progress.as_deref()
     }
 
+    /// Returns true if the replicated progress shows a lease.
+    pub(super) fn is_reported_leased(&self) -> bool {
+        self.progress().is_some_and(|progress| progress.held)
+    }
+
     pub(super) fn set_progress(&mut self, progress: Progress) {
         self.extras.get_or_insert_default().progress = Some(Box::new(progress));
     }

@@ -18,6 +18,7 @@ mod overflow;
 mod partition_model;
 mod plan_model;
 mod queue_model;
+mod queue_options;
 mod queue_retention;
 mod redrive;
 mod relocation;

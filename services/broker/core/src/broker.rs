@@ -21,6 +21,7 @@ use crate::peer_ops::PeerOps;
 use crate::queues::Queues;
 use crate::request_reply::RequestReply;
 use crate::route::{Peers, Router};
+use crate::sessions::Sessions;
 use crate::storage::entry_cache::EntryCache;
 use crate::storage_limits::StorageLimiter;
 use crate::streams::Streams;
@@ -45,6 +46,7 @@ pub struct Broker {
     pub transactions: Transactions,
     pub queues: Queues,
     pub exchanges: Arc<Exchanges>,
+    pub sessions: Arc<Sessions>,
     pub request_reply: RequestReply,
     pub direct_replies: DirectReplies,
     pub streams: Arc<Streams>,
@@ -124,6 +126,7 @@ impl Broker {
             direct_replies,
             exchanges: Arc::new(exchanges),
             streams: Arc::new(streams),
+            sessions: Arc::new(Sessions::new(&router, catalog.clone())),
             webhooks: Arc::new(Webhooks::new(&router, catalog.clone(), webhook_caller, config)),
             cluster: ClusterAdmin::new(
                 &router,
@@ -147,6 +150,7 @@ impl Broker {
         PeerOps {
             router: self.router.clone(),
             catalog: self.catalog.clone(),
+            sessions: self.sessions.clone(),
             backup_sessions: self.backups.sessions.clone(),
             endpoints: self.webhooks.endpoints.clone(),
             mailboxes: self.direct_replies.mailboxes.clone(),

@@ -35,6 +35,7 @@
 //! - `coordinator`: runs a Kafka coordinator on the partitions of a hidden topic.
 //! - `streams`: Durable Streams.
 //! - `exchanges`: exchanges and bindings, the publish path through them, and forwarding.
+//! - `sessions`: connections that declare queues and own the exclusive ones.
 //! - `request_reply`: request-reply over queues.
 //! - `direct_replies`: replies that go to the requester's connection without being stored.
 //! - `subscriptions`: pull, settle and seek.
@@ -89,6 +90,7 @@ pub mod queues;
 mod replicas;
 pub mod request_reply;
 mod route;
+pub mod sessions;
 mod start;
 mod storage;
 pub mod storage_limits;

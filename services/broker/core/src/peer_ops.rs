@@ -33,12 +33,13 @@ use crate::topics::producer_horizon::ProducerHorizonQuery;
 use crate::topics::stats::PartitionStatsQuery;
 use crate::transactions::{self, TransactionCall};
 use crate::webhooks::{self, Endpoints};
-use crate::{queues, request_reply, streams, subscriptions, topics, trace};
+use crate::{queues, request_reply, sessions, streams, subscriptions, topics, trace};
 
 /// Executes the requests of other brokers. Its fields are the state that those requests reach.
 pub(crate) struct PeerOps {
     pub(crate) router: Arc<Router>,
     pub(crate) catalog: Arc<CatalogAdmin>,
+    pub(crate) sessions: Arc<sessions::Sessions>,
     pub(crate) backup_sessions: Arc<Sessions>,
     pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) mailboxes: Arc<Mailboxes>,
@@ -89,6 +90,8 @@ impl PeerOps {
             }
             OpKind::Receive => self.run::<queues::receive::Receive>(group, op).await,
             OpKind::SettleJobs => self.run::<queues::settle::SettleJobs>(group, op).await,
+            OpKind::QueueLifetime => self.run::<queues::lifetime::LifetimeRequest>(group, op).await,
+            OpKind::SessionQuery => self.session_query(op),
             OpKind::Peek => self.run::<queues::peek::Peek>(group, op).await,
             OpKind::Redrive => self.run::<queues::redrive::Redrive>(group, op).await,
             OpKind::QueueLook => self.run::<queues::stats::QueueStatsQuery>(group, op).await,
@@ -245,6 +248,14 @@ impl PeerOps {
         let outcome = request.execute(&self.mailboxes);
         span.succeed();
         Some(wire::encode_reply(&Ok::<_, MessageError>(outcome)))
+    }
+
+    fn session_query(&self, query: &[u8]) -> Option<Vec<u8>> {
+        let query: sessions::SessionQuery = wire::decode(query)?;
+        let span = peer_span(OpKind::SessionQuery, CATALOG);
+        let is_open = query.execute(&self.sessions);
+        span.succeed();
+        Some(wire::encode_reply(&Ok::<_, MessageError>(is_open)))
     }
 
     fn survey_logs(&self, request: &[u8]) -> Option<Vec<u8>> {

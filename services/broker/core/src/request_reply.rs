@@ -36,6 +36,7 @@ use crate::direct_replies::{self, DirectReplies, ReplyOutcome};
 use crate::directory::QueueHandle;
 use crate::encoding::amqp;
 use crate::encoding::message::{NewJob, NewMessage};
+use crate::encoding::name;
 use crate::error::{AdminError, LogError, MessageError};
 use crate::node::Node;
 use crate::queues::Queues;
@@ -73,12 +74,13 @@ pub fn correlation(queue: &Name, caller: &Caller, id: &str) -> String {
         let digest = Sha256::digest(name);
         digest[..8].iter().map(|byte| format!("{byte:02x}")).collect()
     });
-    format!("/{queue}/{caller_hash}/{id}")
+    format!("/{}/{caller_hash}/{id}", name::escape(queue))
 }
 
 /// Returns the queue that a [`correlation`] names. Clients may also use ids of their own format.
-fn request_queue(correlation_id: &str) -> Option<&str> {
-    correlation_id.strip_prefix('/')?.split_once('/').map(|(queue, _)| queue)
+fn request_queue(correlation_id: &str) -> Option<String> {
+    let (queue, _) = correlation_id.strip_prefix('/')?.split_once('/')?;
+    Some(name::unescape(queue).map_or_else(|| queue.to_owned(), String::from))
 }
 
 /// The `reply-to` and `correlation-id` attributes of a request.
@@ -244,14 +246,14 @@ impl RequestReply {
             let outcomes = self.queues.settle_jobs(queue, &[Some(id)], SettleAction::Ack).await?;
             return Ok(outcomes.first().map(|outcome| (*outcome, address)));
         }
-        let to = address.reply_to.as_ref().and_then(|name| name.parse::<Name>().ok());
+        let to = address.reply_to.as_ref().and_then(|name| Name::extended(name).ok());
         let Some(to) = to else { return Ok(None) };
         let Some(correlation_id) = address.correlation_id.clone() else { return Ok(None) };
         // The requester chose both values, possibly to reach a queue that it may not access.
         if to.as_str() != REPLY_QUEUE {
             crate::queues::access::may_use(caller, Role::Write, &to)?;
         } else if let Some(source) = request_queue(&correlation_id) {
-            caller.may(Role::Consume, source)?;
+            caller.may(Role::Consume, &source)?;
         }
         if to.as_str() == REPLY_QUEUE
             && let Some(digest) = &address.request_digest

@@ -74,6 +74,7 @@ pub fn start(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, Start
         let report = broker.consumer_groups.clone().report(context.metrics.clone());
         context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(report));
         broker.transactions.spawn_jobs();
+        broker.sessions.spawn_sweeper();
         Ok(started)
     })
 }

@@ -33,6 +33,7 @@ mod paging;
 mod patch;
 mod pauses;
 mod purge;
+mod queue_options;
 mod queues;
 mod rate_limits;
 mod recover_corrupt;

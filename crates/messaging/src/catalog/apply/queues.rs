@@ -23,7 +23,7 @@ impl Catalog {
         self.write_queue(name, config, notes.unwrap_or_default(), copies)
     }
 
-    pub(super) fn put_queue_as(
+    pub(in crate::catalog) fn put_queue_as(
         &mut self,
         name: Name,
         seen: Option<(GroupId, u64)>,
@@ -81,7 +81,7 @@ impl Catalog {
         Ok(Changed::Updated)
     }
 
-    pub(super) fn delete_queue(&mut self, name: Name) -> CatalogReply {
+    pub(in crate::catalog) fn delete_queue(&mut self, name: Name) -> CatalogReply {
         let Some(queue) = self.state.queues.get(&name).map(Arc::clone) else {
             return Err(CatalogRejection::NoQueue(name));
         };
@@ -90,6 +90,7 @@ impl Catalog {
             return Err(CatalogRejection::InUse { name, users: users.join(", ") });
         }
         self.state.queues.remove(&name);
+        self.queue_options.by_queue.remove(&name);
         self.delete_group(queue.group);
         self.remove_bindings_to(&Destination::Queue(name.clone()));
         self.touch(ChangedItem::Queue(name));

@@ -8,7 +8,7 @@ use archive::extract::{
 use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
-use broker_core::handlers::params::BinaryPayload;
+use broker_core::handlers::params::{BinaryPayload, ExtendedName};
 use broker_core::partial_restore::import::{self, QueueBatch, TopicBatch};
 use chassis::extract::{Body, Json, Path};
 use chassis::problem::Problem;
@@ -76,7 +76,7 @@ async fn into_topic(
         (status = 429, description = "`queue-full`")))]
 async fn into_queue(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     Body(body): Body,
 ) -> Result<Json<MessageImportResponse>, Problem> {
     let Ok(MessageImport::Queue { dedup_prefix, idempotency_key, data }) =

@@ -12,7 +12,7 @@ use messaging::cleaner;
 use messaging::config::Start;
 use messaging::ids::SubscriptionId;
 use messaging::partition::PartitionCommand;
-use messaging::queue::QueueCommand;
+use messaging::queue::{QueueCommand, QueueControl, QueueOptions};
 use messaging::skip::SkipIds;
 use messaging::subscription::Position;
 use raft_node::ProposeError;
@@ -84,7 +84,15 @@ pub(crate) async fn configure_queue(ctx: &OpContext<QueueHandle>) -> Result<(), 
     if version < entry.version {
         let version = entry.version;
         let config = entry.config.clone();
-        ctx.propose(&QueueCommand::Configure { version, config }, OnFullDisk::Allow).await?;
+        let payload = if *queue.options == QueueOptions::default() {
+            router.node.payload(&QueueCommand::Configure { version, config })
+        } else {
+            let options = queue.options.clone();
+            QueueControl::Configure { version, config, options }.payload(router.node.now_ms())
+        };
+        propose_leading(group, ctx.term()?, payload, OnFullDisk::Allow)
+            .await
+            .map_err(LogError::from)?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@
 
 pub(crate) mod configure;
 mod queue_type;
+mod queues;
 mod sequencer;
 mod topics;
 pub(crate) mod upgrade;
@@ -32,8 +33,10 @@ use configure::{ConfigurePartition, ConfigureQueue};
 use sequencer::SettingsVersion;
 
 pub use queue_type::{FIFO_SUFFIX, check_queue_type};
+pub use queues::QueueDefinition;
 pub use topics::{supports_definitions, try_definition};
 
+pub(crate) use queues::{delete_queues, remove_queues};
 pub(crate) use sequencer::CatalogWrite;
 
 /// Maximum number of retries of a queue `PUT` that conflicts with concurrent changes.
@@ -268,11 +271,11 @@ pub fn check_name(catalog: &Catalog, command: &CatalogCommand) -> Result<(), Adm
     let invalid =
         |detail| Err(AdminError::Rejected(Rejection { code: Code::InvalidRequest, detail }));
     match command {
-        PutQueue { name, .. } | PutQueueAs { name, .. }
-            if name.as_str().len() > Name::MAX_BYTES =>
-        {
+        PutQueue { name, .. } | PutQueueAs { name, seen: None, .. } if name.is_extended() => {
             invalid(format!(
-                "invalid name `{name}`: a queue name has 1 to {} characters",
+                "invalid name `{name}`: a queue name has 1 to {} characters from A-Z, a-z, 0-9, `.`, \
+                 `_` and `-`; to use up to 255 bytes of any text, add `\"options\": {{}}` to the \
+                 settings",
                 Name::MAX_BYTES
             ))
         }

@@ -334,8 +334,17 @@ impl Reconciler {
         let name = name.clone();
         let group = entry.group;
         let admission = BatchAdmission::default();
-        let queue =
-            Arc::new(QueueHandle { name, entry, route, returned, wait_queue, metrics, admission });
+        let options = catalog.queue_options().get(&name).cloned().unwrap_or_default();
+        let queue = Arc::new(QueueHandle {
+            name,
+            entry,
+            options,
+            route,
+            returned,
+            wait_queue,
+            metrics,
+            admission,
+        });
         directory.groups.insert(group, AnyGroup::Queue(queue.clone()));
         directory.queues.insert(queue.name.clone(), queue);
     }
@@ -452,7 +461,7 @@ impl Reconciler {
         async move {
             match handle {
                 AnyGroup::Queue(queue) => {
-                    let new_task = move || QueueMaintenance::new(&relocator);
+                    let new_task = move || QueueMaintenance::new(&relocator, &exchanges);
                     start_replica(&router, queue, &placement, start_mode, new_task).await
                 }
                 AnyGroup::Partition(partition) => {

@@ -34,6 +34,9 @@ pub enum SettleAction {
     ExtendLate {
         ack_timeout_ms: Option<u64>,
     },
+    /// Dead-letters or discards a message of a queue. In a subscription it is a failed delivery. Needs
+    /// entry version 12 on every broker.
+    Reject,
 }
 
 impl SettleAction {
@@ -45,6 +48,7 @@ impl SettleAction {
         match self {
             Self::Ack | Self::AckLate => "ack",
             Self::Nack(_) => "nack",
+            Self::Reject => "reject",
             Self::Extend { .. } | Self::ExtendLate { .. } => "extend",
         }
     }

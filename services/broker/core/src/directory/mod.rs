@@ -19,7 +19,8 @@ use messaging::catalog::{
     SubscriptionEntry, Topic, TopicSettings,
 };
 use messaging::dispatch::LeasedMessage;
-use messaging::ids::{Epoch, Name, SubscriptionId};
+use messaging::ids::{Epoch, Name, SessionId, SubscriptionId};
+use messaging::queue::QueueOptions;
 use messaging::routing::RoutingTable;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
@@ -204,6 +205,8 @@ pub struct SubscriptionHandle {
 pub struct QueueHandle {
     pub name: Name,
     pub entry: Arc<QueueEntry>,
+    /// Every change of the options also changes the version of `entry`.
+    pub options: Arc<QueueOptions>,
     pub(crate) route: Arc<GroupRoute<QueueMachine>>,
     pub(crate) returned: Arc<ReturnedDeliveries<Epoch>>,
     pub(crate) wait_queue: Arc<WaitQueue>,
@@ -370,9 +373,14 @@ impl AnyGroup {
 }
 
 impl QueueHandle {
+    /// Returns true for an exclusive queue of another session. `None` stands for a client without one.
+    pub fn is_locked_against(&self, session: Option<SessionId>) -> bool {
+        self.options.owner.is_some() && self.options.owner != session
+    }
+
     /// Maps a priority from 0 to 255 to one of the queue's levels.
     pub fn priority_level(&self, priority: u8) -> u8 {
-        priority.min(self.entry.config.max_priority)
+        self.options.priority_level(&self.entry.config, priority)
     }
 
     /// Returns the id of the queue's group. A re-created queue has another one.

@@ -6,6 +6,7 @@ pub mod cloudevents;
 pub mod inline_json;
 pub mod kafka;
 pub mod message;
+pub mod name;
 pub mod outgoing;
 pub(crate) mod packed;
 pub mod timestamp;

@@ -3,16 +3,19 @@
 //! The dead-letter queue stores a message durably before its source removes it. After a crash in
 //! between, the move is retried and deduplicated by its source, so a message is always in at least
 //! one of the two. If the dead-letter queue lacks capacity, only the first messages move.
+//!
+//! This module has the move itself and the dead letters of subscriptions. Those of queues are in
+//! [`queue_dead_letters`](super::queue_dead_letters).
 
 use std::sync::Arc;
 
 use chassis::jobs::Job;
 use chassis::operation_span::OperationSpan;
-use messaging::dispatch::{PendingDeadLetter, Reason};
+use messaging::dispatch::PendingDeadLetter;
 use messaging::frame::{DeadLetterNote, Record};
-use messaging::ids::{MessageId, Name, SubscriptionId};
+use messaging::ids::{Millis, Name, SubscriptionId};
 use messaging::partition::PartitionCommand;
-use messaging::queue::{self, Outgoing, QueueCommand, QueuedMessage, Source};
+use messaging::queue::{DeadLetterCause, Outgoing, Source};
 use messaging::subscription::{self, Settle};
 use raft_node::Group;
 
@@ -23,31 +26,11 @@ use crate::queues::send::{self, MoveProgress, MovedMessage};
 use crate::replicas::NextRun;
 use crate::route::{OnFullDisk, OpContext, Router};
 use crate::storage::log::{self, Locations, RedrivenMessages, Selection};
-use crate::storage::state_machine::{PartitionMachine, QueueMachine};
+use crate::storage::state_machine::PartitionMachine;
 use crate::trace;
 
 /// Maximum number of earlier moves in a dead letter's history.
 const MAX_HISTORY: usize = 16;
-
-/// Dead-letters or discards the next batch of a queue.
-pub(super) async fn drain_queue(
-    ctx: OpContext<QueueHandle>,
-    job: Job,
-) -> Result<NextRun, MessageError> {
-    let collect = |machine: &mut QueueMachine| {
-        let config = machine.state.config();
-        (machine.state.doomed(MAX_DEAD_LETTERS), config.dead_letter.clone(), config.drop_expired)
-    };
-    let (pending, target, drop_expired) = ctx.group.local(collect).await?;
-    let next = after_batch(pending.len());
-    // A queue that SQS has created discards expired messages, even if it has a dead-letter queue.
-    let (dead_letters, dropped): (Vec<_>, Vec<_>) = pending
-        .into_iter()
-        .partition(|(pending, _)| !drop_expired || pending.reason == Reason::MaxDeliveries);
-    remove_from_queue(&ctx, &job, &dropped, None).await?;
-    remove_from_queue(&ctx, &job, &dead_letters, target.as_ref()).await?;
-    Ok(next)
-}
 
 /// Dead-letters or discards the next batch of a subscription in one partition.
 pub(super) async fn drain_subscription(
@@ -72,56 +55,6 @@ pub(super) async fn drain_subscription(
 
 const fn after_batch(len: usize) -> NextRun {
     if len == MAX_DEAD_LETTERS { NextRun::Now } else { NextRun::Due(None) }
-}
-
-/// Moves messages of a queue to `target`, or discards them if there is none.
-async fn remove_from_queue(
-    ctx: &OpContext<QueueHandle>,
-    job: &Job,
-    pending: &[(PendingDeadLetter, QueuedMessage)],
-    target: Option<&Name>,
-) -> Result<(), MessageError> {
-    let OpContext { router, handle: queue, group, .. } = ctx;
-    let mut partial_move = None;
-    if let Some(target) = target {
-        let stored: Vec<_> =
-            pending.iter().map(|(pending, stored)| (MessageId(pending.id), stored)).collect();
-        let records = log::read_queued(group, &stored, &router.node.entry_cache).await?;
-        let moves = pending.iter().zip(records).map(|((pending, stored), record)| DeadLetterMove {
-            pending: pending.clone(),
-            record,
-            from: Source { group: group.id().0, subscription: 0, message: pending.id },
-            source: format!("queue/{}", queue.name),
-            source_id: pending.id.to_string(),
-            priority: stored.priority,
-            group: stored.group,
-        });
-        partial_move = store(router, target, moves.collect()).await?;
-    }
-    let pending: Vec<_> = pending.iter().map(|(pending, _)| pending).collect();
-    let pending = &pending[..stored_count(&pending, partial_move.as_ref())];
-    if target.is_some() {
-        queue.metrics.dead_lettered(pending.len() as u64);
-    }
-    for reason in [Reason::MaxDeliveries, Reason::Expired] {
-        let why = match (target, reason) {
-            (Some(_), _) => queue::SettleReason::DeadLettered,
-            (None, Reason::MaxDeliveries) => queue::SettleReason::Discarded,
-            (None, Reason::Expired) => queue::SettleReason::Expired,
-        };
-        let items = pending.iter().filter(|pending| pending.reason == reason);
-        let items: Vec<_> = items.map(|pending| (pending.id, pending.attempts)).collect();
-        if !items.is_empty() {
-            ctx.propose(&QueueCommand::Settle { why, items }, OnFullDisk::Allow).await?;
-            job.progress();
-            // The next message of the same group can be delivered now.
-            queue.route.wake();
-        }
-    }
-    match partial_move {
-        Some(partial_move) => Err(partial_move.error),
-        None => Ok(()),
-    }
 }
 
 /// The messages that a subscription dead-letters or discards in one partition.
@@ -165,6 +98,7 @@ impl SubscriptionDeadLetters {
                 source_id: format!("{number}:{}", redriven.offset_of(pending.id)),
                 priority: 0,
                 group: None,
+                cause: pending.reason.into(),
                 pending,
             });
             partial_move = store(router, target, moves.collect()).await?;
@@ -221,14 +155,15 @@ impl SubscriptionDeadLetters {
     }
 }
 
-struct DeadLetterMove {
-    pending: PendingDeadLetter,
-    record: Record,
-    from: Source,
-    source: String,
-    source_id: String,
-    priority: u8,
-    group: Option<u64>,
+pub(super) struct DeadLetterMove {
+    pub(super) pending: PendingDeadLetter,
+    pub(super) cause: DeadLetterCause,
+    pub(super) record: Record,
+    pub(super) from: Source,
+    pub(super) source: String,
+    pub(super) source_id: String,
+    pub(super) priority: u8,
+    pub(super) group: Option<u64>,
 }
 
 /// Formats an earlier move for the history.
@@ -240,10 +175,10 @@ fn history_line(DeadLetterNote { source, reason, failure, .. }: &DeadLetterNote)
 }
 
 /// A move that the dead-letter queue had no capacity to complete.
-struct PartialMove {
+pub(super) struct PartialMove {
     /// The id of the first message that was not stored.
-    from: u64,
-    error: MessageError,
+    pub(super) from: u64,
+    pub(super) error: MessageError,
 }
 
 /// Returns the number of leading messages that the dead-letter queue has stored.
@@ -255,7 +190,7 @@ fn stored_count(pending: &[&PendingDeadLetter], partial_move: Option<&PartialMov
 }
 
 /// Stores messages in a dead-letter queue, deduplicated by their source.
-async fn store(
+pub(super) async fn store(
     router: &Arc<Router>,
     target: &Name,
     moves: Vec<DeadLetterMove>,
@@ -289,9 +224,17 @@ async fn append(
     let ids: Vec<u64> = moves.iter().map(|dead_letter| dead_letter.pending.id).collect();
     let now = router.node.now_ms();
     let max_priority = target.entry.config.max_priority;
-    let moved = moves.into_iter().map(|moved| {
-        let Record { mut envelope, body } = moved.record;
-        let priority = envelope.priority(moved.priority);
+    let moved: Vec<_> =
+        moves.into_iter().map(|moved| moved.into_message(now, max_priority)).collect();
+    let MoveProgress { count, full } = send::store_moved(router, target, &moved).await?;
+    Ok(full.map(|error| PartialMove { from: ids[count], error }))
+}
+
+impl DeadLetterMove {
+    /// Adds the note on this move to the message.
+    pub(super) fn into_message(self, now: Millis, max_priority: u8) -> MovedMessage {
+        let Record { mut envelope, body } = self.record;
+        let priority = envelope.priority(self.priority);
         let mut history = Vec::new();
         // The message was a dead letter before.
         if let Some(earlier) = envelope.dead_letter.take() {
@@ -300,25 +243,22 @@ async fn append(
         }
         history.drain(..history.len().saturating_sub(MAX_HISTORY));
         envelope.dead_letter = Some(Box::new(DeadLetterNote {
-            source: moved.source,
-            source_id: moved.source_id,
-            reason: moved.pending.reason.as_str().to_owned(),
-            failure: moved.pending.failure.map(String::from),
-            deliveries: moved.pending.attempts,
+            source: self.source,
+            source_id: self.source_id,
+            reason: self.cause.as_str().to_owned(),
+            failure: self.pending.failure.map(String::from),
+            deliveries: self.pending.attempts,
             moved_ms: now,
             history,
             priority: Some(priority).filter(|priority| *priority > max_priority),
         }));
         let outgoing = Outgoing {
             priority: priority.min(max_priority),
-            group: moved.group,
-            source: Some(moved.from),
+            group: self.group,
+            source: Some(self.from),
             dead_lettered: true,
             ..Outgoing::default()
         };
         MovedMessage { record: Record { envelope, body }, outgoing }
-    });
-    let moved: Vec<_> = moved.collect();
-    let MoveProgress { count, full } = send::store_moved(router, target, &moved).await?;
-    Ok(full.map(|error| PartialMove { from: ids[count], error }))
+    }
 }

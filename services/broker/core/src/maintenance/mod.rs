@@ -11,6 +11,7 @@ mod dead_letter;
 mod entries;
 mod partition;
 mod queue;
+mod queue_dead_letters;
 mod relocation;
 
 pub(crate) use cleaner::Cleaner;

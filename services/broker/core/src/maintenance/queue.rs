@@ -1,19 +1,21 @@
-//! Leader maintenance of a queue: delivery progress, expiry, dead letters, redrive tasks and
-//! relocation.
+//! Leader maintenance of a queue: delivery progress, expiry, dead letters, redrive tasks, relocation
+//! and its lifetime.
 
 use std::sync::Arc;
 
 use messaging::catalog::QueueEntry;
 use messaging::dispatch::Progress;
 use messaging::ids::{Epoch, Millis};
-use messaging::queue::{MoveState, QueueCommand};
+use messaging::queue::{LifetimeStep, MoveState, QueueCommand};
 use messaging::relocation::MessageStore;
 
-use super::{DEAD_LETTERING, MAX_PROGRESS, Relocator, dead_letter};
+use super::{DEAD_LETTERING, MAX_PROGRESS, Relocator, queue_dead_letters};
 use crate::catalog::configure::configure_queue;
 use crate::catalog::upgrade;
 use crate::directory::{Directory, QueueHandle};
 use crate::error::MessageError;
+use crate::exchanges::Exchanges;
+use crate::queues::lifetime;
 use crate::queues::redrive::task;
 use crate::replicas::{LeaderTask, NextRun, TransferJob};
 use crate::route::{OnFullDisk, OpContext};
@@ -22,6 +24,7 @@ use crate::storage::state_machine::QueueMachine;
 /// The leader task of a queue.
 pub(crate) struct QueueMaintenance {
     relocator: Arc<Relocator>,
+    exchanges: Arc<Exchanges>,
     /// The jobs start when they first have work.
     dead_lettering: Option<TransferJob>,
     redrive: Option<TransferJob>,
@@ -29,8 +32,14 @@ pub(crate) struct QueueMaintenance {
 }
 
 impl QueueMaintenance {
-    pub(crate) fn new(relocator: &Arc<Relocator>) -> Self {
-        Self { relocator: relocator.clone(), dead_lettering: None, redrive: None, relocation: None }
+    pub(crate) fn new(relocator: &Arc<Relocator>, exchanges: &Arc<Exchanges>) -> Self {
+        Self {
+            relocator: relocator.clone(),
+            exchanges: exchanges.clone(),
+            dead_lettering: None,
+            redrive: None,
+            relocation: None,
+        }
     }
 }
 
@@ -60,7 +69,9 @@ impl LeaderTask for QueueMaintenance {
             machine.state.advance(now);
             DueWork {
                 progress: machine.state.take_progress(MAX_PROGRESS),
-                has_dead_letters: !machine.state.doomed(1).is_empty(),
+                has_dead_letters: machine.state.has_doomed(),
+                lifetime: machine.state.lifetime_step(now),
+                rejects_at_limit: machine.state.options().rejects_at_limit(),
                 has_redrive: machine.state.tasks().any(|task| task.state == MoveState::Running),
                 is_sparse: MessageStore::Queue(&machine.state).is_sparse(),
                 needs_upgrade: !machine.state.is_upgraded()
@@ -82,7 +93,9 @@ impl LeaderTask for QueueMaintenance {
         }
         let job = |name| router.node.jobs.register_for(name, queue.route.title());
         if work.has_dead_letters {
-            let spawn = || TransferJob::spawn(ctx, job(DEAD_LETTERING), dead_letter::drain_queue);
+            let exchanges = self.exchanges.clone();
+            let pass = move |ctx, job| queue_dead_letters::drain(ctx, job, exchanges.clone());
+            let spawn = || TransferJob::spawn(ctx, job(DEAD_LETTERING), pass);
             self.dead_lettering.get_or_insert_with(spawn).wake();
         }
         if work.has_redrive {
@@ -95,14 +108,22 @@ impl LeaderTask for QueueMaintenance {
             self.relocation.get_or_insert_with(|| self.relocator.spawn(ctx)).wake();
         }
         let upgrade_due = if work.needs_upgrade { upgrade::propose(ctx).await? } else { None };
-        let due = work.next_due.into_iter().chain(upgrade_due).min();
-        Ok(if more { NextRun::Now } else { NextRun::Due(due) })
+        let lifetime_due = lifetime::execute_step(ctx, work.lifetime).await?;
+        let due = work.next_due.into_iter().chain(upgrade_due).chain(lifetime_due).min();
+        Ok(match (more, work.rejects_at_limit) {
+            (true, _) => NextRun::Now,
+            // A delivery makes room only once the log has it.
+            (false, true) => NextRun::Eager(due),
+            (false, false) => NextRun::Due(due),
+        })
     }
 }
 
 struct DueWork {
     progress: Vec<(u64, Progress)>,
     has_dead_letters: bool,
+    lifetime: LifetimeStep,
+    rejects_at_limit: bool,
     has_redrive: bool,
     is_sparse: bool,
     needs_upgrade: bool,

@@ -5,6 +5,7 @@ use api::problem::Code;
 use chassis::Caller;
 use chassis::problem::Problem;
 use messaging::ids::Name;
+use messaging::queue::QueueOptions;
 
 use crate::directory::{Directory, INTERNAL_QUEUES};
 
@@ -15,6 +16,28 @@ pub fn may_use(caller: &Caller, role: Role, queue: &Name) -> Result<(), Problem>
     } else {
         caller.may(role, queue.as_str())
     }
+}
+
+/// Fails unless the caller may publish where a queue with these options sends its dead letters.
+pub fn may_dead_letter(caller: &Caller, options: &QueueOptions) -> Result<(), Problem> {
+    let Some(target) = &options.dead_letter_exchange else { return Ok(()) };
+    // Without a routing key of its own, the default exchange can reach every queue of the namespace.
+    let name = match target.exchange.as_str() {
+        "" => target.routing_key.as_deref().unwrap_or_default(),
+        exchange => exchange,
+    };
+    caller.may(Role::Write, &format!("{}{name}", options.namespace))
+}
+
+/// Fails if `queue` is exclusive, for a consumer that has no session.
+pub fn check_not_exclusive(directory: &Directory, queue: &Name) -> Result<(), Problem> {
+    if directory.queues.get(queue).is_some_and(|queue| queue.is_locked_against(None)) {
+        let detail = format!(
+            "cannot receive from queue `{queue}`: it is exclusive to the connection that declared it"
+        );
+        return Err(Problem::new(Code::Conflict, detail));
+    }
+    Ok(())
 }
 
 /// Fails unless the caller may write to every queue and topic whose dead letters go to `queue`. A

@@ -1,6 +1,7 @@
 //! Work queues: send, receive, settle, peek, purge and redrive.
 
 pub mod access;
+pub(crate) mod lifetime;
 pub mod peek;
 pub mod receive;
 pub mod redrive;

@@ -98,6 +98,7 @@ impl Op for SettleJobs {
                         SettleAction::Nack(release) => {
                             machine.state.release(message, release.clone())
                         }
+                        SettleAction::Reject => machine.state.reject(message),
                         SettleAction::Extend { ack_timeout_ms }
                         | SettleAction::ExtendLate { ack_timeout_ms } => {
                             let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);

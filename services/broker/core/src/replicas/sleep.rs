@@ -22,6 +22,8 @@ pub(crate) enum NextRun {
     Now,
     /// At this time, or earlier if the task is woken.
     Due(Option<Millis>),
+    /// Like `Due`, without batching the work for which the task is woken.
+    Eager(Option<Millis>),
 }
 
 /// Sleeps until the next run. `woken` ends the sleep early, except after a failure.
@@ -30,9 +32,11 @@ pub(super) async fn until<H: GroupHandle>(
     next: Result<NextRun, MessageError>,
     woken: &Notify,
 ) {
+    let batch_delay =
+        if matches!(next, Ok(NextRun::Eager(_))) { Duration::ZERO } else { BATCH_DELAY };
     let delay = match next {
         Ok(NextRun::Now) => Duration::ZERO,
-        Ok(NextRun::Due(due)) => due.map_or(MAX_INTERVAL, |due| {
+        Ok(NextRun::Due(due) | NextRun::Eager(due)) => due.map_or(MAX_INTERVAL, |due| {
             Duration::from_millis(due.saturating_sub(ctx.node().now_ms())).min(MAX_INTERVAL)
         }),
         Err(error) => {
@@ -45,6 +49,6 @@ pub(super) async fn until<H: GroupHandle>(
     };
     tokio::select! {
         () = tokio::time::sleep(delay) => (),
-        () = woken.notified() => tokio::time::sleep(BATCH_DELAY).await,
+        () = woken.notified() => tokio::time::sleep(batch_delay).await,
     }
 }

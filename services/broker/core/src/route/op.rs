@@ -142,6 +142,8 @@ pub(crate) enum OpKind {
     ReadLogs,
     DirectReply,
     AwaitRevision,
+    QueueLifetime,
+    SessionQuery,
 }
 
 /// The replica that can execute an operation.

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use consensus::Index;
 use messaging::catalog::{
-    Catalog, CatalogCommand, CatalogReply, Changed, ChangedItem, QueueEntry, Topic,
+    Catalog, CatalogCommand, CatalogReply, Changed, ChangedItem, QueueChange, QueueEntry, Topic,
 };
 use messaging::frame;
 use messaging::ids::Name;
+use messaging::queue::{LengthOverflow, QueueOptions};
 use messaging::routing::RoutingCommand;
 use raft_node::Entry;
 
@@ -49,13 +50,14 @@ impl RemovalJournal {
         let revision = catalog.revision();
         let topics = catalog.topics().clone();
         let queues = catalog.queues().clone();
+        let queue_options = catalog.queue_options().clone();
         let reply = catalog.apply(&entry.payload);
         if reply == Ok(Changed::Deleted) {
             self.record(entry.index, exchange_deletion_in(&entry.payload));
         }
         // An entry that changes more items than the catalog remembers can only be a deletion.
         let Some(changes) = catalog.since(revision) else {
-            self.record(entry.index, deletion_in(&entry.payload));
+            self.record(entry.index, deletions_in(&entry.payload));
             return reply;
         };
         for item in changes {
@@ -68,7 +70,15 @@ impl RemovalJournal {
                 ChangedItem::Queue(name) => {
                     let Some(before) = queues.get(name) else { continue };
                     let after = catalog.queues().get(name).map(Arc::as_ref);
-                    self.record(entry.index, queue_removal(name, before, after));
+                    let options = queue_options.get(name).map(Arc::as_ref);
+                    // An exclusive queue cannot be restored, and its routine deletion would bury the others.
+                    if after.is_none() && options.is_some_and(|options| options.owner.is_some()) {
+                        continue;
+                    }
+                    let options_after = catalog.queue_options().get(name).map(Arc::as_ref);
+                    let removal = queue_removal(name, before, after)
+                        .or_else(|| length_removal(name, options, options_after));
+                    self.record(entry.index, removal);
                 }
                 ChangedItem::Broker(_) | ChangedItem::Streams | ChangedItem::Group(_) => {}
             }
@@ -80,7 +90,10 @@ impl RemovalJournal {
     /// which it has requested.
     pub(crate) fn of_entry(&self, index: Index, payload: &[u8]) -> Vec<Removal> {
         if self.first.is_none_or(|first| index < first) {
-            return Vec::from_iter(deletion_in(payload).or_else(|| exchange_deletion_in(payload)));
+            return deletions_in(payload)
+                .into_iter()
+                .chain(exchange_deletion_in(payload))
+                .collect();
         }
         let start = self.removals.partition_point(|(at, _)| *at < index);
         let of_entry = self.removals.range(start..).take_while(|(at, _)| *at == index);
@@ -123,6 +136,22 @@ fn queue_removal(name: &Name, before: &QueueEntry, after: Option<&QueueEntry>) -
     is_lowered.then(|| Removal::new("lower-queue-retention", name))
 }
 
+/// A lower length limit drops the head of the queue.
+fn length_removal(
+    name: &Name,
+    before: Option<&QueueOptions>,
+    after: Option<&QueueOptions>,
+) -> Option<Removal> {
+    let dropping_limit = |options: Option<&QueueOptions>| {
+        options?.length_limit.filter(|limit| limit.overflow == LengthOverflow::DropHead)
+    };
+    let after = dropping_limit(after)?;
+    let before = dropping_limit(before).unwrap_or_default();
+    let is_lowered =
+        is_lowered(before.messages, after.messages) || is_lowered(before.bytes, after.bytes);
+    is_lowered.then(|| Removal::new("lower-queue-retention", name))
+}
+
 /// Compares two limits, of which `None` is the highest.
 fn is_lowered(before: Option<u64>, after: Option<u64>) -> bool {
     after.is_some_and(|after| before.is_none_or(|before| after < before))
@@ -132,6 +161,15 @@ fn exchange_deletion_in(payload: &[u8]) -> Option<Removal> {
     match RoutingCommand::decode(payload)? {
         RoutingCommand::Delete { name, .. } => Some(Removal::new("delete-exchange", &name)),
         _ => None,
+    }
+}
+
+fn deletions_in(payload: &[u8]) -> Vec<Removal> {
+    match QueueChange::decode(payload) {
+        Some(QueueChange::Delete { queues }) => {
+            queues.iter().map(|(name, _)| Removal::new("delete-queue", name)).collect()
+        }
+        _ => Vec::from_iter(deletion_in(payload)),
     }
 }
 

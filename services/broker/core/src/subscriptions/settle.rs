@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use messaging::ack::AckId;
-use messaging::dispatch::{NotLeading, Verdict};
+use messaging::dispatch::{NotLeading, Release, Verdict};
 use messaging::ids::{Name, SubscriptionId};
 use messaging::partition::{PartitionCommand, PartitionReply};
 use messaging::subscription::{self, Settle};
@@ -110,6 +110,12 @@ impl Op for SettleMessages {
                             leader.hold_for_ack(id.message, now + ACK_GRACE_MS)
                         }
                         SettleAction::Nack(release) => leader.release(id.message, release.clone()),
+                        SettleAction::Reject => {
+                            leader.release(
+                                id.message,
+                                Release::Failed { delay_ms: None, reason: None },
+                            );
+                        }
                         SettleAction::Extend { ack_timeout_ms }
                         | SettleAction::ExtendLate { ack_timeout_ms } => {
                             let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);

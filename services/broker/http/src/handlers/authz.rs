@@ -22,6 +22,7 @@ use chassis::auth::{Rule, rule};
 use chassis::problem::Problem;
 use messaging::ids::Name;
 
+use super::consume::QUEUE_REJECT;
 use super::exchanges::bindings::{ALL_BINDINGS, BINDING, EXCHANGE_BINDINGS, QUEUE_BINDINGS};
 use super::exchanges::{EXCHANGE, EXCHANGE_MESSAGES, EXCHANGES};
 
@@ -33,6 +34,7 @@ pub const RULES: &[Rule] = &[
     rule(QUEUE_PULL, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
     rule(QUEUE_ACK, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
     rule(QUEUE_NACK, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_REJECT, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
     rule(QUEUE_EXTEND, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
     rule(PULL, Named(Consume), Named(Consume)),
     rule(SUBSCRIPTION_RECEIVE, Named(Consume), Named(Consume)),

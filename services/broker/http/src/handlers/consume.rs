@@ -14,7 +14,8 @@ use broker_core::Broker;
 use broker_core::delivery::long_poll::{ReceiveOptions, WaitLimit};
 use broker_core::delivery::settle::SettleAction;
 use broker_core::error::MessageError;
-use broker_core::handlers::params::RetryHeader;
+use broker_core::handlers::params::{ExtendedName, RetryHeader};
+use broker_core::queues::access::check_not_exclusive;
 use chassis::connections::{HttpConsumer, Resource};
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Path};
@@ -23,9 +24,13 @@ use chassis::routing::post;
 use messaging::ack::AckId;
 use messaging::dispatch::Release;
 use messaging::ids::Name;
+use messaging::queue::QueueOptions;
 
 use super::params::{QueueParam, SubscriptionParam, TopicParam};
 use super::{outgoing, settings};
+
+/// The route that rejects messages of a queue.
+pub(super) const QUEUE_REJECT: &str = "/v1/queues/{queue}/reject";
 
 /// Maximum delay of a nack: 24 hours.
 const MAX_NACK_DELAY_MS: u64 = 86_400_000;
@@ -35,6 +40,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
         .route(SUBSCRIPTION_NACK, post(nack_messages))
         .route(SUBSCRIPTION_EXTEND, post(extend_messages))
         .route(QUEUE_NACK, post(nack_jobs))
+        .route(QUEUE_REJECT, post(reject_jobs))
         .route(QUEUE_EXTEND, post(extend_jobs))
 }
 
@@ -68,14 +74,16 @@ pub(super) async fn pull(
     request_body = PullRequest,
     responses(
         (status = 200, body = Deliveries, description = "The delivered messages, possibly none."),
-        (status = 404, description = "`queue-not-found`")))]
+        (status = 404, description = "`queue-not-found`"),
+        (status = 409, description = "`conflict`: the queue is exclusive to an AMQP connection.")))]
 pub(super) async fn receive(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     deadline: Option<Deadline>,
     consumer: HttpConsumer,
     request: Option<Json<PullRequest>>,
 ) -> Result<Json<Deliveries>, Problem> {
+    check_not_exclusive(&broker.node.directory(), &queue)?;
     let _consumption = consumer.poll("http", Resource::new("queue", queue.as_str().as_bytes()));
     Source::Queue(queue).ack_and_receive(&broker, request, deadline).await
 }
@@ -144,7 +152,7 @@ async fn extend_messages(
         (status = 404, description = "`queue-not-found`")))]
 pub(super) async fn ack_jobs(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     Json(request): Json<AckRequest>,
 ) -> Result<Json<Settled>, Problem> {
     Source::Queue(queue).serve(&broker, request.ack_ids, SettleAction::Ack).await
@@ -161,11 +169,32 @@ pub(super) async fn ack_jobs(
         (status = 404, description = "`queue-not-found`")))]
 async fn nack_jobs(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     Json(request): Json<NackRequest>,
 ) -> Result<Json<Settled>, Problem> {
     let action = nack(&request)?;
     Source::Queue(queue).serve(&broker, request.ack_ids, action).await
+}
+
+/// Reject messages of a queue
+///
+/// Dead-letters messages with the reason `rejected`, however many deliveries they have left. A queue
+/// without a dead-letter queue or exchange discards them. If the queue's leader fails before the move,
+/// they are redelivered.
+#[utoipa::path(post, path = "/v1/queues/{queue}/reject", tag = "queues",
+    params(QueueParam, RetryHeader),
+    request_body = AckRequest,
+    responses(
+        (status = 200, body = Settled, description = "The result for each ack id."),
+        (status = 404, description = "`queue-not-found`"),
+        (status = 409, description = "`conflict`: a broker runs an older release.")))]
+async fn reject_jobs(
+    State(broker): State<Arc<Broker>>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
+    Json(request): Json<AckRequest>,
+) -> Result<Json<Settled>, Problem> {
+    broker.node.require_version(QueueOptions::VERSION).await?;
+    Source::Queue(queue).serve(&broker, request.ack_ids, SettleAction::Reject).await
 }
 
 /// Extend ack deadlines in a queue
@@ -179,7 +208,7 @@ async fn nack_jobs(
         (status = 404, description = "`queue-not-found`")))]
 async fn extend_jobs(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     Json(request): Json<ExtendRequest>,
 ) -> Result<Json<Settled>, Problem> {
     let action = extend(&request)?;
@@ -357,6 +386,7 @@ fn extend(request: &ExtendRequest) -> Result<SettleAction, Problem> {
     extend_messages,
     ack_jobs,
     nack_jobs,
+    reject_jobs,
     extend_jobs
 ))]
 struct Api;

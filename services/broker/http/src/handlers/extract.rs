@@ -56,10 +56,18 @@ pub async fn write_extract(broker: &Broker, extraction: &Extraction) -> ExtractR
             extract::topic(broker, &topic, &mut writer).await?;
         }
         Part::Queue(name) => {
-            let name: Name = name.parse()?;
+            let name = Name::extended(name)?;
             let queue = directory.queue(&name).map_err(|_| absent("queue", &name))?;
             let view = queues::view(broker, &name).await.map_err(detail)?;
-            writer.write(&Item::Settings(serde_json::to_string(&view.queue.config)?))?;
+            let mut document = serde_json::to_value(&view.response.queue.config)?;
+            // A `PUT` accepts such a queue only with this field.
+            if queue.name.is_extended() || queue.entry.config.ttl_ms == Some(0) {
+                document["options"] = serde_json::json!({});
+            }
+            writer.write(&Item::Settings(document.to_string()))?;
+            if view.options.is_some() {
+                writer.write(&Item::Warning(QUEUE_OPTIONS.to_owned()))?;
+            }
             if !queue.entry.notes.is_empty() {
                 writer.write(&Item::Warning(SQS_METADATA.to_owned()))?;
             }
@@ -80,6 +88,9 @@ const SQS_METADATA: &str = "the queue's SQS tags, and the attributes that only t
     not restored";
 
 const BINDINGS: &str = "the bindings from exchanges are not restored; create them again";
+
+const QUEUE_OPTIONS: &str = "the queue's `options` are not restored, because a lifetime or a length \
+    limit could remove the restored messages; set them with PATCH afterwards";
 
 fn detail(problem: Problem) -> String {
     problem.details().detail.clone()

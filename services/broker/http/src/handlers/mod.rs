@@ -21,6 +21,8 @@ mod patch;
 mod peek;
 mod plan;
 mod purge;
+mod queue_options;
+mod queue_request;
 mod queues;
 mod redrives;
 mod request_reply;

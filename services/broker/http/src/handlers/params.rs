@@ -44,7 +44,7 @@ pub(super) struct SubscriptionParam {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct QueueParam {
-    /// Queue name.
+    /// Queue name, percent-encoded if it has other characters than A-Z, a-z, 0-9, `.`, `_` and `-`.
     #[param(example = "jobs")]
     queue: String,
 }

@@ -8,25 +8,24 @@ use std::sync::Arc;
 
 use api::broker::latest::SubscriptionView;
 use api::broker::{
-    QUEUE, QueueResponse, QueueSpec, Retry, SUBSCRIPTION, SubscriptionSpec, TOPIC, TopicPutRequest,
-    TopicResponse,
+    QUEUE, Retry, SUBSCRIPTION, SubscriptionSpec, TOPIC, TopicPutRequest, TopicResponse,
 };
 use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
-use broker_core::catalog::check_queue_type;
-use broker_core::error::{AdminError, NotFound};
+use broker_core::error::NotFound;
+use broker_core::handlers::params::ExtendedName;
 use chassis::Caller;
 use chassis::extract::{Json, MergePatch, Path};
 use chassis::problem::Problem;
 use chassis::routing::patch;
-use messaging::catalog::{Catalog, CatalogCommand, QueueEntry};
-use messaging::config::QueueConfig;
+use messaging::catalog::Catalog;
 use messaging::ids::Name;
 
-use super::authz::may_send_to;
 use super::exchanges::forwarding::{ForwardRequest, ForwardSettings, SubscriptionResponse};
 use super::params::{QueueParam, SubscriptionParam, TopicParam};
+use super::queue_request::QueueRequest;
+use super::queues::QueueDetails;
 use super::subscriptions::{self, NewSettings};
 use super::topic_request::{TopicRequest, current_spec};
 use super::{position, queues, settings, topics};
@@ -137,52 +136,30 @@ fn patched_subscription(
 /// discarded.
 #[utoipa::path(patch, path = "/v1/queues/{queue}", tag = "queues",
     operation_id = "patch", params(QueueParam),
-    request_body(content((QueueSpec = "application/merge-patch+json",
+    request_body(content((QueueRequest = "application/merge-patch+json",
         example = json!({"capacity": {"messages": 20000}})))),
-    responses((status = 200, body = QueueResponse, description = "The updated queue."),
+    responses((status = 200, body = QueueDetails, description = "The updated queue."),
         (status = 404, description = "`queue-not-found`"),
         (status = 409, description = "`conflict`: the patch would change the type of an SQS queue, \
             or shorten the deduplication window of an SQS FIFO queue below 5 minutes.")))]
 async fn patch_queue(
     State(broker): State<Arc<Broker>>,
-    Path(name): Path<Name>,
+    Path(ExtendedName(name)): Path<ExtendedName>,
     caller: Caller,
     patch: MergePatch,
-) -> Result<Json<QueueResponse>, Problem> {
+) -> Result<Json<QueueDetails>, Problem> {
     let edit = |catalog: &Catalog| {
         let queue = catalog.queues().get(&name).ok_or_else(|| NotFound::Queue(name.clone()))?;
-        let (config, replicas) = patched_queue(queue, &patch)?;
-        may_send_to(&caller, config.dead_letter.as_ref())?;
-        check_queue_type(&name, &queue.config, &config).map_err(AdminError::from)?;
-        Ok::<_, Problem>(CatalogCommand::PutQueueAs {
-            name: name.clone(),
-            seen: Some((queue.group, queue.version)),
-            config,
-            notes: queue.notes.to_string(),
-            copies: broker.catalog.replica_request(replicas),
-        })
+        let options = catalog.queue_options().get(&name).cloned().unwrap_or_default();
+        QueueRequest::of_patch(queue, &options, &patch)?
+            .definition(&broker, &caller, catalog, &name)
     };
-    broker.catalog.update(edit).await?;
+    broker.catalog.define_queue(edit).await?;
     queues::view(&broker, &name).await.map(Json)
 }
 
-/// The settings and the replica count of a queue after the patch.
-fn patched_queue(
-    queue: &QueueEntry,
-    patch: &MergePatch,
-) -> Result<(QueueConfig, Option<u8>), Problem> {
-    let stored =
-        QueueSpec { replicas: Some(queue.replicas.into()), ..settings::queue_spec(&queue.config) };
-    let mut spec = patch.apply(&stored)?;
-    drop_replaced_retry(stored.retry.as_ref(), spec.retry.as_mut());
-    let replicas = settings::replicas(spec.replicas)?;
-    let mut config = settings::replace_queue(spec, Some(&queue.config))?;
-    config.drop_expired = queue.config.drop_expired;
-    Ok((config, replicas))
-}
-
 /// The two forms of `retry` exclude each other. If the merge produced both, removes the stored one.
-fn drop_replaced_retry(stored: Option<&Retry>, merged: Option<&mut Retry>) {
+pub(super) fn drop_replaced_retry(stored: Option<&Retry>, merged: Option<&mut Retry>) {
     let Some(stored) = stored else { return };
     let Some(merged) = merged else { return };
     let is_exponential = merged.initial_ms > 0 || merged.max_ms > 0;

@@ -7,6 +7,7 @@ use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
 use broker_core::delivery::long_poll::WaitLimit;
+use broker_core::handlers::params::ExtendedName;
 use broker_core::queues::peek::{PeekPosition, PeekReply, StoredMessage};
 use broker_core::request_reply::ReplyRetention;
 use chassis::deadline::Deadline;
@@ -14,7 +15,7 @@ use chassis::extract::{Json, Path, Query};
 use chassis::paging::{self, Paged};
 use chassis::problem::Problem;
 use chassis::routing::get;
-use messaging::ids::{MessageId, Name};
+use messaging::ids::MessageId;
 use serde::Deserialize;
 
 use super::params::QueueParam;
@@ -52,7 +53,7 @@ struct PeekQuery {
         (status = 404, description = "`queue-not-found`")))]
 async fn peek(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     Query(query): Query<PeekQuery>,
     deadline: Option<Deadline>,
 ) -> Result<Json<Paged<Peeked>>, Problem> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::auth::Role;
-use api::broker::{QueueSpec, StorageLimitSpec};
+use api::broker::StorageLimitSpec;
 use api::plan::{
     HIDDEN, PLAN, PlanRequest, PlanResponse, PlanResult, PlannedResource, ResourceKind,
 };
@@ -11,7 +11,7 @@ use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
-use broker_core::catalog::{check_name, check_queue_type, try_definition};
+use broker_core::catalog::{check_name, try_definition};
 use broker_core::error::AdminError;
 use broker_core::handlers::params::RetryHeader;
 use broker_core::node::require_version;
@@ -23,8 +23,8 @@ use messaging::catalog::{Catalog, CatalogCommand, Secret, StorageLimitCommand, S
 use messaging::ids::Name;
 use serde_json::{Value, json};
 
-use super::authz::may_send_to;
 use super::exchanges::forwarding::{FORWARD, ForwardRequest, ForwardSettings};
+use super::queue_request::{QueueRequest, planned_settings};
 use super::settings::{self, invalid};
 use super::storage_limits;
 use super::subscriptions::NewSettings;
@@ -136,7 +136,9 @@ impl Target {
     fn parse(resource: &PlannedResource) -> Result<Self, Problem> {
         let parse = |name: &str| name.parse::<Name>().map_err(invalid);
         match (resource.kind, resource.name.split_once('/')) {
-            (ResourceKind::Queue, _) => parse(&resource.name).map(Self::Queue),
+            (ResourceKind::Queue, _) => {
+                Name::extended(&resource.name).map(Self::Queue).map_err(invalid)
+            }
             (ResourceKind::Topic, _) => parse(&resource.name).map(Self::Topic),
             (ResourceKind::Subscription, Some((topic, name))) => {
                 Ok(Self::Subscription { topic: parse(topic)?, name: parse(name)? })
@@ -154,24 +156,20 @@ impl Target {
         catalog: &mut Catalog,
         json: &[u8],
     ) -> Result<(), Problem> {
-        let command = match self {
+        match self {
             Self::Queue(name) => {
-                let spec: QueueSpec = decode_json(json)?;
-                let copies = broker.catalog.replica_request(settings::replicas(spec.replicas)?);
-                let current = catalog.queues().get(name);
-                let config = settings::replace_queue(spec, current.map(|queue| &queue.config))?;
-                may_send_to(caller, config.dead_letter.as_ref())?;
-                if let Some(current) = current {
-                    check_queue_type(name, &current.config, &config).map_err(AdminError::from)?;
-                }
-                CatalogCommand::PutQueue { name: name.clone(), config, copies }
+                let definition =
+                    QueueRequest::of_plan(json)?.definition(broker, caller, catalog, name)?;
+                let payload = definition.payload(catalog, broker.node.now_ms())?;
+                catalog.apply(&payload).map_err(AdminError::Catalog)?;
+                Ok(())
             }
             Self::Topic(name) => {
                 let spec = decode_json(json)?;
                 let request = TopicRequest::of_put(broker, name, spec, &decode_json(json)?);
                 let definition = request.definition(catalog)?;
                 try_definition(catalog, &definition)?;
-                return Ok(());
+                Ok(())
             }
             Self::Subscription { topic, name } => {
                 settings::check_name(name)?;
@@ -179,19 +177,14 @@ impl Target {
                 let new = NewSettings::validate(broker, caller, decode_json(&json)?)?;
                 let forward = forward.validate(caller, catalog, topic, name, new.has_push())?;
                 try_command(broker, catalog, &new.into_command(topic.clone(), name.clone()))?;
-                return forward.try_on(broker, catalog);
+                forward.try_on(broker, catalog)
             }
-        };
-        try_command(broker, catalog, &command)
+        }
     }
 
     fn settings(&self, catalog: &Catalog) -> Option<Value> {
         Some(match self {
-            Self::Queue(name) => {
-                let queue = catalog.queues().get(name)?;
-                let replicas = Some(queue.replicas.into());
-                json!(QueueSpec { replicas, ..settings::queue_spec(&queue.config) })
-            }
+            Self::Queue(name) => planned_settings(catalog, name)?,
             Self::Topic(name) => json!(current_spec(catalog, name)?),
             Self::Subscription { topic, name } => {
                 let mut spec = json!(settings::subscription_spec(self.subscription(catalog)?));

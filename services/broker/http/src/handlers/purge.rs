@@ -7,7 +7,7 @@ use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
 use broker_core::error::AdminError;
-use broker_core::handlers::params::RetryKeyHeader;
+use broker_core::handlers::params::{ExtendedName, RetryKeyHeader};
 use broker_core::handlers::retry_key::RetryKey;
 use broker_core::topics::read::ReadPosition;
 use chassis::extract::{Json, Path, Query};
@@ -40,7 +40,7 @@ struct NoOptions {}
         (status = 404, description = "`queue-not-found`")))]
 async fn purge_queue(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     Query(NoOptions {}): Query<NoOptions>,
     key: RetryKey,
     _: Option<Json<NoOptions>>,

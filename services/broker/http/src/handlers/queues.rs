@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use api::broker::QueueResponse;
-use api::broker::latest::{QueueList, QueueStats, QueueView};
+use api::broker::latest::{QueueStats, QueueView};
 use api::broker::{
-    MAX_PRIORITY, PriorityDepth, QUEUE, QUEUES, QueueSpec, REDRIVE, RedriveRequest, Redriven,
-    SendLine, Sent, WouldSend,
+    MAX_PRIORITY, PriorityDepth, QUEUE, QUEUES, REDRIVE, RedriveRequest, Redriven, SendLine, Sent,
+    WouldSend,
 };
 use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use broker_core::Broker;
 use broker_core::directory::QueueHandle;
-use broker_core::handlers::params::{BinaryPayload, JsonPayload, RetryKeyHeader};
+use broker_core::handlers::params::{BinaryPayload, ExtendedName, JsonPayload, RetryKeyHeader};
 use broker_core::handlers::retry_key::RetryKey;
 use broker_core::queues::send::Batch;
 use chassis::Caller;
@@ -23,20 +23,45 @@ use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
 use futures_util::FutureExt as _;
 use http::StatusCode;
-use messaging::catalog::CatalogCommand;
+use messaging::catalog::{Catalog, CatalogCommand};
 use messaging::ids::Name;
+use serde::Serialize;
+use utoipa::ToSchema;
 
-use super::authz::{may_redrive, may_send_to};
+use super::authz::may_redrive;
 use super::lists::{PrefixQuery, read_all, unless_deleted};
 use super::messages::PublishQuery;
 use super::params::{DeliveryHeaders, QueueParam};
+use super::queue_options::{DeclarationView, OptionsSpec, OwnerView};
+use super::queue_request::{QueueRequest, stored_spec};
 use super::{age_seconds, incoming, put_status, redrives, settings, stored_response};
 
 /// Default number of messages that a synchronous redrive examines.
 const DEFAULT_REDRIVE: u32 = 1_000;
 const MAX_REDRIVE: u32 = 10_000;
-/// The fields that `GET` adds to the settings.
-const READ_ONLY: &[&str] = &["created_at", "stats", "placement", "pinned_bytes"];
+
+/// A queue with its settings, options and statistics.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct QueueDetails {
+    #[serde(flatten)]
+    pub(super) response: QueueResponse,
+    /// The options, unless all have their defaults.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) options: Option<OptionsSpec>,
+    /// Present if an AMQP declaration created the queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    declaration: Option<DeclarationView>,
+    /// Present if the queue is exclusive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<OwnerView>,
+}
+
+/// All queues.
+#[derive(Debug, Serialize, ToSchema)]
+struct QueueList {
+    /// The queues, ordered by name.
+    queues: Vec<QueueDetails>,
+}
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
@@ -47,31 +72,30 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 
 /// Create or replace a queue
 ///
-/// Omitted fields take their defaults; use `PATCH` to change individual settings. The exception is
-/// `replicas`, which keeps its value. The body may also be an edited response to `GET`.
+/// Omitted fields take their defaults; use `PATCH` to change individual settings. The exceptions
+/// are `replicas` and `options`, which keep their values. The body may also be an edited response to
+/// `GET`.
 #[utoipa::path(put, path = "/v1/queues/{queue}", tag = "queues",
     params(
         ("queue" = String, Path, description = "Queue name: 1 to 80 characters from A-Z, a-z, 0-9, \
-            `.`, `_` and `-`.", example = "jobs")),
-    request_body = QueueSpec,
+            `.`, `_` and `-`. With `options` or `declare` in the body, any 1 to 255 bytes of UTF-8, \
+            percent-encoded.", example = "jobs")),
+    request_body = QueueRequest,
     responses(
-        (status = 201, body = QueueResponse, description = "The queue was created."),
-        (status = 200, body = QueueResponse,
+        (status = 201, body = QueueDetails, description = "The queue was created."),
+        (status = 200, body = QueueDetails,
             description = "The queue existed and now has these settings."),
         (status = 409, description = "`conflict`: the settings would change the type of an SQS \
             queue, or shorten the deduplication window of an SQS FIFO queue below 5 minutes.")))]
 async fn put(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     caller: Caller,
     body: Replacement,
-) -> Result<(StatusCode, Json<QueueResponse>), Problem> {
-    let spec: QueueSpec = body.settings(&[("name", queue.as_str())], READ_ONLY)?;
-    let replicas = settings::replicas(spec.replicas)?;
-    let stored = broker.node.directory().queue(&queue).ok();
-    let config = settings::replace_queue(spec, stored.as_ref().map(|stored| &stored.entry.config))?;
-    may_send_to(&caller, config.dead_letter.as_ref())?;
-    let changed = broker.catalog.put_queue(queue.clone(), config, replicas).await?;
+) -> Result<(StatusCode, Json<QueueDetails>), Problem> {
+    let request = QueueRequest::of_put(&queue, &body)?;
+    let edit = |catalog: &Catalog| request.clone().definition(&broker, &caller, catalog, &queue);
+    let changed = broker.catalog.define_queue(edit).await?;
     Ok((put_status(changed), Json(view(&broker, &queue).await?)))
 }
 
@@ -80,12 +104,12 @@ async fn put(
 /// Returns the settings, depth, counters and replica placement.
 #[utoipa::path(get, path = "/v1/queues/{queue}", tag = "queues", params(QueueParam),
     responses(
-        (status = 200, body = QueueResponse, description = "The queue."),
+        (status = 200, body = QueueDetails, description = "The queue."),
         (status = 404, description = "`queue-not-found`")))]
 async fn show(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
-) -> Result<Json<QueueResponse>, Problem> {
+    Path(ExtendedName(queue)): Path<ExtendedName>,
+) -> Result<Json<QueueDetails>, Problem> {
     view(&broker, &queue).await.map(Json)
 }
 
@@ -107,8 +131,9 @@ async fn list(
     let cursor = query.page(&mut page, |queue| queue.name.to_string())?;
     let reads = page.into_iter().map(|queue| describe(&broker, queue).boxed()).collect();
     for described in read_all(reads).await {
-        if let Some(described) = unless_deleted(described)? {
-            queues.push(described.queue);
+        if let Some(mut described) = unless_deleted(described)? {
+            described.response.pinned_bytes = None;
+            queues.push(described);
         }
     }
     Ok(Json(Paged::new(QueueList { queues }, cursor)))
@@ -124,7 +149,7 @@ async fn list(
         (status = 409, description = "`conflict`: the queue is in use as a dead-letter queue.")))]
 async fn delete(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
 ) -> Result<StatusCode, Problem> {
     broker.catalog.change(CatalogCommand::DeleteQueue { name: queue }).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -164,7 +189,7 @@ async fn delete(
         (status = 429, description = "`queue-full`")))]
 pub(super) async fn send(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     Query(PublishQuery { dry_run }): Query<PublishQuery>,
     caller: Caller,
     HeadersAndBody { headers: request, body }: HeadersAndBody,
@@ -197,7 +222,7 @@ pub(super) async fn send(
         (status = 404, description = "`queue-not-found`")))]
 async fn redrive(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     caller: Caller,
     key: RetryKey,
     request: Option<Json<RedriveRequest>>,
@@ -213,14 +238,14 @@ async fn redrive(
     Ok(Json(Redriven { moved: summary.moved, left: summary.left, reason: summary.reason }))
 }
 
-pub(super) async fn view(broker: &Broker, queue: &Name) -> Result<QueueResponse, Problem> {
+pub(super) async fn view(broker: &Broker, queue: &Name) -> Result<QueueDetails, Problem> {
     let queue = broker.node.directory().queue(queue)?;
-    let mut response = describe(broker, &queue).await?;
-    response.queue.placement = broker.cluster.placements(&[queue.id()]).await?.pop();
-    Ok(response)
+    let mut details = describe(broker, &queue).await?;
+    details.response.queue.placement = broker.cluster.placements(&[queue.id()]).await?.pop();
+    Ok(details)
 }
 
-async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueResponse, Problem> {
+async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueDetails, Problem> {
     let stats = broker.queues.queue_stats(queue).await?;
     let by_priority =
         (0..=MAX_PRIORITY).zip(&stats.depths).rev().map(|(priority, depth)| PriorityDepth {
@@ -234,10 +259,7 @@ async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueResp
     let sum = |of: fn(&PriorityDepth) -> u64| by_priority.iter().map(of).sum();
     let view = QueueView {
         name: queue.name.to_string(),
-        config: QueueSpec {
-            replicas: Some(queue.entry.replicas.into()),
-            ..settings::queue_spec(&queue.entry.config)
-        },
+        config: stored_spec(&queue.entry),
         created_at: broker.node.timestamp(queue.entry.created_ms),
         stats: QueueStats {
             messages: stats.messages,
@@ -261,7 +283,15 @@ async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueResp
         },
         placement: None,
     };
-    Ok(QueueResponse::new(view, stats.pinned_bytes.filter(|bytes| *bytes > 0)))
+    Ok(QueueDetails {
+        response: QueueResponse::new(view, stats.pinned_bytes.filter(|bytes| *bytes > 0)),
+        options: OptionsSpec::of(&queue.options),
+        declaration: queue.options.declaration.as_ref().map(DeclarationView::from),
+        owner: queue.options.owner.map(|owner| OwnerView {
+            broker: broker.sessions.broker_name(owner),
+            session: owner.to_string(),
+        }),
+    })
 }
 
 #[derive(utoipa::OpenApi)]

@@ -8,8 +8,9 @@ use api::broker::{
 use axum::Router;
 use axum::extract::State;
 use broker_core::Broker;
+use broker_core::encoding::name;
 use broker_core::error::MessageError;
-use broker_core::handlers::params::RetryKeyHeader;
+use broker_core::handlers::params::{ExtendedName, RetryKeyHeader};
 use broker_core::handlers::retry_key::RetryKey;
 use broker_core::queues::redrive::RedriveTo;
 use chassis::Caller;
@@ -47,7 +48,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
         (status = 409, description = "`conflict`: another task is running.")))]
 async fn begin(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     caller: Caller,
     key: RetryKey,
     request: Option<Json<BeginRedrive>>,
@@ -79,7 +80,7 @@ async fn begin(
         Ok::<_, MessageError>(view(broker, &from, task))
     };
     let task = broker.idempotency.once(keyed, start).await?;
-    let location = format!("{}/{}", REDRIVES.replace("{queue}", queue.as_str()), task.id);
+    let location = format!("{}/{}", REDRIVES.replace("{queue}", &name::escape(&queue)), task.id);
     Ok((StatusCode::ACCEPTED, [(LOCATION, location)], Json(task)))
 }
 
@@ -91,7 +92,7 @@ async fn begin(
         (status = 404, description = "`queue-not-found`")))]
 async fn list(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     Query(query): Query<PageQuery>,
 ) -> Result<Json<Paged<RedriveList>>, Problem> {
     let (from, mut tasks) = tasks(&broker, &queue).await?;
@@ -110,7 +111,7 @@ async fn list(
         (status = 404, description = "`queue-not-found`, or `not-found` for the task.")))]
 async fn show(
     State(broker): State<Arc<Broker>>,
-    Path((queue, id)): Path<(Name, u64)>,
+    Path((ExtendedName(queue), id)): Path<(ExtendedName, u64)>,
 ) -> Result<Json<RedriveView>, Problem> {
     let (from, task) = task(&broker, &queue, id).await?;
     Ok(Json(view(&broker, &from, task)))
@@ -127,7 +128,7 @@ async fn show(
         (status = 404, description = "`queue-not-found`, or `not-found` for the task.")))]
 async fn cancel(
     State(broker): State<Arc<Broker>>,
-    Path((queue, id)): Path<(Name, u64)>,
+    Path((ExtendedName(queue), id)): Path<(ExtendedName, u64)>,
 ) -> Result<Json<RedriveView>, Problem> {
     let (from, _) = task(&broker, &queue, id).await?;
     let task = broker.queues.cancel_redrive_task(&from, id).await?;

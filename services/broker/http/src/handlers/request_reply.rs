@@ -11,7 +11,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use broker_core::Broker;
 use broker_core::delivery::long_poll::WaitLimit;
-use broker_core::handlers::params::{BinaryPayload, JsonPayload, RetryHeader};
+use broker_core::handlers::params::{BinaryPayload, ExtendedName, JsonPayload, RetryHeader};
 use broker_core::request_reply::{ReplyRetention, correlation};
 use chassis::Caller;
 use chassis::deadline::Deadline;
@@ -20,7 +20,6 @@ use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, post};
 use http::StatusCode;
 use http::header::LOCATION;
-use messaging::ids::Name;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use telemetry::trace::TraceContext;
@@ -66,7 +65,7 @@ struct RequestQuery {
         (status = 404, description = "`queue-not-found`")))]
 async fn request(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     caller: Caller,
     Query(query): Query<RequestQuery>,
     deadline: Option<Deadline>,
@@ -122,7 +121,7 @@ struct ReplyQuery {
         (status = 404, description = "`queue-not-found`")))]
 async fn find(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     caller: Caller,
     Query(query): Query<ReplyQuery>,
     deadline: Option<Deadline>,
@@ -149,7 +148,7 @@ async fn find(
         (status = 404, description = "`queue-not-found`")))]
 async fn reply(
     State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
+    Path(ExtendedName(queue)): Path<ExtendedName>,
     caller: Caller,
     Json(request): Json<ReplyRequest>,
 ) -> Result<Json<Replied>, Problem> {

@@ -19,7 +19,7 @@ use super::webhooks;
 /// Maximum ack deadline: 7 days.
 const MAX_ACK_SECONDS: f64 = 7.0 * 86_400.0;
 /// Maximum retention and TTL: 10 years.
-const MAX_SECONDS: f64 = 3_650.0 * 86_400.0;
+pub(super) const MAX_SECONDS: f64 = 3_650.0 * 86_400.0;
 /// Maximum deduplication window: 7 days.
 const MAX_DEDUP_SECONDS: f64 = 7.0 * 86_400.0;
 /// Maximum delay or TTL of one message: 365 days.
@@ -228,7 +228,10 @@ pub(super) fn queue_spec(config: &QueueConfig) -> QueueSpec {
         ack_deadline_seconds: Some(seconds(config.policy.ack_timeout_ms)),
         max_deliveries: config.policy.max_deliveries,
         retry: Some(retry_spec(config.policy.backoff)),
-        dead_letter: config.dead_letter.as_ref().map(Name::to_string),
+        dead_letter: config.dead_letter.as_ref().map(|name| {
+            // The name itself could start with the prefix.
+            if name.is_extended() { format!("queue/{name}") } else { name.to_string() }
+        }),
         message_ttl_seconds: config.ttl_ms.map(seconds),
         dedup_window_seconds: Some(seconds(config.dedup_window_ms)),
         fifo: config.fifo,
@@ -309,7 +312,7 @@ fn retry_spec(backoff: Backoff) -> Retry {
 fn dead_letter(text: Option<String>) -> Result<Option<Name>, Problem> {
     let Some(text) = text else { return Ok(None) };
     let name = text.strip_prefix("queue/").unwrap_or(&text);
-    name.parse::<Name>().map(Some).map_err(|error| invalid(format!("dead_letter: {error}")))
+    Name::extended(name).map(Some).map_err(|error| invalid(format!("dead_letter: {error}")))
 }
 
 pub(super) fn seconds(ms: u64) -> f64 {

@@ -127,7 +127,7 @@ pub(super) fn url(call: &Call, request: ByName) -> Result<Value, Fault> {
     if request.owner.is_some_and(|owner| owner != call.naming.account) {
         return Err(no_such_queue());
     }
-    let name: Name = name.parse().map_err(|_| no_such_queue())?;
+    let name = Name::extended(name).map_err(|_| no_such_queue())?;
     call.allow(&name)?;
     let queue = call.broker.node.directory().queue(&name)?;
     Ok(json!({ "QueueUrl": call.naming.url(&queue.name) }))
@@ -164,7 +164,7 @@ fn page<'a>(
         None => None,
         Some(token) => {
             let name = BASE64.decode(token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-            let name: Option<Name> = name.and_then(|name| name.parse().ok());
+            let name = name.and_then(|name| Name::extended(name).ok());
             Some(name.ok_or_else(|| {
                 Fault::value("NextToken", token, "The token was not issued by this service.")
             })?)

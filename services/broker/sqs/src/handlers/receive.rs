@@ -49,6 +49,10 @@ struct MessageEncoder<'a> {
 
 pub(super) async fn receive(call: &Call, request: Request) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
+    if queue.is_locked_against(None) {
+        let reason = "The queue is exclusive to the AMQP connection that declared it.";
+        return Err(Fault::new(Code::UnsupportedOperation, reason));
+    }
     let resource = Resource::new("queue", queue.name.as_str().as_bytes());
     let _consumption = call.consumer.poll(super::PROTOCOL, resource);
     let settings = settings(&queue);
@@ -201,7 +205,7 @@ impl MessageEncoder<'_> {
 
     fn dead_letter_source(&self, envelope: &messaging::frame::Envelope) -> Option<String> {
         let source = envelope.dead_letter.as_ref()?.source.strip_prefix("queue/")?;
-        let source: Name = source.parse().ok()?;
+        let source = Name::extended(source).ok()?;
         Some(self.call.naming.arn(&source))
     }
 }

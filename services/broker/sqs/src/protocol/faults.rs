@@ -123,6 +123,7 @@ impl From<MessageError> for Fault {
             | MessageError::OffsetOutOfRange { .. } => {
                 Self::new(Code::InvalidParameterValue, error)
             }
+            MessageError::PartlyStored { .. } => Self::from_log(&LogError::Indeterminate, ""),
             MessageError::RedriveRunning { .. } => Self::new(Code::UnsupportedOperation, error),
             MessageError::NoRedriveTask { .. } => Self::new(Code::ResourceNotFoundException, error),
             MessageError::QueueFull { .. }

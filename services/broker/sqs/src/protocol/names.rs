@@ -1,6 +1,7 @@
 //! Queue names, URLs and ARNs, and message ids.
 
 use broker_core::catalog::FIFO_SUFFIX;
+use broker_core::encoding::name::{escape, unescape};
 use messaging::ids::{MessageId, Name};
 
 use super::error::{Code, Fault};
@@ -21,11 +22,11 @@ pub(crate) struct QueueNaming {
 
 impl QueueNaming {
     pub(crate) fn url(&self, queue: &Name) -> String {
-        format!("{}/{}/{queue}", self.base, self.account)
+        format!("{}/{}/{}", self.base, self.account, escape(queue))
     }
 
     pub(crate) fn arn(&self, queue: &Name) -> String {
-        format!("arn:aws:sqs:{}:{}:{queue}", self.region, self.account)
+        format!("arn:aws:sqs:{}:{}:{}", self.region, self.account, escape(queue))
     }
 
     /// Parses an ARN of this account. The region is ignored, because a broker has none.
@@ -37,7 +38,7 @@ impl QueueNaming {
         if parts.next().is_some() || account != self.account {
             return None;
         }
-        name.parse().ok()
+        unescape(name)
     }
 
     /// Parses a queue URL or a bare name. The host is ignored.
@@ -56,7 +57,7 @@ impl QueueNaming {
             }
             None => path,
         };
-        name.parse().map_err(|_| {
+        unescape(name).ok_or_else(|| {
             let url: String = url.chars().take(200).collect();
             Fault::new(
                 Code::InvalidAddress,
@@ -136,6 +137,15 @@ mod tests {
         }
         let elsewhere = "arn:aws:sqs:us-east-1:000000000000:Orders.fifo";
         assert_eq!(naming().queue_of_arn(elsewhere), Some(queue));
+    }
+
+    #[test]
+    fn extended_name_round_trips_through_url_and_arn() {
+        let queue = Name::extended("w1@host/a:b").unwrap();
+        let url = naming().url(&queue);
+        assert_eq!(url, "http://localhost:7070/000000000000/w1%40host%2Fa%3Ab");
+        assert_eq!(naming().queue_of_url(&url).as_ref(), Ok(&queue));
+        assert_eq!(naming().queue_of_arn(&naming().arn(&queue)), Some(queue));
     }
 
     #[test]

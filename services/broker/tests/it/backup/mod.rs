@@ -9,6 +9,7 @@ mod extended;
 mod files;
 mod gaps;
 mod purged;
+mod queue_options;
 
 use std::path::Path;
 use std::process::Command;

@@ -9,7 +9,7 @@ use messaging::extension::Purge;
 use messaging::frame::{self, Decoded};
 use messaging::ids::{Name, SubscriptionId};
 use messaging::partition::PartitionCommand;
-use messaging::queue::QueueCommand;
+use messaging::queue::{QueueCommand, QueueControl};
 use messaging::stream::StreamCommand;
 
 use crate::directory::GROUPS_TOPIC;
@@ -78,8 +78,11 @@ impl<'a> OperationList<'a> {
 }
 
 fn queue_removal(queue: &Name, payload: &[u8]) -> Option<Removal> {
-    let command = frame::decode(payload).ok()?.command;
-    matches!(command, QueueCommand::Purge).then(|| Removal::new("purge-queue", queue))
+    let is_purge = match frame::decode(payload) {
+        Ok(Decoded { command, .. }) => matches!(command, QueueCommand::Purge),
+        Err(_) => QueueControl::is_purge(payload),
+    };
+    is_purge.then(|| Removal::new("purge-queue", queue))
 }
 
 fn stream_removal(payload: &[u8]) -> Option<Removal> {

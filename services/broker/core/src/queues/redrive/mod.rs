@@ -46,7 +46,11 @@ impl FromStr for RedriveTo {
             Some((topic, name)) => {
                 Ok(Self::Subscription { topic: topic.parse()?, name: name.parse()? })
             }
-            None => text.strip_prefix("queue/").unwrap_or(text).parse().map(Self::Queue),
+            // Only the prefix tells an extended name from a misspelled subscription.
+            None => match text.strip_prefix("queue/") {
+                Some(name) => Name::extended(name).or_else(|_| name.parse()).map(Self::Queue),
+                None => text.parse().map(Self::Queue),
+            },
         }
     }
 }

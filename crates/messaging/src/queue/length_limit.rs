@@ -1,0 +1,176 @@
+//! Enforces a [`LengthLimit`] on the ready messages of a queue.
+//!
+//! Only the leader knows which messages are in flight, and `apply` must not depend on that. The two
+//! kinds of overflow therefore count differently:
+//!
+//! - To drop the head, the leader withholds the excess from consumers, as it does with expired
+//!   messages, and a later entry removes it. This count is exact.
+//! - A send is rejected in `apply`, by the leases that the log has reported so far. A message counts
+//!   until its delivery is reported, while it is delayed, and while it awaits dead-lettering. After
+//!   a release, it counts again once that is reported.
+
+use super::table::{Slot, Table};
+use super::{
+    DeadLetterCause, LengthLimit, LengthOverflow, Outgoing, Queue, SendRejection, SendReply, State,
+};
+use crate::frame::RecordSize;
+
+/// A number of messages, and the size of their bodies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Length {
+    messages: u64,
+    bytes: u64,
+}
+
+impl Length {
+    fn add(&mut self, size: RecordSize) {
+        self.messages += 1;
+        self.bytes += u64::from(size.body);
+    }
+
+    fn subtract(&mut self, size: RecordSize) {
+        self.messages -= 1;
+        self.bytes -= u64::from(size.body);
+    }
+
+    fn exceeds(self, limit: LengthLimit) -> bool {
+        limit.messages.is_some_and(|max| self.messages > max)
+            || limit.bytes.is_some_and(|max| self.bytes > max)
+    }
+}
+
+/// The lengths of a queue that has a limit. Derived from the replicated state.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LengthCounter {
+    all: Length,
+    /// The messages that the log shows neither as leased nor as overflowed.
+    waiting: Length,
+}
+
+impl LengthCounter {
+    /// Counts the messages, or returns `None` if the queue has no limit.
+    pub(super) fn of(state: &State) -> Option<Self> {
+        state.control.options.length_limit?;
+        let mut counter = Self::default();
+        for (id, slot) in state.table.iter() {
+            counter.all.add(slot.size);
+            if !slot.is_reported_leased() && !state.control.overflowed.contains(&id) {
+                counter.waiting.add(slot.size);
+            }
+        }
+        Some(counter)
+    }
+
+    pub(super) fn insert(&mut self, size: RecordSize) {
+        self.all.add(size);
+        self.waiting.add(size);
+    }
+
+    pub(super) fn remove(&mut self, slot: &Slot, is_overflowed: bool) {
+        self.all.subtract(slot.size);
+        if !slot.is_reported_leased() && !is_overflowed {
+            self.waiting.subtract(slot.size);
+        }
+    }
+
+    /// Accounts for a report on a message, before the slot stores it.
+    pub(super) fn report(&mut self, slot: &Slot, is_leased: bool) {
+        match (slot.is_reported_leased(), is_leased) {
+            (false, true) => self.waiting.subtract(slot.size),
+            (true, false) => self.waiting.add(slot.size),
+            _ => {}
+        }
+    }
+}
+
+impl Queue {
+    /// Fails if the queue rejects sends at its length limit, and the `new` messages exceed it.
+    pub(super) fn check_length<'a>(
+        &self,
+        new: impl Iterator<Item = &'a Outgoing>,
+    ) -> Result<(), SendRejection> {
+        let Some(counter) = &self.length else { return Ok(()) };
+        let Some(limit) = self.options().length_limit else { return Ok(()) };
+        let before = counter.waiting;
+        let mut after = before;
+        for message in new {
+            after.add(message.size);
+        }
+        if limit.overflow == LengthOverflow::DropHead || after == before {
+            return Ok(());
+        }
+        match (limit.messages, limit.bytes) {
+            (Some(max), _) if after.messages > max => {
+                Err(SendRejection::TooMany { len: before.messages, max })
+            }
+            (_, Some(max)) if after.bytes > max => {
+                Err(SendRejection::TooBig { bytes: before.bytes, max })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the copies to dead-letter of a send that the length limit has rejected.
+    ///
+    /// There are none for a batch, because a sender that batches independent messages retries them in
+    /// smaller sends. A moved message has none either, because its source keeps it and retries.
+    pub(super) fn overflow_copy(&self, messages: &[Outgoing]) -> Option<Outgoing> {
+        let overflow = self.options().length_limit?.overflow;
+        let [message] = messages else { return None };
+        let is_copied = overflow == LengthOverflow::RejectPublishDlx && message.source.is_none();
+        is_copied.then(|| Outgoing { dedup_id: None, correlation: None, ..message.clone() })
+    }
+
+    /// Withholds the stored copies of a rejected send from consumers, on every replica.
+    pub(super) fn mark_overflowed(&mut self, stored: &[SendReply]) {
+        for SendReply { id, .. } in stored {
+            self.state.control.overflowed.insert(id.0);
+            self.dispatcher.withhold(id.0);
+            if let Some(counter) = &mut self.length
+                && let Some(slot) = self.state.table.get(id.0)
+            {
+                counter.waiting.subtract(slot.size);
+            }
+        }
+    }
+
+    /// Dead-letters the head of the queue while its ready messages exceed the limit. Does nothing
+    /// unless this node leads.
+    pub(super) fn enforce_length_limit(&mut self) {
+        let Some(counter) = &self.length else { return };
+        let Some(limit) = self.options().length_limit else { return };
+        if limit.overflow != LengthOverflow::DropHead
+            || self.epoch.is_none()
+            || !counter.all.exceeds(limit)
+        {
+            return;
+        }
+        let mut ready = Length { messages: self.dispatcher.depth().ready, bytes: 0 };
+        if limit.bytes.is_some() {
+            ready.bytes = counter.all.bytes - self.unready_bytes();
+        }
+        while ready.exceeds(limit) {
+            let Some(head) = self.dispatcher.upcoming().next() else { return };
+            let Some(slot) = self.state.table.get(head) else { return };
+            ready.messages -= 1;
+            ready.bytes = ready.bytes.saturating_sub(slot.size.body.into());
+            self.condemn(head, DeadLetterCause::MaxLength);
+        }
+    }
+
+    /// Returns the size of the bodies that are in flight, are delayed or await dead-lettering.
+    fn unready_bytes(&self) -> u64 {
+        let table = &self.state.table;
+        // A stalled dead-letter target can leave many condemned messages, whose size is known.
+        let doomed = if self.condemned.len() as u64 == self.dispatcher.depth().doomed {
+            self.condemned.bytes()
+        } else {
+            body_bytes(table, self.dispatcher.doomed_ids())
+        };
+        doomed + body_bytes(table, self.dispatcher.timed())
+    }
+}
+
+fn body_bytes(table: &Table, ids: impl Iterator<Item = u64>) -> u64 {
+    ids.filter_map(|id| table.get(id)).map(|slot| u64::from(slot.size.body)).sum()
+}

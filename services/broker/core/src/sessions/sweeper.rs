@@ -1,0 +1,113 @@
+//! Deletes the exclusive queues that have no owner any more.
+//!
+//! Each broker deletes those of its own closed sessions, which include all sessions of its earlier
+//! runs. The catalog's leader evicts the brokers that stay down or were removed, such as those of the
+//! cluster from which a backup was taken.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chassis::jobs::Job;
+use consensus::NodeId;
+use messaging::catalog::{Catalog, QueueChange};
+use messaging::ids::Name;
+
+use super::Sessions;
+use crate::catalog::{delete_queues, remove_queues};
+use crate::directory::Directory;
+use crate::error::AdminError;
+
+/// The time for which a broker must be marked down before it is evicted.
+const EVICTION_DELAY_MS: u64 = 5_000;
+/// Interval between passes while there are exclusive queues.
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of queues that one entry deletes.
+const MAX_DELETIONS: usize = 256;
+
+impl Sessions {
+    pub(crate) fn spawn_sweeper(self: &Arc<Self>) {
+        self.node.jobs.spawn("session_sweeper", |job| self.clone().sweep_periodically(job));
+    }
+
+    async fn sweep_periodically(self: Arc<Self>, job: Job) {
+        let mut directory = self.node.directory.subscribe();
+        loop {
+            directory.mark_unchanged();
+            let has_exclusive = job.run(Box::pin(self.sweep())).await.unwrap_or_else(|error| {
+                tracing::debug!(%error, "deletion of exclusive queues postponed");
+                true
+            });
+            let next_pass = async {
+                if !has_exclusive {
+                    // Cannot fail, because the node owns the sender.
+                    let _ = directory.changed().await;
+                }
+                tokio::time::sleep(PASS_INTERVAL).await;
+            };
+            tokio::select! {
+                () = next_pass => (),
+                () = self.abandoned.notified() => (),
+            }
+        }
+    }
+
+    /// Returns true if the catalog had exclusive queues.
+    async fn sweep(&self) -> Result<bool, AdminError> {
+        let catalog = self.node.local_catalog().await?;
+        self.forget_deleted_queues(&catalog);
+        let mut has_exclusive = false;
+        let mut abandoned = Vec::new();
+        let mut dead_brokers = BTreeSet::new();
+        let directory = self.node.directory();
+        for (name, options) in catalog.queue_options() {
+            let Some(owner) = options.owner else { continue };
+            has_exclusive = true;
+            if owner.broker() != self.node.id() {
+                if self.must_evict(&catalog, owner.broker()) && is_deletable(&directory, name) {
+                    dead_brokers.insert(owner.broker());
+                }
+            } else if !self.is_open(owner)
+                && is_deletable(&directory, name)
+                && let Some(queue) = catalog.queues().get(name)
+            {
+                abandoned.push((name.clone(), queue.group));
+            }
+        }
+        for queues in abandoned.chunks(MAX_DELETIONS) {
+            delete_queues(&self.node, queues.to_vec()).await?;
+        }
+        for broker in dead_brokers {
+            let name = self.router.name_of(broker);
+            tracing::info!(broker = name, "deleting the exclusive queues of a broker that is down");
+            let evict = QueueChange::Evict { broker, before: catalog.next_group() };
+            remove_queues(&self.node, &evict).await?;
+        }
+        Ok(has_exclusive)
+    }
+
+    fn must_evict(&self, catalog: &Catalog, broker: NodeId) -> bool {
+        let is_dead = catalog.brokers().get(&broker).is_none_or(|entry| {
+            entry.down_for(self.node.now_ms()).is_some_and(|ms| ms >= EVICTION_DELAY_MS)
+        });
+        is_dead && self.node.catalog.leadership().borrow().is_here
+    }
+
+    /// Removes deleted queues from their sessions, and notifies the sessions that were evicted.
+    fn forget_deleted_queues(&self, catalog: &Catalog) {
+        for session in self.table().values_mut() {
+            session.queues.retain(|group, _| {
+                let exists = catalog.groups().contains_key(group) || catalog.predates(*group);
+                if !exists && catalog.was_evicted(self.node.id(), *group) {
+                    session.evicted.cancel();
+                }
+                exists
+            });
+        }
+    }
+}
+
+/// A dead-letter queue stays until no queue or subscription refers to it.
+fn is_deletable(directory: &Directory, queue: &Name) -> bool {
+    directory.dead_letter_queues().all(|name| name != queue)
+}
