@@ -5,7 +5,7 @@ use amqp::{FieldArray, FieldTable, Value};
 use messaging::frame::Envelope;
 
 use super::attributes::{self, EXPIRATION};
-use super::{CC, Metadata, keys_in, set_route};
+use super::{CC, CC_REPLACED, Metadata, set_route, with_copy_keys};
 
 /// The header with one table per queue and reason, newest first.
 const DEATHS: &str = "x-death";
@@ -40,7 +40,7 @@ pub fn dead_letter(envelope: &mut Envelope, death: Death<'_>) {
         |entry: &FieldTable| has(entry, "queue", death.queue) && has(entry, "reason", death.reason);
     let entry = match history.iter().position(is_same) {
         Some(index) => incremented(history.remove(index)),
-        None => new_entry(&before, &headers, death),
+        None => new_entry(&before, with_copy_keys(&before.routing_key, envelope, &headers), death),
     };
     history.insert(0, entry);
     headers.insert(DEATHS, history.into_iter().map(Value::Table).collect::<FieldArray>());
@@ -53,11 +53,11 @@ pub fn dead_letter(envelope: &mut Envelope, death: Death<'_>) {
             envelope.attributes.retain(|(other, _)| *other != name);
         }
     }
-    if death.routing_key.is_some() {
-        headers.remove(CC);
-    }
 
     let stored = &mut envelope.attributes;
+    if death.routing_key.is_some() && headers.get(CC).is_some() {
+        attributes::set(stored, CC_REPLACED, "true".to_owned());
+    }
     let mut exact = attributes::exact_properties(stored);
     exact.headers = Some(headers);
     exact.expiration = None;
@@ -96,9 +96,7 @@ fn incremented(entry: FieldTable) -> FieldTable {
     entry.with("count", count.saturating_add(1))
 }
 
-fn new_entry(before: &Metadata, headers: &FieldTable, death: Death<'_>) -> FieldTable {
-    let mut keys = vec![before.routing_key.clone()];
-    keys.extend(keys_in(headers, CC).unwrap_or_default());
+fn new_entry(before: &Metadata, keys: Vec<String>, death: Death<'_>) -> FieldTable {
     let mut fields = vec![
         ("count", Value::I64(1)),
         ("reason", death.reason.into()),

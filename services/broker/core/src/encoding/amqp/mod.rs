@@ -27,6 +27,8 @@ use super::message::{NewJob, NewMessage};
 
 /// The header with further routing keys.
 const CC: &str = "CC";
+/// The attribute of a message that keeps its header [`CC`], but is no longer routed by it.
+const CC_REPLACED: &str = "amqp.cc-replaced";
 /// The header with further routing keys that consumers do not see.
 const BCC: &str = "BCC";
 /// The longest `expiration`: 10 years, as in RabbitMQ.
@@ -140,9 +142,16 @@ pub fn set_route(attributes: &mut Vec<(String, String)>, exchange: &str, routing
 /// an exchange.
 pub fn routing_keys(envelope: &Envelope) -> Vec<String> {
     let Some(key) = envelope.attribute(ROUTING_KEY) else { return Vec::new() };
-    let headers = attributes::decode(envelope).headers.unwrap_or_default();
+    let headers = attributes::exact_properties(&envelope.attributes).headers.unwrap_or_default();
+    with_copy_keys(key, envelope, &headers)
+}
+
+/// Returns `key` and the keys of the header `CC`, unless a dead-letter routing key has replaced them.
+fn with_copy_keys(key: &str, envelope: &Envelope, headers: &FieldTable) -> Vec<String> {
     let mut keys = vec![key.to_owned()];
-    keys.extend(keys_in(&headers, CC).unwrap_or_default());
+    if envelope.attribute(CC_REPLACED).is_none() {
+        keys.extend(keys_in(headers, CC).unwrap_or_default());
+    }
     keys
 }
 

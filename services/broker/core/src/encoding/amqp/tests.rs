@@ -236,6 +236,7 @@ fn dead_letter_records_origin_and_loses_expiration() {
     assert_eq!((&*delivered.exchange, delivered.properties.expiration), ("dlx", None));
     assert_eq!(routing_keys(&envelope), ["dead"]);
     assert_eq!(delivered_headers(&envelope).get("n"), Some(Value::I8(1)));
+    assert_eq!(delivered_headers(&envelope).get(CC), Some(keys(&["copy"]).into()));
 }
 
 #[test]
