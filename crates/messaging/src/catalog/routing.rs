@@ -166,6 +166,23 @@ mod tests {
         catalog
     }
 
+    /// Existing logs and snapshots contain the bytes of these fixtures.
+    #[test]
+    fn entries_and_snapshot_of_version_12_are_stable() {
+        let entries: Vec<_> = commands().iter().map(|command| command.payload(5)).collect();
+        std::fs::write("tests/fixtures/routing-snapshot-v12.bin", populated().snapshot()())
+        assert_eq!(
+            entries.concat(),
+            include_bytes!("../../tests/fixtures/routing-entries-v12.bin")
+        );
+
+        let snapshot = include_bytes!("../../tests/fixtures/routing-snapshot-v12.bin");
+        assert_eq!(snapshot[0], 12);
+        let mut restored = Catalog::default();
+        restored.restore(snapshot).unwrap();
+        assert_eq!(restored.routing(), populated().routing());
+    }
+
     #[test]
     fn restored_cluster_routes_as_before() {
         let mut restored = Catalog::default();
