@@ -170,7 +170,6 @@ mod tests {
     #[test]
     fn entries_and_snapshot_of_version_12_are_stable() {
         let entries: Vec<_> = commands().iter().map(|command| command.payload(5)).collect();
-        std::fs::write("tests/fixtures/routing-snapshot-v12.bin", populated().snapshot()())
         assert_eq!(
             entries.concat(),
             include_bytes!("../../tests/fixtures/routing-entries-v12.bin")
