@@ -4,16 +4,19 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use consensus::Index;
+use consensus::{GroupId, Index, NodeId};
+use messaging::catalog::{Catalog, QueueChange, ReplicationFactor};
 use messaging::config::QueueConfig;
 use messaging::consumers::{ConsumerSpec, Credit, LinkId, LinkUpdate};
 use messaging::dispatch::Release;
 use messaging::frame::{self, Envelope, Records};
-use messaging::ids::{Epoch, MessageId, Millis};
+use messaging::ids::{Epoch, MessageId, Millis, Name, SessionId};
 use messaging::queue::{
-    DeadLetterCause, LengthLimit, LengthOverflow, LifetimeStep, Outgoing, Queue, QueueCommand,
-    QueueControl, QueueOptions, QueueReply, SendRejection, SettleReason, TAKEOVER_GRACE_MS,
+    DeadLetterCause, Declaration, LengthLimit, LengthOverflow, LifetimeStep, Outgoing, Queue,
+    QueueCommand, QueueControl, QueueOptions, QueueReply, SendRejection, SettleReason,
+    TAKEOVER_GRACE_MS,
 };
+use messaging::routing::Value;
 use proptest::prelude::*;
 
 const LINK: LinkId = LinkId::new(1, 1, 1);
@@ -422,4 +425,56 @@ proptest! {
             queue.report_progress();
         }
     }
+}
+
+/// Existing logs and snapshots contain the bytes of these fixtures.
+#[test]
+fn entries_and_snapshots_of_version_12_are_stable() {
+    let arguments = [
+        ("x-expires", Value::Integer(60_000)),
+        ("x-max-length", Value::Integer(0)),
+        ("x-overflow", "reject-publish-dlx".into()),
+        ("x-dead-letter-exchange", "dlx".into()),
+        ("x-max-priority", Value::Integer(255)),
+    ];
+    let declaration = Declaration::new(true, true, &arguments.into_iter().collect()).unwrap();
+    let mut options = declaration.options("v.");
+    options.owner = Some(SessionId::new(NodeId(1), 2, 3));
+    let name = Name::extended("v.w1@host").unwrap();
+    let put = QueueChange::Put {
+        name: name.clone(),
+        seen: None,
+        config: Box::new(declaration.config()),
+        options: Arc::new(options.clone()),
+        notes: String::new(),
+        copies: ReplicationFactor::default(),
+    };
+    let entries = [
+        put.payload(5),
+        QueueChange::Delete { queues: vec![(name.clone(), GroupId(2))] }.payload(5),
+        QueueChange::Evict { broker: NodeId(1), before: GroupId(3) }.payload(5),
+        QueueControl::Configure {
+            version: 1,
+            config: declaration.config(),
+            options: Arc::default(),
+        }
+        .payload(5),
+        QueueControl::MarkConsumed.payload(5),
+        QueueControl::Seal { unless_stored: Some(MessageId(7)) }.payload(5),
+        QueueControl::Drop { items: vec![(1, 2)] }.payload(5),
+        QueueControl::PurgeReady { end: MessageId(7), kept: vec![3] }.payload(5),
+    ];
+    assert_eq!(entries.concat(), fixture("queue-options-entries-v12.bin"));
+
+    let mut catalog = Catalog::default();
+    catalog.restore(&fixture("queue-options-catalog-v12.bin")).unwrap();
+    assert_eq!(*catalog.queue_options()[&name], options);
+    let mut queue = Replicas::new(|_| ());
+    queue.leader.restore(&fixture("queue-options-snapshot-v12.bin")).unwrap();
+    assert_eq!(*queue.leader.options(), options);
+    assert_eq!(queue.doomed(), [(1, DeadLetterCause::MaxLength)]);
+}
+
+fn fixture(name: &str) -> Vec<u8> {
+    std::fs::read(format!("{}/tests/fixtures/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
