@@ -21,6 +21,8 @@
 mod link;
 mod receivers;
 mod registry;
+#[cfg(test)]
+mod tests;
 
 use serde::{Deserialize, Serialize};
 

@@ -312,6 +312,8 @@ impl Dispatcher {
                 State::Leased { until: ownership::OWNED, .. } if self.ownership.is_awaited(id) => {
                     self.await_owner(id, self.now.saturating_add(RECLAIM_MS));
                 }
+                // Neither a missing claim nor a slow commit is a failure of the message.
+                State::Leased { .. } if self.ownership.is_awaited(id) => self.put_back(id, 0),
                 State::Leased { epoch, .. } if epoch == own => self.fail(id, None, policy),
                 // The consumer may have released the message to the previous leader.
                 State::Leased { .. } => {

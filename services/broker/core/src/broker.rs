@@ -13,6 +13,7 @@ use crate::catalog::CatalogAdmin;
 use crate::cluster::{ClusterAdmin, Member};
 use crate::config::{Limits, Settings};
 use crate::consumer_groups::ConsumerGroups;
+use crate::consumers::Consumers;
 use crate::direct_replies::DirectReplies;
 use crate::exchanges::Exchanges;
 use crate::idempotency::Idempotency;
@@ -47,6 +48,7 @@ pub struct Broker {
     pub queues: Queues,
     pub exchanges: Arc<Exchanges>,
     pub sessions: Arc<Sessions>,
+    pub consumers: Consumers,
     pub request_reply: RequestReply,
     pub direct_replies: DirectReplies,
     pub streams: Arc<Streams>,
@@ -116,6 +118,7 @@ impl Broker {
             topics,
             subscriptions: Subscriptions::new(&router, correlation),
             consumer_groups,
+            consumers: Consumers::new(&router, correlation, context.budget().clone()),
             request_reply: RequestReply::new(
                 &router,
                 catalog.clone(),

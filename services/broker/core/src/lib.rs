@@ -39,6 +39,7 @@
 //! - `request_reply`: request-reply over queues.
 //! - `direct_replies`: replies that go to the requester's connection without being stored.
 //! - `subscriptions`: pull, settle and seek.
+//! - `consumers`: consumers with identity, which receive messages as they arrive.
 //! - `queues`: send, receive, settle, peek and redrive.
 //! - `topics`: publish, read and SSE fan-out.
 //! - `storage_limits`: measures and enforces the storage limits of name prefixes.
@@ -72,6 +73,7 @@ pub mod catalog;
 pub mod cluster;
 pub mod config;
 mod consumer_groups;
+pub mod consumers;
 mod coordinator;
 pub mod delivery;
 pub mod direct_replies;

@@ -33,7 +33,7 @@ use crate::topics::producer_horizon::ProducerHorizonQuery;
 use crate::topics::stats::PartitionStatsQuery;
 use crate::transactions::{self, TransactionCall};
 use crate::webhooks::{self, Endpoints};
-use crate::{queues, request_reply, sessions, streams, subscriptions, topics, trace};
+use crate::{consumers, queues, request_reply, sessions, streams, subscriptions, topics, trace};
 
 /// Executes the requests of other brokers. Its fields are the state that those requests reach.
 pub(crate) struct PeerOps {
@@ -92,6 +92,10 @@ impl PeerOps {
             OpKind::SettleJobs => self.run::<queues::settle::SettleJobs>(group, op).await,
             OpKind::QueueLifetime => self.run::<queues::lifetime::LifetimeRequest>(group, op).await,
             OpKind::SessionQuery => self.session_query(op),
+            OpKind::UpdateLink => self.run::<consumers::ops::UpdateLink>(group, op).await,
+            OpKind::PollLink => self.run::<consumers::ops::PollLink>(group, op).await,
+            OpKind::StoreAcks => self.run::<consumers::ops::StoreAcks>(group, op).await,
+            OpKind::ListConsumers => self.run::<consumers::ops::ListConsumers>(group, op).await,
             OpKind::Peek => self.run::<queues::peek::Peek>(group, op).await,
             OpKind::Redrive => self.run::<queues::redrive::Redrive>(group, op).await,
             OpKind::QueueLook => self.run::<queues::stats::QueueStatsQuery>(group, op).await,

@@ -143,6 +143,23 @@ pub(crate) fn received<'a>(
     }
 }
 
+/// Records a batch of messages for registered consumers. No request causes it, so it has no parent.
+pub(crate) fn delivered<'a>(
+    correlation: Correlation,
+    from: Destination<'_>,
+    envelopes: impl ExactSizeIterator<Item = &'a Envelope>,
+) {
+    let mut span = OperationSpan::start(receive_span(Span::internal("receive"), from));
+    received(&mut span, correlation, from, envelopes);
+    span.succeed();
+}
+
+/// The span of storing `count` acks of registered consumers. It has no parent.
+pub(crate) fn acknowledge(on: Destination<'_>, count: usize) -> OperationSpan {
+    let span = on.describe(Span::internal("ack"), "ack", "settle");
+    OperationSpan::start(span.attr(MESSAGE_COUNT, count))
+}
+
 /// The span of a webhook delivery. The message's creation context is its link or its parent.
 pub(crate) fn process(
     correlation: Correlation,

@@ -12,6 +12,7 @@ mod cloudevents;
 mod cluster;
 mod cluster_fixture;
 mod compaction;
+mod consumers;
 mod copies;
 mod data_dir;
 mod dead_letters;

@@ -67,6 +67,7 @@ impl LeaderTask for QueueMaintenance {
                 machine.state.untake(leased);
             }
             machine.state.advance(now);
+            let links_due = machine.state.expire_links(now);
             DueWork {
                 progress: machine.state.take_progress(MAX_PROGRESS),
                 has_dead_letters: machine.state.has_doomed(),
@@ -76,7 +77,7 @@ impl LeaderTask for QueueMaintenance {
                 is_sparse: MessageStore::Queue(&machine.state).is_sparse(),
                 needs_upgrade: !machine.state.is_upgraded()
                     && machine.state.config().ttl_ms.is_some(),
-                next_due: machine.state.dispatcher().next_due(),
+                next_due: machine.state.dispatcher().next_due().into_iter().chain(links_due).min(),
             }
         };
         let work = group.local(collect).await?;

@@ -28,6 +28,21 @@ pub struct Job {
     pub record: Record,
 }
 
+impl Job {
+    /// Creates a delivery of the queue in `group`, by the leader of `epoch`.
+    pub(crate) fn new(group: u64, epoch: Epoch, receipt: Receipt, record: Record) -> Self {
+        let ack_id = AckId {
+            group,
+            subscription: 0,
+            generation: 0,
+            message: receipt.taken.id,
+            delivery: receipt.taken.delivery,
+            epoch,
+        };
+        Self { ack_id, receipt, record }
+    }
+}
+
 impl Queues {
     /// Leases up to `max` messages. Returns none if the wait limit passes first.
     pub async fn receive(
@@ -115,17 +130,8 @@ impl MessageSource for QueueSource {
         let records = records?;
         let group = group.id().0;
         let epoch = received.epoch;
-        let jobs = received.receipts.into_iter().zip(records).map(|(receipt, record)| {
-            let ack_id = AckId {
-                group,
-                subscription: 0,
-                generation: 0,
-                message: receipt.taken.id,
-                delivery: receipt.taken.delivery,
-                epoch,
-            };
-            Job { ack_id, receipt, record }
-        });
+        let jobs = received.receipts.into_iter().zip(records);
+        let jobs = jobs.map(|(receipt, record)| Job::new(group, epoch, receipt, record));
         let jobs: Vec<_> = jobs.collect();
         guard.deliver(jobs.len());
         let elapsed = router.node.clock.now() - start;

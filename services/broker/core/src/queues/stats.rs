@@ -24,9 +24,12 @@ pub struct QueueStats {
     /// The send time of the oldest message.
     pub oldest_ms: Option<Millis>,
     pub counters: queue::Counters,
-    /// Must stay last: 0.2.0 does not have it.
+    /// 0.2.0 has neither this field nor the later ones.
     #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
     pub pinned_bytes: Option<u64>,
+    /// The number of registered consumers.
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
+    pub consumers: Option<u64>,
 }
 
 impl Queues {
@@ -60,6 +63,7 @@ impl Op for QueueStatsQuery {
                 oldest_ms: machine.state.oldest_ms(),
                 counters: machine.state.counters(),
                 pinned_bytes: Some(MessageStore::Queue(&machine.state).pinned_bytes()),
+                consumers: Some(machine.state.consumer_usage().count),
             }
         };
         let stats = ctx.group.local(query).await?;

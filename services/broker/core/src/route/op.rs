@@ -144,6 +144,10 @@ pub(crate) enum OpKind {
     AwaitRevision,
     QueueLifetime,
     SessionQuery,
+    UpdateLink,
+    PollLink,
+    StoreAcks,
+    ListConsumers,
 }
 
 /// The replica that can execute an operation.

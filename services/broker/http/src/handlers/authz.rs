@@ -23,6 +23,7 @@ use chassis::problem::Problem;
 use messaging::ids::Name;
 
 use super::consume::QUEUE_REJECT;
+use super::consumers::{QUEUE_CONSUMERS, QUEUE_STREAM};
 use super::exchanges::bindings::{ALL_BINDINGS, BINDING, EXCHANGE_BINDINGS, QUEUE_BINDINGS};
 use super::exchanges::{EXCHANGE, EXCHANGE_MESSAGES, EXCHANGES};
 
@@ -31,6 +32,8 @@ pub const RULES: &[Rule] = &[
     rule(TOPIC_MESSAGES, Named(Read), Named(Write)),
     rule(QUEUE_MESSAGES, Named(Read), Named(Write)).internal(INTERNAL_QUEUES),
     rule(RECEIVE, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_STREAM, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_CONSUMERS, Named(Read), Named(Read)),
     rule(QUEUE_PULL, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
     rule(QUEUE_ACK, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
     rule(QUEUE_NACK, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),

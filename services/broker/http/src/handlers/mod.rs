@@ -13,6 +13,7 @@ mod topic_request;
 mod cloudevents;
 mod consume;
 mod consumer_groups;
+mod consumers;
 mod exchanges;
 mod extract;
 mod messages;
@@ -97,6 +98,7 @@ pub fn public(broker: Arc<Broker>, other_apis: Vec<Router<Arc<Broker>>>) -> (Rou
         .merge(redrives::router())
         .merge(request_reply::router())
         .merge(consume::router())
+        .merge(consumers::router())
         .merge(storage_limits::router());
     for api in other_apis {
         router = router.merge(api);
@@ -133,6 +135,7 @@ pub fn openapi() -> OpenApi {
     document.merge(redrives::Api::openapi());
     document.merge(request_reply::Api::openapi());
     document.merge(consume::openapi());
+    document.merge(consumers::Api::openapi());
     document.merge(storage_limits::Api::openapi());
     exchanges::describe(&mut document);
     document.info.title = "Quartet broker".to_owned();

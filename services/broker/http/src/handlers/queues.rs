@@ -45,6 +45,9 @@ const MAX_REDRIVE: u32 = 10_000;
 pub(super) struct QueueDetails {
     #[serde(flatten)]
     pub(super) response: QueueResponse,
+    /// The number of streaming receives and AMQP consumers, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    consumers: Option<u64>,
     /// The options, unless all have their defaults.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) options: Option<OptionsSpec>,
@@ -285,6 +288,7 @@ async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueDeta
     };
     Ok(QueueDetails {
         response: QueueResponse::new(view, stats.pinned_bytes.filter(|bytes| *bytes > 0)),
+        consumers: stats.consumers.filter(|count| *count > 0),
         options: OptionsSpec::of(&queue.options),
         declaration: queue.options.declaration.as_ref().map(DeclarationView::from),
         owner: queue.options.owner.map(|owner| OwnerView {

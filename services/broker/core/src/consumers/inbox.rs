@@ -1,0 +1,229 @@
+//! The handle through which one channel or stream consumes from any number of queues.
+
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use messaging::consumers::{ConsumerSpec, Settlement};
+use messaging::ids::{Name, SessionId};
+use tokio::sync::oneshot;
+
+use super::buffer::{Buffer, SharedBuffer};
+use super::mailbox::{Command, GetRequest, Subscription};
+use super::{
+    AckMode, ClientInfo, ConsumerId, ConsumerOptions, Disposition, Event, Fetched, Lease, Shared,
+    SubscribeError, lock,
+};
+use crate::directory::QueueHandle;
+use crate::error::{LogError, MessageError, NotFound};
+use crate::route::ROUTE_TIMEOUT;
+
+/// The consumers and the unsettled messages of one channel or stream. Dropping it cancels the
+/// consumers and returns the messages.
+pub struct Inbox {
+    shared: Arc<Shared>,
+    buffer: SharedBuffer,
+    session: SessionId,
+    client: ClientInfo,
+}
+
+/// Cancels a consumer whose subscription has failed or was abandoned.
+struct CancelGuard(Option<(SharedBuffer, ConsumerId)>);
+
+impl Drop for CancelGuard {
+    fn drop(&mut self) {
+        if let Some((buffer, consumer)) = self.0.take() {
+            lock(&buffer).cancel(consumer, None);
+        }
+    }
+}
+
+impl Inbox {
+    pub(super) fn new(shared: Arc<Shared>, session: SessionId, client: ClientInfo) -> Self {
+        let buffer = Arc::new(Mutex::new(Buffer::new(shared.budget.charge())));
+        Self { shared, buffer, session, client }
+    }
+
+    /// Registers a consumer with the queue's leader. The inbox can yield its messages before the
+    /// future has returned its ID, so do not poll the inbox meanwhile.
+    pub fn subscribe(
+        &self,
+        queue: &Name,
+        options: ConsumerOptions,
+    ) -> BoxFuture<'static, Result<ConsumerId, SubscribeError>> {
+        let shared = self.shared.clone();
+        let buffer = self.buffer.clone();
+        let queue = shared.router.node.directory().queue(queue);
+        let id = ConsumerId(shared.next_sequence());
+        let mut spec = self.describe(id, &options);
+        Box::pin(async move {
+            let queue = queue.map_err(MessageError::from)?;
+            shared.check_supported().await?;
+            let ack = effective_ack_mode(options.ack, &queue);
+            if let AckMode::ByAckId { ack_timeout_ms } = ack {
+                spec.lease_ms = ack_timeout_ms.or(Some(queue.entry.config.policy.ack_timeout_ms));
+            }
+            let link = shared.link(&queue);
+            let (reply, replied) = oneshot::channel();
+            {
+                // The lock orders the subscription before the first change of its credit.
+                let mut locked = lock(&buffer);
+                let credit = locked.add_consumer(id, link.clone(), ack, options.prefetch);
+                spec.credit = credit.ok_or(MessageError::from(LogError::Stopped))?;
+                let subscription =
+                    Subscription { spec, ack, buffer: buffer.clone(), reply: Some(reply) };
+                link.send(Command::Subscribe(Box::new(subscription)));
+            }
+            let mut guard = CancelGuard(Some((buffer, id)));
+            await_reply(replied, &queue).await??;
+            guard.0 = None;
+            Ok(id)
+        })
+    }
+
+    fn describe(&self, id: ConsumerId, options: &ConsumerOptions) -> ConsumerSpec {
+        let mut spec = ConsumerSpec::default();
+        spec.id = id.0;
+        spec.name.clone_from(&options.name);
+        spec.session = self.session.to_string();
+        spec.protocol = self.client.protocol.to_owned();
+        spec.client.clone_from(&self.client.address);
+        spec.priority = options.priority;
+        spec.is_exclusive = options.is_exclusive;
+        spec.is_auto_ack = options.ack == AckMode::Automatic;
+        spec.created_ms = self.shared.router.node.now_ms();
+        spec
+    }
+
+    /// Ends a consumer immediately. The messages that the inbox has yielded stay unsettled. The
+    /// future resolves when the leader has removed the consumer, or after a timeout.
+    pub fn cancel(&self, consumer: ConsumerId) -> BoxFuture<'static, ()> {
+        let (done, cancelled) = oneshot::channel();
+        lock(&self.buffer).cancel(consumer, Some(done));
+        Box::pin(async move {
+            // After the timeout, the link still retries in the background.
+            let _ = tokio::time::timeout(ROUTE_TIMEOUT, cancelled).await;
+        })
+    }
+
+    /// Leases the next message of a queue, whatever the prefetch limits. Returns `None` if the queue
+    /// has no ready message.
+    pub fn get(
+        &self,
+        queue: &Name,
+        ack: AckMode,
+    ) -> BoxFuture<'static, Result<Option<Fetched>, MessageError>> {
+        let shared = self.shared.clone();
+        let buffer = self.buffer.clone();
+        let queue = shared.router.node.directory().queue(queue);
+        Box::pin(async move {
+            let queue = queue?;
+            shared.check_supported().await?;
+            let ack = effective_ack_mode(ack, &queue);
+            let (reply, replied) = oneshot::channel();
+            shared.link(&queue).send(Command::Get(GetRequest {
+                ack,
+                buffer: buffer.clone(),
+                reply,
+            }));
+            let fetched = await_reply(replied, &queue).await?;
+            if let (Some(fetched), AckMode::Automatic) = (&fetched, ack) {
+                lock(&buffer).settle(fetched.delivery.lease, Settlement::Ack);
+            }
+            Ok(fetched)
+        })
+    }
+
+    /// Changes the maximum number of unsettled messages of a running consumer.
+    pub fn set_prefetch(&self, consumer: ConsumerId, prefetch: Option<u32>) {
+        lock(&self.buffer).set_prefetch(consumer, prefetch);
+    }
+
+    /// Changes the maximum number of unsettled messages of all consumers together.
+    pub fn set_shared_prefetch(&self, prefetch: Option<u32>) {
+        lock(&self.buffer).set_shared_prefetch(prefetch);
+    }
+
+    /// Settles a delivery in the background, even if its consumer has ended. An unknown lease is
+    /// ignored.
+    pub fn settle(&self, lease: Lease, disposition: Disposition) {
+        let settlement = match disposition {
+            Disposition::Ack => Settlement::Ack,
+            Disposition::Requeue => Settlement::Requeue,
+            Disposition::Reject => Settlement::Reject,
+        };
+        lock(&self.buffer).settle(lease, settlement);
+    }
+
+    /// Returns the next event. While the caller does not poll, the inbox buffers a few MiB and then
+    /// pauses its consumers.
+    pub fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Event> {
+        lock(&self.buffer).poll_next(cx)
+    }
+
+    /// Resolves when the leaders have applied the earlier settlements and logged the acks, or after
+    /// a timeout.
+    pub fn flush(&self) -> BoxFuture<'static, ()> {
+        let links = lock(&self.buffer).unflushed();
+        let flushes: Vec<_> = links
+            .iter()
+            .map(|link| {
+                let (done, flushed) = oneshot::channel();
+                link.send(Command::Flush(done));
+                flushed
+            })
+            .collect();
+        Box::pin(async move {
+            // After the timeout, the links still retry in the background.
+            let _ = tokio::time::timeout(ROUTE_TIMEOUT, join_all(flushes)).await;
+        })
+    }
+
+    /// Cancels all consumers, returns all unsettled messages, and then [flushes](Self::flush).
+    pub fn close(self) -> BoxFuture<'static, ()> {
+        self.release_all();
+        self.flush()
+    }
+
+    fn release_all(&self) {
+        // A message that makes its consumer crash must reach the delivery limit. A shutdown of
+        // this broker is not the message's fault.
+        let is_draining = self.shared.router.node.draining.is_cancelled();
+        let settlement = if is_draining { Settlement::Release } else { Settlement::Abandon };
+        lock(&self.buffer).close(settlement);
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        self.release_all();
+    }
+}
+
+/// Applies the queue's consumer timeout, which overrides that of the listener.
+fn effective_ack_mode(ack: AckMode, queue: &QueueHandle) -> AckMode {
+    match (ack, queue.options.consumer_timeout_ms) {
+        (AckMode::Explicit { .. }, Some(timeout_ms)) => {
+            AckMode::Explicit { timeout: Duration::from_millis(timeout_ms) }
+        }
+        _ => ack,
+    }
+}
+
+/// Waits for the link's reply. The link drops a request if the queue is deleted or the broker stops.
+async fn await_reply<T>(
+    reply: oneshot::Receiver<T>,
+    queue: &QueueHandle,
+) -> Result<T, MessageError> {
+    let error = match tokio::time::timeout(ROUTE_TIMEOUT, reply).await {
+        Ok(Ok(reply)) => return Ok(reply),
+        _ if queue.route.deleted.is_cancelled() => {
+            return Err(NotFound::Queue(queue.name.clone()).into());
+        }
+        Ok(Err(_)) => LogError::Stopped,
+        Err(_) => LogError::NoLeader { hint: None },
+    };
+    let error = queue.route.fault().unwrap_or_else(|| error.into());
+    Err(error.in_group(|| queue.route.title()))
+}
