@@ -1,4 +1,4 @@
-//! The broker: topics, subscriptions, queues and streams, over HTTP and the Kafka protocol.
+//! The broker: topics, subscriptions, queues and streams, over HTTP, the Kafka protocol and AMQP.
 //!
 //! This crate only connects the broker's internal crates, which are in its subdirectories:
 //!
@@ -7,6 +7,7 @@
 //! | `broker-core` | The replicated state, and the operations on it |
 //! | `broker-http` | The native HTTP API |
 //! | `broker-kafka` | The Kafka listener |
+//! | `broker-amqp` | The AMQP 0-9-1 listener |
 //! | `broker-sqs` | The SQS-compatible API |
 //! | `broker-streams` | The Durable Streams API |
 //! | `broker-admin` | Cluster administration, restore and salvage |

@@ -2,6 +2,7 @@
 //!
 //! They come from `deploy/config/broker.toml`, then from `QUARTET_*` variables, then from flags.
 
+use broker_amqp::AmqpSettings;
 use broker_core::config::{self, Cluster, DefaultRetention, Limits, Webhooks};
 use broker_kafka::KafkaSettings;
 use broker_sqs::SqsSettings;
@@ -31,6 +32,8 @@ pub(crate) struct Settings {
     pub cluster: Cluster,
     /// The listeners for Kafka clients.
     pub kafka: KafkaSettings,
+    /// The listener for AMQP 0-9-1 clients.
+    pub amqp: AmqpSettings,
 }
 
 /// The `[broker]` settings: the fields of [`Limits`], and a section for each compatible HTTP API.
@@ -61,6 +64,7 @@ impl Default for Settings {
             broker: BrokerSection::default(),
             cluster: core.cluster,
             kafka: KafkaSettings::default(),
+            amqp: AmqpSettings::default(),
         }
     }
 }
@@ -132,7 +136,9 @@ impl ServiceSettings for Settings {
     }
 
     fn listeners(&self) -> Vec<Listener> {
-        self.kafka.declared_listeners()
+        let mut listeners = self.kafka.declared_listeners();
+        listeners.push(self.amqp.declared_listener());
+        listeners
     }
 
     fn browser_rules(&self) -> browser::Rules {
@@ -147,6 +153,7 @@ impl ServiceSettings for Settings {
         self.core().validate()?;
         self.broker.streams.validate()?;
         self.broker.sqs.validate()?;
+        self.amqp.validate()?;
         self.kafka.validate(&self.base.advertise)
     }
 

@@ -33,6 +33,7 @@ pub(crate) async fn start_service(context: Context<Settings>) -> Result<Service,
     let broker_core::Started { broker, failed } = broker_core::start(&context).await?;
 
     broker_kafka::start(&context, &settings.kafka, &broker)?;
+    broker_amqp::start(&context, &settings.amqp, &broker);
     let archive_monitor = ArchiveMonitor::start(&context, &context.config.base.data_dir);
     let other_apis = vec![
         broker_admin::router(archive_monitor),

@@ -20,6 +20,8 @@ pub(super) struct Client<S = TcpStream> {
     protocol: &'static Protocol,
     stream: S,
     input: Vec<u8>,
+    /// The protocol's handshake, until it has been sent.
+    handshake: Vec<u8>,
 }
 
 impl Client {
@@ -45,7 +47,8 @@ impl Client {
     async fn connect_with(server: &Server, socket: TcpSocket) -> Self {
         let stream = socket.connect(server.address).await.unwrap();
         stream.set_nodelay(true).unwrap();
-        Self { protocol: server.protocol, stream, input: Vec::new() }
+        let handshake = (server.protocol.handshake)();
+        Self { protocol: server.protocol, stream, input: Vec::new(), handshake }
     }
 
     /// Makes the kernel drop every packet for this socket before TCP sees it. As with a machine that has
@@ -72,13 +75,14 @@ impl Client {
             .with_no_client_auth();
         let connector = TlsConnector::from(Arc::new(config));
         let stream = connector.connect("localhost".try_into().unwrap(), self.stream).await?;
-        Ok(Client { protocol: self.protocol, stream, input: Vec::new() })
+        Ok(Client { protocol: self.protocol, stream, input: Vec::new(), handshake: self.handshake })
     }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     pub(super) async fn try_send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.write_all(bytes).await?;
+        let handshake = std::mem::take(&mut self.handshake);
+        self.stream.write_all(&[&handshake, bytes].concat()).await?;
         self.stream.flush().await
     }
 
@@ -121,6 +125,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     pub(super) async fn log_in(&mut self, token: &str) {
+        self.handshake.clear();
         for request in (self.protocol.login)(token) {
             self.send(&request).await;
             self.next_reply().await.expect("the login gets a reply");

@@ -59,4 +59,5 @@ suite!(http, HTTP, [tls, idle_timeout]);
 suite!(peer, PEER_HTTP, [idle_timeout]);
 suite!(dns, DNS, [idle_timeout]);
 suite!(kafka, KAFKA, [tls, login, stays_idle]);
+suite!(amqp, AMQP, [tls, login, stays_idle]);
 suite!(redis, REDIS, [tls, login, stays_idle]);

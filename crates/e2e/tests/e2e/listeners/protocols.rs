@@ -15,6 +15,9 @@ pub(super) struct Protocol {
     pub(super) parse_reply: fn(input: &[u8]) -> Option<ParsedReply>,
     /// Returns the requests that log in with a token. Each gets one reply.
     pub(super) login: fn(token: &str) -> Vec<Vec<u8>>,
+    /// Returns the bytes that a client without a token sends before its first request. Their replies
+    /// are not parsed as replies.
+    pub(super) handshake: fn() -> Vec<u8>,
     /// Returns the start of a request that exceeds the size limit.
     pub(super) oversized_request: fn() -> Vec<u8>,
     pub(super) malformed_request: &'static [u8],
@@ -33,6 +36,7 @@ pub(super) const HTTP: Protocol = Protocol {
     request_with_large_reply: || b"GET /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n".to_vec(),
     parse_reply: parse_http_response,
     login: |_| Vec::new(),
+    handshake: Vec::new,
     oversized_request: || format!("GET / HTTP/1.1\r\nx-large: {}", "x".repeat(100_000)).into(),
     malformed_request: b"not HTTP at all\r\n\r\n",
 };
@@ -73,6 +77,7 @@ pub(super) const DNS: Protocol = Protocol {
         Some(ParsedReply { len: prefix.len() + message.len(), id })
     },
     login: |_| Vec::new(),
+    handshake: Vec::new,
     oversized_request: || u16::MAX.to_be_bytes().to_vec(),
     malformed_request: b"\0\x01x",
 };
@@ -115,6 +120,7 @@ pub(super) const KAFKA: Protocol = Protocol {
             kafka_request(KafkaApi::SASL_AUTHENTICATE, 0, &credentials),
         ]
     },
+    handshake: Vec::new,
     oversized_request: || i32::MAX.to_be_bytes().to_vec(),
     malformed_request: b"\0\0\0\x01x",
 };
@@ -144,6 +150,74 @@ fn kafka_request(api: KafkaApi, correlation_id: u16, body: &[u8]) -> Vec<u8> {
     [&(request.len() as u32).to_be_bytes()[..], &request].concat()
 }
 
+pub(super) const AMQP: Protocol = Protocol {
+    service: "broker",
+    listener: "amqp.listen",
+    // The reply to the cancellation of an unknown consumer repeats its tag.
+    request: |id| match id % 2 {
+        0 => amqp_cancel(&id.to_string()),
+        _ => [amqp_method(1, AMQP_BASIC_QOS, &[0; 7]), amqp_cancel(&id.to_string())].concat(),
+    },
+    request_with_large_reply: || amqp_cancel(&"x".repeat(255)),
+    parse_reply: parse_amqp_reply,
+    login: |token| vec![[amqp_handshake(token), amqp_cancel("login")].concat()],
+    handshake: || amqp_handshake("guest"),
+    oversized_request: || b"\x01\0\x01\x7f\xff\xff\xff".to_vec(),
+    malformed_request: b"\x01\0\x01\0\0\0\x01x\xce",
+};
+
+// The class and the number of each method.
+const AMQP_START_OK: [u8; 4] = [0, 10, 0, 11];
+const AMQP_TUNE_OK: [u8; 4] = [0, 10, 0, 31];
+const AMQP_CONNECTION_OPEN: [u8; 4] = [0, 10, 0, 40];
+const AMQP_CHANNEL_OPEN: [u8; 4] = [0, 20, 0, 10];
+const AMQP_BASIC_QOS: [u8; 4] = [0, 60, 0, 10];
+const AMQP_BASIC_CANCEL: [u8; 4] = [0, 60, 0, 30];
+const AMQP_BASIC_CANCEL_OK: [u8; 4] = [0, 60, 0, 31];
+
+fn amqp_method(channel: u16, method: [u8; 4], arguments: &[u8]) -> Vec<u8> {
+    const METHOD_FRAME: [u8; 1] = [1];
+    const FRAME_END: [u8; 1] = [0xce];
+    let len = ((method.len() + arguments.len()) as u32).to_be_bytes();
+    [&METHOD_FRAME[..], &channel.to_be_bytes(), &len, &method, arguments, &FRAME_END].concat()
+}
+
+/// Logs in without heartbeats, and opens channel 1.
+fn amqp_handshake(token: &str) -> Vec<u8> {
+    let plain = format!("\0user\0{token}");
+    let no_properties = [0; 4];
+    let plain_len = (plain.len() as u32).to_be_bytes();
+    let start_ok = [&no_properties[..], b"\x05PLAIN", &plain_len, plain.as_bytes(), b"\x05en_US"];
+    [
+        b"AMQP\0\0\x09\x01".to_vec(),
+        amqp_method(0, AMQP_START_OK, &start_ok.concat()),
+        amqp_method(0, AMQP_TUNE_OK, &[0; 8]),
+        amqp_method(0, AMQP_CONNECTION_OPEN, b"\x01/\0\0"),
+        amqp_method(1, AMQP_CHANNEL_OPEN, &[0]),
+    ]
+    .concat()
+}
+
+fn amqp_cancel(tag: &str) -> Vec<u8> {
+    let no_flags = [0];
+    amqp_method(1, AMQP_BASIC_CANCEL, &[&[tag.len() as u8], tag.as_bytes(), &no_flags].concat())
+}
+
+/// Skips all frames up to the next `basic.cancel-ok`.
+fn parse_amqp_reply(input: &[u8]) -> Option<ParsedReply> {
+    let mut rest = input;
+    loop {
+        let (_type_and_channel, frame) = rest.split_first_chunk::<3>()?;
+        let (len, frame) = frame.split_first_chunk()?;
+        let (payload, frame) = frame.split_at_checked(u32::from_be_bytes(*len) as usize)?;
+        (_, rest) = frame.split_first()?;
+        if let Some([_tag_len, tag @ ..]) = payload.strip_prefix(&AMQP_BASIC_CANCEL_OK) {
+            let id = String::from_utf8_lossy(tag).parse().ok();
+            return Some(ParsedReply { len: input.len() - rest.len(), id });
+        }
+    }
+}
+
 pub(super) const REDIS: Protocol = Protocol {
     service: "replica",
     listener: "redis.listen",
@@ -166,6 +240,7 @@ pub(super) const REDIS: Protocol = Protocol {
         Some(ParsedReply { len, id: String::from_utf8_lossy(value).trim().parse().ok() })
     },
     login: |token| vec![format!("AUTH {token}\r\n").into()],
+    handshake: Vec::new,
     oversized_request: || b"*1\r\n$999999999\r\n".to_vec(),
     malformed_request: b"*1\r\nx\r\n",
 };

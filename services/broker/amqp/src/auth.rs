@@ -1,0 +1,118 @@
+//! The login, and the permissions of a connection's token. They apply to names with their virtual host.
+//!
+//! A connection may do everything with its own queues: those that are exclusive to it, and those that
+//! the broker has named for it. The latter lie outside the prefixes of most tokens.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::{MutexGuard, PoisonError};
+
+use amqp::{Exception, ReplyCode};
+use api::auth::Role;
+use broker_core::directory::INTERNAL_QUEUES;
+use chassis::Caller;
+use messaging::ids::Name;
+
+use crate::client::{Client, VirtualHost};
+use crate::errors::{access_refused, exception};
+use crate::server::Server;
+
+/// The start of the name that the broker generates for a queue.
+const GENERATED_PREFIX: &str = "amq.gen-";
+
+impl Server {
+    /// As over HTTP, a broker without authentication ignores the token.
+    pub(crate) fn authenticate(&self, token: &str, client: IpAddr) -> Result<Caller, Exception> {
+        let Some(tokens) = &self.tokens else { return Ok(Caller::default()) };
+        tokens.verify(token.trim(), Some(client)).map_err(|problem| {
+            let cause = &problem.details().detail;
+            access_refused(format!("login was refused; the password must be a token: {cause}"))
+        })
+    }
+}
+
+/// Fails if the token's prefixes cover no name in the virtual host.
+pub(crate) fn may_open(caller: &Caller, virtual_host: &VirtualHost) -> Result<(), Exception> {
+    let namespace = virtual_host.namespace();
+    let is_within = |prefix: &String| prefix.starts_with(namespace);
+    if caller.knows(namespace) || caller.prefixes().iter().any(is_within) {
+        return Ok(());
+    }
+    let detail = format!(
+        "access to vhost '{}' refused: token `{}` has no prefix within `{namespace}`",
+        virtual_host.name(),
+        caller.name().unwrap_or_default(),
+    );
+    Err(Exception::new(ReplyCode::NotAllowed, detail))
+}
+
+/// Fails for the queues in which Quartet keeps the messages of all clients.
+pub(crate) fn reject_internal(queue: &str) -> Result<(), Exception> {
+    if INTERNAL_QUEUES.contains(&queue) {
+        return Err(access_refused(format!("queue '{queue}' is internal to Quartet")));
+    }
+    Ok(())
+}
+
+impl Client {
+    pub(crate) fn may(&self, role: Role, name: &str) -> Result<(), Exception> {
+        self.caller.may(role, name).map_err(exception)
+    }
+
+    /// Any role allows a client to check that a queue or an exchange exists.
+    pub(crate) fn may_inspect(&self, name: &Name) -> Result<(), Exception> {
+        if self.caller.knows(name.as_str()) { Ok(()) } else { self.may(Role::Read, name.as_str()) }
+    }
+
+    /// Publishers and consumers both declare what they use.
+    pub(crate) fn may_declare(&self, name: &Name) -> Result<(), Exception> {
+        self.may(Role::Write, name.as_str()).or_else(|_| self.may(Role::Consume, name.as_str()))
+    }
+
+    pub(crate) fn may_use_queue(&self, role: Role, queue: &Name) -> Result<(), Exception> {
+        reject_internal(queue.as_str())?;
+        let allowed = self.may(role, queue.as_str());
+        if allowed.is_err() && self.owns(queue) { Ok(()) } else { allowed }
+    }
+
+    /// Authorizes a publish through the default exchange. A generated name cannot be guessed, so a
+    /// client that has learned it from `reply_to` may send to it regardless of its prefixes.
+    pub(crate) fn may_send_to(&self, routing_key: &str) -> Result<(), Exception> {
+        if !self.caller.is_known() {
+            return Ok(());
+        }
+        if routing_key.starts_with(GENERATED_PREFIX) && self.caller.has(Role::Write) {
+            return Ok(());
+        }
+        let queue = [self.virtual_host.namespace(), routing_key].concat();
+        reject_internal(&queue)?;
+        self.may(Role::Write, &queue)
+    }
+
+    pub(crate) fn owns(&self, queue: &Name) -> bool {
+        let directory = self.broker().node.directory();
+        let owner = directory.queues.get(queue).and_then(|queue| queue.options.owner);
+        owner == Some(self.session) || self.lock_generated_queues().contains(queue)
+    }
+
+    /// Records a server-named queue of this connection, and forgets those that have been deleted.
+    pub(crate) fn adopt(&self, queue: &Name) {
+        let mut generated = self.lock_generated_queues();
+        let directory = self.broker().node.directory();
+        generated.retain(|name| directory.queues.contains_key(name));
+        generated.insert(queue.clone());
+    }
+
+    fn lock_generated_queues(&self) -> MutexGuard<'_, BTreeSet<Name>> {
+        self.generated_queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes an administrative change to the audit log, as the middleware does for HTTP.
+    pub(crate) fn audit<T>(&self, action: &str, name: &str, result: &Result<T, Exception>) {
+        if let Some(principal) = self.caller.name() {
+            let vhost = self.virtual_host.name();
+            let error = result.as_ref().err().map(|error| error.code.number());
+            tracing::info!(target: "audit", principal, action, vhost, name, error, "AMQP request");
+        }
+    }
+}

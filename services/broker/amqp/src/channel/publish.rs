@@ -1,0 +1,336 @@
+//! The publishes of a channel: their checks, their outcomes, returns and confirms.
+//!
+//! **Invariant:** a message is confirmed only after every queue that it matches has stored it, and a
+//! return precedes its confirm.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use amqp::frame::put_content;
+use amqp::method::{BasicAck, BasicNack, BasicPublish, BasicReturn};
+use amqp::session::{Confirm, ConfirmLedger, Publish, Verdict};
+use amqp::{Exception, Properties, ReplyCode};
+use api::auth::Role;
+use api::problem::Code;
+use broker_core::direct_replies::{PSEUDO_QUEUE, ReplyOutcome, is_address};
+use broker_core::encoding::amqp::{new_job, take_extra_routing_keys};
+use broker_core::error::MessageError;
+use broker_core::exchanges::{Confirmation, Outcome, Publisher, Route, Via};
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use messaging::ids::Name;
+use telemetry::trace::ActiveSpan;
+use tokio::task::coop::{Unconstrained, unconstrained};
+
+use super::message_bytes;
+use crate::client::Client;
+use crate::errors::{access_refused, not_implemented, precondition_failed, reply_code};
+use crate::trace;
+
+pub(super) struct Publishes {
+    client: Arc<Client>,
+    channel: u16,
+    /// `None` until the channel publishes.
+    publisher: Option<Publisher>,
+    /// `None` unless the channel is in confirm mode.
+    confirms: Option<ConfirmLedger>,
+    routed: FuturesUnordered<RoutedPublish>,
+    /// Direct replies are sent one at a time, which keeps their order.
+    replies: VecDeque<DirectReply>,
+    pending_bytes: usize,
+    /// The exchange of the last publish, if the client may use it and it existed then.
+    checked_exchange: Option<Name>,
+    /// The last publish names an exchange that is missing or internal, as far as this broker knows.
+    may_fail_channel: bool,
+}
+
+/// The state of a publish that its outcome needs.
+struct Ticket {
+    /// `None` without confirms.
+    sequence: Option<u64>,
+    /// The message, if it must be returned when no queue matches.
+    mandatory: Option<Box<Publish>>,
+    bytes: usize,
+    span: ActiveSpan,
+}
+
+struct RoutedPublish {
+    /// Once the task has used up its cooperative budget, the set would poll every message again.
+    confirmation: Unconstrained<Confirmation>,
+    ticket: Option<Ticket>,
+}
+
+impl Future for RoutedPublish {
+    type Output = Option<(Ticket, Outcome)>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let outcome = ready!(self.confirmation.poll_unpin(cx));
+        Poll::Ready(self.ticket.take().map(|ticket| (ticket, outcome)))
+    }
+}
+
+struct DirectReply {
+    sending: BoxFuture<'static, ReplyOutcome>,
+    ticket: Ticket,
+}
+
+/// A publish that a queue or the broker has accepted for delivery.
+enum Submission {
+    Routed(Confirmation),
+    Direct(BoxFuture<'static, ReplyOutcome>),
+}
+
+impl Publishes {
+    pub(super) fn new(client: Arc<Client>, channel: u16) -> Self {
+        Self {
+            client,
+            channel,
+            publisher: None,
+            confirms: None,
+            routed: FuturesUnordered::new(),
+            replies: VecDeque::new(),
+            pending_bytes: 0,
+            checked_exchange: None,
+            may_fail_channel: false,
+        }
+    }
+
+    pub(super) const fn pending_bytes(&self) -> usize {
+        self.pending_bytes
+    }
+
+    /// Returns true if every publish has its outcome.
+    pub(super) const fn is_idle(&self) -> bool {
+        self.pending_bytes == 0
+    }
+
+    pub(super) fn has_capacity(&self) -> bool {
+        self.is_idle() || self.publisher.as_ref().is_none_or(Publisher::has_capacity)
+    }
+
+    /// Returns true while later commands must wait, because a channel error would discard them.
+    pub(super) const fn may_fail_channel(&self) -> bool {
+        self.may_fail_channel && !self.is_idle()
+    }
+
+    pub(super) fn enable_confirms(&mut self) {
+        self.confirms.get_or_insert_default();
+    }
+
+    /// Starts to store a message. `reply_address` receives the direct replies of this channel.
+    pub(super) fn publish(
+        &mut self,
+        mut message: Publish,
+        reply_address: Option<&str>,
+    ) -> Result<(), Exception> {
+        let bytes = message_bytes(&message);
+        let mut span = trace::publish(&self.client, &message);
+        let submitted = trace::within(&span, || self.submit(&mut message, reply_address));
+        let submission = submitted.map_err(|exception| {
+            trace::fail(&mut span, &exception);
+            exception.in_method(BasicPublish::ID)
+        })?;
+        let ticket = Ticket {
+            sequence: self.confirms.as_mut().map(ConfirmLedger::issue),
+            mandatory: message.method.mandatory.then(|| Box::new(message)),
+            bytes,
+            span,
+        };
+        self.pending_bytes += bytes;
+        match submission {
+            Submission::Routed(confirmation) => {
+                let confirmation = unconstrained(confirmation);
+                self.routed.push(RoutedPublish { confirmation, ticket: Some(ticket) });
+            }
+            Submission::Direct(sending) => self.replies.push_back(DirectReply { sending, ticket }),
+        }
+        Ok(())
+    }
+
+    fn submit(
+        &mut self,
+        message: &mut Publish,
+        reply_address: Option<&str>,
+    ) -> Result<Submission, Exception> {
+        let Publish { method, properties, body, .. } = message;
+        if method.immediate {
+            return Err(not_implemented(
+                "immediate=true is not supported; publish with an expiration of 0",
+            ));
+        }
+        self.check_user_id(properties)?;
+        if properties.reply_to.as_ref().is_some_and(|queue| *queue == PSEUDO_QUEUE) {
+            let missing = || precondition_failed("fast reply consumer does not exist");
+            properties.reply_to = Some(reply_address.ok_or_else(missing)?.into());
+        }
+        let mut keys = take_extra_routing_keys(properties).map_err(precondition_failed)?;
+        let job = new_job(&method.exchange, &method.routing_key, properties, body.clone())
+            .map_err(precondition_failed)?;
+        self.may_fail_channel = false;
+        if method.exchange.is_empty() && is_address(&method.routing_key) {
+            let replies = &self.client.broker().direct_replies;
+            return Ok(Submission::Direct(replies.send(&method.routing_key, job.message)));
+        }
+        keys.insert(0, method.routing_key.clone());
+        let via = if method.exchange.is_empty() {
+            keys.iter().try_for_each(|key| self.client.may_send_to(key))?;
+            Via::Default { namespace: self.client.virtual_host.namespace().to_owned() }
+        } else {
+            Via::Exchange(self.check_exchange(&method.exchange)?)
+        };
+        let exchanges = &self.client.broker().exchanges;
+        let publisher = self.publisher.get_or_insert_with(|| exchanges.publisher());
+        Ok(Submission::Routed(publisher.publish(Route { via, keys }, job)))
+    }
+
+    /// Consumers trust `user_id`, so it must name the publisher.
+    fn check_user_id(&self, properties: &Properties) -> Result<(), Exception> {
+        match &properties.user_id {
+            Some(user_id) if *user_id != self.client.user.as_str() => {
+                Err(precondition_failed(format!(
+                    "user_id property set to '{user_id}' but authenticated user was '{}'",
+                    self.client.user
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Authorizes a publish to an exchange, and returns the broker's name for it.
+    fn check_exchange(&mut self, exchange: &str) -> Result<Name, Exception> {
+        let virtual_host = &self.client.virtual_host;
+        if let Some(name) = &self.checked_exchange
+            && virtual_host.local(name) == exchange
+        {
+            return Ok(name.clone());
+        }
+        let name = virtual_host.qualify(exchange)?;
+        self.client.may(Role::Write, name.as_str())?;
+        let known = self.client.broker().node.directory().routing.exchange(&name);
+        self.may_fail_channel = known.is_none_or(|exchange| exchange.spec.internal);
+        self.checked_exchange = (!self.may_fail_channel).then(|| name.clone());
+        Ok(name)
+    }
+
+    /// Sends the returns and the confirms that are due. Fails if a publish closes the channel.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Exception> {
+        let mut result = Ok(());
+        while let Poll::Ready(Some(Some((ticket, outcome)))) = self.routed.poll_next_unpin(cx) {
+            result = result.and(self.finish(ticket, &outcome, out));
+        }
+        while let Some(oldest) = self.replies.front_mut()
+            && let Poll::Ready(outcome) = oldest.sending.poll_unpin(cx)
+            && let Some(DirectReply { ticket, .. }) = self.replies.pop_front()
+        {
+            let outcome = match outcome {
+                ReplyOutcome::Delivered => Outcome::Stored,
+                ReplyOutcome::NoRecipient => Outcome::Unroutable,
+                ReplyOutcome::MailboxFull | ReplyOutcome::Unknown => Outcome::Unknown,
+            };
+            result = result.and(self.finish(ticket, &outcome, out));
+        }
+        if let Some(confirms) = &mut self.confirms {
+            for confirm in confirms.take_confirms() {
+                encode_confirm(confirm, self.channel, out);
+            }
+        }
+        result
+    }
+
+    fn finish(
+        &mut self,
+        mut ticket: Ticket,
+        outcome: &Outcome,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Exception> {
+        self.pending_bytes -= ticket.bytes;
+        let metrics = &self.client.server.metrics;
+        let verdict = match outcome {
+            Outcome::Stored => {
+                metrics.published.stored.inc();
+                Verdict::Ack
+            }
+            Outcome::Unroutable => {
+                metrics.published.unroutable.inc();
+                if let Some(message) = ticket.mandatory {
+                    self.return_message(*message, out);
+                }
+                Verdict::Ack
+            }
+            Outcome::Unknown => {
+                metrics.published.unknown.inc();
+                ticket.span.fail(Code::Indeterminate.as_str());
+                Verdict::Nack
+            }
+            rejection => {
+                metrics.published.rejected.inc();
+                if let Some(exception) = self.channel_error(rejection) {
+                    trace::fail(&mut ticket.span, &exception);
+                    metrics.lost.add(ticket.sequence.is_none().into());
+                    return Err(exception.in_method(BasicPublish::ID));
+                }
+                if let Outcome::Rejected(error) = rejection {
+                    ticket.span.fail_with_problem(error.code().as_str(), error);
+                }
+                Verdict::Nack
+            }
+        };
+        match self.confirms.as_mut().zip(ticket.sequence) {
+            Some((confirms, sequence)) => confirms.resolve(sequence, verdict),
+            None if verdict == Verdict::Nack => metrics.lost.inc(),
+            None => (),
+        }
+        Ok(())
+    }
+
+    /// Returns the error for a rejected publish, unless a nack or a count reports it.
+    fn channel_error(&self, outcome: &Outcome) -> Option<Exception> {
+        let virtual_host = &self.client.virtual_host;
+        match outcome {
+            Outcome::NoExchange(name) => Some(virtual_host.not_found("exchange", name)),
+            Outcome::Internal(name) => {
+                let exchange = virtual_host.describe("exchange", name);
+                Some(access_refused(format!("cannot publish to internal {exchange}")))
+            }
+            // A publisher without confirms would otherwise keep losing its messages without notice.
+            Outcome::Rejected(error) if self.confirms.is_none() && is_lasting(error) => {
+                Some(precondition_failed(error))
+            }
+            _ => None,
+        }
+    }
+
+    fn return_message(&self, message: Publish, out: &mut Vec<u8>) {
+        let method = BasicReturn {
+            reply_code: ReplyCode::NoRoute.number(),
+            reply_text: ReplyCode::NoRoute.name().to_owned(),
+            exchange: message.method.exchange,
+            routing_key: message.method.routing_key,
+        };
+        method.encode(self.channel, out);
+        put_content(self.channel, &message.properties, &message.body, self.client.frame_max, out);
+    }
+}
+
+/// Returns true for a rejection such as a storage limit. A queue's own length limit is not one, because
+/// its user has chosen to drop messages.
+fn is_lasting(error: &MessageError) -> bool {
+    !matches!(error, MessageError::QueueFull { .. } | MessageError::ExceedsCapacity { .. })
+        && reply_code(error.code()) == ReplyCode::PreconditionFailed
+}
+
+fn encode_confirm(confirm: Confirm, channel: u16, out: &mut Vec<u8>) {
+    let Confirm { verdict, sequence: delivery_tag, multiple, .. } = confirm;
+    if verdict == Verdict::Ack {
+        BasicAck { delivery_tag, multiple }.encode(channel, out);
+    } else {
+        BasicNack { delivery_tag, multiple, requeue: false }.encode(channel, out);
+    }
+}

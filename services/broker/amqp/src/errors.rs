@@ -1,0 +1,61 @@
+//! Maps the errors of the core to AMQP's exceptions.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use amqp::{Exception, ReplyCode};
+use api::problem::Code;
+use chassis::problem::Problem;
+use tokio::time::{Instant, sleep};
+
+/// The time for which a method is retried while its Raft group has no leader.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+pub(crate) fn precondition_failed(detail: impl Display) -> Exception {
+    Exception::new(ReplyCode::PreconditionFailed, detail.to_string())
+}
+
+pub(crate) fn access_refused(detail: impl Display) -> Exception {
+    Exception::new(ReplyCode::AccessRefused, detail.to_string())
+}
+
+pub(crate) fn not_implemented(detail: &str) -> Exception {
+    Exception::new(ReplyCode::NotImplemented, detail)
+}
+
+/// Returns the reply code for a problem. A temporary failure closes the connection, because clients
+/// recover from that by themselves, and not from a closed channel.
+pub(crate) fn reply_code(code: Code) -> ReplyCode {
+    match code {
+        Code::Forbidden => ReplyCode::AccessRefused,
+        Code::QueueNotFound | Code::TopicNotFound | Code::NotFound => ReplyCode::NotFound,
+        Code::NoLeader
+        | Code::Unavailable
+        | Code::Overloaded
+        | Code::Indeterminate
+        | Code::Internal => ReplyCode::InternalError,
+        _ => ReplyCode::PreconditionFailed,
+    }
+}
+
+pub(crate) fn exception(error: impl Into<Problem>) -> Exception {
+    let problem = error.into();
+    Exception::new(reply_code(problem.code()), &problem.details().detail)
+}
+
+/// Runs an idempotent operation, and retries a temporary failure. AMQP has no error that makes a
+/// client retry a method.
+pub(crate) async fn with_retries<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, Exception>
+where
+    F: Future<Output = Result<T, Exception>>,
+{
+    let deadline = Instant::now() + RETRY_TIMEOUT;
+    loop {
+        match attempt().await {
+            Err(error) if error.code == ReplyCode::InternalError && Instant::now() < deadline => {}
+            result => return result,
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}

@@ -1,0 +1,61 @@
+//! The state of the listener.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use amqp::{Exception, ReplyCode};
+use broker_core::Broker;
+use broker_core::config::Settings;
+use chassis::Context;
+use chassis::auth::TokenVerifier;
+use chassis::budget::Budget;
+use chassis::rate_limit::RateLimits;
+
+use crate::config::AmqpSettings;
+use crate::metrics::Metrics;
+
+/// Minimum time between two log lines with the same reply code. Clients must not be able to flood the log.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The state that all connections share.
+pub(crate) struct Server {
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) settings: AmqpSettings,
+    /// `None` without authentication.
+    pub(crate) tokens: Option<TokenVerifier>,
+    pub(crate) rate_limits: RateLimits,
+    pub(crate) budget: Budget,
+    pub(crate) metrics: Metrics,
+    /// The time of the last log line for each reply code.
+    logged: Mutex<HashMap<ReplyCode, Instant>>,
+}
+
+impl Server {
+    pub(crate) fn new(
+        context: &Context<Settings>,
+        settings: &AmqpSettings,
+        broker: &Arc<Broker>,
+    ) -> Self {
+        Self {
+            broker: Arc::clone(broker),
+            settings: settings.clone(),
+            tokens: context.token_verifier(),
+            rate_limits: context.rate_limits().clone(),
+            budget: context.budget().clone(),
+            metrics: Metrics::register(&context.metrics),
+            logged: Mutex::default(),
+        }
+    }
+
+    /// Logs the error with which the broker closes a connection.
+    pub(crate) fn log_close(&self, peer: SocketAddr, exception: &Exception) {
+        let now = self.broker.node.clock.now();
+        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.get(&exception.code).is_none_or(|last| now - *last >= LOG_INTERVAL) {
+            logged.insert(exception.code, now);
+            tracing::info!(%peer, reason = exception.to_string(), "closed an AMQP connection");
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Clients on different brokers of a cluster.
+
+use std::collections::BTreeSet;
+
+use amqp::Properties;
+use amqp::method::*;
+use testkit::eventually;
+
+use crate::brokers::{Broker, start_cluster};
+use crate::client::*;
+
+/// Waits until the preferred leader of a queue leads it, and removes that broker from `brokers`.
+async fn take_leader(brokers: &mut Vec<Broker>, queue: &str) -> Broker {
+    let group_at = async |broker: &Broker| {
+        let view = broker.get("/v1/cluster/groups").await;
+        view["groups"].as_array()?.iter().find(|group| group["queue"] == queue).cloned()
+    };
+    let leader = eventually("the queue has its preferred leader", async || {
+        let preferred = group_at(&brokers[0]).await?["preferred"].take();
+        let is_preferred = |broker: &Broker| preferred == broker.running.context.node.as_str();
+        let leader = brokers.iter().position(is_preferred)?;
+        (group_at(&brokers[leader]).await?["leader"] == preferred).then_some(leader)
+    })
+    .await;
+    brokers.remove(leader)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn confirmed_binding_applies_on_every_broker_and_exclusive_name_moves() {
+    let brokers = start_cluster().await;
+    let mut publisher = brokers[0].connect().await;
+    publisher.call(ConfirmSelect::default()).await;
+    publisher.declare(durable("audit")).await;
+    publisher.call(binding("amq.fanout", "", "audit")).await;
+    for round in 1..=6_u8 {
+        let mut subscriber = brokers[1 + usize::from(round % 2)].connect().await;
+        subscriber.declare(exclusive("events")).await;
+        subscriber.call(binding("amq.fanout", "", "events")).await;
+        publisher.publish(route("amq.fanout", ""), &Properties::default(), &[round]).await;
+        assert_eq!(publisher.confirms([round.into()]).await, [true]);
+        assert_eq!(subscriber.get("events").await.unwrap().body, [round][..]);
+        subscriber.close().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_failure_keeps_order_confirms_and_consumers() {
+    const BEFORE: u64 = 100;
+    const TOTAL: u64 = 300;
+    let mut brokers = start_cluster().await;
+    brokers[0].connect().await.declare(durable("jobs")).await;
+    let leader = take_leader(&mut brokers, "jobs").await;
+    let mut publisher = brokers[0].connect().await;
+    let mut worker = brokers[1].connect().await;
+    publisher.call(ConfirmSelect::default()).await;
+    worker.call(prefetch(10)).await;
+    worker.call(consumer("jobs")).await;
+    for number in 1..=BEFORE {
+        publisher.send_to("jobs", number.to_string()).await;
+    }
+    let mut next = Some(worker.delivery().await);
+
+    leader.running.abort().await;
+    for number in BEFORE + 1..=TOTAL {
+        publisher.send_to("jobs", number.to_string()).await;
+    }
+    assert!(publisher.confirms(1..=TOTAL).await.into_iter().all(|is_ack| is_ack));
+    let mut received = BTreeSet::new();
+    while (received.len() as u64) < TOTAL {
+        let message = match next.take() {
+            Some(message) => message,
+            None => worker.delivery().await,
+        };
+        let number: u64 = str::from_utf8(&message.body).unwrap().parse().unwrap();
+        assert!(message.redelivered || received.last() < Some(&number), "{message:?}");
+        received.insert(number);
+        worker.ack(message.tag).await;
+    }
+    worker.close().await;
+
+    // The last broker has no quorum, so its clients must move.
+    brokers.remove(1).running.abort().await;
+    let closed = publisher.closed().await;
+    assert!(closed.is_connection && closed.code == 320, "{closed:?}");
+}

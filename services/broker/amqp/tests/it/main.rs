@@ -1,0 +1,14 @@
+//! The AMQP listener of brokers in the test's process, used through a raw client.
+
+#![expect(clippy::unwrap_used, reason = "test helpers panic on failure, like tests")]
+
+mod auth;
+mod bad_input;
+mod brokers;
+mod client;
+mod cluster;
+mod connections;
+mod consume;
+mod limits;
+mod publish;
+mod topology;
