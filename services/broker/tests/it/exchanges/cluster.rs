@@ -60,7 +60,7 @@ async fn forwarding_stores_each_message_once_across_leader_change() {
         sent.push(body);
     }
     cluster.until(survivor, subscription, |view| view["stats"]["acked"] == 20).await;
-    let page = cluster.get(survivor, "/v1/queues/q/peek?max=100").await;
+    let page = cluster.get(survivor, "/v1/queues/q/peek?limit=100").await;
     assert_eq!(payloads(&page), sent);
     cluster.stop().await;
 }
