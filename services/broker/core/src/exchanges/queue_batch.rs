@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use messaging::frame::{self, Records};
 use messaging::ids::Name;
-use messaging::queue::{BatchSequence, Outgoing, QueueCommand, SendRejection};
+use messaging::queue::{BatchSequence, LengthOverflow, Outgoing, QueueCommand, SendRejection};
 use messaging::routing;
 
 use super::Exchanges;
@@ -33,7 +33,9 @@ impl Exchanges {
                     MessageError::QueueFull { .. }
                     | MessageError::Log(LogError::TooLarge { .. }, _),
                 ) if len > 1 => max_len = len / 2,
-                Err(full @ MessageError::QueueFull { .. }) => reject_while_full(&mut batch, full),
+                Err(full @ MessageError::QueueFull { .. }) if !dead_letters_overflow(&queue) => {
+                    reject_while_full(&mut batch, full);
+                }
                 // The queue was deleted, and may have been created again through another broker.
                 Err(deleted @ MessageError::NotFound(NotFound::Queue(_))) => {
                     if self.freshness.catch_up().await.is_err() || !self.was_replaced(&queue) {
@@ -85,6 +87,12 @@ impl Exchanges {
         queue.metrics.sent(copies.len() as u64, self.node.clock.now() - accepted_at);
         Ok(())
     }
+}
+
+/// Returns true if the queue dead-letters the messages that it rejects, so that it must see each one.
+fn dead_letters_overflow(queue: &QueueHandle) -> bool {
+    let limit = queue.options.length_limit;
+    limit.is_some_and(|limit| limit.overflow == LengthOverflow::RejectPublishDlx)
 }
 
 /// Rejects the first copy, for which the queue has no capacity, and the others that need as much.
