@@ -78,6 +78,7 @@
 //! - [`export`]: the state of a group in a backup.
 //! - [`salvage`]: the state of a group whose log is damaged.
 //! - [`ack`]: ack ids (receipt handles).
+//! - `changed`: the effect of a catalog command.
 //! - [`config`]: topic, subscription and queue settings.
 //! - [`ids`]: names, offsets and ids.
 //! - [`bits`], [`ranges`]: integer sets, as a bitset and as ranges.
@@ -143,6 +144,7 @@ pub mod consumers;
 pub mod dispatch;
 
 pub mod bits;
+mod changed;
 pub mod cleaner;
 mod compat;
 pub mod dedup;

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::RecordLocation;
 use super::{Outgoing, Queue, QueueCommand, QueueReply, SendRejection};
-use crate::catalog::MAX_BROKERS;
 use crate::frame::{self, Records};
 use crate::ids::Millis;
 use crate::routing::VERSION;
@@ -22,6 +21,9 @@ use crate::snapshot::{SnapshotError, WITH_ROUTING, append_section, take_section}
 
 /// Follows the version of a snapshot that has [`LatestBatches`].
 const SECTION_TAG: u8 = 114;
+/// Maximum number of brokers that a queue remembers, which is the maximum size of a cluster.
+const MAX_BROKERS: usize = 64;
+
 /// Starts the key of a numbered batch. No HTTP header can contain it.
 const KEY_PREFIX: char = '\0';
 

@@ -10,7 +10,7 @@ use super::binding::check_key;
 use super::index::BindingIndex;
 use super::{BUILT_IN_EXCHANGES, Binding, Deletion, Destination, Exchange, ExchangeSpec};
 use super::{ExchangeType, Forward, RoutingError};
-use crate::catalog::Changed;
+use crate::changed::Changed;
 use crate::ids::{Millis, Name, SubscriptionId};
 
 /// Maximum number of declared exchanges.

@@ -11,27 +11,14 @@ mod streams;
 mod topics;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::{Catalog, CatalogCommand};
 use crate::frame::{self, Decoded};
 use crate::ids::Name;
 
+pub use crate::changed::Changed;
 pub use error::CatalogRejection;
 pub(super) use topics::TopicState;
-
-/// The effect of a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Changed {
-    /// The item was created.
-    Created,
-    /// The item was modified.
-    Updated,
-    /// The item was already in this state, or the command was stale.
-    Unchanged,
-    /// The item was deleted.
-    Deleted,
-}
 
 /// The reply to a command.
 pub type CatalogReply = Result<Changed, CatalogRejection>;
