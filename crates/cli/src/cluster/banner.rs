@@ -44,6 +44,9 @@ fn describe(cluster: &Cluster, plan: &Plan, node: Node) -> serde_json::Value {
     if let Some(address) = plan.listener_address(node, Api::Kafka) {
         process["kafka"] = address.into();
     }
+    if let Some(address) = plan.listener_address(node, Api::Amqp) {
+        process["amqp"] = address.into();
+    }
     if let Some(address) = plan.listener_address(node, Api::Redis) {
         process["redis"] = address.into();
     }
@@ -73,7 +76,7 @@ fn text(cluster: &Cluster, plan: &Plan, mode: Mode) -> String {
         if let Some(line) = consul_line(plan, node) {
             lines.push(line);
         }
-        for (name, api) in [("Kafka", Api::Kafka), ("Redis", Api::Redis)] {
+        for (name, api) in [("Kafka", Api::Kafka), ("AMQP", Api::Amqp), ("Redis", Api::Redis)] {
             if let Some(address) = plan.listener_address(node, api) {
                 lines.push(format!("    {name:<12} {address}"));
             }

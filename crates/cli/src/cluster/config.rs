@@ -96,13 +96,15 @@ fn initial_peers(members: &[&Peer]) -> String {
     text
 }
 
-/// Returns the `[consul]`, `[kafka]` or `[redis]` section, if the node has such a listener.
+/// Returns the sections of the node's optional listeners, such as `[kafka]`.
 fn listeners(node: Node, plan: &Plan) -> String {
     let mut text = String::new();
+    let mut section = "";
     for &api in Api::of(node.service) {
         let Some(address) = plan.listener_address(node, api) else { continue };
-        if text.is_empty() {
-            let _ = writeln!(text, "\n[{}]", api.section());
+        if api.section() != section {
+            section = api.section();
+            let _ = writeln!(text, "\n[{section}]");
         }
         let _ = writeln!(text, "{} = [{}]", api.setting(), quoted(address));
     }
@@ -148,6 +150,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+    use crate::cluster::listeners::Listener;
 
     #[test]
     fn second_of_two_replica_nodes_is_static_replica() {
@@ -185,6 +188,19 @@ mod tests {
         let text = text(&cluster, Node { service: Service::Broker, number: 1 }, &plan);
         assert!(text.contains("broker-2 = \"http://127.0.0.1:17071\""), "{text}");
         assert!(!text.contains("coordinator-1 ="), "{text}");
+    }
+
+    #[test]
+    fn each_listener_of_a_broker_has_its_own_section() {
+        let cluster = Cluster::new(Path::new("/data"), 0).unwrap();
+        let node = Node { service: Service::Broker, number: 1 };
+        let mut plan = Plan::new(1, None, &[Service::Broker]).unwrap();
+        for (api, address) in [(Api::Kafka, "127.0.0.1:9092"), (Api::Amqp, "127.0.0.1:5672")] {
+            plan.listeners.push(Listener { node, api, address: address.to_owned() });
+        }
+        let settings: toml::Table = text(&cluster, node, &plan).parse().unwrap();
+        assert_eq!(settings["kafka"]["listen"][0].as_str(), Some("127.0.0.1:9092"));
+        assert_eq!(settings["amqp"]["listen"][0].as_str(), Some("127.0.0.1:5672"));
     }
 
     #[test]

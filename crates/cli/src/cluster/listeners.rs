@@ -1,9 +1,10 @@
-//! The Consul listeners of a local cluster's coordinators, and its Kafka and Redis listeners.
+//! The Consul listeners of a local cluster's coordinators, and its Kafka, AMQP and Redis listeners.
 //!
-//! They are optional: a real Consul, Kafka or Redis often runs on the same machine, so a listener whose port
-//! is in use is left out.
+//! They are optional: a real Consul, Kafka, RabbitMQ or Redis often runs on the same machine, so a
+//! listener whose port is in use is left out.
 
 use std::fs;
+use std::process::Command;
 
 use super::holder::Transport;
 use super::{Cluster, Node, Service, ports, process};
@@ -15,6 +16,7 @@ pub(crate) enum Api {
     Http,
     Dns,
     Kafka,
+    Amqp,
     Redis,
 }
 
@@ -22,17 +24,18 @@ impl Api {
     pub(crate) const fn of(service: Service) -> &'static [Self] {
         match service {
             Service::Coordinator => &[Self::Http, Self::Dns],
-            Service::Broker => &[Self::Kafka],
+            Service::Broker => &[Self::Kafka, Self::Amqp],
             Service::Replica => &[Self::Redis],
             Service::Gateway => &[],
         }
     }
 
-    /// The section of the configuration file. All APIs of a service share one.
+    /// The section of the configuration file.
     pub(crate) const fn section(self) -> &'static str {
         match self {
             Self::Http | Self::Dns => "consul",
             Self::Kafka => "kafka",
+            Self::Amqp => "amqp",
             Self::Redis => "redis",
         }
     }
@@ -40,7 +43,7 @@ impl Api {
     /// The key in the section.
     pub(crate) const fn setting(self) -> &'static str {
         match self {
-            Self::Http | Self::Kafka | Self::Redis => "listen",
+            Self::Http | Self::Kafka | Self::Amqp | Self::Redis => "listen",
             Self::Dns => "dns_listen",
         }
     }
@@ -50,22 +53,25 @@ impl Api {
             Self::Http => "Consul HTTP",
             Self::Dns => "Consul DNS",
             Self::Kafka => "Kafka",
+            Self::Amqp => "AMQP",
             Self::Redis => "Redis",
         }
     }
 
     const fn transports(self) -> &'static [Transport] {
         match self {
-            Self::Http | Self::Kafka | Self::Redis => &[Transport::Tcp],
+            Self::Http | Self::Kafka | Self::Amqp | Self::Redis => &[Transport::Tcp],
             Self::Dns => &[Transport::Tcp, Transport::Udp],
         }
     }
 
+    /// RabbitMQ itself uses 15672 and 25672, so the further AMQP ports are higher by one.
     fn port(self, cluster: &Cluster, node: Node) -> u16 {
         let ports: [u16; Node::MAX_PER_SERVICE as usize] = match self {
             Self::Http => [8500, 18500, 28500],
             Self::Dns => [8600, 18600, 28600],
             Self::Kafka => [9092, 19092, 29092],
+            Self::Amqp => [5672, 15673, 25673],
             Self::Redis => [6379, 16479, 26479],
         };
         ports[usize::from(node.number) - 1] + cluster.port_offset
@@ -94,6 +100,8 @@ pub(crate) fn select(cluster: &Cluster, nodes: &[Node]) -> Vec<Listener> {
                      `quartet up`"
                         .to_owned()
                 })
+            } else if api == Api::Amqp && broker_predates_amqp(cluster) {
+                Err("the installed quartet-broker is older than 0.3.0".to_owned())
             } else {
                 free_address(api.port(cluster, node), api)
             };
@@ -110,6 +118,17 @@ pub(crate) fn select(cluster: &Cluster, nodes: &[Node]) -> Vec<Listener> {
         }
     }
     listeners
+}
+
+/// Returns true if the broker's program is from a release that would reject the `[amqp]` section.
+fn broker_predates_amqp(cluster: &Cluster) -> bool {
+    let output = Command::new(cluster.binary(Service::Broker)).arg("--version").output();
+    output.is_ok_and(|output| predates_amqp(&String::from_utf8_lossy(&output.stdout)))
+}
+
+fn predates_amqp(version_line: &str) -> bool {
+    let version = version_line.split_whitespace().nth(1).unwrap_or_default();
+    ["0.0.", "0.1.", "0.2."].iter().any(|release| version.starts_with(release))
 }
 
 /// Returns the loopback address with `port`, or the reason why `api` cannot listen there.
@@ -154,8 +173,8 @@ mod tests {
         assert_eq!(
             all_ports(0).optional,
             [
-                6379, 8500, 8600, 9092, 16_479, 18_500, 18_600, 19_092, 26_479, 28_500, 28_600,
-                29_092
+                5672, 6379, 8500, 8600, 9092, 15_673, 16_479, 18_500, 18_600, 19_092, 25_673,
+                26_479, 28_500, 28_600, 29_092
             ]
             .into()
         );
@@ -176,6 +195,13 @@ mod tests {
         }
         // Redis's standard port is 4,000 above the coordinator's.
         assert_eq!(shared, [6379, 7379, 8379, 9379, 10_379, 11_379]);
+    }
+
+    #[test]
+    fn only_releases_before_0_3_predate_amqp() {
+        assert!(predates_amqp("quartet-broker 0.2.0\n"));
+        assert!(!predates_amqp("quartet-broker 0.3.0\n"));
+        assert!(!predates_amqp("quartet-broker 0.20.0\n"));
     }
 
     #[test]
