@@ -17,6 +17,7 @@ use crate::commands::coordinator::CoordinatorCommand;
 use crate::commands::definitions::apply::ApplyArgs;
 use crate::commands::definitions::export::ExportArgs;
 use crate::commands::election::ElectionCommand;
+use crate::commands::exchange::ExchangeCommand;
 use crate::commands::gateway::{MethodCommand, RouteCommand};
 use crate::commands::kv::KvArgs;
 use crate::commands::lease::LeaseCommand;
@@ -141,8 +142,9 @@ pub(crate) enum Command {
     /// alone. The service programs are looked up next to `quartet`, then on PATH.
     ///
     /// The first coordinator also serves Consul's HTTP API on port 8500 and DNS on port 8600. The
-    /// first broker serves Kafka clients on port 9092, and the first replica node Redis clients on port
-    /// 6379. If one of these ports is in use, the cluster starts without that listener.
+    /// first broker serves Kafka clients on port 9092 and AMQP clients on port 5672, and the first
+    /// replica node Redis clients on port 6379. If one of these ports is in use, the cluster starts
+    /// without that listener.
     ///
     /// With --file, a description lists the nodes with their listeners and settings, and the nodes
     /// get free ports. `--output json` prints their addresses, process IDs and log files.
@@ -188,6 +190,9 @@ pub(crate) enum Command {
     /// Manage queues, and send, receive and acknowledge messages.
     #[command(subcommand)]
     Queue(QueueCommand),
+    /// Manage exchanges and their bindings, and publish messages to them.
+    #[command(subcommand)]
+    Exchange(ExchangeCommand),
     /// Limit the size of the topics, queues and streams under a name prefix.
     #[command(subcommand)]
     StorageLimit(StorageLimitCommand),
@@ -223,11 +228,12 @@ pub(crate) enum Command {
     /// Manage the gateway's routes.
     #[command(subcommand)]
     Route(RouteCommand),
-    /// Print all queues, topics, subscriptions, storage limits, routes and methods as TOML or JSON.
+    /// Print all queues, topics, exchanges, subscriptions, storage limits, routes and methods as TOML
+    /// or JSON.
     ///
-    /// Messages, positions and webhook secrets are not exported.
+    /// Messages, positions, exclusive queues and webhook secrets are not exported.
     Export(ExportArgs),
-    /// Create or update the queues, topics, subscriptions, storage limits, routes and methods of a file.
+    /// Create or update the resources of a file from `quartet export`, or of RabbitMQ's definitions.
     ///
     /// The services check the whole file before the first write. Omitted settings take their
     /// defaults, as with PUT. Resources that the file does not name are kept.

@@ -11,9 +11,9 @@ use crate::cluster::{Cluster, control, described, down, listeners, monitor, stat
 use crate::commands::definitions::{apply, export};
 use crate::commands::replica::ReplicaCommand;
 use crate::commands::{
-    Session, backup, bench, broker, consumer_group, coordinator, doctor, election, gateway, kv,
-    lease, lock, queue, raw_request, replica, rpc, safe_to_stop, service, storage_limit, sub,
-    token, top, topic, trace, transaction,
+    Session, backup, bench, broker, consumer_group, coordinator, doctor, election, exchange,
+    gateway, kv, lease, lock, queue, raw_request, replica, rpc, safe_to_stop, service,
+    storage_limit, sub, token, top, topic, trace, transaction,
 };
 use crate::endpoints::Endpoints;
 use crate::experiment;
@@ -54,6 +54,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::ConsumerGroup(command) => consumer_group::run(&session()?, command).await,
         Command::Transaction(command) => transaction::run(&session()?, command).await,
         Command::Queue(command) => queue::run(&session()?, command).await,
+        Command::Exchange(command) => exchange::run(&session()?, command).await,
         Command::StorageLimit(command) => storage_limit::run(&session()?, command).await,
         Command::Broker(command) => broker::run(&session()?, command).await,
         Command::Replica(command) => replica::run(&session()?, command).await,

@@ -98,6 +98,12 @@ pub(crate) fn data(json: Option<&RawValue>, base64: Option<&str>) -> String {
     json.map(RawValue::get).or(base64).unwrap_or_default().to_owned()
 }
 
+/// Formats a delivery as one line of JSON. A payload is embedded as it was sent, so it can have
+/// line breaks, but only between its tokens.
+pub(crate) fn json_line(delivery: &Delivery) -> anyhow::Result<String> {
+    Ok(serde_json::to_string(delivery)?.replace(['\r', '\n'], " "))
+}
+
 pub(crate) async fn ack(
     session: &Session,
     source: Source<'_>,
@@ -116,6 +122,14 @@ pub(crate) async fn nack(
     let request =
         session.broker()?.nack(source, &NackRequest { ack_ids, delay_ms, failed, reason });
     settle(session, request, "released").await
+}
+
+pub(crate) async fn reject(
+    session: &Session,
+    queue: &str,
+    ack_ids: Vec<String>,
+) -> anyhow::Result<()> {
+    settle(session, session.broker()?.reject(queue, ack_ids), "rejected").await
 }
 
 pub(crate) async fn extend(
@@ -140,6 +154,12 @@ async fn settle(session: &Session, request: Request<Settled>, verb: &str) -> any
 }
 
 fn report(settled: &Settled, verb: &str) {
+    report_failures(settled);
+    crate::output::note!("{verb} {}", count(settled.ok, "message"));
+}
+
+/// Prints each ack ID that the broker did not accept.
+pub(crate) fn report_failures(settled: &Settled) {
     for result in settled.results.iter().filter(|result| result.result != AckOutcome::Ok) {
         let reason = if result.result == AckOutcome::Late {
             "the delivery has expired"
@@ -148,5 +168,4 @@ fn report(settled: &Settled, verb: &str) {
         };
         crate::output::note!("{}: {reason}", result.ack_id);
     }
-    crate::output::note!("{verb} {}", count(settled.ok, "message"));
 }

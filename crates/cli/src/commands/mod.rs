@@ -8,6 +8,7 @@ pub(crate) mod coordinator;
 pub(crate) mod definitions;
 pub(crate) mod doctor;
 pub(crate) mod election;
+pub(crate) mod exchange;
 pub(crate) mod gateway;
 pub(crate) mod kv;
 pub(crate) mod lease;
@@ -153,6 +154,13 @@ fn long_poll_timeout(wait_seconds: f64) -> Duration {
 /// Formats an optional table cell.
 pub(crate) fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Formats the names of the flags that are set as one table cell.
+fn flag_list(flags: &[(&str, bool)]) -> String {
+    let set: Vec<&str> =
+        flags.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| *name).collect();
+    or_dash((!set.is_empty()).then(|| set.join(",")))
 }
 
 #[cfg(test)]

@@ -27,11 +27,13 @@ pub(super) struct Patch {
     document: Value,
     /// A top-level object that a new resource gets as `{}`, which differs from omitting it.
     empty_object: Option<&'static str>,
+    /// A top-level object that a new resource gets as `{}` if no flag sets one of its members.
+    required_object: Option<&'static str>,
 }
 
 impl Patch {
     pub(super) fn new(flags: Flags) -> Self {
-        Self { flags, document: json!({}), empty_object: None }
+        Self { flags, document: json!({}), empty_object: None, required_object: None }
     }
 
     /// Sets the setting of `flag`, if the user gave a value.
@@ -64,6 +66,11 @@ impl Patch {
         self.empty_object = Some(name);
     }
 
+    /// Makes the settings of a new resource have a top-level object, even if it is empty.
+    pub(super) const fn require_object(&mut self, name: &'static str) {
+        self.required_object = Some(name);
+    }
+
     /// Applies `--unset`. Each name is a flag, or `FLAG.NAME` for one entry of a map.
     pub(super) fn unset(&mut self, names: &[String]) -> anyhow::Result<()> {
         for name in names {
@@ -73,8 +80,10 @@ impl Patch {
             };
             let flag = flag.replace('_', "-");
             let flag = match flag.as_str() {
-                // A webhook cannot exist without its URL, nor a check without its kind.
+                // A webhook cannot exist without its URL, forwarding without its exchange, nor a
+                // check without its kind.
                 "push-url" => "push",
+                "forward-exchange" => "forward",
                 "ttl-seconds" | "http" => "check",
                 other => other,
             };
@@ -115,6 +124,9 @@ impl Patch {
     pub(super) fn applied_to(&self, mut settings: Value) -> Value {
         merge(&mut settings, &self.document);
         if let Some(name) = self.empty_object {
+            settings[name] = json!({});
+        }
+        if let Some(name) = self.required_object.filter(|name| settings[name].is_null()) {
             settings[name] = json!({});
         }
         settings

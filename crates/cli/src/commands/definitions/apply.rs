@@ -11,8 +11,9 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::diff::{self, Difference};
-use super::file::{self, FileError};
+use super::file::{Document, FileError};
 use super::order::{self, WriteOrder};
+use super::rabbitmq::{self, Import, Omissions};
 use super::{Definition, Kind};
 use crate::cluster::Service;
 use crate::commands::{Session, input};
@@ -23,12 +24,17 @@ const MAX_FILE_BYTES: u64 = 16 * 1024 * 1024;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ApplyArgs {
-    /// File in the format of `quartet export` (TOML or JSON), or - for stdin.
+    /// File in the format of `quartet export` (TOML or JSON), RabbitMQ's definitions (JSON), or - for
+    /// stdin.
     #[arg(long, short, value_name = "FILE")]
     file: PathBuf,
     /// Check the file and show the differences, but change nothing.
     #[arg(long)]
     dry_run: bool,
+    /// Virtual host of RabbitMQ's definitions, if their entries name none. Default: the one from
+    /// which they were exported, or else /.
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    vhost: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -56,8 +62,17 @@ pub(crate) async fn run(session: &Session, args: ApplyArgs) -> anyhow::Result<()
     let is_stdin = args.file == Path::new("-");
     let source = if is_stdin { "stdin".to_owned() } else { args.file.display().to_string() };
     let bytes = read(&args.file, is_stdin).with_context(|| format!("cannot read {source}"))?;
-    let text = input::text(&bytes).with_context(|| format!("cannot read {source}"))?;
-    let definitions = file::parse(text).map_err(|error| invalid_file(&source, vec![error]))?;
+    let text = decode(&bytes).with_context(|| format!("cannot read {source}"))?;
+    let invalid = |error| invalid_file(&source, vec![error]);
+    let document = Document::parse(&text).map_err(invalid)?;
+    let (definitions, omissions) = if rabbitmq::is_definitions(&document) {
+        let Import { definitions, omissions } =
+            rabbitmq::import(document, args.vhost.as_deref()).map_err(invalid)?;
+        (definitions, Some(omissions))
+    } else {
+        ensure!(args.vhost.is_none(), "--vhost applies only to RabbitMQ's definitions");
+        (document.into_definitions().map_err(invalid)?, None)
+    };
     if definitions.is_empty() {
         note!("warning: {source} defines no resources");
     }
@@ -89,7 +104,20 @@ pub(crate) async fn run(session: &Session, args: ApplyArgs) -> anyhow::Result<()
             change.print();
         }
     }
-    summarize(session.output, &changes, args.dry_run)
+    summarize(session.output, &changes, omissions.as_ref(), args.dry_run)
+}
+
+/// Decodes UTF-8, or the UTF-16 with a byte order mark that a redirection in PowerShell writes.
+fn decode(bytes: &[u8]) -> anyhow::Result<String> {
+    let code_unit = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return Ok(input::text(bytes).context("it is not UTF-8 text")?.to_owned()),
+    };
+    let (pairs, rest) = bytes[2..].as_chunks();
+    let units: Vec<u16> = pairs.iter().copied().map(code_unit).collect();
+    let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
+    text.context("it is not valid UTF-16; save it as UTF-8")
 }
 
 fn read(file: &Path, is_stdin: bool) -> anyhow::Result<Vec<u8>> {
@@ -195,7 +223,9 @@ impl<'a> Change<'a> {
         let parts = if **kind == Kind::SUBSCRIPTION { 2 } else { 1 };
         let names: Vec<_> = name.splitn(parts, '/').collect();
         let path = client::http::Path::fill(kind.route, &names)?;
-        let call = session.client(kind.service)?.call(Method::PUT, path).json(settings);
+        let method = if **kind == Kind::BINDING { Method::POST } else { Method::PUT };
+        let call = session.client(kind.service)?.call(method, path).json(settings);
+        let call = call.repeat(resilience::retry::Repeat::Safe);
         call.send().await.map_err(HttpError::from)?;
         if self.generates_secret {
             note!(
@@ -210,18 +240,28 @@ impl<'a> Change<'a> {
 
     fn print(&self) {
         let verb = if self.action == Action::Create { "create" } else { "update" };
-        say!("{verb} {}", self.definition);
+        output::event(&format!("{verb} {}", self.definition));
         for difference in &self.differences {
             output::event(&format!("  {difference}"));
         }
     }
 }
 
-fn summarize(output: Output, changes: &[Change<'_>], dry_run: bool) -> anyhow::Result<()> {
+fn summarize(
+    output: Output,
+    changes: &[Change<'_>],
+    omissions: Option<&Omissions>,
+    dry_run: bool,
+) -> anyhow::Result<()> {
+    let mut document = json!({ "dry_run": dry_run, "resources": changes });
+    if let Some(omissions) = omissions {
+        omissions.print();
+        document["not_imported"] = json!(omissions);
+    }
     let [created, updated, unchanged] = [Action::Create, Action::Update, Action::Unchanged]
         .map(|action| changes.iter().filter(|change| change.action == action).count());
     match output {
-        Output::Json => output.json(&json!({ "dry_run": dry_run, "resources": changes }))?,
+        Output::Json => output.json(&document)?,
         Output::Table if dry_run => {
             say!("dry run: {created} to create, {updated} to update, {unchanged} unchanged");
         }

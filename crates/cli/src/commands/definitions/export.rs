@@ -1,16 +1,19 @@
 //! `quartet export`: prints the definitions of all resources.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use anyhow::Context as _;
 use api::broker::{REPLY_QUEUE, StorageLimitList};
-use client::broker::BrokerRequests;
+use client::broker::{Binding, BrokerRequests, DestinationType};
 use client::request::Request;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{DATA_SCHEMA, Kind, diff};
+use super::{JSON_SETTINGS, Kind, diff};
 use crate::cluster::Service;
 use crate::commands::Session;
 use crate::commands::gateway::warn_rejected;
+use crate::commands::queue::has_extended_name;
 use crate::commands::settings::{except, only};
 use crate::http;
 use crate::output::{self, Output, note};
@@ -68,6 +71,35 @@ fn name_of(view: &Value) -> &str {
     view["name"].as_str().unwrap_or_default()
 }
 
+/// Returns the body of a `PUT` that creates a queue like this one.
+fn queue_settings(queue: &Value) -> Value {
+    let mut settings = queue["config"].clone();
+    if queue["options"].is_object() {
+        settings["options"] = queue["options"].clone();
+    } else if has_extended_name(name_of(queue)) {
+        settings["options"] = json!({});
+    }
+    if queue["declaration"].is_object() {
+        settings["declare"] = queue["declaration"].clone();
+    }
+    settings
+}
+
+/// Writes the settings that may contain `null` as JSON text, because TOML has no `null`.
+fn quote_nulls(resource: &mut Value) {
+    if let Some(bindings) = resource.as_array_mut() {
+        bindings.iter_mut().for_each(quote_nulls);
+        return;
+    }
+    for name in JSON_SETTINGS {
+        if let Some(setting) = resource.get_mut(name)
+            && setting.to_string().contains("null")
+        {
+            *setting = setting.to_string().into();
+        }
+    }
+}
+
 impl Document {
     async fn add_broker(&mut self, session: &Session) -> anyhow::Result<()> {
         let broker = session.broker()?;
@@ -80,13 +112,18 @@ impl Document {
                 settings
             }
         };
+        let mut queue_names = BTreeSet::new();
         for queue in list(broker.queues(), &Kind::QUEUE).await? {
             let name = name_of(&queue);
-            // The services create their internal queues themselves.
-            if name != REPLY_QUEUE && !name.starts_with("quartet.rpc") {
-                self.add(&Kind::QUEUE, &[name], portable(queue["config"].clone()));
+            // The services create their internal queues themselves, and an exclusive queue exists
+            // only as long as its connection.
+            let is_internal = name == REPLY_QUEUE || name.starts_with("quartet.rpc");
+            if !is_internal && queue["owner"].is_null() {
+                self.add(&Kind::QUEUE, &[name], portable(queue_settings(&queue)));
+                queue_names.insert(name.to_owned());
             }
         }
+        self.add_routing(&broker, &queue_names).await?;
         let limits = storage_limits(&broker).await?;
         for limit in &limits.storage_limits {
             self.add(&Kind::STORAGE_LIMIT, &[&limit.prefix], json!({ "bytes": limit.bytes }));
@@ -103,8 +140,39 @@ impl Document {
                 continue;
             }
             for view in list(broker.subscriptions(name), &Kind::SUBSCRIPTION).await? {
-                self.add(&Kind::SUBSCRIPTION, &[name, name_of(&view)], view["config"].clone());
+                let mut settings = view["config"].clone();
+                if view["forward"].is_object() {
+                    settings["forward"] = view["forward"].clone();
+                }
+                self.add(&Kind::SUBSCRIPTION, &[name, name_of(&view)], settings);
             }
+        }
+        Ok(())
+    }
+
+    /// Adds the exchanges, and the bindings except those to queues that are not in `queue_names`.
+    async fn add_routing(
+        &mut self,
+        broker: &BrokerRequests,
+        queue_names: &BTreeSet<String>,
+    ) -> anyhow::Result<()> {
+        let exchanges = match http::send(broker.exchanges(None)).await {
+            // A broker of an older release has no exchanges.
+            Err(error) if error.status == Some(404) => return Ok(()),
+            response => http::parse(&response?)?.exchanges,
+        };
+        for exchange in exchanges.iter().filter(|exchange| !exchange.built_in) {
+            self.add(&Kind::EXCHANGE, &[&exchange.name], json!(exchange.spec));
+        }
+        let mut by_source: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+        for Binding { source, spec, .. } in http::fetch(broker.bindings(None)).await?.bindings {
+            let is_queue = spec.destination_type == DestinationType::Queue;
+            if !is_queue || queue_names.contains(&spec.destination) {
+                by_source.entry(source).or_default().push(json!(spec));
+            }
+        }
+        for (source, bindings) in by_source {
+            self.add(&Kind::BINDING, &[&source], bindings.into());
         }
         Ok(())
     }
@@ -145,13 +213,9 @@ impl Document {
 
     /// Formats the sections in dependency order.
     fn into_toml(mut self) -> anyhow::Result<String> {
-        let methods = self.0.get_mut(Kind::METHOD.section).and_then(Value::as_object_mut);
-        let methods = methods.into_iter().flat_map(Map::values_mut);
-        for schema in methods.filter_map(|method| method.get_mut(DATA_SCHEMA)) {
-            // TOML has no null, so a schema that may contain one is written as JSON text.
-            if schema.to_string().contains("null") {
-                *schema = schema.to_string().into();
-            }
+        for kind in [Kind::QUEUE, Kind::EXCHANGE, Kind::BINDING, Kind::METHOD] {
+            let resources = self.0.get_mut(kind.section).and_then(Value::as_object_mut);
+            resources.into_iter().flat_map(Map::values_mut).for_each(quote_nulls);
         }
         let sections = Kind::ALL.into_iter().filter_map(|kind| self.0.remove_entry(kind.section));
         let sections = sections.map(|section| toml::to_string(&Map::from_iter([section])));

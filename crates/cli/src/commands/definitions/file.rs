@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 
-use super::{DATA_SCHEMA, Definition, Kind};
+use super::{Definition, JSON_SETTINGS, Kind};
 
 /// An error in the file. The message never quotes a whole line, which could hold a secret.
 #[derive(Debug)]
@@ -21,40 +21,73 @@ pub(super) struct FileError {
 }
 
 /// A value, and the line of its key.
-struct Node {
-    line: usize,
+pub(super) struct Node {
+    pub(super) line: usize,
     content: Content,
 }
 
 enum Content {
     Table(BTreeMap<String, Node>),
-    Array(Vec<Self>),
+    Array(Vec<Node>),
     Scalar(Value),
 }
 
-/// Parses the definitions, ordered by kind and name.
-pub(super) fn parse(text: &str) -> Result<Vec<Definition>, FileError> {
-    let source = Source { text, line_ends: text.match_indices('\n').map(|(at, _)| at).collect() };
-    let is_json = text.trim_start().starts_with('{');
-    let content = if is_json { source.json()? } else { source.toml()? };
-    let mut sections = Node { line: 1, content }.into_table("the file")?;
-    let mut definitions = Vec::new();
-    for kind in Kind::ALL {
-        let Some(section) = sections.remove(kind.section) else { continue };
-        for (name, node) in section.into_table(kind.section)? {
-            if *kind != Kind::SUBSCRIPTION {
-                definitions.push(definition(kind, name, node)?);
-                continue;
-            }
-            for (subscription, node) in node.into_table(&format!("subscriptions.{name}"))? {
-                definitions.push(definition(kind, format!("{name}/{subscription}"), node)?);
+/// A parsed file.
+pub(super) struct Document {
+    pub(super) sections: BTreeMap<String, Node>,
+    pub(super) is_json: bool,
+}
+
+impl Document {
+    pub(super) fn parse(text: &str) -> Result<Self, FileError> {
+        let line_ends = text.match_indices('\n').map(|(at, _)| at).collect();
+        let source = Source { text, line_ends };
+        let is_json = text.trim_start().starts_with('{');
+        let content = if is_json { source.json()? } else { source.toml()? };
+        Ok(Self { sections: Node { line: 1, content }.into_table("the file")?, is_json })
+    }
+
+    /// Returns the definitions, ordered by kind and name.
+    pub(super) fn into_definitions(mut self) -> Result<Vec<Definition>, FileError> {
+        let mut definitions = Vec::new();
+        for kind in Kind::ALL {
+            let Some(section) = self.sections.remove(kind.section) else { continue };
+            for (name, node) in section.into_table(kind.section)? {
+                add_definitions(kind, name, node, &mut definitions)?;
             }
         }
+        let Some((name, node)) = self.sections.pop_first() else { return Ok(definitions) };
+        let expected = Kind::ALL.map(|kind| kind.section).join(", ");
+        let message = format!("unknown section `{name}`; expected one of {expected}");
+        Err(FileError { line: node.line, message })
     }
-    let Some((name, node)) = sections.pop_first() else { return Ok(definitions) };
-    let expected = Kind::ALL.map(|kind| kind.section).join(", ");
-    let message = format!("unknown section `{name}`; expected one of {expected}");
-    Err(FileError { line: node.line, message })
+}
+
+#[cfg(test)]
+pub(super) fn parse(text: &str) -> Result<Vec<Definition>, FileError> {
+    Document::parse(text)?.into_definitions()
+}
+
+/// Adds the resource under one key of a section, or the subscriptions or bindings under that key.
+fn add_definitions(
+    kind: &'static Kind,
+    name: String,
+    node: Node,
+    definitions: &mut Vec<Definition>,
+) -> Result<(), FileError> {
+    let label = join(kind.section, &name);
+    if *kind == Kind::SUBSCRIPTION {
+        for (subscription, node) in node.into_table(&label)? {
+            definitions.push(definition(kind, format!("{name}/{subscription}"), node)?);
+        }
+    } else if *kind == Kind::BINDING {
+        for node in node.into_array(&label)? {
+            definitions.push(definition(kind, name.clone(), node)?);
+        }
+    } else {
+        definitions.push(definition(kind, name, node)?);
+    }
+    Ok(())
 }
 
 fn definition(kind: &'static Kind, name: String, node: Node) -> Result<Definition, FileError> {
@@ -67,9 +100,11 @@ fn definition(kind: &'static Kind, name: String, node: Node) -> Result<Definitio
         line: lines.get(path).copied().unwrap_or(line),
         message: format!("{label}: {path}: {cause}"),
     };
-    if let Some(text) = settings[DATA_SCHEMA].as_str() {
-        let schema = serde_json::from_str(text);
-        settings[DATA_SCHEMA] = schema.map_err(|error| invalid(DATA_SCHEMA, &error))?;
+    for setting in JSON_SETTINGS {
+        if let Some(text) = settings[setting].as_str() {
+            let json = serde_json::from_str(text);
+            settings[setting] = json.map_err(|error| invalid(setting, &error))?;
+        }
     }
     let values = super::diff::flatten(&settings);
     if let Some((path, _)) = values.iter().find(|(_, value)| **value == HIDDEN) {
@@ -82,11 +117,32 @@ impl Node {
     fn into_table(self, label: &str) -> Result<BTreeMap<String, Self>, FileError> {
         let Content::Table(table) = self.content else {
             let message = format!(
-                "{label} must be a table, as in [queues.NAME] or [subscriptions.TOPIC.NAME]"
+                "{label} must be a table, as in [queues.NAME], [subscriptions.TOPIC.NAME] or \
+                 [[bindings.EXCHANGE]]"
             );
             return Err(FileError { line: self.line, message });
         };
         Ok(table)
+    }
+
+    pub(super) const fn is_array(&self) -> bool {
+        matches!(self.content, Content::Array(_))
+    }
+
+    /// Returns the elements of an array. `null` has none.
+    pub(super) fn into_array(self, label: &str) -> Result<Vec<Self>, FileError> {
+        match self.content {
+            Content::Array(elements) => Ok(elements),
+            Content::Scalar(Value::Null) => Ok(Vec::new()),
+            _ => {
+                let message = format!("{label} must be an array; in TOML, write [[{label}]]");
+                Err(FileError { line: self.line, message })
+            }
+        }
+    }
+
+    pub(super) fn into_json(self) -> Value {
+        self.content.into_value("", &mut BTreeMap::new())
     }
 }
 
@@ -96,7 +152,7 @@ impl Content {
         match self {
             Self::Scalar(value) => value,
             Self::Array(items) => {
-                items.into_iter().map(|element| element.into_value(path, lines)).collect()
+                items.into_iter().map(|element| element.content.into_value(path, lines)).collect()
             }
             Self::Table(table) => {
                 let entries = table.into_iter().map(|(key, node)| {
@@ -144,7 +200,10 @@ impl Source<'_> {
                 Content::Table(entries.collect::<Result<_, FileError>>()?)
             }
             DeValue::Array(items) => {
-                let items = items.into_iter().map(|item| self.toml_content(item));
+                let items = items.into_iter().map(|item| {
+                    let line = self.line(item.span().start);
+                    self.toml_content(item).map(|content| Node { line, content })
+                });
                 Content::Array(items.collect::<Result<_, _>>()?)
             }
             DeValue::Datetime(time) => Content::Scalar(time.to_string().into()),
@@ -174,7 +233,8 @@ impl Source<'_> {
     fn error_in_table(&self, offset: usize, message: &str) -> FileError {
         let line = self.line(offset);
         let headers = self.text.lines().take(line).filter_map(|line| {
-            let header = line.trim_start().strip_prefix('[')?.split_once(']')?.0;
+            let header = line.trim_start().strip_prefix('[')?.trim_start_matches('[');
+            let header = header.split_once(']')?.0;
             Kind::ALL.iter().any(|kind| header.starts_with(kind.section)).then_some(header)
         });
         let table = headers.last().map(|header| format!("{header}: ")).unwrap_or_default();
@@ -187,11 +247,19 @@ impl Source<'_> {
         self.json_content(self.text.trim_start(), "")
     }
 
+    /// Returns the line on which a value of the text starts.
+    fn json_line(&self, value: &RawValue) -> usize {
+        self.line(value.get().as_ptr().addr() - self.text.as_ptr().addr())
+    }
+
     /// Converts `json`, which is a slice of the text.
     fn json_content(&self, json: &str, path: &str) -> Result<Content, FileError> {
         if json.starts_with('[') {
             let items: Vec<&RawValue> = serde_json::from_str(json).map_err(json_error)?;
-            let items = items.into_iter().map(|item| self.json_content(item.get(), path));
+            let items = items.into_iter().map(|item| {
+                let line = self.json_line(item);
+                self.json_content(item.get(), path).map(|content| Node { line, content })
+            });
             return items.collect::<Result<_, _>>().map(Content::Array);
         }
         if !json.starts_with('{') {
@@ -200,7 +268,7 @@ impl Source<'_> {
         let members = serde_json::Deserializer::from_str(json).deserialize_map(MemberVisitor);
         let mut table = BTreeMap::new();
         for (key, value) in members.map_err(json_error)? {
-            let line = self.line(value.get().as_ptr().addr() - self.text.as_ptr().addr());
+            let line = self.json_line(value);
             let path = join(path, &key);
             let content = self.json_content(value.get(), &path)?;
             if table.insert(key, Node { line, content }).is_some() {
@@ -254,6 +322,16 @@ mod tests {
     }
 
     #[test]
+    fn each_binding_of_an_exchange_is_one_definition_with_its_line() {
+        let text = "[[bindings.x]]\ndestination = 'q'\n[[bindings.x]]\ndestination = 't'\n\
+                    destination_type = 'topic'\narguments = '{\"a\": null}'";
+        let [first, second] = &parse(text).unwrap()[..] else { panic!("expected 2 bindings") };
+        assert_eq!((first.to_string().as_str(), first.line), ("binding x -> queue q", 1));
+        assert_eq!((second.to_string().as_str(), second.line), ("binding x -> topic t", 3));
+        assert_eq!(second.settings["arguments"], json!({ "a": null }));
+    }
+
+    #[test]
     fn invalid_file_is_rejected_with_line_and_resource() {
         for (text, line, message) in [
             ("[queues.a]\n[queues.a]", 2, "queues.a: `a` is defined twice"),
@@ -264,6 +342,7 @@ mod tests {
             ("\n[queue.a]", 2, "unknown section `queue`"),
             ("[[queues]]\nname = 'a'", 1, "queues must be a table"),
             ("[subscriptions.s]\ntopic = 't'", 2, "subscription s/topic must be a table"),
+            ("[bindings.x]\ndestination = 'q'", 1, "bindings.x must be an array"),
             ("[routes.r]\nmatch.headers.key = '(hidden)'", 2, "route r: match.headers.key: this"),
         ] {
             let error = parse(text).unwrap_err();

@@ -9,6 +9,7 @@ pub(crate) mod export;
 mod diff;
 mod file;
 mod order;
+mod rabbitmq;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,13 +26,17 @@ struct Kind {
     /// The top-level table of the file.
     section: &'static str,
     service: Service,
-    /// The route of one resource.
+    /// The route to which one resource is written.
     route: &'static str,
 }
 
 impl Kind {
     const QUEUE: Self = Self::new("queue", "queues", Service::Broker, broker::QUEUE);
     const TOPIC: Self = Self::new("topic", "topics", Service::Broker, broker::TOPIC);
+    const EXCHANGE: Self =
+        Self::new("exchange", "exchanges", Service::Broker, "/v1/exchanges/{exchange}");
+    const BINDING: Self =
+        Self::new("binding", "bindings", Service::Broker, "/v1/exchanges/{exchange}/bindings");
     const SUBSCRIPTION: Self =
         Self::new("subscription", "subscriptions", Service::Broker, broker::SUBSCRIPTION);
     const STORAGE_LIMIT: Self =
@@ -40,9 +45,11 @@ impl Kind {
     const METHOD: Self = Self::new("method", "methods", Service::Gateway, gateway::METHOD);
 
     /// All kinds. A resource refers only to its own kind and to earlier ones.
-    const ALL: [&'static Self; 6] = [
+    const ALL: [&'static Self; 8] = [
         &Self::QUEUE,
         &Self::TOPIC,
+        &Self::EXCHANGE,
+        &Self::BINDING,
         &Self::SUBSCRIPTION,
         &Self::STORAGE_LIMIT,
         &Self::ROUTE,
@@ -59,14 +66,14 @@ impl Kind {
     }
 }
 
-/// The setting that may be given as a JSON text, because TOML has no `null`.
-const DATA_SCHEMA: &str = "data_schema";
+/// The settings that may be given as a JSON text, because TOML has no `null`.
+const JSON_SETTINGS: [&str; 3] = ["data_schema", "arguments", "declare"];
 
 /// One resource of a file.
 #[derive(Clone, Debug)]
 struct Definition {
     kind: &'static Kind,
-    /// For a subscription, `TOPIC/NAME`.
+    /// For a subscription, `TOPIC/NAME`. For a binding, the name of its source exchange.
     name: String,
     settings: Value,
     line: usize,
@@ -75,15 +82,31 @@ struct Definition {
 }
 
 impl Definition {
+    const fn new(kind: &'static Kind, name: String, settings: Value, line: usize) -> Self {
+        Self { kind, name, settings, line, lines: BTreeMap::new() }
+    }
+
+    /// Returns the kind and the name of a binding's destination.
+    fn destination(&self) -> Option<(&str, &str)> {
+        let name = self.settings["destination"].as_str().filter(|_| *self.kind == Kind::BINDING)?;
+        Some((self.settings["destination_type"].as_str().unwrap_or(Kind::QUEUE.name), name))
+    }
+
     fn dead_letter_queue(&self) -> Option<&str> {
         let name = self.settings["dead_letter"].as_str()?;
         Some(name.strip_prefix("queue/").unwrap_or(name))
     }
 
     fn refers_to(&self, other: &Self) -> bool {
+        let is_exchange = |name: &str| *other.kind == Kind::EXCHANGE && other.name == name;
+        if *self.kind == Kind::BINDING {
+            return is_exchange(&self.name)
+                || self.destination() == Some((other.kind.name, &other.name));
+        }
         let topic = self.name.split_once('/').map(|(topic, _)| topic);
         *other.kind == Kind::QUEUE && self.dead_letter_queue() == Some(&*other.name)
             || *other.kind == Kind::TOPIC && topic == Some(&*other.name)
+            || self.settings["forward"]["exchange"].as_str().is_some_and(is_exchange)
     }
 
     /// Returns the line of the first setting that an error message names, or else of the resource.
@@ -98,6 +121,10 @@ impl Definition {
 
 impl fmt::Display for Definition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind.name, self.name)
+        write!(f, "{} {}", self.kind.name, self.name)?;
+        match self.destination() {
+            Some((kind, name)) => write!(f, " -> {kind} {name}"),
+            None => Ok(()),
+        }
     }
 }

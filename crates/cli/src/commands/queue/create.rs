@@ -4,6 +4,7 @@ use api::broker::Overflow;
 use api::broker::latest::QueueView;
 use client::broker::BrokerRequests;
 use client::request::Response;
+use serde_json::json;
 
 use crate::commands::input::seconds;
 use crate::commands::retry::RetryArgs;
@@ -58,9 +59,62 @@ pub(crate) struct CreateArgs {
     /// Number of brokers that store the queue.
     #[arg(long, value_name = "N")]
     replicas: Option<u32>,
+    #[command(flatten)]
+    options: OptionArgs,
     /// Reset settings to their defaults, by flag name (comma-separated), as in --unset dead-letter.
     #[arg(long, value_name = "SETTING", value_delimiter = ',')]
     unset: Vec<String>,
+}
+
+/// The flags for the `options` of a queue.
+#[derive(Debug, clap::Args)]
+struct OptionArgs {
+    /// Delete the queue when its last connected consumer leaves.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true")]
+    auto_delete: Option<bool>,
+    /// Delete the queue when it has had no consumer and no receive for this many seconds.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    expires_after_seconds: Option<f64>,
+    /// Deliver to one connected consumer at a time.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true")]
+    single_active_consumer: Option<bool>,
+    /// Seconds that an AMQP consumer has to acknowledge a message before its channel is closed.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    consumer_timeout_seconds: Option<f64>,
+    /// Maximum number of messages that are ready for delivery.
+    #[arg(long, value_name = "MESSAGES")]
+    max_length: Option<u64>,
+    /// Maximum total size of the messages that are ready for delivery, in bytes.
+    #[arg(long, value_name = "BYTES")]
+    max_length_bytes: Option<u64>,
+    /// Behavior at the maximum length: dead-letter the oldest message (default), reject the new
+    /// one, or reject and dead-letter the new one.
+    #[arg(long, value_name = "POLICY",
+          value_parser = ["drop-head", "reject-publish", "reject-publish-dlx"])]
+    max_length_overflow: Option<String>,
+    /// Exchange to which dead letters are published. It need not exist yet.
+    #[arg(long, value_name = "EXCHANGE")]
+    dead_letter_exchange: Option<String>,
+    /// Routing key of the dead letters. Default: that of each message.
+    #[arg(long, value_name = "KEY")]
+    dead_letter_routing_key: Option<String>,
+}
+
+impl OptionArgs {
+    fn add_to(&self, patch: &mut Patch) {
+        patch.set("auto-delete", self.auto_delete);
+        patch.set("expires-after-seconds", self.expires_after_seconds);
+        patch.set("single-active-consumer", self.single_active_consumer);
+        patch.set("consumer-timeout-seconds", self.consumer_timeout_seconds);
+        patch.set("max-length", self.max_length);
+        patch.set("max-length-bytes", self.max_length_bytes);
+        patch.set("max-length-overflow", self.max_length_overflow.as_ref());
+        let exchange = self.dead_letter_exchange.as_ref();
+        patch.set("dead-letter-exchange", exchange.map(|name| json!({ "exchange": name })));
+        patch.set("dead-letter-routing-key", self.dead_letter_routing_key.as_ref());
+    }
 }
 
 const FLAGS: Flags = &[
@@ -80,6 +134,15 @@ const FLAGS: Flags = &[
     ("dead-letter", "/dead_letter"),
     ("fifo", "/fifo"),
     ("replicas", "/replicas"),
+    ("auto-delete", "/options/auto_delete"),
+    ("expires-after-seconds", "/options/expires_after_seconds"),
+    ("single-active-consumer", "/options/single_active_consumer"),
+    ("consumer-timeout-seconds", "/options/consumer_timeout_seconds"),
+    ("max-length", "/options/length_limit/messages"),
+    ("max-length-bytes", "/options/length_limit/bytes"),
+    ("max-length-overflow", "/options/length_limit/overflow"),
+    ("dead-letter-exchange", "/options/dead_letter_exchange"),
+    ("dead-letter-routing-key", "/options/dead_letter_exchange/routing_key"),
 ];
 
 impl CreateArgs {
@@ -112,7 +175,11 @@ impl CreateArgs {
         patch.set("dead-letter", self.dead_letter.as_ref());
         patch.set("fifo", self.fifo);
         patch.set("replicas", self.replicas);
+        self.options.add_to(&mut patch);
         patch.unset(&self.unset)?;
+        if super::has_extended_name(&self.queue) {
+            patch.require_object("options");
+        }
         Ok(patch)
     }
 }
@@ -129,7 +196,6 @@ fn overflow(text: &str) -> Result<Overflow, String> {
 mod tests {
     use api::broker::QueueSpec;
     use clap::Parser;
-    use serde_json::json;
 
     use super::*;
 
@@ -169,6 +235,24 @@ mod tests {
                 "fifo": false, "retry": { "max_ms": 9, "delays_ms": null }, "dead_letter": null,
             })
         );
+    }
+
+    #[test]
+    fn option_flags_are_nested_under_options() {
+        let line = "x q --auto-delete --max-length 5 --dead-letter-exchange x \
+                    --dead-letter-routing-key k --unset expires-after-seconds";
+        let expected = json!({ "options": {
+            "auto_delete": true, "length_limit": { "messages": 5 }, "expires_after_seconds": null,
+            "dead_letter_exchange": { "exchange": "x", "routing_key": "k" },
+        } });
+        assert_eq!(patch(line).document(), &expected);
+    }
+
+    #[test]
+    fn only_extended_name_adds_empty_options_to_new_queue() {
+        assert_eq!(patch("x w1@host").applied_to(json!({})), json!({ "options": {} }));
+        assert_eq!(patch("x w1@host").document(), &json!({}));
+        assert_eq!(patch("x w1.host").applied_to(json!({})), json!({}));
     }
 
     #[test]

@@ -1,8 +1,11 @@
 //! `quartet queue`: work queues.
 
+mod consumers;
 mod create;
 mod redrives;
 mod request_reply;
+
+use std::convert::Infallible;
 
 use api::broker::latest::{QueueList, QueueView};
 use api::broker::{Peeked, RedriveRequest};
@@ -10,14 +13,15 @@ use clap::Subcommand;
 use client::broker::{SendOptions, Source};
 use client::request::{Request, Response};
 
+use self::consumers::StreamArgs;
 use self::create::CreateArgs;
 use self::redrives::RedrivesCommand;
 use self::request_reply::{ReplyArgs, RequestArgs};
 use super::broker::print_placement;
 use super::deliveries::{self, ExtendArgs, NackArgs, ReceiveArgs};
-use super::{Session, input, or_dash};
+use super::{Session, exchange, input, or_dash};
 use crate::http;
-use crate::output::{Listing, count, say};
+use crate::output::{self, Listing, count, say};
 use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
@@ -27,7 +31,7 @@ pub(crate) enum QueueCommand {
     /// Create a queue or change its settings.
     ///
     /// Only the settings that you pass are changed; all others keep their values.
-    Create(CreateArgs),
+    Create(Box<CreateArgs>),
     /// Show a queue's message counts and placement; with --output json, also its settings.
     Show {
         /// Queue name.
@@ -41,6 +45,20 @@ pub(crate) enum QueueCommand {
         queue: Segment,
         #[command(flatten)]
         receive: ReceiveArgs,
+    },
+    /// Connect as a consumer, and print each message as it arrives.
+    ///
+    /// When the command exits, its unacknowledged messages return to the queue.
+    Stream(StreamArgs),
+    /// List the consumers that are connected over AMQP or with a stream.
+    Consumers {
+        /// Queue name.
+        queue: Segment,
+    },
+    /// List the bindings that lead from exchanges to a queue.
+    Bindings {
+        /// Queue name.
+        queue: Segment,
     },
     /// Acknowledge messages, removing them from the queue.
     Ack {
@@ -56,6 +74,15 @@ pub(crate) enum QueueCommand {
         queue: Segment,
         #[command(flatten)]
         nack: NackArgs,
+    },
+    /// Dead-letter messages immediately, or discard them if the queue has no destination for dead
+    /// letters.
+    Reject {
+        /// Queue name.
+        queue: Segment,
+        /// Ack IDs of the deliveries.
+        #[arg(required = true)]
+        ack_ids: Vec<String>,
     },
     /// Extend the ack deadline of in-flight messages.
     Extend {
@@ -91,7 +118,7 @@ pub(crate) enum QueueCommand {
         queue: Segment,
         /// Destination queue, or `topic/TOPIC/subscription/NAME` to return only that subscription's
         /// dead letters. Default: the source of each message.
-        #[arg(long, value_name = "QUEUE")]
+        #[arg(long, value_name = "QUEUE", value_parser = redrive_destination)]
         to: Option<String>,
         /// Maximum number of messages to move, 1 to 10000. Default: 1000.
         #[arg(long, value_name = "N")]
@@ -137,6 +164,20 @@ pub(crate) struct SendArgs {
     ndjson: bool,
 }
 
+/// Returns true if a request that creates this queue must have `options`, with which it opts in to
+/// names of arbitrary text.
+pub(super) fn has_extended_name(queue: &str) -> bool {
+    const MAX_PLAIN_NAME_BYTES: usize = 80;
+    !names::is_valid(queue, MAX_PLAIN_NAME_BYTES)
+}
+
+/// Parses `--to`. The broker takes the name of a queue that is not plain only after `queue/`.
+fn redrive_destination(text: &str) -> Result<String, Infallible> {
+    let has_kind = text.starts_with("queue/") || text.starts_with("topic/");
+    let prefix = if has_extended_name(text) && !has_kind { "queue/" } else { "" };
+    Ok(format!("{prefix}{text}"))
+}
+
 pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Result<()> {
     let broker = session.broker()?;
     match command {
@@ -148,6 +189,14 @@ pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Res
         QueueCommand::Send(args) => send(session, args).await,
         QueueCommand::Receive { queue, receive } => {
             deliveries::receive(session, Source::Queue(&queue), &receive).await
+        }
+        QueueCommand::Stream(args) => consumers::stream(session, args).await,
+        QueueCommand::Consumers { queue } => consumers::list(session, &queue).await,
+        QueueCommand::Bindings { queue } => {
+            exchange::list_bindings(session, broker.queue_bindings(&queue)).await
+        }
+        QueueCommand::Reject { queue, ack_ids } => {
+            deliveries::reject(session, &queue, ack_ids).await
         }
         QueueCommand::Ack { queue, ack_ids } => {
             deliveries::ack(session, Source::Queue(&queue), ack_ids).await
@@ -209,6 +258,16 @@ fn show(session: &Session, response: &Response<QueueView>) -> anyhow::Result<()>
     let Some(view) = session.render(response)? else { return Ok(()) };
     table(std::slice::from_ref(&view));
     print_placement(view.placement.as_slice());
+    let details = http::json_value(response)?;
+    if let Some(consumers) = details["consumers"].as_u64() {
+        say!("consumers: {consumers}");
+    }
+    if let Some(broker) = details["owner"]["broker"].as_str() {
+        say!("exclusive to a connection of {broker}");
+    }
+    if details["options"].as_object().is_some_and(|options| !options.is_empty()) {
+        output::event(&format!("options: {}", details["options"]));
+    }
     Ok(())
 }
 

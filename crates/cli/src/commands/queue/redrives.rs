@@ -22,7 +22,7 @@ pub(crate) enum RedrivesCommand {
         queue: Segment,
         /// Destination queue, or `topic/TOPIC/subscription/NAME` to return only that subscription's
         /// dead letters. Default: the source of each message.
-        #[arg(long, value_name = "QUEUE")]
+        #[arg(long, value_name = "QUEUE", value_parser = super::redrive_destination)]
         to: Option<String>,
         /// Maximum number of messages to move per second.
         #[arg(long, value_name = "N")]

@@ -50,6 +50,12 @@ pub(crate) struct CreateArgs {
     /// is generated and printed once.
     #[arg(long, value_name = "SECRET")]
     push_secret: Option<String>,
+    /// Exchange to publish the messages to. To return to pulling, use --unset forward.
+    #[arg(long, value_name = "EXCHANGE", conflicts_with = "push_url")]
+    forward_exchange: Option<String>,
+    /// Routing key of the forwarded messages. Default: the key of each message.
+    #[arg(long, value_name = "KEY")]
+    forward_routing_key: Option<String>,
     /// Reset settings to their defaults, by flag name (comma-separated), as in --unset dead-letter.
     /// Remove one filter condition with --unset filter.NAME.
     #[arg(long, value_name = "SETTING", value_delimiter = ',')]
@@ -73,6 +79,9 @@ const FLAGS: Flags = &[
     ("push", "/push"),
     ("push-url", "/push/url"),
     ("push-secret", "/push/secret"),
+    ("forward", "/forward"),
+    ("forward-exchange", "/forward/exchange"),
+    ("forward-routing-key", "/forward/routing_key"),
 ];
 
 impl CreateArgs {
@@ -90,6 +99,8 @@ impl CreateArgs {
         patch.set("ordered-by-key", self.ordered_by_key);
         patch.set("push-url", self.push_url);
         patch.set("push-secret", self.push_secret);
+        patch.set("forward-exchange", self.forward_exchange);
+        patch.set("forward-routing-key", self.forward_routing_key);
         patch.unset(&self.unset)?;
         let resource = Resource {
             requests: broker.subscription(&self.topic, &self.name),

@@ -173,6 +173,9 @@ fn print(session: &Session, response: &Response<SubscriptionView>) -> anyhow::Re
     if let Some(secret) = view.config.push.as_ref().and_then(|push| push.secret.as_ref()) {
         say!("webhook signing secret (shown only once): {secret}");
     }
+    if let Some(exchange) = http::json_value(response)?["forward"]["exchange"].as_str() {
+        say!("forwards to exchange {exchange}");
+    }
     print_pauses(&view);
     if let Some(PushPaused { reason, since }) = view.push_paused {
         say!("the webhook has been paused since {since}: {reason}");

@@ -3,6 +3,7 @@
 mod broker;
 mod consumer;
 mod coordinator;
+mod exchanges;
 mod gateway;
 mod guards;
 mod producer;

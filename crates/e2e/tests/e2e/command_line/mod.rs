@@ -5,6 +5,7 @@ mod consul;
 mod demo;
 mod described;
 mod endpoints;
+mod exchanges;
 mod literal;
 mod lock;
 mod ports;

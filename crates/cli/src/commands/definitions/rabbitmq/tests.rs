@@ -1,0 +1,164 @@
+use super::*;
+
+/// The output of `rabbitmqctl export_definitions`.
+const CLUSTER: &str = include_str!("../../../../tests/fixtures/rabbitmq-4.2.5.json");
+/// The response of `GET /api/definitions/shop` on the same server.
+const VIRTUAL_HOST: &str = include_str!("../../../../tests/fixtures/rabbitmq-4.2.5-vhost.json");
+
+fn try_import(text: &str, virtual_host: Option<&str>) -> Result<Import, FileError> {
+    let document = Document::parse(text)?;
+    assert!(is_definitions(&document));
+    import(document, virtual_host)
+}
+
+fn labels(import: &Import) -> Vec<String> {
+    let mut labels: Vec<_> = import.definitions.iter().map(ToString::to_string).collect();
+    labels.sort();
+    labels
+}
+
+fn settings<'a>(import: &'a Import, label: &str) -> &'a Value {
+    &import.definitions.iter().find(|definition| definition.to_string() == label).unwrap().settings
+}
+
+/// Returns the arguments that `sections` add to the queue `q` with these arguments.
+fn overrides(arguments: &Value, mut sections: Value) -> Value {
+    sections["queues"] = json!([{ "name": "q", "arguments": arguments }]);
+    let import = try_import(&sections.to_string(), None).unwrap();
+    settings(&import, "queue q")["declare"]["overrides"].clone()
+}
+
+#[test]
+fn cluster_export_maps_virtual_hosts_to_prefixes() {
+    let import = try_import(CLUSTER, None).unwrap();
+    let expected = [
+        "binding amq.topic -> queue w1@host.celery.pidbox",
+        "binding dlx -> queue failed",
+        "binding orders -> queue billing",
+        "binding shop.Shop:Carts -> queue shop.carts",
+        "binding shop.amq.direct -> queue shop.carts",
+        "exchange dlx",
+        "exchange orders",
+        "exchange shop.Shop:Carts",
+        "queue audit",
+        "queue billing",
+        "queue failed",
+        "queue shop.carts",
+        "queue w1@host.celery.pidbox",
+    ];
+    assert_eq!(labels(&import), expected);
+    let exchange = json!({ "type": "headers", "alternate_exchange": "shop.amq.fanout" });
+    assert_eq!(settings(&import, "exchange shop.Shop:Carts"), &exchange);
+    assert_eq!(settings(&import, "queue shop.carts")["declare"]["namespace"], "shop.");
+    let from_policies = json!({ "x-dead-letter-exchange": "dlx", "x-max-length": 1000 });
+    assert_eq!(settings(&import, "queue billing")["declare"]["overrides"], from_policies);
+}
+
+#[test]
+fn cluster_export_names_every_omission_without_credentials() {
+    let Omissions(omissions) = try_import(CLUSTER, None).unwrap().omissions;
+    let mut names: Vec<_> =
+        omissions.iter().map(|omission| format!("{} {}", omission.kind, omission.name)).collect();
+    names.sort();
+    let expected = [
+        "binding archive -> audit",
+        "binding orders -> archive",
+        "binding orders -> clicks",
+        "binding shards -> audit",
+        "exchange shards",
+        "federation-upstream east",
+        "operator policy cap",
+        "permissions of app in shop",
+        "permissions of guest in /",
+        "permissions of guest in shop",
+        "policy dead-letters",
+        "policy federate",
+        "queue clicks",
+        "shovel drain",
+        "topic permissions of app in shop",
+        "user app",
+        "user guest",
+        "vhost-limits shop.limits",
+    ];
+    assert_eq!(names, expected);
+    let text = json!(omissions).to_string();
+    assert!(text.contains("cannot translate federation-upstream-set"), "{text}");
+    assert!(CLUSTER.contains("hunter2") && !text.contains("hunter2"), "{text}");
+}
+
+#[test]
+fn export_of_one_virtual_host_keeps_its_prefix_unless_flag_overrides_it() {
+    for (flag, queue) in [(None, "shop.carts"), (Some("/"), "carts"), (Some("eu"), "eu.carts")] {
+        let labels = labels(&try_import(VIRTUAL_HOST, flag).unwrap());
+        assert!(labels.contains(&format!("queue {queue}")), "{labels:?}");
+    }
+}
+
+#[test]
+fn only_matching_policy_with_highest_priority_applies() {
+    let policy = |priority: i64, pattern: &str, apply_to: &str| {
+        let definition = json!({ "message-ttl": priority });
+        json!({ "pattern": pattern, "apply-to": apply_to, "priority": priority, "definition": definition })
+    };
+    let mut other_host = policy(6, ".*", "all");
+    other_host["vhost"] = "other".into();
+    let policies = [
+        policy(1, ".*", "all"),
+        policy(2, r"^(?!amq\.)", "classic_queues"),
+        policy(3, "^x", "queues"),
+        policy(4, ".*", "exchanges"),
+        policy(5, ".*", "quorum_queues"),
+        other_host,
+    ];
+    let sections = json!({ "policies": policies });
+    assert_eq!(overrides(&json!({}), sections.clone()), json!({ "x-message-ttl": 2 }));
+    let quorum = json!({ "x-queue-type": "quorum" });
+    assert_eq!(overrides(&quorum, sections), json!({ "x-message-ttl": 5 }));
+}
+
+#[test]
+fn lowest_limit_counts_and_other_arguments_precede_policy() {
+    let definition = json!({
+        "max-length": 5, "message-ttl": 50, "dead-letter-exchange": "b", "delivery-limit": 3,
+    });
+    let sections = json!({ "policies": [{ "pattern": "", "definition": definition }] });
+    let arguments =
+        json!({ "x-max-length": 9, "x-message-ttl": 10, "x-dead-letter-exchange": "a" });
+    assert_eq!(overrides(&arguments, sections), json!({ "x-max-length": 5 }));
+}
+
+#[test]
+fn handwritten_file_may_omit_fields_and_bind_existing_queue() {
+    let file = json!({
+        "users": null,
+        "exchanges": [{ "name": "x", "type": "fanout", "arguments": [] }],
+        "bindings": [{ "source": "x", "destination": "q", "destination_type": "queue" }],
+    });
+    let import = try_import(&file.to_string(), None).unwrap();
+    assert_eq!(labels(&import), ["binding x -> queue q", "exchange x"]);
+}
+
+#[test]
+fn dead_letters_to_plugin_exchange_are_named() {
+    let file = json!({
+        "exchanges": [{ "name": "later", "type": "x-delayed-message" }],
+        "queues": [{ "name": "q", "arguments": { "x-dead-letter-exchange": "later" } }],
+    });
+    let Omissions(omissions) = try_import(&file.to_string(), None).unwrap().omissions;
+    let names: Vec<_> = omissions.iter().map(|omission| &omission.name).collect();
+    assert_eq!(names, ["later", "queue q"]);
+}
+
+#[test]
+fn invalid_entry_is_rejected_with_its_line() {
+    for (entries, flag, message) in [
+        (r#"{"name": "a", "durable": "yes"}"#, None, "`a` in queues: invalid type"),
+        (r#"{"vhost": "/"}"#, None, "entry 1 of queues: missing field `name`"),
+        (r#"{"name": "a"}, {"name": "a"}"#, None, "queue a is defined twice"),
+        (r#"{"name": "v.a"}, {"name": "a", "vhost": "v"}"#, None, "the virtual hosts `/` and `v`"),
+        (r#"{"name": "a", "vhost": "v"}"#, Some("w"), "`a` in queues: it belongs to"),
+    ] {
+        let error = try_import(&format!("{{\"queues\": [\n{entries}]}}"), flag).err().unwrap();
+        assert!(error.line == 2 && error.message.starts_with(message), "{entries}: {error:?}");
+    }
+}
