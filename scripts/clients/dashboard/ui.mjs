@@ -8,6 +8,7 @@ import {
   step,
 } from "./browser.mjs";
 import { testConsumers } from "./consumers.mjs";
+import { EXCHANGE_PAGE, QUEUE_PAGE, testExchanges } from "./exchanges.mjs";
 import { GROUP_PAGE, testAbort, testKafkaPages } from "./kafka.mjs";
 import { testKeys } from "./keys.mjs";
 
@@ -16,7 +17,7 @@ const PAGES = [
   "", "/connections", "/consumers", "/rate-limits",
   "/topics", "/topics/events", "/topics/events/messages?key=order:1", "/topics/events/subscriptions/live",
   "/queues", "/queues/jobs", "/consumer-groups", "/consumer-groups/kafka?group=billing/eu", "/transactions",
-  "/topics/ledger", GROUP_PAGE,
+  "/topics/ledger", GROUP_PAGE, "/exchanges", EXCHANGE_PAGE, QUEUE_PAGE,
   "/store", "/store/key?key=session:1", "/store/key?key=scores",
   "/keys", "/leases", "/locks", "/services", "/routes", "/routes/shop", "/methods", "/upstreams",
 ];
@@ -99,6 +100,7 @@ try {
   await testKeys(page, await connectToPrimary());
   await testConsumers(page);
   await testKafkaPages(page);
+  await testExchanges(page);
 
   await step("keys, locks and routes are shown as text, without secrets", async () => {
     for (const [path, expected] of [["keys", /<img src=x>[^]*bin\/\\xff/], ["locks", /jobs\/<nightly>\s+worker-1/], ["routes", /shop[^]*1 of 1 up/]]) {

@@ -1,4 +1,4 @@
-//! Reads the broker's lists of topics, queues, groups and transactions, as far as the user's token may see them.
+//! Reads the broker's lists of topics, queues and other resources, as far as the user's token may see them.
 
 use api::problem::Code;
 use chassis::problem::Problem;
@@ -22,6 +22,7 @@ impl BrokerList for api::broker::TopicList {}
 impl BrokerList for api::broker::latest::QueueList {}
 impl BrokerList for api::broker::ConsumerGroupList {}
 impl BrokerList for api::broker::TransactionList {}
+impl BrokerList for client::broker::ExchangeList {}
 
 impl BrokerList for api::broker::SubscriptionPage {
     fn cursor(&self) -> Option<&str> {

@@ -10,6 +10,7 @@
 mod clients;
 mod consumer_groups;
 mod coordinator;
+mod exchanges;
 mod overview;
 mod queues;
 mod rate_limits;
@@ -159,6 +160,11 @@ pub(crate) fn router(dashboard: Dashboard) -> Router {
         .route("/ui/queues/{queue}/send", post(queues::send))
         .route("/ui/queues/{queue}/redrive", post(queues::redrive))
         .route("/ui/queues/{queue}/purge", post(queues::purge))
+        .route("/ui/exchanges", get(exchanges::list).or_post(exchanges::create))
+        .route("/ui/exchanges/{exchange}", get(exchanges::detail))
+        .route("/ui/exchanges/{exchange}/bind", post(exchanges::bindings::bind))
+        .route("/ui/exchanges/{exchange}/unbind", post(exchanges::bindings::unbind))
+        .route("/ui/exchanges/{exchange}/publish", post(exchanges::publish))
         .route("/ui/topics", get(topics::list::page).or_post(topics::list::create))
         .route("/ui/topics/{topic}", get(topics::detail))
         .route("/ui/topics/{topic}/publish", post(topics::publish::submit))

@@ -53,6 +53,7 @@ const MENU: &[MenuGroup] = &[
         entries: &[
             entry("/ui/topics", "Topics"),
             entry("/ui/queues", "Queues"),
+            entry("/ui/exchanges", "Exchanges"),
             entry("/ui/consumer-groups", "Consumer groups"),
             entry("/ui/transactions", "Transactions"),
         ],
@@ -96,6 +97,9 @@ pub(super) enum FormOutcome {
     Reset,
     Changed,
     Aborted,
+    Bound,
+    Unbound,
+    Routed,
 }
 
 /// Query parameters that select the flash message after a form submission.
@@ -120,6 +124,11 @@ impl FlashQuery {
             FormOutcome::Forgotten => "Node forgotten.".to_owned(),
             FormOutcome::Reset => "Offsets reset.".to_owned(),
             FormOutcome::Aborted => "Transaction aborted.".to_owned(),
+            FormOutcome::Bound => "Binding added.".to_owned(),
+            FormOutcome::Unbound => "Binding deleted.".to_owned(),
+            FormOutcome::Routed => {
+                format!("Message stored in {}.", format::counted(count, "destination"))
+            }
             FormOutcome::Purged => format!("Messages purged: {}.", format::count(count)),
             FormOutcome::Redriven => format!("Messages redriven: {}.", format::count(count)),
         };

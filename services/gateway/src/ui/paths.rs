@@ -25,6 +25,12 @@ pub(super) fn queue(name: &str) -> String {
     format!("/ui/queues/{}", encode(name))
 }
 
+pub(super) const EXCHANGES: &str = "/ui/exchanges";
+
+pub(super) fn exchange(name: &str) -> String {
+    format!("{EXCHANGES}/{}", encode(name))
+}
+
 /// The name is a query parameter, because Kafka allows any text as a `group.id`.
 pub(super) fn kafka_group(name: &[u8]) -> String {
     link("/ui/consumer-groups/kafka", &[("group", &escaped(name))])

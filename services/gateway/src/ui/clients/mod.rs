@@ -102,6 +102,7 @@ fn protocol_name(protocol: &str) -> &str {
         "sse" => "SSE",
         "sqs" => "SQS",
         "dns" => "DNS",
+        "amqp" => "AMQP",
         "kafka" => "Kafka",
         "redis" => "Redis",
         "consul" => "Consul",

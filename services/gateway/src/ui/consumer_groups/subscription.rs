@@ -1,11 +1,12 @@
 //! Subscriptions: their tables, and the page of one with its settings and consumers.
 
+use api::broker::Condition;
 use api::broker::latest::{SubscriptionStats, SubscriptionView};
-use api::broker::{Condition, SubscriptionSpec};
 use axum::response::Response;
 use chassis::extract::Path;
 use chassis::problem::Problem;
 use maud::{Markup, html};
+use serde::Deserialize;
 
 use super::GroupRow;
 use crate::rpc::template::encode;
@@ -14,7 +15,27 @@ use crate::ui::context::PageContext;
 use crate::ui::format::{self, Tone};
 use crate::ui::page::{Flash, live, render_page};
 use crate::ui::pager::PAGE_ROWS;
-use crate::ui::{notation, paths, redact};
+use crate::ui::{exchanges, notation, paths, redact};
+
+/// A subscription with the setting that is not part of its `config`.
+#[derive(Deserialize)]
+struct SubscriptionResponse {
+    #[serde(flatten)]
+    view: SubscriptionView,
+    forward: Option<Forward>,
+}
+
+#[derive(Deserialize)]
+pub(in crate::ui) struct SubscriptionListResponse {
+    subscriptions: Vec<SubscriptionResponse>,
+}
+
+/// The exchange to which a subscription publishes its messages.
+#[derive(Deserialize)]
+struct Forward {
+    exchange: String,
+    routing_key: Option<String>,
+}
 
 pub(in crate::ui) fn state(subscription: &SubscriptionView) -> Markup {
     let stats = &subscription.stats;
@@ -62,16 +83,23 @@ pub(super) fn unavailable_row(id: &str) -> GroupRow<'_> {
     }
 }
 
-fn delivery(spec: &SubscriptionSpec) -> String {
-    spec.push.as_ref().map_or_else(|| "pull".to_owned(), |push| redact::url(&push.url))
+fn delivery(subscription: &SubscriptionResponse) -> Markup {
+    html! {
+        @if let Some(forward) = &subscription.forward {
+            "exchange " (exchanges::link(&forward.exchange))
+            @if let Some(key) = &forward.routing_key { " with key " (notation::name(key)) }
+        } @else if let Some(push) = &subscription.view.config.push { (redact::url(&push.url)) }
+        @else { "pull" }
+    }
 }
 
 /// Renders the subscriptions of one topic.
-pub(in crate::ui) fn topic_table(topic: &str, mut subscriptions: Vec<SubscriptionView>) -> Markup {
+pub(in crate::ui) fn topic_table(topic: &str, list: SubscriptionListResponse) -> Markup {
+    let mut subscriptions = list.subscriptions;
     if subscriptions.is_empty() {
         return html! { p.quiet { "No subscriptions." } };
     }
-    subscriptions.sort_by(|a, b| format::natural_order(&a.name, &b.name));
+    subscriptions.sort_by(|a, b| format::natural_order(&a.view.name, &b.view.name));
     html! {
         table {
             thead {
@@ -81,7 +109,8 @@ pub(in crate::ui) fn topic_table(topic: &str, mut subscriptions: Vec<Subscriptio
                 }
             }
             tbody {
-                @for subscription in subscriptions.iter().take(PAGE_ROWS) {
+                @for response in subscriptions.iter().take(PAGE_ROWS) {
+                    @let subscription = &response.view;
                     @let stats = &subscription.stats;
                     tr {
                         td { a href=(paths::subscription(topic, &subscription.name)) { (subscription.name) } }
@@ -91,7 +120,7 @@ pub(in crate::ui) fn topic_table(topic: &str, mut subscriptions: Vec<Subscriptio
                         td.number.bad[stats.dead_lettered > 0] { (format::count(stats.dead_lettered)) }
                         td.number.bad[stats.lost() > 0] { (format::count(stats.lost())) }
                         td { (state(subscription)) }
-                        td { (delivery(&subscription.config)) }
+                        td { (delivery(response)) }
                     }
                 }
             }
@@ -108,16 +137,17 @@ pub(in crate::ui) async fn page(
     flash: Flash,
 ) -> Result<Response, Problem> {
     let path = format!("{}/subscriptions/{}", paths::topic_api(&topic), encode(&name));
-    let subscription: SubscriptionView = context.get("broker", &path).await?;
+    let response: SubscriptionResponse = context.get("broker", &path).await?;
+    let subscription = &response.view;
     let consumed = ConsumedBy::Subscription { topic: &topic, name: &name };
-    let consumers = match subscription.config.push {
-        Some(_) => Markup::default(),
-        None => consumers::section(&context, consumed).await,
+    let consumers = match (&response.forward, &subscription.config.push) {
+        (None, None) => consumers::section(&context, consumed).await,
+        _ => Markup::default(),
     };
     let main = html! {
         h1 { "Subscription " (name) " of " a href=(paths::topic(&topic)) { (topic) } }
-        (live("statistics", "Statistics", &statistics(&subscription)))
-        (live("settings", "Settings", &settings(&subscription.config)))
+        (live("statistics", "Statistics", &statistics(subscription)))
+        (live("settings", "Settings", &settings(&response)))
         (consumers)
     };
     Ok(render_page(&format!("Consumer groups: {name}"), &flash, &main))
@@ -145,9 +175,9 @@ fn statistics(subscription: &SubscriptionView) -> Markup {
     }
 }
 
-fn settings(spec: &SubscriptionSpec) -> Markup {
+fn settings(subscription: &SubscriptionResponse) -> Markup {
+    let spec = &subscription.view.config;
     let facts = [
-        ("Delivery", delivery(spec)),
         (
             "Ack deadline",
             format::maybe(spec.ack_deadline_seconds, |seconds| format!("{seconds} s")),
@@ -171,6 +201,7 @@ fn settings(spec: &SubscriptionSpec) -> Markup {
     };
     html! {
         dl {
+            (format::fact("Delivery", &delivery(subscription)))
             @for (name, value) in &facts { (format::fact(name, &html! { (value) })) }
             (format::fact("Dead-letter queue", &html! { @if let Some(queue) = dead_letter { a href=(paths::queue(queue)) { (queue) } } @else { "none" } }))
             (format::fact("Filter", &filter))

@@ -10,7 +10,6 @@ pub(super) mod search;
 
 use std::collections::BTreeMap;
 
-use api::broker::latest::SubscriptionList;
 use api::broker::{KeyHash, TopicView};
 use axum::response::Response;
 use chassis::extract::{Path, Query};
@@ -69,7 +68,7 @@ pub(super) async fn detail(
     let listed_partitions = if is_listed { &topic.partition_stats[..] } else { &[] };
     let (groups, subscriptions, consumers, messages) = tokio::join!(
         Box::pin(kafka::topic_section(&context, &name)),
-        Box::pin(broker.get::<SubscriptionList>(&subscriptions)),
+        Box::pin(broker.get::<subscription::SubscriptionListResponse>(&subscriptions)),
         Box::pin(consumers::section(&context, ConsumedBy::Topic(&name))),
         Box::pin(recent::read(&reader, listed_partitions, &before)),
     );
@@ -89,7 +88,7 @@ pub(super) async fn detail(
     };
     let series = context.dashboard.topic_series(topic);
     let subscriptions = match subscriptions {
-        Ok(list) => subscription::topic_table(&name, list.subscriptions),
+        Ok(list) => subscription::topic_table(&name, list),
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
     let main = html! {

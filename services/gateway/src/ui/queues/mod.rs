@@ -1,11 +1,14 @@
 //! The queue pages: statistics, waiting messages, and forms to send, redrive and purge.
 
+mod routing;
+
 use api::broker::latest::{QueueList, QueueView};
-use api::broker::{Overflow, Peeked, Purged, QUEUES, QueueResponse, QueueSpec, Redriven};
+use api::broker::{Overflow, Peeked, Purged, QUEUES, Redriven};
 use api::headers::PRIORITY;
 use axum::response::Response;
 use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
+use client::broker::QueueDetails;
 use http::{HeaderName, HeaderValue, Method};
 use maud::{Markup, html};
 
@@ -15,7 +18,7 @@ use super::form::Form;
 use super::history::Series;
 use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
 use super::pager::Pager;
-use super::{Dashboard, broker_lists, chart, format, paths};
+use super::{Dashboard, broker_lists, chart, format, notation, paths};
 use crate::rpc::template::encode;
 
 const SERVICE: &str = "broker";
@@ -47,7 +50,7 @@ pub(super) async fn list(
                 @for (queue, series) in rows {
                     @let stats = &queue.stats;
                     tr data-testid={ "queue-" (queue.name) } {
-                        td { a href=(paths::queue(&queue.name)) { (queue.name) } }
+                        td.label { a href=(paths::queue(&queue.name)) { (notation::name(&queue.name)) } }
                         td.number { (format::count(stats.messages)) }
                         td.number { (format::count(stats.ready)) }
                         td.number { (format::count(stats.in_flight)) }
@@ -83,15 +86,20 @@ pub(super) async fn list(
 pub(super) async fn detail(
     context: PageContext,
     Path(name): Path<String>,
+    Query(pager): Query<Pager>,
     flash: Flash,
 ) -> Result<Response, Problem> {
     let path = path_of(&name);
     let peek = format!("{path}/peek?limit={PEEK_LIMIT}");
     let broker = context.reader(SERVICE).await?;
-    let (queue, peeked) =
-        tokio::join!(broker.get::<QueueResponse>(&path), broker.get::<Peeked>(&peek));
-    let QueueResponse { queue, pinned_bytes, .. } = queue?;
-    let series = context.dashboard.queue_series(&queue);
+    let (details, peeked, routing) = tokio::join!(
+        broker.get::<QueueDetails>(&path),
+        broker.get::<Peeked>(&peek),
+        Box::pin(routing::sections(&broker, &path, &pager)),
+    );
+    let details = details?;
+    let queue = &details.queue;
+    let series = context.dashboard.queue_series(queue);
     let consumers = consumers::section(&context, ConsumedBy::Queue(&name)).await;
     let messages = match &peeked {
         Ok(Peeked { messages }) => html! {
@@ -102,13 +110,14 @@ pub(super) async fn detail(
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
     let main = html! {
-        h1 { "Queue " (queue.name) }
-        (live("depth", "Statistics", &statistics(&queue, pinned_bytes, &series)))
-        (live("settings", "Settings", &settings(&queue.config)))
+        h1 { "Queue " (notation::name(&queue.name)) }
+        (live("depth", "Statistics", &statistics(queue, details.pinned_bytes, &series)))
+        (live("settings", "Settings", &settings(&details)))
         (consumers)
+        (routing)
         (live("waiting", "Messages in delivery order", &messages))
         h2 { "Actions" }
-        (forms(&queue))
+        (forms(queue))
     };
     Ok(render_page(&format!("Queues: {name}"), &flash, &main))
 }
@@ -157,7 +166,8 @@ fn statistics(queue: &QueueView, pinned_bytes: Option<u64>, series: &Series) -> 
 }
 
 /// Shows exact values, unlike the statistics.
-fn settings(spec: &QueueSpec) -> Markup {
+fn settings(details: &QueueDetails) -> Markup {
+    let spec = &details.queue.config;
     let seconds = |seconds: f64| format!("{seconds} s");
     let overflow = match spec.overflow.unwrap_or_default() {
         Overflow::Reject => "reject",
@@ -180,7 +190,7 @@ fn settings(spec: &QueueSpec) -> Markup {
     ];
     let dead_letter = html! {
         @match &spec.dead_letter {
-            Some(dead) => { a href=(paths::queue(dead)) { (dead) } }
+            Some(dead) => { a href=(paths::queue(dead)) { (notation::name(dead)) } }
             None => { "none" }
         }
     };
@@ -188,6 +198,7 @@ fn settings(spec: &QueueSpec) -> Markup {
         dl {
             (format::fact("Dead-letter queue", &dead_letter))
             @for (name, value) in &facts { (format::fact(name, &html! { (value) })) }
+            (routing::option_facts(details))
         }
     }
 }
