@@ -24,6 +24,7 @@ use messaging::ids::Name;
 use serde_json::{Value, json};
 
 use super::exchanges::forwarding::{FORWARD, ForwardRequest, ForwardSettings};
+use super::exchanges::plan::{add_binding, put_exchange};
 use super::queue_request::{QueueRequest, planned_settings};
 use super::settings::{self, invalid};
 use super::storage_limits;
@@ -34,7 +35,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new().route(PLAN, post(plan))
 }
 
-/// Plan changes to queues, topics, subscriptions and storage limits
+/// Plan changes to queues, topics, subscriptions, exchanges, bindings and storage limits
 ///
 /// Reports the effect or the error of a `PUT` of each resource, and changes nothing. A resource may
 /// refer to one that precedes it. Each requires the same permissions as its `PUT`.
@@ -64,9 +65,21 @@ fn put(
     catalog: &mut Catalog,
     resource: &PlannedResource,
 ) -> Result<PlanResult, Problem> {
-    if resource.kind == ResourceKind::StorageLimit {
-        return put_storage_limit(broker, caller, catalog, resource);
-    }
+    let execute = match resource.kind {
+        ResourceKind::StorageLimit => put_storage_limit,
+        ResourceKind::Exchange => put_exchange,
+        ResourceKind::Binding => add_binding,
+        _ => put_target,
+    };
+    execute(broker, caller, catalog, resource)
+}
+
+fn put_target(
+    broker: &Broker,
+    caller: &Caller,
+    catalog: &mut Catalog,
+    resource: &PlannedResource,
+) -> Result<PlanResult, Problem> {
     let target = Target::parse(resource)?;
     let (Target::Queue(scope) | Target::Topic(scope) | Target::Subscription { topic: scope, .. }) =
         &target;

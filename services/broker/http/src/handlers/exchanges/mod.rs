@@ -3,6 +3,7 @@
 pub(super) mod bindings;
 pub(super) mod forwarding;
 mod messages;
+pub(super) mod plan;
 
 use std::sync::Arc;
 
