@@ -835,6 +835,58 @@ tests:
               summary: "Kafka clients keep sending the broker at a requests for other brokers"
               description: "Check kafka.advertise. See docs/operations/troubleshooting.md#a-kafka-client-cannot-connect."
 
+  - name: QuartetProtocolErrors counts AMQP publishes with an unknown outcome, and not those that a queue rejects
+    interval: 1m
+    input_series:
+      - series: 'amqp_server_method_duration_seconds_count{method="queue.declare"}'
+        values: 0+60x30
+      - series: 'amqp_server_published_messages_total{outcome="rejected"}'
+        values: 0+60x30
+      - series: 'amqp_server_published_messages_total{outcome="unknown"}'
+        values: 0x12 0+60x17
+    alert_rule_test:
+      - { eval_time: 12m, alertname: QuartetProtocolErrors }
+      - eval_time: 25m
+        alertname: QuartetProtocolErrors
+        exp_alerts:
+          - exp_labels: { severity: page, protocol: amqp }
+            exp_annotations:
+              summary: "More than 5% of amqp requests fail on the server"
+              description: "Run `quartet doctor`, and search Jaeger for failed spans."
+
+  - name: QuartetAmqpMessagesLost fires for one lost message, and ends
+    interval: 1m
+    input_series:
+      - series: 'amqp_server_lost_messages_total{instance="a"}'
+        values: 0x4 1x20
+    alert_rule_test:
+      - { eval_time: 4m, alertname: QuartetAmqpMessagesLost }
+      - eval_time: 6m
+        alertname: QuartetAmqpMessagesLost
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: "The broker at a could not store AMQP messages whose publishers use no confirms"
+              description: "See docs/operations/troubleshooting.md#amqp-messages-do-not-arrive."
+      - { eval_time: 20m, alertname: QuartetAmqpMessagesLost }
+
+  - name: QuartetAmqpChannelErrors fires for lasting errors, and not for the probes of a starting application
+    interval: 1m
+    input_series:
+      - series: 'amqp_server_errors_total{code="406"}'
+        values: 0+60x25
+      - series: 'amqp_server_errors_total{code="404"}'
+        values: 0 500x24
+    alert_rule_test:
+      - { eval_time: 14m, alertname: QuartetAmqpChannelErrors }
+      - eval_time: 20m
+        alertname: QuartetAmqpChannelErrors
+        exp_alerts:
+          - exp_labels: { severity: ticket, code: "406" }
+            exp_annotations:
+              summary: "The brokers keep closing AMQP channels or connections with the code 406"
+              description: "See docs/operations/troubleshooting.md#an-amqp-client-fails."
+
   - name: QuartetRedisMisrouted fires for lasting errors, and not for a failover
     interval: 1m
     input_series:

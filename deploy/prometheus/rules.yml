@@ -27,6 +27,16 @@ groups:
         expr: histogram_quantile(0.99, sum by (le) (rate(kafka_server_request_duration_seconds_bucket{api!~"Fetch|JoinGroup|SyncGroup"}[5m])))
 
       - record: quartet:protocol_requests:rate5m
+        labels: { protocol: amqp }
+        expr: sum(rate(amqp_server_published_messages_total[5m]) or rate(amqp_server_method_duration_seconds_count[5m]))
+      - record: quartet:protocol_failures:rate5m
+        labels: { protocol: amqp }
+        expr: sum(rate(amqp_server_published_messages_total{outcome="unknown"}[5m]) or rate(amqp_server_errors_total{code=~"506|541"}[5m]))
+      - record: quartet:protocol_latency:p99_5m
+        labels: { protocol: amqp }
+        expr: histogram_quantile(0.99, sum by (le) (rate(amqp_server_method_duration_seconds_bucket[5m])))
+
+      - record: quartet:protocol_requests:rate5m
         labels: { protocol: sqs }
         expr: sum(rate(http_server_request_duration_seconds_count{service="broker",http_request_method="POST",http_route=~"/|/.account./.queue."}[5m]))
       - record: quartet:protocol_failures:rate5m
@@ -277,6 +287,22 @@ groups:
         annotations:
           summary: "Kafka clients keep sending the broker at {{ $labels.instance }} requests for other brokers"
           description: "Check kafka.advertise. See docs/operations/troubleshooting.md#a-kafka-client-cannot-connect."
+
+      - alert: QuartetAmqpMessagesLost
+        expr: sum by (instance) (increase(amqp_server_lost_messages_total[10m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "The broker at {{ $labels.instance }} could not store AMQP messages whose publishers use no confirms"
+          description: "See docs/operations/troubleshooting.md#amqp-messages-do-not-arrive."
+
+      - alert: QuartetAmqpChannelErrors
+        # Frameworks cause a few errors at startup, when they probe for queues with passive declarations.
+        expr: sum by (code) (rate(amqp_server_errors_total{code=~"40[3-6]|540"}[5m])) > 0.1
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The brokers keep closing AMQP channels or connections with the code {{ $labels.code }}"
+          description: "See docs/operations/troubleshooting.md#an-amqp-client-fails."
 
       - alert: QuartetRedisMisrouted
         expr: sum by (instance) (rate(redis_server_errors_total{error="READONLY"}[2m])) > 0

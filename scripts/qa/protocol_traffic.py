@@ -12,7 +12,7 @@ import tempfile
 from collections.abc import Callable
 from contextlib import suppress
 
-from qa.compatibility.protocols import kafka, redis
+from qa.compatibility.protocols import amqp, kafka, redis
 from qa.compatibility.protocols.kafka_encoding import Record
 from qa.compatibility.protocols.kafka_transactions import TransactionalProducer
 from qa.servers import TIMEOUT_SECONDS, request, succeed, wait_until
@@ -23,7 +23,7 @@ NAME = "protocols"
 def is_rejected(call: Callable[[], object]) -> bool:
     try:
         call()
-    except (kafka.KafkaError, redis.RedisError):
+    except (amqp.AmqpError, kafka.KafkaError, redis.RedisError):
         return True
     return False
 
@@ -60,6 +60,23 @@ def send_unsupported_kafka_request(port: int) -> None:
 def open_transaction(port: int, partition: kafka.Partition) -> None:
     """Replaces the transaction of the previous run. A topic has its gauges only while a transaction is open."""
     TransactionalProducer.start(port, NAME).produce(partition, [Record("key", "value", 1)])
+
+
+def send_amqp(port: int) -> None:
+    def publish(queue: str) -> None:
+        with amqp.connect(port) as channel:
+            channel.declare_queue(NAME)
+            channel.publish("", queue, amqp.properties("text/plain", {}), b"value")
+            while message := channel.get(queue):
+                channel.ack(message)
+
+    def get_from_missing_queue() -> None:
+        with amqp.connect(port) as channel:
+            channel.get("missing")
+
+    publish(NAME)
+    if not is_rejected(lambda: publish("missing")) or not is_rejected(get_from_missing_queue):
+        raise RuntimeError("a request for a missing queue succeeded")
 
 
 def send_sqs(port: int) -> None:
@@ -132,6 +149,7 @@ def archive_coordinator(port: int) -> None:
 def main() -> None:
     offset = int(sys.argv[1])
     send_kafka(9092 + offset)
+    send_amqp(5672 + offset)
     send_sqs(7070 + offset)
     send_durable_streams(7070 + offset)
     send_redis(6379 + offset)
