@@ -49,7 +49,7 @@ class Protocols(ClusterTest):
 
     def receive_with_sqs(self, queue):
         url = self.sqs.get_queue_url(QueueName=queue)["QueueUrl"]
-        options = {"WaitTimeSeconds": 20, "MessageAttributeNames": ["All"], "MessageSystemAttributeNames": ["All"]}
+        options = {"WaitTimeSeconds": 20, "MessageAttributeNames": ["All", "traceparent"]}
         (message,) = self.sqs.receive_message(QueueUrl=url, **options)["Messages"]
         self.sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
         return message
