@@ -1,4 +1,4 @@
-"""The requests of a fixture, in HTTP and in the protocols of Kafka and Redis."""
+"""The requests of a fixture, in HTTP and in the protocols of Kafka, Redis and RabbitMQ."""
 
 import base64
 import time
@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from qa.compatibility.protocols import kafka, kafka_consumer_protocol, kafka_transactions, redis
+from qa.compatibility.protocols import amqp, kafka, kafka_consumer_protocol, kafka_transactions, redis
 from qa.compatibility.protocols.kafka_encoding import Record
 from qa.servers import TIMEOUT_SECONDS, request, wait_until
 
@@ -20,11 +20,11 @@ REJECTIONS = (401, 403)
 class Read:
     port: int
     method: str
-    """An HTTP method, `KAFKA` or `REDIS`."""
+    """An HTTP method, `AMQP`, `KAFKA` or `REDIS`."""
     path: str
-    """The path, the name of a Kafka operation in `call_kafka`, or the number of a Redis database."""
+    """The path, the name of an operation in `call_amqp` or `call_kafka`, or the number of a Redis database."""
     body: Any = None
-    """The body, the arguments of the Kafka operation, or the Redis command."""
+    """The body, the arguments of that operation, or the Redis command."""
     expected: Any = None
     headers: dict[str, str] = field(default_factory=dict)
 
@@ -35,6 +35,8 @@ class Read:
 def observe(read: Read) -> dict[str, Any]:
     """Sends a request and returns the part of its response that describes stored data."""
     match read.method:
+        case "AMQP":
+            return {"reply": until_served(lambda: call_amqp(read))}
         case "KAFKA":
             return {"reply": until_served(lambda: call_kafka(read))}
         case "REDIS":
@@ -58,6 +60,25 @@ def observe_http(read: Read) -> dict[str, Any]:
     is_json = headers.get("content-type") == "application/json"
     body = response.json() if is_json else base64.b64encode(response.body).decode()
     return {"status": response.status, "headers": headers, "body": body}
+
+
+def call_amqp(read: Read) -> Any:
+    with amqp.connect(read.port) as channel:
+        match read.path:
+            case "drain":
+                # The declaration fails unless the queue has kept its arguments.
+                channel.declare_queue(read.body["queue"], read.body["arguments"])
+                messages = iter(lambda: channel.get(read.body["queue"]), None)
+                return [describe_message(message) for message in messages]
+            case "publish":
+                channel.publish(read.body["exchange"], "key", amqp.properties("text/plain", {}), b"value")
+                return None
+    raise ValueError(f"unknown AMQP operation: {read.path}")
+
+
+def describe_message(message: amqp.Message) -> dict[str, str]:
+    content = {"properties": message.properties.decode(amqp.ENCODING), "body": message.body.decode(amqp.ENCODING)}
+    return {"exchange": message.exchange, "routing_key": message.routing_key} | content
 
 
 def call_kafka(read: Read) -> Any:
@@ -88,7 +109,7 @@ def until_served(call: Callable[[], Any]) -> Any:
     while True:
         try:
             return call()
-        except (kafka.KafkaError, redis.RedisError, ConnectionError):
+        except (amqp.AmqpError, kafka.KafkaError, redis.RedisError, ConnectionError):
             if time.monotonic() > deadline:
                 raise
             time.sleep(0.05)

@@ -1,6 +1,7 @@
 """Workloads that write the data of the fixtures. Each node is killed, so its WAL has a tail."""
 
 from qa.compatibility.workloads import (
+    amqp,
     broker,
     consul,
     coordinator,
@@ -25,7 +26,8 @@ ALL = (
     broker.cold_segments,
     kafka.cluster,
     kafka_batches.cluster,
+    amqp.cluster,
 )
 
-UNRELEASED = {"broker": (kafka_batches.cluster,), "replica": (redis_elements.group,)}
+UNRELEASED = {"broker": (kafka_batches.cluster, amqp.cluster), "replica": (redis_elements.group,)}
 """The workloads whose formats no release has recorded yet, by the service that keeps their fixtures."""
