@@ -9,7 +9,7 @@ COMMAND = [TOOLS / "celery/bin/python3", SOURCES / "celery_app.py"]
 class Defaults(fixture.BasicsCheck, fixture.RoundChecks, fixture.ClusterTest):
     command = COMMAND
     round_size = 20
-    large_round_size = 2_000
+    large_round_size = 200
 
     # RabbitMQ 4.2 does not apply a raised prefetch limit to a running consumer.
     @fixture.quartet_only

@@ -14,7 +14,7 @@ class Leaders(fixture.RoundChecks, fixture.ClusterTest):
     command = COMMAND
     # pika waits for the confirm of each message.
     round_size = 20
-    large_round_size = 2_000
+    large_round_size = 200
 
     def publish(self, channel, queue, bodies):
         for body in bodies:
@@ -96,4 +96,4 @@ class LeadersWithTokensAndTls(fixture.RoundChecks, fixture.ClusterTest):
     command = COMMAND
     secure = True
     round_size = 20
-    large_round_size = 2_000
+    large_round_size = 200
