@@ -23,6 +23,7 @@ pub enum Command {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "almost every channel is open")]
 enum State {
     Open {
         incomplete: Option<Assembly>,

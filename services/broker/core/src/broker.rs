@@ -68,27 +68,8 @@ impl Broker {
         let config = &context.config;
         let limits = config.broker.clone();
         let correlation = config.base.telemetry.messaging.correlation;
-        let node = Arc::new(Node {
-            name: context.node.as_str().into(),
-            activity,
-            groups: member.local.groups.clone(),
-            entry_cache: EntryCache::default(),
-            catalog: member.catalog.clone(),
-            directory: watch::Sender::new(Arc::default()),
-            behind: watch::Sender::new(None),
-            clock: context.clock.clone(),
-            time: member.time.clone(),
-            tasks: context.tasks.clone(),
-            jobs: Jobs::new(context),
-            progress: context.progress().clone(),
-            draining: context.draining.clone(),
-            stop: context.stop.clone(),
-        });
-        let router = Arc::new(Router {
-            node: node.clone(),
-            peers: Peers::new(config.cluster.members.id(), Arc::clone(&context.peer_trust)),
-            election_timeout: Duration::from_millis(config.cluster.members.election_ms),
-        });
+        let router = new_router(context, member, activity);
+        let node = router.node.clone();
         let catalog = Arc::new(CatalogAdmin::new(&router, limits.default_replicas));
         let storage_limiter = Arc::new(StorageLimiter::new(&router, &context.metrics));
         let queues = Queues::new(&router, correlation, storage_limiter.clone());
@@ -161,4 +142,29 @@ impl Broker {
             transaction_shards: self.transactions.shards.clone(),
         }
     }
+}
+
+fn new_router(context: &Context<Settings>, member: &Member, activity: Activity) -> Arc<Router> {
+    let config = &context.config;
+    let node = Arc::new(Node {
+        name: context.node.as_str().into(),
+        activity,
+        groups: member.local.groups.clone(),
+        entry_cache: EntryCache::default(),
+        catalog: member.catalog.clone(),
+        directory: watch::Sender::new(Arc::default()),
+        behind: watch::Sender::new(None),
+        clock: context.clock.clone(),
+        time: member.time.clone(),
+        tasks: context.tasks.clone(),
+        jobs: Jobs::new(context),
+        progress: context.progress().clone(),
+        draining: context.draining.clone(),
+        stop: context.stop.clone(),
+    });
+    Arc::new(Router {
+        node,
+        peers: Peers::new(config.cluster.members.id(), Arc::clone(&context.peer_trust)),
+        election_timeout: Duration::from_millis(config.cluster.members.election_ms),
+    })
 }

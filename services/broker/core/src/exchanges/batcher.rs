@@ -130,9 +130,9 @@ impl Exchanges {
                     is_numbered
                 }
                 MessageError::Log(LogError::Overloaded | LogError::Saturated, _) => true,
-                MessageError::Log(LogError::Corrupt { .. }, _) => false,
+                MessageError::Log(LogError::Corrupt { .. }, _)
+                | MessageError::StorageLimit { .. } => false,
                 MessageError::Log(..) => error.is_outage(),
-                MessageError::StorageLimit { .. } => false,
                 _ => return Err(error),
             };
             let has_time = self.node.clock.now() < accepted_at + PUBLISH_TIMEOUT;

@@ -26,7 +26,7 @@ pub fn may_dead_letter(caller: &Caller, options: &QueueOptions) -> Result<(), Pr
         "" => target.routing_key.as_deref().unwrap_or_default(),
         exchange => exchange,
     };
-    caller.may(Role::Write, &format!("{}{name}", options.namespace))
+    caller.may(Role::Write, format!("{}{name}", options.namespace))
 }
 
 /// Fails if `queue` is exclusive, for a consumer that has no session.

@@ -90,7 +90,7 @@ pub(super) fn from_attributes(attributes: &[(String, String)]) -> Option<FieldTa
             if let Some(value) = sqs_value(name, value) {
                 table.push(name, value);
             }
-        } else if !is_reserved(name) && !(is_after_headers && is_trace(name)) {
+        } else if !(is_reserved(name) || (is_after_headers && is_trace(name))) {
             table.push(name, value.as_str().into());
         }
     }
