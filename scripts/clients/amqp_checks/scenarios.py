@@ -241,6 +241,8 @@ def encoded_value(generator: random.Random, depth: int) -> bytes:
 
 def encoded_table(generator: random.Random, depth: int) -> bytes:
     names = generator.sample(["b", "a", "Mixed Case", "reply-to", "amqp.exchange", "é"], generator.randrange(4))
+    # RabbitMQ sorts the headers, whereas the broker keeps the publisher's order.
+    names.sort()
     return long_string(b"".join(short_string(name.encode()) + encoded_value(generator, depth) for name in names))
 
 
@@ -345,6 +347,8 @@ def errors(run: Transcript) -> None:
     consume("alone", 2)
     run.call("queue_declare", "owned", exclusive=True, client=1)
     consume("owned", 2)
+    run.call("queue_bind", "owned", "amq.direct", "k", client=1)
+    run.call("queue_unbind", "owned", "amq.direct", "k", client=2)
     run.call("basic_get", "owned", client=2)
 
     direct = "amq.rabbitmq.reply-to"

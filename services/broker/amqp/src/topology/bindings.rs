@@ -1,7 +1,7 @@
 //! Binds queues and exchanges to exchanges, and unbinds them.
 
 use amqp::method::{ExchangeBind, ExchangeUnbind, QueueBind, QueueUnbind};
-use amqp::{Exception, FieldTable};
+use amqp::{Exception, FieldTable, ReplyCode};
 use api::auth::Role;
 use broker_core::encoding::amqp::arguments;
 use messaging::catalog::Changed;
@@ -59,7 +59,15 @@ impl BindingRequest<'_> {
 impl Client {
     pub(crate) async fn bind(&self, request: BindingRequest<'_>) -> Result<(), Exception> {
         let result = with_retries(|| async {
-            let binding = self.binding(request).await?;
+            let binding = self.binding(request)?;
+            if let Some(locked) = self.lock_error(&binding).await? {
+                // RabbitMQ reports a missing exchange before a locked queue.
+                let source = self.broker().node.directory().routing.exchange(&binding.source);
+                return Err(match source {
+                    Some(_) => locked,
+                    None => self.virtual_host.not_found("exchange", &binding.source),
+                });
+            }
             if let Err(denied) = self.may_change(&binding) {
                 return self.repeat_binding(&binding).ok_or(denied);
             }
@@ -71,7 +79,15 @@ impl Client {
 
     pub(crate) async fn unbind(&self, request: BindingRequest<'_>) -> Result<(), Exception> {
         let result = with_retries(|| async {
-            let binding = self.binding(request).await?;
+            let binding = self.binding(request)?;
+            if let Some(locked) = self.lock_error(&binding).await? {
+                // As in RabbitMQ, removing a binding that does not exist always succeeds.
+                return if self.has_binding(&binding) {
+                    Err(locked)
+                } else {
+                    Ok(Changed::Unchanged)
+                };
+            }
             self.may_change(&binding)?;
             let unbound = self.broker().exchanges.unbind(binding).await;
             unbound.map_err(|error| self.exchange_exception(error))
@@ -79,8 +95,17 @@ impl Client {
         self.audit_change("unbind", &request.describe(), result.await)
     }
 
-    /// Fails if the destination is outside the client's reach, or exclusive to another connection.
-    async fn binding(&self, request: BindingRequest<'_>) -> Result<Binding, Exception> {
+    /// Returns the exception for a destination that is the exclusive queue of another connection.
+    async fn lock_error(&self, binding: &Binding) -> Result<Option<Exception>, Exception> {
+        let Destination::Queue(queue) = &binding.destination else { return Ok(None) };
+        match self.find_queue(queue).await {
+            Err(error) if error.code == ReplyCode::ResourceLocked => Ok(Some(error)),
+            found => found.map(|_| None),
+        }
+    }
+
+    /// Fails if the destination is outside the client's reach.
+    fn binding(&self, request: BindingRequest<'_>) -> Result<Binding, Exception> {
         let source = self.exchange_name(request.source)?;
         let destination = match request.destination_kind {
             DestinationKind::Exchange => {
@@ -92,7 +117,6 @@ impl Client {
                 let queue = self.virtual_host.qualify(request.destination)?;
                 self.may_use_queue(Role::Write, &queue)
                     .or_else(|_| self.may_use_queue(Role::Consume, &queue))?;
-                self.find_queue(&queue).await?;
                 Destination::Queue(queue)
             }
         };
@@ -120,8 +144,12 @@ impl Client {
     /// Publishers repeat the bindings that they rely on. Returns `None` unless this one exists.
     fn repeat_binding(&self, binding: &Binding) -> Option<Changed> {
         self.may_declare(&binding.source).ok()?;
+        self.has_binding(binding).then_some(Changed::Unchanged)
+    }
+
+    fn has_binding(&self, binding: &Binding) -> bool {
         let directory = self.broker().node.directory();
         let mut existing = directory.routing.bindings_to(&binding.destination);
-        existing.any(|other| **other == *binding).then_some(Changed::Unchanged)
+        existing.any(|other| **other == *binding)
     }
 }
