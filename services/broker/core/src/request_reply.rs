@@ -9,6 +9,7 @@
 //! **Invariant:** a reply is durable before its request is acknowledged, so a request whose reply
 //! is lost is redelivered. Duplicate replies are stored once.
 //! **Invariant:** a request gets the stored reply of an earlier one only if their bodies are equal.
+//! The broker cannot check that for the reply of an AMQP worker.
 //! **Invariant:** a reply reaches only the caller, and comes only from a client that may receive
 //! from the request's queue.
 
@@ -21,6 +22,7 @@ use api::problem::Code;
 use chassis::Caller;
 use chassis::config::Correlation;
 use chassis::problem::Problem;
+use futures_util::future::BoxFuture;
 use messaging::ack::AckId;
 use messaging::config::QueueConfig;
 use messaging::dispatch::{NotLeading, Verdict};
@@ -272,6 +274,36 @@ impl RequestReply {
         self.queues.send_with(&to, batch, AtStorageLimit::Allow).await?;
         let outcomes = self.queues.settle_jobs(queue, &[Some(id)], SettleAction::Ack).await?;
         Ok(outcomes.first().map(|outcome| (*outcome, address)))
+    }
+
+    /// Stores a reply that a worker has addressed to the shared reply queue, as an AMQP worker does. Fails
+    /// unless `caller` may receive from the request's queue.
+    ///
+    /// The reply has no [`REQUEST_DIGEST`], because the worker does not name the request's delivery.
+    pub fn reply_by_correlation_id(
+        &self,
+        message: NewMessage,
+        caller: &Caller,
+    ) -> Result<BoxFuture<'static, ReplyOutcome>, Problem> {
+        let correlation_id = attribute(&message.attributes, CORRELATION_ID).map(str::to_owned);
+        let Some(source) = correlation_id.as_deref().and_then(request_queue) else {
+            return Ok(Box::pin(std::future::ready(ReplyOutcome::NoRecipient)));
+        };
+        caller.may(Role::Consume, &source)?;
+        let ttl_ms = Some(REPLY_SECONDS * 1_000);
+        let job = NewJob { message, correlation_id, ttl_ms, ..NewJob::default() };
+        let queues = self.queues.clone();
+        Ok(Box::pin(async move {
+            let name: Name = REPLY_QUEUE.parse().expect("REPLY_QUEUE is a valid name");
+            match queues.send(&name, Batch { jobs: vec![job], ..Batch::default() }).await {
+                Ok(_) => ReplyOutcome::Delivered,
+                Err(MessageError::NotFound(_)) => ReplyOutcome::NoRecipient,
+                Err(error) => {
+                    tracing::debug!(%error, "cannot store a reply");
+                    ReplyOutcome::Unknown
+                }
+            }
+        }))
     }
 
     /// Sends a reply to the connection of an AMQP requester. If it has disconnected, the reply is dropped.

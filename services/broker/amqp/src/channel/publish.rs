@@ -13,6 +13,7 @@ use amqp::method::{BasicAck, BasicNack, BasicPublish, BasicReturn};
 use amqp::session::{Confirm, ConfirmLedger, Publish, Verdict};
 use amqp::{Exception, Properties, ReplyCode};
 use api::auth::Role;
+use api::broker::REPLY_QUEUE;
 use api::problem::Code;
 use broker_core::direct_replies::{PSEUDO_QUEUE, ReplyOutcome, is_address};
 use broker_core::encoding::amqp::{new_job, take_extra_routing_keys};
@@ -27,7 +28,7 @@ use tokio::task::coop::{Unconstrained, unconstrained};
 
 use super::message_bytes;
 use crate::client::Client;
-use crate::errors::{access_refused, not_implemented, precondition_failed, reply_code};
+use crate::errors::{access_refused, exception, not_implemented, precondition_failed, reply_code};
 use crate::trace;
 
 pub(super) struct Publishes {
@@ -173,6 +174,11 @@ impl Publishes {
         if method.exchange.is_empty() && is_address(&method.routing_key) {
             let replies = &self.client.broker().direct_replies;
             return Ok(Submission::Direct(replies.send(&method.routing_key, job.message)));
+        }
+        if method.exchange.is_empty() && method.routing_key == REPLY_QUEUE {
+            let requests = &self.client.broker().request_reply;
+            let sending = requests.reply_by_correlation_id(job.message, &self.client.caller);
+            return sending.map(Submission::Direct).map_err(exception);
         }
         keys.insert(0, method.routing_key.clone());
         let via = if method.exchange.is_empty() {
