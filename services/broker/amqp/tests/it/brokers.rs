@@ -30,7 +30,8 @@ pub(crate) struct Broker {
 pub(crate) struct Setup {
     /// Tokens besides [`ADMIN`], each with its settings. Without any, there is no authentication.
     pub(crate) tokens: &'static [(&'static str, &'static str)],
-    pub(crate) consumer_timeout_seconds: Option<u32>,
+    /// Further settings, as a document with the sections of the file.
+    pub(crate) settings: Value,
 }
 
 /// Starts three brokers, and waits until each has seen the others.
@@ -92,13 +93,11 @@ impl Broker {
             config.auth.tokens_file = file.to_str().unwrap().to_owned();
         }
         let address = free_address();
-        let mut section = json!({ "listen": [address.to_string()] });
-        if let Some(seconds) = setup.consumer_timeout_seconds {
-            section["consumer_timeout_seconds"] = seconds.into();
-        }
+        let mut settings = setup.settings.clone();
+        settings["amqp"]["listen"] = json!([address.to_string()]);
         let mut options = Options::of::<Config>();
         options.use_configured_addresses = true;
-        options.extensions = options.extensions.with_service(&json!({ "amqp": section }));
+        options.extensions = options.extensions.with_service(&settings);
         let running = Box::pin(chassis::testing::start_with(config, options, broker::start)).await;
         Self { running: running.unwrap(), address, _directory: directory }
     }

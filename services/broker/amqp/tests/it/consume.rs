@@ -2,6 +2,7 @@
 
 use amqp::FieldTable;
 use amqp::method::*;
+use serde_json::json;
 use testkit::eventually;
 
 use crate::brokers::{Broker, Setup};
@@ -127,8 +128,8 @@ async fn deleted_queue_cancels_its_consumers() {
 
 #[tokio::test]
 async fn ack_timeout_closes_channel_and_requeues() {
-    let setup = Setup { consumer_timeout_seconds: Some(1), ..Setup::default() };
-    let broker = Broker::start_with(setup).await;
+    let settings = json!({ "amqp": { "consumer_timeout_seconds": 1 } });
+    let broker = Broker::start_with(Setup { settings, ..Setup::default() }).await;
     let mut client = with_jobs(&broker, 1).await;
     client.call(consumer("jobs")).await;
     let closed = client.closed().await;

@@ -1,6 +1,9 @@
-//! Rate limits and storage limits.
+//! Rate limits, storage limits and the memory budget.
 
+use amqp::Properties;
+use amqp::frame::put_content;
 use amqp::method::ConfirmSelect;
+use amqp::session::FRAME_MAX;
 use serde_json::json;
 use testkit::eventually;
 
@@ -63,4 +66,21 @@ async fn storage_limit_nacks_with_confirms_and_closes_channel_without() {
     let closed = client.closed().await;
     assert!(closed.code == 406 && closed.text.contains("storage limit"), "{closed:?}");
     assert_eq!(u64::from(client.ready("shop.jobs").await), sequence - 1);
+}
+
+#[tokio::test]
+async fn incomplete_message_counts_against_memory_budget_until_it_is_stored() {
+    const BUFFERED: &str = "http_server_buffered_bytes";
+    let broker = Broker::start().await;
+    let mut client = broker.connect().await;
+    client.declare(durable("jobs")).await;
+    let mut frames = Vec::new();
+    route("", "jobs").encode(1, &mut frames);
+    put_content(1, &Properties::default(), &vec![0; 1_000_000], FRAME_MAX, &mut frames);
+    let (start, end) = frames.split_at(900_000);
+    client.write(start).await;
+    eventually("the start is charged", async || broker.metric(BUFFERED).await > 700_000.0).await;
+    client.write(end).await;
+    assert_eq!(client.ready("jobs").await, 1);
+    eventually("the memory is released", async || broker.metric(BUFFERED).await < 100_000.0).await;
 }

@@ -11,4 +11,5 @@ mod connections;
 mod consume;
 mod limits;
 mod publish;
+mod routing;
 mod topology;
