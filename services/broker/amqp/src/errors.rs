@@ -20,6 +20,11 @@ pub(crate) fn access_refused(detail: impl Display) -> Exception {
     Exception::new(ReplyCode::AccessRefused, detail.to_string())
 }
 
+/// Returns the error that makes a client reconnect.
+pub(crate) fn forced(detail: &str) -> Exception {
+    Exception::new(ReplyCode::ConnectionForced, detail)
+}
+
 pub(crate) fn not_implemented(detail: &str) -> Exception {
     Exception::new(ReplyCode::NotImplemented, detail)
 }

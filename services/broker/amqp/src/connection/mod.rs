@@ -1,51 +1,41 @@
-//! One connection: framing, the handshake, heartbeats, backpressure and the close.
-//!
-//! **Invariant:** the channels store their publishes and acks, and the exclusive queues are deleted,
-//! before the client gets `connection.close` or `connection.close-ok`, unless that times out.
+//! One connection: framing, heartbeats and backpressure.
+
+mod close;
+mod handshake;
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use amqp::frame::{self, HEARTBEAT, PROTOCOL_HEADER};
-use amqp::method::{ConnectionClose, ConnectionCloseOk, ConnectionOpen, ConnectionStartOk};
+use amqp::frame::{HEARTBEAT, PROTOCOL_HEADER};
+use amqp::method::{ConnectionOpen, ConnectionStartOk};
 use amqp::session::{Event, Login, Session, Tuning};
-use amqp::{Exception, Frame, ReplyCode};
+use amqp::{Exception, Frame};
 use broker_core::sessions;
 use chassis::Caller;
 use chassis::connections::Listing;
-use chassis::progress::Progress;
 use chassis::rate_limit::Pause;
 use chassis::wire::{self, CloseReason, Input, Protocol, Reply};
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep, timeout};
+use tokio::time::Interval;
 
-use crate::auth::may_open;
+use self::close::Farewell;
 use crate::channel::{Channel, Deliveries};
 use crate::channel_set::{ChannelSet, ClosedChannel};
 use crate::client::{Client, Endpoints, VirtualHost};
+use crate::errors::forced;
 use crate::metrics::GaugeGuard;
 use crate::server::Server;
 use crate::throttle::Throttle;
-use crate::trace;
 
 /// The size of a connection's unfinished commands and publishes at which the broker stops reading.
 const MAX_PENDING_BYTES: usize = 8 << 20;
 /// The size at which it continues.
 const RESUME_PENDING_BYTES: usize = 6 << 20;
-/// The time for which a connection outlasts a stall of its broker.
-const STALL_GRACE: Duration = Duration::from_secs(2);
-/// The time for which a closing connection waits for its channels, and then for its exclusive queues.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The same on a stalled broker, whose clients should move to another one.
-const STALLED_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The time for which the exclusive queues of a broken connection wait for its channels. Its client
-/// reconnects immediately, and declares them again.
-const EXCLUSIVE_RELEASE_DELAY: Duration = Duration::from_millis(100);
 
 /// The state of one connection.
 pub(crate) struct Connection {
@@ -75,12 +65,6 @@ enum Phase {
     AwaitingLogin,
     LoggedIn { caller: Caller, login: Login },
     Open { client: Arc<Client>, owner: Option<sessions::Session> },
-}
-
-/// The last frame of a connection.
-enum Farewell {
-    CloseOk,
-    Close(Exception),
 }
 
 #[expect(clippy::large_enum_variant, reason = "a box would cost each frame an allocation")]
@@ -165,25 +149,7 @@ impl Protocol for Connection {
     }
 
     async fn close(&mut self, reason: CloseReason) -> Reply {
-        if reason == CloseReason::Revoked {
-            self.channels.discard_commands();
-        }
-        self.finish_work().await;
-        if reason == CloseReason::Revoked {
-            self.out.clear();
-        }
-        if self.farewell.is_none()
-            && !matches!(self.phase, Phase::AwaitingHeader)
-            && let Some(exception) = explain(reason)
-        {
-            self.count(&exception);
-            self.farewell = Some(Farewell::Close(exception));
-        }
-        match &self.farewell {
-            Some(Farewell::CloseOk) => ConnectionCloseOk {}.encode(0, &mut self.out),
-            Some(Farewell::Close(error)) => ConnectionClose::from(error).encode(0, &mut self.out),
-            None => (),
-        }
+        self.shut_down(reason).await;
         self.take_output()
     }
 }
@@ -209,18 +175,6 @@ impl Connection {
         }
     }
 
-    fn greet(&mut self, header: [u8; PROTOCOL_HEADER.len()]) -> Reply {
-        if let Err(exception) = frame::check_protocol_header(header) {
-            // The client could not decode a frame, so the reason appears only in the log.
-            self.report(&exception);
-            trace::failure(self.endpoints, "connection", &exception);
-            return Reply::bytes(PROTOCOL_HEADER).then_close(CloseReason::Malformed);
-        }
-        self.phase = Phase::AwaitingLogin;
-        Session::greeting().encode(0, &mut self.out);
-        self.take_output()
-    }
-
     fn receive(&mut self, frame: Frame) -> Result<(), Exception> {
         match self.session.receive(frame, &mut self.out)? {
             Some(Event::Command { channel, command }) => {
@@ -241,51 +195,6 @@ impl Connection {
             Some(Event::Close) => self.farewell = Some(Farewell::CloseOk),
             _ => (),
         }
-        Ok(())
-    }
-
-    fn log_in(&mut self, login: Login) -> Result<(), Exception> {
-        self.listing.set_name(login.client_name.as_bytes());
-        let caller = self.server.authenticate(&login.password, self.endpoints.client.ip())?;
-        self.session.accept_login(&mut self.out);
-        self.phase = Phase::LoggedIn { caller, login };
-        Ok(())
-    }
-
-    fn open(&mut self, virtual_host: VirtualHost) -> Result<(), Exception> {
-        let Phase::LoggedIn { caller, login } = &self.phase else {
-            return Err(Exception::new(ReplyCode::CommandInvalid, "the client has not logged in"));
-        };
-        may_open(caller, &virtual_host)?;
-        let broker = &self.server.broker;
-        broker.node.progress.check().map_err(|problem| forced(&problem.details().detail))?;
-        let owner = broker.sessions.open();
-        let evicted = "the cluster has lost contact with this broker; reconnect";
-        self.evictions.push(owner.evicted().map(|()| evicted.to_owned()).boxed());
-        self.evictions.push(lasting_stall(broker.node.progress.clone()).boxed());
-        let limiter = self.server.rate_limits.of_client(caller, self.common_name.as_deref());
-        self.throttle = limiter.map(Throttle::new);
-        let client = Client {
-            server: Arc::clone(&self.server),
-            endpoints: self.endpoints,
-            listing: self.listing.clone(),
-            caller: caller.clone(),
-            user: caller.name().unwrap_or(&login.user).to_owned(),
-            name: login.client_name[..login.client_name.floor_char_boundary(255)].to_owned(),
-            accepts_cancel: login.accepts_cancel,
-            virtual_host,
-            frame_max: self.session.tuning().frame_max,
-            session: owner.id(),
-            generated_queues: Mutex::default(),
-        };
-        self.phase = Phase::Open { client: Arc::new(client), owner: Some(owner) };
-        self.heartbeats = self.heartbeat_timeout().map(|timeout| {
-            let period = timeout / 2;
-            let mut heartbeats = interval_at(Instant::now() + period, period);
-            heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            heartbeats
-        });
-        self.session.accept_virtual_host(&mut self.out);
         Ok(())
     }
 
@@ -356,104 +265,5 @@ impl Connection {
             }
         }
         close_reason
-    }
-
-    /// Finishes the commands of all channels, and deletes the exclusive queues.
-    async fn finish_work(&mut self) {
-        let is_stalled = self.server.broker.node.progress.stall().is_some();
-        let limit = if is_stalled { STALLED_CLOSE_TIMEOUT } else { CLOSE_TIMEOUT };
-        self.channels.set_deliveries(Deliveries::Paused);
-        self.channels.close_all(&mut self.out);
-        let is_orderly = matches!(self.farewell, Some(Farewell::CloseOk));
-        self.await_channels(if is_orderly { limit } else { EXCLUSIVE_RELEASE_DELAY }).await;
-        if is_orderly && !self.channels.is_empty() {
-            let detail = "timed out while storing the last messages and acks; some may be lost";
-            self.close_with(Exception::new(ReplyCode::InternalError, detail));
-            self.channels = ChannelSet::default();
-        }
-        let Phase::Open { owner, .. } = &mut self.phase else { return };
-        let deleting = OptionFuture::from(owner.take().map(sessions::Session::close));
-        // After a timeout, the core deletes the queues in the background.
-        let _ = tokio::join!(timeout(limit, deleting), self.await_channels(limit));
-        self.channels = ChannelSet::default();
-    }
-
-    /// Waits until all channels have closed, for at most `limit`.
-    async fn await_channels(&mut self, limit: Duration) {
-        let mut output = Vec::new();
-        let closed = poll_fn(|cx| {
-            self.poll_channels(cx);
-            // The channels are not polled while much output waits.
-            output.append(&mut self.out);
-            if self.channels.is_empty() { Poll::Ready(()) } else { Poll::Pending }
-        });
-        let _ = timeout(limit, closed).await;
-        self.out = output;
-    }
-
-    /// Ends the connection with an error that no span has recorded yet.
-    fn fail(&mut self, exception: Exception) -> CloseReason {
-        trace::failure(self.endpoints, "connection", &exception);
-        self.close_with(exception)
-    }
-
-    /// Makes `exception` the last frame, unless an earlier error is. Returns the reason for the close.
-    fn close_with(&mut self, exception: Exception) -> CloseReason {
-        self.read_barrier = None;
-        let is_open = matches!(self.phase, Phase::Open { .. });
-        let reason = match exception.code {
-            ReplyCode::AccessRefused => CloseReason::LoginFailed,
-            ReplyCode::NotAllowed if !is_open && exception.method == ConnectionOpen::ID => {
-                CloseReason::LoginFailed
-            }
-            ReplyCode::FrameError
-            | ReplyCode::SyntaxError
-            | ReplyCode::CommandInvalid
-            | ReplyCode::ChannelError
-            | ReplyCode::UnexpectedFrame => CloseReason::Malformed,
-            _ => CloseReason::Finished,
-        };
-        if !matches!(self.farewell, Some(Farewell::Close(_))) {
-            self.report(&exception);
-            self.farewell = Some(Farewell::Close(exception));
-        }
-        reason
-    }
-
-    fn report(&self, exception: &Exception) {
-        self.count(exception);
-        self.server.log_close(self.endpoints.client, exception);
-    }
-
-    fn count(&self, exception: &Exception) {
-        self.server.metrics.errors.with(&[&exception.code.number().to_string()]).inc();
-    }
-}
-
-fn forced(detail: &str) -> Exception {
-    Exception::new(ReplyCode::ConnectionForced, detail)
-}
-
-/// Returns the error for a client whose connection the connection layer ends.
-fn explain(reason: CloseReason) -> Option<Exception> {
-    Some(forced(match reason {
-        CloseReason::Draining => "the broker is shutting down; connect to another one",
-        CloseReason::Revoked => "the token has expired or was revoked",
-        CloseReason::IdleTimeout => "missed heartbeats from the client",
-        CloseReason::LoginTimeout => "the handshake did not complete in time",
-        CloseReason::RequestTimeout => "the rest of a frame or message did not arrive in time",
-        CloseReason::MemoryBudget => "limits.max_buffered_bytes is exhausted; reconnect later",
-        _ => return None,
-    }))
-}
-
-/// Resolves with a description when the broker has been stalled for [`STALL_GRACE`].
-async fn lasting_stall(progress: Progress) -> String {
-    loop {
-        progress.stalled().await;
-        sleep(STALL_GRACE).await;
-        if let Err(problem) = progress.check() {
-            return problem.details().detail.clone();
-        }
     }
 }

@@ -1,0 +1,92 @@
+//! The broker's decisions in the handshake: the protocol, the login and the virtual host.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use amqp::frame::{self, PROTOCOL_HEADER};
+use amqp::session::{Login, Session};
+use amqp::{Exception, ReplyCode, ShortString};
+use chassis::progress::Progress;
+use chassis::wire::{CloseReason, Reply};
+use futures_util::FutureExt as _;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
+
+use super::{Connection, Phase};
+use crate::auth::may_open;
+use crate::client::{Client, VirtualHost};
+use crate::errors::forced;
+use crate::throttle::Throttle;
+use crate::trace;
+
+/// The time for which a connection outlasts a stall of its broker.
+const STALL_GRACE: Duration = Duration::from_secs(2);
+
+impl Connection {
+    pub(super) fn greet(&mut self, header: [u8; PROTOCOL_HEADER.len()]) -> Reply {
+        if let Err(exception) = frame::check_protocol_header(header) {
+            // The client could not decode a frame, so the reason appears only in the log.
+            self.report(&exception);
+            trace::failure(self.endpoints, "connection", &exception);
+            return Reply::bytes(PROTOCOL_HEADER).then_close(CloseReason::Malformed);
+        }
+        self.phase = Phase::AwaitingLogin;
+        Session::greeting().encode(0, &mut self.out);
+        self.take_output()
+    }
+
+    pub(super) fn log_in(&mut self, login: Login) -> Result<(), Exception> {
+        self.listing.set_name(login.client_name.as_bytes());
+        let caller = self.server.authenticate(&login.password, self.endpoints.client.ip())?;
+        self.session.accept_login(&mut self.out);
+        self.phase = Phase::LoggedIn { caller, login };
+        Ok(())
+    }
+
+    pub(super) fn open(&mut self, virtual_host: VirtualHost) -> Result<(), Exception> {
+        let Phase::LoggedIn { caller, login } = &self.phase else {
+            return Err(Exception::new(ReplyCode::CommandInvalid, "the client has not logged in"));
+        };
+        may_open(caller, &virtual_host)?;
+        let broker = &self.server.broker;
+        broker.node.progress.check().map_err(|problem| forced(&problem.details().detail))?;
+        let owner = broker.sessions.open();
+        let evicted = "the cluster has lost contact with this broker; reconnect";
+        self.evictions.push(owner.evicted().map(|()| evicted.to_owned()).boxed());
+        self.evictions.push(lasting_stall(broker.node.progress.clone()).boxed());
+        let limiter = self.server.rate_limits.of_client(caller, self.common_name.as_deref());
+        self.throttle = limiter.map(Throttle::new);
+        let client = Client {
+            server: Arc::clone(&self.server),
+            endpoints: self.endpoints,
+            listing: self.listing.clone(),
+            caller: caller.clone(),
+            user: caller.name().unwrap_or(&login.user).to_owned(),
+            name: ShortString::from(login.client_name.as_str()).to_string(),
+            accepts_cancel: login.accepts_cancel,
+            virtual_host,
+            frame_max: self.session.tuning().frame_max,
+            session: owner.id(),
+            generated_queues: Mutex::default(),
+        };
+        self.phase = Phase::Open { client: Arc::new(client), owner: Some(owner) };
+        self.heartbeats = self.heartbeat_timeout().map(|timeout| {
+            let period = timeout / 2;
+            let mut heartbeats = interval_at(Instant::now() + period, period);
+            heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            heartbeats
+        });
+        self.session.accept_virtual_host(&mut self.out);
+        Ok(())
+    }
+}
+
+/// Resolves with a description when the broker has been stalled for [`STALL_GRACE`].
+async fn lasting_stall(progress: Progress) -> String {
+    loop {
+        progress.stalled().await;
+        sleep(STALL_GRACE).await;
+        if let Err(problem) = progress.check() {
+            return problem.details().detail.clone();
+        }
+    }
+}
