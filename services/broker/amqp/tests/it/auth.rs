@@ -59,7 +59,7 @@ async fn publish_needs_write_for_exchange_or_for_each_queue() {
     worker.send_to("shop.jobs", "").await;
     assert_eq!(worker.closed().await.code, 403);
     let mut admin = broker.connect().await;
-    admin.send_to("quartet.replies", "").await;
+    admin.send_to("quartet.rpc", "").await;
     assert_eq!(admin.closed().await.code, 403);
 
     let mut signed = Properties::default();
