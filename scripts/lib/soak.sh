@@ -3,7 +3,7 @@
 
 soak() {
     local usage="usage: scripts/chaos soak [--minutes N] [--seed S] [--only SERVICE:FAULT,...] [--rest-only]"
-    local minutes=20 seed=$((RANDOM * 32768 + RANDOM)) only="" protocols=(kafka redis) protocol
+    local minutes=20 seed=$((RANDOM * 32768 + RANDOM)) only="" protocols=(amqp kafka redis) protocol part
     while [ $# -gt 0 ]; do
         case $1 in
             -h | --help) echo "$usage" && return ;;
@@ -21,7 +21,9 @@ soak() {
     [ -n "$built" ] || build
     [ -z "$only" ] || export SOAK_ONLY=$only
     for protocol in "${protocols[@]}"; do
-        "scripts/test-$protocol" --only python --install >/dev/null
+        part=python
+        [ "$protocol" != amqp ] || part=pika
+        scripts/test-suite "$protocol" --only "$part" --install >/dev/null
         export "SOAK_${protocol^^}_PYTHON=$(realpath "$target")/tools/$protocol-clients/python/bin/python3"
     done
     if [ ${#protocols[@]} -gt 0 ]; then

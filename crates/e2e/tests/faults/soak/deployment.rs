@@ -60,8 +60,8 @@ pub(super) async fn prepare(directory: &Path, libraries: &Libraries) -> (Cluster
     let has_scrub = run(Command::new(program("quartet-broker")).arg("--help")).contains("salvage");
     let settings = |locations: &[Location], node| {
         let scrub = if has_scrub && node != GATEWAY { SCRUB } else { "" };
-        let listener = libraries.setting(node, &locations[node]);
-        format!("{scrub}{}{}", listener.unwrap_or_default(), settings(directory, locations, node))
+        let listeners = libraries.settings(node, &locations[node]);
+        format!("{scrub}{listeners}{}", settings(directory, locations, node))
     };
     let mut cluster = Cluster::with_settings(Kind::Cuttable, &services, settings).await;
     for member in &mut cluster.members {

@@ -6,7 +6,6 @@
 //! - `check`: waits for new acknowledgements, suspends the writes, and checks the whole history.
 //! - `resume`: continues the writes.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::process::Stdio;
 
@@ -15,83 +14,115 @@ use tokio::process::{Child, ChildStdout, Command};
 
 use super::deployment::Service;
 use crate::member::Location;
+use crate::network::MEMBERS;
 
 /// The name of each protocol, which is also that of its settings, and the service that has it.
-const PROTOCOLS: [(&str, Service); 2] = [("kafka", Service::Broker), ("redis", Service::Replica)];
+const PROTOCOLS: [(&str, Service); 3] =
+    [("amqp", Service::Broker), ("kafka", Service::Broker), ("redis", Service::Replica)];
 
-#[derive(Default)]
-pub(super) struct Libraries {
-    /// The port of each node's listener.
-    ports: [u16; super::GATEWAY],
-    processes: BTreeMap<Service, (Child, Lines<BufReader<ChildStdout>>)>,
+/// The client of one protocol.
+struct Library {
+    protocol: &'static str,
+    service: Service,
+    /// The interpreter that `scripts/chaos soak` has installed the client into.
+    python: OsString,
+    /// The port of the listener on each node of the service.
+    ports: Vec<u16>,
+    process: Option<(Child, Lines<BufReader<ChildStdout>>)>,
 }
 
-/// Returns the protocol of a service, and the interpreter that `scripts/chaos soak` has installed
-/// its client into.
-fn client_of(service: Service) -> Option<(&'static str, OsString)> {
-    let (protocol, _) = PROTOCOLS.into_iter().find(|(_, owner)| *owner == service)?;
-    Some((protocol, std::env::var_os(format!("SOAK_{}_PYTHON", protocol.to_uppercase()))?))
+impl Library {
+    fn address(&self, node: usize, location: &Location) -> String {
+        format!("{}:{}", location.address, self.ports[node - self.service.nodes().start])
+    }
+
+    fn addresses(&self, locations: &[Location]) -> Vec<String> {
+        self.service.nodes().map(|node| self.address(node, &locations[node])).collect()
+    }
+
+    async fn start(&mut self, locations: &[Location], token: &str) {
+        let mut process = Command::new(&self.python)
+            .args(["-m", &format!("clients.{}_checks.soak", self.protocol)])
+            .args([&self.addresses(locations).join(","), token])
+            .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts"))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .expect("the client starts");
+        let mut lines = BufReader::new(process.stdout.take().expect("a pipe")).lines();
+        lines.next_line().await.ok().flatten().expect("the client connects");
+        self.process = Some((process, lines));
+    }
+
+    async fn command(&mut self, command: &[u8]) -> Option<String> {
+        let (process, lines) = self.process.as_mut()?;
+        let input = process.stdin.as_mut().expect("a pipe");
+        input.write_all(command).await.expect("the client is running");
+        Some(lines.next_line().await.ok().flatten().expect("the client's check passes"))
+    }
+}
+
+pub(super) struct Libraries {
+    installed: Vec<Library>,
 }
 
 impl Libraries {
     pub(super) fn new() -> Self {
-        Self { ports: testkit::free_ports(), ..Self::default() }
-    }
-
-    fn address(&self, node: usize, location: &Location) -> String {
-        format!("{}:{}", location.address, self.ports[node])
+        let ports: [u16; PROTOCOLS.len() * MEMBERS] = testkit::free_ports();
+        let mut installed = Vec::new();
+        for ((protocol, service), ports) in PROTOCOLS.into_iter().zip(ports.chunks(MEMBERS)) {
+            let variable = format!("SOAK_{}_PYTHON", protocol.to_uppercase());
+            if let Some(python) = std::env::var_os(variable) {
+                let ports = ports.to_vec();
+                installed.push(Library { protocol, service, python, ports, process: None });
+            }
+        }
+        Self { installed }
     }
 
     /// Returns the addresses of a service's listeners, or none if the run has no client for them.
     pub(super) fn addresses(&self, service: Service, locations: &[Location]) -> Vec<String> {
-        let nodes = service.nodes().filter(|_| client_of(service).is_some());
-        nodes.map(|node| self.address(node, &locations[node])).collect()
+        let libraries = self.installed.iter().filter(|library| library.service == service);
+        libraries.flat_map(|library| library.addresses(locations)).collect()
     }
 
-    /// Returns the line of a node's configuration that starts its listener.
-    pub(super) fn setting(&self, node: usize, location: &Location) -> Option<String> {
-        let service = Service::ALL.into_iter().find(|service| service.nodes().contains(&node))?;
-        let (protocol, _) = client_of(service)?;
-        Some(format!("{protocol}.listen = [{:?}]\n", self.address(node, location)))
+    /// Returns the lines of a node's configuration that start its listeners.
+    pub(super) fn settings(&self, node: usize, location: &Location) -> String {
+        let line = |library: &Library| {
+            format!("{}.listen = [{:?}]\n", library.protocol, library.address(node, location))
+        };
+        let is_served = |library: &&Library| library.service.nodes().contains(&node);
+        self.installed.iter().filter(is_served).map(line).collect()
     }
 
     pub(super) async fn start(&mut self, locations: &[Location], token: &str) {
-        for service in Service::ALL {
-            let Some((protocol, python)) = client_of(service) else { continue };
-            let addresses = service.nodes().map(|node| self.address(node, &locations[node]));
-            let mut process = Command::new(python)
-                .args(["-m", &format!("clients.{protocol}_checks.soak")])
-                .args([&Vec::from_iter(addresses).join(","), token])
-                .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts"))
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped())
-                .kill_on_drop(true)
-                .spawn()
-                .expect("the client starts");
-            let mut lines = BufReader::new(process.stdout.take().expect("a pipe")).lines();
-            lines.next_line().await.ok().flatten().expect("the client connects");
-            self.processes.insert(service, (process, lines));
+        for library in &mut self.installed {
+            library.start(locations, token).await;
         }
     }
 
     pub(super) async fn check_and_suspend(&mut self, service: Service) {
-        if let Some(summary) = self.command(service, b"check\n").await {
-            println!("  checked {summary}");
+        for library in self.of_service(service) {
+            if let Some(summary) = library.command(b"check\n").await {
+                println!("  checked {summary}");
+            }
         }
     }
 
     pub(super) async fn resume(&mut self, service: Service) {
-        self.command(service, b"resume\n").await;
+        for library in self.of_service(service) {
+            library.command(b"resume\n").await;
+        }
     }
 
     pub(super) fn stop(&mut self) {
-        self.processes.clear();
+        for library in &mut self.installed {
+            library.process = None;
+        }
     }
 
-    async fn command(&mut self, service: Service, command: &[u8]) -> Option<String> {
-        let (process, lines) = self.processes.get_mut(&service)?;
-        let input = process.stdin.as_mut().expect("a pipe");
-        input.write_all(command).await.expect("the client is running");
-        Some(lines.next_line().await.ok().flatten().expect("the client's check passes"))
+    fn of_service(&mut self, service: Service) -> impl Iterator<Item = &mut Library> {
+        self.installed.iter_mut().filter(move |library| library.service == service)
     }
 }
