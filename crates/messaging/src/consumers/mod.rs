@@ -21,15 +21,12 @@
 mod link;
 mod receivers;
 mod registry;
-#[cfg(test)]
-mod tests;
 
 use serde::{Deserialize, Serialize};
 
 use crate::ack::AckId;
 use crate::dispatch::NotLeading;
-use crate::ids::{Epoch, Millis};
-use crate::queue::Receipt;
+use crate::ids::Millis;
 
 pub(crate) use registry::{AssignmentLimits, Registry};
 
@@ -172,32 +169,6 @@ pub enum LinkError {
     /// The link has expired, was replaced, or is attached to a former leader.
     #[error("the link is not attached to this leader")]
     Detached,
-}
-
-/// A message that is leased to a link.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Assignment {
-    /// `None` for a single get.
-    pub consumer: Option<u64>,
-    pub receipt: Receipt,
-    /// True if a client may have received the message before.
-    pub is_redelivered: bool,
-    /// The number of failed deliveries.
-    pub failures: u32,
-}
-
-/// The result of one poll of a link.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct LinkPoll {
-    /// The leader epoch, for the ack IDs.
-    pub epoch: Epoch,
-    pub assignments: Vec<Assignment>,
-    /// True if messages were assigned for which another link may be waiting.
-    pub wakes_others: bool,
-    /// The next time at which a message may become deliverable.
-    pub next_due: Option<Millis>,
 }
 
 /// A registered consumer.

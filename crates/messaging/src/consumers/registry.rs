@@ -11,9 +11,8 @@ use super::{
 };
 use crate::ack::AckId;
 use crate::config::Policy;
-use crate::dispatch::{Dispatcher, LeasedMessage, RECLAIM_MS, Release};
+use crate::dispatch::{Dispatcher, LeasedMessage, RECLAIM_MS, Release, Spec};
 use crate::ids::{Epoch, Millis};
-use crate::queue::QueuedMessage;
 
 /// The number of assigned messages and unreported deliveries at which the leader assigns no more.
 const MAX_UNREPORTED: usize = 8_192;
@@ -438,7 +437,7 @@ impl Registry {
     pub(crate) fn is_in_doubt(
         &mut self,
         message: u64,
-        stored: &QueuedMessage,
+        spec: &Spec,
         dispatcher: &Dispatcher,
     ) -> bool {
         if message >= self.inherited_below {
@@ -448,7 +447,7 @@ impl Registry {
             self.doubt_horizons = dispatcher.undelivered_horizons(MAX_IN_DOUBT);
         }
         // Only the messages without a group are delivered in the order of their IDs.
-        stored.group.is_some() || message < self.doubt_horizons[usize::from(stored.priority)]
+        spec.group.is_some() || message < self.doubt_horizons[usize::from(spec.priority)]
     }
 
     /// Describes all consumers.

@@ -1,13 +1,41 @@
 //! The leader's operations for [registered consumers](crate::consumers). None needs a log entry.
 
+use serde::{Deserialize, Serialize};
+
 use super::{Queue, Receipt};
 use crate::ack::AckId;
 use crate::consumers::{
-    Assignment, AssignmentLimits, ConsumerRejection, ConsumerStatus, ConsumerUsage, LinkError,
-    LinkId, LinkPoll, LinkUpdate, LinkUpdated, Settlement,
+    AssignmentLimits, ConsumerRejection, ConsumerStatus, ConsumerUsage, LinkError, LinkId,
+    LinkUpdate, LinkUpdated, Settlement,
 };
 use crate::dispatch::{LeasedMessage, NotLeading, Release};
 use crate::ids::{Epoch, MessageId, Millis};
+
+/// A message that is leased to a link.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Assignment {
+    /// `None` for a single get.
+    pub consumer: Option<u64>,
+    pub receipt: Receipt,
+    /// True if a client may have received the message before.
+    pub is_redelivered: bool,
+    /// The number of failed deliveries.
+    pub failures: u32,
+}
+
+/// The result of one poll of a link.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LinkPoll {
+    /// The leader epoch, for the ack IDs.
+    pub epoch: Epoch,
+    pub assignments: Vec<Assignment>,
+    /// True if messages were assigned for which another link may be waiting.
+    pub wakes_others: bool,
+    /// The next time at which a message may become deliverable.
+    pub next_due: Option<Millis>,
+}
 
 impl Queue {
     /// Applies the changes of a link, and assigns messages to the consumers that have credit.
@@ -254,8 +282,8 @@ impl Queue {
     fn assignment(&mut self, consumer: Option<u64>, taken: LeasedMessage) -> Assignment {
         let slot = self.state.table.get(taken.id).expect("a dispatched message is in the table");
         let stored = slot.stored();
-        let is_redelivered =
-            taken.delivery > 1 || self.consumers.is_in_doubt(taken.id, &stored, &self.dispatcher);
+        let is_redelivered = taken.delivery > 1
+            || self.consumers.is_in_doubt(taken.id, &slot.spec(), &self.dispatcher);
         let receipt = Receipt { taken, stored, first_ms: self.dispatcher.first_ms(taken.id) };
         let failures = self.dispatcher.failures(taken.id);
         Assignment { consumer, receipt, is_redelivered, failures }

@@ -11,6 +11,8 @@
 mod apply;
 mod batch_sequence;
 mod capacity;
+#[cfg(test)]
+mod consumer_tests;
 mod consumers;
 mod control;
 mod correlation_index;
@@ -49,6 +51,7 @@ use table::Table;
 pub use crate::redrive_task::{MAX_TASKS, MoveOrder, MoveState, MoveTask};
 pub use apply::{QueueReply, SendRejection, SendReply};
 pub use batch_sequence::BatchSequence;
+pub use consumers::{Assignment, LinkPoll};
 pub use control::QueueControl;
 pub use dead_letters::DeadLetterCause;
 pub use declaration::{Declaration, Inequivalence, InvalidArgument};

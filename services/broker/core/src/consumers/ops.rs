@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use messaging::ack::AckId;
 use messaging::consumers::{
-    Assignment, ConsumerStatus, LinkError, LinkId, LinkPoll, LinkUpdate, LinkUpdated, POLL_MS,
-    TAKEOVER_MS,
+    ConsumerStatus, LinkError, LinkId, LinkUpdate, LinkUpdated, POLL_MS, TAKEOVER_MS,
 };
 use messaging::ids::{Epoch, MessageId};
-use messaging::queue::{QueueCommand, QueueReply, SettleReason};
+use messaging::queue::{Assignment, LinkPoll, QueueCommand, QueueReply, SettleReason};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

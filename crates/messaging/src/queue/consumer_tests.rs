@@ -1,4 +1,4 @@
-//! Tests of the registry, through the operations of a queue's leader.
+//! Tests of registered consumers, through the operations of a queue's leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,11 +6,16 @@ use bytes::Bytes;
 use consensus::Index;
 use proptest::prelude::*;
 
-use super::*;
+use super::{Outgoing, Queue, QueueCommand, QueueControl, QueueOptions, SettleReason};
+use crate::ack::AckId;
 use crate::config::QueueConfig;
+use crate::consumers::{
+    ConsumerRejection, ConsumerSpec, Credit, LinkError, LinkId, LinkUpdate, LinkUpdated,
+    Settlement, TAKEOVER_MS,
+};
 use crate::dispatch::RECLAIM_MS;
 use crate::frame::{self, Envelope, Records};
-use crate::queue::{Outgoing, Queue, QueueCommand, QueueControl, QueueOptions, SettleReason};
+use crate::ids::{Epoch, Millis};
 
 const A: LinkId = LinkId::new(1, 1, 1);
 const B: LinkId = LinkId::new(2, 1, 1);
