@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from queue import Queue
 from threading import Thread
@@ -188,3 +189,13 @@ class Protocols(ClusterTest):
         self.servers.rest("POST", "queues/questions/replies", {"ack_id": request["ack_id"], "data": 3}, index=2)
         self.poll_until("the reply arrives", lambda: replies, channel)
         self.assertEqual([(properties.correlation_id, body) for _, properties, body in replies], [("7", b"3")])
+
+    def test_amqp_worker_replies_to_rest_client(self):
+        channel = self.confirming_channel()
+        channel.queue_declare("sums")
+        with ThreadPoolExecutor() as pool:
+            response = pool.submit(self.curl, "queues/sums/requests?wait_seconds=20", "-d", "1+2")
+            ((_, request, _),) = self.receive(channel, "sums")
+            properties = pika.BasicProperties(content_type="application/json", correlation_id=request.correlation_id)
+            channel.basic_publish("", request.reply_to, b"3", properties, mandatory=True)
+        self.assertEqual(response.result()["reply"]["data"], 3)
