@@ -461,7 +461,7 @@ mod tests {
     fn correlation_id_names_request_queue() {
         let of = |queue: &str, id| correlation(&queue.parse().unwrap(), &Caller::default(), id);
         assert_eq!(of("jobs", "k/2"), "/jobs//k/2");
-        assert_eq!(request_queue(&of("jobs", "/a/b")), Some("jobs"));
+        assert_eq!(request_queue(&of("jobs", "/a/b")).as_deref(), Some("jobs"));
         assert_eq!(request_queue("a/b"), None);
     }
 }

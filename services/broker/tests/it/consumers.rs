@@ -154,7 +154,9 @@ async fn deleted_queue_ends_stream_with_reason() {
 async fn invalid_stream_options_are_rejected() {
     let broker = start_broker().await;
     let long_name = format!("name={}", "n".repeat(256));
-    for query in ["prefetch=0", "prefetch=10001", "ack_deadline_seconds=0", "max=1", &long_name] {
+    for query in
+        ["prefetch=0", "prefetch=10001", "ack_deadline_seconds=0", "exclusive=maybe", &long_name]
+    {
         problem(broker.request(Method::GET, &stream_path(query)).send().await.unwrap(), 400).await;
     }
     assert_eq!(broker.get(CONSUMERS).await["consumers"], json!([]));
