@@ -8,7 +8,7 @@
 #   faults     pika while a leader or the client's own broker is stalled, killed or stopped
 #   scale      pika with 1,000 queues, 1,000 channels, 200 connections and a backlog of 100,000 messages
 #   protocols  pika with curl, boto3 and librdkafka on the same queues and topics, in one trace; not for --rabbitmq
-#   differential  seeded scenarios whose results must equal those of RabbitMQ 4.2; needs micromamba
+#   differential  compares every result with that of RabbitMQ 4.2, for 2 seeds or AMQP_SEEDS; needs micromamba
 #   soak       the clients of `scripts/chaos soak` through a stall and a kill, and their checks on known-bad histories
 #   upgrade    a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
 #
@@ -73,7 +73,7 @@ prepare_run() {
 run_part() {
     local environment=python
     [ "$1" != protocols ] || environment=$1
-    AMQP_RABBITMQ="$against_original" AMQP_SEEDS="$seeds" AMQP_TOOLS="$tools" TMPDIR="$work" \
+    AMQP_RABBITMQ="$against_original" AMQP_SEEDS="${AMQP_SEEDS:-2}" AMQP_TOOLS="$tools" TMPDIR="$work" \
         isolated "$tools/$environment/bin/python3" -m unittest --verbose "${test_flags[@]}" "clients.amqp_checks.test_$1"
 }
 
