@@ -39,6 +39,7 @@ fn message_is_routed_and_streamed_through_gateway() {
     let queue = run(&["queue", "show", QUEUE]);
     assert_eq!(queue["stats"]["acked"], 1);
     assert_eq!(queue["options"]["length_limit"]["messages"], 5);
+    assert!(run(&["queue", "create", QUEUE, "--unset", "max-length"])["options"].is_null());
 
     cluster.error(&["exchange", "rm", "a/b", "--if-unused"]);
     run(&[&["exchange", "unbind"], &binding[..]].concat());

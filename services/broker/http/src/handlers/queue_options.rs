@@ -148,6 +148,11 @@ impl OptionsSpec {
         (spec != Self::default()).then_some(spec)
     }
 
+    /// Removes a length limit from which a `PATCH` has removed both maximums.
+    pub(super) fn drop_empty_length_limit(&mut self) {
+        self.length_limit.take_if(|limit| limit.messages.is_none() && limit.bytes.is_none());
+    }
+
     /// Validates the options, and stores them in `options`, which keeps its declaration and owner.
     pub(super) fn write_to(self, options: &mut QueueOptions) -> Result<(), Problem> {
         let expiry = self.expires_after_seconds;

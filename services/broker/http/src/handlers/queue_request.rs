@@ -89,7 +89,11 @@ impl QueueRequest {
         if let Some(options_patch) = options_patch {
             let stored = Extensions { options: OptionsSpec::of(options), declare: None };
             let patched = MergePatch::new(json!({ OPTIONS: options_patch })).apply(&stored)?;
-            extensions.options = Some(patched.options.unwrap_or_default());
+            let mut patched = patched.options.unwrap_or_default();
+            if options_patch["length_limit"]["overflow"].is_null() {
+                patched.drop_empty_length_limit();
+            }
+            extensions.options = Some(patched);
         }
         Ok(Self { spec, extensions })
     }

@@ -65,7 +65,7 @@ impl Omissions {
         if self.0.is_empty() {
             return;
         }
-        note!("warning: these definitions are not imported:");
+        note!("warning: these definitions are not imported, or only in part:");
         for run in self.0.chunk_by(|a, b| a.kind == b.kind && a.reason == b.reason) {
             let names: Vec<&str> = run.iter().map(|omission| omission.name.as_str()).collect();
             let line = format!("{} {}: {}", run[0].kind, names.join(", "), run[0].reason);
