@@ -34,6 +34,8 @@ use crate::trace;
 const MAX_PER_PASS: usize = 1_024;
 /// Maximum size of the messages that one pass moves to an exchange, unless the first is larger.
 const MAX_MOVE_BYTES: u64 = 4 << 20;
+/// Delay of the pass that follows one with messages.
+const RECHECK_DELAY_MS: u64 = 50;
 
 /// A message that awaits dead-lettering.
 struct DoomedMessage {
@@ -118,7 +120,10 @@ pub(super) async fn drain(
     discard(&ctx, &job, &outcome.unroutable).await?;
     match outcome.error {
         Some(error) => Err(error),
-        None => Ok(if pass.has_more { NextRun::Now } else { NextRun::Due(None) }),
+        None if pass.has_more => Ok(NextRun::Now),
+        None if pass.to_move.is_empty() && pass.to_discard.is_empty() => Ok(NextRun::Due(None)),
+        // Only the first dead letter wakes the job, so those that arrived during this pass have not.
+        None => Ok(NextRun::Due(Some(ctx.node().now_ms() + RECHECK_DELAY_MS))),
     }
 }
 
