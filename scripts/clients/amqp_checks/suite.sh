@@ -6,6 +6,7 @@
 #   pika       pika: routing, confirms, consumers, dead letters, lifetimes and errors
 #   consumers  pika: prefetch, single gets, ack timeouts, and exclusive, single active and preferred consumers
 #   faults     pika while a leader or the client's own broker is stalled, killed or stopped
+#   lifetimes  temporary queues and conditional deletion, also through failures and a restore
 #   scale      pika with 1,000 queues, 1,000 channels, 200 connections and a backlog of 100,000 messages
 #   protocols  pika with curl, boto3 and librdkafka on the same queues and topics, in one trace; not for --rabbitmq
 #   differential  compares every result with that of RabbitMQ 4.2, for 2 seeds or AMQP_SEEDS; needs micromamba
@@ -24,7 +25,7 @@
 
 services=(broker)
 original=rabbitmq
-all_parts=(pika consumers faults scale protocols differential soak aio_pika celery node go java spring ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(pika consumers faults lifetimes scale protocols differential soak aio_pika celery node go java spring ${OTHER_VERSION_BIN:+upgrade})
 
 ci_steps() {
     concurrent_step default amqp-client "programs openssl clients:amqp:pika" "The AMQP listener with pika" \

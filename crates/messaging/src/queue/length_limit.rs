@@ -14,6 +14,7 @@ use super::{
     DeadLetterCause, LengthLimit, LengthOverflow, Outgoing, Queue, SendRejection, SendReply, State,
 };
 use crate::frame::RecordSize;
+use crate::ids::MessageId;
 
 /// A number of messages, and the size of their bodies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,6 +85,13 @@ impl LengthCounter {
 }
 
 impl Queue {
+    /// Returns true if a message is in flight, and the log does not show that yet.
+    #[must_use]
+    pub fn has_unlogged_lease(&self, id: MessageId) -> bool {
+        let is_unlogged = self.state.table.get(id.0).is_some_and(|slot| !slot.is_reported_leased());
+        is_unlogged && self.dispatcher.held(id.0).is_some()
+    }
+
     /// Fails if the queue rejects sends at its length limit, and the `new` messages exceed it.
     pub(super) fn check_length<'a>(
         &self,

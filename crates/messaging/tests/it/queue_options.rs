@@ -191,7 +191,9 @@ fn reject_publish_has_room_once_delivery_is_logged() {
     queue.send(10).unwrap();
     assert_eq!(queue.receive(1), [1]);
     assert_eq!(queue.send(0), Err(SendRejection::TooMany { len: 1, max: 1 }));
+    assert!(queue.leader.has_unlogged_lease(MessageId(1)));
     queue.report_progress();
+    assert!(!queue.leader.has_unlogged_lease(MessageId(1)));
     queue.fail_over();
     assert_eq!(queue.send(0), Ok(2));
     assert!(queue.send(0).is_err());

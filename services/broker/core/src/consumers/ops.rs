@@ -14,7 +14,8 @@ use tokio::time::Instant;
 use crate::delivery::settle::wake;
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
-use crate::queues::receive::Job;
+use crate::queues::lifetime;
+use crate::queues::receive::{Job, wait_for_logged_leases};
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
@@ -123,6 +124,11 @@ impl Op for UpdateLink {
         wake(&ctx.handle.route);
         if needs_confirmation {
             reply.fetched = read_jobs(&ctx, batch.epoch, batch.assignments).await?;
+            let ids = reply.fetched.iter().map(|leased| leased.job.ack_id).collect();
+            wait_for_logged_leases(&ctx, ids).await;
+        }
+        if has_subscriptions && ctx.handle.options.auto_delete {
+            lifetime::log_first_consumer(&ctx).await?;
         }
         Ok(reply)
     }

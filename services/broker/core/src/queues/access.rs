@@ -6,6 +6,7 @@ use chassis::Caller;
 use chassis::problem::Problem;
 use messaging::ids::Name;
 use messaging::queue::QueueOptions;
+use messaging::routing::Destination;
 
 use crate::directory::{Directory, INTERNAL_QUEUES};
 
@@ -40,6 +41,24 @@ pub fn check_not_exclusive(directory: &Directory, queue: &Name) -> Result<(), Pr
     Ok(())
 }
 
+/// Returns true if the dead-letter exchange in `options` can route directly to `queue`.
+fn is_bound_to(directory: &Directory, options: &QueueOptions, queue: &Name) -> bool {
+    let Some(target) = &options.dead_letter_exchange else { return false };
+    let is_named =
+        |name: &Name, local: &str| name.as_str().strip_prefix(&options.namespace) == Some(local);
+    if target.exchange.is_empty() {
+        return match &target.routing_key {
+            Some(routing_key) => is_named(queue, routing_key),
+            None => queue.as_str().starts_with(&options.namespace),
+        };
+    }
+    let destination = Destination::Queue(queue.clone());
+    directory
+        .routing
+        .bindings_to(&destination)
+        .any(|binding| is_named(&binding.source, &target.exchange))
+}
+
 /// Fails unless the caller may write to every queue and topic whose dead letters go to `queue`. A
 /// redrive without a destination returns each message to one of them.
 pub fn may_return_dead_letters(
@@ -48,8 +67,10 @@ pub fn may_return_dead_letters(
     queue: &Name,
 ) -> Result<(), Problem> {
     let is_target = |dead_letter: &Option<Name>| dead_letter.as_ref() == Some(queue);
-    let queues =
-        directory.queues.iter().filter(|(_, source)| is_target(&source.entry.config.dead_letter));
+    let queues = directory.queues.iter().filter(|(_, source)| {
+        is_target(&source.entry.config.dead_letter)
+            || is_bound_to(directory, &source.options, queue)
+    });
     let topics = directory.topics.iter().filter(|(_, topic)| {
         topic
             .entry

@@ -132,6 +132,20 @@ async fn seal(
     Ok(LifetimeReply { is_sealed, ..reply })
 }
 
+/// Logs that an auto-delete queue has had a consumer, before that consumer is confirmed. The next leader
+/// would otherwise keep the queue forever if the consumer failed together with this one.
+pub(crate) async fn log_first_consumer(ctx: &OpContext<QueueHandle>) -> Result<(), MessageError> {
+    let now = ctx.node().now_ms();
+    let step = ctx.group.local(move |machine| machine.state.lifetime_step(now)).await?;
+    if step == LifetimeStep::MarkConsumed {
+        // The registration is repeated after a retryable error, and the command is idempotent.
+        propose(ctx, &QueueControl::MarkConsumed)
+            .await
+            .map_err(|_| LogError::NoLeader { hint: None })?;
+    }
+    Ok(())
+}
+
 /// Executes a step of the lifetime in the leader's maintenance task. Returns the time of the next one.
 pub(crate) async fn execute_step(
     ctx: &OpContext<QueueHandle>,

@@ -91,14 +91,39 @@ impl Op for Receive {
         let router = ctx.router.clone();
         let wait_queue = ctx.handle.wait_queue.clone();
         let wait_limit = WaitLimit { wait: Duration::from_millis(self.wait_ms), deadline: None };
+        let limited = ctx.handle.options.rejects_at_limit().then(|| ctx.clone());
         let source = QueueSource { ctx, request: self, seen: GroupVersion::default() };
         let jobs = long_poll::poll_local(&router, &wait_queue, source, wait_limit).await?;
         trace::found(jobs.len());
+        if let Some(ctx) = limited {
+            let ids = jobs.iter().map(|job| job.ack_id).collect();
+            Box::pin(wait_for_logged_leases(&ctx, ids)).await;
+        }
         Ok(jobs)
     }
 
     fn wait_ms(&self) -> u64 {
         self.wait_ms
+    }
+}
+
+/// Waits briefly until the log shows `leases`, if the queue rejects sends at its length
+/// limit. The queue then has room for a send that follows the receive.
+pub(crate) async fn wait_for_logged_leases(ctx: &OpContext<QueueHandle>, leases: Vec<AckId>) {
+    const POLL_INTERVAL: Duration = Duration::from_millis(2);
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    if !ctx.handle.options.rejects_at_limit() {
+        return;
+    }
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    for lease in leases {
+        let id = MessageId(lease.message);
+        let is_unlogged = move |machine: &mut QueueMachine| machine.state.has_unlogged_lease(id);
+        while ctx.group.local(is_unlogged).await.unwrap_or(false)
+            && tokio::time::Instant::now() < deadline
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 }
 

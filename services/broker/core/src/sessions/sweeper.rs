@@ -4,18 +4,18 @@
 //! runs. The catalog's leader evicts the brokers that stay down or were removed, such as those of the
 //! cluster from which a backup was taken.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::jobs::Job;
-use consensus::NodeId;
+use consensus::{GroupId, NodeId};
 use messaging::catalog::{Catalog, QueueChange};
 use messaging::ids::Name;
 
 use super::Sessions;
 use crate::catalog::{delete_queues, remove_queues};
-use crate::directory::Directory;
 use crate::error::AdminError;
 
 /// The time for which a broker must be marked down before it is evicted.
@@ -24,6 +24,16 @@ const EVICTION_DELAY_MS: u64 = 5_000;
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of queues that one entry deletes.
 const MAX_DELETIONS: usize = 256;
+
+/// The state of the owners of all exclusive queues.
+#[derive(Default)]
+struct Ownership {
+    has_exclusive: bool,
+    /// The queues of this broker's closed sessions.
+    abandoned: Vec<(Name, GroupId)>,
+    /// The brokers that this broker must evict.
+    dead_brokers: BTreeSet<NodeId>,
+}
 
 impl Sessions {
     pub(crate) fn spawn_sweeper(self: &Arc<Self>) {
@@ -56,24 +66,7 @@ impl Sessions {
     async fn sweep(&self) -> Result<bool, AdminError> {
         let catalog = self.node.local_catalog().await?;
         self.forget_deleted_queues(&catalog);
-        let mut has_exclusive = false;
-        let mut abandoned = Vec::new();
-        let mut dead_brokers = BTreeSet::new();
-        let directory = self.node.directory();
-        for (name, options) in catalog.queue_options() {
-            let Some(owner) = options.owner else { continue };
-            has_exclusive = true;
-            if owner.broker() != self.node.id() {
-                if self.must_evict(&catalog, owner.broker()) && is_deletable(&directory, name) {
-                    dead_brokers.insert(owner.broker());
-                }
-            } else if !self.is_open(owner)
-                && is_deletable(&directory, name)
-                && let Some(queue) = catalog.queues().get(name)
-            {
-                abandoned.push((name.clone(), queue.group));
-            }
-        }
+        let Ownership { has_exclusive, abandoned, dead_brokers } = self.check_owners(&catalog);
         for queues in abandoned.chunks(MAX_DELETIONS) {
             delete_queues(&self.node, queues.to_vec()).await?;
         }
@@ -84,6 +77,28 @@ impl Sessions {
             remove_queues(&self.node, &evict).await?;
         }
         Ok(has_exclusive)
+    }
+
+    fn check_owners(&self, catalog: &Catalog) -> Ownership {
+        let directory = self.node.directory();
+        // A dead-letter queue stays until no queue or subscription refers to it.
+        let kept = LazyCell::new(|| directory.dead_letter_queues().collect::<BTreeSet<_>>());
+        let mut ownership = Ownership::default();
+        for (name, options) in catalog.queue_options() {
+            let Some(owner) = options.owner else { continue };
+            ownership.has_exclusive = true;
+            if owner.broker() != self.node.id() {
+                if self.must_evict(catalog, owner.broker()) && !kept.contains(name) {
+                    ownership.dead_brokers.insert(owner.broker());
+                }
+            } else if !self.is_open(owner)
+                && !kept.contains(name)
+                && let Some(queue) = catalog.queues().get(name)
+            {
+                ownership.abandoned.push((name.clone(), queue.group));
+            }
+        }
+        ownership
     }
 
     fn must_evict(&self, catalog: &Catalog, broker: NodeId) -> bool {
@@ -105,9 +120,4 @@ impl Sessions {
             });
         }
     }
-}
-
-/// A dead-letter queue stays until no queue or subscription refers to it.
-fn is_deletable(directory: &Directory, queue: &Name) -> bool {
-    directory.dead_letter_queues().all(|name| name != queue)
 }
