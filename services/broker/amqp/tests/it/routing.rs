@@ -1,9 +1,10 @@
 //! The batchers behind a channel: topics as destinations, and batches that a destination splits.
 
-use amqp::Properties;
 use amqp::method::*;
+use amqp::{FieldTable, Properties};
 use reqwest::Method as HttpMethod;
 use serde_json::{Value, json};
+use testkit::eventually;
 
 use crate::brokers::Broker;
 use crate::client::*;
@@ -49,4 +50,27 @@ async fn unroutable_messages_do_not_reorder_routable_ones() {
     }
     let unroutable = broker.metric("messaging_quartet_unroutable_messages_total").await;
     assert_eq!(unroutable, f64::from(COUNT));
+}
+
+#[tokio::test]
+async fn full_queue_dead_letters_every_rejected_message_of_pipeline() {
+    let broker = Broker::start().await;
+    let mut client = broker.connect().await;
+    let arguments = FieldTable::new()
+        .with("x-max-length", 2)
+        .with("x-overflow", "reject-publish-dlx")
+        .with("x-dead-letter-exchange", "")
+        .with("x-dead-letter-routing-key", "overflow");
+    client.declare(durable("overflow")).await;
+    client.declare(QueueDeclare { arguments, ..durable("small") }).await;
+    client.call(ConfirmSelect::default()).await;
+    for _ in 0..20 {
+        client.send_to("small", "job").await;
+    }
+    let expected: Vec<bool> = (0..20).map(|number| number < 2).collect();
+    assert_eq!(client.confirms(1..=20).await, expected);
+    eventually("the rejected messages are dead-lettered", async || {
+        client.ready("overflow").await == 18
+    })
+    .await;
 }
