@@ -58,14 +58,19 @@ async fn three_brokers_with_tokens_advertise_addresses_of_clients_listener() {
     let mut admin = connect_when_ready(nodes[0].host, Auth::Tokens, 3).await;
     let mut metadata = admin.create("orders", 1).await;
 
-    let internal_addresses = ["broker-1:9092", "broker-2:9092", "broker-3:9092"].map(String::from);
-    let host_addresses = nodes.each_ref().map(|node| node.host.to_string());
+    // The brokers get their IDs when they register, which can happen in any order.
+    let listed = listed_addresses(&metadata);
+    let mut by_id: Vec<_> = (1..).zip(&nodes).collect();
+    by_id.sort_by_key(|(_, node)| listed.iter().position(|host| *host == node.host.to_string()));
+    let internal_addresses: Vec<_> =
+        by_id.iter().map(|(number, _)| format!("broker-{number}:9092")).collect();
+    let host_addresses: Vec<_> = by_id.iter().map(|(_, node)| node.host.to_string()).collect();
     for node in &nodes {
         for (address, expected) in
             [(node.internal, &internal_addresses), (node.host, &host_addresses)]
         {
             let mut client = connect_when_ready(address, Auth::Tokens, 3).await;
-            assert_eq!(listed_addresses(&client.wait_for_leaders("orders").await), expected);
+            assert_eq!(&listed_addresses(&client.wait_for_leaders("orders").await), expected);
             let coordinator = client.find_coordinator(GROUP).await;
             let found = format!("{}:{}", coordinator.host, coordinator.port);
             assert_eq!(found, expected[coordinator.node_id as usize - 1]);
