@@ -854,6 +854,25 @@ tests:
               summary: "More than 5% of amqp requests fail on the server"
               description: "Run `quartet doctor`, and search Jaeger for failed spans."
 
+  - name: QuartetProtocolSlow fires for slow AMQP methods
+    interval: 1m
+    input_series:
+      - series: 'amqp_server_method_duration_seconds_bucket{method="queue.declare",le="1"}'
+        values: 0+60x30
+      - series: 'amqp_server_method_duration_seconds_bucket{method="queue.declare",le="5"}'
+        values: 0+120x30
+      - series: 'amqp_server_method_duration_seconds_bucket{method="queue.declare",le="+Inf"}'
+        values: 0+120x30
+    alert_rule_test:
+      - { eval_time: 5m, alertname: QuartetProtocolSlow }
+      - eval_time: 20m
+        alertname: QuartetProtocolSlow
+        exp_alerts:
+          - exp_labels: { severity: ticket, protocol: amqp }
+            exp_annotations:
+              summary: "The p99 latency of amqp requests exceeds 1 second"
+              description: "Check for a slow disk, leader changes and CPU starvation."
+
   - name: QuartetAmqpMessagesLost fires for one lost message, and ends
     interval: 1m
     input_series:

@@ -2,6 +2,7 @@
 //!
 //! A new protocol adds one row to `protocols`, and a function that sends its requests to `traffic`.
 
+mod amqp_client;
 mod kafka_client;
 mod kafka_spans;
 mod protocols;

@@ -38,7 +38,7 @@ const BUSY_AGENT: Attribute = ("user_agent.original", BUSY);
 const IDLE_AGENT: Attribute = ("user_agent.original", IDLE);
 
 pub(super) const PROTOCOLS: &[Protocol] =
-    &[KAFKA, SQS, DURABLE_STREAMS, REDIS, ETCD_GRPC, ETCD_JSON, CONSUL, DNS];
+    &[KAFKA, AMQP, SQS, DURABLE_STREAMS, REDIS, ETCD_GRPC, ETCD_JSON, CONSUL, DNS];
 
 pub(super) const KAFKA: Protocol = Protocol {
     name: "kafka",
@@ -104,6 +104,46 @@ pub(super) const KAFKA: Protocol = Protocol {
         r#"kafka_server_errors_total{error="UnknownMemberId"} 1"#,
         r#"messaging_quartet_consumer_group_rebalances_total{messaging_consumer_group_name="billing"} 1"#,
         r#"messaging_quartet_consumer_group_lag_messages{messaging_consumer_group_name="billing",messaging_destination_name="orders"} 2"#,
+    ],
+};
+
+const AMQP: Protocol = Protocol {
+    name: "amqp",
+    title: "AMQP",
+    service: "broker",
+    listener: "amqp.listen",
+    settings: "",
+    traffic: |target| Box::pin(traffic::amqp(target)),
+    spans: &[
+        ExpectedSpan {
+            name: "publish",
+            error_type: None,
+            attributes: &[
+                ("messaging.system", "rabbitmq"),
+                ("messaging.operation.type", "send"),
+                ("messaging.client.id", BUSY),
+                ("messaging.destination.name", "amq.default"),
+            ],
+        },
+        ExpectedSpan {
+            name: "queue.declare",
+            error_type: None,
+            attributes: &[("messaging.destination.name", "tasks"), ("quartet.amqp.vhost", "/")],
+        },
+        ExpectedSpan {
+            name: "queue.declare",
+            error_type: Some("NOT_FOUND"),
+            attributes: &[
+                ("messaging.destination.name", "missing"),
+                ("quartet.amqp.reply_code", "404"),
+            ],
+        },
+    ],
+    idle_attribute: Some(("messaging.client.id", IDLE)),
+    metrics: &[
+        r#"amqp_server_published_messages_total{outcome="stored"} 1"#,
+        r#"amqp_server_method_duration_seconds_bucket{le="+Inf",method="queue.declare"} 3"#,
+        r#"amqp_server_errors_total{code="404"} 1"#,
     ],
 };
 

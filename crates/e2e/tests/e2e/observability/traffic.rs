@@ -1,5 +1,6 @@
 //! The requests of each protocol: some that succeed, some that fail, and those of an idle client.
 
+use amqp::method::{BasicGet, Method as AmqpMethod, QueueDeclare};
 use kafka::protocol::apis::heartbeat::HeartbeatRequest;
 use kafka::protocol::apis::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use kafka::protocol::apis::metadata::MetadataRequest;
@@ -15,6 +16,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
+use super::amqp_client::AmqpClient;
 use super::kafka_client::KafkaClient;
 use super::services::Target;
 use crate::node::ok;
@@ -79,6 +81,21 @@ pub(super) async fn kafka(target: Target<'_>) {
     client.call(heartbeat.member_id(joined.member_id)).await;
     client.call(commit).await;
     client.call(MetadataRequest::default()).await;
+}
+
+pub(super) async fn amqp(target: Target<'_>) {
+    let declare = |queue: &str| QueueDeclare { queue: queue.into(), ..QueueDeclare::default() };
+    let mut busy = AmqpClient::connect(target, BUSY).await;
+    busy.call(declare("tasks")).await;
+    busy.call(declare("empty")).await;
+    let confirm = busy.publish("tasks", SECRET).await;
+    assert!(matches!(confirm, AmqpMethod::BasicAck(_)), "{confirm:?}");
+    let reply = busy.call(QueueDeclare { passive: true, ..declare("missing") }).await;
+    assert!(matches!(reply, AmqpMethod::ChannelClose(_)), "{reply:?}");
+
+    let mut idle = AmqpClient::connect(target, IDLE).await;
+    let reply = idle.call(BasicGet { queue: "empty".into(), no_ack: true }).await;
+    assert!(matches!(reply, AmqpMethod::BasicGetEmpty(_)), "{reply:?}");
 }
 
 pub(super) async fn sqs(target: Target<'_>) {
