@@ -20,7 +20,7 @@ use super::{AckMode, ConsumerId, Delivery, EndReason, Event, Lease};
 
 /// The size at which a buffer pauses its consumers. They resume at half of it.
 const PAUSE_BYTES: u64 = 2 << 20;
-/// The size at which a buffer declines messages that were already on their way.
+/// The size at which a buffer also rejects the messages that were in flight when it paused.
 const MAX_BYTES: u64 = 16 << 20;
 /// The size after which no further message joins an [`Event::Deliveries`].
 const EVENT_BYTES: u64 = 256 << 10;

@@ -30,7 +30,7 @@ pub struct DeleteConditions {
 }
 
 /// An operation on the leader of a queue. It first seals the queue if its lifetime has ended, so that
-/// no client is told that such a queue exists.
+/// the broker never reports such a queue as existing.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum LifetimeRequest {
     /// Reads the counts.
