@@ -332,6 +332,12 @@ impl Groups {
         self.transport().is_connected(node)
     }
 
+    /// Returns the other nodes that this node connects to, with their peer URLs. It needs no quorum.
+    #[must_use]
+    pub fn peer_urls(&self) -> BTreeMap<NodeId, String> {
+        self.transport().dialed_urls()
+    }
+
     /// Publishes this node's name and addresses to peers. `backup_digest` identifies a restored
     /// backup from which the group has not started yet.
     pub async fn introduce(&self, info: MemberInfo, backup_digest: Option<String>) {

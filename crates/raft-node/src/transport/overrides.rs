@@ -98,6 +98,12 @@ impl Transport {
         self.shared.peer(node).map(|peer| peer.url.borrow().clone())
     }
 
+    /// The URL that is dialed for each peer.
+    pub(crate) fn dialed_urls(&self) -> BTreeMap<NodeId, String> {
+        let peers = self.shared.peers.load();
+        peers.values().map(|peer| (peer.node, peer.url.borrow().clone())).collect()
+    }
+
     /// The URL that the driver gave for `node`, and the one that `node` advertised.
     pub(crate) fn known_urls(&self, node: NodeId) -> Vec<String> {
         let overrides = self.shared.overrides();
