@@ -205,7 +205,8 @@ pub struct DeadLetter {
     pub source: String,
     /// Id of the message at its source.
     pub source_id: String,
-    /// Reason for the move: `max-deliveries` or `expired`.
+    /// Reason for the move: `max-deliveries`, `expired`, `rejected` (by a consumer) or `maxlen` (the
+    /// queue exceeded its length limit).
     pub reason: String,
     /// The `reason` of the last nack that reported a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
