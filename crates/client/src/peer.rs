@@ -112,7 +112,7 @@ impl PeerAddress {
         };
         let (sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
         let task = AbortOnDropHandle::new(tasks.spawn(async move {
-            if let Err(error) = connection.await {
+            if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "peer connection closed");
             }
         }));

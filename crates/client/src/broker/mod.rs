@@ -1,4 +1,4 @@
-//! Client of the broker: topics, subscriptions, queues and exchanges.
+//! Client of the broker: topics, subscriptions, queues, exchanges and live subjects.
 //!
 //! A publish or send with an idempotency key is retried, and the broker deduplicates it. Without a
 //! key, it is never retried once it may have arrived. Acks are always retried: an ack ID names one
@@ -6,6 +6,7 @@
 
 mod consumer;
 mod exchanges;
+mod live;
 mod producer;
 mod queue_options;
 mod queue_stream;
@@ -28,6 +29,10 @@ pub use consumer::{Consumer, Message};
 pub use exchanges::{
     Binding, BindingList, BindingSpec, DestinationType, Exchange, ExchangeList, ExchangeSpec,
     ExchangeType, RoutingResponse,
+};
+pub use live::{
+    LiveMessage, LivePayload, LivePublishResponse, LiveStream, LiveSubscription,
+    LiveSubscriptionList,
 };
 pub use producer::{MessagePosition, Producer};
 pub use queue_options::{

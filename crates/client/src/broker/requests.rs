@@ -414,7 +414,7 @@ fn settle(request: Request<Settled>, body: &impl Serialize) -> Request<Settled> 
 }
 
 /// Sets the timeout to the requested wait plus the time for an ordinary request.
-fn long_poll<T>(request: Request<T>, wait_seconds: Option<f64>) -> Request<T> {
+pub(super) fn long_poll<T>(request: Request<T>, wait_seconds: Option<f64>) -> Request<T> {
     const BASE_TIMEOUT: Duration = Duration::from_secs(15);
     let wait = wait_seconds.and_then(|wait| Duration::try_from_secs_f64(wait).ok());
     let request = request.timeout(BASE_TIMEOUT.saturating_add(wait.unwrap_or_default()));

@@ -107,7 +107,7 @@ impl<T> Request<T> {
         self.send().await?.parse()
     }
 
-    pub(crate) fn header(mut self, name: &str, value: Option<impl Display>) -> Self {
+    pub(crate) fn header(self, name: &str, value: Option<impl Display>) -> Self {
         let Some(value) = value.map(|value| value.to_string()) else { return self };
         // The server would strip the whitespace and use a different key or ID.
         if value.trim_matches([' ', '\t']) != value {
@@ -115,9 +115,15 @@ impl<T> Request<T> {
                 "cannot send `{value}` in the {name} header: HTTP headers do not preserve leading \
                  or trailing whitespace"
             );
-            self.call = self.call.and(Err(detail.into()));
+            return self.invalid(detail);
         }
         self.map(|call| call.header(name, &value))
+    }
+
+    /// Makes [`Request::send`] fail with `detail`, unless the request is invalid already.
+    pub(crate) fn invalid(mut self, detail: String) -> Self {
+        self.call = self.call.and(Err(detail.into()));
+        self
     }
 
     pub(crate) fn parameter(mut self, name: &str, value: Option<impl Display>) -> Self {
