@@ -16,8 +16,8 @@ pub const HIDDEN: &str = "(hidden)";
 /// Maximum size of a response, which can quote one large resource any number of times.
 const MAX_RESPONSE_BYTES: usize = 32 * 1024 * 1024;
 
-/// Kind of a resource. The broker holds queues, topics, subscriptions, exchanges, bindings and storage
-/// limits, and the gateway holds routes and methods.
+/// Kind of a resource. The broker holds queues, topics, subscriptions, exchanges, bindings, captures
+/// and storage limits, and the gateway holds routes and methods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -40,6 +40,12 @@ pub enum ResourceKind {
     /// A binding. Its name is that of its source exchange, and its settings are the body of the
     /// `POST` that adds it.
     Binding,
+    /// The capture of a topic. Its name is that of the topic.
+    #[serde(rename = "topic-capture")]
+    TopicCapture,
+    /// The capture of a queue. Its name is that of the queue.
+    #[serde(rename = "queue-capture")]
+    QueueCapture,
 }
 
 /// The `PUT` requests to check.

@@ -4,6 +4,7 @@
 //! key, it is never retried once it may have arrived. Acks are always retried: an ack ID names one
 //! delivery, so a second ack changes nothing and returns `unknown`.
 
+mod captures;
 mod consumer;
 mod exchanges;
 mod live;
@@ -25,6 +26,7 @@ use crate::Error;
 use crate::http::{Call, Client};
 use crate::request::{Request, RequestFactory};
 
+pub use captures::{Capture, CaptureList, CaptureSpec, CaptureTarget};
 pub use consumer::{Consumer, Message};
 pub use exchanges::{
     Binding, BindingList, BindingSpec, DestinationType, Exchange, ExchangeList, ExchangeSpec,
