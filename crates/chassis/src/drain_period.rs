@@ -10,6 +10,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 /// The period between the start of a graceful shutdown and the closing of all connections.
 #[derive(Debug, Default)]
 pub struct DrainPeriod {
+    pub(crate) announced: CancellationToken,
     pub(crate) started: CancellationToken,
     /// Set with `started`, for checks on each request, where a token would take a lock.
     pub(crate) has_started: Arc<AtomicBool>,
@@ -18,6 +19,12 @@ pub struct DrainPeriod {
 }
 
 impl DrainPeriod {
+    /// Cancelled when readiness fails, `drain.delay_ms` before the listeners close.
+    #[must_use]
+    pub const fn announced(&self) -> &CancellationToken {
+        &self.announced
+    }
+
     /// Cancelled when the listeners close.
     #[must_use]
     pub const fn started(&self) -> &CancellationToken {

@@ -204,6 +204,7 @@ impl Server {
     pub(crate) async fn drain(self) {
         let drain = self.context.config.base.drain.clone();
         self.accepting.fail("the node is shutting down");
+        self.context.drain_period().announced.cancel();
         tokio::time::sleep(Duration::from_millis(drain.delay_ms)).await;
         self.start_draining();
         let timeout = Duration::from_secs(drain.timeout_seconds);

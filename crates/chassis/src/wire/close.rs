@@ -12,7 +12,7 @@ use super::listener::Settings;
 use super::output::Output;
 use super::push::PushQueue;
 use super::reader::Reader;
-use super::reply::{Content, Encoded};
+use super::reply::Content;
 use super::{CloseReason, Reply};
 use crate::auth::Caller;
 
@@ -38,7 +38,7 @@ impl Closing {
         self.output.queue.cancel_blocking();
         if self.client_reads() && self.reason != CloseReason::Revoked {
             if let Some(Ok(messages)) = pushes.map(|pushes| pushes.take_messages()) {
-                self.output.writer.append(Encoded::Parts(messages));
+                self.output.writer.append(messages);
             }
             self.complete_deferred_replies().await;
         }

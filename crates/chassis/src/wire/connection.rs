@@ -19,7 +19,7 @@ use super::listener::{MemoryPolicy, Settings};
 use super::output::Output;
 use super::push::PushQueue;
 use super::reader::Reader;
-use super::reply::{Encoded, Next};
+use super::reply::Next;
 use super::signals::Signals;
 use super::socket::{self, Socket};
 use super::{Client, CloseReason, Protocol, Reply};
@@ -214,6 +214,9 @@ impl<P: Protocol> Connection<P> {
         self.collect_pushes()?;
         let was_full = !self.has_output_capacity();
         self.output.try_write()?;
+        if let Some(pushes) = &self.pushes {
+            pushes.record_output(self.output.writer.unsent_bytes());
+        }
         if was_full && self.has_output_capacity() {
             // Requests or pushed messages may have waited for exactly this.
             return Ok(());
@@ -329,7 +332,7 @@ impl<P: Protocol> Connection<P> {
         if !self.has_output_capacity() {
             return pushes.check();
         }
-        self.output.writer.append(Encoded::Parts(pushes.take_messages()?));
+        self.output.writer.append(pushes.take_messages()?);
         Ok(())
     }
 

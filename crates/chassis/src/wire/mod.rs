@@ -68,6 +68,7 @@
 //! | TLS starts after some plaintext | [`Listener::start_tls_on_request`], [`Reply::then_start_tls`] |
 //! | Heartbeats, and deliveries that can wait for the client | [`Protocol::next_event`], [`Protocol::idle_timeout`] |
 //! | Messages whose publisher must not wait | [`Client::pusher`] |
+//! | Many small messages, without an allocation or a wakeup for each | [`Pusher::lock`] |
 //! | The client's name and its consumers in the dashboard | [`Client::listing`] |
 //! | Rate limits | [`Protocol::pause`] |
 //!
@@ -102,6 +103,7 @@ mod listener;
 mod output;
 mod protocol;
 mod push;
+mod push_chunks;
 mod reader;
 mod reply;
 mod reply_queue;
@@ -115,5 +117,5 @@ pub use crate::connection_log::CloseReason;
 pub use input::{Frame, Input};
 pub use listener::{Listener, MemoryPolicy};
 pub use protocol::Protocol;
-pub use push::Pusher;
+pub use push::{PushBuffer, Pusher};
 pub use reply::Reply;

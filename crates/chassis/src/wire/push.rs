@@ -1,14 +1,21 @@
 //! Messages that other tasks send to a connection without waiting for it.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
+use tokio::sync::Notify;
 
 use super::CloseReason;
-use crate::budget::Charge;
+use super::push_chunks::PushChunks;
+use super::reply::Encoded;
+use crate::budget::{Charge, SMALL_BYTES, Tier};
 use crate::mutex::lock;
+
+/// The backlog from which a client may use only the part of the memory budget for large bodies. Clients
+/// that have stopped reading are thus closed before those that have only received a burst.
+const LARGE_BACKLOG_BYTES: usize = 8 << 20;
 
 /// Sends messages to one client. Clones share its queue.
 ///
@@ -18,6 +25,14 @@ use crate::mutex::lock;
 #[derive(Clone, Debug)]
 pub struct Pusher(Arc<Shared>);
 
+/// The locked queue of a [`Pusher`], into which a publisher encodes messages without an allocation or
+/// a wakeup for each.
+#[derive(Debug)]
+pub struct PushBuffer<'a> {
+    shared: &'a Shared,
+    state: MutexGuard<'a, State>,
+}
+
 /// The connection's end of the queue. Dropping it closes the queue.
 #[derive(Debug)]
 pub(super) struct PushQueue(Arc<Shared>);
@@ -26,12 +41,17 @@ pub(super) struct PushQueue(Arc<Shared>);
 struct Shared {
     max_bytes: usize,
     state: Mutex<State>,
+    /// Signals that the backlog has fallen to [`State::awaited_backlog`], or that the queue is closed.
+    drained: Notify,
 }
 
 #[derive(Debug)]
 struct State {
-    messages: Vec<Bytes>,
-    bytes: usize,
+    messages: PushChunks,
+    /// The bytes that the connection has taken or produced, and has not yet written.
+    output_bytes: usize,
+    /// The highest backlog for which a publisher waits.
+    awaited_backlog: Option<usize>,
     charge: Charge,
     closed: Option<CloseReason>,
     /// A push has happened since the connection last looked.
@@ -41,15 +61,25 @@ struct State {
 }
 
 impl State {
-    fn take_messages(&mut self) -> Vec<Bytes> {
-        self.bytes = 0;
-        self.charge.try_overdraw(0);
-        std::mem::take(&mut self.messages)
+    const fn backlog(&self) -> usize {
+        self.messages.len() + self.output_bytes
     }
 
-    fn close(&mut self, reason: CloseReason) {
-        self.closed = Some(reason);
-        self.take_messages();
+    fn take_messages(&mut self) -> Encoded {
+        self.charge.try_overdraw(0);
+        self.output_bytes += self.messages.len();
+        self.messages.take()
+    }
+
+    /// Allocates and charges space for `len` further bytes. Returns false if the budget is exhausted.
+    fn grow(&mut self, len: usize) -> bool {
+        self.messages.grow(len);
+        let backlog = self.backlog() + len;
+        if backlog as u64 <= SMALL_BYTES {
+            return true;
+        }
+        let tier = if backlog > LARGE_BACKLOG_BYTES { Tier::Large } else { Tier::Medium };
+        self.charge.resize_in(self.messages.capacity() as u64, tier).is_ok()
     }
 }
 
@@ -60,41 +90,127 @@ impl Pusher {
     /// never misses a message without noticing it.
     #[must_use]
     pub fn push(&self, message: Bytes) -> bool {
-        let mut state = lock(&self.0.state);
-        if state.closed.is_some() {
+        let mut buffer = self.lock();
+        if buffer.state.closed.is_some() {
             return false;
         }
-        state.bytes += message.len() + size_of::<Bytes>();
-        let bytes = state.bytes;
+        buffer.state.messages.push(message);
+        let bytes = buffer.state.messages.capacity();
         if bytes > self.0.max_bytes {
-            state.close(CloseReason::SlowReader);
-        } else if state.charge.resize(bytes as u64).is_err() {
-            state.close(CloseReason::MemoryBudget);
-        } else {
-            state.messages.push(message);
+            buffer.close(CloseReason::SlowReader);
+        } else if buffer.state.charge.resize(bytes as u64).is_err() {
+            buffer.close(CloseReason::MemoryBudget);
         }
-        let is_queued = state.closed.is_none();
-        state.is_changed = true;
-        let waker = state.waker.take();
-        drop(state);
+        let is_queued = buffer.state.closed.is_none();
+        buffer.wake();
+        is_queued
+    }
+
+    /// Locks the queue, to encode messages into it. The connection cannot proceed meanwhile.
+    #[inline]
+    #[must_use]
+    pub fn lock(&self) -> PushBuffer<'_> {
+        self.0.lock()
+    }
+
+    /// Waits until the [backlog](PushBuffer::backlog) is at most `bytes`, or the connection is closing.
+    /// The caller must have [woken](PushBuffer::wake) the connection. It is cancel-safe.
+    pub async fn drained_to(&self, bytes: usize) {
+        loop {
+            let drained = self.0.drained.notified();
+            {
+                let mut state = lock(&self.0.state);
+                if state.closed.is_some() || state.backlog() <= bytes {
+                    return;
+                }
+                state.awaited_backlog = state.awaited_backlog.max(Some(bytes));
+            }
+            drained.await;
+        }
+    }
+}
+
+impl Shared {
+    #[inline]
+    fn lock(&self) -> PushBuffer<'_> {
+        PushBuffer { shared: self, state: lock(&self.state) }
+    }
+}
+
+impl PushBuffer<'_> {
+    /// Returns the buffer to which the caller appends one message of at most `len` bytes, or `None` if
+    /// the connection is closing. The message may wait until a call of [`Self::wake`].
+    ///
+    /// The connection is closed if its [backlog](Self::backlog) would exceed the queue's limit or the
+    /// memory budget.
+    #[inline]
+    pub fn reserve(&mut self, len: usize) -> Option<&mut Vec<u8>> {
+        let fits = self.state.messages.has_space(len) && !self.exceeds_limit(len);
+        if !fits {
+            self.grow_or_close(len);
+        }
+        if self.state.closed.is_some() { None } else { Some(self.state.messages.tail()) }
+    }
+
+    /// Returns all bytes that wait for the socket, including those that have left the queue.
+    #[inline]
+    #[must_use]
+    pub fn backlog(&self) -> usize {
+        self.state.backlog()
+    }
+
+    /// Unlocks the queue, and makes the connection send its messages.
+    pub fn wake(mut self) {
+        self.state.is_changed = true;
+        let waker = self.state.waker.take();
+        drop(self);
         if let Some(waker) = waker {
             waker.wake();
         }
-        is_queued
+    }
+
+    #[inline]
+    fn exceeds_limit(&self, len: usize) -> bool {
+        self.backlog() + len > self.shared.max_bytes
+    }
+
+    #[cold]
+    fn grow_or_close(&mut self, len: usize) {
+        if self.state.closed.is_some() {
+            return;
+        }
+        if self.exceeds_limit(len) {
+            self.close(CloseReason::SlowReader);
+        } else if !self.state.grow(len) {
+            self.close(CloseReason::MemoryBudget);
+        }
+    }
+
+    /// Drops the messages, and wakes the connection and the publishers that wait for it.
+    fn close(&mut self, reason: CloseReason) {
+        self.state.closed = Some(reason);
+        self.state.take_messages();
+        self.state.output_bytes = 0;
+        self.state.is_changed = true;
+        self.shared.drained.notify_waiters();
+        if let Some(waker) = self.state.waker.take() {
+            waker.wake();
+        }
     }
 }
 
 impl PushQueue {
     pub(super) fn new(max_bytes: usize, charge: Charge) -> Self {
         let state = State {
-            messages: Vec::new(),
-            bytes: 0,
+            messages: PushChunks::default(),
+            output_bytes: 0,
+            awaited_backlog: None,
             charge,
             closed: None,
             is_changed: false,
             waker: None,
         };
-        Self(Arc::new(Shared { max_bytes, state: Mutex::new(state) }))
+        Self(Arc::new(Shared { max_bytes, state: Mutex::new(state), drained: Notify::new() }))
     }
 
     pub(super) fn pusher(&self) -> Pusher {
@@ -119,7 +235,7 @@ impl PushQueue {
         lock(&self.0.state).closed.map_or(Ok(()), Err)
     }
 
-    pub(super) fn take_messages(&self) -> Result<Vec<Bytes>, CloseReason> {
+    pub(super) fn take_messages(&self) -> Result<Encoded, CloseReason> {
         let mut state = lock(&self.0.state);
         state.is_changed = false;
         match state.closed {
@@ -127,13 +243,100 @@ impl PushQueue {
             None => Ok(state.take_messages()),
         }
     }
+
+    /// Records the bytes that the connection has yet to write, and resumes the publishers that wait.
+    pub(super) fn record_output(&self, bytes: usize) {
+        let mut state = lock(&self.0.state);
+        state.output_bytes = bytes;
+        let backlog = state.backlog();
+        let is_drained = state.awaited_backlog.take_if(|awaited| backlog <= *awaited).is_some();
+        drop(state);
+        if is_drained {
+            self.0.drained.notify_waiters();
+        }
+    }
 }
 
 impl Drop for PushQueue {
     fn drop(&mut self) {
-        let mut state = lock(&self.0.state);
-        state.close(CloseReason::Finished);
+        let mut buffer = self.0.lock();
         // A pusher that outlives the connection must not keep its task in memory.
-        state.waker = None;
+        buffer.state.waker = None;
+        buffer.close(CloseReason::Finished);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+    use telemetry::metrics::Registry;
+
+    use super::*;
+    use crate::budget::Budget;
+
+    const MIB: usize = 1 << 20;
+
+    fn budget(bytes: usize) -> Budget {
+        Budget::new(bytes as u64, &Registry::default())
+    }
+
+    fn encode(pusher: &Pusher, len: usize) -> bool {
+        let mut buffer = pusher.lock();
+        let Some(out) = buffer.reserve(len) else { return false };
+        out.resize(out.len() + len, b'x');
+        true
+    }
+
+    #[test]
+    fn encoded_messages_wait_for_one_wakeup() {
+        let queue = PushQueue::new(MIB, budget(MIB).charge());
+        assert!(encode(&queue.pusher(), 10));
+        assert!(encode(&queue.pusher(), 20));
+        assert!(queue.changed().now_or_never().is_none());
+        queue.pusher().lock().wake();
+        assert!(queue.changed().now_or_never().is_some());
+        assert_eq!(queue.take_messages().unwrap().len(), 30);
+    }
+
+    #[test]
+    fn limit_includes_bytes_that_connection_has_not_written() {
+        let queue = PushQueue::new(100, budget(MIB).charge());
+        assert!(encode(&queue.pusher(), 100));
+        queue.take_messages().unwrap();
+        queue.record_output(60);
+        assert!(encode(&queue.pusher(), 40));
+        assert!(!encode(&queue.pusher(), 1));
+        assert_eq!(queue.check(), Err(CloseReason::SlowReader));
+        assert!(queue.changed().now_or_never().is_some());
+    }
+
+    #[test]
+    fn large_backlog_exhausts_budget_before_small_one() {
+        let budget = budget(32 * MIB);
+        let [first, second, healthy] = [(); 3].map(|()| PushQueue::new(64 * MIB, budget.charge()));
+        assert!(encode(&first.pusher(), 12 * MIB));
+        assert!(encode(&second.pusher(), 12 * MIB));
+        assert!(encode(&healthy.pusher(), 2 * MIB));
+        assert!(!encode(&second.pusher(), MIB));
+        assert_eq!(second.check(), Err(CloseReason::MemoryBudget));
+        assert_eq!(budget.used(), 14 * MIB as u64);
+    }
+
+    #[test]
+    fn waiting_publisher_resumes_when_backlog_falls_or_connection_ends() {
+        let queue = PushQueue::new(MIB, budget(MIB).charge());
+        let pusher = queue.pusher();
+        queue.record_output(100);
+        let mut half_drained = pin!(pusher.drained_to(50));
+        let mut drained = pin!(pusher.drained_to(0));
+        assert!(half_drained.as_mut().now_or_never().is_none());
+        assert!(drained.as_mut().now_or_never().is_none());
+        queue.record_output(50);
+        assert!(half_drained.now_or_never().is_some());
+        assert!(drained.as_mut().now_or_never().is_none());
+        drop(queue);
+        assert!(drained.now_or_never().is_some());
     }
 }

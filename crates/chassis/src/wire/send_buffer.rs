@@ -13,6 +13,9 @@ use super::reply::Encoded;
 /// A part up to this size is copied, so that small replies share one buffer and one TLS record.
 const MAX_COPIED_BYTES: usize = 8 << 10;
 
+/// The size up to which contiguous replies are joined.
+const MAX_TAIL_BYTES: usize = 64 << 10;
+
 /// Maximum number of parts in one system call.
 const MAX_SLICES: usize = 64;
 
@@ -37,6 +40,11 @@ impl SendBuffer {
         self.len += encoded.len();
         match encoded {
             Encoded::Contiguous(bytes) if self.tail.is_empty() => self.tail = bytes,
+            // A backlog in one growing buffer would be copied again and again, and freed only at its end.
+            Encoded::Contiguous(bytes) if self.tail.len() + bytes.len() > MAX_TAIL_BYTES => {
+                self.seal_tail();
+                self.tail = bytes;
+            }
             Encoded::Contiguous(bytes) => self.tail.extend_from_slice(&bytes),
             Encoded::Parts(parts) => {
                 let copied =

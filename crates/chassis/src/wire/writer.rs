@@ -46,6 +46,10 @@ impl Writer {
         self.has_unsent
     }
 
+    pub(super) const fn unsent_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
     /// Returns true if fewer than `limit` bytes wait. A deferred reply does not count, because only one
     /// is in memory at a time.
     pub(super) const fn has_capacity(&self, limit: usize) -> bool {
@@ -70,6 +74,10 @@ impl Writer {
 
     /// Appends the result of a deferred reply, all of which the client must read within the timeout.
     pub(super) fn append_deferred(&mut self, encoded: Encoded) {
+        // An empty result only ends a wait, and must not put a deadline on earlier output.
+        if encoded.len() == 0 {
+            return;
+        }
         self.append(encoded);
         self.deferred_bytes = self.buffer.len();
         self.waiting.reset();
