@@ -275,6 +275,18 @@ pub enum Correlation {
 }
 
 impl BaseSettings {
+    /// Returns true if the listeners for clients use TLS.
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
+        self.tls.is_on()
+    }
+
+    /// Returns true if every client must present a certificate.
+    #[must_use]
+    pub fn requires_client_certificate(&self) -> bool {
+        self.tls.requires_client_certificate()
+    }
+
     /// Returns the defaults of `service`, with its client port and peer port.
     #[must_use]
     pub fn new(service: &str, port: u16, peer_port: u16) -> Self {

@@ -200,6 +200,9 @@ impl<P: Protocol> Connection<P> {
         // The handshake reports its own failure, with the cause.
         let secured = tls.start(stream, self.address).await.ok_or(CloseReason::ClientClosed)?;
         self.replace_socket(Either::Right(secured.stream));
+        if let Some(name) = &secured.common_name {
+            self.listing.set_user(name);
+        }
         self.protocol.secured(secured.common_name);
         Ok(())
     }
