@@ -67,6 +67,7 @@
 //! - [`request_results`]: the stored results of commands that must be applied at most once.
 //! - [`filter`]: subscription filters on message attributes.
 //! - [`subject`]: wildcard patterns over topic names.
+//! - [`live`]: live subjects, and the index of their subscriptions.
 //!
 //! Formats and value types:
 //!
@@ -132,6 +133,7 @@ pub mod frame;
 pub mod catalog;
 pub mod placement;
 
+pub mod live;
 pub mod partition;
 pub mod queue;
 pub mod routing;
