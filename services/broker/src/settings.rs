@@ -3,7 +3,7 @@
 //! They come from `deploy/config/broker.toml`, then from `QUARTET_*` variables, then from flags.
 
 use broker_amqp::AmqpSettings;
-use broker_core::config::{self, Cluster, DefaultRetention, Limits, Webhooks};
+use broker_core::config::{self, Cluster, DefaultRetention, Limits, LiveSettings, Webhooks};
 use broker_kafka::KafkaSettings;
 use broker_sqs::SqsSettings;
 use broker_streams::StreamsSettings;
@@ -30,6 +30,8 @@ pub(crate) struct Settings {
     pub broker: BrokerSection,
     /// Cluster membership and replica placement.
     pub cluster: Cluster,
+    /// Limits of live subjects.
+    pub live: LiveSettings,
     /// The listeners for Kafka clients.
     pub kafka: KafkaSettings,
     /// The listener for AMQP 0-9-1 clients.
@@ -63,6 +65,7 @@ impl Default for Settings {
             scrub: core.scrub,
             broker: BrokerSection::default(),
             cluster: core.cluster,
+            live: core.live,
             kafka: KafkaSettings::default(),
             amqp: AmqpSettings::default(),
         }
@@ -103,6 +106,7 @@ impl Settings {
             scrub: self.scrub,
             broker: limits,
             cluster: self.cluster.clone(),
+            live: self.live,
             consumer_groups: self.kafka.consumer_groups(),
             transactions: self.kafka.transactions(),
         }

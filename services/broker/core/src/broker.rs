@@ -17,6 +17,7 @@ use crate::consumers::Consumers;
 use crate::direct_replies::DirectReplies;
 use crate::exchanges::Exchanges;
 use crate::idempotency::Idempotency;
+use crate::live::Hub;
 use crate::node::{Activity, Node};
 use crate::peer_ops::PeerOps;
 use crate::queues::Queues;
@@ -51,6 +52,7 @@ pub struct Broker {
     pub consumers: Consumers,
     pub request_reply: RequestReply,
     pub direct_replies: DirectReplies,
+    pub live: Arc<Hub>,
     pub streams: Arc<Streams>,
     pub webhooks: Arc<Webhooks>,
     pub cluster: ClusterAdmin,
@@ -75,6 +77,7 @@ impl Broker {
         let queues = Queues::new(&router, correlation, storage_limiter.clone());
         let streams =
             Streams::new(&router, catalog.clone(), limits.max_waiters, storage_limiter.clone());
+        let live = Hub::new(context, &router);
         let direct_replies = DirectReplies::new(&router);
         let topics = Topics::new(&router, storage_limiter.clone());
         let exchanges = Exchanges::new(
@@ -108,6 +111,7 @@ impl Broker {
                 correlation,
             ),
             direct_replies,
+            live,
             exchanges: Arc::new(exchanges),
             streams: Arc::new(streams),
             sessions: Arc::new(Sessions::new(&router, catalog.clone())),
@@ -138,6 +142,7 @@ impl Broker {
             backup_sessions: self.backups.sessions.clone(),
             endpoints: self.webhooks.endpoints.clone(),
             mailboxes: self.direct_replies.mailboxes.clone(),
+            live: self.live.clone(),
             shards: self.consumer_groups.shards.clone(),
             transaction_shards: self.transactions.shards.clone(),
         }

@@ -34,6 +34,7 @@
 //! - `consumer_groups`: the coordinators of Kafka's consumer groups.
 //! - `coordinator`: runs a Kafka coordinator on the partitions of a hidden topic.
 //! - `streams`: Durable Streams.
+//! - `live`: live subjects, whose messages are not stored.
 //! - `exchanges`: exchanges and bindings, the publish path through them, and forwarding.
 //! - `sessions`: connections that declare queues and own the exclusive ones.
 //! - `request_reply`: request-reply over queues.
@@ -83,6 +84,7 @@ pub mod error;
 pub mod exchanges;
 pub mod handlers;
 pub mod idempotency;
+pub mod live;
 mod maintenance;
 mod metrics;
 pub mod node;

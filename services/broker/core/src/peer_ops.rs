@@ -22,6 +22,7 @@ use crate::direct_replies::{DeliverReply, Mailboxes};
 use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::exchanges::freshness::AwaitRevision;
+use crate::live::{Hub, ReplyGrantQuery};
 use crate::replicas::CompletenessQuery;
 use crate::route::peer_probe::TimeResponse;
 use crate::route::scatter::CombinedCall;
@@ -43,6 +44,7 @@ pub(crate) struct PeerOps {
     pub(crate) backup_sessions: Arc<Sessions>,
     pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) mailboxes: Arc<Mailboxes>,
+    pub(crate) live: Arc<Hub>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) transaction_shards: Arc<transactions::Shards>,
 }
@@ -164,6 +166,7 @@ impl PeerOps {
             // A combined call does not contain another one.
             OpKind::Combined => None,
             OpKind::DirectReply => self.direct_reply(op),
+            OpKind::ReplyGrantQuery => self.reply_grant(op),
             OpKind::Copies => self.copies(op).await,
             OpKind::AwaitRevision => self.await_revision(op).await,
             OpKind::WriteCatalog => self.write_catalog(op).await,
@@ -252,6 +255,14 @@ impl PeerOps {
         let outcome = request.execute(&self.mailboxes);
         span.succeed();
         Some(wire::encode_reply(&Ok::<_, MessageError>(outcome)))
+    }
+
+    fn reply_grant(&self, query: &[u8]) -> Option<Vec<u8>> {
+        let query: ReplyGrantQuery = wire::decode(query)?;
+        let span = peer_span(OpKind::ReplyGrantQuery, CATALOG);
+        let is_granted = query.execute(&self.live);
+        span.succeed();
+        Some(wire::encode_reply(&Ok::<_, MessageError>(is_granted)))
     }
 
     fn session_query(&self, query: &[u8]) -> Option<Vec<u8>> {

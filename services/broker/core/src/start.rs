@@ -30,6 +30,7 @@ impl ServiceSettings for Settings {
 
     fn validate(&self) -> Result<(), String> {
         self.broker.validate()?;
+        self.live.validate(self.broker.max_message_bytes)?;
         self.scrub.validate()?;
         self.cluster.validate(&self.base.node)?;
         let members = &self.cluster.members;

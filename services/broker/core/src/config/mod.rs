@@ -1,6 +1,7 @@
 //! The settings of the core. The `broker` crate reads them, together with those of the protocols.
 
 mod cluster;
+mod live;
 
 use chassis::config::BaseSettings;
 use chassis::scrub::ScrubSettings;
@@ -9,6 +10,7 @@ use messaging::config::Retention;
 use serde::{Deserialize, Serialize};
 
 pub use cluster::Cluster;
+pub use live::LiveSettings;
 
 /// The name of the service, which its data directory also records.
 pub const SERVICE_NAME: &str = "broker";
@@ -24,6 +26,8 @@ pub struct Settings {
     pub broker: Limits,
     /// Cluster membership and replica placement.
     pub cluster: Cluster,
+    /// Limits of live subjects.
+    pub live: LiveSettings,
     /// The coordination of consumer groups.
     pub consumer_groups: ConsumerGroupSettings,
     /// The coordination of transactions.
@@ -159,6 +163,7 @@ impl Default for Settings {
             scrub: ScrubSettings::default(),
             broker: Limits::default(),
             cluster: Cluster::default(),
+            live: LiveSettings::default(),
             consumer_groups: ConsumerGroupSettings::default(),
             transactions: TransactionSettings::default(),
         }

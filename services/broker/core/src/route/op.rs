@@ -148,6 +148,7 @@ pub(crate) enum OpKind {
     PollLink,
     StoreAcks,
     ListConsumers,
+    ReplyGrantQuery,
 }
 
 /// The replica that can execute an operation.

@@ -1,0 +1,123 @@
+//! The state that all live publishers and subscribers of a broker share.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use chassis::Context;
+use chassis::budget::{Budget, Charge};
+use consensus::NodeId;
+use messaging::live::InboxRule;
+use telemetry::metrics::Registry;
+
+use super::LiveSettings;
+use super::metrics::Metrics;
+use super::reply_grants::GrantsByToken;
+use super::table::Table;
+use crate::config::Settings;
+use crate::route::Router;
+
+/// The live subjects of one broker.
+pub struct Hub {
+    pub(super) node: NodeId,
+    /// `None` in unit tests, which have no peer calls.
+    pub(super) router: Option<Arc<Router>>,
+    pub(super) metrics: Metrics,
+    pub(super) reply_grants: GrantsByToken,
+    /// `None` in unit tests.
+    budget: Option<Budget>,
+    settings: LiveSettings,
+    max_message_bytes: usize,
+    table: RwLock<Table>,
+    /// A copy of [`Table::generation`], which a publisher reads without the lock.
+    generation: CacheLine,
+    next_id: CacheLine,
+}
+
+/// A counter that shares its cache line with no other field.
+#[repr(align(128))]
+struct CacheLine(AtomicU64);
+
+impl Hub {
+    pub(crate) fn new(context: &Context<Settings>, router: &Arc<Router>) -> Arc<Self> {
+        let has_tokens = context.token_verifier().is_some();
+        let inboxes = if has_tokens { InboxRule::Private } else { InboxRule::Public };
+        let hub = Arc::new(Self {
+            router: Some(router.clone()),
+            budget: Some(context.budget().clone()),
+            ..Self::detached(router.node.id(), &context.config, inboxes, &context.metrics)
+        });
+        if has_tokens {
+            let expiring = hub.clone();
+            let expire = async move { expiring.reply_grants.expire().await };
+            context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(expire));
+        }
+        hub
+    }
+
+    /// Creates a hub that makes no peer calls and has no memory budget.
+    pub(super) fn detached(
+        node: NodeId,
+        config: &Settings,
+        inboxes: InboxRule,
+        registry: &Registry,
+    ) -> Self {
+        let table = Table::new(inboxes);
+        Self {
+            node,
+            router: None,
+            budget: None,
+            metrics: Metrics::new(registry),
+            reply_grants: GrantsByToken::default(),
+            settings: config.live,
+            max_message_bytes: config.broker.max_message_bytes.try_into().unwrap_or(usize::MAX),
+            generation: CacheLine(AtomicU64::new(table.generation())),
+            table: RwLock::new(table),
+            next_id: CacheLine(AtomicU64::new(1)),
+        }
+    }
+
+    pub const fn settings(&self) -> &LiveSettings {
+        &self.settings
+    }
+
+    /// Returns the limit on the [size](super::Message::size) of a message.
+    pub const fn max_message_bytes(&self) -> usize {
+        self.max_message_bytes
+    }
+
+    /// Counts a subscriber that its protocol has disconnected for reading too slowly.
+    pub fn count_slow_subscriber(&self, protocol: &'static str) {
+        self.metrics.slow_subscribers.with(&[protocol]).inc();
+    }
+
+    /// Returns an empty charge to the memory budget.
+    pub(super) fn charge(&self) -> Charge {
+        self.budget.as_ref().map_or_else(Charge::current, Budget::charge)
+    }
+
+    /// Returns a number that is not 0, and that this hub has not returned before.
+    pub(super) fn next_id(&self) -> u64 {
+        self.next_id.0.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.0.load(Ordering::Acquire)
+    }
+
+    pub(super) fn table(&self) -> RwLockReadGuard<'_, Table> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the table, and invalidates the routes that the change affects.
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
+        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut table);
+        // An unconditional store would take the cache line from every publisher.
+        if table.generation() != self.generation() {
+            self.generation.0.store(table.generation(), Ordering::Release);
+        }
+        self.metrics.subscriptions.set_count(table.subscriptions());
+        self.metrics.index_bytes.set_count(table.bytes() as u64);
+        result
+    }
+}

@@ -1,0 +1,155 @@
+//! The reply subjects that a token has received, and to which it may therefore publish.
+//!
+//! The grants of a token are two generations of keyed hashes. A new generation replaces the older
+//! one after [`GENERATION_TIME`] or [`GENERATION_SIZE`] requests, so a request needs no clock.
+
+use std::collections::{HashMap, HashSet};
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use messaging::catalog::CATALOG;
+use serde::{Deserialize, Serialize};
+
+use super::Hub;
+use crate::route::{OpKind, PeerRequest};
+
+/// A token may answer a request for at least this time, unless it receives too many others.
+const GENERATION_TIME: Duration = Duration::from_secs(600);
+
+/// A token may answer at least this many of its latest requests. Two generations take 2.4 MB.
+const GENERATION_SIZE: usize = 100_000;
+
+/// Timeout of asking the other brokers for a grant.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The grants of the tokens that have a client on this broker, or have had one recently.
+#[derive(Default)]
+pub(super) struct GrantsByToken(Mutex<HashMap<String, Arc<ReplyGrants>>>);
+
+/// The grants of one token, which all its clients on this broker share.
+#[derive(Default)]
+pub(super) struct ReplyGrants {
+    hasher: RandomState,
+    generations: Mutex<Generations>,
+}
+
+#[derive(Default)]
+struct Generations {
+    current: HashSet<u64>,
+    previous: HashSet<u64>,
+}
+
+impl Generations {
+    fn rotate(&mut self) {
+        self.previous = std::mem::take(&mut self.current);
+    }
+}
+
+impl ReplyGrants {
+    pub(super) fn insert(&self, subject: &[u8]) {
+        let hash = self.hasher.hash_one(subject);
+        let mut generations = lock(&self.generations);
+        if generations.current.len() >= GENERATION_SIZE {
+            generations.rotate();
+        }
+        generations.current.insert(hash);
+    }
+
+    pub(super) fn contains(&self, subject: &[u8]) -> bool {
+        let hash = self.hasher.hash_one(subject);
+        let generations = lock(&self.generations);
+        generations.current.contains(&hash) || generations.previous.contains(&hash)
+    }
+}
+
+impl GrantsByToken {
+    pub(super) fn of(&self, token: &str) -> Arc<ReplyGrants> {
+        lock(&self.0).entry(token.to_owned()).or_default().clone()
+    }
+
+    /// Drops old grants, and the tokens without grants and clients. It never returns.
+    pub(super) async fn expire(&self) {
+        loop {
+            tokio::time::sleep(GENERATION_TIME).await;
+            self.rotate();
+        }
+    }
+
+    fn rotate(&self) {
+        lock(&self.0).retain(|_, grants| {
+            let mut generations = lock(&grants.generations);
+            generations.rotate();
+            !generations.previous.is_empty() || Arc::strong_count(grants) > 1
+        });
+    }
+}
+
+/// Asks whether a token has received a reply subject on the addressed broker. A REST responder reads
+/// on one connection and replies on another, which a load balancer may send to any broker.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ReplyGrantQuery {
+    pub(super) token: String,
+    pub(super) subject: Vec<u8>,
+}
+
+impl PeerRequest for ReplyGrantQuery {
+    const KIND: OpKind = OpKind::ReplyGrantQuery;
+    const IDEMPOTENT: bool = true;
+    type Reply = bool;
+}
+
+impl ReplyGrantQuery {
+    pub(crate) fn execute(&self, hub: &Hub) -> bool {
+        let grants = lock(&hub.reply_grants.0).get(&self.token).cloned();
+        grants.is_some_and(|grants| grants.contains(&self.subject))
+    }
+
+    /// Returns true if any linked broker has the grant.
+    pub(super) async fn ask_peers(&self, hub: &Hub) -> bool {
+        let Some(router) = &hub.router else { return false };
+        let brokers = hub.table().linked_brokers();
+        let calls: FuturesUnordered<_> =
+            brokers.into_iter().map(|broker| router.call(broker, CATALOG, self)).collect();
+        let any_grant = calls.any(|reply| std::future::ready(matches!(reply, Ok(true))));
+        tokio::time::timeout(QUERY_TIMEOUT, any_grant).await.unwrap_or(false)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grant_survives_one_generation_of_requests_and_not_two() {
+        let grants = ReplyGrants::default();
+        let fill = |generation: usize| {
+            for number in generation * GENERATION_SIZE..(generation + 1) * GENERATION_SIZE {
+                grants.insert(&number.to_be_bytes());
+            }
+        };
+        grants.insert(b"reply");
+        fill(0);
+        assert!(grants.contains(b"reply"));
+        fill(1);
+        assert!(!grants.contains(b"reply"));
+    }
+
+    #[test]
+    fn grant_expires_after_two_rotations_and_idle_token_is_forgotten() {
+        let tokens = GrantsByToken::default();
+        let connected = tokens.of("connected");
+        tokens.of("worker").insert(b"reply");
+        assert!(!connected.contains(b"reply"));
+        tokens.rotate();
+        assert!(tokens.of("worker").contains(b"reply"));
+        tokens.rotate();
+        assert_eq!(lock(&tokens.0).keys().collect::<Vec<_>>(), ["connected"]);
+    }
+}
