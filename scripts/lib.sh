@@ -127,6 +127,22 @@ find_built_etcd() {
     etcd=$(build_etcd) && PATH="$(dirname "$etcd"):$PATH"
 }
 
+# install_go COMMAND VERSION: builds a Go command into the target directory once, and prints its directory.
+install_go() {
+    local directory="$target/tools/${1##*/}-$2"
+    if [ ! -d "$directory" ]; then
+        command -v go >/dev/null || return 1
+        echo "building $1 $2, once" >&2
+        mkdir -p "$directory.new"
+        GOBIN="$directory.new" nice -n 19 go install "$1@$2" >"$directory.log" 2>&1 || {
+            echo "it does not build, see $directory.log" >&2
+            return 1
+        }
+        mv "$directory.new" "$directory"
+    fi
+    echo "$directory"
+}
+
 # find_conda_package NAME VERSION [PACKAGE]: puts the programs of a conda-forge package first on PATH. Installs them
 # into the target directory on the first call.
 find_conda_package() {

@@ -31,6 +31,9 @@ class Process:
         self.returncode: int | None = None
         """The exit code, or 128 plus the signal."""
 
+    def host(self, listener: str = "listen") -> str:
+        return self.addresses[listener].rpartition(":")[0]
+
     def port(self, listener: str = "listen") -> int:
         return int(self.addresses[listener].rpartition(":")[2])
 

@@ -1,23 +1,18 @@
 """Test classes that share a cluster, and the checks that every client program passes."""
 
 import os
-import signal
 import ssl
-import subprocess
-import tempfile
-import unittest
 from contextlib import contextmanager, suppress
-from pathlib import Path
 
 import pika
 from pika.exceptions import AMQPError, ChannelClosedByBroker
-from qa.servers import environment, wait_until
+from qa.cluster_tests import WAIT_SECONDS, Program, SharedClusterTest
+from qa.servers import wait_until
 
 from .servers import Brokers, RabbitMq
 
 AGAINST_RABBITMQ = bool(os.environ.get("AMQP_RABBITMQ"))
 QUORUM = {"x-queue-type": "quorum"}
-WAIT_SECONDS = 240
 NOT_FOUND = 404
 RESOURCE_LOCKED = 405
 
@@ -27,7 +22,7 @@ def quartet_only(test):
     return None if AGAINST_RABBITMQ else test
 
 
-class ClusterTest(unittest.TestCase):
+class ClusterTest(SharedClusterTest):
     """Tests that share three nodes, with helpers for pika."""
 
     secure = False
@@ -35,16 +30,6 @@ class ClusterTest(unittest.TestCase):
     @classmethod
     def new_servers(cls):
         return RabbitMq(3, cls.secure) if AGAINST_RABBITMQ else Brokers(3, cls.secure)
-
-    @classmethod
-    def setUpClass(cls):
-        cls.servers = cls.enterClassContext(cls.new_servers())
-
-    def run(self, result=None):
-        before = len(result.errors) + len(result.failures)
-        super().run(result)
-        if len(result.errors) + len(result.failures) > before:
-            print(self.servers.logs(), flush=True)
 
     def parameters(self, index=0, password=None):
         parameters = pika.URLParameters(self.servers.url(index, password))
@@ -128,67 +113,13 @@ class ClusterTest(unittest.TestCase):
         leader = self.servers.leader(queue)
         return leader, (leader + 1) % self.servers.size
 
-    @contextmanager
-    def killed(self, index):
-        self.servers.kill(index)
-        try:
-            yield
-        finally:
-            self.servers.restart(index)
-
-
-class Program:
-    """A client program in a process group of its own, which also contains its workers."""
-
-    def __init__(self, command, servers):
-        self.output = Path(tempfile.mkdtemp(dir=servers.directory))
-        variables = environment() | {"PYTHONDONTWRITEBYTECODE": "1"}
-        if servers.secure:
-            variables |= dict.fromkeys(("SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"), str(servers.ca_file))
-        with (self.output / "stdout").open("wb") as stdout, (self.output / "stderr").open("wb") as stderr:
-            self.process = subprocess.Popen(
-                command, cwd=self.output, env=variables, stdout=stdout, stderr=stderr, start_new_session=True
-            )
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, error_type, *_details):
-        with suppress(ProcessLookupError):
-            os.killpg(self.process.pid, signal.SIGKILL)
-        self.process.wait()
-        if error_type:
-            print((self.output / "stderr").read_text()[-6000:], flush=True)
-
-    def count(self, line):
-        return (self.output / "stdout").read_text().splitlines().count(line)
-
-    def await_lines(self, line, more=1):
-        """Waits until the program has printed a line `more` further times."""
-        wanted = self.count(line) + more
-
-        def has_printed():
-            status = self.process.poll()
-            if self.count(line) >= wanted:
-                return True
-            if status is not None:
-                raise AssertionError(f"the client exited with status {status}")
-            return False
-
-        wait_until(f"the client prints {line!r}", has_printed, WAIT_SECONDS)
-
-    def await_whole_round(self):
-        """The first round that ends may have started before the call."""
-        self.await_lines("round", 2)
-
 
 class BasicsCheck:
     """Runs `command basics URL`, which uses the client's features, prints `done` and exits."""
 
     def test_features_work(self):
         with Program([*self.command, "basics", self.servers.url(1)], self.servers) as program:
-            self.assertEqual(program.process.wait(WAIT_SECONDS), 0)
-            self.assertEqual(program.count("done"), 1)
+            program.await_success()
 
 
 class RoundChecks:
@@ -222,7 +153,7 @@ class RoundChecks:
         leader, follower = self.declare_replicated("killed")
         with self.rounds(follower, "killed") as program:
             program.await_whole_round()
-            with self.killed(leader):
+            with self.servers.killed(leader):
                 program.await_whole_round()
             program.await_whole_round()
 

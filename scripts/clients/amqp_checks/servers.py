@@ -2,88 +2,31 @@
 
 from __future__ import annotations
 
-import http.client
-import json
 import os
-import signal
-import socket
-import ssl
 import subprocess
-import tempfile
-from abc import ABC, abstractmethod
-from collections.abc import Iterator
-from contextlib import contextmanager
+from abc import abstractmethod
 from pathlib import Path
-from typing import Any, Self
 from urllib.parse import quote
 
-from qa import launcher
-from qa.servers import TIMEOUT_SECONDS, check_running, environment, open_log, wait_until
+from qa import clusters
+from qa.clusters import LOOPBACK, listens
+from qa.servers import check_running, environment, open_log, wait_until
 
 TOOLS = Path(os.environ.get("AMQP_TOOLS", ""))
 SOURCES = Path(__file__).parent
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{TOOLS}/classes:{TOOLS}/java/*"]
-LOOPBACK = "127.0.0.1"
 RABBITMQ_FIRST_PORT = 29400
 RABBITMQ_FIRST_DISTRIBUTION_PORT = 29410
 EPMD_PORT = 29420
 RABBITMQ_START_SECONDS = 300
 
 
-def listens(port: int) -> bool:
-    with socket.socket() as connection:
-        return connection.connect_ex((LOOPBACK, port)) == 0
-
-
-def create_certificate(directory: Path, name: str, *options: str) -> None:
-    command = ["openssl", "req", "-x509", "-config", "/dev/null", "-nodes", "-days", "1", "-subj", f"/CN={name}"]
-    command += ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-keyout", f"{name}.key", "-out", f"{name}.pem"]
-    subprocess.run([*command, *options], cwd=directory, check=True, capture_output=True)
-
-
-class Servers(ABC):
-    """A cluster that runs inside a `with` block. A node is known by its index. `secure` requires TLS and a password."""
-
-    def __init__(self, size: int, secure: bool) -> None:
-        self.size = size
-        self.secure = secure
-        self.temporary = tempfile.TemporaryDirectory()
-        self.directory = Path(self.temporary.name)
-        self.ca_file = self.directory / "ca.pem"
-        self.password = "guest"
-        self.addresses: list[tuple[str, int]] = []
-        self.processes: dict[int, launcher.AnyProcess] = {}
-
-    @abstractmethod
-    def start(self) -> None:
-        """Starts all nodes, and waits until they accept clients."""
-
-    @abstractmethod
-    def restart(self, index: int) -> None:
-        """Starts a node that has exited, and waits until it accepts clients."""
+class Servers(clusters.Servers):
+    """A cluster that serves AMQP."""
 
     @abstractmethod
     def leader(self, queue: str) -> int:
         """Returns the leader of a new quorum queue that a client has declared on node 0."""
-
-    def __enter__(self) -> Self:
-        try:
-            if self.secure:
-                self.create_certificates()
-            self.start()
-        except BaseException:
-            self.close()
-            raise
-        return self
-
-    def __exit__(self, *_exception: object) -> None:
-        self.close()
-
-    def create_certificates(self) -> None:
-        authority = ["-addext", "basicConstraints=critical,CA:TRUE", "-addext", "keyUsage=critical,keyCertSign"]
-        create_certificate(self.directory, "ca", *authority)
-        server = ["-addext", f"subjectAltName=IP:{LOOPBACK}", "-addext", "extendedKeyUsage=serverAuth"]
-        create_certificate(self.directory, "node", "-CA", "ca.pem", "-CAkey", "ca.key", *server)
 
     def url(self, index: int = 0, password: str | None = None) -> str:
         """Without a password, the URL leaves the login to the client's defaults."""
@@ -92,95 +35,14 @@ class Servers(ABC):
             return f"amqp://{host}:{port}"
         return f"amqps://app:{quote(password or self.password, safe='')}@{host}:{port}"
 
-    def kill(self, index: int) -> None:
-        self.processes[index].kill()
-        self.processes[index].wait()
 
-    def crash_and_restart(self) -> None:
-        for index in range(self.size):
-            self.kill(index)
-        self.start()
-
-    @contextmanager
-    def paused(self, index: int) -> Iterator[None]:
-        self.processes[index].send_signal(signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            self.processes[index].send_signal(signal.SIGCONT)
-
-    def logs(self) -> str:
-        """Returns the end of each server's log."""
-        files = sorted(self.directory.glob("log/*.log"))
-        return "\n".join(f"{file.name}:\n{file.read_text()[-1200:]}" for file in files)
-
-    def close(self) -> None:
-        for index in self.processes:
-            self.kill(index)
-        self.temporary.cleanup()
-
-
-class Brokers(Servers):
-    """Quartet. `node` has further keys of the brokers' entry in the cluster description.
-
-    The password is a token with the role `admin`. `tokens` also has `limited`, for the names that start with `app.`.
-    """
-
-    def __init__(self, size: int = 3, secure: bool = False, node: dict[str, Any] | None = None) -> None:
-        super().__init__(size, secure)
-        self.node = node or {}
-        self.nodes: list[launcher.Process] = []
-        self.tokens: dict[str, str] = {}
-
-    def start(self) -> None:
-        node = {"service": "broker", "program": launcher.find_program("broker"), "count": self.size}
-        description: dict[str, Any] = {"nodes": [node | {"listeners": ["amqp.listen"]} | self.node]}
-        if self.secure:
-            limited = {"roles": ["write", "consume"], "prefixes": ["app."]}
-            description["tokens"] = {"admin": {"roles": ["admin"]}, "limited": limited}
-            description["tls"] = {"certificate_file": "node.pem", "key_file": "node.key", "ca_file": "ca.pem"}
-        arguments = ["up", "--file=-", "--detach", f"--owner={os.getpid()}"]
-        started = launcher.run_launcher(arguments, self.directory, json.dumps(description))
-        self.nodes = [launcher.Process(process) for process in started["processes"]]
-        self.processes = dict(enumerate(self.nodes))
-        self.addresses = [(LOOPBACK, process.port("amqp.listen")) for process in self.nodes]
-        if self.secure:
-            self.tokens = started["tokens"]
-            self.password = self.tokens["admin"]
-
-    def restart(self, index: int) -> None:
-        self.nodes[index] = launcher.restart(self.nodes[index], self.directory)
-        self.processes[index] = self.nodes[index]
+class Brokers(clusters.Brokers, Servers):
+    listener = "amqp.listen"
+    consumer_role = "consume"
 
     def leader(self, queue: str) -> int:
-        names = [process.name for process in self.nodes]
-        reported = []
-
-        def has_leader() -> bool:
-            reported.append(self.rest("GET", f"queues/{quote(queue, safe='')}")["placement"].get("leader"))
-            return reported[-1] in names
-
-        wait_until(f"{queue} has a leader", has_leader)
-        return names.index(reported[-1])
-
-    def rest(self, method: str, path: str, body: Any = None, index: int = 0) -> Any:
-        """Sends a request that must succeed, and returns the JSON of the response."""
-        port = self.nodes[index].port()
-        connection = http.client.HTTPConnection(LOOPBACK, port, timeout=TIMEOUT_SECONDS)
-        headers = {"content-type": "application/json"}
-        if self.secure:
-            context = ssl.create_default_context(cafile=self.ca_file)
-            connection = http.client.HTTPSConnection(LOOPBACK, port, timeout=TIMEOUT_SECONDS, context=context)
-            headers["authorization"] = f"Bearer {self.password}"
-        try:
-            connection.request(method, f"/v1/{path}", None if body is None else json.dumps(body), headers)
-            response = connection.getresponse()
-            content = response.read()
-        finally:
-            connection.close()
-        if response.status >= 300:
-            raise RuntimeError(f"{method} {path} returned {response.status}: {content!r}")
-        return json.loads(content) if content else None
+        path = f"queues/{quote(queue, safe='')}"
+        return self.await_leader(queue, lambda: self.rest("GET", path)["placement"].get("leader"))
 
 
 class RabbitMq(Servers):

@@ -25,7 +25,7 @@ class Leaders(fixture.RoundChecks, fixture.ClusterTest):
         channel = self.channel(follower)
         bodies = [b"%d" % number for number in range(4000)]
         self.publish(channel, "ordered", bodies[:2000])
-        with self.killed(leader):
+        with self.servers.killed(leader):
             self.publish(channel, "ordered", bodies[2000:])
             self.assertEqual(self.bodies(channel, "ordered", len(bodies)), bodies)
 
@@ -43,7 +43,7 @@ class Leaders(fixture.RoundChecks, fixture.ClusterTest):
                 return False
             return True
 
-        with self.killed(leader):
+        with self.servers.killed(leader):
             self.poll_until("a message is confirmed", is_confirmed, channel)
             self.poll_until("it is delivered", lambda: deliveries[-1][2] == b"after", channel)
             repeated = [method for method, _, body in deliveries[1:] if body == b"before"]
@@ -59,7 +59,7 @@ class Leaders(fixture.RoundChecks, fixture.ClusterTest):
         deliveries = self.subscribe(channel, "abandoned")
         channel.basic_publish("", "abandoned", b"job")
         self.poll_until("the message is delivered", lambda: deliveries, channel)
-        with self.killed(follower):
+        with self.servers.killed(follower):
             ((method, _, body),) = self.receive(self.channel(leader), "abandoned")
             self.assertEqual((body, method.redelivered), (b"job", True))
             self.await_deletion("abandoned.owned", leader)

@@ -78,7 +78,7 @@ class Failures(fixture.ClusterTest):
 
     def test_exclusive_name_moves_from_killed_broker(self):
         self.channel(2).queue_declare("w1@host", exclusive=True)
-        with self.killed(2):
+        with self.servers.killed(2):
             self.channel(0).queue_declare("w1@host", exclusive=True)
         with self.assert_channel_error(fixture.RESOURCE_LOCKED):
             self.channel(2).queue_declare("w1@host", exclusive=True)
@@ -116,7 +116,7 @@ class Failures(fixture.ClusterTest):
             lost = self.channel(leader)
             lost.queue_declare(queue, durable=True, auto_delete=True)
             self.subscribe(lost, queue)
-        with self.killed(leader):
+        with self.servers.killed(leader):
 
             def are_deleted():
                 groups = self.servers.rest("GET", "cluster/groups", index=other)["groups"]

@@ -25,7 +25,7 @@ class Clients(ClusterTest):
         load = Load(",".join(f"{host}:{port}" for host, port in self.servers.addresses), "guest")
         self.addCleanup(load.stop)
         load.await_progress()
-        for fault in (self.servers.paused, self.killed):
+        for fault in (self.servers.paused, self.servers.killed):
             with fault(self.servers.leader(QUEUES[0])):
                 for _ in range(5):
                     load.await_progress()

@@ -6,16 +6,18 @@ It needs a private network namespace. As a program, it is that client: `partitio
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from typing import Any, TypeVar
 
 import redis
+from qa.partitions import Cable, minority
 from qa.servers import wait_until
 
 from .cluster import Cluster, Processes, accepts_writes, find_primary
 
 MINORITY, MAJORITY = "10.9.0.2", "10.9.0.1"
+CABLE = Cable("cable", MINORITY, MAJORITY)
 HOSTS = (MINORITY, MAJORITY, MAJORITY)
 BEFORE_SECONDS, CUT_SECONDS, AFTER_SECONDS = 3, 15, 20
 # The shortest detection time that Sentinel's documentation shows.
@@ -27,33 +29,10 @@ Outcome = TypeVar("Outcome")
 Workload = Callable[[list[tuple[str, int]], list[str]], Outcome]
 
 
-def ip(arguments: str, launcher: Sequence[str] = ()) -> None:
-    subprocess.run([*launcher, "ip", *arguments.split()], check=True)
-
-
-@contextmanager
-def minority() -> Iterator[list[str]]:
-    """Yields the command that runs a program on the other side of the link `cable`."""
-    with subprocess.Popen(
-        ["unshare", "--net", "cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    ) as holder:
-        assert holder.stdout is not None
-        print(file=holder.stdin, flush=True)
-        holder.stdout.readline()
-        launcher = ["nsenter", f"--net=/proc/{holder.pid}/ns/net"]
-        ip(f"link add cable type veth peer name cable netns {holder.pid}")
-        for host, side in ((MAJORITY, []), (MINORITY, launcher)):
-            for arguments in (f"address add {host}/24 dev cable", "link set cable up", "link set lo up"):
-                ip(arguments, side)
-        yield launcher
-        ip("link delete cable")
-
-
 def cut_cable() -> None:
     time.sleep(BEFORE_SECONDS)
-    ip("link set cable down")
-    time.sleep(CUT_SECONDS)
-    ip("link set cable up")
+    with CABLE.cut():
+        time.sleep(CUT_SECONDS)
 
 
 def count_lost(sentinels: list[tuple[str, int]], launcher: list[str]) -> tuple[int, int]:
@@ -69,7 +48,7 @@ def count_lost(sentinels: list[tuple[str, int]], launcher: list[str]) -> tuple[i
 
 
 def of_quartet(workload: Workload[Outcome]) -> Outcome:
-    with minority() as launcher, closing(Cluster(HOSTS)) as cluster:
+    with minority(CABLE) as launcher, closing(Cluster(HOSTS)) as cluster:
         first = cluster.nodes[0]
         cluster.launchers[first.name] = launcher
         cluster.start()
@@ -81,7 +60,7 @@ def of_quartet(workload: Workload[Outcome]) -> Outcome:
 
 
 def of_redis(workload: Workload[Outcome], settings: str) -> Outcome:
-    with minority() as launcher, closing(Processes()) as servers:
+    with minority(CABLE) as launcher, closing(Processes()) as servers:
         sentinels = [(host, 26379 + number) for number, host in enumerate(HOSTS)]
         for number, host in enumerate(HOSTS):
             role = f"replicaof {MINORITY} 6379\n" if number else "repl-diskless-sync-delay 0\n"
