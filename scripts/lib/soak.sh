@@ -3,7 +3,7 @@
 
 soak() {
     local usage="usage: scripts/chaos soak [--minutes N] [--seed S] [--only SERVICE:FAULT,...] [--rest-only]"
-    local minutes=20 seed=$((RANDOM * 32768 + RANDOM)) only="" protocols=(amqp kafka redis) protocol part
+    local minutes=20 seed=$((RANDOM * 32768 + RANDOM)) only="" protocols=(amqp kafka nats redis) protocol part
     while [ $# -gt 0 ]; do
         case $1 in
             -h | --help) echo "$usage" && return ;;

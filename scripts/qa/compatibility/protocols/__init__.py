@@ -1,1 +1,1 @@
-"""Minimal AMQP, Kafka and Redis clients, so that the check of the fixtures needs only the standard library."""
+"""Minimal AMQP, Kafka, NATS and Redis clients, so that the check of the fixtures needs only the standard library."""

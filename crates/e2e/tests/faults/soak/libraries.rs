@@ -17,8 +17,12 @@ use crate::member::Location;
 use crate::network::MEMBERS;
 
 /// The name of each protocol, which is also that of its settings, and the service that has it.
-const PROTOCOLS: [(&str, Service); 3] =
-    [("amqp", Service::Broker), ("kafka", Service::Broker), ("redis", Service::Replica)];
+const PROTOCOLS: [(&str, Service); 4] = [
+    ("amqp", Service::Broker),
+    ("kafka", Service::Broker),
+    ("nats", Service::Broker),
+    ("redis", Service::Replica),
+];
 
 /// The client of one protocol.
 struct Library {

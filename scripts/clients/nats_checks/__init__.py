@@ -1,0 +1,1 @@
+"""Checks of the broker's NATS listener with real clients."""
