@@ -14,10 +14,11 @@ use crate::cluster::{ClusterAdmin, Member};
 use crate::config::{Limits, Settings};
 use crate::consumer_groups::ConsumerGroups;
 use crate::consumers::Consumers;
-use crate::direct_replies::DirectReplies;
+use crate::direct_replies::{DirectReplies, Mailboxes};
 use crate::exchanges::Exchanges;
 use crate::idempotency::Idempotency;
-use crate::live::Hub;
+use crate::live::link::LocalBroker;
+use crate::live::{Hub, Links};
 use crate::node::{Activity, Node};
 use crate::peer_ops::PeerOps;
 use crate::queues::Queues;
@@ -53,6 +54,7 @@ pub struct Broker {
     pub request_reply: RequestReply,
     pub direct_replies: DirectReplies,
     pub live: Arc<Hub>,
+    pub live_links: Arc<Links>,
     pub streams: Arc<Streams>,
     pub webhooks: Arc<Webhooks>,
     pub cluster: ClusterAdmin,
@@ -78,7 +80,7 @@ impl Broker {
         let streams =
             Streams::new(&router, catalog.clone(), limits.max_waiters, storage_limiter.clone());
         let live = Hub::new(context, &router);
-        let direct_replies = DirectReplies::new(&router);
+        let (live_links, direct_replies) = new_links(context, &router, live.clone());
         let topics = Topics::new(&router, storage_limiter.clone());
         let exchanges = Exchanges::new(
             &router,
@@ -112,6 +114,7 @@ impl Broker {
             ),
             direct_replies,
             live,
+            live_links,
             exchanges: Arc::new(exchanges),
             streams: Arc::new(streams),
             sessions: Arc::new(Sessions::new(&router, catalog.clone())),
@@ -141,12 +144,25 @@ impl Broker {
             sessions: self.sessions.clone(),
             backup_sessions: self.backups.sessions.clone(),
             endpoints: self.webhooks.endpoints.clone(),
-            mailboxes: self.direct_replies.mailboxes.clone(),
+            live_links: self.live_links.clone(),
             live: self.live.clone(),
             shards: self.consumer_groups.shards.clone(),
             transaction_shards: self.transactions.shards.clone(),
         }
     }
+}
+
+/// Creates the links between brokers, and the direct replies that travel on them.
+fn new_links(
+    context: &Context<Settings>,
+    router: &Arc<Router>,
+    hub: Arc<Hub>,
+) -> (Arc<Links>, DirectReplies) {
+    let cluster = context.config.cluster.members.id();
+    let local = LocalBroker::new(&router.node, cluster, context.peer_trust.clone());
+    let mailboxes = Arc::<Mailboxes>::default();
+    let links = Links::new(local, hub, mailboxes.clone(), &context.metrics);
+    (links.clone(), DirectReplies::new(router, links, mailboxes))
 }
 
 fn new_router(context: &Context<Settings>, member: &Member, activity: Activity) -> Arc<Router> {

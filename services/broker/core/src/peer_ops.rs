@@ -18,11 +18,10 @@ use crate::cluster::{RecoverReplica, TransferLeadership};
 use crate::consumer_groups::lag::CountFrom;
 use crate::consumer_groups::{GroupCall, Shards};
 use crate::delivery::span_links;
-use crate::direct_replies::{DeliverReply, Mailboxes};
 use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::exchanges::freshness::AwaitRevision;
-use crate::live::{Hub, ReplyGrantQuery};
+use crate::live::{Hub, Links, ReplyGrantQuery};
 use crate::replicas::CompletenessQuery;
 use crate::route::peer_probe::TimeResponse;
 use crate::route::scatter::CombinedCall;
@@ -43,8 +42,8 @@ pub(crate) struct PeerOps {
     pub(crate) sessions: Arc<sessions::Sessions>,
     pub(crate) backup_sessions: Arc<Sessions>,
     pub(crate) endpoints: Arc<Endpoints>,
-    pub(crate) mailboxes: Arc<Mailboxes>,
     pub(crate) live: Arc<Hub>,
+    pub(crate) live_links: Arc<Links>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) transaction_shards: Arc<transactions::Shards>,
 }
@@ -165,7 +164,6 @@ impl PeerOps {
             }
             // A combined call does not contain another one.
             OpKind::Combined => None,
-            OpKind::DirectReply => self.direct_reply(op),
             OpKind::ReplyGrantQuery => self.reply_grant(op),
             OpKind::Copies => self.copies(op).await,
             OpKind::AwaitRevision => self.await_revision(op).await,
@@ -247,14 +245,6 @@ impl PeerOps {
         let reply = span.instrument(Box::pin(request.execute(&self.backup_sessions, group))).await;
         span.succeed();
         Some(wire::encode_reply(&Ok::<_, MessageError>(reply)))
-    }
-
-    fn direct_reply(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let request: DeliverReply = wire::decode(request)?;
-        let span = peer_span(OpKind::DirectReply, CATALOG);
-        let outcome = request.execute(&self.mailboxes);
-        span.succeed();
-        Some(wire::encode_reply(&Ok::<_, MessageError>(outcome)))
     }
 
     fn reply_grant(&self, query: &[u8]) -> Option<Vec<u8>> {

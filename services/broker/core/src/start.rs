@@ -69,6 +69,7 @@ pub fn start(context: &Context<Settings>) -> BoxFuture<'_, Result<Started, Start
         let started = start_features(context, member, webhook_caller, Activity::Normal).await?;
         let broker = &started.broker;
         peer_ops.get_or_init(|| broker.peer_ops());
+        broker.live_links.start();
         chassis::disk_metrics::observe(&context.config.base.data_dir, &context.metrics);
         storage_limits::register_gauges(&context.metrics, &broker.storage_limiter);
         // A broker without a Kafka listener also coordinates consumer groups.

@@ -1,7 +1,7 @@
 //! Direct replies: a responder sends a message to the connection of the requester, without a queue.
 //!
 //! The requester opens a [`Mailbox`] on its broker, and puts the mailbox's address into its requests.
-//! The address names that broker, so a reply takes at most one peer call.
+//! The address names that broker, so a reply takes at most one call on the live link.
 //!
 //! **Invariant:** nothing is stored, and a reply is delivered at most once. It is lost if its mailbox
 //! is closed or full.
@@ -15,7 +15,6 @@ use std::sync::Arc;
 use consensus::NodeId;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use messaging::catalog::CATALOG;
 use messaging::frame::{Envelope, Record};
 use serde::{Deserialize, Serialize};
 
@@ -24,8 +23,8 @@ pub use self::address::{PSEUDO_QUEUE, is_address};
 pub use self::mailbox::Mailbox;
 pub(crate) use self::mailbox::Mailboxes;
 use crate::encoding::message::NewMessage;
-use crate::error::{LogError, MessageError};
-use crate::route::{OpKind, PeerRequest, Router};
+use crate::live::link::{CallError, CallHandler, Links};
+use crate::route::Router;
 
 /// The result of sending a direct reply. The order of the variants is part of the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +33,7 @@ pub enum ReplyOutcome {
     Delivered,
     /// The address is malformed, its mailbox is closed, or its broker is unreachable.
     NoRecipient,
-    /// The requester does not read its replies, so this one was dropped.
+    /// The requester or its broker does not keep up with its replies, so this one was dropped.
     MailboxFull,
     /// The requester's broker did not respond, and may have delivered the reply.
     Unknown,
@@ -44,12 +43,14 @@ pub enum ReplyOutcome {
 #[derive(Clone)]
 pub struct DirectReplies {
     router: Arc<Router>,
-    pub(crate) mailboxes: Arc<Mailboxes>,
+    links: Arc<Links>,
+    mailboxes: Arc<Mailboxes>,
 }
 
 impl DirectReplies {
-    pub(crate) fn new(router: &Arc<Router>) -> Self {
-        Self { router: router.clone(), mailboxes: Arc::default() }
+    /// `mailboxes` must be the call handler of `links`.
+    pub(crate) fn new(router: &Arc<Router>, links: Arc<Links>, mailboxes: Arc<Mailboxes>) -> Self {
+        Self { router: router.clone(), links, mailboxes }
     }
 
     /// Opens a mailbox on this broker.
@@ -80,45 +81,50 @@ impl DirectReplies {
             if broker == replies.router.node.id() {
                 request.execute(&replies.mailboxes)
             } else {
-                send_to_peer(&replies.router, broker, &request).await
+                replies.send_to_peer(broker, &request).await
             }
         })
     }
+
+    async fn send_to_peer(&self, broker: NodeId, request: &DeliverReply) -> ReplyOutcome {
+        // A call to a stalled broker would delay the responder's later replies until the link closes.
+        if self.router.peers.is_unresponsive(broker) {
+            return ReplyOutcome::NoRecipient;
+        }
+        match self.links.call(broker, &encode(request)).await {
+            Ok(outcome) => postcard::from_bytes(&outcome).unwrap_or(ReplyOutcome::Unknown),
+            Err(CallError::NoLink) => ReplyOutcome::NoRecipient,
+            Err(CallError::Full) => ReplyOutcome::MailboxFull,
+            Err(CallError::Unknown) => ReplyOutcome::Unknown,
+        }
+    }
 }
 
-/// The transport between brokers.
-async fn send_to_peer(router: &Router, broker: NodeId, request: &DeliverReply) -> ReplyOutcome {
-    // A call to a stalled broker would delay the responder's later replies until it times out.
-    if router.peers.is_unresponsive(broker) {
-        return ReplyOutcome::NoRecipient;
-    }
-    match router.call(broker, CATALOG, request).await {
-        Ok(outcome) => outcome,
-        Err(MessageError::Log(LogError::Unreachable { .. }, _)) => ReplyOutcome::NoRecipient,
-        Err(_) => ReplyOutcome::Unknown,
-    }
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, Vec::new()).expect("a Vec accepts every write")
 }
 
 /// Puts a reply into a mailbox of the addressed broker.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct DeliverReply {
+struct DeliverReply {
     mailbox: MailboxId,
     /// Without a reply, the request only checks that the mailbox is open.
     reply: Option<Record>,
 }
 
-impl PeerRequest for DeliverReply {
-    const KIND: OpKind = OpKind::DirectReply;
-    const IDEMPOTENT: bool = false;
-    type Reply = ReplyOutcome;
-}
-
 impl DeliverReply {
-    pub(crate) fn execute(self, mailboxes: &Mailboxes) -> ReplyOutcome {
+    fn execute(self, mailboxes: &Mailboxes) -> ReplyOutcome {
         match self.reply {
             Some(reply) => mailboxes.deliver(self.mailbox, reply),
             None if mailboxes.is_open(self.mailbox) => ReplyOutcome::Delivered,
             None => ReplyOutcome::NoRecipient,
         }
+    }
+}
+
+impl CallHandler for Mailboxes {
+    fn handle(&self, request: &[u8]) -> Vec<u8> {
+        let request = postcard::from_bytes::<DeliverReply>(request);
+        encode(&request.map_or(ReplyOutcome::NoRecipient, |request| request.execute(self)))
     }
 }

@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use api::problem::Code;
 use axum::Router;
 use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, State};
-use axum::response::IntoResponse;
+use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::response::{IntoResponse, Response};
 use chassis::extract::Json;
 use chassis::problem::Problem;
 use chassis::routing::{get, post};
@@ -14,6 +14,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
 use raft_node::PeerService;
 
+use crate::live::link;
 use crate::peer_ops::PeerOps;
 use crate::route::{causal_time, peer_probe, wire};
 
@@ -23,11 +24,13 @@ const RAFT_PATH: &str = "/peer/v1/{*path}";
 /// The dispatcher of peer requests. It is empty until the broker has started.
 type StartupCell = Arc<OnceLock<PeerOps>>;
 
-/// Builds the router of the peer listener: peer operations, the time probe and the Raft transport.
+/// Builds the router of the peer listener: peer operations, the time probe, the live link and the Raft
+/// transport.
 pub(crate) fn router(peer_ops: StartupCell, raft: PeerService) -> Router {
     Router::new()
         .route(wire::PATH, post(serve))
         .route(peer_probe::PATH, get(time))
+        .route(link::PATH, get(live_link))
         .layer(DefaultBodyLimit::max(wire::MAX_BYTES))
         .with_state(peer_ops)
         .route_service(RAFT_PATH, raft)
@@ -48,6 +51,10 @@ async fn serve(
 
 async fn time(State(cell): State<StartupCell>) -> Result<Json<peer_probe::TimeResponse>, Problem> {
     Ok(Json(started(&cell)?.time()))
+}
+
+async fn live_link(State(cell): State<StartupCell>, request: Request) -> Result<Response, Problem> {
+    started(&cell)?.live_links.accept(request)
 }
 
 fn started(cell: &StartupCell) -> Result<&PeerOps, Problem> {

@@ -140,7 +140,6 @@ pub(crate) enum OpKind {
     ExchangeTime,
     SurveyLogs,
     ReadLogs,
-    DirectReply,
     AwaitRevision,
     QueueLifetime,
     SessionQuery,
