@@ -1,4 +1,4 @@
-//! The broker: topics, subscriptions, queues and streams, over HTTP, the Kafka protocol and AMQP.
+//! The broker: topics, subscriptions, queues and streams, over HTTP, the Kafka protocol, AMQP and NATS.
 //!
 //! This crate only connects the broker's internal crates, which are in its subdirectories:
 //!
@@ -8,6 +8,7 @@
 //! | `broker-http` | The native HTTP API |
 //! | `broker-kafka` | The Kafka listener |
 //! | `broker-amqp` | The AMQP 0-9-1 listener |
+//! | `broker-nats` | The NATS listener |
 //! | `broker-sqs` | The SQS-compatible API |
 //! | `broker-streams` | The Durable Streams API |
 //! | `broker-admin` | Cluster administration, restore and salvage |

@@ -5,6 +5,7 @@
 use broker_amqp::AmqpSettings;
 use broker_core::config::{self, Cluster, DefaultRetention, Limits, LiveSettings, Webhooks};
 use broker_kafka::KafkaSettings;
+use broker_nats::NatsSettings;
 use broker_sqs::SqsSettings;
 use broker_streams::StreamsSettings;
 use chassis::auth::Rule;
@@ -36,6 +37,8 @@ pub(crate) struct Settings {
     pub kafka: KafkaSettings,
     /// The listener for AMQP 0-9-1 clients.
     pub amqp: AmqpSettings,
+    /// The listener for NATS clients.
+    pub nats: NatsSettings,
 }
 
 /// The `[broker]` settings: the fields of [`Limits`], and a section for each compatible HTTP API.
@@ -68,6 +71,7 @@ impl Default for Settings {
             live: core.live,
             kafka: KafkaSettings::default(),
             amqp: AmqpSettings::default(),
+            nats: NatsSettings::default(),
         }
     }
 }
@@ -142,6 +146,7 @@ impl ServiceSettings for Settings {
     fn listeners(&self) -> Vec<Listener> {
         let mut listeners = self.kafka.declared_listeners();
         listeners.push(self.amqp.declared_listener());
+        listeners.push(self.nats.declared_listener());
         listeners
     }
 
@@ -158,6 +163,7 @@ impl ServiceSettings for Settings {
         self.broker.streams.validate()?;
         self.broker.sqs.validate()?;
         self.amqp.validate()?;
+        self.nats.validate(&self.base)?;
         self.kafka.validate(&self.base.advertise)
     }
 

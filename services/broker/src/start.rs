@@ -34,6 +34,7 @@ pub(crate) async fn start_service(context: Context<Settings>) -> Result<Service,
 
     broker_kafka::start(&context, &settings.kafka, &broker)?;
     broker_amqp::start(&context, &settings.amqp, &broker);
+    broker_nats::start(&context, &settings.nats, &broker)?;
     let archive_monitor = ArchiveMonitor::start(&context, &context.config.base.data_dir);
     let other_apis = vec![
         broker_admin::router(archive_monitor),

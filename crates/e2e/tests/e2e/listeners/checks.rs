@@ -185,13 +185,18 @@ pub(super) async fn connection_beyond_address_limit_is_rejected(protocol: &'stat
 pub(super) async fn tls_errors_are_reported_and_valid_handshake_is_served(
     protocol: &'static Protocol,
 ) {
+    check_tls(protocol, &[]).await;
+}
+
+pub(super) async fn check_tls(protocol: &'static Protocol, settings: &[&str]) {
     let generate = || rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let identity = generate();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, identity.cert.pem() + &identity.signing_key.serialize_pem()).unwrap();
     let certificate_file = format!("tls.certificate_file = {:?}", file.path());
     let key_file = format!("tls.key_file = {:?}", file.path());
-    let server = Server::start(protocol, &[&certificate_file, &key_file]).await;
+    let server =
+        Server::start(protocol, &[settings, &[&certificate_file, &key_file]].concat()).await;
 
     // A load balancer's health check is not an error.
     drop(Client::connect(&server).await);

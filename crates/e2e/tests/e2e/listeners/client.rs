@@ -62,9 +62,12 @@ impl Client {
 
     /// Performs a handshake with a server that has `certificate` for `localhost`.
     pub(super) async fn start_tls(
-        self,
+        mut self,
         certificate: CertificateDer<'static>,
     ) -> io::Result<Client<TlsStream<TcpStream>>> {
+        while self.protocol.greets_before_tls && !self.input.ends_with(b"\n") {
+            assert!(self.read().await, "the server sends its greeting");
+        }
         let mut roots = rustls::RootCertStore::empty();
         roots.add(certificate).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());

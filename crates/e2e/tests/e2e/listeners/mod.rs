@@ -60,4 +60,10 @@ suite!(peer, PEER_HTTP, [idle_timeout]);
 suite!(dns, DNS, [idle_timeout]);
 suite!(kafka, KAFKA, [tls, login, stays_idle]);
 suite!(amqp, AMQP, [tls, login, stays_idle]);
+suite!(nats, NATS, [tls, login, stays_idle]);
 suite!(redis, REDIS, [tls, login, stays_idle]);
+
+#[tokio::test]
+async fn nats_tls_handshake_can_precede_info() {
+    checks::check_tls(&protocols::NATS_TLS_FIRST, &["nats.tls_handshake_first = true"]).await;
+}

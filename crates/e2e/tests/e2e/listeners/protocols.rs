@@ -21,6 +21,8 @@ pub(super) struct Protocol {
     /// Returns the start of a request that exceeds the size limit.
     pub(super) oversized_request: fn() -> Vec<u8>,
     pub(super) malformed_request: &'static [u8],
+    /// The server sends one line in plaintext before the TLS handshake.
+    pub(super) greets_before_tls: bool,
 }
 
 pub(super) struct ParsedReply {
@@ -39,6 +41,7 @@ pub(super) const HTTP: Protocol = Protocol {
     handshake: Vec::new,
     oversized_request: || format!("GET / HTTP/1.1\r\nx-large: {}", "x".repeat(100_000)).into(),
     malformed_request: b"not HTTP at all\r\n\r\n",
+    greets_before_tls: false,
 };
 
 pub(super) const PEER_HTTP: Protocol = Protocol {
@@ -80,6 +83,7 @@ pub(super) const DNS: Protocol = Protocol {
     handshake: Vec::new,
     oversized_request: || u16::MAX.to_be_bytes().to_vec(),
     malformed_request: b"\0\x01x",
+    greets_before_tls: false,
 };
 
 /// Encodes a query for an A record (RFC 1035, section 4.1).
@@ -123,6 +127,7 @@ pub(super) const KAFKA: Protocol = Protocol {
     handshake: Vec::new,
     oversized_request: || i32::MAX.to_be_bytes().to_vec(),
     malformed_request: b"\0\0\0\x01x",
+    greets_before_tls: false,
 };
 
 struct KafkaApi {
@@ -164,6 +169,7 @@ pub(super) const AMQP: Protocol = Protocol {
     handshake: || amqp_handshake("guest"),
     oversized_request: || b"\x01\0\x01\x7f\xff\xff\xff".to_vec(),
     malformed_request: b"\x01\0\x01\0\0\0\x01x\xce",
+    greets_before_tls: false,
 };
 
 // The class and the number of each method.
@@ -218,6 +224,47 @@ fn parse_amqp_reply(input: &[u8]) -> Option<ParsedReply> {
     }
 }
 
+pub(super) const NATS: Protocol = Protocol {
+    service: "broker",
+    listener: "nats.listen",
+    // Only the requester gets the status of a request without responders, on its reply subject.
+    request: |id| nats_request(if id % 2 == 0 { "$JS.API.INFO" } else { "absent" }, id),
+    request_with_large_reply: || nats_request(&"x".repeat(250), 1),
+    parse_reply: parse_nats_status,
+    login: |token| vec![[nats_handshake(token), nats_request("absent", 0)].concat()],
+    handshake: || nats_handshake(""),
+    oversized_request: || b"PUB large 999999999\r\n".to_vec(),
+    malformed_request: b"PUB small 1\r\nxx\r\n",
+    greets_before_tls: true,
+};
+
+/// The listener with `nats.tls_handshake_first`.
+pub(super) const NATS_TLS_FIRST: Protocol = Protocol { greets_before_tls: false, ..NATS };
+
+fn nats_handshake(token: &str) -> Vec<u8> {
+    let options = r#""verbose":false,"headers":true,"no_responders":true"#;
+    format!("CONNECT {{{options},\"auth_token\":\"{token}\"}}\r\nSUB reply.* 1\r\n").into()
+}
+
+fn nats_request(subject: &str, id: u16) -> Vec<u8> {
+    format!("PUB {subject} reply.{id} 0\r\n\r\n").into()
+}
+
+/// Skips all lines up to the next `HMSG`.
+fn parse_nats_status(input: &[u8]) -> Option<ParsedReply> {
+    let mut len = 0;
+    for line in input.split_inclusive(|byte| *byte == b'\n') {
+        len += line.len();
+        let line = str::from_utf8(line).unwrap().strip_suffix("\r\n")?;
+        let Some(arguments) = line.strip_prefix("HMSG reply.") else { continue };
+        let (id, _sid_and_sizes) = arguments.split_once(' ').unwrap();
+        let (_, size) = arguments.rsplit_once(' ').unwrap();
+        len += size.parse::<usize>().unwrap() + "\r\n".len();
+        return (input.len() >= len).then(|| ParsedReply { len, id: id.parse().ok() });
+    }
+    None
+}
+
 pub(super) const REDIS: Protocol = Protocol {
     service: "replica",
     listener: "redis.listen",
@@ -243,4 +290,5 @@ pub(super) const REDIS: Protocol = Protocol {
     handshake: Vec::new,
     oversized_request: || b"*1\r\n$999999999\r\n".to_vec(),
     malformed_request: b"*1\r\nx\r\n",
+    greets_before_tls: false,
 };

@@ -1,0 +1,68 @@
+//! The events of a connection that no operation of its client has caused.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker_core::live::PeerStatus;
+use futures_util::stream::{self, BoxStream, SelectAll};
+use futures_util::{FutureExt as _, StreamExt as _};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::client::Client;
+
+pub(super) enum Event {
+    PingInterval,
+    /// Another broker has come or gone, or this one is about to shut down.
+    ClusterChanged,
+    SubscriptionFinished,
+}
+
+pub(super) struct Events {
+    /// `SelectAll` polls a source only after its wakeup, so the sources cost a busy connection nothing.
+    sources: SelectAll<BoxStream<'static, Event>>,
+    /// The other brokers as of the greeting, until the client may get updates.
+    greeted_peers: Option<watch::Receiver<Vec<PeerStatus>>>,
+}
+
+impl Events {
+    pub(super) fn new(client: &Client) -> Self {
+        let interval = Duration::from_secs(client.server.settings.ping_interval_seconds.into());
+        let intervals = stream::repeat(()).then(move |()| sleep(interval));
+        let finished = stream::unfold(Arc::clone(&client.outbox), |outbox| async {
+            outbox.subscription_finished().await;
+            Some((Event::SubscriptionFinished, outbox))
+        });
+        let mut sources = SelectAll::new();
+        sources.push(intervals.map(|()| Event::PingInterval).boxed());
+        sources.push(finished.boxed());
+        let mut peers = client.server.broker.live_links.peers();
+        peers.mark_unchanged();
+        Self { sources, greeted_peers: Some(peers) }
+    }
+
+    /// Starts to report the changes of the cluster, including those since the greeting.
+    pub(super) fn follow_cluster(&mut self, client: &Client) {
+        let Some(peers) = self.greeted_peers.take() else { return };
+        let changes = stream::unfold(peers, |mut peers| async {
+            peers.changed().await.ok()?;
+            Some((Event::ClusterChanged, peers))
+        });
+        self.sources.push(changes.boxed());
+        let shutdown = client.server.shutdown_announced.clone().cancelled_owned();
+        self.sources.push(shutdown.map(|()| Event::ClusterChanged).into_stream().boxed());
+    }
+
+    pub(super) const fn follows_cluster(&self) -> bool {
+        self.greeted_peers.is_none()
+    }
+
+    /// Waits for the next event. It is cancel-safe.
+    pub(super) async fn next(&mut self) -> Event {
+        match self.sources.next().await {
+            Some(event) => event,
+            None => pending().await,
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Brokers in the test's process, each with its own data directory.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use broker::Config;
+use chassis::testing::{Options, Running, token_entry};
+use futures_util::future::join_all;
+use reqwest::{Method, RequestBuilder};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use testkit::{eventually, free_address};
+
+use crate::client::{Client, connect_urls};
+
+/// Long enough that a stalled thread or disk causes no election.
+const ELECTION_MS: u64 = 2_000;
+
+/// A token with all roles. Each token is also its own name.
+pub(crate) const ADMIN: &str = "admin";
+
+pub(crate) struct Broker {
+    pub(crate) running: Running<Config>,
+    pub(crate) address: SocketAddr,
+    _directory: TempDir,
+}
+
+/// The differences from the default broker.
+#[derive(Default)]
+pub(crate) struct Setup {
+    /// Tokens besides [`ADMIN`], each with its settings. Without any, there is no authentication.
+    pub(crate) tokens: &'static [(&'static str, &'static str)],
+    /// Further settings, as a document with the sections of the file.
+    pub(crate) settings: Value,
+    /// Changes the settings that all services have.
+    pub(crate) configure: Option<fn(&mut Config)>,
+}
+
+/// Starts three brokers, and waits until each has a link to the others.
+pub(crate) async fn start_cluster() -> Vec<Broker> {
+    let mut configs: Vec<Config> = (1..=3).map(config).collect();
+    let mut peers = BTreeMap::new();
+    for config in &configs {
+        peers.insert(config.base.node.clone(), format!("http://{}", config.base.peer_listen));
+    }
+    for config in &mut configs {
+        config.cluster.members.initial_peers.clone_from(&peers);
+        config.cluster.members.election_ms = ELECTION_MS;
+    }
+    let setup = Setup::default();
+    let brokers = join_all(configs.into_iter().map(|config| Broker::launch(config, &setup))).await;
+    for broker in &brokers {
+        broker.wait_until_ready().await;
+        eventually("the broker is linked to the others", async || {
+            let info = Client::open(broker.address).await.info;
+            if connect_urls(&info).len() == 3 { Ok(()) } else { Err(info) }
+        })
+        .await;
+    }
+    brokers
+}
+
+fn config(number: usize) -> Config {
+    let mut config = Config::default();
+    config.base.node = format!("broker-{number}");
+    config.base.listen = free_address();
+    config.base.peer_listen = free_address();
+    config
+}
+
+impl Broker {
+    pub(crate) async fn start() -> Self {
+        Self::start_with(Setup::default()).await
+    }
+
+    pub(crate) async fn start_with(setup: Setup) -> Self {
+        let broker = Self::launch(config(1), &setup).await;
+        broker.wait_until_ready().await;
+        broker
+    }
+
+    async fn launch(mut config: Config, setup: &Setup) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        config.base.data_dir = directory.path().join("data");
+        if !setup.tokens.is_empty() {
+            let mut tokens = token_entry(ADMIN, "roles = ['admin']");
+            tokens.extend(setup.tokens.iter().map(|(name, settings)| token_entry(name, settings)));
+            let file = directory.path().join("tokens.toml");
+            std::fs::write(&file, tokens).unwrap();
+            config.auth.tokens_file = file.to_str().unwrap().to_owned();
+        }
+        if let Some(configure) = setup.configure {
+            configure(&mut config);
+        }
+        let address = free_address();
+        let mut settings = setup.settings.clone();
+        settings["nats"]["listen"] = json!([address.to_string()]);
+        let mut options = Options::of::<Config>();
+        options.use_configured_addresses = true;
+        options.extensions = options.extensions.with_service(&settings);
+        let running = Box::pin(chassis::testing::start_with(config, options, broker::start)).await;
+        Self { running: running.unwrap(), address, _directory: directory }
+    }
+
+    async fn wait_until_ready(&self) {
+        eventually("the broker is ready", async || {
+            self.request(Method::GET, "/readyz").send().await?.error_for_status()
+        })
+        .await;
+    }
+
+    /// Connects as [`ADMIN`], with the options of current clients.
+    pub(crate) async fn connect(&self) -> Client {
+        self.connect_as(ADMIN).await
+    }
+
+    pub(crate) async fn connect_as(&self, token: &str) -> Client {
+        Client::connect(self.address, json!({ "auth_token": token })).await
+    }
+
+    pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
+        let url = format!("{}{path}", self.running.url);
+        reqwest::Client::new().request(method, url).bearer_auth(ADMIN)
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> Value {
+        self.request(Method::GET, path).send().await.unwrap().json().await.unwrap()
+    }
+
+    /// Returns the value of a series, or 0 if it does not exist.
+    pub(crate) async fn metric(&self, series: &str) -> f64 {
+        let response = self.request(Method::GET, "/metrics").send().await.unwrap();
+        let text = response.text().await.unwrap();
+        let value = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+        value.map_or(0.0, |value| value.parse().unwrap())
+    }
+}
