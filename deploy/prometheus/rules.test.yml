@@ -906,6 +906,113 @@ tests:
               summary: "The brokers keep closing AMQP channels or connections with the code 406"
               description: "See docs/operations/troubleshooting.md#an-amqp-client-fails."
 
+  - name: QuartetProtocolErrors counts live messages that a link drops, and not those that a capture rejects
+    interval: 1m
+    input_series:
+      - series: 'nats_server_published_messages_total'
+        values: 0+120x30
+      - series: 'messaging_quartet_capture_lost_messages_total{reason="rejected"}'
+        values: 0+60x30
+      - series: 'messaging_quartet_live_link_dropped_messages_total{peer="2"}'
+        values: 0x12 0+60x17
+    alert_rule_test:
+      - { eval_time: 12m, alertname: QuartetProtocolErrors }
+      - eval_time: 25m
+        alertname: QuartetProtocolErrors
+        exp_alerts:
+          - exp_labels: { severity: page, protocol: nats }
+            exp_annotations:
+              summary: "More than 5% of nats requests fail on the server"
+              description: "Run `quartet doctor`, and search Jaeger for failed spans."
+
+  - name: QuartetProtocolErrors does not fire for NATS while only REST clients publish
+    interval: 1m
+    input_series:
+      - series: 'nats_server_published_messages_total'
+        values: 0x30
+      - series: 'messaging_quartet_live_link_dropped_messages_total{peer="2"}'
+        values: 0+60x30
+    alert_rule_test:
+      - { eval_time: 25m, alertname: QuartetProtocolErrors }
+
+  - name: QuartetProtocolSlow fires for slow NATS flushes
+    interval: 1m
+    input_series:
+      - series: 'nats_server_flush_duration_seconds_bucket{le="1"}'
+        values: 0+60x30
+      - series: 'nats_server_flush_duration_seconds_bucket{le="5"}'
+        values: 0+120x30
+      - series: 'nats_server_flush_duration_seconds_bucket{le="+Inf"}'
+        values: 0+120x30
+    alert_rule_test:
+      - { eval_time: 5m, alertname: QuartetProtocolSlow }
+      - eval_time: 20m
+        alertname: QuartetProtocolSlow
+        exp_alerts:
+          - exp_labels: { severity: ticket, protocol: nats }
+            exp_annotations:
+              summary: "The p99 latency of nats requests exceeds 1 second"
+              description: "Check for a slow disk, leader changes and CPU starvation."
+
+  - name: QuartetLiveLinkDown and QuartetLiveLinkDropsMessages fire for lasting faults, and not for a restart
+    interval: 1m
+    input_series:
+      - series: 'messaging_quartet_live_link_connected{instance="a",peer="2"}'
+        values: 1 0x20
+      - series: 'messaging_quartet_live_link_connected{instance="a",peer="3"}'
+        values: 1x10 0x3 1x6
+      - series: 'messaging_quartet_live_link_dropped_messages_total{instance="a",peer="3"}'
+        values: 0x10 500x10
+      - series: 'messaging_quartet_live_link_dropped_messages_total{instance="b",peer="3"}'
+        values: 0+60x20
+    alert_rule_test:
+      - eval_time: 13m
+        alertname: QuartetLiveLinkDown
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a, peer: "2" }
+            exp_annotations:
+              summary: "The broker at a exchanges no live messages with its peer 2"
+              description: "See docs/operations/troubleshooting.md#live-messages-do-not-arrive."
+      - eval_time: 13m
+        alertname: QuartetLiveLinkDropsMessages
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: b }
+            exp_annotations:
+              summary: "The broker at b keeps dropping live messages for other brokers"
+              description: "See docs/operations/troubleshooting.md#live-messages-do-not-arrive."
+
+  - name: QuartetSlowSubscribers fires for repeated disconnects, and not for one
+    interval: 1m
+    input_series:
+      - series: 'messaging_quartet_live_slow_subscribers_total{instance="a",protocol="nats"}'
+        values: 0x5 1x2 2x2 3x8
+      - series: 'messaging_quartet_live_slow_subscribers_total{instance="b",protocol="nats"}'
+        values: 0x5 1x14
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: QuartetSlowSubscribers
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: "The broker at a keeps disconnecting subscribers that read too slowly"
+              description: "See docs/operations/troubleshooting.md#live-messages-do-not-arrive."
+
+  - name: QuartetCaptureLosesMessages fires for one lost message, and ends
+    interval: 1m
+    input_series:
+      - series: 'messaging_quartet_capture_lost_messages_total{messaging_destination_name="orders",reason="rejected"}'
+        values: 0x4 1x20
+    alert_rule_test:
+      - { eval_time: 4m, alertname: QuartetCaptureLosesMessages }
+      - eval_time: 6m
+        alertname: QuartetCaptureLosesMessages
+        exp_alerts:
+          - exp_labels: { severity: ticket, messaging_destination_name: orders, reason: rejected }
+            exp_annotations:
+              summary: "The capture of orders could not store live messages (rejected)"
+              description: "See docs/operations/troubleshooting.md#captured-messages-are-missing."
+      - { eval_time: 20m, alertname: QuartetCaptureLosesMessages }
+
   - name: QuartetRedisMisrouted fires for lasting errors, and not for a failover
     interval: 1m
     input_series:

@@ -37,6 +37,22 @@ groups:
         expr: histogram_quantile(0.99, sum by (le) (rate(amqp_server_method_duration_seconds_bucket[5m])))
 
       - record: quartet:protocol_requests:rate5m
+        labels: { protocol: nats }
+        expr: sum(rate(nats_server_published_messages_total[5m]))
+      - record: quartet:protocol_failures:rate5m
+        labels: { protocol: nats }
+        # Links and captures also carry the live messages of REST clients, so their losses count only while NATS is in use.
+        expr: >
+          sum(
+            rate(messaging_quartet_live_link_dropped_messages_total[5m])
+            or rate(messaging_quartet_capture_lost_messages_total{reason!="rejected"}[5m])
+          )
+          and sum(rate(nats_server_published_messages_total[5m])) > 0
+      - record: quartet:protocol_latency:p99_5m
+        labels: { protocol: nats }
+        expr: histogram_quantile(0.99, sum by (le) (rate(nats_server_flush_duration_seconds_bucket[5m])))
+
+      - record: quartet:protocol_requests:rate5m
         labels: { protocol: sqs }
         expr: sum(rate(http_server_request_duration_seconds_count{service="broker",http_request_method="POST",http_route=~"/|/.account./.queue."}[5m]))
       - record: quartet:protocol_failures:rate5m
@@ -303,6 +319,37 @@ groups:
         annotations:
           summary: "The brokers keep closing AMQP channels or connections with the code {{ $labels.code }}"
           description: "See docs/operations/troubleshooting.md#an-amqp-client-fails."
+
+      - alert: QuartetLiveLinkDown
+        # The delay covers a restart. The alert also fires for a peer that has yet to be upgraded from 0.2.0.
+        expr: max by (instance, peer) (messaging_quartet_live_link_connected) == 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The broker at {{ $labels.instance }} exchanges no live messages with its peer {{ $labels.peer }}"
+          description: "See docs/operations/troubleshooting.md#live-messages-do-not-arrive."
+
+      - alert: QuartetLiveLinkDropsMessages
+        expr: sum by (instance) (rate(messaging_quartet_live_link_dropped_messages_total[5m])) > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The broker at {{ $labels.instance }} keeps dropping live messages for other brokers"
+          description: "See docs/operations/troubleshooting.md#live-messages-do-not-arrive."
+
+      - alert: QuartetSlowSubscribers
+        expr: sum by (instance) (increase(messaging_quartet_live_slow_subscribers_total[15m])) > 2.5
+        labels: { severity: ticket }
+        annotations:
+          summary: "The broker at {{ $labels.instance }} keeps disconnecting subscribers that read too slowly"
+          description: "See docs/operations/troubleshooting.md#live-messages-do-not-arrive."
+
+      - alert: QuartetCaptureLosesMessages
+        expr: sum by (messaging_destination_name, reason) (increase(messaging_quartet_capture_lost_messages_total[10m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "The capture of {{ $labels.messaging_destination_name }} could not store live messages ({{ $labels.reason }})"
+          description: "See docs/operations/troubleshooting.md#captured-messages-are-missing."
 
       - alert: QuartetRedisMisrouted
         expr: sum by (instance) (rate(redis_server_errors_total{error="READONLY"}[2m])) > 0

@@ -12,7 +12,7 @@ import tempfile
 from collections.abc import Callable
 from contextlib import suppress
 
-from qa.compatibility.protocols import amqp, kafka, redis
+from qa.compatibility.protocols import amqp, kafka, nats, redis
 from qa.compatibility.protocols.kafka_encoding import Record
 from qa.compatibility.protocols.kafka_transactions import TransactionalProducer
 from qa.servers import TIMEOUT_SECONDS, request, succeed, wait_until
@@ -23,7 +23,7 @@ NAME = "protocols"
 def is_rejected(call: Callable[[], object]) -> bool:
     try:
         call()
-    except (amqp.AmqpError, kafka.KafkaError, redis.RedisError):
+    except (amqp.AmqpError, kafka.KafkaError, nats.NatsError, redis.RedisError):
         return True
     return False
 
@@ -77,6 +77,19 @@ def send_amqp(port: int) -> None:
     publish(NAME)
     if not is_rejected(lambda: publish("missing")) or not is_rejected(get_from_missing_queue):
         raise RuntimeError("a request for a missing queue succeeded")
+
+
+def send_nats(port: int, rest_port: int) -> None:
+    succeed(rest_port, "PUT", "/v1/topics/captured", {})
+    succeed(rest_port, "PUT", "/v1/topics/captured/capture", {"subjects": ["captured.>"]})
+    with nats.connect(port) as connection:
+        connection.subscribe(NAME, 1)
+        connection.publish(NAME, b"value")
+        connection.receive()
+        connection.request(f"captured.{NAME}", b"value")
+        connection.subscribe("empty..token", 2)
+        if not is_rejected(connection.flush):
+            raise RuntimeError("a subscription to an invalid pattern succeeded")
 
 
 def send_sqs(port: int) -> None:
@@ -150,6 +163,7 @@ def main() -> None:
     offset = int(sys.argv[1])
     send_kafka(9092 + offset)
     send_amqp(5672 + offset)
+    send_nats(4222 + offset, 7070 + offset)
     send_sqs(7070 + offset)
     send_durable_streams(7070 + offset)
     send_redis(6379 + offset)

@@ -38,7 +38,7 @@ const BUSY_AGENT: Attribute = ("user_agent.original", BUSY);
 const IDLE_AGENT: Attribute = ("user_agent.original", IDLE);
 
 pub(super) const PROTOCOLS: &[Protocol] =
-    &[KAFKA, AMQP, SQS, DURABLE_STREAMS, REDIS, ETCD_GRPC, ETCD_JSON, CONSUL, DNS];
+    &[KAFKA, AMQP, NATS, SQS, DURABLE_STREAMS, REDIS, ETCD_GRPC, ETCD_JSON, CONSUL, DNS];
 
 pub(super) const KAFKA: Protocol = Protocol {
     name: "kafka",
@@ -144,6 +144,43 @@ const AMQP: Protocol = Protocol {
         r#"amqp_server_published_messages_total{outcome="stored"} 1"#,
         r#"amqp_server_method_duration_seconds_bucket{le="+Inf",method="queue.declare"} 3"#,
         r#"amqp_server_errors_total{code="404"} 1"#,
+    ],
+};
+
+const NATS: Protocol = Protocol {
+    name: "nats",
+    title: "NATS",
+    service: "broker",
+    listener: "nats.listen",
+    settings: "",
+    traffic: |target| Box::pin(traffic::nats(target)),
+    spans: &[
+        ExpectedSpan {
+            name: "publish",
+            error_type: None,
+            attributes: &[
+                ("messaging.system", "nats"),
+                ("messaging.operation.type", "send"),
+                ("messaging.client.id", BUSY),
+                ("messaging.destination.name", "prices.eu"),
+            ],
+        },
+        ExpectedSpan {
+            name: "subscribe",
+            error_type: None,
+            attributes: &[
+                ("messaging.destination.name", "prices.*"),
+                ("messaging.consumer.group.name", "billing"),
+            ],
+        },
+        ExpectedSpan { name: "connection", error_type: Some("invalid_subject"), attributes: &[] },
+    ],
+    idle_attribute: Some(("messaging.client.id", IDLE)),
+    metrics: &[
+        "nats_server_published_messages_total 2",
+        "nats_server_delivered_messages_total 1",
+        r#"nats_server_flush_duration_seconds_bucket{le="+Inf"} 2"#,
+        r#"nats_server_errors_total{error="invalid_subject"} 1"#,
     ],
 };
 

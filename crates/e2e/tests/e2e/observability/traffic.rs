@@ -98,6 +98,35 @@ pub(super) async fn amqp(target: Target<'_>) {
     assert!(matches!(reply, AmqpMethod::BasicGetEmpty(_)), "{reply:?}");
 }
 
+pub(super) async fn nats(target: Target<'_>) {
+    let headers = format!("NATS/1.0\r\ntraceparent: 00-{:032x}-{:016x}-01\r\n\r\n", 1, 1);
+    let sizes = format!("{} {}", headers.len(), headers.len() + SECRET.len());
+    let traced_publish = format!("HPUB prices.eu {sizes}\r\n{headers}{SECRET}\r\n");
+    let commands = format!("SUB prices.* billing 1\r\n{traced_publish}SUB prices..eu 2\r\n");
+    let lines = nats_conversation(target, BUSY, &commands).await;
+    assert!(lines.iter().any(|line| line == SECRET), "{lines:?}");
+    assert!(lines.iter().any(|line| line.starts_with("-ERR")), "{lines:?}");
+
+    nats_conversation(target, IDLE, "SUB _INBOX.idle.* 1\r\nPUB untraced 0\r\n\r\n").await;
+}
+
+/// Logs in, sends the commands, and returns the lines that arrive before the reply to a flush.
+async fn nats_conversation(target: Target<'_>, name: &str, commands: &str) -> Vec<String> {
+    let options = json!({ "name": name, "verbose": false, "headers": true });
+    let mut connection = BufReader::new(TcpStream::connect(target.address).await.unwrap());
+    let input = format!("CONNECT {options}\r\n{commands}PING\r\n");
+    connection.write_all(input.as_bytes()).await.unwrap();
+    let mut output = connection.lines();
+    let mut lines = Vec::new();
+    loop {
+        let line = timeout(TIMEOUT, output.next_line()).await.unwrap().unwrap();
+        match line.expect("the connection is open") {
+            line if line == "PONG" => return lines,
+            line => lines.push(line),
+        }
+    }
+}
+
 pub(super) async fn sqs(target: Target<'_>) {
     let call = |agent: &str, action: &str, body: Value| {
         request(target, agent, Method::POST, "/")
