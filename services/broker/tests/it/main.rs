@@ -25,6 +25,7 @@ mod idempotency_keys;
 mod json_input;
 mod large_responses;
 mod lists;
+mod live_routes;
 mod long_copies;
 mod message_loss;
 mod metrics;

@@ -6,6 +6,7 @@ mod coordinator;
 mod exchanges;
 mod gateway;
 mod guards;
+mod live_subjects;
 mod producer;
 mod replica;
 mod stores;

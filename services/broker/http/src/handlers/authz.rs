@@ -26,6 +26,7 @@ use super::consume::QUEUE_REJECT;
 use super::consumers::{QUEUE_CONSUMERS, QUEUE_STREAM};
 use super::exchanges::bindings::{ALL_BINDINGS, BINDING, EXCHANGE_BINDINGS, QUEUE_BINDINGS};
 use super::exchanges::{EXCHANGE, EXCHANGE_MESSAGES, EXCHANGES};
+use super::live::{LIVE_PUBLISH, LIVE_REQUEST, LIVE_SUBSCRIBE, LIVE_SUBSCRIPTIONS};
 
 /// The rules of the native API.
 pub const RULES: &[Rule] = &[
@@ -79,6 +80,11 @@ pub const RULES: &[Rule] = &[
     // The handlers also authorize the destination.
     rule(EXCHANGE_BINDINGS, Named(Read), Named(Consume)),
     rule(BINDING, Named(Read), Named(Consume)),
+    // The hub authorizes the subject, because replies and inboxes have rules of their own.
+    rule(LIVE_PUBLISH, Known, Known),
+    rule(LIVE_REQUEST, Known, Known),
+    rule(LIVE_SUBSCRIBE, Known, Known),
+    rule(LIVE_SUBSCRIPTIONS, Below(Read, "prefix"), All(Admin)),
     // The handler authorizes each resource that the body names.
     rule(api::plan::PLAN, Known, Known),
     rule(STORAGE_LIMITS, All(Read), All(Admin)),

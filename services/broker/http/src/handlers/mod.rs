@@ -16,6 +16,7 @@ mod consumer_groups;
 mod consumers;
 mod exchanges;
 mod extract;
+mod live;
 mod messages;
 mod node_header;
 mod patch;
@@ -69,13 +70,14 @@ const DESCRIPTION: &str = "Durable topics, subscriptions and queues over HTTP. A
     use the error formats of their protocols.";
 
 /// The native API's sections of the API reference, in order.
-const TAGS: [(&str, &str); 7] = [
+const TAGS: [(&str, &str); 8] = [
     ("topics", "Partitioned, append-only logs that any number of clients can read by offset."),
     ("subscriptions", "Durable consumer groups of a topic, with pull or webhook delivery."),
     ("consumer-groups", "The members, offsets and lag of the groups of Kafka clients."),
     ("transactions", "The open transactions of Kafka producers."),
     ("queues", "Work queues with priorities, delays, dead letters and request-reply."),
     ("exchanges", "Routing of published messages to queues and topics, by key or attributes."),
+    ("live", "Publish-subscribe and request-reply without storage, shared with NATS clients."),
     ("storage-limits", "Limits of the total size of the messages under a name prefix."),
 ];
 
@@ -91,6 +93,7 @@ pub fn public(broker: Arc<Broker>, other_apis: Vec<Router<Arc<Broker>>>) -> (Rou
         .merge(transactions::router())
         .merge(queues::router())
         .merge(exchanges::router())
+        .merge(live::router())
         .merge(patch::router())
         .merge(plan::router())
         .merge(peek::router())
@@ -128,6 +131,7 @@ pub fn openapi() -> OpenApi {
     document.merge(consumer_groups::Api::openapi());
     document.merge(transactions::Api::openapi());
     document.merge(queues::Api::openapi());
+    document.merge(live::Api::openapi());
     document.merge(patch::Api::openapi());
     document.merge(plan::Api::openapi());
     document.merge(peek::Api::openapi());
