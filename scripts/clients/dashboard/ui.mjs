@@ -11,13 +11,14 @@ import { testConsumers } from "./consumers.mjs";
 import { EXCHANGE_PAGE, QUEUE_PAGE, testExchanges } from "./exchanges.mjs";
 import { GROUP_PAGE, testAbort, testKafkaPages } from "./kafka.mjs";
 import { testKeys } from "./keys.mjs";
+import { testLiveSubjects } from "./live.mjs";
 
 const isDown = (page, name) => page.locator(`[data-testid="node-${name}"] .unreachable`).waitFor({ state: "attached" });
 const PAGES = [
   "", "/connections", "/consumers", "/rate-limits",
   "/topics", "/topics/events", "/topics/events/messages?key=order:1", "/topics/events/subscriptions/live",
   "/queues", "/queues/jobs", "/consumer-groups", "/consumer-groups/kafka?group=billing/eu", "/transactions",
-  "/topics/ledger", GROUP_PAGE, "/exchanges", EXCHANGE_PAGE, QUEUE_PAGE,
+  "/topics/ledger", GROUP_PAGE, "/exchanges", EXCHANGE_PAGE, QUEUE_PAGE, "/live",
   "/store", "/store/key?key=session:1", "/store/key?key=scores",
   "/keys", "/leases", "/locks", "/services", "/routes", "/routes/shop", "/methods", "/upstreams",
 ];
@@ -101,6 +102,7 @@ try {
   await testConsumers(page);
   await testKafkaPages(page);
   await testExchanges(page);
+  await testLiveSubjects(page);
 
   await step("keys, locks and routes are shown as text, without secrets", async () => {
     for (const [path, expected] of [["keys", /<img src=x>[^]*bin\/\\xff/], ["locks", /jobs\/<nightly>\s+worker-1/], ["routes", /shop[^]*1 of 1 up/]]) {

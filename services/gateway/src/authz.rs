@@ -45,6 +45,7 @@ pub(crate) const RULES: &[Rule] = &[
     rule("/ui/exchanges/{exchange}/bind", Known, Known),
     rule("/ui/exchanges/{exchange}/unbind", Known, Known),
     rule("/ui/exchanges/{exchange}/publish", Known, Known),
+    rule("/ui/live", Known, Known),
     rule("/ui/topics", Known, Known),
     rule("/ui/topics/{topic}", Known, Known),
     rule("/ui/topics/{topic}/publish", Known, Known),

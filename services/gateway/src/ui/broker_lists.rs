@@ -24,6 +24,12 @@ impl BrokerList for api::broker::ConsumerGroupList {}
 impl BrokerList for api::broker::TransactionList {}
 impl BrokerList for client::broker::ExchangeList {}
 
+impl BrokerList for client::broker::LiveSubscriptionList {
+    fn cursor(&self) -> Option<&str> {
+        self.cursor.as_deref()
+    }
+}
+
 impl BrokerList for api::broker::SubscriptionPage {
     fn cursor(&self) -> Option<&str> {
         self.cursor.as_deref()

@@ -11,6 +11,7 @@ mod clients;
 mod consumer_groups;
 mod coordinator;
 mod exchanges;
+mod live_subjects;
 mod overview;
 mod queues;
 mod rate_limits;
@@ -165,6 +166,7 @@ pub(crate) fn router(dashboard: Dashboard) -> Router {
         .route("/ui/exchanges/{exchange}/bind", post(exchanges::bindings::bind))
         .route("/ui/exchanges/{exchange}/unbind", post(exchanges::bindings::unbind))
         .route("/ui/exchanges/{exchange}/publish", post(exchanges::publish))
+        .route("/ui/live", get(live_subjects::list).or_post(live_subjects::publish))
         .route("/ui/topics", get(topics::list::page).or_post(topics::list::create))
         .route("/ui/topics/{topic}", get(topics::detail))
         .route("/ui/topics/{topic}/publish", post(topics::publish::submit))

@@ -54,6 +54,7 @@ const MENU: &[MenuGroup] = &[
             entry("/ui/topics", "Topics"),
             entry("/ui/queues", "Queues"),
             entry("/ui/exchanges", "Exchanges"),
+            entry("/ui/live", "Live subjects"),
             entry("/ui/consumer-groups", "Consumer groups"),
             entry("/ui/transactions", "Transactions"),
         ],
@@ -100,6 +101,8 @@ pub(super) enum FormOutcome {
     Bound,
     Unbound,
     Routed,
+    Published,
+    Unmatched,
 }
 
 /// Query parameters that select the flash message after a form submission.
@@ -128,6 +131,10 @@ impl FlashQuery {
             FormOutcome::Unbound => "Binding deleted.".to_owned(),
             FormOutcome::Routed => {
                 format!("Message stored in {}.", format::counted(count, "destination"))
+            }
+            FormOutcome::Published => "Message published.".to_owned(),
+            FormOutcome::Unmatched => {
+                "The subject has no subscribers, so the message was dropped.".to_owned()
             }
             FormOutcome::Purged => format!("Messages purged: {}.", format::count(count)),
             FormOutcome::Redriven => format!("Messages redriven: {}.", format::count(count)),

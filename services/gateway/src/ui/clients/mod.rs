@@ -103,6 +103,7 @@ fn protocol_name(protocol: &str) -> &str {
         "sqs" => "SQS",
         "dns" => "DNS",
         "amqp" => "AMQP",
+        "nats" => "NATS",
         "kafka" => "Kafka",
         "redis" => "Redis",
         "consul" => "Consul",
