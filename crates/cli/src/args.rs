@@ -21,6 +21,7 @@ use crate::commands::exchange::ExchangeCommand;
 use crate::commands::gateway::{MethodCommand, RouteCommand};
 use crate::commands::kv::KvArgs;
 use crate::commands::lease::LeaseCommand;
+use crate::commands::live::LiveCommand;
 use crate::commands::lock::LockArgs;
 use crate::commands::queue::QueueCommand;
 use crate::commands::raw_request::ApiArgs;
@@ -142,9 +143,9 @@ pub(crate) enum Command {
     /// alone. The service programs are looked up next to `quartet`, then on PATH.
     ///
     /// The first coordinator also serves Consul's HTTP API on port 8500 and DNS on port 8600. The
-    /// first broker serves Kafka clients on port 9092 and AMQP clients on port 5672, and the first
-    /// replica node Redis clients on port 6379. If one of these ports is in use, the cluster starts
-    /// without that listener.
+    /// first broker serves Kafka clients on port 9092, AMQP clients on port 5672 and NATS clients on
+    /// port 4222. The first replica node serves Redis clients on port 6379. If one of these ports is
+    /// in use, the cluster starts without that listener.
     ///
     /// With --file, a description lists the nodes with their listeners and settings, and the nodes
     /// get free ports. `--output json` prints their addresses, process IDs and log files.
@@ -193,6 +194,9 @@ pub(crate) enum Command {
     /// Manage exchanges and their bindings, and publish messages to them.
     #[command(subcommand)]
     Exchange(ExchangeCommand),
+    /// Publish, subscribe, request and reply on live subjects, which store nothing.
+    #[command(subcommand)]
+    Live(LiveCommand),
     /// Limit the size of the topics, queues and streams under a name prefix.
     #[command(subcommand)]
     StorageLimit(StorageLimitCommand),

@@ -12,7 +12,7 @@ use crate::commands::definitions::{apply, export};
 use crate::commands::replica::ReplicaCommand;
 use crate::commands::{
     Session, backup, bench, broker, consumer_group, coordinator, doctor, election, exchange,
-    gateway, kv, lease, lock, queue, raw_request, replica, rpc, safe_to_stop, service,
+    gateway, kv, lease, live, lock, queue, raw_request, replica, rpc, safe_to_stop, service,
     storage_limit, sub, token, top, topic, trace, transaction,
 };
 use crate::endpoints::Endpoints;
@@ -55,6 +55,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Transaction(command) => transaction::run(&session()?, command).await,
         Command::Queue(command) => queue::run(&session()?, command).await,
         Command::Exchange(command) => exchange::run(&session()?, command).await,
+        Command::Live(command) => live::run(&session()?, command).await,
         Command::StorageLimit(command) => storage_limit::run(&session()?, command).await,
         Command::Broker(command) => broker::run(&session()?, command).await,
         Command::Replica(command) => replica::run(&session()?, command).await,

@@ -12,6 +12,7 @@ pub(crate) mod exchange;
 pub(crate) mod gateway;
 pub(crate) mod kv;
 pub(crate) mod lease;
+pub(crate) mod live;
 pub(crate) mod lock;
 pub(crate) mod queue;
 pub(crate) mod raw_request;

@@ -7,6 +7,7 @@ mod described;
 mod endpoints;
 mod exchanges;
 mod literal;
+mod live;
 mod lock;
 mod ports;
 mod responses;
