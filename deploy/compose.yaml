@@ -57,6 +57,8 @@ x-broker-environment: &broker-environment
   QUARTET_KAFKA__LISTEN: 0.0.0.0:9092
   QUARTET_KAFKA__LISTENERS__HOST__LISTEN: 0.0.0.0:9093
   QUARTET_AMQP__LISTEN: 0.0.0.0:5672
+  # NATS clients discover the published ports. A client in a container must list `broker-N:4222` itself.
+  QUARTET_NATS__LISTEN: 0.0.0.0:4222
   QUARTET_CLUSTER__INITIAL_PEERS: '{"broker-1": "http://broker-1:7071", "broker-2": "http://broker-2:7071", "broker-3": "http://broker-3:7071"}'
 
 x-replica: &replica
@@ -95,20 +97,20 @@ services:
 
   broker-1:
     <<: *broker
-    environment: { <<: *broker-environment, QUARTET_NODE: broker-1, QUARTET_ADVERTISE: "broker-1:7070", QUARTET_KAFKA__LISTENERS__HOST__ADVERTISE: "127.0.0.1:9092" }
-    ports: ["127.0.0.1:7070:7070", "127.0.0.1:9092:9093", "127.0.0.1:5672:5672"]
+    environment: { <<: *broker-environment, QUARTET_NODE: broker-1, QUARTET_ADVERTISE: "broker-1:7070", QUARTET_KAFKA__LISTENERS__HOST__ADVERTISE: "127.0.0.1:9092", QUARTET_NATS__ADVERTISE: "127.0.0.1:4222" }
+    ports: ["127.0.0.1:7070:7070", "127.0.0.1:9092:9093", "127.0.0.1:5672:5672", "127.0.0.1:4222:4222"]
     volumes: ["broker-1:/data"]
 
   broker-2:
     <<: *broker
-    environment: { <<: *broker-environment, QUARTET_NODE: broker-2, QUARTET_ADVERTISE: "broker-2:7070", QUARTET_KAFKA__LISTENERS__HOST__ADVERTISE: "127.0.0.1:19092" }
-    ports: ["127.0.0.1:17070:7070", "127.0.0.1:19092:9093", "127.0.0.1:15673:5672"]
+    environment: { <<: *broker-environment, QUARTET_NODE: broker-2, QUARTET_ADVERTISE: "broker-2:7070", QUARTET_KAFKA__LISTENERS__HOST__ADVERTISE: "127.0.0.1:19092", QUARTET_NATS__ADVERTISE: "127.0.0.1:14222" }
+    ports: ["127.0.0.1:17070:7070", "127.0.0.1:19092:9093", "127.0.0.1:15673:5672", "127.0.0.1:14222:4222"]
     volumes: ["broker-2:/data"]
 
   broker-3:
     <<: *broker
-    environment: { <<: *broker-environment, QUARTET_NODE: broker-3, QUARTET_ADVERTISE: "broker-3:7070", QUARTET_KAFKA__LISTENERS__HOST__ADVERTISE: "127.0.0.1:29092" }
-    ports: ["127.0.0.1:27070:7070", "127.0.0.1:29092:9093", "127.0.0.1:25673:5672"]
+    environment: { <<: *broker-environment, QUARTET_NODE: broker-3, QUARTET_ADVERTISE: "broker-3:7070", QUARTET_KAFKA__LISTENERS__HOST__ADVERTISE: "127.0.0.1:29092", QUARTET_NATS__ADVERTISE: "127.0.0.1:24222" }
+    ports: ["127.0.0.1:27070:7070", "127.0.0.1:29092:9093", "127.0.0.1:25673:5672", "127.0.0.1:24222:4222"]
     volumes: ["broker-3:/data"]
 
   replica-1:

@@ -5,7 +5,7 @@ namespace: quartet
 # To deploy one service alone, name its directory instead, such as ../base/broker.
 resources: [../base]
 # To give the gateway an admin listener, to export traces and to serve other systems' clients, uncomment these lines.
-# components: [../components/admin-listener, ../components/otlp, ../components/consul, ../components/kafka, ../components/amqp, ../components/redis]
+# components: [../components/admin-listener, ../components/otlp, ../components/consul, ../components/kafka, ../components/amqp, ../components/nats, ../components/redis]
 # configMapGenerator:
 #   - name: quartet-otlp
 #     literals: [OTEL_EXPORTER_OTLP_ENDPOINT=http://jaeger.monitoring:4318]

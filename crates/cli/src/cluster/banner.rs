@@ -47,6 +47,9 @@ fn describe(cluster: &Cluster, plan: &Plan, node: Node) -> serde_json::Value {
     if let Some(address) = plan.listener_address(node, Api::Amqp) {
         process["amqp"] = address.into();
     }
+    if let Some(address) = plan.listener_address(node, Api::Nats) {
+        process["nats"] = address.into();
+    }
     if let Some(address) = plan.listener_address(node, Api::Redis) {
         process["redis"] = address.into();
     }
@@ -76,7 +79,9 @@ fn text(cluster: &Cluster, plan: &Plan, mode: Mode) -> String {
         if let Some(line) = consul_line(plan, node) {
             lines.push(line);
         }
-        for (name, api) in [("Kafka", Api::Kafka), ("AMQP", Api::Amqp), ("Redis", Api::Redis)] {
+        for (name, api) in
+            [("Kafka", Api::Kafka), ("AMQP", Api::Amqp), ("NATS", Api::Nats), ("Redis", Api::Redis)]
+        {
             if let Some(address) = plan.listener_address(node, api) {
                 lines.push(format!("    {name:<12} {address}"));
             }

@@ -1,7 +1,8 @@
-//! The Consul listeners of a local cluster's coordinators, and its Kafka, AMQP and Redis listeners.
+//! The Consul listeners of a local cluster's coordinators, and its Kafka, AMQP, NATS and Redis
+//! listeners.
 //!
-//! They are optional: a real Consul, Kafka, RabbitMQ or Redis often runs on the same machine, so a
-//! listener whose port is in use is left out.
+//! They are optional: a real Consul, Kafka, RabbitMQ, NATS or Redis often runs on the same machine, so
+//! a listener whose port is in use is left out.
 
 use std::fs;
 use std::process::Command;
@@ -17,6 +18,7 @@ pub(crate) enum Api {
     Dns,
     Kafka,
     Amqp,
+    Nats,
     Redis,
 }
 
@@ -24,7 +26,7 @@ impl Api {
     pub(crate) const fn of(service: Service) -> &'static [Self] {
         match service {
             Service::Coordinator => &[Self::Http, Self::Dns],
-            Service::Broker => &[Self::Kafka, Self::Amqp],
+            Service::Broker => &[Self::Kafka, Self::Amqp, Self::Nats],
             Service::Replica => &[Self::Redis],
             Service::Gateway => &[],
         }
@@ -36,6 +38,7 @@ impl Api {
             Self::Http | Self::Dns => "consul",
             Self::Kafka => "kafka",
             Self::Amqp => "amqp",
+            Self::Nats => "nats",
             Self::Redis => "redis",
         }
     }
@@ -43,7 +46,7 @@ impl Api {
     /// The key in the section.
     pub(crate) const fn setting(self) -> &'static str {
         match self {
-            Self::Http | Self::Kafka | Self::Amqp | Self::Redis => "listen",
+            Self::Http | Self::Kafka | Self::Amqp | Self::Nats | Self::Redis => "listen",
             Self::Dns => "dns_listen",
         }
     }
@@ -54,13 +57,14 @@ impl Api {
             Self::Dns => "Consul DNS",
             Self::Kafka => "Kafka",
             Self::Amqp => "AMQP",
+            Self::Nats => "NATS",
             Self::Redis => "Redis",
         }
     }
 
     const fn transports(self) -> &'static [Transport] {
         match self {
-            Self::Http | Self::Kafka | Self::Amqp | Self::Redis => &[Transport::Tcp],
+            Self::Http | Self::Kafka | Self::Amqp | Self::Nats | Self::Redis => &[Transport::Tcp],
             Self::Dns => &[Transport::Tcp, Transport::Udp],
         }
     }
@@ -72,6 +76,7 @@ impl Api {
             Self::Dns => [8600, 18600, 28600],
             Self::Kafka => [9092, 19092, 29092],
             Self::Amqp => [5672, 15673, 25673],
+            Self::Nats => [4222, 14222, 24222],
             Self::Redis => [6379, 16479, 26479],
         };
         ports[usize::from(node.number) - 1] + cluster.port_offset
@@ -100,7 +105,7 @@ pub(crate) fn select(cluster: &Cluster, nodes: &[Node]) -> Vec<Listener> {
                      `quartet up`"
                         .to_owned()
                 })
-            } else if api == Api::Amqp && broker_predates_amqp(cluster) {
+            } else if matches!(api, Api::Amqp | Api::Nats) && broker_predates_0_3(cluster) {
                 Err("the installed quartet-broker is older than 0.3.0".to_owned())
             } else {
                 free_address(api.port(cluster, node), api)
@@ -120,13 +125,13 @@ pub(crate) fn select(cluster: &Cluster, nodes: &[Node]) -> Vec<Listener> {
     listeners
 }
 
-/// Returns true if the broker's program is from a release that would reject the `[amqp]` section.
-fn broker_predates_amqp(cluster: &Cluster) -> bool {
+/// Returns true if the broker's program is from a release that would reject `[amqp]` and `[nats]`.
+fn broker_predates_0_3(cluster: &Cluster) -> bool {
     let output = Command::new(cluster.binary(Service::Broker)).arg("--version").output();
-    output.is_ok_and(|output| predates_amqp(&String::from_utf8_lossy(&output.stdout)))
+    output.is_ok_and(|output| predates_0_3(&String::from_utf8_lossy(&output.stdout)))
 }
 
-fn predates_amqp(version_line: &str) -> bool {
+fn predates_0_3(version_line: &str) -> bool {
     let version = version_line.split_whitespace().nth(1).unwrap_or_default();
     ["0.0.", "0.1.", "0.2."].iter().any(|release| version.starts_with(release))
 }
@@ -173,8 +178,8 @@ mod tests {
         assert_eq!(
             all_ports(0).optional,
             [
-                5672, 6379, 8500, 8600, 9092, 15_673, 16_479, 18_500, 18_600, 19_092, 25_673,
-                26_479, 28_500, 28_600, 29_092
+                4222, 5672, 6379, 8500, 8600, 9092, 14_222, 15_673, 16_479, 18_500, 18_600, 19_092,
+                24_222, 25_673, 26_479, 28_500, 28_600, 29_092
             ]
             .into()
         );
@@ -198,10 +203,10 @@ mod tests {
     }
 
     #[test]
-    fn only_releases_before_0_3_predate_amqp() {
-        assert!(predates_amqp("quartet-broker 0.2.0\n"));
-        assert!(!predates_amqp("quartet-broker 0.3.0\n"));
-        assert!(!predates_amqp("quartet-broker 0.20.0\n"));
+    fn releases_before_0_3_are_recognized_by_version() {
+        assert!(predates_0_3("quartet-broker 0.2.0\n"));
+        assert!(!predates_0_3("quartet-broker 0.3.0\n"));
+        assert!(!predates_0_3("quartet-broker 0.20.0\n"));
     }
 
     #[test]

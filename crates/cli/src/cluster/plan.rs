@@ -14,7 +14,7 @@ pub struct Plan {
     pub(crate) otlp: Option<String>,
     /// `telemetry.detail`, if the command line sets it.
     pub(crate) trace_detail: Option<String>,
-    /// The Consul, Kafka, AMQP and Redis listeners.
+    /// The Consul, Kafka, AMQP, NATS and Redis listeners.
     pub(crate) listeners: Vec<Listener>,
 }
 

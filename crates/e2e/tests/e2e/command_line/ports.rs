@@ -7,9 +7,9 @@ use testkit::free_port;
 use tokio::net::TcpSocket;
 
 /// The standard ports of the five nodes that these tests start, with their optional listeners.
-const USED_PORTS: [u16; 16] = [
-    2379, 2380, 5672, 6300, 6301, 6379, 7070, 7071, 8080, 8081, 8500, 8600, 9092, 16300, 16301,
-    16479,
+const USED_PORTS: [u16; 17] = [
+    2379, 2380, 4222, 5672, 6300, 6301, 6379, 7070, 7071, 8080, 8081, 8500, 8600, 9092, 16300,
+    16301, 16479,
 ];
 /// The client ports of the other possible nodes, which `quartet status` probes.
 const PROBED_PORTS: [u16; 7] = [17070, 18080, 22379, 26300, 27070, 28080, 32379];
