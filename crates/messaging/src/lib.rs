@@ -130,6 +130,7 @@ pub mod config;
 pub mod filter;
 pub mod frame;
 
+pub mod capture;
 pub mod catalog;
 pub mod placement;
 

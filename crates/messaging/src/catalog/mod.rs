@@ -16,6 +16,7 @@
 mod apply;
 pub(crate) mod assignment;
 mod brokers;
+mod captures;
 mod changes;
 mod command;
 mod copy_limit;
@@ -41,6 +42,7 @@ use consensus::{GroupId, NodeId};
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 
+use crate::capture::CaptureTable;
 use crate::deleted_names::DeletedNames;
 use crate::ids::{Millis, Name, SubscriptionId};
 use crate::request_results::RequestResults;
@@ -139,6 +141,7 @@ pub struct Catalog {
 
     // The remaining fields are replicated too. They are outside of `State` because its encoding is
     // fixed; the `snapshot` module stores them around it.
+    captures: CaptureTable,
     /// The bandwidth limit for replica copies, in MiB/s.
     copy_limit: Option<u64>,
     deleted_topics: DeletedNames,
@@ -156,6 +159,7 @@ pub struct Catalog {
 impl PartialEq for Catalog {
     fn eq(&self, other: &Self) -> bool {
         self.state == other.state
+            && self.captures == other.captures
             && self.history == other.history
             && self.kafka == other.kafka
             && self.queue_options == other.queue_options

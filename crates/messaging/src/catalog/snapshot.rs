@@ -4,6 +4,7 @@
 //!
 //! | Order | Tag | Content | Written if |
 //! | --- | --- | --- | --- |
+//! | 0 | [`WITH_CAPTURES`] | Captures | a topic or queue has a capture |
 //! | 1 | [`WITH_ROUTING`] | Routing table | the table is not empty, or section 1a follows |
 //! | 1a | [`queue_options::TAG`] | Queue options | a queue has options or an extended name, or a broker was evicted |
 //! | 2 | [`WITH_TOPIC_SETTINGS`] | Topic settings | a topic has more than the implied ones, or section 3 follows |
@@ -28,13 +29,14 @@ use super::history::{self, History};
 use super::kafka::KafkaState;
 use super::queue_options::{self, QueueOptionsTable};
 use super::{Catalog, Load, State, StorageLimits, TopicSettings, copy_limit, storage_limits};
+use crate::capture::CaptureTable;
 use crate::deleted_names::DeletedNames;
 use crate::ids::Name;
 use crate::request_results::RequestResults;
 use crate::routing::RoutingTable;
 use crate::snapshot::{
-    self, SnapshotError, VERSION, WITH_COMPACTION, WITH_KAFKA, WITH_REQUESTS, WITH_ROUTING,
-    append_section, take_section,
+    self, SnapshotError, VERSION, WITH_CAPTURES, WITH_COMPACTION, WITH_KAFKA, WITH_REQUESTS,
+    WITH_ROUTING, append_section, take_section,
 };
 
 /// The version of a snapshot that starts with the settings of topics.
@@ -44,6 +46,7 @@ impl Catalog {
     /// Captures the state and returns a closure that encodes it, for use on another thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let captured = CatalogSnapshot {
+            captures: self.captures.clone(),
             routing: self.routing.clone(),
             queue_options: self.queue_options.clone(),
             topic_settings: self.topic_settings.clone(),
@@ -60,6 +63,7 @@ impl Catalog {
     /// Replaces the state with a snapshot.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
         let CatalogSnapshot {
+            captures,
             routing,
             queue_options,
             topic_settings,
@@ -86,6 +90,7 @@ impl Catalog {
             load,
             moving,
             changes: Changes::default(),
+            captures,
             copy_limit,
             deleted_topics,
             history,
@@ -102,6 +107,7 @@ impl Catalog {
 
 /// The content of a snapshot, in the stored order.
 struct CatalogSnapshot {
+    captures: CaptureTable,
     routing: RoutingTable,
     queue_options: QueueOptionsTable,
     topic_settings: OrdMap<Name, TopicSettings>,
@@ -116,6 +122,9 @@ struct CatalogSnapshot {
 impl CatalogSnapshot {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
+        if !self.captures.is_empty() {
+            append_section(&mut bytes, WITH_CAPTURES, &self.captures);
+        }
         let has_queue_options = self.queue_options != QueueOptionsTable::default();
         if has_queue_options || !self.routing.is_empty() {
             append_section(&mut bytes, WITH_ROUTING, &self.routing);
@@ -150,6 +159,7 @@ impl CatalogSnapshot {
     }
 
     fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
+        let captures = take_section(&mut bytes, WITH_CAPTURES)?.unwrap_or_default();
         let routing = take_section(&mut bytes, WITH_ROUTING)?.unwrap_or_default();
         let queue_options = take_section(&mut bytes, queue_options::TAG.tag)?.unwrap_or_default();
         let topic_settings = take_section(&mut bytes, WITH_TOPIC_SETTINGS)?.unwrap_or_default();
@@ -160,6 +170,7 @@ impl CatalogSnapshot {
         let kafka = take_section(&mut bytes, WITH_KAFKA)?.unwrap_or_default();
         let body = Body::decode(bytes)?;
         Ok(Self {
+            captures,
             routing,
             queue_options,
             topic_settings,

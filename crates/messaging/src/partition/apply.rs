@@ -15,8 +15,8 @@ use super::batch::LogCommand;
 use super::producers::{Fenced, Producer, SequenceCheck};
 use super::transactions;
 use super::{
-    AppendBatch, CleanerCommand, IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord, Offsets, Partition,
-    PartitionCommand, RecordSequence, RetentionRules, State, Times,
+    AppendBatch, CleanerCommand, DEDUP_ID_PREFIX, IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord,
+    Offsets, Partition, PartitionCommand, RecordSequence, RetentionRules, State, Times,
 };
 use crate::config::{Retention, SubscriptionConfig};
 use crate::dedup::{IdempotencyKey, IdempotentResult};
@@ -242,6 +242,9 @@ impl Partition {
             && let Some(earlier) = state.results.get(key)
         {
             let reply = match earlier.repeated(*digest) {
+                _ if key.starts_with(DEDUP_ID_PREFIX) => {
+                    PartitionReply::Repeated { result: Some(*earlier.result()), highest: 0 }
+                }
                 // A retry gets the result of the first attempt.
                 Some(published) => PartitionReply::Published(*published),
                 // The client has reused the key for different messages.

@@ -67,6 +67,10 @@ pub use visible::Visible;
 
 /// The time for which the result of a publish is stored under its `Idempotency-Key`.
 pub const IDEMPOTENCY_WINDOW_MS: u64 = 300_000;
+/// Starts an idempotency key that is the deduplication ID of one message. No HTTP header can contain it.
+///
+/// A later publish with such a key gets [`PartitionReply::Repeated`], whatever its content.
+pub const DEDUP_ID_PREFIX: char = '\0';
 /// Maximum number of stored results per partition; beyond it, the oldest are evicted. Each takes
 /// about 130 bytes plus its key. See [`Window`] before you change it.
 pub const MAX_IDEMPOTENCY_KEYS: usize = 100_000;

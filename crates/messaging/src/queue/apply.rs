@@ -463,14 +463,14 @@ pub(super) struct Run {
 }
 
 impl Run {
-    fn replies(&self) -> impl Iterator<Item = SendReply> + use<> {
+    pub(super) fn replies(&self) -> impl Iterator<Item = SendReply> + use<> {
         let Self { first, count, duplicate } = *self;
         let ids = first.0..first.0 + u64::from(count);
         ids.map(move |id| SendReply { id: MessageId(id), duplicate })
     }
 }
 
-fn runs(replies: &[SendReply]) -> Vec<Run> {
+pub(super) fn runs(replies: &[SendReply]) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::new();
     for SendReply { id, duplicate } in replies.iter().copied() {
         match runs.last_mut() {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::apply::RecordLocation;
+use super::apply::{RecordLocation, Run, runs};
 use super::{Outgoing, Queue, QueueCommand, QueueReply, SendRejection};
 use crate::frame::{self, Records};
 use crate::ids::Millis;
@@ -29,9 +29,9 @@ const KEY_PREFIX: char = '\0';
 
 /// Identifies one batch of one broker.
 ///
-/// A queue replies to a repeated batch with an empty [`QueueReply::Sent`] if it has stored the batch,
-/// and with [`QueueReply::OtherMessages`] if it has rejected it or has seen a later one. No copy of
-/// that batch is stored after such a reply.
+/// A queue replies to a repeated batch with [`QueueReply::Sent`] if it has stored the batch, and with
+/// [`QueueReply::OtherMessages`] if it has rejected it or has seen a later one. No copy of that batch
+/// is stored after such a reply. The reply has no IDs if the replica knows the batch from a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchSequence {
     broker: u64,
@@ -81,12 +81,15 @@ impl BatchSequence {
 pub(super) struct LatestBatches(BTreeMap<u64, LatestBatch>);
 
 /// The order of the fields is part of the snapshot format.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct LatestBatch {
     run: u64,
     number: u64,
     is_stored: bool,
     applied_ms: Millis,
+    /// The IDs of the stored messages. They affect replies but not state.
+    #[serde(skip)]
+    ids: Vec<Run>,
 }
 
 impl LatestBatches {
@@ -117,14 +120,17 @@ impl LatestBatches {
         if latest.run != batch.run || batch.number > latest.number {
             return None;
         }
-        let is_stored = batch.number == latest.number && latest.is_stored;
-        Some(if is_stored { QueueReply::Sent(Vec::new()) } else { QueueReply::OtherMessages })
+        if batch.number < latest.number || !latest.is_stored {
+            return Some(QueueReply::OtherMessages);
+        }
+        Some(QueueReply::Sent(latest.ids.iter().flat_map(Run::replies).collect()))
     }
 
     fn record(&mut self, batch: BatchSequence, reply: &QueueReply, now: Millis) {
         let BatchSequence { broker, run, number } = batch;
         let is_stored = matches!(reply, QueueReply::Sent(_));
-        self.0.insert(broker, LatestBatch { run, number, is_stored, applied_ms: now });
+        let ids = if let QueueReply::Sent(replies) = reply { runs(replies) } else { Vec::new() };
+        self.0.insert(broker, LatestBatch { run, number, is_stored, applied_ms: now, ids });
         // Only brokers that were removed from the cluster can exceed the limit.
         if self.0.len() > MAX_BROKERS
             && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, latest)| latest.applied_ms)
@@ -193,6 +199,16 @@ mod tests {
         send(&mut queue, 1, 7, 6);
         send(&mut queue, 1, 8, 1);
         assert_eq!(queue.len(), 4, "another broker, a later batch and a restart are new");
+    }
+
+    #[test]
+    fn repeated_batch_gets_its_ids_again() {
+        let mut queue = Queue::new();
+        configure(&mut queue, 1, 10);
+        let first = send(&mut queue, 1, 7, 1);
+        send(&mut queue, 2, 7, 1);
+        assert!(matches!(&first, QueueReply::Sent(replies) if replies.len() == 1));
+        assert_eq!(send(&mut queue, 1, 7, 1), first);
     }
 
     #[test]

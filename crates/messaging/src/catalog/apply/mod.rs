@@ -36,6 +36,7 @@ impl Catalog {
                 .or_else(|| self.apply_copy_limit(payload))
                 .or_else(|| self.apply_history(payload))
                 .or_else(|| self.apply_routing(payload))
+                .or_else(|| self.apply_capture(payload))
                 .or_else(|| self.apply_queue_change(payload))
                 .or_else(|| self.apply_topic_definition(payload))
                 .unwrap_or_else(|| self.apply_kafka(payload));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use consensus::GroupId;
 
 use super::{CatalogRejection, CatalogReply, Changed};
+use crate::capture::CaptureTarget;
 use crate::catalog::{
     Catalog, ChangedItem, Kind, MAX_NOTES, MAX_QUEUES, QueueEntry, ReplicationFactor,
 };
@@ -93,6 +94,7 @@ impl Catalog {
         self.queue_options.by_queue.remove(&name);
         self.delete_group(queue.group);
         self.remove_bindings_to(&Destination::Queue(name.clone()));
+        self.remove_capture(&CaptureTarget::Queue(name.clone()));
         self.touch(ChangedItem::Queue(name));
         Ok(Changed::Deleted)
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use consensus::NodeId;
 
 use super::{CatalogRejection, CatalogReply, Changed, effect};
+use crate::capture::CaptureTarget;
 use crate::catalog::{
     Catalog, ChangedItem, Kind, NewPush, Push, ReplicationFactor, SubscriptionEntry, Topic,
 };
@@ -129,6 +130,7 @@ impl Catalog {
         self.kafka.murmur2_topics.remove(&name);
         self.topic_settings.remove(&name);
         self.remove_bindings_to(&Destination::Topic(name.clone()));
+        self.remove_capture(&CaptureTarget::Topic(name.clone()));
         for subscription in topic.subscriptions.values() {
             self.routing.remove_forward(subscription.id);
         }
