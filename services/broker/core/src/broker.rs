@@ -17,6 +17,7 @@ use crate::consumers::Consumers;
 use crate::direct_replies::{DirectReplies, Mailboxes};
 use crate::exchanges::Exchanges;
 use crate::idempotency::Idempotency;
+use crate::live::capture::Captures;
 use crate::live::link::LocalBroker;
 use crate::live::{Hub, Links};
 use crate::node::{Activity, Node};
@@ -55,6 +56,7 @@ pub struct Broker {
     pub direct_replies: DirectReplies,
     pub live: Arc<Hub>,
     pub live_links: Arc<Links>,
+    pub captures: Arc<Captures>,
     pub streams: Arc<Streams>,
     pub webhooks: Arc<Webhooks>,
     pub cluster: ClusterAdmin,
@@ -79,16 +81,17 @@ impl Broker {
         let queues = Queues::new(&router, correlation, storage_limiter.clone());
         let streams =
             Streams::new(&router, catalog.clone(), limits.max_waiters, storage_limiter.clone());
-        let live = Hub::new(context, &router);
-        let (live_links, direct_replies) = new_links(context, &router, live.clone());
         let topics = Topics::new(&router, storage_limiter.clone());
-        let exchanges = Exchanges::new(
+        let exchanges = Arc::new(Exchanges::new(
             &router,
             queues.clone(),
             topics.clone(),
             storage_limiter.clone(),
             &context.metrics,
-        );
+        ));
+        let captures = Captures::start(&node, exchanges.clone(), &context.metrics);
+        let live = Hub::new(context, &router, captures.clone());
+        let (live_links, direct_replies) = new_links(context, &router, live.clone());
         let consumer_groups =
             ConsumerGroups::new(&router, catalog.clone(), &config.consumer_groups);
         let transactions = Transactions::new(
@@ -115,7 +118,8 @@ impl Broker {
             direct_replies,
             live,
             live_links,
-            exchanges: Arc::new(exchanges),
+            captures,
+            exchanges,
             streams: Arc::new(streams),
             sessions: Arc::new(Sessions::new(&router, catalog.clone())),
             webhooks: Arc::new(Webhooks::new(&router, catalog.clone(), webhook_caller, config)),

@@ -15,6 +15,8 @@ pub(crate) struct Metrics {
     duration: Family<Histogram>,
     pushed: Family<Counter>,
     push_duration: Family<Histogram>,
+    captured: Family<Counter>,
+    capture_lost: Family<Counter>,
 }
 
 /// The series of one topic, subscription or queue. Clones share them.
@@ -37,9 +39,38 @@ struct Caches {
     consumed: SeriesCache<Counter>,
     settled: SeriesCache<Counter>,
     dead_lettered: SeriesCache<Counter>,
+    captured: SeriesCache<Counter>,
+    /// Indexed by [`CaptureLoss`].
+    capture_lost: [SeriesCache<Counter>; CaptureLoss::ALL.len()],
     publish: SeriesCache<Histogram>,
     receive: SeriesCache<Histogram>,
     ack: SeriesCache<Histogram>,
+}
+
+/// The reason that a topic or queue lacks a message that its capture has matched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CaptureLoss {
+    /// The message breaks a rule of the destination, or the destination is full.
+    Rejected,
+    /// The destination has had no leader for the whole timeout.
+    Unavailable,
+    /// The broker had no memory for another pending message.
+    Overloaded,
+    /// The destination may or may not have stored the message.
+    Unknown,
+}
+
+impl CaptureLoss {
+    const ALL: [Self; 4] = [Self::Rejected, Self::Unavailable, Self::Overloaded, Self::Unknown];
+
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Rejected => "rejected",
+            Self::Unavailable => "unavailable",
+            Self::Overloaded => "overloaded",
+            Self::Unknown => "unknown",
+        }
+    }
 }
 
 const DESTINATION: &[&str] =
@@ -82,6 +113,17 @@ impl Metrics {
                 "Duration of webhook requests",
                 DESTINATION,
                 SECONDS,
+            ),
+            captured: registry.counters(
+                "messaging_quartet_captured_messages",
+                "Live messages that a capture has stored in a topic or queue",
+                &["messaging_destination_name"],
+            ),
+            capture_lost: registry.counters(
+                "messaging_quartet_capture_lost_messages",
+                "Live messages that matched a capture and were not stored, by reason: rejected, \
+                 unavailable, overloaded or unknown (may be stored)",
+                &["messaging_destination_name", "reason"],
             ),
         }
     }
@@ -148,6 +190,27 @@ impl Destination {
     pub(crate) fn dead_lettered(&self, count: u64) {
         let Handles { families, caches, .. } = &*self.0;
         self.0.counter(&caches.dead_lettered, &families.dead_lettered).add(count);
+    }
+
+    /// Starts the series of a capture at 0, so that `increase` sees the first loss.
+    pub(crate) fn start_capture(&self) {
+        self.captured();
+        for loss in CaptureLoss::ALL {
+            self.capture_lost(loss);
+        }
+    }
+
+    /// Returns the counter of the live messages that the capture has stored.
+    pub(crate) fn captured(&self) -> &Counter {
+        let Handles { families, name, owner, caches, .. } = &*self.0;
+        owner.cached(&caches.captured, &families.captured, &[name])
+    }
+
+    /// Returns the counter of the live messages that the capture has lost for one reason.
+    pub(crate) fn capture_lost(&self, loss: CaptureLoss) -> &Counter {
+        let Handles { families, name, owner, caches, .. } = &*self.0;
+        let cache = &caches.capture_lost[loss as usize];
+        owner.cached(cache, &families.capture_lost, &[name, loss.label()])
     }
 
     /// Counts a webhook request.

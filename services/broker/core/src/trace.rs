@@ -87,6 +87,15 @@ pub(crate) fn publish_by_name(namespace: &str, key: &str, message: &NewMessage) 
     }
 }
 
+/// Starts `span` as that of a live message that a capture stores.
+pub(crate) fn capture(span: Span, destination: &Name, subject: &str) -> OperationSpan {
+    let mut span = Destination::named(destination).describe(span, "capture", "send");
+    if trace::records_keys() {
+        span = span.attr(KEY, subject);
+    }
+    OperationSpan::start(span)
+}
+
 /// The span of a batch that a subscription forwards. No request causes it, so it has no parent.
 pub(crate) fn forward<'a>(
     from: Destination<'_>,

@@ -75,6 +75,9 @@ impl Session {
         if let Some(starting) = self.client.server.broker.live_links.starting() {
             return Err(starting);
         }
+        if let Some(catching_up) = self.publisher.ready() {
+            return Err(catching_up);
+        }
         self.throttle.admit().map_err(|pause| async move { pause.wait().await }.boxed())
     }
 

@@ -165,6 +165,7 @@ impl Reconciler {
         directory.next_subscription = catalog.next_subscription();
         directory.storage_limits = catalog.storage_limits().clone();
         directory.routing = catalog.routing().clone();
+        directory.set_captures(catalog.captures());
         directory.min_version = catalog.min_version();
         retire_metrics(&before, &directory, &changes);
         router.node.directory.send_replace(Arc::new(directory));

@@ -3,6 +3,7 @@
 //! A directory is immutable, and the reconciler replaces it as a whole. The handle of a deleted
 //! resource stays valid, but its group is stopped.
 
+mod captures;
 mod group_route;
 mod topic_id;
 mod topic_watchers;
@@ -14,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use api::broker::REPLY_QUEUE;
 use consensus::Term;
 use imbl::OrdMap;
+use messaging::capture::CaptureIndex;
 use messaging::catalog::{
     Catalog, KafkaBroker, KeyHash, Placement, QueueEntry, StorageLimits, StreamsEntry,
     SubscriptionEntry, Topic, TopicSettings,
@@ -78,6 +80,7 @@ pub struct Directory {
     pub brokers: Arc<BTreeMap<NodeId, BrokerView>>,
     pub storage_limits: StorageLimits,
     pub routing: RoutingTable,
+    pub captures: Arc<CaptureIndex>,
     /// The newest entry version that every broker supports.
     pub(crate) min_version: u32,
     pub(crate) caught_up: CaughtUp,

@@ -16,6 +16,7 @@ use consensus::GroupId;
 use messaging::ids::Name;
 
 use super::Exchanges;
+use super::direct::Position;
 use super::ticket::{Outcome, Ticket};
 use crate::error::{LogError, MessageError};
 
@@ -115,15 +116,18 @@ impl Exchanges {
     /// allows that after an unknown outcome.
     ///
     /// After an unknown outcome, only a reply of the destination's state machine is certain.
-    pub(super) async fn propose_with_retries<F: Future<Output = Result<(), MessageError>>>(
+    pub(super) async fn propose_with_retries<T, F: Future<Output = Result<T, MessageError>>>(
         &self,
         accepted_at: Instant,
         is_numbered: bool,
         mut propose: impl FnMut() -> F,
-    ) -> Result<(), MessageError> {
+    ) -> Result<T, MessageError> {
         let mut is_unknown = false;
         loop {
-            let Err(error) = propose().await else { return Ok(()) };
+            let error = match propose().await {
+                Ok(stored) => return Ok(stored),
+                Err(error) => error,
+            };
             let may_retry = match &error {
                 MessageError::Log(LogError::Indeterminate, _) => {
                     is_unknown = true;
@@ -150,6 +154,19 @@ pub(super) fn finish(batch: &mut Vec<PendingCopy>, count: usize, outcome: &Outco
     for copy in batch.drain(..count) {
         copy.ticket.tally.record(outcome);
     }
+}
+
+/// Records that the first `count` copies are stored, and removes them. `positions` is empty if the
+/// destination no longer knows them.
+pub(super) fn finish_stored(
+    batch: &mut Vec<PendingCopy>,
+    count: usize,
+    positions: impl Iterator<Item = Position>,
+) {
+    for (copy, position) in batch[..count].iter().zip(positions) {
+        copy.ticket.tally.set_position(position);
+    }
+    finish(batch, count, &Outcome::Stored);
 }
 
 /// Records the outcome of the copies that fulfil a condition, and removes them.

@@ -6,6 +6,7 @@
 //! | Path | Caller | Stored by |
 //! | --- | --- | --- |
 //! | [`Publisher`] | a connection that pipelines single messages | the shared batcher of each destination |
+//! | `direct` | a capture, which names its destination | the same batchers |
 //! | [`Exchanges::send`] | a REST request | one send or publish per destination |
 //! | `moves` | dead-lettering and forwarding | the same, deduplicated by the source of each message |
 //!
@@ -16,6 +17,7 @@
 
 mod admin;
 mod batcher;
+pub(crate) mod direct;
 pub(crate) mod forwarder;
 pub(crate) mod freshness;
 pub(crate) mod moves;

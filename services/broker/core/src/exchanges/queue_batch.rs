@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use messaging::frame::{self, Records};
 use messaging::ids::Name;
-use messaging::queue::{BatchSequence, LengthOverflow, Outgoing, QueueCommand, SendRejection};
+use messaging::queue::{
+    BatchSequence, LengthOverflow, Outgoing, QueueCommand, SendRejection, SendReply,
+};
 use messaging::routing;
 
 use super::Exchanges;
-use super::batcher::{PendingCopy, drop_unbound, finish, finish_where};
+use super::batcher::{PendingCopy, drop_unbound, finish, finish_stored, finish_where};
+use super::direct::Position;
 use super::ticket::Outcome;
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError, NotFound};
@@ -25,7 +28,9 @@ impl Exchanges {
             let Some(queue) = queue.filter(|_| !batch.is_empty()) else { return };
             let len = max_len.min(batch.len());
             match self.send_copies(&queue, &batch[..len]).await {
-                Ok(()) => finish(&mut batch, len, &Outcome::Stored),
+                Ok(replies) => {
+                    finish_stored(&mut batch, len, replies.iter().map(Position::in_queue))
+                }
                 // An earlier attempt was rejected, and its reply was lost.
                 Err(MessageError::IdempotencyMismatch) => {}
                 Err(_) if self.was_replaced(&queue) => {}
@@ -57,7 +62,7 @@ impl Exchanges {
         &self,
         queue: &Arc<QueueHandle>,
         copies: &[PendingCopy],
-    ) -> Result<(), MessageError> {
+    ) -> Result<Vec<SendReply>, MessageError> {
         let accepted_at = copies[0].ticket.accepted_at;
         let mut records = Records::with_capacity(copies.iter().map(|copy| copy.ticket.bytes).sum());
         let mut messages = Vec::with_capacity(copies.len());
@@ -81,11 +86,12 @@ impl Exchanges {
         };
         drop(records);
         let propose = || async {
-            send::propose(&self.router, queue, payload.clone(), Deduplication::None).await.map(drop)
+            send::propose(&self.router, queue, payload.clone(), Deduplication::None).await
         };
-        self.propose_with_retries(accepted_at, is_numbered, propose).await?;
-        queue.metrics.sent(copies.len() as u64, self.node.clock.now() - accepted_at);
-        Ok(())
+        let replies = self.propose_with_retries(accepted_at, is_numbered, propose).await?;
+        let new = copies.len() - replies.iter().filter(|reply| reply.duplicate).count();
+        queue.metrics.sent(new as u64, self.node.clock.now() - accepted_at);
+        Ok(replies)
     }
 }
 

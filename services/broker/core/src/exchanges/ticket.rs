@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::Route;
+use super::direct::{OnOutcome, Position};
 use super::window::Reservation;
 use crate::error::{LogError, MessageError, NotFound};
 
@@ -113,23 +114,50 @@ pub(super) struct Tally {
     state: Mutex<TallyState>,
     span: Option<OperationSpan>,
     reply: Option<oneshot::Sender<Outcome>>,
+    on_outcome: Option<OnOutcome>,
     /// Released after the reply, so that an empty window implies that all outcomes are known.
-    _reservation: Reservation,
+    _reservation: Option<Reservation>,
 }
 
 struct TallyState {
     /// The number of outcomes that are still expected.
     missing: usize,
     outcome: Outcome,
+    /// The position of the latest stored copy.
+    position: Option<Position>,
+}
+
+impl TallyState {
+    /// Returns a state that expects one outcome.
+    const fn new() -> Mutex<Self> {
+        Mutex::new(Self { missing: 1, outcome: Outcome::Unroutable, position: None })
+    }
 }
 
 impl Tally {
     /// Returns a tally that expects one outcome.
     pub(super) fn new(span: OperationSpan, reservation: Reservation) -> (Self, Confirmation) {
         let (reply, confirmation) = oneshot::channel();
-        let state = Mutex::new(TallyState { missing: 1, outcome: Outcome::Unroutable });
-        let tally = Self { state, span: Some(span), reply: Some(reply), _reservation: reservation };
+        let tally = Self {
+            state: TallyState::new(),
+            span: Some(span),
+            reply: Some(reply),
+            on_outcome: None,
+            _reservation: Some(reservation),
+        };
         (tally, Confirmation(confirmation))
+    }
+
+    /// Returns a tally that reports one outcome to a callback.
+    pub(super) fn with_callback(on_outcome: OnOutcome) -> Self {
+        let on_outcome = Some(on_outcome);
+        Self { state: TallyState::new(), span: None, reply: None, on_outcome, _reservation: None }
+    }
+
+    pub(super) fn set_position(&self, position: Position) {
+        if self.on_outcome.is_some() {
+            self.state.lock().unwrap_or_else(PoisonError::into_inner).position = Some(position);
+        }
     }
 
     /// Sets the number of copies, before any of them is stored.
@@ -153,6 +181,9 @@ impl Drop for Tally {
         let outcome = if state.missing == 0 { state.outcome.clone() } else { Outcome::Unknown };
         if let Some(span) = self.span.take() {
             outcome.end(span);
+        }
+        if let Some(on_outcome) = self.on_outcome.take() {
+            on_outcome(&outcome, state.position);
         }
         if let Some(reply) = self.reply.take() {
             // The publisher may not want a confirmation.

@@ -10,6 +10,7 @@ use messaging::live::InboxRule;
 use telemetry::metrics::Registry;
 
 use super::LiveSettings;
+use super::capture::Captures;
 use super::metrics::Metrics;
 use super::reply_grants::GrantsByToken;
 use super::table::Table;
@@ -21,6 +22,8 @@ pub struct Hub {
     pub(super) node: NodeId,
     /// `None` in unit tests, which have no peer calls.
     pub(super) router: Option<Arc<Router>>,
+    /// `None` in unit tests.
+    pub(super) captures: Option<Arc<Captures>>,
     pub(super) metrics: Metrics,
     pub(super) reply_grants: GrantsByToken,
     /// `None` in unit tests.
@@ -38,11 +41,16 @@ pub struct Hub {
 struct CacheLine(AtomicU64);
 
 impl Hub {
-    pub(crate) fn new(context: &Context<Settings>, router: &Arc<Router>) -> Arc<Self> {
+    pub(crate) fn new(
+        context: &Context<Settings>,
+        router: &Arc<Router>,
+        captures: Arc<Captures>,
+    ) -> Arc<Self> {
         let has_tokens = context.token_verifier().is_some();
         let inboxes = if has_tokens { InboxRule::Private } else { InboxRule::Public };
         let hub = Arc::new(Self {
             router: Some(router.clone()),
+            captures: Some(captures),
             budget: Some(context.budget().clone()),
             ..Self::detached(router.node.id(), &context.config, inboxes, &context.metrics)
         });
@@ -65,6 +73,7 @@ impl Hub {
         Self {
             node,
             router: None,
+            captures: None,
             budget: None,
             metrics: Metrics::new(registry),
             reply_grants: GrantsByToken::default(),

@@ -12,6 +12,7 @@
 
 mod backpressure;
 mod batch;
+pub mod capture;
 mod client;
 mod error;
 pub mod headers;

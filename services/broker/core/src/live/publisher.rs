@@ -1,9 +1,11 @@
 //! The publish path of one client.
 
+use futures_util::future::BoxFuture;
 use messaging::live::{Match, check_subject, inbox_id, is_inbox};
 
 use super::backpressure::MIN_PUBLISHER_RATE;
 use super::batch::Batch;
+use super::capture::CaptureWriter;
 use super::permissions::WriteAccess;
 use super::routes::{Origin, Routes, Slot};
 use super::{Client, Message, Pause, PublishError, headers};
@@ -17,6 +19,8 @@ pub struct Publisher {
     /// Has only subjects that are valid, and for which the client has the role `write`.
     routes: Routes,
     batch: Batch,
+    /// `None` for the broker's own messages, which are never captured.
+    capture: Option<CaptureWriter>,
     /// The ID of the inbox that the client's token was last found to own.
     own_inbox: Vec<u8>,
 }
@@ -24,12 +28,20 @@ pub struct Publisher {
 impl Publisher {
     pub(super) fn new(client: Client) -> Self {
         let except = (!client.has_echo).then_some(client.id);
+        let captures = client.hub.captures.as_ref().filter(|_| !client.is_system);
         Self {
+            capture: captures.cloned().map(CaptureWriter::new),
             routes: Routes::new(Origin::Client { except }),
             batch: Batch::new(client.hub.clone(), MIN_PUBLISHER_RATE),
             own_inbox: Vec::new(),
             client,
         }
+    }
+
+    /// Returns a wait that the owner must finish before a batch, while this broker may not know every
+    /// capture. It reads the clock.
+    pub fn ready(&self) -> Option<BoxFuture<'static, ()>> {
+        self.capture.as_ref()?.ready()
     }
 
     /// Copies a message to its receivers, and returns false if it had none. The protocol records the span.
@@ -69,7 +81,10 @@ impl Publisher {
             self.check_reply(message.reply)?;
         }
         let route = self.routes.get(slot, &self.batch, message.subject);
-        let is_taken = route.publish(&mut self.batch, message);
+        let mut is_taken = route.publish(&mut self.batch, message);
+        if let Some(capture) = &mut self.capture {
+            is_taken |= capture.offer(&self.client.hub, message);
+        }
         self.batch.count_traffic(message);
         self.batch.counts.published += 1;
         self.batch.counts.published_bytes += size as u64;
@@ -122,14 +137,17 @@ impl Publisher {
     /// Returns true if a receiver is above its high-water mark. The owner should then flush and
     /// pause before the next message.
     #[inline]
-    pub const fn is_congested(&self) -> bool {
-        self.batch.is_congested()
+    pub fn is_congested(&self) -> bool {
+        self.batch.is_congested() || self.capture.as_ref().is_some_and(CaptureWriter::is_congested)
     }
 
     /// Ends a batch: wakes its receivers and counts its messages.
     pub fn flush(&mut self) -> Option<Pause> {
         let pause = self.batch.flush();
         self.routes.trim();
-        pause
+        match self.capture.as_mut().and_then(CaptureWriter::pause) {
+            Some(wait) => Some(Pause::join(pause, wait)),
+            None => pause,
+        }
     }
 }

@@ -71,6 +71,9 @@ impl Hub {
         let message = Message { headers: traced.as_deref().unwrap_or(message.headers), ..message };
 
         let mut publisher = client.publisher();
+        if let Some(wait) = publisher.ready() {
+            wait.await;
+        }
         let mut result = publisher.publish(&message);
         if let (Err(PublishError::Forbidden(_)), Some(token)) = (&result, caller.name()) {
             let query =

@@ -29,15 +29,20 @@ fn describe(
     span.attr("messaging.destination.name", String::from_utf8_lossy(subject).into_owned())
 }
 
-/// Starts the span of delivering another broker's message, if its creation context is sampled.
-pub(super) fn deliver_sampled(message: &Message<'_>) -> Option<ActiveSpan> {
+/// Returns an internal span under the message's creation context, if that is sampled.
+pub(super) fn child_of_sampled(name: &'static str, message: &Message<'_>) -> Option<Span> {
     let traceparent = headers::get(message.headers, TRACEPARENT)?;
     if !TraceContext::parse(traceparent.as_bytes()).ok()?.sampled {
         return None;
     }
     let tracestate = headers::get(message.headers, TRACESTATE);
-    let span = Span::internal("deliver").remote_parent(traceparent, tracestate);
-    span.is_recorded().then(|| describe(span, "deliver", "receive", message).start())
+    Some(Span::internal(name).remote_parent(traceparent, tracestate)).filter(Span::is_recorded)
+}
+
+/// Starts the span of delivering another broker's message, if its creation context is sampled.
+pub(super) fn deliver_sampled(message: &Message<'_>) -> Option<ActiveSpan> {
+    let span = child_of_sampled("deliver", message)?;
+    Some(describe(span, "deliver", "receive", message).start())
 }
 
 /// Starts the span of the `publish` or `request` that the current HTTP request performs.

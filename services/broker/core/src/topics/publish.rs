@@ -10,7 +10,8 @@ use messaging::frame::{self, Envelope, Record, RecordSize, Records};
 use messaging::ids::{Offset, stable_hash};
 use messaging::partition::keyed::MAX_KEYS;
 use messaging::partition::{
-    Fenced, Key, KeyedRecord, PartitionCommand, PartitionReply, Producer, Published,
+    DEDUP_ID_PREFIX, Fenced, Key, KeyedRecord, PartitionCommand, PartitionReply, Producer,
+    Published,
 };
 use sha2::{Digest as _, Sha256};
 use telemetry::trace::TraceContext;
@@ -173,6 +174,30 @@ impl Topics {
         producer: Producer,
         records: &[Record],
     ) -> Result<(Appended, bool), MessageError> {
+        self.append_deduplicated(topic, partition, None, Some(producer), records).await
+    }
+
+    /// Like [`Self::append_records`], for one record that its ID deduplicates.
+    pub(crate) async fn append_with_id(
+        &self,
+        topic: &TopicHandle,
+        partition: u32,
+        dedup_id: &str,
+        record: &Record,
+    ) -> Result<(Appended, bool), MessageError> {
+        let key = format!("{DEDUP_ID_PREFIX}{dedup_id}");
+        let records = std::slice::from_ref(record);
+        self.append_deduplicated(topic, partition, Some(key), None, records).await
+    }
+
+    async fn append_deduplicated(
+        &self,
+        topic: &TopicHandle,
+        partition: u32,
+        idempotency_key: Option<String>,
+        producer: Option<Producer>,
+        records: &[Record],
+    ) -> Result<(Appended, bool), MessageError> {
         let start = self.node.clock.now();
         let mut part = Part::new(partition, 0);
         for Record { envelope, body } in records {
@@ -185,7 +210,7 @@ impl Topics {
         let parts = std::slice::from_ref(&part);
         let _storage_permit = self.storage_limiter.admit_to_topic(topic, parts).await?;
         let _permit = topic.admission.admit(part.records.len()).await?;
-        let payload = part.payload(topic, self.node.now_ms(), None, Some(producer));
+        let payload = part.payload(topic, self.node.now_ms(), idempotency_key, producer);
         let retry = Retry::Here(Deduplication::Keyed);
         let receipt = self.append_to(topic, partition, payload, retry, &mut ServedBy::None).await?;
         if receipt.repeated.is_none() {

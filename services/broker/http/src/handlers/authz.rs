@@ -22,6 +22,7 @@ use chassis::auth::{Rule, rule};
 use chassis::problem::Problem;
 use messaging::ids::Name;
 
+use super::captures::{CAPTURES, QUEUE_CAPTURE, TOPIC_CAPTURE};
 use super::consume::QUEUE_REJECT;
 use super::consumers::{QUEUE_CONSUMERS, QUEUE_STREAM};
 use super::exchanges::bindings::{ALL_BINDINGS, BINDING, EXCHANGE_BINDINGS, QUEUE_BINDINGS};
@@ -72,6 +73,10 @@ pub const RULES: &[Rule] = &[
     rule(REDRIVE, Named(Admin), Named(Admin)),
     rule(REDRIVES, Named(Read), Named(Admin)),
     rule(REDRIVE_TASK, Named(Read), Named(Admin)),
+    rule(CAPTURES, Below(Read, "prefix"), All(Admin)),
+    // The handlers also authorize the patterns.
+    rule(TOPIC_CAPTURE, Named(Read), Named(Admin)),
+    rule(QUEUE_CAPTURE, Named(Read), Named(Admin)),
     rule(EXCHANGES, Below(Read, "prefix"), All(Admin)),
     rule(EXCHANGE, Named(Read), Named(Admin)),
     rule(EXCHANGE_MESSAGES, Named(Write), Named(Write)),

@@ -5,6 +5,7 @@ use broker_core::Broker;
 use broker_core::partial_restore::extract::{self, ExtractResult, Extraction};
 use chassis::problem::Problem;
 use client::webhook::sign;
+use messaging::capture::CaptureTarget;
 use messaging::ids::Name;
 use messaging::routing::Destination;
 
@@ -50,6 +51,9 @@ pub async fn write_extract(broker: &Broker, extraction: &Extraction) -> ExtractR
                     )))?;
                 }
             }
+            if directory.captures.table().contains_key(&CaptureTarget::Topic(name.clone())) {
+                writer.write(&Item::Warning(CAPTURE.to_owned()))?;
+            }
             if directory.routing.bindings_to(&Destination::Topic(name)).next().is_some() {
                 writer.write(&Item::Warning(BINDINGS.to_owned()))?;
             }
@@ -71,6 +75,9 @@ pub async fn write_extract(broker: &Broker, extraction: &Extraction) -> ExtractR
             if !queue.entry.notes.is_empty() {
                 writer.write(&Item::Warning(SQS_METADATA.to_owned()))?;
             }
+            if directory.captures.table().contains_key(&CaptureTarget::Queue(name.clone())) {
+                writer.write(&Item::Warning(CAPTURE.to_owned()))?;
+            }
             if directory.routing.bindings_to(&Destination::Queue(name)).next().is_some() {
                 writer.write(&Item::Warning(BINDINGS.to_owned()))?;
             }
@@ -88,6 +95,8 @@ const SQS_METADATA: &str = "the queue's SQS tags, and the attributes that only t
     not restored";
 
 const BINDINGS: &str = "the bindings from exchanges are not restored; create them again";
+
+const CAPTURE: &str = "the capture of live subjects is not restored; set it again";
 
 const QUEUE_OPTIONS: &str = "the queue's `options` are not restored, because a lifetime or a length \
     limit could remove the restored messages; set them with PATCH afterwards";

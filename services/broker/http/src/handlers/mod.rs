@@ -10,6 +10,7 @@ mod position;
 mod settings;
 mod topic_request;
 
+mod captures;
 mod cloudevents;
 mod consume;
 mod consumer_groups;
@@ -94,6 +95,7 @@ pub fn public(broker: Arc<Broker>, other_apis: Vec<Router<Arc<Broker>>>) -> (Rou
         .merge(queues::router())
         .merge(exchanges::router())
         .merge(live::router())
+        .merge(captures::router())
         .merge(patch::router())
         .merge(plan::router())
         .merge(peek::router())
@@ -132,6 +134,7 @@ pub fn openapi() -> OpenApi {
     document.merge(transactions::Api::openapi());
     document.merge(queues::Api::openapi());
     document.merge(live::Api::openapi());
+    document.merge(captures::Api::openapi());
     document.merge(patch::Api::openapi());
     document.merge(plan::Api::openapi());
     document.merge(peek::Api::openapi());

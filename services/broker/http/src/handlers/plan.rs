@@ -27,15 +27,15 @@ use super::exchanges::forwarding::{FORWARD, ForwardRequest, ForwardSettings};
 use super::exchanges::plan::{add_binding, put_exchange};
 use super::queue_request::{QueueRequest, planned_settings};
 use super::settings::{self, invalid};
-use super::storage_limits;
 use super::subscriptions::NewSettings;
 use super::topic_request::{TopicRequest, current_spec};
+use super::{captures, storage_limits};
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new().route(PLAN, post(plan))
 }
 
-/// Plan changes to queues, topics, subscriptions, exchanges, bindings and storage limits
+/// Plan changes to queues, topics, subscriptions, exchanges, bindings, captures and storage limits
 ///
 /// Reports the effect or the error of a `PUT` of each resource, and changes nothing. A resource may
 /// refer to one that precedes it. Each requires the same permissions as its `PUT`.
@@ -69,6 +69,7 @@ fn put(
         ResourceKind::StorageLimit => put_storage_limit,
         ResourceKind::Exchange => put_exchange,
         ResourceKind::Binding => add_binding,
+        ResourceKind::TopicCapture | ResourceKind::QueueCapture => captures::plan_put,
         _ => put_target,
     };
     execute(broker, caller, catalog, resource)

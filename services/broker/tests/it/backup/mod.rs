@@ -1,5 +1,6 @@
 //! Backup and restore, with the real `restore` command.
 
+mod captures;
 mod cluster;
 mod concurrent;
 mod content;

@@ -229,3 +229,24 @@ async fn dead_letter_is_not_lost_if_clock_of_its_source_is_behind() {
     assert!(in_source || in_target);
     restored.stop().await;
 }
+
+#[tokio::test]
+async fn capture_and_its_deletion_are_replayed() {
+    let broker = Broker::start().await;
+    let mut archive = Archive::start(&broker).await;
+    broker.put("/v1/queues/q", json!({})).await;
+    broker.put("/v1/queues/q/capture", json!({ "subjects": ["a"] })).await;
+    crate::captures::request(&broker, "a", &[], "before").await;
+    let before_ms = separate_in_time().await;
+    delete(&broker, "/v1/queues/q/capture").await;
+    archive.catch_up(&broker).await;
+    broker.stop().await;
+
+    let restored = archive.start_restored(Some(before_ms)).await;
+    crate::captures::request(&restored, "a", &[], "after").await;
+    assert_eq!(payloads(&restored.get("/v1/queues/q/peek").await), ["before", "after"]);
+    restored.stop().await;
+    let latest = archive.start_restored(None).await;
+    assert_eq!(latest.get("/v1/live/captures").await["captures"], json!([]));
+    latest.stop().await;
+}

@@ -1,0 +1,62 @@
+//! Capture: stores live messages in the topics and queues whose patterns match them.
+//!
+//! The rules are in [`messaging::capture`]. The broker that accepts a message matches it with its own
+//! directory, and passes a copy to the ordered batcher of each destination. Messages that arrive over
+//! a link are never captured.
+//!
+//! **Invariant:** a destination stores a message at most once, and each queue or partition stores the
+//! messages of one publisher in their order.
+//!
+//! **Invariant:** each copy is counted as either captured or lost, unless it is a duplicate.
+//!
+//! **Invariant:** a request is acknowledged only after every destination that acknowledges has its
+//! copy on a majority of its replicas.
+
+mod acknowledgement;
+mod admin;
+mod backlog;
+mod conversion;
+mod failure;
+mod gate;
+mod writer;
+
+use std::sync::Arc;
+
+use telemetry::metrics::Registry;
+
+use crate::exchanges::Exchanges;
+use crate::node::Node;
+use backlog::Backlog;
+use gate::Gate;
+
+pub use admin::check_command;
+pub(super) use writer::CaptureWriter;
+
+/// The operations on captures, and the state that the publishers of this broker share.
+pub struct Captures {
+    node: Arc<Node>,
+    exchanges: Arc<Exchanges>,
+    backlog: Arc<Backlog>,
+    gate: Arc<Gate>,
+}
+
+impl Captures {
+    /// Also spawns the task that notices a pause of this process.
+    pub(crate) fn start(
+        node: &Arc<Node>,
+        exchanges: Arc<Exchanges>,
+        registry: &Registry,
+    ) -> Arc<Self> {
+        let backlog = Arc::new(Backlog::default());
+        let pending = registry.gauge(
+            "messaging_quartet_capture_pending_bytes",
+            "Memory of the captured live messages that wait for their topic or queue",
+        );
+        let observed = backlog.clone();
+        registry.before_encoding(move || pending.set_count(observed.bytes() as u64));
+        let gate = Arc::new(Gate::new());
+        node.tasks
+            .spawn(node.stop.clone().run_until_cancelled_owned(gate.clone().run(node.clone())));
+        Arc::new(Self { node: node.clone(), exchanges, backlog, gate })
+    }
+}
