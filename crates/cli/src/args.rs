@@ -12,6 +12,7 @@ use crate::cluster::{Cluster, DataDir, Node, Service};
 use crate::commands::backup::BackupArgs;
 use crate::commands::bench::BenchArgs;
 use crate::commands::broker::BrokerCommand;
+use crate::commands::capture::CaptureCommand;
 use crate::commands::consumer_group::ConsumerGroupCommand;
 use crate::commands::coordinator::CoordinatorCommand;
 use crate::commands::definitions::apply::ApplyArgs;
@@ -197,6 +198,9 @@ pub(crate) enum Command {
     /// Publish, subscribe, request and reply on live subjects, which store nothing.
     #[command(subcommand)]
     Live(LiveCommand),
+    /// Store the messages of live subjects in a topic or queue.
+    #[command(subcommand)]
+    Capture(CaptureCommand),
     /// Limit the size of the topics, queues and streams under a name prefix.
     #[command(subcommand)]
     StorageLimit(StorageLimitCommand),

@@ -11,9 +11,9 @@ use crate::cluster::{Cluster, control, described, down, listeners, monitor, stat
 use crate::commands::definitions::{apply, export};
 use crate::commands::replica::ReplicaCommand;
 use crate::commands::{
-    Session, backup, bench, broker, consumer_group, coordinator, doctor, election, exchange,
-    gateway, kv, lease, live, lock, queue, raw_request, replica, rpc, safe_to_stop, service,
-    storage_limit, sub, token, top, topic, trace, transaction,
+    Session, backup, bench, broker, capture, consumer_group, coordinator, doctor, election,
+    exchange, gateway, kv, lease, live, lock, queue, raw_request, replica, rpc, safe_to_stop,
+    service, storage_limit, sub, token, top, topic, trace, transaction,
 };
 use crate::endpoints::Endpoints;
 use crate::experiment;
@@ -57,6 +57,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Exchange(command) => exchange::run(&session()?, command).await,
         Command::Live(command) => live::run(&session()?, command).await,
         Command::StorageLimit(command) => storage_limit::run(&session()?, command).await,
+        Command::Capture(command) => capture::run(&session()?, command).await,
         Command::Broker(command) => broker::run(&session()?, command).await,
         Command::Replica(command) => replica::run(&session()?, command).await,
         Command::Coordinator(command) => coordinator::run(&session()?, command).await,

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod broker;
+pub(crate) mod capture;
 pub(crate) mod consumer_group;
 pub(crate) mod coordinator;
 pub(crate) mod definitions;

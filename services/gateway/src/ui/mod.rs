@@ -24,6 +24,7 @@ mod transactions;
 mod upstreams;
 
 mod broker_lists;
+mod capture;
 mod messages;
 
 mod context;

@@ -124,6 +124,7 @@ impl Document {
             }
         }
         self.add_routing(&broker, &queue_names).await?;
+        self.add_captures(&broker, &queue_names).await?;
         let limits = storage_limits(&broker).await?;
         for limit in &limits.storage_limits {
             self.add(&Kind::STORAGE_LIMIT, &[&limit.prefix], json!({ "bytes": limit.bytes }));
@@ -173,6 +174,28 @@ impl Document {
         }
         for (source, bindings) in by_source {
             self.add(&Kind::BINDING, &[&source], bindings.into());
+        }
+        Ok(())
+    }
+
+    /// Adds the captures, except those of queues that are not in `queue_names`.
+    async fn add_captures(
+        &mut self,
+        broker: &BrokerRequests,
+        queue_names: &BTreeSet<String>,
+    ) -> anyhow::Result<()> {
+        let captures = match http::send(broker.captures(None)).await {
+            // A broker of an older release has no captures.
+            Err(error) if error.status == Some(404) => return Ok(()),
+            response => http::parse(&response?)?.captures,
+        };
+        for capture in captures {
+            let name = &capture.destination;
+            if capture.destination_type == DestinationType::Topic {
+                self.add(&Kind::TOPIC_CAPTURE, &[name], json!(capture.spec));
+            } else if queue_names.contains(name) {
+                self.add(&Kind::QUEUE_CAPTURE, &[name], json!(capture.spec));
+            }
         }
         Ok(())
     }

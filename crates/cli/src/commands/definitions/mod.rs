@@ -39,18 +39,24 @@ impl Kind {
         Self::new("binding", "bindings", Service::Broker, "/v1/exchanges/{exchange}/bindings");
     const SUBSCRIPTION: Self =
         Self::new("subscription", "subscriptions", Service::Broker, broker::SUBSCRIPTION);
+    const TOPIC_CAPTURE: Self =
+        Self::new("topic-capture", "topic_captures", Service::Broker, "/v1/topics/{topic}/capture");
+    const QUEUE_CAPTURE: Self =
+        Self::new("queue-capture", "queue_captures", Service::Broker, "/v1/queues/{queue}/capture");
     const STORAGE_LIMIT: Self =
         Self::new("storage-limit", "storage_limits", Service::Broker, broker::STORAGE_LIMIT);
     const ROUTE: Self = Self::new("route", "routes", Service::Gateway, gateway::ROUTE);
     const METHOD: Self = Self::new("method", "methods", Service::Gateway, gateway::METHOD);
 
     /// All kinds. A resource refers only to its own kind and to earlier ones.
-    const ALL: [&'static Self; 8] = [
+    const ALL: [&'static Self; 10] = [
         &Self::QUEUE,
         &Self::TOPIC,
         &Self::EXCHANGE,
         &Self::BINDING,
         &Self::SUBSCRIPTION,
+        &Self::TOPIC_CAPTURE,
+        &Self::QUEUE_CAPTURE,
         &Self::STORAGE_LIMIT,
         &Self::ROUTE,
         &Self::METHOD,
@@ -102,6 +108,12 @@ impl Definition {
         if *self.kind == Kind::BINDING {
             return is_exchange(&self.name)
                 || self.destination() == Some((other.kind.name, &other.name));
+        }
+        if *self.kind == Kind::TOPIC_CAPTURE {
+            return *other.kind == Kind::TOPIC && other.name == self.name;
+        }
+        if *self.kind == Kind::QUEUE_CAPTURE {
+            return *other.kind == Kind::QUEUE && other.name == self.name;
         }
         let topic = self.name.split_once('/').map(|(topic, _)| topic);
         *other.kind == Kind::QUEUE && self.dead_letter_queue() == Some(&*other.name)

@@ -1,6 +1,7 @@
 //! The `quartet` CLI against real services.
 
 mod apply;
+mod captures;
 mod consul;
 mod demo;
 mod described;

@@ -18,7 +18,7 @@ use super::form::Form;
 use super::history::Series;
 use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
 use super::pager::Pager;
-use super::{Dashboard, broker_lists, chart, format, notation, paths};
+use super::{Dashboard, broker_lists, capture, chart, format, notation, paths};
 use crate::rpc::template::encode;
 
 const SERVICE: &str = "broker";
@@ -92,10 +92,11 @@ pub(super) async fn detail(
     let path = path_of(&name);
     let peek = format!("{path}/peek?limit={PEEK_LIMIT}");
     let broker = context.reader(SERVICE).await?;
-    let (details, peeked, routing) = tokio::join!(
+    let (details, peeked, routing, capture) = tokio::join!(
         broker.get::<QueueDetails>(&path),
         broker.get::<Peeked>(&peek),
         Box::pin(routing::sections(&broker, &path, &pager)),
+        Box::pin(capture::section(&broker, &path)),
     );
     let details = details?;
     let queue = &details.queue;
@@ -113,6 +114,7 @@ pub(super) async fn detail(
         h1 { "Queue " (notation::name(&queue.name)) }
         (live("depth", "Statistics", &statistics(queue, details.pinned_bytes, &series)))
         (live("settings", "Settings", &settings(&details)))
+        (capture)
         (consumers)
         (routing)
         (live("waiting", "Messages in delivery order", &messages))

@@ -26,7 +26,7 @@ use super::context::PageContext;
 use super::history::Series;
 use super::page::{Flash, live, render_page};
 use super::pager::Pager;
-use super::{Dashboard, chart, format, paths};
+use super::{Dashboard, capture, chart, format, paths};
 
 const SERVICE: &str = "broker";
 /// The page of a topic with more partitions lists no messages. That takes a request per partition, which
@@ -60,17 +60,19 @@ pub(super) async fn detail(
     Query(pager): Query<Pager>,
 ) -> Result<Response, Problem> {
     let broker = context.reader(SERVICE).await?;
-    let detail: TopicDetail = broker.get(&paths::topic_api(&name)).await?;
+    let path = paths::topic_api(&name);
+    let detail: TopicDetail = broker.get(&path).await?;
     let topic = &detail.topic;
-    let subscriptions = format!("{}/subscriptions", paths::topic_api(&name));
+    let subscriptions = format!("{path}/subscriptions");
     let reader = PartitionReader::new(&broker, &name, None);
     let is_listed = topic.partitions <= MAX_LISTED_PARTITIONS;
     let listed_partitions = if is_listed { &topic.partition_stats[..] } else { &[] };
-    let (groups, subscriptions, consumers, messages) = tokio::join!(
+    let (groups, subscriptions, consumers, messages, capture) = tokio::join!(
         Box::pin(kafka::topic_section(&context, &name)),
         Box::pin(broker.get::<subscription::SubscriptionListResponse>(&subscriptions)),
         Box::pin(consumers::section(&context, ConsumedBy::Topic(&name))),
         Box::pin(recent::read(&reader, listed_partitions, &before)),
+        Box::pin(capture::section(&broker, &path)),
     );
     let messages = match &messages {
         Ok(_) if !is_listed => html! {
@@ -98,6 +100,7 @@ pub(super) async fn detail(
             a href="#find" { "Messages" } a href="#publish" { "Publish" }
         }
         (live("settings", "Settings", &settings(&detail)))
+        (capture)
         (live("partitions", "Partitions", &partitions(&detail, &pager, &series)))
         (live("subscriptions", "Subscriptions", &subscriptions))
         (groups)
