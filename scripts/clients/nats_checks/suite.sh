@@ -8,8 +8,10 @@
 #   faults     interest after a restart, a stall and a partition, delivery without a quorum, and a slow subscriber
 #   scale      1,000 connections, 100,000 subscriptions, 10,000 concurrent requests and the largest payload
 #   protocols  nats-py and REST clients call each other's services; not for --nats-server
+#   capture    captured messages with Kafka and AMQP clients and a webhook, and through faults; not for --nats-server
 #   differential  compares every delivery with those of nats-server, for 5 seeds or NATS_SEEDS; needs Go
 #   soak       the clients of `scripts/chaos soak` through a stall and a kill, and their checks on known-bad histories
+#   upgrade    a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
 #
 # Each of these parts also sends a large batch, and continues through a stalled leader, restarts and a partition:
 #   recovery   nats-py
@@ -22,7 +24,7 @@
 
 services=(broker)
 original=nats-server
-all_parts=(python faults scale protocols differential soak recovery go node)
+all_parts=(python faults scale protocols capture differential soak recovery go node ${OTHER_VERSION_BIN:+upgrade})
 
 ci_steps() {
     concurrent_step default nats-client "programs openssl clients:nats:python" "The NATS listener with nats-py" \
@@ -41,10 +43,12 @@ find_nats_server() {
 }
 
 install_tool() {
-    install_python_packages "$tools/python" nats-py==2.17.0 || return
+    local client=nats-py==2.17.0
+    install_python_packages "$tools/python" "$client" || return
     [ -z "$against_original" ] || find_nats_server || return
     case "$1" in
         differential) find_nats_server ;;
+        capture) install_python_packages "$tools/capture" "$client" pika==1.4.4 confluent-kafka==2.16.2 ;;
         go) go build -C "$suite/go" -o "$tools/go/" ./client ./bench ;;
         node) install_node_packages "$tools" @nats-io/{transport-node,jetstream}@3.4.0 ;;
     esac
@@ -54,7 +58,7 @@ prepare_run() {
     local part comparable=()
     [ -n "$against_original" ] || return 0
     for part in "${runnable[@]}"; do
-        [ "$part" = protocols ] || comparable+=("$part")
+        case "$part" in protocols | capture | upgrade) ;; *) comparable+=("$part") ;; esac
     done
     [ ${#comparable[@]} -gt 0 ] || die "none of these parts can run against nats-server: ${parts[*]}"
     runnable=("${comparable[@]}")
@@ -62,8 +66,10 @@ prepare_run() {
 
 # Each test class starts its own servers, with servers.py.
 run_part() {
+    local environment=python
+    [ "$1" != capture ] || environment=$1
     NATS_ORIGINAL="$against_original" NATS_SEEDS="${NATS_SEEDS:-5}" NATS_TOOLS="$tools" TMPDIR="$work" \
-        isolated "$tools/python/bin/python3" -m unittest --verbose "${test_flags[@]}" "clients.nats_checks.test_$1"
+        isolated "$tools/$environment/bin/python3" -m unittest --verbose "${test_flags[@]}" "clients.nats_checks.test_$1"
 }
 
 benchmark() {
