@@ -1,6 +1,5 @@
 """The scenarios of the differential test. Each returns a transcript, which must be the same on both systems."""
 
-import itertools
 import random
 import uuid
 from collections.abc import Iterator
@@ -89,6 +88,7 @@ class RandomClients:
 
     def __init__(self, servers: Servers, seed: int, stack: ExitStack) -> None:
         self.random = random.Random(seed)
+        self.unsubscribed: set[str] = set()
         self.clients = []
         for index, login in enumerate(LOGINS):
             connection = stack.enter_context(nats.connect(servers.port(index % servers.size), **login))
@@ -103,11 +103,12 @@ class RandomClients:
 
     def await_interest(self) -> None:
         """Waits until each server knows the interest of all others, which arrives in the order of its changes."""
-        for subscriber, publisher in itertools.permutations(self.probes, 2):
+        for subscriber in self.probes:
             marker = f"marker-{uuid.uuid4().hex}"
             subscriber.subscribe(marker, marker)
             subscriber.flush()
-            wait_until("a subscription is known", partial(has_interest, publisher, marker))
+            for publisher in set(self.probes) - {subscriber}:
+                wait_until("a subscription is known", partial(has_interest, publisher, marker))
             subscriber.unsubscribe(marker)
 
     def subject(self) -> list[str]:
@@ -126,6 +127,7 @@ class RandomClients:
         sid = self.random.choice(list(client.groups) or ["unknown"])
         # With a limit, the lifetime of a member would depend on the server's random choices.
         limit = None if client.groups.pop(sid, "") else self.random.choice([None, 1, 2, 5])
+        self.unsubscribed.add(sid)
         self.send_unsubscribe(client, sid, limit)
         return f"UNSUB {sid} {limit}"
 
@@ -161,9 +163,11 @@ class RandomClients:
             client = self.random.choice(self.clients)
             (action,) = self.random.choices([self.subscribe, self.unsubscribe, self.publish], weights=[2, 2, 5])
             command = action(client)
-            yield f"{client.inbox}: {command}", self.collect(client)
+            received = self.collect(client)
+            yield f"{client.inbox}: {command}", received
             # A publish changes the interest too, if a subscription reaches its limit.
-            self.await_interest()
+            if action != self.publish or any(message.sid in self.unsubscribed for _, message in received):
+                self.await_interest()
 
 
 def has_interest(publisher: nats.Connection, subject: str) -> bool:
