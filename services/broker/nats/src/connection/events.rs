@@ -42,6 +42,13 @@ impl Events {
         Self { sources, greeted_peers: Some(peers) }
     }
 
+    /// Makes [`Self::follow_cluster`] report a change even if the greeting is still accurate.
+    pub(super) fn repeat_greeting(&mut self) {
+        if let Some(peers) = &mut self.greeted_peers {
+            peers.mark_changed();
+        }
+    }
+
     /// Starts to report the changes of the cluster, including those since the greeting.
     pub(super) fn follow_cluster(&mut self, client: &Client) {
         let Some(peers) = self.greeted_peers.take() else { return };

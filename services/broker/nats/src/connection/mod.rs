@@ -55,6 +55,8 @@ impl Protocol for Connection {
     fn secured(&mut self, common_name: Option<Arc<str>>) {
         self.common_name = common_name;
         self.awaits_tls = false;
+        // Clients ignore the addresses in a greeting that TLS has not protected.
+        self.events.repeat_greeting();
         self.admit_without_login();
     }
 
