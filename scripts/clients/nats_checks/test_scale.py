@@ -9,6 +9,7 @@ from qa.cluster_tests import WAIT_SECONDS
 from .fixture import ClusterTest, await_probe, echo, flush, payloads, synchronize
 
 CONNECTIONS = 1000
+CONCURRENT_LOGINS = 20
 SUBSCRIPTIONS = 100_000
 SUBSCRIPTIONS_PER_CONNECTION = 10_000
 REQUESTS = 10_000
@@ -24,10 +25,14 @@ class Scale(ClusterTest):
 
     async def test_each_of_many_connections_gets_broadcast_and_group_gets_job_once(self):
         publisher, *_ = await self.connect_to_each()
-        clients = [await self.connect(number % self.size) for number in range(CONNECTIONS)]
+        clients = []
+        while len(clients) < CONNECTIONS:
+            clients += await asyncio.gather(*(self.connect(number % self.size) for number in range(CONCURRENT_LOGINS)))
         broadcasts = [await client.subscribe("news") for client in clients]
         members = [await client.subscribe("jobs", "workers") for client in clients]
-        await asyncio.gather(*(synchronize(publisher, client) for client in clients))
+        await asyncio.gather(*map(flush, clients))
+        # A broker announces its subscriptions in order, so one client of each broker is enough.
+        await synchronize(publisher, *clients[: self.size])
         jobs = [b"%d" % number for number in range(CONNECTIONS)]
         for job in jobs:
             await publisher.publish("jobs", job)

@@ -1,7 +1,7 @@
 """The clients of the soak run through a stall and a kill, and their checks against known-bad histories."""
 
+import asyncio
 import unittest
-from unittest import mock
 
 from . import fixture
 from .soak import History, Load
@@ -40,10 +40,15 @@ class Clients(fixture.ClusterTest):
             print(await load.suspend_and_check())
             load.resume()
 
-    async def test_check_rejects_interest_that_is_left_over(self):
+    async def test_check_does_not_pass_while_interest_is_left_over(self):
         load = await self.start_load()
-        await (await self.connect()).subscribe("left.over")
-        await load.suspend_and_check()
+        subscriber = await self.connect()
+        subscription = await subscriber.subscribe("left.over", cb=fixture.echo)
+        for index in range(self.size):
+            await fixture.synchronize(await self.connect(index), subscriber)
         load.retired.add("left.over")
-        with mock.patch.object(fixture, "WAIT_SECONDS", 3), self.assertRaisesRegex(AssertionError, "timed out"):
-            await load.suspend_and_check()
+        check = asyncio.create_task(load.suspend_and_check())
+        await fixture.eventually("the check retries", lambda: subscription.delivered >= 10 or check.done())
+        self.assertFalse(check.done())
+        await subscription.unsubscribe()
+        await check
