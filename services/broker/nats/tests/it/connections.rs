@@ -125,9 +125,9 @@ async fn connection_is_listed_with_subscriptions_but_without_name_of_inbox() {
     let broker = Broker::start().await;
     let mut client = Client::connect(broker.address, json!({ "name": "billing" })).await;
     client.execute("SUB orders.* 1\r\nSUB _INBOX.secretsecretsecretsecr.* 2\r\n").await;
-    let listed = broker.get("/v1/connections?protocol=nats").await.to_string();
+    let listed = broker.get("/v1/node/connections?protocol=nats").await.to_string();
     assert!(listed.contains("billing"), "{listed}");
-    let consumers = async || broker.get("/v1/consumers?kind=live-subject").await.to_string();
+    let consumers = async || broker.get("/v1/node/consumers?kind=live-subject").await.to_string();
     let listed = consumers().await;
     assert!(listed.contains("orders.*") && listed.contains("_INBOX.>"), "{listed}");
     assert!(!listed.contains("secret"), "{listed}");
