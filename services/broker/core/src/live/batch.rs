@@ -13,6 +13,16 @@ use super::{Delivery, Hub, Message, Pause};
 /// The capacity that the list of receivers keeps between batches.
 const RETAINED_RECEIVERS: usize = 64;
 
+/// The size of its deliveries at which a batch ends. Each subscriber gets a copy of each message, so
+/// one read buffer for thousands of them would otherwise exhaust the memory budget before any has run.
+const MAX_DELIVERED_BYTES: u64 = 16 << 20;
+
+/// The bytes that a delivery takes besides its headers and its payload.
+const DELIVERY_OVERHEAD_BYTES: u64 = 64;
+
+/// The number of other tasks that the runtime polls, at least, while a task yields once.
+const TASKS_PER_YIELD: usize = 32;
+
 /// The flow control state of a subscription or a link.
 #[derive(Default)]
 pub(super) struct Flow {
@@ -141,11 +151,25 @@ impl Batch {
     }
 
     pub(super) const fn is_congested(&self) -> bool {
-        !self.congested.is_empty()
+        !self.congested.is_empty() || self.is_full()
+    }
+
+    const fn is_full(&self) -> bool {
+        let overhead = self.counts.delivered * DELIVERY_OVERHEAD_BYTES;
+        self.counts.delivered_bytes + overhead >= MAX_DELIVERED_BYTES
     }
 
     /// Wakes the receivers, updates the metrics, and starts a new batch.
     pub(super) fn flush(&mut self) -> Option<Pause> {
+        let turn = self.is_full().then(|| yield_to(self.touched.len()));
+        let pause = self.wake_receivers();
+        match turn {
+            Some(turn) => Some(Pause::join(pause, Box::pin(turn))),
+            None => pause,
+        }
+    }
+
+    fn wake_receivers(&mut self) -> Option<Pause> {
         if !self.touched.is_empty() {
             self.touched.drain(..).for_each(|receiver| receiver.wake());
             self.touched.shrink_to(RETAINED_RECEIVERS);
@@ -175,6 +199,13 @@ impl Batch {
                 counter.add(count);
             }
         }
+    }
+}
+
+/// Lets the tasks of `receivers` woken receivers run. It waits for no client, so it needs no allowance.
+async fn yield_to(receivers: usize) {
+    for _ in 0..receivers.div_ceil(TASKS_PER_YIELD) {
+        tokio::task::yield_now().await;
     }
 }
 

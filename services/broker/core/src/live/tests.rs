@@ -157,6 +157,22 @@ fn batch_wakes_subscriber_and_counts_messages_once() {
     assert_eq!(listener.sink.wakeups.load(Ordering::Relaxed), 2);
 }
 
+#[tokio::test]
+async fn batch_ends_when_its_copies_are_large_although_no_subscriber_is_congested() {
+    let client = new_client();
+    let listeners: Vec<_> = (0..100).map(|_| listen(&client, "news", None)).collect();
+    let mut publisher = client.publisher();
+    let payload = vec![0; 100_000];
+    let large = Message { payload: &payload, ..message("news") };
+    assert!(publisher.publish(&large).unwrap());
+    assert!(!publisher.is_congested());
+    assert!(publisher.publish(&large).unwrap());
+    assert!(publisher.is_congested());
+    publisher.flush().expect("the subscribers get their turn").wait().await;
+    assert!(!publisher.is_congested());
+    drop(listeners);
+}
+
 #[test]
 fn cached_routes_follow_changes_of_subscriptions() {
     let client = new_client();
