@@ -1,7 +1,6 @@
 //! The facts and the output of one connection, which outlast its logins.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use chassis::connections::Listing;
@@ -10,14 +9,12 @@ use nats::{Info, ServerError};
 
 use crate::outbox::Outbox;
 use crate::server::Server;
-use crate::trace;
+use crate::trace::{self, Endpoints};
 
 /// The client of one connection.
 pub(crate) struct Client {
     pub(crate) server: Arc<Server>,
-    pub(crate) address: SocketAddr,
-    /// The address that the client has connected to.
-    pub(crate) local_address: SocketAddr,
+    pub(crate) endpoints: Endpoints,
     pub(crate) listing: Listing,
     pub(crate) outbox: Arc<Outbox>,
     id: u64,
@@ -28,8 +25,7 @@ impl Client {
         let max_pending_bytes = server.broker.live.settings().max_pending_bytes;
         let pusher = accepted.pusher(usize::try_from(max_pending_bytes).unwrap_or(usize::MAX));
         Self {
-            address: accepted.address,
-            local_address: accepted.local_address,
+            endpoints: Endpoints { client: accepted.address, server: accepted.local_address },
             listing: accepted.listing.clone(),
             outbox: Arc::new(Outbox::new(pusher, server.metrics.delivered.clone())),
             id: server.next_client_id(),
@@ -40,7 +36,7 @@ impl Client {
     pub(crate) fn info(&self) -> Info {
         let mut info = self.server.info();
         info.client_id = self.id;
-        info.client_ip = Some(self.address.ip().to_canonical());
+        info.client_ip = Some(self.endpoints.client.ip().to_canonical());
         info
     }
 
@@ -54,10 +50,10 @@ impl Client {
     pub(crate) fn report(&self, error: &ServerError, cause: impl Display) {
         self.server.metrics.count_error(error);
         if self.server.claim_report(error) {
-            let peer = self.address;
+            let peer = self.endpoints.client;
             let cause = cause.to_string();
             tracing::info!(%peer, error = error.to_string(), cause, "rejected a NATS operation");
-            trace::failure(self, error);
+            trace::failure(self.endpoints, error);
         }
     }
 }

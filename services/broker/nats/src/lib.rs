@@ -33,14 +33,10 @@ use broker_core::Broker;
 use broker_core::config::Settings;
 use chassis::{Context, StartError, wire};
 
-use connection::Connection;
+use connection::{BATCH_BYTES, Connection};
 use server::Server;
 
 pub use config::NatsSettings;
-
-/// The input that is read and executed as one batch. Its deliveries stay in the CPU cache until they
-/// are written.
-const BATCH_BYTES: usize = 64 << 10;
 
 /// The time that a subscriber has to read its backlog when the broker shuts down.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -109,7 +109,8 @@ impl Session {
     #[inline]
     fn publish_traced(&mut self, message: &live::Message<'_>) -> Result<bool, PublishError> {
         if !message.headers.is_empty()
-            && let Some(mut span) = trace::publish(&self.client, &self.options.name, message)
+            && let Some(mut span) =
+                trace::publish(self.client.endpoints, &self.options.name, message)
         {
             let result = trace::within(&span, || self.publisher.publish(message));
             match &result {
@@ -164,7 +165,7 @@ impl Session {
         }
         match self.open_subscription(request) {
             Ok(subscription) => {
-                trace::subscribe(&self.client, &self.options.name, request);
+                trace::subscribe(self.client.endpoints, &self.options.name, request);
                 self.subscriptions.insert(request.sid, subscription);
                 self.acknowledge();
             }

@@ -1,28 +1,35 @@
 //! The server spans of the listener. The core adds the spans of routing and capturing a message.
 
+use std::net::SocketAddr;
+
 use broker_core::live::{self, headers};
 use futures_util::FutureExt as _;
 use messaging::live::is_inbox;
 use nats::{ServerError, Subscribe};
 use telemetry::trace::{ActiveSpan, InSpan as _, PROBLEM_CODE, Span, Value};
 
-use crate::client::Client;
-
 const DESTINATION: &str = "messaging.destination.name";
 
-fn describe(span: Span, client: &Client, operation: &'static str) -> Span {
+/// The two ends of a connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Endpoints {
+    pub(crate) client: SocketAddr,
+    pub(crate) server: SocketAddr,
+}
+
+fn describe(span: Span, endpoints: Endpoints, operation: &'static str) -> Span {
     span.attr("quartet.protocol", Value::constant("nats"))
         .attr("messaging.system", Value::constant("nats"))
         .attr("messaging.operation.name", Value::constant(operation))
-        .attr("client.address", client.address.ip().to_canonical())
-        .attr("client.port", client.address.port())
-        .attr("server.address", client.local_address.ip().to_canonical())
-        .attr("server.port", client.local_address.port())
+        .attr("client.address", endpoints.client.ip().to_canonical())
+        .attr("client.port", endpoints.client.port())
+        .attr("server.address", endpoints.server.ip().to_canonical())
+        .attr("server.port", endpoints.server.port())
 }
 
 /// Starts the span of a publish, if the message has a sampled trace context.
 pub(crate) fn publish(
-    client: &Client,
+    endpoints: Endpoints,
     client_name: &str,
     message: &live::Message<'_>,
 ) -> Option<ActiveSpan> {
@@ -35,7 +42,7 @@ pub(crate) fn publish(
     if !span.is_recorded() {
         return None;
     }
-    let span = describe(span, client, "publish")
+    let span = describe(span, endpoints, "publish")
         .attr("messaging.client.id", client_name)
         .attr("messaging.operation.type", Value::constant("send"))
         .attr("messaging.message.body.size", message.payload.len());
@@ -52,7 +59,7 @@ pub(crate) fn within<T>(span: &ActiveSpan, work: impl FnOnce() -> T) -> T {
 }
 
 /// Records a subscription. Inboxes have no span, because some clients subscribe to one per request.
-pub(crate) fn subscribe(client: &Client, client_name: &str, request: Subscribe<'_>) {
+pub(crate) fn subscribe(endpoints: Endpoints, client_name: &str, request: Subscribe<'_>) {
     if is_inbox(request.pattern) {
         return;
     }
@@ -60,7 +67,7 @@ pub(crate) fn subscribe(client: &Client, client_name: &str, request: Subscribe<'
     if !span.is_recorded() {
         return;
     }
-    let mut span = describe(span, client, "subscribe")
+    let mut span = describe(span, endpoints, "subscribe")
         .attr("messaging.client.id", client_name)
         .attr(DESTINATION, &*String::from_utf8_lossy(request.pattern));
     if let Some(group) = request.group {
@@ -70,10 +77,10 @@ pub(crate) fn subscribe(client: &Client, client_name: &str, request: Subscribe<'
 }
 
 /// Records an error, such as a failed login or a permissions violation.
-pub(crate) fn failure(client: &Client, error: &ServerError) {
+pub(crate) fn failure(endpoints: Endpoints, error: &ServerError) {
     let span = Span::server("connection");
     if span.is_recorded() {
-        fail(&mut describe(span, client, "connection").start(), error);
+        fail(&mut describe(span, endpoints, "connection").start(), error);
     }
 }
 

@@ -4,8 +4,7 @@ use bytes::Buf as _;
 use chassis::wire::{CloseReason, Frame, Input};
 use nats::{Operation, Parsed, ServerError};
 
-use super::Connection;
-use crate::BATCH_BYTES;
+use super::{BATCH_BYTES, Connection};
 use crate::session::Wait;
 
 /// The operations that were executed together.

@@ -17,6 +17,10 @@ use crate::metrics::GaugeGuard;
 use crate::server::Server;
 use crate::session::Session;
 
+/// The input that is read and executed as one batch. Its deliveries stay in the CPU cache until they
+/// are written.
+pub(crate) const BATCH_BYTES: usize = 64 << 10;
+
 /// After a batch of this size, the connection lets its subscribers run before it reads on.
 const YIELD_BYTES: usize = 16 << 10;
 
@@ -156,7 +160,7 @@ impl Connection {
             .map_err(|error| self.fail(error, "the options of CONNECT are invalid"))?;
         self.client.listing.set_name(options.name.as_bytes());
         let token = std::mem::take(&mut options.token);
-        let verified = self.client.server.authenticate(&token, self.client.address.ip());
+        let verified = self.client.server.authenticate(&token, self.client.endpoints.client.ip());
         let caller = verified.map_err(|problem| {
             self.fail(ServerError::AuthorizationViolation, &problem.details().detail)
         })?;
