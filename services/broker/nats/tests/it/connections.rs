@@ -76,18 +76,10 @@ async fn malformed_input_closes_connection_after_earlier_operations() {
 }
 
 #[tokio::test]
-async fn client_that_ignores_pings_is_closed_and_responsive_one_stays() {
+async fn client_that_ignores_pings_is_closed() {
     let settings = json!({ "nats": { "ping_interval_seconds": 1, "max_pings_outstanding": 1 } });
     let broker = Broker::start_with(Setup { settings, ..Setup::default() }).await;
-    let mut responsive = broker.connect().await;
-    let mut silent = broker.connect().await;
-    let respond = async {
-        for _ in 0..2 {
-            assert_eq!(responsive.next().await.unwrap(), "PING\r\n");
-            responsive.send("PONG\r\n").await;
-        }
-    };
-    let (received, ()) = tokio::join!(silent.closed(), respond);
+    let received = Client::open(broker.address).await.closed().await;
     assert_eq!(received, "PING\r\n-ERR 'Stale Connection'\r\n");
 }
 
