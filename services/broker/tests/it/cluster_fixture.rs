@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use broker::{Config, InitialState};
+use chassis::Context;
 use chassis::clock::Clock;
+use chassis::config::PeerTls;
 use chassis::testing::Running;
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
@@ -47,7 +49,8 @@ pub(crate) struct Cluster {
 pub(crate) struct Node {
     pub(crate) name: String,
     listen: SocketAddr,
-    peer_listen: SocketAddr,
+    pub(crate) peer_listen: SocketAddr,
+    peer_tls: Option<PeerTls>,
     /// The relay through which the other brokers reach this one, if any.
     relay: Option<Relay>,
     /// The broker's clock, which a test can skew.
@@ -68,6 +71,7 @@ impl Node {
             name: format!("b{number}"),
             listen: free_address(),
             peer_listen: free_address(),
+            peer_tls: None,
             relay: None,
             clock: Clock::shifted(),
             dir: tempfile::tempdir().unwrap(),
@@ -82,13 +86,23 @@ impl Node {
     fn peer_url(&self) -> String {
         match &self.relay {
             Some(relay) => relay.url.clone(),
+            None if self.peer_tls.is_some() => format!("https://{}", self.peer_listen),
             None => format!("http://{}", self.peer_listen),
         }
     }
 
     /// Makes the broker look frozen to its peers. Their connections stay open.
     pub(crate) fn pause_peer_traffic(&self) {
-        self.relay.as_ref().unwrap().set(Link::Paused);
+        self.set_peer_traffic(Link::Paused);
+    }
+
+    /// Changes the state of the connections that other brokers have dialed to this one.
+    pub(crate) fn set_peer_traffic(&self, link: Link) {
+        self.relay.as_ref().unwrap().set(link);
+    }
+
+    pub(crate) fn context(&self) -> &Context<Config> {
+        &self.running.as_ref().unwrap().context
     }
 
     /// Makes the disk probe fail, or work again. A dangling link fails also for root.
@@ -117,6 +131,7 @@ impl Node {
         config.base.node.clone_from(&self.name);
         config.base.listen = self.listen;
         config.base.peer_listen = self.peer_listen;
+        config.base.peer_tls = self.peer_tls.clone().unwrap_or_default();
         config.base.data_dir = self.dir.path().to_owned();
         config.cluster.members.initial_peers.clone_from(&self.peers);
         config.cluster.members.initial_state = self.state;
@@ -165,6 +180,11 @@ impl Node {
         reason.unwrap()
     }
 
+    /// Stops the broker gracefully.
+    pub(crate) async fn stop(&mut self) {
+        self.running.take().unwrap().stop().await;
+    }
+
     /// Closes the broker's connections and stops it without draining.
     pub(crate) async fn kill(&mut self) {
         self.running.take().unwrap().abort().await;
@@ -187,6 +207,26 @@ impl Cluster {
     pub(crate) async fn start_with_settings(settings: &Value) -> Self {
         let node = |number| Node { settings: Some(settings.clone()), ..Node::new(number) };
         Self::start_of((1..=3).map(node).collect()).await
+    }
+
+    /// Like [`start_with_settings`](Self::start_with_settings), for `count` brokers behind relays.
+    pub(crate) async fn start_behind_relays(count: usize, settings: &Value) -> Self {
+        let mut nodes: Vec<_> = (1..=count).map(Node::new).collect();
+        for node in &mut nodes {
+            node.settings = Some(settings.clone());
+            node.relay = Some(Relay::start(Some(&node.peer_listen.to_string())).await);
+        }
+        Self::start_of(nodes).await
+    }
+
+    /// Like [`start_with_settings`](Self::start_with_settings), with mutual TLS between the brokers.
+    pub(crate) async fn start_with_peer_tls(peer_tls: &PeerTls, settings: &Value) -> Self {
+        let mut nodes: Vec<_> = (1..=3).map(Node::new).collect();
+        for node in &mut nodes {
+            node.settings = Some(settings.clone());
+            node.peer_tls = Some(peer_tls.clone());
+        }
+        Self::start_of(nodes).await
     }
 
     /// Starts five brokers, so that the catalog survives the loss of two.
@@ -256,6 +296,7 @@ impl Cluster {
         node.peers.insert(node.name.clone(), node.peer_url());
         node.state = InitialState::Existing;
         node.configure = configure;
+        node.settings.clone_from(&self.nodes[0].settings);
         node.start().await;
         self.nodes.push(node);
     }

@@ -26,6 +26,7 @@ mod idempotency_keys;
 mod json_input;
 mod large_responses;
 mod lists;
+mod live_link;
 mod live_routes;
 mod long_copies;
 mod message_loss;

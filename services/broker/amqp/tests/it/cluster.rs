@@ -83,3 +83,41 @@ async fn leader_failure_keeps_order_confirms_and_consumers() {
     let closed = publisher.closed().await;
     assert!(closed.is_connection && closed.code == 320, "{closed:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn direct_reply_crosses_brokers_and_reports_its_outcome() {
+    const REPLY_TO: &str = "amq.rabbitmq.reply-to";
+    let mut brokers = start_cluster().await;
+    let mut server = brokers[0].connect().await;
+    server.declare(durable("rpc")).await;
+    server.call(consumer("rpc")).await;
+    let mut request = Properties::default();
+    request.reply_to = Some(REPLY_TO.into());
+    let mut clients = Vec::new();
+    let mut addresses = Vec::new();
+    for broker in &brokers[1..] {
+        let mut client = broker.connect().await;
+        client.call(BasicConsume { no_ack: true, ..consumer(REPLY_TO) }).await;
+        client.publish(route("", "rpc"), &request, b"ping").await;
+        addresses.push(server.delivery().await.properties.reply_to.unwrap().to_string());
+        clients.push(client);
+    }
+
+    server.call(ConfirmSelect::default()).await;
+    server.declare(passive(&addresses[0])).await;
+    let bodies = [vec![1; 1 << 20], Vec::new(), vec![3]];
+    for body in &bodies {
+        server.send_to(&addresses[0], body).await;
+    }
+    assert_eq!(server.confirms(1..=3).await, [true; 3]);
+    for body in bodies {
+        assert_eq!(clients[0].delivery().await.body, body);
+    }
+
+    // Neither a closed mailbox nor a stopped broker has a recipient.
+    clients.remove(0).close().await;
+    brokers.remove(2).running.abort().await;
+    for address in &addresses {
+        assert_eq!(brokers[0].connect().await.error(passive(address)).await, 404);
+    }
+}

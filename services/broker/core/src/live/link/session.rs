@@ -29,7 +29,7 @@ const TICK: Duration = Duration::from_millis(500);
 /// does not make the peer appear unresponsive.
 const MAX_IDLE_TICKS: u32 = 10;
 /// Maximum time for which a stopping broker waits until the peer has read its last frames.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes that the reader or the writer processes before it lets other tasks run.
 const SLICE_BYTES: usize = 256 << 10;
 /// Free space in the read buffer before each read.
