@@ -10,8 +10,8 @@ use axum::response::{IntoResponse, Response};
 use chassis::extract::Json;
 use chassis::problem::Problem;
 use chassis::routing::{get, post};
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue};
+use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use raft_node::PeerService;
 
 use crate::live::link;
@@ -54,7 +54,9 @@ async fn time(State(cell): State<StartupCell>) -> Result<Json<peer_probe::TimeRe
 }
 
 async fn live_link(State(cell): State<StartupCell>, request: Request) -> Result<Response, Problem> {
-    started(&cell)?.live_links.accept(request)
+    started(&cell)?.live_links.accept(request.map(drop))?;
+    let headers = [(CONNECTION, "upgrade"), (UPGRADE, link::PROTOCOL)];
+    Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
 }
 
 fn started(cell: &StartupCell) -> Result<&PeerOps, Problem> {

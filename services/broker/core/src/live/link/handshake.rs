@@ -8,8 +8,6 @@ use std::io;
 use std::time::Duration;
 
 use api::problem::Code;
-use axum::body::Body;
-use axum::response::{IntoResponse as _, Response};
 use chassis::problem::Problem;
 use client::peer::{DialError, PeerAddress};
 use consensus::NodeId;
@@ -26,7 +24,7 @@ use super::frame::{self, Control, Frame, Hello, PREFIX_BYTES};
 /// The path of the link on the peer listener.
 pub(crate) const PATH: &str = "/peer/v1/broker/live";
 /// The protocol in the `Upgrade` header. A change that older readers cannot skip needs a new version.
-const PROTOCOL: &str = "quartet-live/1";
+pub(crate) const PROTOCOL: &str = "quartet-live/1";
 /// Request headers with the IDs of the cluster and of both brokers, as 16 hex digits.
 const CLUSTER: &str = "x-quartet-cluster";
 const FROM: &str = "x-quartet-from";
@@ -75,7 +73,7 @@ impl LocalBroker {
             .header(CLUSTER, format!("{:016x}", self.cluster))
             .header(FROM, format!("{:016x}", self.node.0))
             .header(TO, format!("{:016x}", peer.0))
-            .body(Body::empty())
+            .body(String::new())
             .map_err(|_| DialError::InvalidUrl { url: url.to_owned() })?;
         let response = timeout(STEP_TIMEOUT, connection.sender.send_request(request)).await??;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -127,12 +125,6 @@ impl LocalBroker {
         };
         timeout(STEP_TIMEOUT, greeting).await?
     }
-}
-
-/// Returns the response that accepts an upgrade.
-pub(super) fn switching_protocols() -> Response {
-    let headers = [(CONNECTION, "upgrade"), (UPGRADE, PROTOCOL)];
-    (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }
 
 async fn read_hello(socket: &mut Socket) -> Result<Hello, HandshakeError> {

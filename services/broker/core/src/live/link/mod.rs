@@ -27,12 +27,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::problem::Code;
-use axum::extract::Request;
-use axum::response::Response;
 use chassis::problem::{Problem, chain};
 use client::TlsConfig;
 use consensus::NodeId;
 use futures_util::future::BoxFuture;
+use http::Request;
 use telemetry::metrics::Registry;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -41,7 +40,7 @@ use tokio_util::task::TaskTracker;
 
 use self::connector::Connector;
 use self::frame::{Hello, Status};
-pub(crate) use self::handshake::PATH;
+pub(crate) use self::handshake::{PATH, PROTOCOL};
 use self::metrics::LinkMetrics;
 pub use self::peer_table::PeerStatus;
 use self::peer_table::{PeerEntry, PeerTable};
@@ -174,8 +173,8 @@ impl Links {
         });
     }
 
-    /// Handles the upgrade request of another broker.
-    pub(crate) fn accept(self: &Arc<Self>, mut request: Request) -> Result<Response, Problem> {
+    /// Accepts the upgrade request of another broker. The caller must then respond with 101.
+    pub(crate) fn accept(self: &Arc<Self>, mut request: Request<()>) -> Result<(), Problem> {
         let from = self.local.check_request(request.headers())?;
         self.refresh_peers();
         let Some(peer) = self.peers.entry(from) else {
@@ -194,7 +193,7 @@ impl Links {
                 None => (),
             }
         });
-        Ok(handshake::switching_protocols())
+        Ok(())
     }
 
     /// Returns the wait of a starting broker for its peers' interest, or `None` once that has ended.
