@@ -42,7 +42,7 @@ pub use self::hub::Hub;
 pub use self::link::{Links, PeerStatus};
 pub use self::listing::{ListEntry, Listing};
 pub use self::message::{Message, OwnedMessage};
-pub(crate) use self::peer::{Attachment, Peer};
+pub(crate) use self::peer::Peer;
 pub use self::publisher::Publisher;
 pub use self::queue_sink::QueueSubscription;
 pub(crate) use self::reply_grants::ReplyGrantQuery;

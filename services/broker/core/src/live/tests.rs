@@ -112,7 +112,7 @@ fn listen(client: &Client, pattern: &str, group: Option<&str>) -> Listener {
 struct Remote {
     link: Arc<Recorder>,
     peer: Peer,
-    _attachment: Attachment,
+    _attachment: super::peer::Attachment,
 }
 
 impl Remote {
