@@ -64,6 +64,6 @@ fn messages_and_replies_pass_through_gateway() {
     let _silent = Subscriber::start(&cluster, &live(&["subscribe", "c"]));
     for _ in 0..10 {
         let error = cluster.error(&live(&["request", "c", "--wait", "0.01"]));
-        assert!(error.contains("no reply to the request"), "{error}");
+        assert!(error.contains("no reply arrived in time"), "{error}");
     }
 }
