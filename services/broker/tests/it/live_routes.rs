@@ -62,13 +62,14 @@ async fn subject_headers_and_body_survive() {
         .header("x-header", "Order-Id: 7, 8")
         .header("x-header", "Order-Id:a:b")
         .header("x-attr-Region", "eu")
+        .header("idempotency-key", "k")
         .header("content-type", "application/json")
         .body(" {\r\n\"a\": 1.0}\n");
     assert_eq!(send(publish).await, json!({ "matched": true }));
     let message = next(&mut stream).await.unwrap();
     let headers = json!({
         "Order-Id": ["7, 8", "a:b"], "region": ["eu"], "Content-Type": ["application/json"],
-        "traceparent": [traceparent(&message)],
+        "Nats-Msg-Id": ["k"], "traceparent": [traceparent(&message)],
     });
     let data = " {\r\n\"a\": 1.0}\n";
     let expected = json!({ "subject": "a.é/?", "reply": "b.c", "headers": headers, "data": data });
@@ -105,7 +106,6 @@ async fn invalid_request_is_rejected_and_publishes_nothing() {
         publish().header("x-header", "no colon"),
         publish().header("x-header", ": no name"),
         publish().header("x-delay-ms", "5"),
-        publish().header("idempotency-key", "k"),
         publish().header("content-type", "application/x-ndjson"),
         get(&broker, "subscribe/a.%3E.b"),
         get(&broker, "subscribe/a?group="),

@@ -19,11 +19,14 @@ use crate::handlers::settings::invalid;
 /// of the name.
 const MESSAGE_HEADER: &str = "x-header";
 
+/// The header by which subscribers and captures recognize a duplicate.
+const MESSAGE_ID: &str = "Nats-Msg-Id";
+
 /// The content types that HTTP clients send by default. They say nothing about the message.
 const DEFAULT_CONTENT_TYPES: [&str; 2] =
     ["application/octet-stream", "application/x-www-form-urlencoded"];
 
-/// The OpenAPI description of [`MESSAGE_HEADER`].
+/// The OpenAPI description of the request headers that become headers of the message.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header, rename_all = "kebab-case")]
 #[expect(dead_code, reason = "utoipa reads only the declaration")]
@@ -32,17 +35,14 @@ pub(super) struct MessageHeaderParam {
     /// and `Content-Type` also become headers.
     #[param(nullable = false, example = "Order-Id: 7")]
     x_header: Option<String>,
+    /// Becomes the header `Nats-Msg-Id`. A retry is delivered again, and subscribers can recognize
+    /// it by this header.
+    #[param(nullable = false)]
+    idempotency_key: Option<String>,
 }
 
 /// Returns the header block of the message that a request publishes.
 pub(super) fn header_block(request: &HeaderMap) -> Result<Vec<u8>, Problem> {
-    // A proxy takes the key as permission to send the request twice.
-    if request.contains_key(IDEMPOTENCY_KEY) {
-        return Err(invalid(
-            "Idempotency-Key is not supported, because the broker keeps no record of live \
-             messages; remove the header, or publish to a topic",
-        ));
-    }
     let mut fields = Vec::new();
     for (name, value) in request {
         if name == MESSAGE_HEADER {
@@ -60,6 +60,10 @@ pub(super) fn header_block(request: &HeaderMap) -> Result<Vec<u8>, Problem> {
         && !fields.iter().any(|(name, _)| name.eq_ignore_ascii_case(CONTENT_TYPE.as_str()))
     {
         fields.push(("Content-Type", content_type));
+    }
+    // The broker keeps no record of live messages, so only their receivers can detect a retry.
+    if let Some(key) = request.get(IDEMPOTENCY_KEY) {
+        fields.push((MESSAGE_ID, text(&HeaderName::from_static(IDEMPOTENCY_KEY), key)?));
     }
     let mut block = headers::Builder::new();
     for (name, value) in fields {
