@@ -7,6 +7,7 @@ import struct
 from typing import Any
 
 import pika
+from pika.exceptions import UnroutableError
 
 from .transcript import EncodedProperties, Transcript, await_message
 
@@ -211,6 +212,86 @@ def dead_letters(run: Transcript) -> None:
             f"follow from {queue} through {queues} {following}", lambda channel, queue=queue: follow(channel, queue)
         )
     run.call("queue_declare", "audit", passive=True)
+
+
+def copy_keys(run: Transcript) -> None:
+    """Returns and dead-letters messages with the headers `CC` and `BCC`."""
+    properties = pika.BasicProperties(headers={"CC": ["cc"], "BCC": ["bcc"]})
+
+    def returned_headers(channel: Any) -> Any:
+        try:
+            channel.basic_publish("amq.direct", "unbound", b"", properties, mandatory=True)
+        except UnroutableError as error:
+            return error.messages[0].properties.headers
+        return "not returned"
+
+    def dead_letter(channel: Any, queue: str) -> tuple[Any, ...]:
+        message = await_message(channel, queue)
+        channel.basic_ack(message[0].delivery_tag)
+        return death_summary(*message)
+
+    def reject(channel: Any, queue: str) -> None:
+        channel.basic_reject(await_message(channel, queue)[0].delivery_tag, requeue=False)
+
+    run.record("return", returned_headers)
+    run.call("exchange_declare", "dlx", "direct")
+    keys = ["kept", "cc", "bcc", "new"]
+    for key in keys:
+        run.call("queue_declare", f"dead-{key}", durable=True)
+        run.call("queue_bind", f"dead-{key}", "dlx", key)
+    for queue, arguments, reached in [
+        ("kept", {}, keys[:3]),
+        ("replaced", {"x-dead-letter-routing-key": "new"}, ["new"]),
+    ]:
+        run.call("queue_declare", queue, durable=True, arguments=arguments | {"x-dead-letter-exchange": "dlx"})
+        run.call("basic_publish", "", queue, b"", properties)
+        run.record(f"reject in {queue}", lambda channel, queue=queue: reject(channel, queue))
+        for key in reached:
+            run.record(f"receive {key}", lambda channel, key=key: dead_letter(channel, f"dead-{key}"), 0)
+    for key in keys:
+        run.call("queue_declare", f"dead-{key}", passive=True, client=0)
+
+
+def settlements(run: Transcript) -> None:
+    """Gets, acknowledges, requeues and purges the messages of a queue that may have priorities and a length limit."""
+    generator = run.random
+    arguments = generator.choice([{}, {"x-max-priority": 3}, {"x-max-length": 6}, {"x-max-length-bytes": 20}])
+    tags: list[int] = []
+
+    def publish() -> None:
+        properties = pika.BasicProperties(priority=generator.choice([None, 1, 2, 9]))
+        run.call("basic_publish", "", "q", b"%d" % len(run.steps), properties, client=0)
+
+    def get(channel: Any) -> Any:
+        method, _, body = channel.basic_get("q")
+        if method:
+            tags.append(method.delivery_tag)
+        return method and (body, method.delivery_tag, method.redelivered, method.message_count)
+
+    def settle() -> None:
+        if not tags:
+            return
+        tag = generator.choice(tags)
+        multiple = generator.random() < 0.3
+        tags[:] = [other for other in tags if other > tag or (other < tag and not multiple)]
+        method, options = generator.choice([("ack", {}), ("nack", {}), ("nack", {}), ("nack", {"requeue": False})])
+        run.call(f"basic_{method}", tag, multiple, client=0, **options)
+
+    def recover() -> None:
+        tags.clear()
+        run.call("basic_recover", requeue=True, client=0)
+
+    run.call("queue_declare", "q", durable=True, arguments=arguments, client=0)
+    # A passive declaration is left out, because in RabbitMQ it can overtake a requeue.
+    actions = [
+        publish,
+        lambda: run.record("get", get, 0),
+        settle,
+        recover,
+        lambda: run.call("queue_purge", "q", client=0),
+    ]
+    for action in generator.choices(actions, weights=[30, 30, 20, 2, 1], k=200):
+        action()
 
 
 def short_string(data: bytes) -> bytes:

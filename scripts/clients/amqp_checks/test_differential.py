@@ -59,6 +59,12 @@ class DifferentialTest(unittest.TestCase):
     def test_errors_match(self):
         self.compare(scenarios.errors, seeds=[1])
 
+    def test_settlements_match(self):
+        self.compare(scenarios.settlements)
+
+    def test_copy_keys_of_dead_letters_match(self):
+        self.compare(scenarios.copy_keys, seeds=[1])
+
     def test_lost_unbind_is_detected(self):
         expected = steps(scenarios.routing, self.rabbitmq, 1)
         self.assertIsNotNone(first_difference(expected, steps(scenarios.routing, self.rabbitmq, 1, LosesUnbinds)))

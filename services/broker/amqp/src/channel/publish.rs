@@ -167,9 +167,10 @@ impl Publishes {
             let missing = || precondition_failed("fast reply consumer does not exist");
             properties.reply_to = Some(reply_address.ok_or_else(missing)?.into());
         }
-        let mut keys = take_extra_routing_keys(properties).map_err(precondition_failed)?;
         let job = new_job(&method.exchange, &method.routing_key, properties, body.clone())
             .map_err(precondition_failed)?;
+        // The stored message keeps `BCC` for its dead letters, but a returned one does not.
+        let mut keys = take_extra_routing_keys(properties).map_err(precondition_failed)?;
         self.may_fail_channel = false;
         if method.exchange.is_empty() && is_address(&method.routing_key) {
             let replies = &self.client.broker().direct_replies;

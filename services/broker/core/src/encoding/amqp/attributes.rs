@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use messaging::frame::Envelope;
 
-use super::headers;
+use super::{BCC, headers};
 use crate::encoding::kafka::text;
 
 /// The properties that the other attributes cannot reproduce, in their wire format and base64. It can
@@ -110,7 +110,7 @@ pub(super) fn encode(properties: &Properties) -> (String, Vec<(String, String)>)
 /// Returns the properties of a message of any API.
 pub(super) fn decode(envelope: &Envelope) -> Properties {
     let attributes = &envelope.attributes;
-    let mut properties = exact_properties(attributes);
+    let mut properties = visible_properties(attributes);
     if properties.headers.is_none() {
         properties.headers = headers::from_attributes(attributes);
     }
@@ -140,6 +140,15 @@ pub(super) fn decode(envelope: &Envelope) -> Properties {
 pub(super) fn exact_properties(attributes: &[(String, String)]) -> Properties {
     let encoded = find(attributes, EXACT_PROPERTIES).and_then(|text| BASE64.decode(text).ok());
     encoded.and_then(|encoded| Properties::decode(&encoded.into()).ok()).unwrap_or_default()
+}
+
+/// Returns the [`exact_properties`] without the header that consumers do not see.
+pub(super) fn visible_properties(attributes: &[(String, String)]) -> Properties {
+    let mut properties = exact_properties(attributes);
+    if let Some(headers) = &mut properties.headers {
+        headers.remove(BCC);
+    }
+    properties
 }
 
 pub(super) fn set_exact_properties(attributes: &mut Vec<(String, String)>, exact: &Properties) {

@@ -5,7 +5,7 @@ use amqp::{FieldArray, FieldTable, Value};
 use messaging::frame::Envelope;
 
 use super::attributes::{self, EXPIRATION};
-use super::{CC, CC_REPLACED, Metadata, set_route, with_copy_keys};
+use super::{BCC, CC, CC_REPLACED, Metadata, set_route, with_copy_keys};
 
 /// The header with one table per queue and reason, newest first.
 const DEATHS: &str = "x-death";
@@ -59,6 +59,11 @@ pub fn dead_letter(envelope: &mut Envelope, death: Death<'_>) {
         attributes::set(stored, CC_REPLACED, "true".to_owned());
     }
     let mut exact = attributes::exact_properties(stored);
+    if death.routing_key.is_none()
+        && let Some(blind_keys) = exact.headers.and_then(|headers| headers.get(BCC))
+    {
+        headers.insert(BCC, blind_keys);
+    }
     exact.headers = Some(headers);
     exact.expiration = None;
     stored.retain(|(name, _)| name != EXPIRATION);

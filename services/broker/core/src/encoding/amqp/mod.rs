@@ -4,7 +4,8 @@
 //! and text headers become attributes of the same name, so consumers of every API can read them. The
 //! attribute [`EXACT_PROPERTIES`] holds what those cannot reproduce, such as typed headers.
 //!
-//! **Invariant:** an AMQP consumer gets exactly the properties that an AMQP publisher sent.
+//! **Invariant:** an AMQP consumer gets exactly the properties that an AMQP publisher sent, apart
+//! from the header `BCC`.
 //! **Invariant:** clients of other APIs can set any attribute, so a malformed one is ignored.
 
 mod attributes;
@@ -29,7 +30,8 @@ use super::message::{NewJob, NewMessage};
 const CC: &str = "CC";
 /// The attribute of a message that keeps its header [`CC`], but is no longer routed by it.
 const CC_REPLACED: &str = "amqp.cc-replaced";
-/// The header with further routing keys that consumers do not see.
+/// The header with further routing keys that consumers do not see. It is stored in
+/// [`EXACT_PROPERTIES`].
 const BCC: &str = "BCC";
 /// The longest `expiration`: 10 years, as in RabbitMQ.
 const MAX_EXPIRATION_MS: u64 = 315_360_000_000;
@@ -138,12 +140,14 @@ pub fn set_route(attributes: &mut Vec<(String, String)>, exchange: &str, routing
     attributes::set(attributes, ROUTING_KEY, routing_key.to_owned());
 }
 
-/// Returns the routing key of a stored message and its `CC` keys, or nothing if it has never passed
-/// an exchange.
+/// Returns the routing key of a stored message and its `CC` and `BCC` keys, or nothing if it has
+/// never passed an exchange.
 pub fn routing_keys(envelope: &Envelope) -> Vec<String> {
     let Some(key) = envelope.attribute(ROUTING_KEY) else { return Vec::new() };
     let headers = attributes::exact_properties(&envelope.attributes).headers.unwrap_or_default();
-    with_copy_keys(key, envelope, &headers)
+    let mut keys = with_copy_keys(key, envelope, &headers);
+    keys.extend(keys_in(&headers, BCC).unwrap_or_default());
+    keys
 }
 
 /// Returns `key` and the keys of the header `CC`, unless a dead-letter routing key has replaced them.
@@ -162,6 +166,6 @@ pub fn headers(envelope: &Envelope) -> Arguments {
 
 /// Like [`headers`], for a message that is not stored yet.
 pub fn attribute_headers(attributes: &[(String, String)]) -> Arguments {
-    let exact = attributes::exact_properties(attributes).headers;
+    let exact = attributes::visible_properties(attributes).headers;
     arguments(&exact.or_else(|| headers::from_attributes(attributes)).unwrap_or_default())
 }

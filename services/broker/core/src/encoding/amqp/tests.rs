@@ -135,6 +135,27 @@ fn blind_copies_are_routed_but_not_delivered() {
 }
 
 #[test]
+fn blind_copies_route_dead_letters_until_routing_key_is_replaced() {
+    let visible = FieldTable::new().with(CC, keys(&["a"]));
+    let mut envelope = stored(&with_headers(visible.clone().with(BCC, keys(&["b"]))));
+    assert_eq!(delivered_headers(&envelope), visible);
+    assert_eq!(headers(&envelope), arguments(&visible));
+
+    let death =
+        Death { queue: "jobs", reason: "rejected", time_ms: 0, exchange: "x", routing_key: None };
+    dead_letter(&mut envelope, death);
+    assert_eq!(routing_keys(&envelope), ["eu.new", "a", "b"]);
+    let delivered = delivered_headers(&envelope);
+    assert_eq!(delivered.get(BCC), None);
+    let Some(Value::Array(deaths)) = delivered.get("x-death") else { panic!("{delivered:?}") };
+    let Some(Value::Table(entry)) = deaths.iter().next() else { panic!("{deaths:?}") };
+    assert_eq!(entry.get("routing-keys"), Some(Value::Array(keys(&["eu.new", "a"]))));
+
+    dead_letter(&mut envelope, Death { routing_key: Some("only"), ..death });
+    assert_eq!(routing_keys(&envelope), ["only"]);
+}
+
+#[test]
 fn message_of_other_api_gets_properties_and_headers() {
     let envelope = foreign(&[
         ("tenant", "acme"),
