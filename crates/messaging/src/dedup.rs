@@ -118,6 +118,10 @@ impl<R> IdempotentResult<R> {
         Self { result, digest: Some(digest) }
     }
 
+    pub(crate) const fn result(&self) -> &R {
+        &self.result
+    }
+
     /// Returns the result for a retry, or `None` if the key is reused with different messages.
     pub fn repeated(&self, digest: u64) -> Option<&R> {
         self.digest.is_none_or(|stored| stored == digest).then_some(&self.result)

@@ -15,11 +15,11 @@ use super::batch::LogCommand;
 use super::producers::{Fenced, Producer, SequenceCheck};
 use super::transactions;
 use super::{
-    AppendBatch, CleanerCommand, IDEMPOTENCY_WINDOW_MS, Keyed, KeyedRecord, Offsets, Partition,
-    PartitionCommand, RecordSequence, RetentionRules, State, Times,
+    AppendBatch, CleanerCommand, Keyed, KeyedRecord, Offsets, Partition, PartitionCommand,
+    RecordSequence, RetentionRules, State, Times,
 };
 use crate::config::{Retention, SubscriptionConfig};
-use crate::dedup::{IdempotencyKey, IdempotentResult};
+use crate::dedup::IdempotencyKey;
 use crate::extension::ExtensionCommand;
 use crate::frame::{self, Decoded, RecordSize};
 use crate::ids::{Name, Offset, SubscriptionId};
@@ -238,15 +238,7 @@ impl Partition {
     ) -> PartitionReply {
         let state = &mut self.state;
         state.results.expire(state.now);
-        if let Some(IdempotencyKey { key, digest }) = &key
-            && let Some(earlier) = state.results.get(key)
-        {
-            let reply = match earlier.repeated(*digest) {
-                // A retry gets the result of the first attempt.
-                Some(published) => PartitionReply::Published(*published),
-                // The client has reused the key for different messages.
-                None => PartitionReply::OtherMessages,
-            };
+        if let Some(reply) = key.as_ref().and_then(|key| key.reply_to_retry(&state.results)) {
             // The entry has records that were not appended, so no span may cover it.
             if !mutants::is(Mutant::RepeatInSpan) {
                 state.spans.close();
@@ -258,9 +250,8 @@ impl Partition {
             Err(rejection) => return rejection,
         };
         let state = &mut self.state;
-        if let Some(IdempotencyKey { key, digest }) = key {
-            let until = state.now.saturating_add(IDEMPOTENCY_WINDOW_MS);
-            state.results.insert(&key, IdempotentResult::new(published, digest), until);
+        if let Some(key) = key {
+            key.record(&mut state.results, published, state.now);
         }
         self.trim();
         PartitionReply::Published(published)

@@ -29,7 +29,7 @@ async fn until_accepted(broker: &Broker, path: &str) {
 }
 
 /// Returns the value of the series that starts with `name`.
-async fn metric(broker: &Broker, name: &str) -> f64 {
+pub(crate) async fn metric(broker: &Broker, name: &str) -> f64 {
     let response = broker.request(Method::GET, "/metrics").send().await.unwrap();
     let text = response.text().await.unwrap();
     let line = text.lines().find(|line| line.starts_with(name));

@@ -12,15 +12,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chassis::jobs::Job;
 use chassis::operation_span::OperationSpan;
 use messaging::dispatch::{PerGroup, Release};
 use messaging::frame::Record;
 use messaging::ids::{Name, SubscriptionId};
 use messaging::queue::{Outgoing, Source};
 use messaging::routing::{Destination, Forward, MAX_ROUTING_KEY_BYTES};
+use tokio::sync::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::moves::RoutedMove;
+use super::moves::{RoutedMove, StoredCopies};
 use super::{Exchanges, Route, Via};
 use crate::delivery::settle::SettleAction;
 use crate::directory::{PartitionHandle, SubscriptionHandle};
@@ -64,8 +66,15 @@ impl Forwarders {
         for (name, subscription) in &topic.subscriptions {
             let id = subscription.entry.id;
             if directory.routing.forward(id).is_some() && !self.running.contains_key(&id) {
-                let exchanges = self.exchanges.clone();
-                let forwarder = Forwarder { exchanges, ctx: ctx.clone(), name: name.clone(), id };
+                let title = format!("subscription `{name}` in {}", ctx.handle.route.title());
+                let forwarder = Forwarder {
+                    exchanges: self.exchanges.clone(),
+                    ctx: ctx.clone(),
+                    name: name.clone(),
+                    id,
+                    job: ctx.node().jobs.register_for("forwarding", title),
+                    stored: Mutex::default(),
+                };
                 self.running.insert(id, forwarder.spawn());
             }
         }
@@ -78,6 +87,8 @@ struct Forwarder {
     ctx: OpContext<PartitionHandle>,
     name: Name,
     id: SubscriptionId,
+    job: Job,
+    stored: Mutex<StoredCopies>,
 }
 
 impl Forwarder {
@@ -102,7 +113,7 @@ impl Forwarder {
         self.release_leases().await;
         let mut is_failing = false;
         while !self.ctx.node().draining.is_cancelled() {
-            let result = self.forward_next().await;
+            let result = self.job.run(self.forward_next()).await;
             match &result {
                 Err(reason) if !is_failing => {
                     tracing::warn!(%topic, %subscription, reason, "cannot forward messages");
@@ -129,7 +140,8 @@ impl Forwarder {
         let _ = self.ctx.group.local(release).await;
     }
 
-    /// Forwards one batch, or waits for messages. The error is the reason for the log.
+    /// Forwards one batch, or waits for messages. The error is the reason for the log and for the
+    /// health check.
     async fn forward_next(&self) -> Result<(), String> {
         let directory = self.ctx.node().directory();
         let topic = self.ctx.handle.topic_in(&directory);
@@ -183,6 +195,7 @@ impl Forwarder {
         let (stored, mut remaining) = messages.split_at(count);
         self.settle(stored, SettleAction::Ack).await;
         if count > 0 {
+            self.job.progress();
             let elapsed = self.ctx.node().clock.now() - start;
             subscription.metrics.consumed(count as u64, elapsed);
             subscription.metrics.settled(count as u64, elapsed);
@@ -229,7 +242,7 @@ impl Forwarder {
             destinations.retain(|destination| !has_left(&message.record, destination));
             moves.push(RoutedMove { message, destinations });
         }
-        let progress = self.exchanges.store_moved(&moves).await;
+        let progress = self.exchanges.store_moved(&moves, &mut *self.stored.lock().await).await;
         let unroutable =
             moves[..progress.count].iter().filter(|moved| moved.destinations.is_empty());
         self.exchanges.unroutable.add(unroutable.count() as u64);

@@ -9,7 +9,8 @@ use messaging::ids::{Epoch, Millis};
 use messaging::queue::{LifetimeStep, MoveState, QueueCommand};
 use messaging::relocation::MessageStore;
 
-use super::{DEAD_LETTERING, MAX_PROGRESS, Relocator, queue_dead_letters};
+use super::queue_dead_letters::{self, DeadLetterRouting};
+use super::{DEAD_LETTERING, MAX_PROGRESS, Relocator};
 use crate::catalog::configure::configure_queue;
 use crate::catalog::upgrade;
 use crate::directory::{Directory, QueueHandle};
@@ -94,9 +95,11 @@ impl LeaderTask for QueueMaintenance {
         }
         let job = |name| router.node.jobs.register_for(name, queue.route.title());
         if work.has_dead_letters {
-            let exchanges = self.exchanges.clone();
-            let pass = move |ctx, job| queue_dead_letters::drain(ctx, job, exchanges.clone());
-            let spawn = || TransferJob::spawn(ctx, job(DEAD_LETTERING), pass);
+            let spawn = || {
+                let routing = DeadLetterRouting::new(&self.exchanges);
+                let pass = move |ctx, job| queue_dead_letters::drain(ctx, job, routing.clone());
+                TransferJob::spawn(ctx, job(DEAD_LETTERING), pass)
+            };
             self.dead_lettering.get_or_insert_with(spawn).wake();
         }
         if work.has_redrive {

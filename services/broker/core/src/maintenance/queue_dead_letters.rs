@@ -14,13 +14,14 @@ use messaging::queue::{
     SettleReason, Source,
 };
 use messaging::routing::Destination;
+use tokio::sync::Mutex;
 
 use super::MAX_DEAD_LETTERS;
 use super::dead_letter::{self, DeadLetterMove};
 use crate::directory::QueueHandle;
 use crate::encoding::amqp::{self, Death, Metadata};
 use crate::error::MessageError;
-use crate::exchanges::moves::RoutedMove;
+use crate::exchanges::moves::{RoutedMove, StoredCopies};
 use crate::exchanges::{Exchanges, Route, Via};
 use crate::queues::lifetime;
 use crate::queues::send::{MoveProgress, MovedMessage};
@@ -99,11 +100,23 @@ struct MoveOutcome<'a> {
     error: Option<MessageError>,
 }
 
+/// The state that the passes of one term share.
+pub(super) struct DeadLetterRouting {
+    exchanges: Arc<Exchanges>,
+    stored: Mutex<StoredCopies>,
+}
+
+impl DeadLetterRouting {
+    pub(super) fn new(exchanges: &Arc<Exchanges>) -> Arc<Self> {
+        Arc::new(Self { exchanges: exchanges.clone(), stored: Mutex::default() })
+    }
+}
+
 /// Dead-letters or discards the next batch of a queue.
 pub(super) async fn drain(
     ctx: OpContext<QueueHandle>,
     job: Job,
-    exchanges: Arc<Exchanges>,
+    routing: Arc<DeadLetterRouting>,
 ) -> Result<NextRun, MessageError> {
     let pass = ctx.group.local(|machine: &mut QueueMachine| Pass::collect(&machine.state)).await?;
     discard(&ctx, &job, &Vec::from_iter(&pass.to_discard)).await?;
@@ -111,7 +124,7 @@ pub(super) async fn drain(
         _ if pass.to_move.is_empty() => MoveOutcome::default(),
         Some(Target::Queue(target)) => move_to_queue(&ctx, &pass.to_move, target).await?,
         Some(Target::Exchange { setting, namespace }) => {
-            move_to_exchange(&ctx, &exchanges, &pass.to_move, setting, namespace).await?
+            move_to_exchange(&ctx, &routing, &pass.to_move, setting, namespace).await?
         }
         None => MoveOutcome::default(),
     };
@@ -203,7 +216,7 @@ async fn move_to_queue<'a>(
 
 async fn move_to_exchange<'a>(
     ctx: &OpContext<QueueHandle>,
-    exchanges: &Exchanges,
+    routing: &DeadLetterRouting,
     messages: &'a [DoomedMessage],
     setting: &DeadLetterExchange,
     namespace: &str,
@@ -217,7 +230,7 @@ async fn move_to_exchange<'a>(
     let route_and_store = async {
         let mut outcome = MoveOutcome::default();
         let mut routed = Vec::new();
-        let moves = route(ctx, exchanges, dead_letters, setting, namespace).await?;
+        let moves = route(ctx, &routing.exchanges, dead_letters, setting, namespace).await?;
         for (message, routed_move) in messages.iter().zip(moves) {
             if routed_move.destinations.is_empty() {
                 outcome.unroutable.push(message);
@@ -226,7 +239,9 @@ async fn move_to_exchange<'a>(
                 routed.push(routed_move);
             }
         }
-        let MoveProgress { count, full } = exchanges.store_moved(&routed).await;
+        let mut stored = routing.stored.lock().await;
+        let MoveProgress { count, full } =
+            routing.exchanges.store_moved(&routed, &mut stored).await;
         outcome.stored.truncate(count);
         Ok(MoveOutcome { error: full, ..outcome })
     };

@@ -10,7 +10,7 @@ use messaging::frame::{self, Envelope, Record, RecordSize, Records};
 use messaging::ids::{Offset, stable_hash};
 use messaging::partition::keyed::MAX_KEYS;
 use messaging::partition::{
-    Fenced, Key, KeyedRecord, PartitionCommand, PartitionReply, Producer, Published,
+    Fenced, Key, KeyedRecord, MovedSources, PartitionCommand, PartitionReply, Producer, Published,
 };
 use sha2::{Digest as _, Sha256};
 use telemetry::trace::TraceContext;
@@ -173,6 +173,33 @@ impl Topics {
         producer: Producer,
         records: &[Record],
     ) -> Result<(Appended, bool), MessageError> {
+        let encode = |part: Part| part.payload(topic, self.node.now_ms(), None, Some(producer));
+        self.append_encoded(topic, partition, records, encode).await
+    }
+
+    /// Appends forwarded or dead-lettered records to one partition, unless it has them already. Fails
+    /// with [`MessageError::IdempotencyMismatch`] if it has only some of them.
+    pub(crate) async fn append_moved(
+        &self,
+        topic: &TopicHandle,
+        partition: u32,
+        sources: MovedSources,
+        records: &[Record],
+    ) -> Result<(), MessageError> {
+        let encode = |part: Part| {
+            sources.payload(|key| part.payload(topic, self.node.now_ms(), Some(key), None))
+        };
+        self.append_encoded(topic, partition, records, encode).await.map(drop)
+    }
+
+    /// Appends stored records in an entry that the partition deduplicates.
+    async fn append_encoded(
+        &self,
+        topic: &TopicHandle,
+        partition: u32,
+        records: &[Record],
+        encode: impl FnOnce(Part) -> bytes::Bytes,
+    ) -> Result<(Appended, bool), MessageError> {
         let start = self.node.clock.now();
         let mut part = Part::new(partition, 0);
         for Record { envelope, body } in records {
@@ -185,7 +212,7 @@ impl Topics {
         let parts = std::slice::from_ref(&part);
         let _storage_permit = self.storage_limiter.admit_to_topic(topic, parts).await?;
         let _permit = topic.admission.admit(part.records.len()).await?;
-        let payload = part.payload(topic, self.node.now_ms(), None, Some(producer));
+        let payload = encode(part);
         let retry = Retry::Here(Deduplication::Keyed);
         let receipt = self.append_to(topic, partition, payload, retry, &mut ServedBy::None).await?;
         if receipt.repeated.is_none() {

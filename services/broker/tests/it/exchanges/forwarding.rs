@@ -1,10 +1,14 @@
 //! Subscriptions that forward to an exchange.
 
+use std::time::Duration;
+
 use reqwest::Method;
 use serde_json::{Value, json};
+use testkit::eventually;
 
 use super::{payloads, to, to_queue};
 use crate::server::{Broker, problem, read};
+use crate::storage_limits::metric;
 
 const SUBSCRIPTION: &str = "/v1/topics/t/subscriptions/s";
 
@@ -113,5 +117,56 @@ async fn message_that_topic_rejects_is_dead_lettered_and_later_ones_follow() {
     broker.until("/v1/queues/failed/peek", |page| payloads(page) == ["no key"]).await;
     let path = "/v1/topics/compacted/messages?from=earliest";
     broker.until(path, |page| payloads(page) == ["keyed"]).await;
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn blocked_forwarder_fails_its_job_and_adds_no_duplicate_to_other_destinations() {
+    const FAILURES: &str = r#"background_job_failures_total{name="forwarding"}"#;
+    const COPIES: &str = "/v1/topics/copies/messages?from=earliest";
+    let broker = Broker::start_with_manual_clock().await;
+    broker.put("/v1/topics/t", json!({})).await;
+    broker.put("/v1/topics/copies", json!({})).await;
+    broker.put("/v1/queues/small", json!({ "capacity": { "messages": 1 } })).await;
+    for binding in [to("topic", "copies"), to("queue", "small")] {
+        broker.post("/v1/exchanges/amq.fanout/bindings", binding).await;
+    }
+    for body in ["1", "2"] {
+        publish(&broker, "k", body).await;
+    }
+    let settings = json!({ "start": "earliest", "forward": { "exchange": "amq.fanout" } });
+    broker.put(SUBSCRIPTION, settings).await;
+    until_acked(&broker, SUBSCRIPTION, 1).await;
+    // Two steps exceed the topic's deduplication window, but no single one ends a lease.
+    for _ in 0..2 {
+        broker.advance(Duration::from_secs(200));
+        let failures = metric(&broker, FAILURES).await;
+        eventually("the forwarder has retried", async || {
+            metric(&broker, FAILURES).await >= failures + 2.0
+        })
+        .await;
+    }
+    broker.post("/v1/queues/small/purge", json!({})).await;
+    until_acked(&broker, SUBSCRIPTION, 2).await;
+    assert_eq!(payloads(&broker.get(COPIES).await), ["1", "2"]);
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn topic_stores_forwarded_batch_without_keys_in_order() {
+    const COUNT: usize = 600;
+    let broker = start().await;
+    broker.put("/v1/topics/copies", json!({ "partitions": 3 })).await;
+    broker.post("/v1/exchanges/amq.fanout/bindings", to("topic", "copies")).await;
+    let bodies: Vec<String> = (0..COUNT).map(|number| format!("m{number}")).collect();
+    let lines: Vec<String> =
+        bodies.iter().map(|body| json!({ "data": body }).to_string()).collect();
+    let ndjson = [("content-type", "application/x-ndjson")];
+    read(broker.post_raw("/v1/topics/t/messages", &ndjson, &lines.join("\n")).await).await;
+    let settings = json!({ "start": "earliest", "forward": { "exchange": "amq.fanout" } });
+    broker.put(SUBSCRIPTION, settings).await;
+    until_acked(&broker, SUBSCRIPTION, COUNT as u64).await;
+    let page = broker.get("/v1/topics/copies/messages?from=earliest&limit=1000").await;
+    assert_eq!(payloads(&page), bodies);
     broker.stop().await;
 }
