@@ -31,10 +31,13 @@ class ClusterTest(unittest.TestCase):
     """Tests that share three nodes, with helpers for pika."""
 
     secure = False
+    broker_settings = None
 
     @classmethod
     def new_servers(cls):
-        return RabbitMq(3, cls.secure) if AGAINST_RABBITMQ else Brokers(3, cls.secure)
+        if AGAINST_RABBITMQ:
+            return RabbitMq(3, cls.secure)
+        return Brokers(3, cls.secure, {"settings": cls.broker_settings} if cls.broker_settings else None)
 
     @classmethod
     def setUpClass(cls):

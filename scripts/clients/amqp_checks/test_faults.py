@@ -1,6 +1,7 @@
 """pika while a leader or the client's own broker fails."""
 
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 from pika.exceptions import AMQPConnectionError, NackError
 
@@ -51,6 +52,34 @@ class Leaders(fixture.RoundChecks, fixture.ClusterTest):
             channel.basic_ack(0, multiple=True)
             channel.close()
             self.assertEqual(self.channel(follower).basic_get("held"), (None, None, None))
+
+    @fixture.quartet_only
+    def test_publisher_is_blocked_and_unblocked_through_loss_of_quorum(self):
+        self.declare_replicated("blocked")
+        channel = self.channel(0)
+        notices = []
+        channel.connection.add_on_connection_blocked_callback(lambda *_: notices.append("blocked"))
+        channel.connection.add_on_connection_unblocked_callback(lambda *_: notices.append("unblocked"))
+        channel.queue_declare("blocked", passive=True)
+        bodies = [bytes([number]) * (1 << 20) for number in range(8)]
+        with self.servers.paused(1), self.servers.paused(2):
+            self.publish(channel, "blocked", bodies)
+            self.poll_until("the connection is blocked", lambda: notices, channel)
+        self.poll_until("it is unblocked", lambda: notices == ["blocked", "unblocked"], channel)
+        self.assertEqual([body[0] for body in self.bodies(channel, "blocked", 8)], list(range(8)))
+
+    @fixture.quartet_only
+    def test_methods_wait_for_election_that_outlasts_route_timeout(self):
+        self.declare_replicated("slow")
+        channel = self.confirming_channel(0)
+        channel.basic_publish("", "slow", b"job")
+        with ThreadPoolExecutor() as executor:
+            with self.servers.paused(1), self.servers.paused(2):
+                getting = executor.submit(channel.basic_get, "slow", auto_ack=True)
+                # The broker has failed this request after the time for which it waits for a leader.
+                with self.assertRaisesRegex(RuntimeError, "returned 50"):
+                    self.servers.rest("GET", "queues/slow/consumers")
+            self.assertEqual(getting.result()[2], b"job")
 
     def test_messages_of_killed_broker_go_to_other_consumer(self):
         leader, follower = self.declare_replicated("abandoned")

@@ -24,7 +24,12 @@ def numbered(count):
     return [b"%d" % number for number in range(count)]
 
 
-class Defaults(ClusterTest):
+class BusyMachineTest(ClusterTest):
+    # These tests share a small machine with other steps of CI, which can stall a broker.
+    broker_settings = {"amqp": {"stall_timeout_seconds": 3600}}
+
+
+class Defaults(BusyMachineTest):
     def test_closed_publisher_has_stored_unconfirmed_messages_in_order(self):
         self.channel().queue_declare("hello")
         for index in range(self.servers.size):
@@ -170,7 +175,7 @@ class Defaults(ClusterTest):
         self.assertEqual(raised.exception.reply_code, NOT_IMPLEMENTED)
 
 
-class TokensAndTls(ClusterTest):
+class TokensAndTls(BusyMachineTest):
     secure = True
 
     def test_message_crosses_brokers(self):

@@ -98,6 +98,8 @@ pub struct Login {
     pub client_name: String,
     /// The client understands a `basic.cancel` from the server.
     pub accepts_cancel: bool,
+    /// The client understands `connection.blocked` and `connection.unblocked`.
+    pub accepts_blocked: bool,
 }
 
 impl Login {
@@ -121,13 +123,17 @@ impl Login {
         let properties = &start_ok.client_properties;
         let client_name =
             text_field(properties, "connection_name").or_else(|| text_field(properties, "product"));
-        let accepts_cancel = match properties.get("capabilities") {
-            Some(Value::Table(capabilities)) => {
-                capabilities.get("consumer_cancel_notify") == Some(Value::Bool(true))
-            }
+        let has_capability = |name| match properties.get("capabilities") {
+            Some(Value::Table(capabilities)) => capabilities.get(name) == Some(Value::Bool(true)),
             _ => false,
         };
-        Ok(Self { user, password, client_name: client_name.unwrap_or_default(), accepts_cancel })
+        Ok(Self {
+            user,
+            password,
+            client_name: client_name.unwrap_or_default(),
+            accepts_cancel: has_capability("consumer_cancel_notify"),
+            accepts_blocked: has_capability("connection.blocked"),
+        })
     }
 }
 

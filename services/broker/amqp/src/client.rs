@@ -33,6 +33,8 @@ pub(crate) struct Client {
     pub(crate) name: String,
     /// The client understands a `basic.cancel` from the server.
     pub(crate) accepts_cancel: bool,
+    /// The client understands `connection.blocked`.
+    pub(crate) accepts_blocked: bool,
     pub(crate) virtual_host: VirtualHost,
     pub(crate) frame_max: u32,
     pub(crate) session: SessionId,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The setting that has the addresses, which also names the listener in logs and metrics.
 pub(crate) const LISTENER: &str = "amqp.listen";
 
-/// The `[amqp]` settings. The defaults are RabbitMQ's.
+/// The `[amqp]` settings. Those that RabbitMQ also has take its defaults.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AmqpSettings {
@@ -18,6 +18,8 @@ pub struct AmqpSettings {
     pub max_channels: u16,
     /// The time in which a consumer must acknowledge a delivery.
     pub consumer_timeout_seconds: u32,
+    /// The time for which a stalled broker keeps its clients.
+    pub stall_timeout_seconds: u32,
 }
 
 impl Default for AmqpSettings {
@@ -27,6 +29,7 @@ impl Default for AmqpSettings {
             heartbeat_seconds: 60,
             max_channels: 2047,
             consumer_timeout_seconds: 30 * 60,
+            stall_timeout_seconds: 10,
         }
     }
 }

@@ -9,7 +9,7 @@ use chassis::problem::Problem;
 use tokio::time::{Instant, sleep};
 
 /// The time for which a method is retried while its Raft group has no leader.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) fn precondition_failed(detail: impl Display) -> Exception {

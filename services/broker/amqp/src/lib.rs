@@ -15,6 +15,7 @@
 //! This crate is internal to the broker. Its items are not a public interface, and any release may
 //! change them.
 
+mod assembly;
 mod auth;
 mod channel;
 mod channel_set;
@@ -24,6 +25,7 @@ mod connection;
 mod errors;
 mod metrics;
 mod server;
+mod stall;
 mod throttle;
 mod topology;
 mod trace;

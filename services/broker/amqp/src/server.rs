@@ -13,8 +13,10 @@ use chassis::auth::TokenVerifier;
 use chassis::budget::Budget;
 use chassis::rate_limit::RateLimits;
 
+use crate::assembly::AssemblyPermits;
 use crate::config::AmqpSettings;
 use crate::metrics::Metrics;
+use crate::stall::LastingStall;
 
 /// Minimum time between two log lines with the same reply code. Clients must not be able to flood the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -27,6 +29,8 @@ pub(crate) struct Server {
     pub(crate) tokens: Option<TokenVerifier>,
     pub(crate) rate_limits: RateLimits,
     pub(crate) budget: Budget,
+    pub(crate) assembly_permits: AssemblyPermits,
+    pub(crate) stall: LastingStall,
     pub(crate) metrics: Metrics,
     /// The time of the last log line for each reply code.
     logged: Mutex<HashMap<ReplyCode, Instant>>,
@@ -38,12 +42,20 @@ impl Server {
         settings: &AmqpSettings,
         broker: &Arc<Broker>,
     ) -> Self {
+        let assembly_permits = AssemblyPermits::new(
+            context.budget().clone(),
+            context.config.base.limits.max_buffered_bytes,
+            broker.limits.max_message_bytes,
+        );
+        let stall_timeout = Duration::from_secs(settings.stall_timeout_seconds.into());
         Self {
             broker: Arc::clone(broker),
             settings: settings.clone(),
             tokens: context.token_verifier(),
             rate_limits: context.rate_limits().clone(),
             budget: context.budget().clone(),
+            assembly_permits,
+            stall: LastingStall::watch(context, stall_timeout),
             metrics: Metrics::register(&context.metrics),
             logged: Mutex::default(),
         }

@@ -22,7 +22,7 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use super::deliver::Fetch;
 use super::operation::{Completion, Label, Operation};
 use crate::client::Client;
-use crate::errors::{access_refused, not_implemented, precondition_failed};
+use crate::errors::{RETRY_TIMEOUT, access_refused, not_implemented, precondition_failed};
 use crate::metrics::GaugeGuard;
 
 const CONSUME: Label = Label { id: BasicConsume::ID, name: "basic.consume" };
@@ -99,7 +99,7 @@ impl Consumers {
             let client = ClientInfo { protocol: "amqp", address };
             let inbox = self.client.broker().consumers.inbox(self.client.session, client);
             inbox.set_shared_prefetch(self.prefetch.shared);
-            inbox
+            inbox.with_timeout(RETRY_TIMEOUT)
         })
     }
 

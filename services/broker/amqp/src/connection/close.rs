@@ -60,7 +60,10 @@ impl Connection {
 
     /// Finishes the commands of all channels, and deletes the exclusive queues.
     async fn finish_work(&mut self) {
-        let is_stalled = self.server.broker.node.progress.stall().is_some();
+        let node = &self.server.broker.node;
+        // A short stall must not cost a client its last messages, but it must not delay a shutdown.
+        let is_stalled = self.server.stall.current().is_some()
+            || node.draining.is_cancelled() && node.progress.stall().is_some();
         let limit = if is_stalled { STALLED_CLOSE_TIMEOUT } else { CLOSE_TIMEOUT };
         self.channels.set_deliveries(Deliveries::Paused);
         self.channels.close_all(&mut self.out);

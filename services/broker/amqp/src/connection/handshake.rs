@@ -1,15 +1,13 @@
 //! The broker's decisions in the handshake: the protocol, the login and the virtual host.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use amqp::frame::{self, PROTOCOL_HEADER};
 use amqp::session::{Login, Session};
 use amqp::{Exception, ReplyCode, ShortString};
-use chassis::progress::Progress;
 use chassis::wire::{CloseReason, Reply};
 use futures_util::FutureExt as _;
-use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::{Connection, Phase};
 use crate::auth::may_open;
@@ -17,9 +15,6 @@ use crate::client::{Client, VirtualHost};
 use crate::errors::forced;
 use crate::throttle::Throttle;
 use crate::trace;
-
-/// The time for which a connection outlasts a stall of its broker.
-const STALL_GRACE: Duration = Duration::from_secs(2);
 
 impl Connection {
     pub(super) fn greet(&mut self, header: [u8; PROTOCOL_HEADER.len()]) -> Reply {
@@ -47,12 +42,13 @@ impl Connection {
             return Err(Exception::new(ReplyCode::CommandInvalid, "the client has not logged in"));
         };
         may_open(caller, &virtual_host)?;
-        let broker = &self.server.broker;
-        broker.node.progress.check().map_err(|problem| forced(&problem.details().detail))?;
-        let owner = broker.sessions.open();
+        if let Some(stall) = self.server.stall.current() {
+            return Err(forced(&stall));
+        }
+        let owner = self.server.broker.sessions.open();
         let evicted = "the cluster has lost contact with this broker; reconnect";
         self.evictions.push(owner.evicted().map(|()| evicted.to_owned()).boxed());
-        self.evictions.push(lasting_stall(broker.node.progress.clone()).boxed());
+        self.evictions.push(self.server.stall.clone().next().boxed());
         let limiter = self.server.rate_limits.of_client(caller, self.common_name.as_deref());
         self.throttle = limiter.map(Throttle::new);
         let client = Client {
@@ -63,6 +59,7 @@ impl Connection {
             user: caller.name().unwrap_or(&login.user).to_owned(),
             name: ShortString::from(login.client_name.as_str()).to_string(),
             accepts_cancel: login.accepts_cancel,
+            accepts_blocked: login.accepts_blocked,
             virtual_host,
             frame_max: self.session.tuning().frame_max,
             session: owner.id(),
@@ -77,16 +74,5 @@ impl Connection {
         });
         self.session.accept_virtual_host(&mut self.out);
         Ok(())
-    }
-}
-
-/// Resolves with a description when the broker has been stalled for [`STALL_GRACE`].
-async fn lasting_stall(progress: Progress) -> String {
-    loop {
-        progress.stalled().await;
-        sleep(STALL_GRACE).await;
-        if let Err(problem) = progress.check() {
-            return problem.details().detail.clone();
-        }
     }
 }

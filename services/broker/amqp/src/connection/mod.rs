@@ -1,5 +1,6 @@
-//! One connection: framing, heartbeats and backpressure.
+//! One connection: framing and heartbeats.
 
+mod backpressure;
 mod close;
 mod handshake;
 
@@ -20,10 +21,11 @@ use chassis::wire::{self, CloseReason, Input, Protocol, Reply};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::oneshot;
 use tokio::time::Interval;
 
+use self::backpressure::ReadBarrier;
 use self::close::Farewell;
+use crate::assembly::AssemblyClaim;
 use crate::channel::{Channel, Deliveries};
 use crate::channel_set::{ChannelSet, ClosedChannel};
 use crate::client::{Client, Endpoints, VirtualHost};
@@ -34,8 +36,6 @@ use crate::throttle::Throttle;
 
 /// The size of a connection's unfinished commands and publishes at which the broker stops reading.
 const MAX_PENDING_BYTES: usize = 8 << 20;
-/// The size at which it continues.
-const RESUME_PENDING_BYTES: usize = 6 << 20;
 
 /// The state of one connection.
 pub(crate) struct Connection {
@@ -52,8 +52,9 @@ pub(crate) struct Connection {
     heartbeats: Option<Interval>,
     /// `None` until the connection is open, and for an anonymous client.
     throttle: Option<Throttle>,
-    /// Present while the broker reads no frames. Dropping it resumes them.
-    read_barrier: Option<oneshot::Sender<()>>,
+    /// Present while the broker reads no frames.
+    read_barrier: Option<ReadBarrier>,
+    assembly: AssemblyClaim,
     /// The conditions under which the client must move to another broker, each with its description.
     evictions: FuturesUnordered<BoxFuture<'static, String>>,
     farewell: Option<Farewell>,
@@ -122,6 +123,7 @@ impl Protocol for Connection {
         if self.farewell.is_some() {
             return Reply::close(CloseReason::Finished);
         }
+        self.assembly.update(self.session.incomplete_bytes(), &self.server.assembly_permits);
         if self.channels.pending_bytes() > MAX_PENDING_BYTES {
             return self.stop_reading();
         }
@@ -145,7 +147,8 @@ impl Protocol for Connection {
     }
 
     fn retained_bytes(&self) -> usize {
-        self.session.incomplete_bytes() + self.channels.pending_bytes()
+        let incomplete = self.session.incomplete_bytes();
+        incomplete.saturating_sub(self.assembly.charged_bytes()) + self.channels.pending_bytes()
     }
 
     async fn close(&mut self, reason: CloseReason) -> Reply {
@@ -168,6 +171,7 @@ impl Connection {
             heartbeats: None,
             throttle: None,
             read_barrier: None,
+            assembly: AssemblyClaim::default(),
             evictions: FuturesUnordered::new(),
             farewell: None,
             _counted: GaugeGuard::new(&server.metrics.connections),
@@ -203,18 +207,6 @@ impl Connection {
         (seconds > 0).then(|| Duration::from_secs(seconds.into()))
     }
 
-    /// Returns a reply that keeps the connection layer from handling frames, while confirms,
-    /// deliveries and heartbeats continue. TCP then slows the publisher down.
-    fn stop_reading(&mut self) -> Reply {
-        let (barrier, lifted) = oneshot::channel();
-        self.read_barrier = Some(barrier);
-        let draining = self.server.broker.node.draining.clone();
-        Reply::deferred(async move {
-            draining.run_until_cancelled(lifted).await;
-            Reply::none()
-        })
-    }
-
     fn take_output(&mut self) -> Reply {
         if !self.out.is_empty()
             && let Some(throttle) = &mut self.throttle
@@ -236,8 +228,13 @@ impl Connection {
         if let Some(reason) = self.poll_channels(cx) {
             return Poll::Ready(Reply::close(reason));
         }
-        if self.channels.pending_bytes() <= RESUME_PENDING_BYTES {
-            self.read_barrier = None;
+        self.poll_read_barrier(cx);
+        // A channel that has closed has dropped its partly received message.
+        let permits = &self.server.assembly_permits;
+        self.assembly.update(self.session.incomplete_bytes(), permits);
+        if self.assembly.poll_timeout(cx, permits).is_ready() {
+            self.fail(forced("the client has stopped within a message while memory is short"));
+            return Poll::Ready(Reply::close(CloseReason::MemoryBudget));
         }
         if self.heartbeats.as_mut().is_some_and(|interval| interval.poll_tick(cx).is_ready()) {
             self.out.extend_from_slice(&HEARTBEAT);

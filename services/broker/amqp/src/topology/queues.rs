@@ -142,12 +142,12 @@ impl Client {
     }
 
     pub(crate) async fn purge_queue(&self, queue: &str) -> Result<u32, Exception> {
-        let result = async {
+        let result = with_retries(|| async {
             let name = self.virtual_host.qualify(queue)?;
             self.may_use_queue(Role::Admin, &name)?;
             let purged = self.broker().sessions.purge_queue(self.session, &name).await;
             purged.map(count_field).map_err(|error| self.declare_exception(error))
-        };
+        });
         let result = result.await;
         self.audit("queue.purge", queue, &result);
         result

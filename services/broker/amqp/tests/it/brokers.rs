@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use broker::Config;
+use chassis::clock::Clock;
 use chassis::testing::{Options, Running, token_entry};
 use futures_util::future::join_all;
 use reqwest::{Method, RequestBuilder};
@@ -32,6 +33,10 @@ pub(crate) struct Setup {
     pub(crate) tokens: &'static [(&'static str, &'static str)],
     /// Further settings, as a document with the sections of the file.
     pub(crate) settings: Value,
+    /// Replaces the default memory budget.
+    pub(crate) max_buffered_bytes: Option<u64>,
+    /// Replaces the system's clock.
+    pub(crate) clock: Option<Clock>,
 }
 
 /// Starts three brokers, and waits until each has seen the others.
@@ -95,8 +100,18 @@ impl Broker {
         let address = free_address();
         let mut settings = setup.settings.clone();
         settings["amqp"]["listen"] = json!([address.to_string()]);
+        // A busy machine can stall a broker.
+        if settings["amqp"]["stall_timeout_seconds"].is_null() {
+            settings["amqp"]["stall_timeout_seconds"] = json!(3_600);
+        }
         let mut options = Options::of::<Config>();
         options.use_configured_addresses = true;
+        if let Some(bytes) = setup.max_buffered_bytes {
+            options.extensions.limits.max_buffered_bytes = bytes;
+        }
+        if let Some(clock) = &setup.clock {
+            options.clock = clock.clone();
+        }
         options.extensions = options.extensions.with_service(&settings);
         let running = Box::pin(chassis::testing::start_with(config, options, broker::start)).await;
         Self { running: running.unwrap(), address, _directory: directory }

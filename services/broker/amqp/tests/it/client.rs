@@ -18,11 +18,18 @@ pub(crate) struct Handshake<'a> {
     pub(crate) virtual_host: &'a str,
     pub(crate) heartbeat: u16,
     pub(crate) frame_max: u32,
+    pub(crate) accepts_blocked: bool,
 }
 
 impl Default for Handshake<'_> {
     fn default() -> Self {
-        Self { token: "guest", virtual_host: "/", heartbeat: 0, frame_max: FRAME_MAX }
+        Self {
+            token: "guest",
+            virtual_host: "/",
+            heartbeat: 0,
+            frame_max: FRAME_MAX,
+            accepts_blocked: false,
+        }
     }
 }
 
@@ -113,11 +120,13 @@ impl Client {
         address: SocketAddr,
         handshake: Handshake<'_>,
     ) -> Result<Self, Closed> {
-        let Handshake { token, virtual_host, heartbeat, frame_max } = handshake;
+        let Handshake { token, virtual_host, heartbeat, frame_max, accepts_blocked } = handshake;
         let mut client = Self::open_socket(address).await;
         client.write(&PROTOCOL_HEADER).await;
         client.reply().await?;
-        let capabilities = FieldTable::new().with("consumer_cancel_notify", true);
+        let capabilities = FieldTable::new()
+            .with("consumer_cancel_notify", true)
+            .with("connection.blocked", accepts_blocked);
         let start_ok = ConnectionStartOk {
             client_properties: FieldTable::new()
                 .with("connection_name", "tests")

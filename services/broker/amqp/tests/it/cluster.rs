@@ -78,8 +78,12 @@ async fn leader_failure_keeps_order_confirms_and_consumers() {
     }
     worker.close().await;
 
-    // The last broker has no quorum, so its clients must move.
+    // The last broker has no quorum, so it stops reading from a publisher.
+    let handshake = Handshake { accepts_blocked: true, ..Handshake::default() };
+    let mut publisher = Client::connect(brokers[0].address, handshake).await.unwrap();
     brokers.remove(1).running.abort().await;
-    let closed = publisher.closed().await;
-    assert!(closed.is_connection && closed.code == 320, "{closed:?}");
+    for _ in 0..8 {
+        publisher.send_to("jobs", vec![0; 1 << 20]).await;
+    }
+    assert!(matches!(publisher.method().await, Method::ConnectionBlocked(_)));
 }

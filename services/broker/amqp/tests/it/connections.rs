@@ -3,9 +3,11 @@
 use amqp::frame::PROTOCOL_HEADER;
 use amqp::method::*;
 use amqp::{Payload, Properties, Value};
+use chassis::progress::Cause;
+use serde_json::json;
 use testkit::eventually;
 
-use crate::brokers::Broker;
+use crate::brokers::{Broker, Setup};
 use crate::client::*;
 
 #[tokio::test]
@@ -83,6 +85,33 @@ async fn drain_closes_connection_with_320() {
     let closing = async move { client.closed().await };
     let (closed, ()) = tokio::join!(closing, broker.running.stop());
     assert!(closed.is_connection && closed.code == 320, "{closed:?}");
+}
+
+#[tokio::test]
+async fn short_stall_closes_and_refuses_no_connection() {
+    let broker = Broker::start().await;
+    let mut earlier = broker.connect().await;
+    earlier.declare(durable("jobs")).await;
+    broker.running.context.progress().report(Cause::Quorum, Err("no quorum".to_owned()));
+    let mut later = broker.connect().await;
+    later.send_to("jobs", "kept").await;
+    later.close().await;
+    assert_eq!(earlier.ready("jobs").await, 1);
+}
+
+#[tokio::test]
+async fn lasting_stall_closes_and_refuses_connections_until_recovery() {
+    let settings = json!({ "amqp": { "stall_timeout_seconds": 1 } });
+    let broker = Broker::start_with(Setup { settings, ..Setup::default() }).await;
+    let connect = async || Client::connect(broker.address, Handshake::default()).await;
+    let mut client = eventually("the broker accepts a client", async || connect().await.ok()).await;
+    let progress = broker.running.context.progress();
+    progress.report(Cause::Quorum, Err("no quorum".to_owned()));
+    let closed = client.closed().await;
+    assert!(closed.is_connection && closed.code == 320, "{closed:?}");
+    assert_eq!(connect().await.err().map(|refusal| refusal.code), Some(320));
+    progress.report(Cause::Quorum, Ok(()));
+    eventually("the broker accepts clients again", async || connect().await.is_ok()).await;
 }
 
 #[tokio::test]

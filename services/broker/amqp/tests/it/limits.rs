@@ -4,6 +4,7 @@ use amqp::Properties;
 use amqp::frame::put_content;
 use amqp::method::ConfirmSelect;
 use amqp::session::FRAME_MAX;
+use futures_util::future::{join_all, select_all};
 use serde_json::json;
 use testkit::eventually;
 
@@ -83,4 +84,62 @@ async fn incomplete_message_counts_against_memory_budget_until_it_is_stored() {
     client.write(end).await;
     assert_eq!(client.ready("jobs").await, 1);
     eventually("the memory is released", async || broker.metric(BUFFERED).await < 100_000.0).await;
+}
+
+/// Starts a broker whose budget holds 12 large messages.
+async fn start_with_small_budget() -> Broker {
+    let setup = Setup { max_buffered_bytes: Some(16 << 20), ..Setup::default() };
+    let broker = Broker::start_with(setup).await;
+    assert_eq!(broker.metric("http_server_buffer_limit_bytes").await, f64::from(16 << 20));
+    broker.connect().await.declare(durable("jobs")).await;
+    broker
+}
+
+fn large_message() -> Vec<u8> {
+    let mut frames = Vec::new();
+    route("", "jobs").encode(1, &mut frames);
+    put_content(1, &Properties::default(), &vec![0; 1 << 20], FRAME_MAX, &mut frames);
+    frames
+}
+
+/// Connects more publishers than the budget has large messages for.
+async fn connect_publishers(broker: &Broker) -> Vec<Client> {
+    let mut clients = Vec::new();
+    for _ in 0..24 {
+        let mut client = broker.connect().await;
+        client.call(ConfirmSelect::default()).await;
+        clients.push(client);
+    }
+    clients
+}
+
+#[tokio::test]
+async fn concurrent_messages_that_exceed_budget_are_all_completed() {
+    let broker = start_with_small_budget().await;
+    let frames = large_message();
+    let publish = async |mut client: Client| {
+        // The messages grow evenly, because the clients take turns.
+        for chunk in frames.chunks(32 << 10) {
+            client.write(chunk).await;
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(client.confirms([1]).await, [true]);
+    };
+    join_all(connect_publishers(&broker).await.into_iter().map(publish)).await;
+}
+
+#[tokio::test]
+async fn client_that_stops_within_message_is_closed_while_memory_is_short() {
+    let broker = start_with_small_budget().await;
+    let frames = large_message();
+    let stop_within_message = |mut client: Client| {
+        let start = &frames[..700_000];
+        Box::pin(async move {
+            client.write(start).await;
+            client.closed().await
+        })
+    };
+    let clients = connect_publishers(&broker).await;
+    let (closed, ..) = select_all(clients.into_iter().map(stop_within_message)).await;
+    assert!(closed.code == 320 && closed.text.contains("within a message"), "{closed:?}");
 }

@@ -1,9 +1,12 @@
 //! Declarations, bindings and their errors.
 
+use std::time::Duration;
+
 use amqp::method::*;
 use amqp::{FieldTable, Properties, Value};
+use chassis::clock::Clock;
 
-use crate::brokers::Broker;
+use crate::brokers::{Broker, Setup};
 use crate::client::*;
 
 #[tokio::test]
@@ -118,4 +121,19 @@ async fn cycle_of_exchanges_stores_one_copy_and_alternate_gets_the_rest() {
     assert_eq!((client.ready("matched").await, client.ready("rest").await), (2, 1));
     client.publish(route("inner", ""), &Properties::default(), b"").await;
     assert_eq!(client.closed().await.code, 403);
+}
+
+#[tokio::test]
+async fn passive_declaration_restarts_expiry() {
+    let clock = Clock::manual(Clock::system().unix_ms());
+    let broker = Broker::start_with(Setup { clock: Some(clock.clone()), ..Setup::default() }).await;
+    let mut client = broker.connect().await;
+    let arguments = FieldTable::new().with("x-expires", 60_000);
+    client.declare(QueueDeclare { arguments, ..durable("session") }).await;
+    for seconds in [0, 40, 40] {
+        clock.advance(Duration::from_secs(seconds));
+        client.declare(passive("session")).await;
+    }
+    clock.advance(Duration::from_secs(61));
+    assert_eq!(client.error(passive("session")).await, 404);
 }

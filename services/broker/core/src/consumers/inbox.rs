@@ -26,6 +26,8 @@ pub struct Inbox {
     buffer: SharedBuffer,
     session: SessionId,
     client: ClientInfo,
+    /// The time for which a call waits for the leader of a queue.
+    timeout: Duration,
 }
 
 /// Cancels a consumer whose subscription has failed or was abandoned.
@@ -42,7 +44,14 @@ impl Drop for CancelGuard {
 impl Inbox {
     pub(super) fn new(shared: Arc<Shared>, session: SessionId, client: ClientInfo) -> Self {
         let buffer = Arc::new(Mutex::new(Buffer::new(shared.budget.charge())));
-        Self { shared, buffer, session, client }
+        Self { shared, buffer, session, client, timeout: ROUTE_TIMEOUT }
+    }
+
+    /// Sets the time for which a call waits for the leader of a queue, for a client that cannot retry.
+    #[must_use]
+    pub const fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
     }
 
     /// Registers a consumer with the queue's leader. The inbox can yield its messages before the
@@ -57,6 +66,7 @@ impl Inbox {
         let queue = shared.router.node.directory().queue(queue);
         let id = ConsumerId(shared.next_sequence());
         let mut spec = self.describe(id, &options);
+        let timeout = self.timeout;
         Box::pin(async move {
             let queue = queue.map_err(MessageError::from)?;
             shared.check_supported().await?;
@@ -76,7 +86,7 @@ impl Inbox {
                 link.send(Command::Subscribe(Box::new(subscription)));
             }
             let mut guard = CancelGuard(Some((buffer, id)));
-            await_reply(replied, &queue).await??;
+            await_reply(replied, &queue, timeout).await??;
             guard.0 = None;
             Ok(id)
         })
@@ -101,9 +111,10 @@ impl Inbox {
     pub fn cancel(&self, consumer: ConsumerId) -> BoxFuture<'static, ()> {
         let (done, cancelled) = oneshot::channel();
         lock(&self.buffer).cancel(consumer, Some(done));
+        let timeout = self.timeout;
         Box::pin(async move {
             // After the timeout, the link still retries in the background.
-            let _ = tokio::time::timeout(ROUTE_TIMEOUT, cancelled).await;
+            let _ = tokio::time::timeout(timeout, cancelled).await;
         })
     }
 
@@ -117,6 +128,7 @@ impl Inbox {
         let shared = self.shared.clone();
         let buffer = self.buffer.clone();
         let queue = shared.router.node.directory().queue(queue);
+        let timeout = self.timeout;
         Box::pin(async move {
             let queue = queue?;
             shared.check_supported().await?;
@@ -127,7 +139,7 @@ impl Inbox {
                 buffer: buffer.clone(),
                 reply,
             }));
-            let fetched = await_reply(replied, &queue).await?;
+            let fetched = await_reply(replied, &queue, timeout).await?;
             if let (Some(fetched), AckMode::Automatic) = (&fetched, ack) {
                 lock(&buffer).settle(fetched.delivery.lease, Settlement::Ack);
             }
@@ -174,9 +186,10 @@ impl Inbox {
                 flushed
             })
             .collect();
+        let timeout = self.timeout;
         Box::pin(async move {
             // After the timeout, the links still retry in the background.
-            let _ = tokio::time::timeout(ROUTE_TIMEOUT, join_all(flushes)).await;
+            let _ = tokio::time::timeout(timeout, join_all(flushes)).await;
         })
     }
 
@@ -215,8 +228,9 @@ fn effective_ack_mode(ack: AckMode, queue: &QueueHandle) -> AckMode {
 async fn await_reply<T>(
     reply: oneshot::Receiver<T>,
     queue: &QueueHandle,
+    timeout: Duration,
 ) -> Result<T, MessageError> {
-    let error = match tokio::time::timeout(ROUTE_TIMEOUT, reply).await {
+    let error = match tokio::time::timeout(timeout, reply).await {
         Ok(Ok(reply)) => return Ok(reply),
         _ if queue.route.deleted.is_cancelled() => {
             return Err(NotFound::Queue(queue.name.clone()).into());

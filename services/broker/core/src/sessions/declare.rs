@@ -137,13 +137,13 @@ impl Sessions {
         })
     }
 
-    /// Returns the counts of an existing queue. That does not count as a use of the queue.
+    /// Returns the counts of an existing queue. As in RabbitMQ, that counts as a use of the queue.
     pub fn inspect_queue<'a>(
         &'a self,
         session: SessionId,
         name: &'a Name,
     ) -> BoxFuture<'a, Result<QueueStatus, DeclareError>> {
-        Box::pin(self.on_existing(session, name, LifetimeRequest::Inspect))
+        Box::pin(self.on_existing(session, name, LifetimeRequest::Declare))
     }
 
     /// Removes the messages of a queue that are not in flight, and returns their number.
