@@ -74,6 +74,37 @@ class BrokerTest(PartialScenario):
         copy = self.get("/v1/topics/copy")
         self.assertEqual((copy["retention"], copy["compact_by_key"]), ({"seconds": 3600}, True))
 
+    def test_restored_queue_and_topic_keep_their_routing(self) -> None:
+        self.start_archived("broker")
+        queue, topic, relay = "/v1/queues/w1%40host", "/v1/topics/events", "/v1/topics/events/subscriptions/relay"
+        declare = {"arguments": {"x-dead-letter-exchange": "amq.fanout", "x-max-length": 5}}
+        archived = self.cluster.insist("PUT", queue, {"declare": declare}).json()
+        self.cluster.insist("PUT", topic, {})
+        self.cluster.insist("PUT", relay, {"forward": {"exchange": "amq.direct", "routing_key": "job"}})
+        self.post("/v1/exchanges/amq.direct/bindings", {"destination": "w1@host", "routing_key": "job"})
+        self.post("/v1/exchanges/amq.fanout/bindings", {"destination_type": "topic", "destination": "events"})
+        bindings = self.get("/v1/bindings")
+        self.post("/v1/exchanges/amq.fanout/messages", "before")
+        servers.wait_until("the message is forwarded", lambda: self.get(relay)["stats"]["acked"] == 1)
+        self.mark()
+        for path in (queue, topic):
+            self.cluster.insist("DELETE", path)
+
+        self.assertIn("its exchange would receive", str(self.restore_into("--topic=events", "--as=copy")["warnings"]))
+        self.restore_into("--queue=w1@host", "--as=copy")
+        self.assertNotIn("options", self.get("/v1/queues/copy"))
+        self.assertEqual(self.get("/v1/bindings")["bindings"], [])
+
+        (warning,) = self.restore_into("--queue=w1@host")["warnings"]
+        self.assertEqual(self.restore_into("--topic=events")["warnings"], [])
+        self.cluster.insist("PATCH", queue, json.loads(warning[warning.index("{") :]))
+        for field in ("config", "options", "declaration"):
+            self.assertEqual(self.get(queue)[field], archived[field])
+        self.assertEqual(self.get("/v1/bindings"), bindings)
+        self.post("/v1/exchanges/amq.fanout/messages", "after")
+        servers.wait_until("the new message is forwarded", lambda: self.get(relay)["stats"]["lag"] == 0)
+        self.assertEqual([message["data"] for message in self.get(f"{queue}/peek")["messages"]], ["before", "after"])
+
     def fill_topic(self) -> None:
         self.cluster.insist("PUT", "/v1/topics/orders", {"partitions": 3})
         self.cluster.insist("PUT", "/v1/topics/orders/subscriptions/billing", {"ack_deadline_seconds": 600})

@@ -12,6 +12,9 @@ use super::{MessageRestore, PartitionCopy, drop_missing_dead_letter_queue};
 use crate::partial::live::is_rejection;
 use crate::partial::report::Report;
 
+/// The fields with which a subscription delivers its messages by itself, and their receivers.
+const RECEIVERS: [(&str, &str); 2] = [("push", "webhook"), ("forward", "exchange")];
+
 #[derive(Default)]
 pub(super) struct Consumers {
     /// The settings of each subscription.
@@ -38,9 +41,12 @@ impl Consumers {
             ));
         }
         for (name, settings) in &mut self.subscriptions {
-            if settings.get("push").is_some() && restore.source != restore.target {
+            let receiver = RECEIVERS.iter().find(|(field, _)| settings.get(field).is_some());
+            if let Some((_, receiver)) = receiver
+                && restore.source != restore.target
+            {
                 report.warnings.push(format!(
-                    "subscription {name:?} is omitted, because its webhook would receive the \
+                    "subscription {name:?} is omitted, because its {receiver} would receive the \
                      messages of a copy"
                 ));
                 continue;
@@ -125,16 +131,17 @@ impl Consumers {
         let live = restore.job.live;
         let path = Path::fill(SUBSCRIPTION, &[restore.target, name])?;
         let settings = &self.subscriptions[name];
-        // The webhook is added after the seek, or it would receive the settled messages too.
+        // The receiver is added after the seek, or it would receive the settled messages too.
         let mut initial = settings.clone();
-        let push = initial.as_object_mut().and_then(|fields| fields.remove("push"));
+        let mut remove = |field| initial.as_object_mut()?.remove(field);
+        let receiver = RECEIVERS.iter().find_map(|(field, _)| remove(*field));
         initial["start"] = "earliest".into();
         live.write(|client| client.call(Method::PUT, path.clone()).json(&initial)).await?;
 
         let seek = Path::fill(SEEK, &[restore.target, name])?;
         let request = json!({ "to": position });
         live.write_once(|client| client.call(Method::POST, seek.clone()).json(&request)).await?;
-        if push.is_some() {
+        if receiver.is_some() {
             live.write(|client| client.call(Method::PUT, path.clone()).json(settings)).await?;
         }
         Ok(())

@@ -1,9 +1,10 @@
-//! Restores a topic or a queue: its settings, then its messages, then its consumers.
+//! Restores a topic or a queue: its settings, then its messages, then its consumers and bindings.
 //!
 //! The IDs that deduplicate the messages derive from the archive and from the state of the target. A second
 //! run therefore continues the first, while one after a purge or a deletion starts again.
 
 mod consumers;
+mod routing;
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
 use self::consumers::Consumers;
+use self::routing::{Bindings, drop_unsafe_options};
 use super::live::{LiveCluster, is_rejection};
 use super::report::Report;
 use super::{IfExists, Job};
@@ -78,12 +80,18 @@ impl MessageRestore<'_> {
         let target = self.target.to_owned();
         let mut report = Report { kind: self.noun(), source, target, ..Report::default() };
         let (mut settings, mut consumers) = self.survey(&mut report)?;
+        let mut bindings = Bindings::take(&mut settings)?;
+        let is_copy = self.source != self.target;
         let path = self.path(TOPIC, QUEUE)?;
         let existing: Option<Value> = live.find(&path).await?;
         match &existing {
             Some(existing) => self.check_existing(existing, &settings, &mut report)?,
-            None => drop_missing_dead_letter_queue(live, &mut settings, &mut report).await?,
+            None => {
+                drop_missing_dead_letter_queue(live, &mut settings, &mut report).await?;
+                drop_unsafe_options(&mut settings, is_copy, &mut report);
+            }
         }
+        bindings.plan(existing.is_none() && !is_copy, &mut report);
         if self.kind == Kind::Topic {
             consumers.plan(self, existing.as_ref(), &mut report).await?;
         }
@@ -102,6 +110,7 @@ impl MessageRestore<'_> {
             live.find(&path).await?.context("the target was deleted during the restore")?;
         let partitions = self.copy(&target, &mut report).await?;
         consumers.restore(self, &partitions, &mut report).await?;
+        bindings.restore(self, &mut report).await?;
         Ok(report)
     }
 
@@ -149,7 +158,7 @@ impl MessageRestore<'_> {
         let differs = |field: &&str| live.get(field) != archived.get(field);
         let has_other_settings = match self.kind {
             Kind::Topic => ["retention", "compact_by_key", "settings"].iter().any(differs),
-            Kind::Queue => live["config"] != *archived,
+            Kind::Queue => !has_queue_settings(live, archived),
         };
         if has_other_settings {
             report
@@ -294,6 +303,14 @@ impl MessageRestore<'_> {
         }
         Ok(partitions)
     }
+}
+
+/// Returns true if a live queue has the archived settings and options.
+fn has_queue_settings(live: &Value, archived: &Value) -> bool {
+    let mut config = archived.as_object().cloned().unwrap_or_default();
+    config.remove("declare");
+    let options = config.remove("options").filter(|options| *options != json!({}));
+    live["config"] == Value::Object(config) && live.get("options") == options.as_ref()
 }
 
 /// Removes a dead-letter queue that the live cluster lacks from the settings of a queue or subscription.

@@ -1,14 +1,24 @@
 //! Writes one topic or queue to an [extract](archive::extract), with its settings in the form of this API.
 
+use std::sync::Arc;
+
 use archive::extract::{ExtractWriter, Item, Part};
 use broker_core::Broker;
+use broker_core::directory::Directory;
 use broker_core::partial_restore::extract::{self, ExtractResult, Extraction};
 use chassis::problem::Problem;
 use client::webhook::sign;
 use messaging::ids::Name;
-use messaging::routing::Destination;
+use messaging::routing::{Binding, Destination};
+use serde_json::{Value, json};
 
+use super::exchanges::bindings::BindingSettings;
+use super::exchanges::forwarding::{FORWARD, ForwardSettings};
+use super::queue_options::DeclarationView;
 use super::{queues, settings, topics};
+
+/// The field beside the settings that has the bindings.
+const BINDINGS: &str = "bindings";
 
 /// Fills the extract from a broker that was started passively.
 pub async fn write_extract(broker: &Broker, extraction: &Extraction) -> ExtractResult {
@@ -31,6 +41,7 @@ pub async fn write_extract(broker: &Broker, extraction: &Extraction) -> ExtractR
             if let Some(fields) = document.as_object_mut() {
                 fields.remove("name");
             }
+            document[BINDINGS] = bindings(&directory, &Destination::Topic(name));
             writer.write(&Item::Settings(document.to_string()))?;
             if topic.settings.follows_kafka_rules() {
                 writer.write(&Item::Warning(KAFKA_RULES.to_owned()))?;
@@ -40,18 +51,12 @@ pub async fn write_extract(broker: &Broker, extraction: &Extraction) -> ExtractR
                 if let (Some(push), Some(stored)) = (&mut spec.push, &subscription.entry.push) {
                     push.secret = Some(sign::encode(&stored.secret.0));
                 }
-                let settings = serde_json::to_string(&spec)?;
-                writer.write(&Item::Subscription { name: name.to_string(), settings })?;
+                let mut settings = serde_json::to_value(spec)?;
                 if let Some(forward) = directory.routing.forward(subscription.entry.id) {
-                    writer.write(&Item::Warning(format!(
-                        "subscription `{name}` forwarded to exchange `{}`, which is not restored; \
-                         set its `forward` again",
-                        forward.exchange
-                    )))?;
+                    settings[FORWARD] = json!(ForwardSettings::of(forward));
                 }
-            }
-            if directory.routing.bindings_to(&Destination::Topic(name)).next().is_some() {
-                writer.write(&Item::Warning(BINDINGS.to_owned()))?;
+                let settings = settings.to_string();
+                writer.write(&Item::Subscription { name: name.to_string(), settings })?;
             }
             extract::topic(broker, &topic, &mut writer).await?;
         }
@@ -60,19 +65,18 @@ pub async fn write_extract(broker: &Broker, extraction: &Extraction) -> ExtractR
             let queue = directory.queue(&name).map_err(|_| absent("queue", &name))?;
             let view = queues::view(broker, &name).await.map_err(detail)?;
             let mut document = serde_json::to_value(&view.response.queue.config)?;
-            // A `PUT` accepts such a queue only with this field.
-            if queue.name.is_extended() || queue.entry.config.ttl_ms == Some(0) {
-                document["options"] = serde_json::json!({});
+            // A `PUT` accepts such a name or TTL only with this field.
+            let needs_options = queue.name.is_extended() || queue.entry.config.ttl_ms == Some(0);
+            if needs_options || view.options.is_some() {
+                document["options"] = json!(view.options.unwrap_or_default());
             }
+            if let Some(declaration) = &queue.options.declaration {
+                document["declare"] = json!(DeclarationView::from(declaration));
+            }
+            document[BINDINGS] = bindings(&directory, &Destination::Queue(name));
             writer.write(&Item::Settings(document.to_string()))?;
-            if view.options.is_some() {
-                writer.write(&Item::Warning(QUEUE_OPTIONS.to_owned()))?;
-            }
             if !queue.entry.notes.is_empty() {
                 writer.write(&Item::Warning(SQS_METADATA.to_owned()))?;
-            }
-            if directory.routing.bindings_to(&Destination::Queue(name)).next().is_some() {
-                writer.write(&Item::Warning(BINDINGS.to_owned()))?;
             }
             extract::queue(broker, &queue, extraction, &mut writer).await?;
         }
@@ -87,10 +91,11 @@ const KAFKA_RULES: &str = "a Kafka client created the archived topic, but a topi
 const SQS_METADATA: &str = "the queue's SQS tags, and the attributes that only the SQS API has, are \
     not restored";
 
-const BINDINGS: &str = "the bindings from exchanges are not restored; create them again";
-
-const QUEUE_OPTIONS: &str = "the queue's `options` are not restored, because a lifetime or a length \
-    limit could remove the restored messages; set them with PATCH afterwards";
+/// Returns the bindings that end at a queue or topic, each as the body of its `POST` with its source.
+fn bindings(directory: &Directory, destination: &Destination) -> Value {
+    let describe = |binding: &Arc<Binding>| json!({ "source": binding.source.as_str(), "settings": BindingSettings::of(binding) });
+    directory.routing.bindings_to(destination).map(describe).collect()
+}
 
 fn detail(problem: Problem) -> String {
     problem.details().detail.clone()

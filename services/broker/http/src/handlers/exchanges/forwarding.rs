@@ -40,7 +40,7 @@ pub(crate) struct ForwardSettings {
 }
 
 impl ForwardSettings {
-    fn of(forward: &Forward) -> Self {
+    pub(crate) fn of(forward: &Forward) -> Self {
         Self { exchange: forward.exchange.to_string(), routing_key: forward.routing_key.clone() }
     }
 
