@@ -3,7 +3,6 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 
-use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
@@ -11,8 +10,8 @@ use broker_core::Broker;
 use broker_core::consumers::{
     AckMode, ClientInfo, ConsumerOptions, ConsumerView, EndReason, Event, Inbox,
 };
-use broker_core::error::MessageError;
 use broker_core::handlers::params::ExtendedName;
+use broker_core::queues::access::check_not_exclusive;
 use chassis::clock_file::Skew;
 use chassis::connections::{HttpConsumer, Resource};
 use chassis::extract::{Json, Path, Query};
@@ -107,11 +106,7 @@ async fn stream_messages(
 ) -> Result<Response, Problem> {
     let options = query.options()?;
     broker.node.progress.check()?;
-    let handle = broker.node.directory().queue(&queue).map_err(MessageError::from)?;
-    if handle.is_locked_against(None) {
-        let detail = format!("queue `{queue}` is exclusive to the connection that declared it");
-        return Err(Problem::new(Code::Conflict, detail));
-    }
+    check_not_exclusive(&broker.node.directory(), &queue)?;
     let address = chassis::peer_address(&extensions).map(|address| address.to_string());
     let client = ClientInfo { protocol: "http", address: address.unwrap_or_default() };
     // The stream owns no queue, so its session is only a name.

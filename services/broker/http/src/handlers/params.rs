@@ -25,6 +25,18 @@ pub(super) struct DeliveryHeaders {
     x_group: Option<String>,
 }
 
+/// The further headers of a send to a queue or through an exchange.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header, rename_all = "kebab-case")]
+pub(super) struct SendHeaders {
+    /// Time after which the message expires in a queue, in milliseconds, up to 365 days.
+    x_ttl_ms: Option<u64>,
+    /// Correlation id by which a peek can find the message.
+    x_correlation_id: Option<String>,
+    /// Deduplicates retries of this request for 5 minutes. Up to 256 bytes.
+    idempotency_key: Option<String>,
+}
+
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct TopicParam {

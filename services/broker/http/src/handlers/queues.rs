@@ -31,7 +31,7 @@ use utoipa::ToSchema;
 use super::authz::may_redrive;
 use super::lists::{PrefixQuery, read_all, unless_deleted};
 use super::messages::PublishQuery;
-use super::params::{DeliveryHeaders, QueueParam};
+use super::params::{DeliveryHeaders, QueueParam, SendHeaders};
 use super::queue_options::{DeclarationView, OptionsSpec, OwnerView};
 use super::queue_request::{QueueRequest, stored_spec};
 use super::{age_seconds, incoming, put_status, redrives, settings, stored_response};
@@ -168,13 +168,7 @@ async fn delete(
 /// remembers the latest 100,000 idempotency keys and 1,000,000 deduplication ids, so both windows
 /// are shorter at high rates.
 #[utoipa::path(post, path = "/v1/queues/{queue}/messages", tag = "queues",
-    params(QueueParam, PublishQuery, DeliveryHeaders,
-        ("x-ttl-ms" = Option<u64>, Header,
-            description = "Time after which the message expires, in milliseconds, up to 365 days."),
-        ("x-correlation-id" = Option<String>, Header,
-            description = "Correlation id by which a peek can find the message."),
-        ("idempotency-key" = Option<String>, Header,
-            description = "Deduplicates retries of this request for 5 minutes. Up to 256 bytes.")),
+    params(QueueParam, PublishQuery, DeliveryHeaders, SendHeaders),
     request_body(content(
         (String = "text/plain", example = "hello"),
         (JsonPayload = "application/json"),

@@ -17,7 +17,7 @@ use messaging::routing::{Destination, MAX_ROUTING_KEY_BYTES};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::super::params::DeliveryHeaders;
+use super::super::params::{DeliveryHeaders, SendHeaders};
 use super::super::settings::invalid;
 use super::super::{incoming, stored_response};
 use super::{DryRunQuery, EXCHANGE_MESSAGES, ExchangeParam};
@@ -71,14 +71,7 @@ impl Routed {
 /// The response is sent after all copies are durable. If only some destinations accept the messages,
 /// it is a 504, and a retry with the same `Idempotency-Key` adds only the missing copies.
 #[utoipa::path(post, path = EXCHANGE_MESSAGES, tag = "exchanges",
-    params(ExchangeParam, RouteQuery, DryRunQuery, DeliveryHeaders,
-        ("x-ttl-ms" = Option<u64>, Header,
-            description = "Time after which the message expires in a queue, in milliseconds, up to \
-                365 days."),
-        ("x-correlation-id" = Option<String>, Header,
-            description = "Correlation id by which a peek can find the message."),
-        ("idempotency-key" = Option<String>, Header,
-            description = "Deduplicates retries of this request for 5 minutes. Up to 256 bytes.")),
+    params(ExchangeParam, RouteQuery, DryRunQuery, DeliveryHeaders, SendHeaders),
     request_body(content(
         (String = "text/plain", example = "hello"),
         (JsonPayload = "application/json"),
