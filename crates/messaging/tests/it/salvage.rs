@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use consensus::Index;
 use messaging::catalog::Kind;
+use messaging::config::QueueConfig;
 use messaging::frame::{self, Envelope, Records};
 use messaging::ids::Offset;
 use messaging::partition::{Partition, PartitionCommand, Producer};
+use messaging::queue::{BatchSequence, Outgoing, Queue, QueueControl, QueueOptions};
 use messaging::salvage::{self, DamagedLog};
 use messaging::stream::{Lifetime, Position, StreamCommand, StreamConfig, Streams};
 
@@ -98,6 +100,28 @@ fn publish_of_uncertain_size_renumbers_later_messages_of_its_producer() {
     let (spans, lost) = Log::of_publishes().spans();
     assert_eq!(spans, [(0, 4, 1), (NOW * 1000, 4, 4)]);
     assert!(lost[0].contains("offset 4;") && lost[0].contains("1800000000000000"), "{lost:?}");
+}
+
+#[test]
+fn queue_keeps_its_options_and_other_numbered_batches() {
+    let mut options = QueueOptions::default();
+    options.single_active_consumer = true;
+    let log = Log::new(|number| {
+        if number == 0 {
+            let config = QueueConfig::default();
+            let options = options.clone().into();
+            return QueueControl::Configure { version: 1, config, options }.payload(1);
+        }
+        let mut records = Records::default();
+        records.push(&Envelope::default(), &number.to_be_bytes());
+        let message = Outgoing { size: records.sizes[0], ..Outgoing::default() };
+        BatchSequence::new(1, 1, number).payload(1, vec![message], &records)
+    });
+    let (snapshot, lost) = log.salvage(&Kind::Queue { name: "q".parse().unwrap() });
+    let mut queue = Queue::default();
+    queue.restore(&snapshot).unwrap();
+    assert_eq!(lost, ["message 2"]);
+    assert_eq!((queue.len(), queue.options()), (3, &options));
 }
 
 #[test]

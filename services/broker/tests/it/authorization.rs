@@ -169,3 +169,31 @@ async fn exchanges_give_no_access_to_names_outside_prefixes() {
     }
     broker.stop().await;
 }
+
+#[tokio::test]
+async fn stream_needs_consume_and_list_of_consumers_needs_read() {
+    let (broker, _file) = start().await;
+    for queue in ["mine.w1%40host", "quartet.rpc", "quartet.other", "q"] {
+        let line = format!("PUT /v1/queues/{queue}");
+        let body = if queue.contains('%') { json!({ "options": {} }) } else { json!({}) };
+        read(send(&broker, "admin", &line, body).await).await;
+    }
+    for (token, path, status) in [
+        ("unknown", "q/stream", 401),
+        ("unknown", "q/consumers", 401),
+        ("mine", "q/stream", 403),
+        ("mine", "q/consumers", 403),
+        ("mine", "mine.w1%40host/stream", 200),
+        ("mine", "mine.w1%40host/consumers", 200),
+        ("service", "quartet.other/stream", 403),
+        ("service", "quartet.other/consumers", 200),
+        ("plain", "quartet.rpc/stream", 403),
+        ("plain", "quartet%2Erpc/stream", 403),
+        ("plain", "q/stream", 200),
+    ] {
+        let request = broker.request(Method::GET, &format!("/v1/queues/{path}"));
+        let response = request.bearer_auth(token).send().await.unwrap();
+        assert_eq!(response.status(), status, "{token}: {path}");
+    }
+    broker.stop().await;
+}

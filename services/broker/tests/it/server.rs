@@ -89,6 +89,12 @@ impl Broker {
         self.running.stop().await;
     }
 
+    /// Stops the broker, and returns its data directory.
+    pub(crate) async fn into_data_dir(self) -> TempDir {
+        self.running.stop().await;
+        self.dir
+    }
+
     /// Flips one bit of `text` in the WAL of the running broker.
     pub(crate) fn corrupt_wal(&self, text: &str) {
         corrupt_wal(self.dir.path(), text);

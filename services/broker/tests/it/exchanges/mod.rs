@@ -2,6 +2,7 @@
 
 mod cluster;
 mod forwarding;
+pub(crate) mod recovery;
 mod resources;
 
 use serde_json::{Value, json};

@@ -3,6 +3,7 @@
 mod bases;
 mod gaps;
 mod point_in_time;
+mod routing;
 
 use std::collections::BTreeMap;
 use std::io::{Seek as _, Write as _};
