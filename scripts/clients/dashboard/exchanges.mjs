@@ -8,6 +8,12 @@ export const EXCHANGE_PAGE = `/exchanges/${encodeURIComponent(EXCHANGE)}`;
 export const QUEUE_PAGE = `/queues/${encodeURIComponent(QUEUE)}`;
 
 export async function testExchanges(page) {
+  await step("a queue with any name is created", async () => {
+    await page.goto(`${base}/ui/queues`);
+    await page.getByLabel("New queue").fill(QUEUE);
+    await page.getByRole("button", { name: "Create" }).click();
+    await page.getByRole("heading", { name: `Queue ${QUEUE}` }).waitFor();
+  });
   const options = { length_limit: { messages: 5 }, dead_letter_exchange: { exchange: "amq.fanout" } };
   await send("PUT", `${broker}/v1${QUEUE_PAGE}`, { options });
 

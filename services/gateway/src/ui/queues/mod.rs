@@ -24,6 +24,8 @@ use crate::rpc::template::encode;
 const SERVICE: &str = "broker";
 /// Number of messages that a queue's page shows.
 const PEEK_LIMIT: u32 = 50;
+/// Maximum length of the name of a queue without options.
+const MAX_PLAIN_NAME_BYTES: usize = 80;
 
 pub(super) async fn list(
     context: PageContext,
@@ -231,7 +233,11 @@ fn forms(queue: &QueueView) -> Markup {
 
 pub(super) async fn create(context: PageContext, form: Form) -> Result<Response, Problem> {
     let name = form.get("name").trim();
-    let done = context.create(SERVICE, &path_of(name), Payload::json("{}")).await?;
+    // The broker accepts any other name only with `options`, which a broker of an older release rejects.
+    let is_plain = name.len() <= MAX_PLAIN_NAME_BYTES
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    let settings = if is_plain { "{}" } else { r#"{"options": {}}"# };
+    let done = context.create(SERVICE, &path_of(name), Payload::json(settings)).await?;
     Ok(redirect_with_flash(&paths::queue(name), done, 0))
 }
 
