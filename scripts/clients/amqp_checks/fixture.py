@@ -26,10 +26,13 @@ class ClusterTest(SharedClusterTest):
     """Tests that share three nodes, with helpers for pika."""
 
     secure = False
+    broker_settings = None
 
     @classmethod
     def new_servers(cls):
-        return RabbitMq(3, cls.secure) if AGAINST_RABBITMQ else Brokers(3, cls.secure)
+        if AGAINST_RABBITMQ:
+            return RabbitMq(3, cls.secure)
+        return Brokers(3, cls.secure, {"settings": cls.broker_settings} if cls.broker_settings else None)
 
     def parameters(self, index=0, password=None):
         parameters = pika.URLParameters(self.servers.url(index, password))

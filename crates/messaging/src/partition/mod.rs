@@ -13,6 +13,7 @@ mod export;
 mod extension;
 mod kafka_header;
 mod log_state;
+mod moved;
 mod producers;
 mod purge;
 mod relocate;
@@ -52,6 +53,7 @@ pub(crate) use cleaner_command::{ChunkHeader, CleanerCommand, Rewrite};
 pub use export::PartitionDraft;
 use extension::{Extension, with_redriven_entries};
 use log_state::LogState;
+pub use moved::MovedSources;
 use producers::Producers;
 pub use producers::{Fenced, MAX_PRODUCER_NUMBER, MAX_PRODUCERS, PRODUCER_WINDOW_MS, Producer};
 use retention::RetentionRules;
@@ -70,7 +72,7 @@ pub const IDEMPOTENCY_WINDOW_MS: u64 = 300_000;
 /// Starts an idempotency key that is the deduplication ID of one message. No HTTP header can contain it.
 ///
 /// A later publish with such a key gets [`PartitionReply::Repeated`], whatever its content.
-pub const DEDUP_ID_PREFIX: char = '\0';
+pub const DEDUP_ID_PREFIX: char = '\x01';
 /// Maximum number of stored results per partition; beyond it, the oldest are evicted. Each takes
 /// about 130 bytes plus its key. See [`Window`] before you change it.
 pub const MAX_IDEMPOTENCY_KEYS: usize = 100_000;

@@ -10,8 +10,8 @@ use messaging::frame::{self, Envelope, Record, RecordSize, Records};
 use messaging::ids::{Offset, stable_hash};
 use messaging::partition::keyed::MAX_KEYS;
 use messaging::partition::{
-    DEDUP_ID_PREFIX, Fenced, Key, KeyedRecord, PartitionCommand, PartitionReply, Producer,
-    Published,
+    DEDUP_ID_PREFIX, Fenced, Key, KeyedRecord, MovedSources, PartitionCommand, PartitionReply,
+    Producer, Published,
 };
 use sha2::{Digest as _, Sha256};
 use telemetry::trace::TraceContext;
@@ -174,7 +174,8 @@ impl Topics {
         producer: Producer,
         records: &[Record],
     ) -> Result<(Appended, bool), MessageError> {
-        self.append_deduplicated(topic, partition, None, Some(producer), records).await
+        let encode = |part: Part| part.payload(topic, self.node.now_ms(), None, Some(producer));
+        self.append_encoded(topic, partition, records, encode).await
     }
 
     /// Like [`Self::append_records`], for one record that its ID deduplicates.
@@ -186,17 +187,32 @@ impl Topics {
         record: &Record,
     ) -> Result<(Appended, bool), MessageError> {
         let key = format!("{DEDUP_ID_PREFIX}{dedup_id}");
-        let records = std::slice::from_ref(record);
-        self.append_deduplicated(topic, partition, Some(key), None, records).await
+        let encode = |part: Part| part.payload(topic, self.node.now_ms(), Some(key), None);
+        self.append_encoded(topic, partition, std::slice::from_ref(record), encode).await
     }
 
-    async fn append_deduplicated(
+    /// Appends forwarded or dead-lettered records to one partition, unless it has them already. Fails
+    /// with [`MessageError::IdempotencyMismatch`] if it has only some of them.
+    pub(crate) async fn append_moved(
         &self,
         topic: &TopicHandle,
         partition: u32,
-        idempotency_key: Option<String>,
-        producer: Option<Producer>,
+        sources: MovedSources,
         records: &[Record],
+    ) -> Result<(), MessageError> {
+        let encode = |part: Part| {
+            sources.payload(|key| part.payload(topic, self.node.now_ms(), Some(key), None))
+        };
+        self.append_encoded(topic, partition, records, encode).await.map(drop)
+    }
+
+    /// Appends stored records in an entry that the partition deduplicates.
+    async fn append_encoded(
+        &self,
+        topic: &TopicHandle,
+        partition: u32,
+        records: &[Record],
+        encode: impl FnOnce(Part) -> bytes::Bytes,
     ) -> Result<(Appended, bool), MessageError> {
         let start = self.node.clock.now();
         let mut part = Part::new(partition, 0);
@@ -210,7 +226,7 @@ impl Topics {
         let parts = std::slice::from_ref(&part);
         let _storage_permit = self.storage_limiter.admit_to_topic(topic, parts).await?;
         let _permit = topic.admission.admit(part.records.len()).await?;
-        let payload = part.payload(topic, self.node.now_ms(), idempotency_key, producer);
+        let payload = encode(part);
         let retry = Retry::Here(Deduplication::Keyed);
         let receipt = self.append_to(topic, partition, payload, retry, &mut ServedBy::None).await?;
         if receipt.repeated.is_none() {
