@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use broker_core::Broker;
+use broker_core::directory::NodeId;
 use broker_core::live::ListEntry;
 use chassis::Caller;
 use chassis::extract::{Json, Query};
 use chassis::paging::{self, BoundedPageParameters, Paged};
 use chassis::problem::Problem;
-use consensus::NodeId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
