@@ -37,7 +37,9 @@ export async function open(options = {}, token = "admin") {
   // Only ends a wait that would never succeed, so it leaves room for a stalled machine.
   context.setDefaultTimeout(120_000);
   const page = await context.newPage();
-  page.on("console", (message) => ["error", "warning"].includes(message.type()) && complaints.push(message.text()));
+  page.on("console", (message) => {
+    if (["error", "warning"].includes(message.type())) complaints.push(`${message.text()} at ${message.location().url} on ${page.url()}`);
+  });
   page.on("pageerror", (error) => complaints.push(String(error)));
   page.on("request", (request) => request.url().startsWith(base) || complaints.push(`requests ${request.url()}`));
   await page.goto(`${base}/ui/login`);
