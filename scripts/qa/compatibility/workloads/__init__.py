@@ -3,6 +3,7 @@
 from qa.compatibility.workloads import (
     amqp,
     broker,
+    captures,
     consul,
     coordinator,
     gateway,
@@ -27,7 +28,8 @@ ALL = (
     kafka.cluster,
     kafka_batches.cluster,
     amqp.cluster,
+    captures.cluster,
 )
 
-UNRELEASED = {"broker": (kafka_batches.cluster, amqp.cluster), "replica": (redis_elements.group,)}
+UNRELEASED = {"broker": (kafka_batches.cluster, amqp.cluster, captures.cluster), "replica": (redis_elements.group,)}
 """The workloads whose formats no release has recorded yet, by the service that keeps their fixtures."""
