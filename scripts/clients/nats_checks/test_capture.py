@@ -8,11 +8,7 @@ from threading import Thread
 
 import pika
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
-from nats.js.errors import (
-    BadRequestError,
-    NoStreamResponseError,
-    ServiceUnavailableError,
-)
+from nats.js.errors import BadRequestError, NoStreamResponseError, ServiceUnavailableError
 from qa.cluster_tests import WAIT_SECONDS
 from qa.clusters import LOOPBACK
 from qa.examples import collector
@@ -52,9 +48,7 @@ class CaptureTest(fixture.ClusterTest):
 
     def queue_leader(self, queue):
         def read_leader():
-            return self.servers.rest("GET", f"queues/{queue}")["placement"].get(
-                "leader"
-            )
+            return self.servers.rest("GET", f"queues/{queue}")["placement"].get("leader")
 
         return self.servers.await_leader(queue, read_leader)
 
@@ -62,9 +56,7 @@ class CaptureTest(fixture.ClusterTest):
         """Receives all messages of a queue over REST."""
         bodies = []
         request = {"max": 1000}
-        while messages := self.servers.rest(
-            "POST", f"queues/{queue}/receive", request, index
-        )["messages"]:
+        while messages := self.servers.rest("POST", f"queues/{queue}/receive", request, index)["messages"]:
             bodies += [message["data"].encode() for message in messages]
         return bodies
 
@@ -77,26 +69,17 @@ class Consumers(CaptureTest):
             "otlp_protocol": "http/json",
         }
         listeners = ["nats.listen", "amqp.listen", "kafka.listen"]
-        return Brokers(
-            node={"listeners": listeners, "settings": {"telemetry": telemetry}}
-        )
+        return Brokers(node={"listeners": listeners, "settings": {"telemetry": telemetry}})
 
     def consume_with_kafka(self, topic, count):
-        consumer = Consumer(
-            {
-                "bootstrap.servers": self.servers.nodes[1].addresses["kafka.listen"],
-                "group.id": topic,
-            }
-        )
+        consumer = Consumer({"bootstrap.servers": self.servers.nodes[1].addresses["kafka.listen"], "group.id": topic})
         self.addCleanup(consumer.close)
         consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
         return consumer.consume(count, WAIT_SECONDS)
 
     def get_with_pika(self, queue):
         node = self.servers.nodes[2]
-        parameters = pika.ConnectionParameters(
-            node.host("amqp.listen"), node.port("amqp.listen")
-        )
+        parameters = pika.ConnectionParameters(node.host("amqp.listen"), node.port("amqp.listen"))
         with pika.BlockingConnection(parameters) as connection:
             return connection.channel().basic_get(queue, auto_ack=True)
 
@@ -106,9 +89,7 @@ class Consumers(CaptureTest):
 
         class Endpoint(BaseHTTPRequestHandler):
             def do_POST(self):
-                requests.put(
-                    (self.headers, self.rfile.read(int(self.headers["content-length"])))
-                )
+                requests.put((self.headers, self.rfile.read(int(self.headers["content-length"]))))
                 self.send_response(204)
                 self.end_headers()
 
@@ -118,19 +99,11 @@ class Consumers(CaptureTest):
         self.capture("topics/orders", "orders.>")
         self.capture("queues/billing", "orders.*.paid")
         url, requests = self.webhook()
-        self.servers.rest(
-            "PUT", "topics/orders/subscriptions/mail", {"push": {"url": url}}
-        )
+        self.servers.rest("PUT", "topics/orders/subscriptions/mail", {"push": {"url": url}})
         trace_id = "4bf92f3577b34da6a3ce929d0e0e4736"
-        headers = {
-            "Tenant": "acme",
-            "Content-Type": "text/csv",
-            "traceparent": f"00-{trace_id}-00f067aa0ba902b7-01",
-        }
+        headers = {"Tenant": "acme", "Content-Type": "text/csv", "traceparent": f"00-{trace_id}-00f067aa0ba902b7-01"}
         stream = (await self.connect()).jetstream(timeout=WAIT_SECONDS)
-        acknowledgement = await stream.publish(
-            "orders.eu.paid", b"7,42", headers=headers
-        )
+        acknowledgement = await stream.publish("orders.eu.paid", b"7,42", headers=headers)
         self.assertEqual((acknowledgement.stream, acknowledgement.seq), ("orders", 1))
 
         (record,) = self.consume_with_kafka("orders", 1)
@@ -141,20 +114,12 @@ class Consumers(CaptureTest):
         self.assertEqual(properties.headers["subject"], "orders.eu.paid")
         self.assertEqual(properties.headers["traceparent"], headers["traceparent"])
         pushed_headers, pushed_body = requests.get(timeout=WAIT_SECONDS)
-        self.assertEqual(
-            (pushed_headers["x-attr-tenant"], pushed_body), ("acme", b"7,42")
-        )
+        self.assertEqual((pushed_headers["x-attr-tenant"], pushed_body), ("acme", b"7,42"))
 
         def span_names():
-            return {
-                batch["scopeSpans"][0]["spans"][0]["name"]
-                for batch in list(collector.traces[trace_id])
-            }
+            return {batch["scopeSpans"][0]["spans"][0]["name"] for batch in list(collector.traces[trace_id])}
 
-        await eventually(
-            "the trace has both copies",
-            lambda: {"capture orders", "capture billing"} <= span_names(),
-        )
+        await eventually("the trace has both copies", lambda: {"capture orders", "capture billing"} <= span_names())
 
     async def test_flood_above_high_water_mark_is_stored_in_order(self):
         self.capture("topics/flood", "flood")
@@ -162,29 +127,16 @@ class Consumers(CaptureTest):
         sent = numbered(100_000, 128)
         for body in sent:
             await publisher.publish("flood", body)
-        acknowledgement = await publisher.jetstream(timeout=WAIT_SECONDS).publish(
-            "flood", b"last"
-        )
+        acknowledgement = await publisher.jetstream(timeout=WAIT_SECONDS).publish("flood", b"last")
         self.assertEqual(acknowledgement.seq, len(sent) + 1)
-        self.assertTrue(
-            [record.value() for record in self.consume_with_kafka("flood", len(sent))]
-            == sent
-        )
+        self.assertTrue([record.value() for record in self.consume_with_kafka("flood", len(sent))] == sent)
 
     async def test_jetstream_client_sees_duplicates_and_errors(self):
         self.capture("queues/small", "small", capacity={"messages": 1})
         stream = (await self.connect()).jetstream(timeout=WAIT_SECONDS)
-        first, second = [
-            await stream.publish("small", headers={"Nats-Msg-Id": "1"}, stream="small")
-            for _ in range(2)
-        ]
-        self.assertEqual(
-            (first.seq, bool(first.duplicate), second.seq, second.duplicate),
-            (1, False, 1, True),
-        )
-        with self.assertRaisesRegex(
-            ServiceUnavailableError, "queue `small` has not stored"
-        ):
+        first, second = [await stream.publish("small", headers={"Nats-Msg-Id": "1"}, stream="small") for _ in range(2)]
+        self.assertEqual((first.seq, bool(first.duplicate), second.seq, second.duplicate), (1, False, 1, True))
+        with self.assertRaisesRegex(ServiceUnavailableError, "queue `small` has not stored"):
             await stream.publish("small")
         with self.assertRaises(BadRequestError):
             await stream.publish("small", stream="other")
@@ -209,13 +161,8 @@ class Faults(CaptureTest):
         with self.servers.paused(leader):
             for body in sent[5_000:]:
                 await publisher.publish("app.jobs", body, reply=inbox)
-            acknowledgements = [
-                json.loads((await replies.next_msg(WAIT_SECONDS)).data) for _ in sent
-            ]
-            self.assertTrue(
-                acknowledgements
-                == [{"stream": "jobs", "seq": seq + 1} for seq in range(len(sent))]
-            )
+            acknowledgements = [json.loads((await replies.next_msg(WAIT_SECONDS)).data) for _ in sent]
+            self.assertTrue(acknowledgements == [{"stream": "jobs", "seq": seq + 1} for seq in range(len(sent))])
             self.assertTrue(self.drain("jobs", index) == sent)
 
     async def test_broker_that_missed_new_capture_stores_its_first_message(self):
@@ -223,13 +170,9 @@ class Faults(CaptureTest):
         publisher = await self.connect(2)
         with self.servers.paused(2):
             self.servers.rest("PUT", "queues/missed/capture", {"subjects": ["paused"]})
-            request = asyncio.create_task(
-                publisher.request("paused", timeout=WAIT_SECONDS)
-            )
+            request = asyncio.create_task(publisher.request("paused", timeout=WAIT_SECONDS))
             await asyncio.sleep(0)
-            await eventually(
-                "the request is sent", lambda: publisher.pending_data_size == 0
-            )
+            await eventually("the request is sent", lambda: publisher.pending_data_size == 0)
         self.assertEqual(json.loads((await request).data)["seq"], 1)
 
         with self.servers.killed(2):
@@ -239,9 +182,7 @@ class Faults(CaptureTest):
 
 
 class NoLeader(CaptureTest):
-    async def test_subscriber_gets_everything_while_capture_drops_and_counts_excess(
-        self,
-    ):
+    async def test_subscriber_gets_everything_while_capture_drops_and_counts_excess(self):
         self.capture("queues/video", "video")
         publisher = await self.connect()
         subscriber = await self.connect()
@@ -251,22 +192,13 @@ class NoLeader(CaptureTest):
         with self.servers.paused(1), self.servers.paused(2):
             for _ in range(100):
                 await publisher.publish("video", payload)
-                self.assertEqual(
-                    (await subscription.next_msg(WAIT_SECONDS)).data, payload
-                )
-            self.assertLess(
-                self.servers.metric("messaging_quartet_capture_pending_bytes"),
-                10_000_000,
-            )
+                self.assertEqual((await subscription.next_msg(WAIT_SECONDS)).data, payload)
+            self.assertLess(self.servers.metric("messaging_quartet_capture_pending_bytes"), 10_000_000)
             self.assertGreater(self.servers.metric(LOST), 0)
 
         def count_outcomes():
-            return self.servers.metric(
-                "messaging_quartet_captured_messages_total"
-            ) + self.servers.metric(LOST)
+            return self.servers.metric("messaging_quartet_captured_messages_total") + self.servers.metric(LOST)
 
         await eventually("each message is counted", lambda: count_outcomes() == 100)
-        acknowledgement = await publisher.jetstream(timeout=WAIT_SECONDS).publish(
-            "video", b"recovered"
-        )
+        acknowledgement = await publisher.jetstream(timeout=WAIT_SECONDS).publish("video", b"recovered")
         self.assertEqual(acknowledgement.stream, "video")

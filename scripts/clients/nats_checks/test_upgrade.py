@@ -36,9 +36,7 @@ class Upgrade(unittest.TestCase):
                 self.processes[index] = start(node, self.directory)
         else:
             listener = f'[nats]\nlisten = ["127.0.0.1:{FIRST_NATS_PORT + index}"]\n'
-            self.processes[index] = start(
-                replace(node, settings=node.settings + listener), self.directory
-            )
+            self.processes[index] = start(replace(node, settings=node.settings + listener), self.directory)
 
     def kill(self, index):
         self.processes[index].kill()
@@ -51,10 +49,7 @@ class Upgrade(unittest.TestCase):
             wait_until_ready(self.nodes[index], self.processes[index], self.directory)
 
     def assert_live_messages_cross_brokers(self):
-        with (
-            nats.connect(FIRST_NATS_PORT) as publisher,
-            nats.connect(FIRST_NATS_PORT + 1) as subscriber,
-        ):
+        with nats.connect(FIRST_NATS_PORT) as publisher, nats.connect(FIRST_NATS_PORT + 1) as subscriber:
             subscriber.subscribe("jobs.new", 1)
 
             def is_delivered():
@@ -67,22 +62,15 @@ class Upgrade(unittest.TestCase):
         succeed(self.port, "PUT", "/v1/queues/jobs", {})
         self.roll(0, 1, old=False)
         self.assert_live_messages_cross_brokers()
-        wait_until(
-            "the catalog has a leader",
-            lambda: request(self.port, *CAPTURE).status != 503,
-        )
+        wait_until("the catalog has a leader", lambda: request(self.port, *CAPTURE).status != 503)
         rejection = request(self.port, *CAPTURE)
         self.assertEqual(rejection.status, 409)
         self.assertIn(self.nodes[2].name, rejection.json()["detail"])
         self.roll(0, 1, old=True)
 
         self.roll(0, 1, 2, old=False)
-        wait_until(
-            "the capture is accepted", lambda: request(self.port, *CAPTURE).status < 300
-        )
+        wait_until("the capture is accepted", lambda: request(self.port, *CAPTURE).status < 300)
         for index in range(len(self.nodes)):
             with nats.connect(FIRST_NATS_PORT + index) as publisher:
                 reply = publisher.request("jobs.new", b"stored")
-            self.assertEqual(
-                json.loads(reply.payload), {"stream": "jobs", "seq": index + 1}
-            )
+            self.assertEqual(json.loads(reply.payload), {"stream": "jobs", "seq": index + 1})
