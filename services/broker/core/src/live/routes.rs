@@ -149,15 +149,21 @@ impl Route {
             is_taken |= batch.deliver(subscriber, message);
         }
         for (position, group) in self.groups.iter().enumerate() {
-            match group.choose(&self.local_members, batch, message) {
-                Choice::Delivered => is_taken = true,
-                Choice::Link(link) => self.links[link].chosen_groups.push(position),
-                Choice::NoMember => {}
+            let mut link = group.draw_link();
+            if link.is_none() {
+                if group.deliver_locally(&self.local_members, batch, message) {
+                    is_taken = true;
+                } else {
+                    link = group.remote.first().map(|remote| remote.link);
+                }
+            }
+            if let Some(link) = link {
+                self.links[link].chosen_groups.push(position);
             }
         }
         for link in &mut self.links {
             let name = |position: &usize| &*self.groups[*position].name;
-            is_taken |= match link.chosen_groups.as_slice() {
+            let is_forwarded = match link.chosen_groups.as_slice() {
                 [] => link.has_plain_interest && batch.forward(&link.link, message, &[]),
                 [only] => batch.forward(&link.link, message, &[name(only)]),
                 several => {
@@ -165,7 +171,11 @@ impl Route {
                     batch.forward(&link.link, message, &names)
                 }
             };
-            link.chosen_groups.clear();
+            is_taken |= is_forwarded;
+            for position in link.chosen_groups.drain(..).filter(|_| !is_forwarded) {
+                is_taken |=
+                    self.groups[position].deliver_locally(&self.local_members, batch, message);
+            }
         }
         is_taken
     }
@@ -178,10 +188,10 @@ impl Route {
         }
         for name in groups {
             let position = self.groups.binary_search_by_key(name, |group| &group.name);
-            let choice = position.map_or(Choice::NoMember, |position| {
-                self.groups[position].choose(&self.local_members, batch, message)
+            let is_taken = position.is_ok_and(|position| {
+                self.groups[position].deliver_locally(&self.local_members, batch, message)
             });
-            if matches!(choice, Choice::NoMember) && !self.deliver_withdrawn(batch, message, name) {
+            if !is_taken && !self.deliver_withdrawn(batch, message, name) {
                 batch.counts.dropped += 1;
             }
         }
@@ -194,41 +204,38 @@ impl Route {
     }
 }
 
-/// The receiver of a message in a queue group.
-enum Choice {
-    /// A local member has taken the message.
-    Delivered,
-    /// The broker at this position of [`Route::links`] chooses among its members.
-    Link(usize),
-    NoMember,
-}
-
 impl Group {
-    /// Chooses a random member, so that each broker gets a share in proportion to its members. If a
-    /// local member does not take the message, the next one gets it.
-    fn choose(
+    /// Draws a random member, so that each broker gets a share in proportion to its members. Returns
+    /// the position of the link to it, or `None` for a local member.
+    fn draw_link(&self) -> Option<usize> {
+        if self.remote.is_empty() {
+            return None;
+        }
+        let mut drawn = random_below(self.members);
+        for remote in &self.remote {
+            if drawn < remote.count {
+                return Some(remote.link);
+            }
+            drawn -= remote.count;
+        }
+        None
+    }
+
+    /// Delivers to a random local member, or else to the next one that takes the message.
+    fn deliver_locally(
         &self,
         local_members: &[Arc<Subscriber>],
         batch: &mut Batch,
         message: &Message<'_>,
-    ) -> Choice {
+    ) -> bool {
         let local = &local_members[self.local.clone()];
-        let drawn = if self.members > 1 { rand::rng().random_range(0..self.members) } else { 0 };
-        if let Some(mut rest) = drawn.checked_sub(local.len()) {
-            for remote in &self.remote {
-                if rest < remote.count {
-                    return Choice::Link(remote.link);
-                }
-                rest -= remote.count;
-            }
-            return Choice::NoMember;
-        }
-        let (before, after) = local.split_at(drawn);
-        if after.iter().chain(before).any(|member| batch.deliver(member, message)) {
-            return Choice::Delivered;
-        }
-        self.remote.first().map_or(Choice::NoMember, |remote| Choice::Link(remote.link))
+        let (before, after) = local.split_at(random_below(local.len()));
+        after.iter().chain(before).any(|member| batch.deliver(member, message))
     }
+}
+
+fn random_below(count: usize) -> usize {
+    if count > 1 { rand::rng().random_range(0..count) } else { 0 }
 }
 
 /// The routes of the subjects that one publisher has used last.

@@ -232,20 +232,26 @@ fn queue_group_merges_patterns_and_weights_brokers_by_members() {
         publish(&mut publisher, "a.b");
     }
     assert_eq!(other_group.sink.take().len(), 8_000);
-    let local = members.map(|member| member.sink.take().len());
+    let local = members.each_ref().map(|member| member.sink.take().len());
     assert_eq!(local[0] + local[1] + remote.link.take().len(), 8_000);
     // The expected share is 1,000, and the margin is 10 standard deviations.
     assert!(local.iter().all(|count| (700..1_300).contains(count)), "{local:?}");
 }
 
 #[test]
-fn queue_group_skips_member_that_drops_message() {
+fn queue_group_skips_member_or_link_that_drops_message() {
     let client = new_client();
     let closed = listen(&client, "a", Some("g"));
     closed.sink.respond(Delivery::Dropped);
     let mut publisher = client.publisher();
     assert!(!publish(&mut publisher, "a"));
     let open = listen(&client, "a", Some("g"));
+    assert!((0..50).all(|_| publish(&mut publisher, "a")));
+    assert_eq!(open.sink.take().len(), 50);
+
+    let mut remote = Remote::connect(&client, 2);
+    remote.announce("a", Some("g"), 10);
+    remote.link.respond(Delivery::Dropped);
     assert!((0..50).all(|_| publish(&mut publisher, "a")));
     assert_eq!(open.sink.take().len(), 50);
 }
