@@ -27,6 +27,7 @@ mod json_input;
 mod large_responses;
 mod lists;
 mod live_link;
+mod live_permissions;
 mod live_routes;
 mod long_copies;
 mod message_loss;
