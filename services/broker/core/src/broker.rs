@@ -90,7 +90,7 @@ impl Broker {
             &context.metrics,
         ));
         let captures = Captures::start(&node, exchanges.clone(), &context.metrics);
-        let live = Hub::new(context, &router, captures.clone());
+        let live = Hub::new(context, node.id(), captures.clone());
         let (live_links, direct_replies) = new_links(context, &router, live.clone());
         let consumer_groups =
             ConsumerGroups::new(&router, catalog.clone(), &config.consumer_groups);
@@ -149,7 +149,6 @@ impl Broker {
             backup_sessions: self.backups.sessions.clone(),
             endpoints: self.webhooks.endpoints.clone(),
             live_links: self.live_links.clone(),
-            live: self.live.clone(),
             shards: self.consumer_groups.shards.clone(),
             transaction_shards: self.transactions.shards.clone(),
         }

@@ -21,7 +21,7 @@ use crate::delivery::span_links;
 use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::exchanges::freshness::AwaitRevision;
-use crate::live::{Hub, Links, ReplyGrantQuery};
+use crate::live::Links;
 use crate::replicas::CompletenessQuery;
 use crate::route::peer_probe::TimeResponse;
 use crate::route::scatter::CombinedCall;
@@ -42,7 +42,6 @@ pub(crate) struct PeerOps {
     pub(crate) sessions: Arc<sessions::Sessions>,
     pub(crate) backup_sessions: Arc<Sessions>,
     pub(crate) endpoints: Arc<Endpoints>,
-    pub(crate) live: Arc<Hub>,
     pub(crate) live_links: Arc<Links>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) transaction_shards: Arc<transactions::Shards>,
@@ -164,7 +163,6 @@ impl PeerOps {
             }
             // A combined call does not contain another one.
             OpKind::Combined => None,
-            OpKind::ReplyGrantQuery => self.reply_grant(op),
             OpKind::Copies => self.copies(op).await,
             OpKind::AwaitRevision => self.await_revision(op).await,
             OpKind::WriteCatalog => self.write_catalog(op).await,
@@ -245,14 +243,6 @@ impl PeerOps {
         let reply = span.instrument(Box::pin(request.execute(&self.backup_sessions, group))).await;
         span.succeed();
         Some(wire::encode_reply(&Ok::<_, MessageError>(reply)))
-    }
-
-    fn reply_grant(&self, query: &[u8]) -> Option<Vec<u8>> {
-        let query: ReplyGrantQuery = wire::decode(query)?;
-        let span = peer_span(OpKind::ReplyGrantQuery, CATALOG);
-        let is_granted = query.execute(&self.live);
-        span.succeed();
-        Some(wire::encode_reply(&Ok::<_, MessageError>(is_granted)))
     }
 
     fn session_query(&self, query: &[u8]) -> Option<Vec<u8>> {

@@ -15,13 +15,10 @@ use super::metrics::Metrics;
 use super::reply_grants::GrantsByToken;
 use super::table::Table;
 use crate::config::Settings;
-use crate::route::Router;
 
 /// The live subjects of one broker.
 pub struct Hub {
     pub(super) node: NodeId,
-    /// `None` in unit tests, which have no peer calls.
-    pub(super) router: Option<Arc<Router>>,
     /// `None` in unit tests.
     pub(super) captures: Option<Arc<Captures>>,
     pub(super) metrics: Metrics,
@@ -43,16 +40,15 @@ struct CacheLine(AtomicU64);
 impl Hub {
     pub(crate) fn new(
         context: &Context<Settings>,
-        router: &Arc<Router>,
+        node: NodeId,
         captures: Arc<Captures>,
     ) -> Arc<Self> {
         let has_tokens = context.token_verifier().is_some();
         let inboxes = if has_tokens { InboxRule::Private } else { InboxRule::Public };
         let hub = Arc::new(Self {
-            router: Some(router.clone()),
             captures: Some(captures),
             budget: Some(context.budget().clone()),
-            ..Self::detached(router.node.id(), &context.config, inboxes, &context.metrics)
+            ..Self::detached(node, &context.config, inboxes, &context.metrics)
         });
         if has_tokens {
             let expiring = hub.clone();
@@ -62,7 +58,7 @@ impl Hub {
         hub
     }
 
-    /// Creates a hub that makes no peer calls and has no memory budget.
+    /// Creates a hub that has no captures and no memory budget.
     pub(super) fn detached(
         node: NodeId,
         config: &Settings,
@@ -72,7 +68,6 @@ impl Hub {
         let table = Table::new(inboxes);
         Self {
             node,
-            router: None,
             captures: None,
             budget: None,
             metrics: Metrics::new(registry),

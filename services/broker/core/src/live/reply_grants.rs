@@ -10,11 +10,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use messaging::catalog::CATALOG;
-use serde::{Deserialize, Serialize};
 
 use super::Hub;
-use crate::route::{OpKind, PeerRequest};
 
 /// A token may answer a request for at least this time, unless it receives too many others.
 const GENERATION_TIME: Duration = Duration::from_secs(600);
@@ -87,33 +84,29 @@ impl GrantsByToken {
     }
 }
 
-/// Asks whether a token has received a reply subject on the addressed broker. A REST responder reads
-/// on one connection and replies on another, which a load balancer may send to any broker.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ReplyGrantQuery {
-    pub(super) token: String,
-    pub(super) subject: Vec<u8>,
-}
-
-impl PeerRequest for ReplyGrantQuery {
-    const KIND: OpKind = OpKind::ReplyGrantQuery;
-    const IDEMPOTENT: bool = true;
-    type Reply = bool;
-}
-
-impl ReplyGrantQuery {
-    pub(crate) fn execute(&self, hub: &Hub) -> bool {
-        let grants = lock(&hub.reply_grants.0).get(&self.token).cloned();
-        grants.is_some_and(|grants| grants.contains(&self.subject))
+impl Hub {
+    /// Answers another broker's [query](super::Link::has_reply_grant).
+    pub(super) fn has_reply_grant(&self, token: &str, subject: &[u8]) -> bool {
+        let grants = lock(&self.reply_grants.0).get(token).cloned();
+        grants.is_some_and(|grants| grants.contains(subject))
     }
 
-    /// Returns true if any linked broker has the grant.
-    pub(super) async fn ask_peers(&self, hub: &Hub) -> bool {
-        let Some(router) = &hub.router else { return false };
-        let brokers = hub.table().linked_brokers();
-        let calls: FuturesUnordered<_> =
-            brokers.into_iter().map(|broker| router.call(broker, CATALOG, self)).collect();
-        let any_grant = calls.any(|reply| std::future::ready(matches!(reply, Ok(true))));
+    /// Returns true if `token` has received the reply subject on any linked broker. A REST responder
+    /// reads on one connection and replies on another, which a load balancer may send to any broker.
+    pub(super) async fn peer_has_reply_grant(&self, token: &str, subject: &[u8]) -> bool {
+        let links = self.table().links().to_vec();
+        let mut queries = FuturesUnordered::new();
+        for attached in links {
+            queries.push(attached.link.has_reply_grant(token, subject));
+        }
+        let any_grant = async move {
+            while let Some(is_granted) = queries.next().await {
+                if is_granted {
+                    return true;
+                }
+            }
+            false
+        };
         tokio::time::timeout(QUERY_TIMEOUT, any_grant).await.unwrap_or(false)
     }
 }

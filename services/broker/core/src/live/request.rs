@@ -7,9 +7,7 @@ use chassis::Caller;
 use chassis::operation_span::OperationSpan;
 use messaging::live::INBOX_PREFIX;
 
-use super::{
-    Client, Hub, Message, OwnedMessage, PublishError, ReplyGrantQuery, RequestError, spans,
-};
+use super::{Client, Hub, Message, OwnedMessage, PublishError, RequestError, spans};
 
 /// Returns the subject of a new private inbox, whose ID has 128 random bits.
 pub fn new_inbox() -> String {
@@ -75,12 +73,11 @@ impl Hub {
             wait.await;
         }
         let mut result = publisher.publish(&message);
-        if let (Err(PublishError::Forbidden(_)), Some(token)) = (&result, caller.name()) {
-            let query =
-                ReplyGrantQuery { token: token.to_owned(), subject: message.subject.to_vec() };
-            if Box::pin(span.instrument(query.ask_peers(self))).await {
-                result = publisher.publish_granted(&message);
-            }
+        if matches!(result, Err(PublishError::Forbidden(_)))
+            && let Some(token) = caller.name()
+            && Box::pin(self.peer_has_reply_grant(token, message.subject)).await
+        {
+            result = publisher.publish_granted(&message);
         }
         if let Some(pause) = publisher.flush() {
             pause.wait().await;

@@ -54,6 +54,9 @@ pub(crate) trait Link: Send + Sync {
     /// Queues a change of interest. The hub is locked, so this method must not call it.
     fn interest(&self, interest: &Interest<'_>);
 
+    /// Asks the broker whether `token` has received `subject` as a reply subject. A failure counts as no.
+    fn has_reply_grant(&self, token: &str, subject: &[u8]) -> BoxFuture<'static, bool>;
+
     fn wake(&self);
 
     fn drained(&self) -> BoxFuture<'_, ()>;

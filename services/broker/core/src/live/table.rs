@@ -105,8 +105,8 @@ impl Table {
         self.links.iter().find(|link| link.broker == broker)
     }
 
-    pub(super) fn linked_brokers(&self) -> Vec<NodeId> {
-        self.links.iter().map(|link| link.broker).collect()
+    pub(super) fn links(&self) -> &[Arc<AttachedLink>] {
+        &self.links
     }
 
     /// Adds a subscription. If it is the first one of an inbox, `token` becomes the owner.

@@ -77,6 +77,10 @@ impl Link for Recorder {
         self.record(format!("{pattern} {} = {members}", group.unwrap_or("-")));
     }
 
+    fn has_reply_grant(&self, _: &str, _: &[u8]) -> BoxFuture<'static, bool> {
+        std::future::ready(false).boxed()
+    }
+
     fn wake(&self) {
         Sink::wake(self);
     }

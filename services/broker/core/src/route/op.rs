@@ -147,7 +147,6 @@ pub(crate) enum OpKind {
     PollLink,
     StoreAcks,
     ListConsumers,
-    ReplyGrantQuery,
 }
 
 /// The replica that can execute an operation.

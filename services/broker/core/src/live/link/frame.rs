@@ -30,6 +30,7 @@ const MESSAGE: u8 = 6;
 const CALL: u8 = 7;
 const CALL_REPLY: u8 = 8;
 const HEARTBEAT: u8 = 9;
+const GRANT_QUERY: u8 = 10;
 
 /// The first frame in each direction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +60,11 @@ pub(super) enum Control<'a> {
     /// The reply to the oldest call that has none yet.
     CallReply(&'a [u8]),
     Heartbeat,
+    /// A call whose reply is the byte 1 if the token may publish to this reply subject, and otherwise 0.
+    GrantQuery {
+        token: &'a str,
+        subject: &'a [u8],
+    },
 }
 
 /// A decoded frame.
@@ -94,6 +100,9 @@ impl Control<'_> {
             Self::Confirm(count) => encode_postcard(CONFIRM, count, out),
             Self::Call(request) => encode_bytes(CALL, request, out),
             Self::CallReply(reply) => encode_bytes(CALL_REPLY, reply, out),
+            Self::GrantQuery { token, subject } => {
+                encode_postcard(GRANT_QUERY, &(token, subject), out)
+            }
             Self::Heartbeat => encode_bytes(HEARTBEAT, &[], out),
         }
     }
@@ -180,6 +189,8 @@ pub(super) fn decode(frame: &[u8]) -> Result<Frame<'_>, FrameError> {
         CONFIRM => postcard::from_bytes(body).map(Control::Confirm),
         CALL => Ok(Control::Call(body)),
         CALL_REPLY => Ok(Control::CallReply(body)),
+        GRANT_QUERY => postcard::from_bytes(body)
+            .map(|(token, subject)| Control::GrantQuery { token, subject }),
         HEARTBEAT => Ok(Control::Heartbeat),
         _ => return Ok(Frame::Unknown),
     };

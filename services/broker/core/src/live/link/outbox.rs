@@ -110,16 +110,23 @@ impl Outbox {
 
     /// Queues a call. The receiver fails if the link closes before the reply has arrived.
     pub(super) fn call(&self, request: &[u8]) -> Result<oneshot::Receiver<Vec<u8>>, CallError> {
+        if request.len() >= MAX_FRAME_BYTES {
+            return Err(CallError::Full);
+        }
+        self.send_call(&Control::Call(request))
+    }
+
+    fn send_call(&self, call: &Control<'_>) -> Result<oneshot::Receiver<Vec<u8>>, CallError> {
         let mut state = self.lock();
         if state.is_closed {
             return Err(CallError::NoLink);
         }
-        if request.len() >= MAX_FRAME_BYTES || state.backlog_bytes() >= MAX_CALL_BYTES {
+        if state.backlog_bytes() >= MAX_CALL_BYTES {
             return Err(CallError::Full);
         }
         let (caller, reply) = oneshot::channel();
         state.calls.push_back(caller);
-        state.push(&Control::Call(request));
+        state.push(call);
         drop(state);
         self.wake();
         Ok(reply)
@@ -244,6 +251,14 @@ impl Link for Outbox {
 
     fn interest(&self, interest: &Interest<'_>) {
         self.lock().push(&Control::Interest(*interest));
+    }
+
+    fn has_reply_grant(&self, token: &str, subject: &[u8]) -> BoxFuture<'static, bool> {
+        let reply = self.send_call(&Control::GrantQuery { token, subject });
+        Box::pin(async move {
+            let Ok(reply) = reply else { return false };
+            reply.await.is_ok_and(|reply| reply == [1])
+        })
     }
 
     fn wake(&self) {

@@ -268,6 +268,10 @@ impl Reader<'_> {
             Control::Call(request) => {
                 outbox.send(&Control::CallReply(&links.calls.handle(request)));
             }
+            Control::GrantQuery { token, subject } => {
+                let is_granted = links.hub.has_reply_grant(token, subject);
+                outbox.send(&Control::CallReply(&[u8::from(is_granted)]));
+            }
             Control::CallReply(reply) => {
                 let caller = outbox.next_caller();
                 let caller = caller.ok_or(CloseReason::Protocol("a reply without a call"))?;
