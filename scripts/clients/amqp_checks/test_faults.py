@@ -69,17 +69,17 @@ class Leaders(fixture.RoundChecks, fixture.ClusterTest):
         self.assertEqual([body[0] for body in self.bodies(channel, "blocked", 8)], list(range(8)))
 
     @fixture.quartet_only
-    def test_methods_wait_for_election_that_outlasts_route_timeout(self):
+    def test_consume_waits_for_slow_election(self):
         self.declare_replicated("slow")
         channel = self.confirming_channel(0)
         channel.basic_publish("", "slow", b"job")
         with ThreadPoolExecutor() as executor:
             with self.servers.paused(1), self.servers.paused(2):
-                getting = executor.submit(channel.basic_get, "slow", auto_ack=True)
+                consuming = executor.submit(self.bodies, channel, "slow")
                 # The broker has failed this request after the time for which it waits for a leader.
                 with self.assertRaisesRegex(RuntimeError, "returned 50"):
                     self.servers.rest("GET", "queues/slow/consumers")
-            self.assertEqual(getting.result()[2], b"job")
+            self.assertEqual(consuming.result(), [b"job"])
 
     def test_messages_of_killed_broker_go_to_other_consumer(self):
         leader, follower = self.declare_replicated("abandoned")
