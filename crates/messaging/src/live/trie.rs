@@ -3,6 +3,11 @@
 //! A match follows the literal edge and the `*` edge of each node that it reaches. Its cost depends
 //! on the patterns that match a prefix of the subject, and on no others.
 
+#![expect(
+    clippy::disallowed_types,
+    reason = "the hasher has a fixed seed, and no log stores the trie"
+)]
+
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 

@@ -23,7 +23,7 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(server: Arc<Server>, accepted: &mut wire::Client) -> Self {
         let max_pending_bytes = server.broker.live.settings().max_pending_bytes;
-        let pusher = accepted.pusher(usize::try_from(max_pending_bytes).unwrap_or(usize::MAX));
+        let pusher = accepted.pusher(max_pending_bytes);
         Self {
             endpoints: Endpoints { client: accepted.address, server: accepted.local_address },
             listing: accepted.listing.clone(),

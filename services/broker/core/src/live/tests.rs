@@ -116,7 +116,7 @@ fn listen(client: &Client, pattern: &str, group: Option<&str>) -> Listener {
 struct Remote {
     link: Arc<Recorder>,
     peer: Peer,
-    _attachment: super::peer::Attachment,
+    _attachment: peer::Attachment,
 }
 
 impl Remote {

@@ -106,10 +106,10 @@ impl Protocol for Connection {
         let session = self.session.take();
         let is_subscriber = session.is_some_and(|session| session.subscriptions.len() > 0);
         match reason {
-            CloseReason::Draining if self.events.follows_cluster() => {
-                if !self.has_announced_shutdown {
-                    return Reply::bytes(self.updated_info());
-                }
+            CloseReason::Draining
+                if self.events.follows_cluster() && !self.has_announced_shutdown =>
+            {
+                return Reply::bytes(self.updated_info());
             }
             CloseReason::SlowReader | CloseReason::MemoryBudget if is_subscriber => {
                 self.client.server.metrics.slow_consumers.inc();
