@@ -117,6 +117,15 @@ impl Relay {
         self.link.send_replace(link);
     }
 
+    /// Cuts the link, and waits until its connections are closed. Without that wait, a connection can
+    /// miss a short cut.
+    pub async fn cut(&self) {
+        self.set(Link::Cut);
+        // The listener has one receiver, and the connections have the others.
+        let is_closed = async || self.link.receiver_count() == 1;
+        crate::poll::eventually("the relay has closed its connections", is_closed).await;
+    }
+
     /// Forwards new connections to `target`, given as `ip:port` or `http://ip:port`. With `None`,
     /// the relay closes them.
     pub fn point_to(&self, target: Option<&str>) {

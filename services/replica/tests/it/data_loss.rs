@@ -295,7 +295,7 @@ async fn interrupted_snapshot_transfer_restarts_automatically() {
             cluster.status(1).await["resyncs"]["snapshot"].as_u64() >= Some(attempt)
         })
         .await;
-        cluster.peer[0].set(Link::Cut);
+        cluster.peer[0].cut().await;
         eventually("the replica is disconnected", async || {
             cluster.status(1).await["primary"]["connected"] == false
         })
