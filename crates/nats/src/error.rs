@@ -2,7 +2,7 @@
 //!
 //! Clients compare the texts with those of nats-server. They keep the connection after a permissions
 //! violation, and reconnect after a stale connection. After a text that they do not know, most close
-//! the connection for good.
+//! the connection permanently.
 
 use std::fmt::{self, Write as _};
 

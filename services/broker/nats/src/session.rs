@@ -130,7 +130,7 @@ impl Session {
             return self.client.reject(&error, cause);
         }
         // nats-server treats such a subject, as in `a..b`, as one without subscribers. An error would
-        // make a client close its connection for good. A pedantic client has already had one.
+        // make a client close its connection permanently. A pedantic client has already had one.
         if !self.options.pedantic {
             self.client.report(&error, cause);
         }

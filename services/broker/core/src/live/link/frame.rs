@@ -40,7 +40,7 @@ pub(super) struct Hello {
     pub(super) name: String,
 }
 
-/// The state of a broker that the clients of other brokers are told about.
+/// The state of a broker that the other brokers report to their clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Status {
     pub(super) address: Option<String>,
