@@ -17,8 +17,8 @@ pub const CONSUMERS: &str = "/v1/node/consumers";
 #[non_exhaustive]
 pub struct ConsumedResource {
     /// `topic`, `topic-pattern`, `subscription`, `consumer-group`, `queue`, `stream`, `key`,
-    /// `key-prefix`, `key-range`, `service`, `election`, `session`, `node`, `catalog`, `channel` or
-    /// `pattern`. Later releases may add values.
+    /// `key-prefix`, `key-range`, `service`, `election`, `session`, `node`, `catalog`, `channel`,
+    /// `pattern` or `live-subject`. Later releases may add values.
     pub kind: String,
     /// The first 256 bytes of the name. For a subscription, it is the name of the topic, and for a
     /// key range, the first key.
