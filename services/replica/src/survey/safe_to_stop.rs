@@ -19,13 +19,24 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const LAGGING: &str = "is catching up";
 
+/// Removes the health checks from a survey when it is dropped. The checks hold the survey, so the
+/// two would otherwise keep each other and the node's files alive.
+struct HealthGuard(Survey);
+
+impl Drop for HealthGuard {
+    fn drop(&mut self) {
+        let health = self.0.state().health.take();
+        // The checks are dropped without the lock.
+        drop(health);
+    }
+}
+
 impl Survey {
-    /// Includes `health` in the reports until `stop`. It must be released then, because its checks
-    /// hold the survey.
+    /// Includes `health` in the reports until `stop`, or until the future is dropped.
     pub(crate) async fn report_health(self, health: Health, stop: CancellationToken) {
         self.state().health = Some(health);
+        let _guard = HealthGuard(self);
         stop.cancelled().await;
-        self.state().health = None;
     }
 
     /// Adds the fields that the safe-to-stop check of another member needs.

@@ -1,9 +1,12 @@
 //! Data directories that contradict the configuration, are incomplete, or do not belong in the group.
 
+use std::path::Path;
+
 use chassis::clock::Clock;
 use replica::{Config, Role};
 use reqwest::StatusCode;
 use testkit::{copy_dir, eventually};
+use tokio::runtime::Runtime;
 
 use crate::cluster_fixture::Cluster;
 use crate::support::{config, http, replace_dir, send, start_standalone};
@@ -178,4 +181,27 @@ async fn peer_url_that_reaches_other_node_is_named() {
     let wrong = cluster.peer[1].url.clone();
     cluster.run_with(2, |config| config.replication.members[0].peer_url = wrong).await.unwrap();
     cluster.faulted(2, "of member `replica-1` reaches node `replica-2`").await;
+}
+
+/// Returns the number of this process's open files below `dir`.
+fn open_files(dir: &Path) -> usize {
+    let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+    let files = descriptors.filter_map(|descriptor| std::fs::read_link(descriptor.path()).ok());
+    files.filter(|file| file.starts_with(dir)).count()
+}
+
+#[test]
+fn dropping_the_runtime_of_a_running_node_closes_its_files() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path().canonicalize().unwrap();
+    let runtime = Runtime::new().unwrap();
+    runtime.block_on(async {
+        let node = start_standalone(&dir).await;
+        let response = send(http().put(format!("{}/v1/kv/a", node.url)).body("1")).await;
+        assert_eq!(response.status, StatusCode::OK);
+        assert!(open_files(&dir) > 0);
+    });
+    drop(runtime);
+    let closed = eventually("the files are closed", async || open_files(&dir) == 0);
+    Runtime::new().unwrap().block_on(closed);
 }
