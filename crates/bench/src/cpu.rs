@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::host;
+use crate::host::{self, ContextSwitches};
 use crate::systems::Cluster;
 
 /// Cumulative CPU times at one moment.
@@ -14,6 +14,7 @@ pub(crate) struct CpuSnapshot(CpuSpent);
 pub(crate) struct CpuSpent {
     /// One entry per server, the leader's first.
     pub(crate) servers: Option<Vec<Duration>>,
+    pub(crate) server_switches: Option<ContextSwitches>,
     pub(crate) generator: Option<Duration>,
     machine: Option<Duration>,
 }
@@ -23,6 +24,7 @@ impl CpuSnapshot {
         let servers = cluster.cpu_times(leader);
         Self(CpuSpent {
             servers,
+            server_switches: cluster.context_switches(),
             generator: host::cpu_time(generator_pid),
             machine: host::busy_time(),
         })
@@ -40,7 +42,10 @@ impl CpuSnapshot {
             now.into_iter().zip(then).map(|(now, then)| now.saturating_sub(*then)).collect()
         });
         let generator = delta(self.0.generator, before.generator);
-        CpuSpent { servers, generator, machine: delta(self.0.machine, before.machine) }
+        let switches = self.0.server_switches.zip(before.server_switches);
+        let server_switches = switches.map(|(now, then)| now.since(then));
+        let machine = delta(self.0.machine, before.machine);
+        CpuSpent { servers, server_switches, generator, machine }
     }
 }
 

@@ -31,6 +31,49 @@ pub(crate) fn thread_cpu_time(pid: u32, name: &str) -> Option<Duration> {
     Some(Duration::from_millis(ticks * 1_000 / TICKS_PER_SECOND))
 }
 
+/// How often threads have left a core.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ContextSwitches {
+    /// A thread went to sleep, so that something had to wake it.
+    pub(crate) voluntary: u64,
+    /// The kernel gave the core of a running thread to another.
+    pub(crate) involuntary: u64,
+}
+
+impl ContextSwitches {
+    pub(crate) const fn plus(self, other: Self) -> Self {
+        Self {
+            voluntary: self.voluntary + other.voluntary,
+            involuntary: self.involuntary + other.involuntary,
+        }
+    }
+
+    /// The counts of a process decrease when one of its threads exits.
+    pub(crate) const fn since(self, before: Self) -> Self {
+        Self {
+            voluntary: self.voluntary.saturating_sub(before.voluntary),
+            involuntary: self.involuntary.saturating_sub(before.involuntary),
+        }
+    }
+}
+
+/// Returns the context switches of the current threads of a process.
+pub(crate) fn context_switches(pid: u32) -> Option<ContextSwitches> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
+    let statuses =
+        threads.filter_map(|thread| fs::read_to_string(thread.path().join("status")).ok());
+    statuses.filter_map(|status| parse_context_switches(&status)).reduce(ContextSwitches::plus)
+}
+
+fn parse_context_switches(status: &str) -> Option<ContextSwitches> {
+    let count =
+        |name: &str| status.lines().find_map(|line| line.strip_prefix(name))?.trim().parse().ok();
+    Some(ContextSwitches {
+        voluntary: count("voluntary_ctxt_switches:")?,
+        involuntary: count("nonvoluntary_ctxt_switches:")?,
+    })
+}
+
 fn cpu_ticks(stat: &str) -> Option<u64> {
     // The command name, in parentheses, may contain any character.
     let (_, fields) = stat.rsplit_once(") ")?;
@@ -188,6 +231,13 @@ mod tests {
     fn cpu_ticks_ignore_parentheses_in_command_name() {
         let stat = "7 (a) b) S 1 2 3 4 5 6 7 8 9 10 21 34 0 0";
         assert_eq!(cpu_ticks(stat), Some(55));
+    }
+
+    #[test]
+    fn context_switches_distinguish_sleeps_from_preemptions() {
+        let status = "Name:\tx\nnonvoluntary_ctxt_switches:\t3\nvoluntary_ctxt_switches:\t40\n";
+        let switches = ContextSwitches { voluntary: 40, involuntary: 3 };
+        assert_eq!(parse_context_switches(status), Some(switches));
     }
 
     #[test]

@@ -27,6 +27,10 @@ pub(crate) struct Sample {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) admission: Option<Admission>,
     pub(crate) cpu_us_per_request: CpuPerRequest,
+    /// How often a thread of a server slept and was woken.
+    pub(crate) wakeups_per_request: Option<f64>,
+    /// The wakeups, and the times that a thread of a server was preempted.
+    pub(crate) context_switches_per_request: Option<f64>,
     /// Number of cores that other processes kept busy. A high value makes the run unreliable.
     pub(crate) other_cores: Option<f64>,
 }
@@ -120,6 +124,8 @@ impl Sample {
         let per_request = |spent: Duration| spent.as_secs_f64() * 1e6 / summary.requests;
         let has_requests = summary.requests > 0.0;
         let servers = spent.servers.as_ref().filter(|_| has_requests);
+        let switches = spent.server_switches.filter(|_| has_requests);
+        let count_per_request = |count: u64| count as f64 / summary.requests;
         Self {
             requests_per_second: summary.requests / summary.length.as_secs_f64(),
             p50_ms: summary.p50_ms,
@@ -132,6 +138,9 @@ impl Sample {
                 servers: servers.map(|all| all.iter().copied().map(per_request).collect()),
                 generator: spent.generator.filter(|_| has_requests).map(per_request),
             },
+            wakeups_per_request: switches.map(|switches| count_per_request(switches.voluntary)),
+            context_switches_per_request: switches
+                .map(|switches| count_per_request(switches.voluntary + switches.involuntary)),
             other_cores: spent.other_cores(summary.length),
         }
     }
@@ -161,6 +170,10 @@ impl Sample {
                 servers: servers.filter(|servers| !servers.is_empty()),
                 generator: optional_median(runs, |run| run.cpu_us_per_request.generator),
             },
+            wakeups_per_request: optional_median(runs, |run| run.wakeups_per_request),
+            context_switches_per_request: optional_median(runs, |run| {
+                run.context_switches_per_request
+            }),
             other_cores: optional_median(runs, |run| run.other_cores),
         }
     }
@@ -283,6 +296,8 @@ pub(crate) fn print(title: &str, rows: &[Row]) {
             ("RATIO", format_ratio(ratio.and_then(|ratio| ratio.server_cpu))),
             ("GENERATOR CPU US", optional(median.cpu_us_per_request.generator, 1)),
             ("OTHER CORES", optional(median.other_cores, 2)),
+            ("WAKEUPS", optional(median.wakeups_per_request, 2)),
+            ("SWITCHES", optional(median.context_switches_per_request, 2)),
         ]
     };
     table::print(title, &[0, 2], rows.iter().map(cells));
@@ -293,6 +308,9 @@ pub(crate) fn print(title: &str, rows: &[Row]) {
         say!("A system named *-default acknowledges without fsync, and is not used for RATIO.");
     }
     say!("CPU US: microseconds per request. OTHER CORES: cores used by other processes.");
+    say!(
+        "WAKEUPS, SWITCHES: wakeups and all context switches of the servers' threads per request."
+    );
     for Row { operation, connections, system, api, median, .. } in rows {
         let prefix = format!("{} {api}, {operation}, {connections} connections: ", system.name());
         table::print_error(&prefix, median.first_error.as_deref());
@@ -355,6 +373,8 @@ mod tests {
                 first_error: None,
                 admission: None,
                 cpu_us_per_request: CpuPerRequest { servers: Some(vec![cpu_us]), generator: None },
+                wakeups_per_request: None,
+                context_switches_per_request: None,
                 other_cores: None,
             }
         }

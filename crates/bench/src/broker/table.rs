@@ -106,6 +106,8 @@ pub(super) fn print<'a>(title: &str, rows: impl Iterator<Item = &'a Row> + Clone
             ("RATIO PER CORE", report::format_ratio(row.quartet_per_core)),
             ("CLIENT CPU US", optional(row.median.cpu_us_per_request.generator, 1)),
             ("OTHER CORES", optional(row.median.other_cores, 2)),
+            ("WAKEUPS", optional(row.median.wakeups_per_request, 2)),
+            ("SWITCHES", optional(row.median.context_switches_per_request, 2)),
         ]
     };
     table::print(title, &[0, 2, 3], rows.clone().map(cells));
@@ -117,6 +119,9 @@ pub(super) fn print<'a>(title: &str, rows: impl Iterator<Item = &'a Row> + Clone
         say!("P50, P99: accepted attempts. P99 WITH RETRIES: ms from first attempt to success.");
     }
     say!("CPU US: microseconds per message. OTHER CORES: cores used by other processes.");
+    say!(
+        "WAKEUPS, SWITCHES: wakeups and all context switches of the servers' threads per message."
+    );
     for Row { operation, nodes, system, median, .. } in rows {
         let prefix = format!("{}, {operation}, {nodes}-node cluster: ", system.name());
         table::print_error(&prefix, median.first_error.as_deref());

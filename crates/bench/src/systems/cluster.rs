@@ -9,7 +9,7 @@ use super::readiness::{PROBE_TIMEOUT, Probe};
 use super::server::{Server, ServerSpec};
 use super::system::System;
 use crate::etcd_api;
-use crate::host::{self, Memory};
+use crate::host::{self, ContextSwitches, Memory};
 use crate::load::Endpoint;
 use crate::poll::poll;
 
@@ -112,6 +112,13 @@ impl Cluster {
         let mut times: Vec<Duration> = self.members.iter().map(time).collect::<Option<_>>()?;
         times.rotate_left(leader);
         Some(times)
+    }
+
+    /// Returns the context switches of all members, or `None` for an external cluster.
+    pub(crate) fn context_switches(&self) -> Option<ContextSwitches> {
+        self.members.iter().try_fold(ContextSwitches::default(), |total, member| {
+            Some(total.plus(host::context_switches(member.process.as_ref()?.pid())?))
+        })
     }
 
     /// Stops all processes and waits for them to exit.
