@@ -13,6 +13,7 @@ test_tools="optional:nextest optional:etcd optional:openssl $fault_tools"
 step default format "" "rustfmt" check_format
 step default lint "" "ShellCheck, Ruff and mypy" scripts/lint
 step default clippy "" "Clippy, with warnings as errors" check_clippy
+step default notices "" "The license texts of the dependencies" check_notices
 step full deny cargo-deny "Licenses, bans and sources of the dependencies" cargo deny --locked check licenses bans sources
 step full grafana go "The Grafana dashboard" scripts/check-grafana
 step full rustdoc "" "The library docs, with warnings as errors" check_rustdoc
@@ -27,6 +28,8 @@ step full systemd "programs systemd" "The systemd units" scripts/check-systemd
 step full manifests "programs kubectl" "The Kubernetes manifests" scripts/check-kubernetes
 step full prometheus "programs prometheus" "Alert rules, scraping and the dashboard's queries" scripts/check-prometheus
 step full packages "programs optional:gdb" "The tarball and the Debian packages" scripts/test-package --rows 100
+step full optimize "llvm-profdata openssl" "The profile-guided build of a tiny workspace" qa optimize_check
+step full training "programs openssl" "A short run of the training load" qa training --scale 0.02
 suite_steps full
 step full tutorial "programs openssl" "The tutorial as written, with the client crate as a Git dependency" \
     scripts/test-docs --literal docs/tutorial.md
@@ -59,6 +62,8 @@ check_clippy() {
     rust_component clippy clippy
     cargo clippy --locked --quiet --workspace --all-targets -- -D warnings
 }
+
+check_notices() { deploy/notices/generate >/dev/null; }
 
 check_rustdoc() { RUSTDOCFLAGS="-D warnings" cargo doc --locked --quiet --workspace --no-deps; }
 

@@ -51,6 +51,13 @@ install_semver_checks() {
         PATH="$directory/bin:$PATH"
 }
 
+# The version must be that of the compiler's LLVM.
+install_llvm_profdata() {
+    local version
+    version=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+    debian_program "llvm-profdata-$version" "llvm-$version"
+}
+
 # install_clients SUITE:PART: lets the prefetch install the clients of a suite's part.
 install_clients() { scripts/test-suite "${1%:*}" --only "${1#*:}" --install; }
 
@@ -69,6 +76,7 @@ provide() {
         systemd) debian_program systemd-analyze systemd ;;
         postgresql) install_debian postgresql python3-venv ;;
         prometheus) has promtool || { update_debian_index && (find_prometheus); } ;;
+        llvm-profdata) install_llvm_profdata ;;
         nextest) has cargo-nextest || find_conda_package cargo-nextest 0.9.132 ;;
         cargo-deny) has cargo-deny || find_conda_package cargo-deny 0.19 ;;
         semver-checks) install_semver_checks ;;
