@@ -120,10 +120,11 @@ class Channel:
         self.connection = connection
         self.input = connection.makefile("rb")
 
-    def open(self, virtual_host: str) -> None:
+    def open(self, virtual_host: str, password: str = "guest") -> None:
         self.connection.sendall(b"AMQP\x00\x00\x09\x01")
         self.expect(Method.CONNECTION_START)
-        login = table({}) + short_string("PLAIN") + long_string(b"\0guest\0guest") + short_string("en_US")
+        credentials = long_string(f"\0guest\0{password}".encode())
+        login = table({}) + short_string("PLAIN") + credentials + short_string("en_US")
         self.send(Method.CONNECTION_START_OK, login, CONNECTION_CHANNEL)
         self.expect(Method.CONNECTION_TUNE)
         no_heartbeats = 0

@@ -46,6 +46,7 @@ class Api(Enum):
     LEAVE_GROUP = (13, 0)
     SYNC_GROUP = (14, 0)
     LIST_GROUPS = (16, 5)
+    SASL_HANDSHAKE = (17, 1)
     CREATE_TOPICS = (19, 2)
     INIT_PRODUCER_ID = (22, 0)
     ADD_PARTITIONS_TO_TXN = (24, 0)
@@ -53,6 +54,7 @@ class Api(Enum):
     END_TXN = (26, 0)
     TXN_OFFSET_COMMIT = (28, 0)
     DESCRIBE_CONFIGS = (32, 1)
+    SASL_AUTHENTICATE = (36, 0)
     CONSUMER_GROUP_HEARTBEAT = (68, 0)
 
 
@@ -92,13 +94,17 @@ class Member:
 
 
 def call(port: int, api: Api, body: bytes) -> Reader:
+    with socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS) as connection:
+        return exchange(connection, api, body)
+
+
+def exchange(connection: socket.socket, api: Api, body: bytes) -> Reader:
     key, version = api.value
     correlation_id = 1
     request = int16(key) + int16(version) + int32(correlation_id) + string("fixture") + body
-    with socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS) as connection:
-        connection.sendall(blob(request))
-        with connection.makefile("rb") as stream:
-            response = Reader(stream.read(int.from_bytes(stream.read(4))))
+    connection.sendall(blob(request))
+    with connection.makefile("rb") as stream:
+        response = Reader(stream.read(int.from_bytes(stream.read(4))))
     if response.int32() != correlation_id:
         raise ConnectionError(f"the broker did not respond to {api.name}")
     return response

@@ -1,0 +1,1 @@
+"""Clients of the compatible protocols, for scripts/test-compose and scripts/test-kubernetes."""
