@@ -29,7 +29,8 @@ def old_release_has_kafka():
 
 
 def old_programs():
-    return mock.patch.dict(os.environ, PATH=os.environ["OTHER_VERSION_BIN"])
+    """The old release's directory has only the services, so `quartet` is the current one."""
+    return mock.patch.dict(os.environ, PATH=os.pathsep.join([os.environ["OTHER_VERSION_BIN"], os.environ["PATH"]]))
 
 
 def start_old(cluster, *nodes):
