@@ -1,0 +1,1 @@
+"""Rolling upgrades while clients of every protocol write and read."""
