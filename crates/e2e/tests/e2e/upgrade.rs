@@ -1,7 +1,8 @@
 //! Rolling upgrades and rollbacks under load.
 //!
 //! The tests need the binaries of another version in the directory `OTHER_VERSION_BIN`.
-//! `scripts/test-upgrade` builds them and runs the tests.
+//! `scripts/test-upgrade` builds them and runs the tests. `NEW_VERSION_BIN` may name the binaries
+//! of the current version, such as optimized ones.
 
 use std::path::{Path, PathBuf};
 
@@ -18,6 +19,11 @@ const LOAD: u64 = 30;
 /// Returns the directory of the other version's binaries.
 fn other() -> PathBuf {
     std::env::var_os("OTHER_VERSION_BIN").expect("OTHER_VERSION_BIN is set").into()
+}
+
+/// Returns the directory of the current version's binaries, or `None` for those of this build.
+fn current() -> Option<PathBuf> {
+    std::env::var_os("NEW_VERSION_BIN").map(PathBuf::from)
 }
 
 /// The last point at which a service can roll back.
@@ -38,9 +44,11 @@ async fn roll(
     let client = nodes[0].client().clone();
     let urls = nodes.each_ref().map(|node| node.url(""));
     let load = Load::start(move |number| write(&client, &urls[number as usize % 3], number));
+    let current = current();
+    let new = current.as_deref();
     let steps: &[_] = match rollback {
-        Rollback::AfterUpgrade => &[(None, 3), (Some(other), 3)],
-        Rollback::BeforeLastNode => &[(None, 2), (Some(other), 2), (None, 3)],
+        Rollback::AfterUpgrade => &[(new, 3), (Some(other), 3)],
+        Rollback::BeforeLastNode => &[(new, 2), (Some(other), 2), (new, 3)],
     };
     for &(version, count) in steps {
         for node in &mut nodes[..count] {
@@ -120,7 +128,7 @@ async fn new_log_commands_wait_for_last_member() {
         let is_known = request(&nodes[0]).send().await.unwrap().status().is_success();
         for index in 0..3 {
             nodes[index].terminate().await;
-            nodes[index].run_as(None);
+            nodes[index].run_as(current().as_deref());
             nodes[index].restart().await;
             let expected = if is_known || index == 2 { 200 } else { 409 };
             let status = async || request(&nodes[0]).send().await.unwrap().status().as_u16();
@@ -160,7 +168,10 @@ async fn replica_upgrade_and_rollback_keep_every_write() {
 #[ignore = "needs the programs of a release: scripts/test-upgrade"]
 async fn gateway_and_broker_of_different_versions_interoperate() {
     let other = other();
-    for (gateway_version, broker_version) in [(Some(&*other), None), (None, Some(&*other))] {
+    let current = current();
+    let old = Some(other.as_path());
+    let new = current.as_deref();
+    for (gateway_version, broker_version) in [(old, new), (new, old)] {
         let mut broker = Node::prepared("broker", "");
         broker.run_as(broker_version);
         broker.restart().await;
