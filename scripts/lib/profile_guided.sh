@@ -47,8 +47,10 @@ find_profile_tools() {
 # compile_into DIRECTORY FLAG PROGRAM...: builds in a target directory of its own, and sets `compiled` to the directory
 # of the programs.
 #
-# The profile identifies a function by its symbol, which depends on the Cargo profile and the features. Both builds
-# must therefore agree in those. `--target` keeps the flags away from build scripts and macros.
+# The profile identifies a function by its symbol. A symbol depends on the Cargo profile and the features, and also on
+# the other programs of the same build: Cargo compiles a crate differently if a dependent crate is also a `cdylib`.
+# The instrumented and the final build must therefore name the same programs.
+# `--target` keeps the flags away from build scripts and macros.
 compile_into() {
     local directory=$1 flag=$2 host flags separator=$'\x1f'
     shift 2
@@ -66,11 +68,11 @@ compile_into() {
     compiled="$directory/$host/dist"
 }
 
-# build_instrumented SERVICE...: builds the services so that they count what they execute. Sets `instrumented` to
-# their directory. The training starts its nodes with the CLI.
+# build_instrumented PROGRAM...: builds the programs so that they count what they execute. Sets `instrumented` to
+# their directory.
 build_instrumented() {
     echo "building the instrumented programs" >&2
-    compile_into "$optimized/instrumented" "-Cprofile-generate=$counts" quartet "${@/#/quartet-}"
+    compile_into "$optimized/instrumented" "-Cprofile-generate=$counts" "$@"
     instrumented=$compiled
 }
 
@@ -115,4 +117,20 @@ build_with_profile() {
     echo "building with the profile" >&2
     compile_into "$optimized/final" "-Cprofile-use=$merged_profile" "$@"
     install -D -t "$directory" "${@/#/$compiled/}"
+}
+
+# crate_identity FILE: prints the identity of a program's own crate, as its v0 symbols contain it. The identity is a
+# hash over that crate and all of its dependencies.
+crate_identity() {
+    local name=${1##*/}
+    LC_ALL=C grep -aoE "Cs[0-9A-Za-z]+_${#name}${name//-/_}" "$1" | sort -u
+}
+
+# require_same_symbols PROGRAM DIRECTORY: fails unless the program has the symbols of the instrumented one. The
+# compiler would silently ignore the counts of all other symbols.
+require_same_symbols() {
+    local expected
+    expected=$(crate_identity "$instrumented/$1") || die "the instrumented $1 has no symbols"
+    [ "$(crate_identity "$2/$1")" = "$expected" ] ||
+        die "the profile does not apply to $1, because its symbols differ from those of the instrumented program"
 }

@@ -11,24 +11,27 @@ from qa import ROOT, SERVICES
 
 PROGRAMS = {"quartet", *(f"quartet-{name}" for name in (*SERVICES, "backup", "bench"))}
 
-MANIFEST = """
-[package]
-name = "tiny"
-edition = "2024"
+WORKSPACE = """
+[workspace]
+resolver = "3"
+members = ["crates/*"]
 
 [profile.dist]
 inherits = "release"
+lto = "fat"
 strip = "debuginfo"
 """
 
-PROGRAM = """
+LIBRARY = """
 #[inline(never)]
-fn serve(request: u64) -> u64 {
+pub fn serve(request: u64) -> u64 {
     std::hint::black_box(request) % 7
 }
+"""
 
+PROGRAM = """
 fn main() {
-    println!("{}", (0..100_000).map(serve).sum::<u64>());
+    println!("{}", (0..100_000).map(shared::serve).sum::<u64>());
 }
 """
 
@@ -51,16 +54,26 @@ class OptimizeTest(unittest.TestCase):
         shutil.copytree(ROOT / "scripts/lib", self.root / "scripts/lib")
         for script in ("lib.sh", "optimize"):
             shutil.copy(ROOT / "scripts" / script, self.root / "scripts")
-        self.write("Cargo.toml", MANIFEST)
+        self.write("Cargo.toml", WORKSPACE)
         self.write("scripts/qa/training/__main__.py", TRAINING)
+        self.write_crate("shared", "lib.rs", LIBRARY, [])
+        # As in the real workspace, a `cdylib` below the archiver changes how Cargo compiles a crate of the services.
+        self.write_crate("native", "lib.rs", "", ["shared"], '[lib]\ncrate-type = ["lib", "cdylib"]')
         for program in PROGRAMS:
-            self.write(f"src/bin/{program}.rs", PROGRAM)
+            dependencies = ["shared", "native"] if program == "quartet-backup" else ["shared"]
+            self.write_crate(program, "main.rs", PROGRAM, dependencies)
         subprocess.run(["cargo", "generate-lockfile", "--quiet"], cwd=self.root, check=True)
 
     def write(self, name: str, text: str) -> None:
         file = self.root / name
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(text)
+
+    def write_crate(self, name: str, file: str, source: str, dependencies: list[str], tables: str = "") -> None:
+        paths = "".join(f'{dependency}.path = "../{dependency}"\n' for dependency in dependencies)
+        manifest = f'[package]\nname = "{name}"\nedition = "2024"\n[dependencies]\n{paths}{tables}'
+        self.write(f"crates/{name}/Cargo.toml", manifest)
+        self.write(f"crates/{name}/src/{file}", source)
 
     def optimize(self, *services: str, **variables: str) -> subprocess.CompletedProcess[str]:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("QUARTET_")}
@@ -69,7 +82,7 @@ class OptimizeTest(unittest.TestCase):
         return subprocess.run(command, env=environment | variables, capture_output=True, text=True)
 
     def optimized_programs(self, result: subprocess.CompletedProcess[str]) -> set[str]:
-        """Checks that all programs exist and have symbols, and returns those that were built with a profile."""
+        """Checks that all programs exist and have symbols, and returns the services that were built with a profile."""
         self.assertEqual(result.returncode, 0, result.stderr)
         optimized = set()
         for program in PROGRAMS:
@@ -77,7 +90,8 @@ class OptimizeTest(unittest.TestCase):
             sections = subprocess.check_output(["readelf", "--section-headers", "--wide", path], text=True)
             self.assertIn(".symtab", sections)
             self.assertNotIn("__llvm_prf", sections)
-            if ".text.hot" in sections:
+            # The hot function of the shared crate does not show whether another program has a profile of its own.
+            if ".text.hot" in sections and program.removeprefix("quartet-") in SERVICES:
                 optimized.add(program)
         return optimized
 
@@ -97,13 +111,21 @@ class OptimizeTest(unittest.TestCase):
         self.assertNotIn("Compiling", repeated.stderr)
         self.assertEqual(self.take_trained(), [])
 
-        self.write("src/bin/quartet-broker.rs", PROGRAM.replace("% 7", "% 9"))
+        self.write("crates/quartet-broker/src/main.rs", PROGRAM.replace("100_000", "200_000"))
         self.assertEqual(self.optimized_programs(self.optimize()), services)
         self.assertEqual(self.take_trained(), sorted(SERVICES))
 
     def test_only_named_service_is_optimized(self) -> None:
         self.assertEqual(self.optimized_programs(self.optimize("gateway")), {"quartet-gateway"})
         self.assertEqual(self.take_trained(), ["gateway"])
+
+    def test_profile_that_does_not_apply_fails_the_build(self) -> None:
+        script = self.root / "scripts/optimize"
+        final_build = 'build_with_profile "$result" "${programs[@]}"'
+        script.write_text(script.read_text().replace(final_build, f"{final_build} quartet-backup"))
+        result = self.optimize("gateway")
+        self.assertEqual((result.returncode, result.stdout), (1, ""))
+        self.assertIn("the profile does not apply to quartet-gateway", result.stderr)
 
     def test_failed_training_fails_the_build(self) -> None:
         self.write("scripts/qa/training/__main__.py", TRAINING + "sys.exit(1)")
