@@ -83,7 +83,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let [registrations, methods, routes, clusters] = mirrors;
     let discovery = registrations.as_ref().map(|mirror| discover(mirror, &context));
     let services = discovery.as_ref().map(Discovery::watch);
-    let (methods, routes) = start_registries(etcd.as_ref(), methods, routes, &context);
+    let (methods, mut routes) = start_registries(etcd.as_ref(), methods, routes, &context);
     let (clusters, prober) = ClusterFilter::new(clusters.as_ref().map(Mirror::watch), &context);
 
     let gateway = build_gateway(&context)?;
@@ -97,6 +97,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
         upstream_updates: discovery::update_counter(&context.metrics),
         registrations: registrations.as_ref().map(Mirror::watch),
         routes: routes.watch(),
+        applied_revision: routes.wait_for_applier(),
         file: file.clone(),
         dns,
         zone: config.base.zone.clone(),

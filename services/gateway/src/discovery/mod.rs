@@ -57,6 +57,8 @@ pub(crate) struct Sources {
     /// The keys from which `services` is decoded.
     pub registrations: Option<watch::Receiver<Arc<Snapshot>>>,
     pub routes: watch::Receiver<Arc<Documents<RouteSpec>>>,
+    /// The revision of the stored routes that the route table contains.
+    pub applied_revision: watch::Sender<i64>,
     pub file: watch::Receiver<Arc<FileContents>>,
     pub dns: DnsResolver,
     /// The zone of this gateway.
@@ -157,6 +159,7 @@ impl Sources {
         }
         gateway.shared.table.load().retire_deleted(&table);
         gateway.shared.table.store(Arc::new(table));
+        self.applied_revision.send_replace(stored.revision);
     }
 
     /// Rebuilds the upstreams of the services whose registrations have changed.

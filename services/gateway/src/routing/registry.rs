@@ -87,6 +87,8 @@ pub(crate) struct Registry<T> {
     etcd: Option<Etcd>,
     features: Features,
     documents: watch::Receiver<Arc<Documents<T>>>,
+    /// The revision that requests use, if another task derives their state from the documents.
+    applied_revision: Option<watch::Receiver<i64>>,
 }
 
 /// The reason why a document could not be read, written or deleted.
@@ -226,7 +228,14 @@ impl<T: Document> Registry<T> {
                 stop.run_until_cancelled(following).await;
             });
         }
-        Self { prefix, etcd, features, documents }
+        Self { prefix, etcd, features, documents, applied_revision: None }
+    }
+
+    /// Makes each write also wait until the returned sender has published its revision.
+    pub(crate) fn wait_for_applier(&mut self) -> watch::Sender<i64> {
+        let (sender, receiver) = watch::channel(0);
+        self.applied_revision = Some(receiver);
+        sender
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<Documents<T>>> {
@@ -349,11 +358,17 @@ impl<T: Document> Registry<T> {
         format!("{}{name}", self.prefix)
     }
 
-    /// Waits until this gateway's watch reaches `revision`. A timeout is not an error: the write is
+    /// Waits until this gateway's requests see `revision`. A timeout is not an error: the write is
     /// stored, and other gateways may already see it.
     async fn wait_until_visible(&self, revision: i64) {
-        let mut documents = self.documents.clone();
-        let visible = documents.wait_for(|documents| documents.revision >= revision);
+        // A closed channel means that the gateway is stopping.
+        let visible = async {
+            let mut documents = self.documents.clone();
+            let _ = documents.wait_for(|documents| documents.revision >= revision).await;
+            if let Some(mut applied) = self.applied_revision.clone() {
+                let _ = applied.wait_for(|applied| *applied >= revision).await;
+            }
+        };
         if tokio::time::timeout(VISIBILITY_TIMEOUT, visible).await.is_err() {
             tracing::warn!(
                 revision,

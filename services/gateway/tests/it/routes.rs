@@ -41,6 +41,24 @@ pub(crate) fn get(gateway: &Running<Config>, path: &str) -> reqwest::RequestBuil
     http().get(format!("{}{path}", gateway.url))
 }
 
+// With one thread, the task that rebuilds the route table always runs before the next request.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn route_serves_the_first_request_after_its_put() {
+    let backend = Backend::always("ok").await;
+    let etcd = FakeEtcd::start().await;
+    let mut config = Config::default();
+    config.base.coordinator.endpoints = vec![etcd.url.clone()];
+    config.base.data_dir = std::path::PathBuf::new();
+    // The other tests use virtual time, which needs a runtime with one thread.
+    let gateway = chassis::testing::start(config, gateway::start).await;
+    for number in 0..200 {
+        let path = format!("/route-{number}");
+        put(&gateway, &path[1..], &backend, json!({"match": {"path_prefix": path}})).await;
+        let response = get(&gateway, &path).send().await.unwrap();
+        assert_eq!(response.status(), StatusCode::OK, "{path}");
+    }
+}
+
 #[tokio::test]
 async fn path_host_and_headers_are_rewritten() {
     let backend = Backend::start(|_| {
