@@ -46,7 +46,7 @@ build_for_local_cluster() {
 
 # Incremental state only costs time in a one-off run. A directory that has it would be rebuilt without it.
 disable_incremental_unless_used() {
-    compgen -G "$bin/incremental/*" >/dev/null || export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+    compgen -G "$target/debug/incremental/*" >/dev/null || export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 }
 
 # Released instructions run the programs from target/quick. A build with the `quick` profile replaces these links.
