@@ -72,6 +72,8 @@ compile_into() {
 # their directory.
 build_instrumented() {
     echo "building the instrumented programs" >&2
+    local -x INNER_RUSTC_WRAPPER=${RUSTC_WRAPPER:-}
+    local -x RUSTC_WRAPPER="$root/scripts/lib/unoptimized_link.sh"
     compile_into "$optimized/instrumented" "-Cprofile-generate=$counts" "$@"
     instrumented=$compiled
 }
@@ -89,7 +91,8 @@ update_profile() {
         # The variable is set last, so that it applies only to the nodes and not to the CLI.
         bin=$instrumented with_programs env LLVM_PROFILE_FILE="$counts/$service/%m.profraw" \
             python3 -m qa.training "$service" >&2 || die "the training of the $service failed"
-        "$profdata" merge --output="$counts/$service.profdata" "$counts/$service"/*.profraw
+        # The crate of `main.rs` was not optimized, so the compiler would warn that its counts do not match.
+        "$profdata" merge --no-function="quartet_$service" --output="$counts/$service.profdata" "$counts/$service"/*.profraw
     done
     merge_with_equal_weights "${@/#/$counts/}"
     rm -rf "$counts"

@@ -24,14 +24,18 @@ strip = "debuginfo"
 
 LIBRARY = """
 #[inline(never)]
-pub fn serve(request: u64) -> u64 {
+fn serve(request: u64) -> u64 {
     std::hint::black_box(request) % 7
+}
+
+pub fn run(requests: u64) {
+    println!("{}", (0..requests).map(serve).sum::<u64>());
 }
 """
 
 PROGRAM = """
 fn main() {
-    println!("{}", (0..100_000).map(shared::serve).sum::<u64>());
+    shared::run(100_000);
 }
 """
 
@@ -84,6 +88,7 @@ class OptimizeTest(unittest.TestCase):
     def optimized_programs(self, result: subprocess.CompletedProcess[str]) -> set[str]:
         """Checks that all programs exist and have symbols, and returns the services that were built with a profile."""
         self.assertEqual(result.returncode, 0, result.stderr)
+        self.assertNotIn("hash mismatch", result.stderr)
         optimized = set()
         for program in PROGRAMS:
             path = Path(result.stdout.rstrip("\n"), program)
@@ -118,6 +123,19 @@ class OptimizeTest(unittest.TestCase):
     def test_only_named_service_is_optimized(self) -> None:
         self.assertEqual(self.optimized_programs(self.optimize("gateway")), {"quartet-gateway"})
         self.assertEqual(self.take_trained(), ["gateway"])
+
+    def test_only_instrumented_programs_are_linked_without_optimization(self) -> None:
+        log = self.root / "compilations"
+        self.write("wrapper", f'#!/bin/sh\necho "$*" >>"{log}"\nexec "$@"\n')
+        (self.root / "wrapper").chmod(0o755)
+        result = self.optimize("gateway", RUSTC_WRAPPER=str(self.root / "wrapper"))
+        self.assertEqual(self.optimized_programs(result), {"quartet-gateway"})
+
+        unoptimized = [line for line in log.read_text().splitlines() if "-Copt-level=0" in line]
+        self.assertEqual(len(unoptimized), 2, "the user's wrapper links the CLI and the gateway")
+        for compilation in unoptimized:
+            self.assertIn("--crate-type bin", compilation)
+            self.assertIn("-Cprofile-generate", compilation)
 
     def test_profile_that_does_not_apply_fails_the_build(self) -> None:
         script = self.root / "scripts/optimize"
