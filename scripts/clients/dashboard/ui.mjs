@@ -168,7 +168,8 @@ try {
       signal("replica-3", "SIGKILL");
     }
     assert.equal(await page.getByTestId("verdict").innerText(), "Unhealthy");
-    assert.match(await page.locator("#health").innerText(), /broker-2 is down/);
+    // The map shows the gateway's own probes. This finding needs the report of another broker, which can come later.
+    await page.locator("#health").getByText("broker-2 is down").waitFor();
     await checkPages(page, ["/upstreams", "/services", ""], "failure");
   });
 
