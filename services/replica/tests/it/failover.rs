@@ -156,22 +156,23 @@ async fn deposed_primary_does_not_evaluate_preconditions() {
     let cluster = start(3).await;
     let old = cluster.primary().await;
     let next = (old + 1) % 3;
-    assert_eq!(cluster.put(old, "a", "1").await.status, StatusCode::OK);
+    // Each level has a key of its own. The old primary may learn of its successor and forward a
+    // write, which can then change the key's version even though it misses its deadline.
+    let levels = ["async", "quorum"];
+    for ack in levels {
+        assert_eq!(cluster.put(old, ack, "1").await.status, StatusCode::OK);
+    }
     cluster.converged().await;
     cluster.link(old, Link::Cut);
     cluster.promote(next).await;
-    let mut newest = cluster.put(next, "a", "2").await;
-    assert_eq!(newest.status, StatusCode::OK, "{newest:?}");
-    for ack in ["async", "quorum"] {
-        let put = http().put(cluster.url(old, &format!("/v1/kv/a?ack={ack}"))).body("3");
+    for ack in levels {
+        let newest = cluster.put(next, ack, "2").await;
+        assert_eq!(newest.status, StatusCode::OK, "{newest:?}");
+        let put = http().put(cluster.url(old, &format!("/v1/kv/{ack}?ack={ack}"))).body("3");
         let put = put.header("if-match", newest.header("etag")).header("x-deadline-ms", "500");
         let put = send(put).await;
         // The precondition holds on the new primary.
         assert_ne!(put.status, StatusCode::PRECONDITION_FAILED, "{ack}: {put:?}");
-        if put.status == StatusCode::OK {
-            // The old primary has learned of its successor and forwarded the write.
-            newest = put;
-        }
     }
 }
 
