@@ -3,11 +3,11 @@
 use std::io::{self, Read};
 
 use archive::{BaseItem, Change, Replay, ReplayError, Target};
-use bytes::{Buf as _, Bytes};
+use bytes::{Buf as _, BytesMut};
 use consensus::{Entry, Index, Term};
 
 use super::{ArchivedEntry, Cursor, PART, SERVICE};
-use crate::backup::{BackupError, MAGIC};
+use crate::backup::{BackupError, CHECKSUM_BYTES, MAGIC};
 use crate::state_machine::apply_entry;
 use crate::store::{DecodeError, Revision, Store, TimedCommand};
 
@@ -132,9 +132,11 @@ fn read_base(input: &mut Replay<impl Read>) -> Result<Store, StoreReplayError> {
         Some(BaseItem::Part(name)) => return Err(StoreReplayError::Part(name)),
         _ => return Err(ReplayError::Order("a part of the base backup").into()),
     }
-    let mut part = PartReader { input, chunk: Bytes::new(), failure: None };
+    let mut part = PartReader { input, unread: BytesMut::new(), failure: None };
     let store = decode_backup(&mut part);
-    while part.next_chunk() {}
+    while part.next_chunk() {
+        part.unread.clear();
+    }
     match part.failure {
         Some(failure) => Err(failure),
         None => Ok(store?),
@@ -149,10 +151,11 @@ fn decode_backup(mut file: impl Read) -> Result<Store, BackupError> {
     Ok(Store::decode_from(file).map_err(|_unreadable| BackupError::Checksum)??)
 }
 
-/// The data of the base's only part. A failure appears as its end.
+/// The data of the base's only part, without the backup's checksum, which the store would decode as
+/// its optional last field. A failure appears as the end of the data.
 struct PartReader<'a, R> {
     input: &'a mut Replay<R>,
-    chunk: Bytes,
+    unread: BytesMut,
     failure: Option<StoreReplayError>,
 }
 
@@ -163,7 +166,7 @@ impl<R: Read> PartReader<'_, R> {
             return false;
         }
         match self.input.next_base() {
-            Ok(Some(BaseItem::Data(data))) => self.chunk = data,
+            Ok(Some(BaseItem::Data(data))) => self.unread.extend_from_slice(&data),
             Ok(Some(BaseItem::Part(name))) => self.failure = Some(StoreReplayError::Part(name)),
             Ok(None) => return false,
             Err(error) => self.failure = Some(error.into()),
@@ -174,9 +177,49 @@ impl<R: Read> PartReader<'_, R> {
 
 impl<R: Read> Read for PartReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.is_empty() && self.next_chunk() {}
-        let len = buffer.len().min(self.chunk.len());
-        self.chunk.copy_to_slice(&mut buffer[..len]);
+        while self.unread.len() <= CHECKSUM_BYTES && self.next_chunk() {}
+        let len = buffer.len().min(self.unread.len().saturating_sub(CHECKSUM_BYTES));
+        self.unread.copy_to_slice(&mut buffer[..len]);
         Ok(len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use archive::Frame;
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::backup::archive::start;
+    use crate::backup::write_file;
+
+    /// Returns the input of a restore that has only a base, in frames of `frame_bytes`.
+    fn base_of(store: &Store, frame_bytes: usize) -> Vec<u8> {
+        let mut file = Vec::new();
+        write_file(store, &mut file).unwrap();
+        let part = Frame::Part { name: PART.to_owned(), is_reusable: false };
+        let mut frames = vec![Frame::Start(start(store)), part];
+        frames.extend(file.chunks(frame_bytes).map(Bytes::copy_from_slice).map(Frame::Data));
+        let checkpoint = Cursor::of_base(store, Index(1), 0).checkpoint();
+        frames.extend([Frame::Checkpoint(checkpoint), Frame::End, Frame::End]);
+        frames.iter().flat_map(archive::encode).collect()
+    }
+
+    /// About one checksum in 16 is also a valid list of cluster IDs.
+    #[test]
+    fn checksum_of_base_is_not_decoded_as_ancestors() {
+        for cluster_id in 1..=200 {
+            let mut original = Store::default();
+            original.renew_ids(cluster_id);
+            let mut restored = original.clone();
+            restored.record_ancestor();
+            for store in [original, restored] {
+                for frame_bytes in [1, CHECKSUM_BYTES, 1000] {
+                    let input = base_of(&store, frame_bytes);
+                    let replayed = replay(input.as_slice(), Target::Latest).unwrap();
+                    assert_eq!(replayed.store.ancestors(), store.ancestors());
+                }
+            }
+        }
     }
 }
