@@ -4,6 +4,8 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use consensus::{
@@ -108,9 +110,24 @@ pub(crate) struct Start {
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) catch_up: watch::Sender<Option<CatchUpTarget>>,
     pub(crate) applied: watch::Receiver<Index>,
+    pub(crate) announced_commit: AnnouncedCommit,
     /// Set if a backfill was interrupted.
     pub(crate) resume: Option<Resume>,
     pub(crate) done: oneshot::Sender<()>,
+}
+
+/// The highest commit index that a peer may have learned from this node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AnnouncedCommit(Arc<AtomicU64>);
+
+impl AnnouncedCommit {
+    pub(crate) fn set(&self, index: Index) {
+        self.0.store(index.0, Ordering::Release);
+    }
+
+    pub(crate) fn get(&self) -> Index {
+        Index(self.0.load(Ordering::Acquire))
+    }
 }
 
 /// The commit indexes that the leader of `term` named while the local replica could not reach them.

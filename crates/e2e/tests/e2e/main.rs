@@ -53,6 +53,8 @@ mod salvage;
 #[cfg(test)]
 mod security;
 #[cfg(test)]
+mod slow_leader;
+#[cfg(test)]
 mod stalled_partition;
 #[cfg(test)]
 mod trace;

@@ -62,6 +62,7 @@ impl Driver {
         match effect {
             Effect::Persist(persist) => self.disk.persist(group, persist),
             Effect::Send { to, message } => {
+                self.note_announced_commit(group);
                 self.driver_metrics.note_sent(to, group, &message);
                 self.frame_for(to).messages.push((group, message));
             }
@@ -101,6 +102,15 @@ impl Driver {
                 tracing::error!(%group, reason, "Raft group stopped: safety invariant violated");
                 self.stop_group(group);
             }
+        }
+    }
+
+    /// Records the commit index of a group before a message can tell it to a peer.
+    fn note_announced_commit(&self, group: GroupId) {
+        if let Some(raft) = self.multi.group(group)
+            && let Some(announced) = self.announced_commits.get(&group)
+        {
+            announced.set(raft.commit());
         }
     }
 
@@ -158,6 +168,7 @@ impl Driver {
         self.spans.note_step_down(group, None);
         self.waiters.remove(&group);
         self.applied.remove(&group);
+        self.announced_commits.remove(&group);
         self.lag.remove(group);
         self.abort_copies(group);
         self.fail_forwards_to_old_leader(group, None);

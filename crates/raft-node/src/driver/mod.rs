@@ -44,7 +44,7 @@ use crate::apply::{ApplyInput, Waiter};
 use crate::config::Adopt;
 use crate::error::ProposeError;
 use crate::identity::NodeDescriptor;
-use crate::inbox::{Input, Leadership, PendingRead, Proposal, Start};
+use crate::inbox::{AnnouncedCommit, Input, Leadership, PendingRead, Proposal, Start};
 use crate::membership::MemberInfo;
 use crate::metrics::Metrics;
 use crate::snapshots::backfill::Backfiller;
@@ -96,6 +96,7 @@ pub(crate) struct Driver {
     stopped: StoppedGroups,
     /// The applied index of each group.
     applied: BTreeMap<GroupId, watch::Receiver<Index>>,
+    announced_commits: BTreeMap<GroupId, AnnouncedCommit>,
     /// Proposers of appended entries, passed to the apply task with the next commit.
     waiters: BTreeMap<GroupId, Vec<Waiter>>,
     pending: PendingProposals,
@@ -168,6 +169,7 @@ impl Driver {
             leadership: BTreeMap::new(),
             stopped: StoppedGroups::default(),
             applied: BTreeMap::new(),
+            announced_commits: BTreeMap::new(),
             waiters: BTreeMap::new(),
             pending: PendingProposals::default(),
             driver_metrics: DriverMetrics::new(parts.metrics, parts.lags),
@@ -426,10 +428,12 @@ impl Driver {
     }
 
     fn start(&mut self, start: Start) {
-        let Start { group, raft, leadership, catch_up, applied, resume, done } = start;
+        let Start { group, raft, leadership, catch_up, applied, announced_commit, resume, done } =
+            start;
         self.stopped.remove(group);
         self.leadership.insert(group, leadership);
         self.applied.insert(group, applied);
+        self.announced_commits.insert(group, announced_commit);
         self.lag.add(group, catch_up);
         let membership = raft.membership().clone();
         if positions::is_sole_voter(&raft, self.multi.node()) {

@@ -13,18 +13,21 @@ use tokio::time::{Duration, Instant};
 use crate::apply::{ApplyInput, Callback};
 use crate::error::{ControlError, Failure, ProposeError, QueryError};
 use crate::groups::Shared;
-use crate::inbox::{CatchUpTarget, Control, Input, Leadership, PendingRead, Proposal, call};
+use crate::inbox::{
+    AnnouncedCommit, CatchUpTarget, Control, Input, Leadership, PendingRead, Proposal, call,
+};
 use crate::proposal_steps::{EntryOutcome, ProposalSteps};
 use crate::snapshots::retained::below;
 use crate::state_machine::{StateMachine, lock_machine};
 
 /// Maximum time that a call waits for a leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to a Raft group with the state machine `M`.
 pub struct Group<M> {
     pub(super) id: GroupId,
     pub(super) applied: watch::Receiver<Index>,
+    pub(super) announced_commit: AnnouncedCommit,
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) catch_up: watch::Receiver<Option<CatchUpTarget>>,
     /// Cannot be upgraded once the group has stopped on this node.
@@ -64,6 +67,7 @@ impl<M> Clone for Group<M> {
         Self {
             id: self.id,
             applied: self.applied.clone(),
+            announced_commit: self.announced_commit.clone(),
             leadership: self.leadership.clone(),
             catch_up: self.catch_up.clone(),
             machine: self.machine.clone(),

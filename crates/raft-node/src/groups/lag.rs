@@ -1,8 +1,11 @@
-//! The lag of a local replica behind its leader. `driver::lag` detects it.
+//! The lag of a local replica behind the other members. `driver::lag` detects that of a follower.
 
+use consensus::Index;
 use tokio::time::Duration;
 
 use super::Group;
+use super::group::LEADER_TIMEOUT;
+use crate::error::QueryError;
 use crate::state_machine::StateMachine;
 
 /// Interval at which [`Group::lagged_for`] checks a replica that lags.
@@ -43,6 +46,39 @@ impl<M: StateMachine> Group<M> {
             } else if targets.changed().await.is_err() {
                 return std::future::pending().await;
             }
+        }
+    }
+
+    /// Waits until this leader has applied every entry that it has reported as committed.
+    ///
+    /// The followers can commit and apply an entry before the leader has synced it, and one of them
+    /// then acknowledges the write. Unlike [`barrier`](Self::barrier), this call sends no message,
+    /// and therefore does not confirm the leadership.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the wait takes 5 s, or if this node stops leading during it.
+    pub async fn catch_up_with_followers(&self) -> Result<(), QueryError> {
+        let index = self.announced_commit.get();
+        if *self.applied.borrow() >= index {
+            return Ok(());
+        }
+        // Boxed to keep the slow path out of this future.
+        Box::pin(self.wait_as_leader_for(index)).await
+    }
+
+    async fn wait_as_leader_for(&self, index: Index) -> Result<(), QueryError> {
+        let mut applied = self.applied.clone();
+        let mut leadership = self.leadership.clone();
+        tokio::select! {
+            biased;
+            reached = applied.wait_for(|applied| *applied >= index) => {
+                reached.map(drop).map_err(|_| QueryError::Stopped)
+            }
+            deposed = leadership.wait_for(|now| !now.is_here) => {
+                Err(QueryError::NotLeader { leader: deposed.ok().and_then(|now| now.leader) })
+            }
+            () = tokio::time::sleep(LEADER_TIMEOUT) => Err(QueryError::NotLeader { leader: None }),
         }
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::Duration;
 use super::{Group, Groups, InitialMembership, random_u64};
 use crate::apply::{ApplyInput, RestoredMachine};
 use crate::error::StartError;
-use crate::inbox::{Input, Leadership, Resume, Start, call};
+use crate::inbox::{AnnouncedCommit, Input, Leadership, Resume, Start, call};
 use crate::membership::MemberInfo;
 use crate::mutants::{self, Mutant};
 use crate::snapshots::compaction::Compaction;
@@ -175,6 +175,7 @@ impl Groups {
         let started = call(&self.shared.apply, |done| ApplyInput::Start { group, machine, done });
         let applied = started.await.ok_or(StartError::Stopped)?;
 
+        let announced_commit = AnnouncedCommit::default();
         let start = |done| {
             Input::Start(Box::new(Start {
                 group,
@@ -182,6 +183,7 @@ impl Groups {
                 leadership: leadership_sender,
                 catch_up: catch_up_sender,
                 applied: applied.clone(),
+                announced_commit: announced_commit.clone(),
                 resume,
                 done,
             }))
@@ -189,7 +191,15 @@ impl Groups {
         call(&self.shared.driver, start).await.ok_or(StartError::Stopped)?;
         self.shared.applied_indexes().insert(group, applied.clone());
         let shared = self.shared.clone();
-        Ok(Group { id: group, applied, leadership, catch_up, machine: weak_machine, shared })
+        Ok(Group {
+            id: group,
+            applied,
+            announced_commit,
+            leadership,
+            catch_up,
+            machine: weak_machine,
+            shared,
+        })
     }
 
     fn raft_config(&self, group: GroupId) -> RaftConfig {

@@ -341,7 +341,7 @@ pub(crate) struct AwaitReply {
 
 impl Op for AwaitReply {
     const KIND: OpKind = OpKind::Answer;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     type On = QueueHandle;
     type Reply = Option<StoredMessage>;
 
@@ -420,7 +420,7 @@ pub(crate) struct ReplyAddressQuery {
 
 impl Op for ReplyAddressQuery {
     const KIND: OpKind = OpKind::Question;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     const IDEMPOTENT: bool = true;
     type On = QueueHandle;
     type Reply = (SettleOutcome, ReplyAddress);

@@ -100,6 +100,9 @@ impl Op for UpdateLink {
         if has_subscriptions {
             wait_for_returning_consumers(&ctx).await?;
         }
+        if gets > 0 {
+            ctx.group.catch_up_with_followers().await?;
+        }
         // A deposed leader must not report a consumer as exclusive, or a queue as empty.
         let needs_confirmation = has_subscriptions || update.attaches || gets > 0;
         let now = ctx.node().now_ms();

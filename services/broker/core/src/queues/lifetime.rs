@@ -64,7 +64,7 @@ impl LifetimeReply {
 
 impl Op for LifetimeRequest {
     const KIND: OpKind = OpKind::QueueLifetime;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     type On = QueueHandle;
     type Reply = LifetimeReply;
 

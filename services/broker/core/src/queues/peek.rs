@@ -64,7 +64,7 @@ pub(crate) struct Peek {
 
 impl Op for Peek {
     const KIND: OpKind = OpKind::Peek;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     const IDEMPOTENT: bool = true;
     type On = QueueHandle;
     type Reply = PeekReply;

@@ -82,7 +82,7 @@ pub(crate) struct Receive {
 
 impl Op for Receive {
     const KIND: OpKind = OpKind::Receive;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     const IDEMPOTENT: bool = true;
     type On = QueueHandle;
     type Reply = Vec<Job>;

@@ -47,7 +47,7 @@ pub(crate) struct QueueStatsQuery;
 
 impl Op for QueueStatsQuery {
     const KIND: OpKind = OpKind::QueueLook;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     const IDEMPOTENT: bool = true;
     type On = QueueHandle;
     type Reply = QueueStats;

@@ -120,6 +120,9 @@ impl Router {
         let route = on.route();
         loop {
             if let RouteTarget::Leader { group, led } = route.resolve()? {
+                if O::RUNS_ON == RunsOn::CaughtUpLeader {
+                    group.catch_up_with_followers().await?;
+                }
                 return op.run(OpContext::new(self, on, group, Some(led), state)).await;
             }
             let hint = route.leader(self.node.id());
@@ -266,6 +269,9 @@ impl Router {
 
 /// Executes an operation on the local replica. A long poll ends early if the replica is removed.
 async fn run_here<S, O: Op<S>>(op: O, ctx: OpContext<O::On, S>) -> Result<O::Reply, MessageError> {
+    if O::RUNS_ON == RunsOn::CaughtUpLeader {
+        ctx.group.catch_up_with_followers().await?;
+    }
     if !<O as Op<S>>::IDEMPOTENT || Op::wait_ms(&op) == 0 {
         return op.run(ctx).await;
     }

@@ -153,6 +153,9 @@ pub(crate) enum OpKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunsOn {
     Leader,
+    /// The leader, after it has applied the writes that its followers have acknowledged. An operation
+    /// needs this if its result depends on all messages that were stored before it.
+    CaughtUpLeader,
     AnyReplica,
     /// The replica that receives the request, even if it is still catching up.
     AddressedReplica,

@@ -17,7 +17,7 @@ pub(crate) struct ProbeSubscription {
 
 impl Op for ProbeSubscription {
     const KIND: OpKind = OpKind::ProbeSubscription;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
     /// The reply that a pull would have, if it is certain to be empty.

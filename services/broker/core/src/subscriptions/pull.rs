@@ -227,7 +227,7 @@ pub(crate) struct PullReply {
 
 impl Op for PullPartition {
     const KIND: OpKind = OpKind::Take;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
     /// `None` if the subscription does not exist.

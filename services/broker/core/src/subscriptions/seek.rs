@@ -63,7 +63,7 @@ pub(crate) struct Seek {
 
 impl Op for Seek {
     const KIND: OpKind = OpKind::Seek;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     type On = PartitionHandle;
     type Reply = Option<u64>;
 

@@ -80,7 +80,7 @@ struct LocalStats {
 
 impl Op for SubscriptionStatsQuery {
     const KIND: OpKind = OpKind::SubscriptionLook;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
     type Reply = Option<SubscriptionStats>;

@@ -159,7 +159,7 @@ pub(crate) struct PurgePartition {
 
 impl Op for PurgePartition {
     const KIND: OpKind = OpKind::Purge;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     type On = PartitionHandle;
     type Reply = PurgeReply;
 

@@ -97,7 +97,7 @@ pub(crate) struct Redrive {
 
 impl Op for Redrive {
     const KIND: OpKind = OpKind::Redrive;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     type On = QueueHandle;
     type Reply = RedriveSummary;
 

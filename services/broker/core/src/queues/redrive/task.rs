@@ -116,7 +116,7 @@ impl Queues {
 
 impl Op for RedriveTaskRequest {
     const KIND: OpKind = OpKind::Moves;
-    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     type On = QueueHandle;
     type Reply = Vec<MoveTask>;
 
