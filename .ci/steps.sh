@@ -3,6 +3,7 @@
 #
 # NEEDS lists tools of .ci/tools.sh. The command also runs without an `optional:` tool, and then skips single tests.
 # A step that needs `programs` uses those of the `build` step, because other features would compile most crates again.
+# A step that needs `given-build` uses the programs in QUARTET_BIN, and builds its own without that variable.
 # `suite_steps` adds the steps that the files scripts/clients/*/suite.sh define.
 
 source .ci/semver.sh
@@ -39,7 +40,7 @@ step full releases "programs git $test_tools" "The manual examples and integrati
 step full semver semver-checks "The public library items of every release" check_semver
 step full long-tests "$test_tools" "Rust tests with all simulation seeds and the long fault runs" scripts/test --long
 step full explore programs "The state space of small Raft clusters" scripts/explore
-step full chaos "$fault_tools" "Random faults, two seeds for each kind of cluster" check_chaos
+step full chaos "given-build $fault_tools" "Random faults, two seeds for each kind of cluster" check_chaos
 step full soak "programs java $fault_tools" "All four services under mixed faults for 20 minutes" scripts/chaos soak --seed 1
 step full mistakes "$fault_tools" "Random operator mistakes, three seeds for each kind of cluster" \
     scripts/chaos mistakes all 3 1 2
@@ -49,8 +50,8 @@ suite_steps manual
 step manual advisories cargo-deny "Security advisories; needs access to the RustSec database" \
     cargo deny --locked check advisories
 step manual jaeger "programs go" "Traces in Jaeger; downloads or builds it" scripts/check-jaeger
-step manual compose "debootstrap go" "The Compose cluster; needs a Docker Engine" scripts/test-compose
-step manual kubernetes-pods "debootstrap kubernetes-node" "The manifests on a cluster; needs a Docker Engine" \
+step manual compose "given-build debootstrap go" "The Compose cluster; needs a Docker Engine" scripts/test-compose
+step manual kubernetes-pods "given-build debootstrap kubernetes-node" "The manifests on a cluster; needs a Docker Engine" \
     scripts/test-kubernetes
 
 check_format() {

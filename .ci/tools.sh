@@ -65,6 +65,7 @@ install_clients() { scripts/test-suite "${1%:*}" --only "${1#*:}" --install; }
 provide() {
     case "$1" in
         programs) export QUARTET_BIN="$bin" ;;
+        given-build) [ -z "$built" ] || export QUARTET_BIN="$built" ;;
         etcd) debian_program etcd etcd-server ;;
         chromium | debootstrap | faketime | gdb | git | haproxy | openssl | unbound) debian_program "$1" "$1" ;;
         nginx) debian_program nginx nginx-light ;;
