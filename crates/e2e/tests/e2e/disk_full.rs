@@ -81,6 +81,19 @@ async fn full_coordinator_still_reads_and_deletes() {
     accepted(|| coordinator.put("/v1/kv/next").body(vec![7; BODY_BYTES])).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn allocating_reserve_does_not_make_disk_appear_full() {
+    const SEGMENT_BYTES: usize = 64 << 20;
+    let mut broker = Node::prepared("broker", "");
+    let Some(_disk) = Disk::mount(&broker.data_dir(), DISK) else { return };
+    broker.restart().await;
+    ok(broker.put("/v1/queues/q").json(&json!({}))).await;
+    let reserve = broker.data_dir().join("reserve");
+    eventually("the broker allocates its reserve", async || reserve.exists()).await;
+    let stored = fill(|_| broker.post("/v1/queues/q/messages").body(vec![7; BODY_BYTES])).await;
+    assert!(stored * BODY_BYTES > SEGMENT_BYTES, "the broker stored only {stored} messages");
+}
+
 /// The two queues share every WAL segment, so none is freed without a rewrite.
 #[tokio::test(flavor = "multi_thread")]
 async fn full_broker_accepts_messages_after_one_of_two_queues_is_purged() {

@@ -22,6 +22,7 @@ const RECOVERED_CHECKS: u64 = 10;
 pub(super) struct FullDisk {
     reserve: Arc<SpaceReserve>,
     data_dir: PathBuf,
+    segment_bytes: u64,
     checks: u64,
     /// The check at which the reserve is allocated next.
     acquire_at: u64,
@@ -34,6 +35,7 @@ impl FullDisk {
         Self {
             reserve: Arc::new(reserve),
             data_dir: config.data_dir.clone(),
+            segment_bytes: config.wal.segment_bytes,
             checks: 0,
             acquire_at: 0,
         }
@@ -59,13 +61,21 @@ impl ApplyTask {
         let due = self.groups.iter().filter(|(_, applier)| is_due(applier));
         let due: Vec<GroupId> = due.map(|(group, _)| *group).collect();
         let should_release = is_full || !due.is_empty();
-        // The WAL must not take the released space for another segment.
-        let reserved_bytes = if should_release { 0 } else { state.reserve.held_bytes() };
+        let should_acquire = !should_release && state.checks >= state.acquire_at;
+        let reserved_bytes = if should_release {
+            // The WAL must not take the released space for another segment.
+            0
+        } else if should_acquire && free >= state.segment_bytes + state.reserve.bytes() {
+            // Until the next check, the WAL would otherwise leave room for a second reserve.
+            state.reserve.bytes()
+        } else {
+            state.reserve.held_bytes()
+        };
         self.wal.keep_free(state.reserve.bytes().saturating_sub(reserved_bytes));
         if should_release {
             state.reserve.release();
             state.acquire_at = state.checks + RECOVERED_CHECKS;
-        } else if state.checks >= state.acquire_at {
+        } else if should_acquire {
             state.acquire_at = state.checks + RECOVERED_CHECKS;
             let reserve = Arc::clone(&state.reserve);
             tokio::task::spawn_blocking(move || reserve.acquire());
