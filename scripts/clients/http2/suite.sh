@@ -26,8 +26,18 @@ install_tool() {
         go build -o "h2spec-$h2spec_version" "$package")
 }
 
+# h2spec sends the frames of a case separately. A server that runs between them may finish the stream first, and then
+# ignores the invalid frame. On one core with batch scheduling, a frame does not make the server preempt h2spec.
+share_one_core() {
+    local shell=$BASHPID core
+    core=$(sed -n 's/^Cpus_allowed_list:\s*\([0-9]*\).*/\1/p' /proc/self/status)
+    taskset --cpu-list --pid "$core" "$shell" >/dev/null
+    chrt --batch --pid 0 "$shell"
+}
+
 run_part() {
     local service=$1 port_variable="${1^^}_PORT" report="$work/report" parking
+    share_one_core
     for parking in true false; do
         use_cluster "nodes = [{ service = \"$service\", settings.limits.park_idle_http2 = $parking }]"
         # The summary decides the result, because it also shows skipped tests.
