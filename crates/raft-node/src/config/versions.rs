@@ -6,9 +6,9 @@
 //! new feature becomes available once the last member is upgraded.
 
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use consensus::{Membership, NodeId};
+use consensus::{GroupId, Membership, NodeId};
 
 use crate::error::ProposeError;
 use crate::membership::{MemberInfo, info_of};
@@ -39,6 +39,8 @@ impl fmt::Debug for Commands {
 #[derive(Debug, Default)]
 pub(crate) struct Versions {
     commands: Commands,
+    /// The group that every node is a member of.
+    group: OnceLock<GroupId>,
     /// The other member with the lowest version. `None` before the first update.
     lowest: Mutex<Option<MemberVersion>>,
 }
@@ -52,7 +54,7 @@ struct MemberVersion {
 
 impl Versions {
     pub(crate) fn new(commands: Commands) -> Self {
-        Self { commands, lowest: Mutex::default() }
+        Self { commands, group: OnceLock::new(), lowest: Mutex::default() }
     }
 
     /// Adds this node's command version to `own`.
@@ -60,16 +62,37 @@ impl Versions {
         MemberInfo { commands: self.commands.newest, ..own }
     }
 
-    /// Recomputes the lowest version. Members that have not joined yet are ignored.
-    pub(crate) fn update(&self, me: NodeId, membership: &Membership) {
+    /// Selects the group whose membership changes [`update`](Self::update) the lowest version.
+    pub(crate) fn follow(&self, group: GroupId) {
+        self.group.get_or_init(|| group);
+    }
+
+    /// Sets the lowest version, unless a membership change has set it already. The caller must read
+    /// `membership` after [`follow`](Self::follow), so that no change is missed.
+    pub(crate) fn initialize(&self, me: NodeId, membership: &Membership) {
+        self.lowest().get_or_insert_with(|| self.lowest_in(me, membership));
+    }
+
+    /// Recomputes the lowest version after a membership change of `group`.
+    pub(crate) fn update(&self, me: NodeId, group: GroupId, membership: &Membership) {
+        if self.group.get() == Some(&group) {
+            *self.lowest() = Some(self.lowest_in(me, membership));
+        }
+    }
+
+    fn lowest(&self) -> MutexGuard<'_, Option<MemberVersion>> {
+        self.lowest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Members that have not joined yet are ignored.
+    fn lowest_in(&self, me: NodeId, membership: &Membership) -> MemberVersion {
         let others = membership.members().into_iter().filter(|node| *node != me);
         let versions = others.filter_map(|member| {
             let info = info_of(membership, member);
             (!info.is_awaited).then_some(MemberVersion { version: info.commands, member })
         });
         let own = MemberVersion { version: self.commands.newest, member: me };
-        let lowest = versions.min().unwrap_or(own);
-        *self.lowest.lock().unwrap_or_else(PoisonError::into_inner) = Some(lowest);
+        versions.min().unwrap_or(own)
     }
 
     /// Returns true if every member that has joined has announced at least this release's version.
@@ -84,7 +107,7 @@ impl Versions {
         if needed == 0 {
             return Ok(());
         }
-        match *self.lowest.lock().unwrap_or_else(PoisonError::into_inner) {
+        match *self.lowest() {
             Some(MemberVersion { version, member }) if version < needed => {
                 Err(ProposeError::Outdated { member })
             }
@@ -103,6 +126,7 @@ mod tests {
     use super::*;
 
     const ME: NodeId = NodeId(1);
+    const GROUP: GroupId = GroupId(1);
 
     fn membership(others: &[(u64, u32, bool)]) -> Membership {
         let mut membership = Membership::of([(ME, Bytes::new())]);
@@ -134,13 +158,25 @@ mod tests {
         let versions = Versions::new(Commands { newest: 3, needed });
         assert_eq!(versions.check(&[0]), Ok(()));
         assert_eq!(versions.check(&[1]), Err(ProposeError::NotLeader { leader: None }));
-        versions.update(ME, &membership(&[]));
+        versions.follow(GROUP);
+        versions.initialize(ME, &membership(&[]));
         assert_eq!(versions.check(&[3]), Ok(()), "a sole member supports its own version");
-        versions.update(ME, &membership(&[(2, 3, false), (3, 2, false), (4, 0, true)]));
+        versions.update(ME, GROUP, &membership(&[(2, 3, false), (3, 2, false), (4, 0, true)]));
         assert_eq!(versions.check(&[2]), Ok(()));
         let member = NodeId(3);
         assert_eq!(versions.check(&[3]), Err(ProposeError::Outdated { member }));
-        versions.update(ME, &membership(&[(2, 3, false), (3, 3, false)]));
+        versions.update(ME, GROUP, &membership(&[(2, 3, false), (3, 3, false)]));
         assert_eq!(versions.check(&[3]), Ok(()));
+    }
+
+    #[test]
+    fn stale_membership_and_other_groups_are_ignored() {
+        let versions = Versions::new(Commands { newest: 3, needed: |_| 3 });
+        versions.follow(GROUP);
+        versions.update(ME, GROUP, &membership(&[(2, 3, false)]));
+        let outdated = membership(&[(2, 0, false)]);
+        versions.initialize(ME, &outdated);
+        versions.update(ME, GroupId(2), &outdated);
+        assert_eq!(versions.check(&[]), Ok(()));
     }
 }

@@ -96,13 +96,14 @@ impl Driver {
         self.addresses.is_dirty = true;
     }
 
-    /// Updates the addresses and the published identity after a membership change.
+    /// Updates the command versions, the addresses and the published identity after a membership change.
     pub(super) fn note_members(&mut self, group: GroupId, membership: &Membership) {
+        let me = self.multi.node();
+        self.versions.update(me, group, membership);
         if membership.info.iter().all(|(_, info)| info.is_empty()) {
             let before = self.addresses.by_group.remove(&group).unwrap_or_default();
             return self.retire_addresses(before);
         }
-        let me = self.multi.node();
         let mut names = BTreeMap::new();
         let mut addresses = BTreeMap::new();
         for (node, encoded) in &membership.info {

@@ -31,6 +31,7 @@ mod timed_batches;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::sync::Arc;
 
 use consensus::{GroupId, Index, Message, Multi, NodeId, Output};
 use storage::Wal;
@@ -42,6 +43,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::apply::{ApplyInput, Waiter};
 use crate::config::Adopt;
+use crate::config::versions::Versions;
 use crate::error::ProposeError;
 use crate::identity::NodeDescriptor;
 use crate::inbox::{AnnouncedCommit, Input, Leadership, PendingRead, Proposal, Start};
@@ -87,6 +89,7 @@ pub(crate) struct Driver {
     disk: Disk,
     deferred_compactions: DeferredCompactions,
     pins: LogPins,
+    versions: Arc<Versions>,
     reads: Reads,
     forwards: Forwards,
     fetched: BTreeMap<GroupId, ReceivedSnapshot>,
@@ -130,6 +133,7 @@ pub(crate) struct DriverParts {
     pub(crate) multi: Multi,
     pub(crate) wal: Wal,
     pub(crate) pins: LogPins,
+    pub(crate) versions: Arc<Versions>,
     pub(crate) inbox: mpsc::Receiver<Input>,
     pub(crate) inputs: mpsc::WeakSender<Input>,
     pub(crate) incoming: mpsc::Receiver<Incoming>,
@@ -162,6 +166,7 @@ impl Driver {
             disk: Disk::new(parts.wal, parts.metrics.persist_seconds.clone()),
             deferred_compactions: DeferredCompactions::new(parts.snapshot_interval),
             pins: parts.pins,
+            versions: parts.versions,
             reads: Reads::default(),
             forwards: Forwards::new(),
             fetched: BTreeMap::new(),

@@ -47,6 +47,7 @@ impl Members {
     /// announce. `peer_urls` are additional nodes to query about a removal.
     pub async fn maintain(self, own: MemberInfo, peer_urls: BTreeSet<String>) -> Removed {
         let own = self.shared.versions.with_version(own);
+        self.shared.versions.follow(self.group);
         let announce_at = Instant::now();
         let mut maintenance =
             Maintenance { members: self, own, peer_urls, announce_at, leaderless: 0 };
@@ -73,7 +74,7 @@ impl Maintenance {
     async fn check(&mut self) -> Result<Option<Removed>, MemberError> {
         let status = self.members.status().await?;
         let node = self.node();
-        self.members.shared.versions.update(node, &status.membership);
+        self.members.shared.versions.initialize(node, &status.membership);
         self.gate_run_tables(&status);
         let (settled_index, settled) = &status.settled;
         // A node that has just joined also replays memberships from before its admission.

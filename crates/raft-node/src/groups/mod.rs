@@ -95,7 +95,7 @@ struct Shared {
     recovery: Recovery,
     config: Config,
     started: Instant,
-    versions: Versions,
+    versions: Arc<Versions>,
     /// See [`Groups::use_run_tables_after_upgrade`].
     wants_run_tables: AtomicBool,
     /// The data directory as peers see it; `None` unless a guard is attached.
@@ -182,7 +182,9 @@ impl Groups {
         let started = Instant::now();
         let (lag_sender, lags) = watch::channel(Lags::new());
         let pins = LogPins::default();
+        let versions = Arc::new(Versions::new(config.commands));
         let driver = Driver::new(DriverParts {
+            versions: Arc::clone(&versions),
             pins: pins.clone(),
             multi: Multi::new(multi_config(&config, node, epoch), 0),
             wal: wal.clone(),
@@ -219,7 +221,7 @@ impl Groups {
             apply: apply_sender,
             transport,
             recovery,
-            versions: Versions::new(config.commands),
+            versions,
             wants_run_tables: AtomicBool::new(false),
             summary: ArcSwapOption::empty(),
             start,

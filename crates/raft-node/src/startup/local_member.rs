@@ -52,13 +52,15 @@ impl LocalMember {
     ///
     /// Fails if the directory is unusable or the cluster rejects the node.
     pub async fn open(
-        startup: Startup,
+        mut startup: Startup,
         owner: Owner,
         config: Config,
         host: Host,
         on_cluster_id: impl Fn(&str) + Send + Sync + 'static,
         on_wait: impl FnMut(&str),
     ) -> Result<Self, LocalMemberError> {
+        // A member without a version would block all newer commands until it has caught up.
+        startup.own.commands = config.commands.newest;
         let dir = DataDir::check(&config.data_dir, owner, &startup.cluster, &startup.own.name)?;
         dir.initialize()?;
         startup.join(&config.data_dir, &host.tasks, on_wait).await?;

@@ -25,6 +25,8 @@ mod periodic_snapshots;
 mod rebuild;
 #[cfg(test)]
 mod repair;
+#[cfg(test)]
+mod versions;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
