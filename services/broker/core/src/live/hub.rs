@@ -29,13 +29,15 @@ pub struct Hub {
     max_message_bytes: usize,
     table: RwLock<Table>,
     /// A copy of [`Table::generation`], which a publisher reads without the lock.
-    generation: CacheLine,
-    next_id: CacheLine,
+    generation: CacheLine<AtomicU64>,
+    next_id: CacheLine<AtomicU64>,
+    /// Read-locked by each publish to a queue group. It is never locked while the table is.
+    group_publishes: CacheLine<RwLock<()>>,
 }
 
-/// A counter that shares its cache line with no other field.
+/// A value that shares its cache line with no other field.
 #[repr(align(128))]
-struct CacheLine(AtomicU64);
+struct CacheLine<T>(T);
 
 impl Hub {
     pub(crate) fn new(
@@ -77,6 +79,7 @@ impl Hub {
             generation: CacheLine(AtomicU64::new(table.generation())),
             table: RwLock::new(table),
             next_id: CacheLine(AtomicU64::new(1)),
+            group_publishes: CacheLine(RwLock::default()),
         }
     }
 
@@ -110,6 +113,18 @@ impl Hub {
 
     pub(super) fn table(&self) -> RwLockReadGuard<'_, Table> {
         self.table.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the guard that a publisher holds from the lookup of a route with a queue group until
+    /// the message is queued.
+    pub(super) fn begin_group_publish(&self) -> RwLockReadGuard<'_, ()> {
+        self.group_publishes.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for the publishers that may still draw a member that the table no longer has. Each of them
+    /// only has to copy one message.
+    pub(super) fn wait_for_group_publishes(&self) {
+        drop(self.group_publishes.0.write().unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Changes the table, and invalidates the routes that the change affects.

@@ -61,6 +61,10 @@ impl Peer {
             check_group(group.as_bytes())?;
         }
         self.batch.hub.update(|table| table.set_remote(self.id, interest));
+        if interest.group.is_some() && interest.members == 0 {
+            // The link's confirmation must follow the last message for the withdrawn member.
+            self.batch.hub.wait_for_group_publishes();
+        }
         Ok(())
     }
 

@@ -80,8 +80,7 @@ impl Publisher {
         if !message.reply.is_empty() {
             self.check_reply(message.reply)?;
         }
-        let route = self.routes.get(slot, &self.batch, message.subject);
-        let mut is_taken = route.publish(&mut self.batch, message);
+        let mut is_taken = self.deliver(slot, message);
         if let Some(capture) = &mut self.capture {
             is_taken |= capture.offer(&self.client.hub, message);
         }
@@ -90,6 +89,18 @@ impl Publisher {
         self.batch.counts.published_bytes += size as u64;
         self.batch.counts.unmatched += u64::from(!is_taken);
         Ok(is_taken)
+    }
+
+    /// Returns true if a subscriber or a link has taken the message.
+    #[inline]
+    fn deliver(&mut self, slot: Slot, message: &Message<'_>) -> bool {
+        let mut route = self.routes.get(slot, &self.batch, message.subject);
+        let guard = route.has_groups().then(|| self.client.hub.begin_group_publish());
+        if guard.is_some() {
+            // A member may have left since the first lookup.
+            route = self.routes.get(slot, &self.batch, message.subject);
+        }
+        route.publish(&mut self.batch, message)
     }
 
     fn check_reply(&mut self, reply: &[u8]) -> Result<(), PublishError> {

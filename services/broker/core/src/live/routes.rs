@@ -141,6 +141,10 @@ impl Route {
         self.groups.push(Group { name: (*name).into(), local, remote, members });
     }
 
+    pub(super) const fn has_groups(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
     /// Delivers a client's message. Returns true if any receiver has taken it.
     #[inline]
     pub(super) fn publish(&mut self, batch: &mut Batch, message: &Message<'_>) -> bool {

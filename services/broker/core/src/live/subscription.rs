@@ -108,6 +108,7 @@ impl Subscription {
     /// messages that other brokers have already sent to it, if no other local member can.
     pub fn withdraw(&self) {
         self.hub.update(|table| table.withdraw(&self.subscriber));
+        self.hub.wait_for_group_publishes();
     }
 }
 

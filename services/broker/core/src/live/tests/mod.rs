@@ -1,5 +1,7 @@
 //! Tests of the hub with recording sinks and links. The integration tests cover permissions.
 
+mod draining;
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
