@@ -1,5 +1,7 @@
 //! The served API description is complete.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use crate::server::Broker;
@@ -29,6 +31,22 @@ async fn every_operation_parameter_and_response_is_described() {
             }
         }
     }
+    broker.stop().await;
+}
+
+/// Generators name their functions after the IDs.
+#[tokio::test]
+async fn operation_ids_are_unique() {
+    let broker = Broker::start().await;
+    let document = broker.get("/openapi.json").await;
+    let mut paths = BTreeMap::new();
+    for (path, item) in entries(&document["paths"]) {
+        for (_, operation) in entries(item) {
+            let id = operation["operationId"].as_str().unwrap();
+            assert_eq!(paths.insert(id, path), None, "{path} also has the ID {id}");
+        }
+    }
+    assert_eq!(paths["queues_list"], "/v1/queues");
     broker.stop().await;
 }
 

@@ -203,7 +203,7 @@ impl QueueConsumer {
 /// Returns the streaming receives and the AMQP consumers on all brokers. Clients that poll are not
 /// registered.
 #[utoipa::path(get, path = "/v1/queues/{queue}/consumers", tag = "queues",
-    params(QueueParam, PageQuery),
+    operation_id = "list_consumers", params(QueueParam, PageQuery),
     responses(
         (status = 200, body = Paged<QueueConsumerList>,
             description = "The consumers, ordered by ID."),
