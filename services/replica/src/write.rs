@@ -310,6 +310,9 @@ pub(crate) enum WriteError {
          retry it with the same Idempotency-Key, or read the key"
     )]
     Indeterminate { position: Option<Position>, applied: bool, acked: u32 },
+    /// The procedure has changed nothing. Its caller runs it again during a pause of the driver.
+    #[error("the write takes too long to be evaluated by the driver")]
+    TooLongForDriver,
     #[error("the key's hash slot is moving to another group; retry shortly")]
     SlotMoving,
     #[error(transparent)]

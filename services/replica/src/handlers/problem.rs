@@ -33,7 +33,7 @@ impl From<WriteError> for Problem {
             WriteError::Engine(EngineError::Reopening)
             | WriteError::Corrupt
             | WriteError::Stopped => Code::Unavailable,
-            WriteError::Engine(_) => Code::Internal,
+            WriteError::Engine(_) | WriteError::TooLongForDriver => Code::Internal,
         };
         let problem = Self::from_error(code, &error);
         match error {

@@ -154,6 +154,10 @@ impl Procedure for Commands {
     fn run(&self, state: &mut dyn State, now_ms: u64) -> Result<Effects, WriteError> {
         let (mut output, mut effects) =
             self.server.run_commands(&self.batch, self.from, state, now_ms)?;
+        if output.output.has_long_write && output.output.count == 0 {
+            // The run has no reply that a quorum would have to confirm.
+            return Err(WriteError::TooLongForDriver);
+        }
         if self.is_interrupted(&output.output) && state.append_step(std::mem::take(&mut effects))? {
             self.run_further_steps(&mut output, state);
         }
@@ -303,13 +307,13 @@ impl Server {
             from,
             output: Mutex::default(),
         });
-        self.write(Action::Run(Arc::clone(&commands) as _), deadline).await?;
-        let output = commands.output.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let output = output.expect("an acknowledged procedure has run").output;
-        if output.has_long_write && output.count == 0 {
+        let result = self.write(Action::Run(Arc::clone(&commands) as _), deadline).await;
+        if matches!(result, Err(WriteError::TooLongForDriver)) {
             return Box::pin(self.run_long_write(batch, from)).await;
         }
-        Ok(output)
+        result.map_err(write_error)?;
+        let output = commands.output.lock().unwrap_or_else(PoisonError::into_inner).take();
+        Ok(output.expect("an acknowledged procedure has run").output)
     }
 
     fn store<'a>(&'a self, state: &'a mut dyn State, now_ms: u64) -> Store<'a> {
@@ -333,7 +337,7 @@ impl Server {
     }
 
     /// Logs `action`. It retries while the node rejects writes for a reason that passes soon.
-    async fn write(&self, action: Action, deadline: Instant) -> Result<(), Error> {
+    async fn write(&self, action: Action, deadline: Instant) -> Result<(), WriteError> {
         let write =
             Write { compares: Vec::new(), action, request: None, ack: self.ack(), slot: None };
         let shared = &self.replica.shared;
@@ -344,7 +348,7 @@ impl Server {
                 {
                     Box::pin(tokio::time::sleep(RETRY_DELAY)).await;
                 }
-                result => return result.map(drop).map_err(write_error),
+                result => return result.map(drop),
             }
         }
     }
@@ -494,7 +498,7 @@ impl Server {
         let Some(deletions) = deletions? else { return Ok(None) };
         let has_deleted_keys = !deletions.is_empty();
         let page = Action::Run(Arc::new(FlushedPage { deletions, step }));
-        self.write(page, self.replica.deadline_or_default(None)).await?;
+        self.write(page, self.replica.deadline_or_default(None)).await.map_err(write_error)?;
         Ok(Some(FlushStep { remaining, has_deleted_keys }))
     }
 }

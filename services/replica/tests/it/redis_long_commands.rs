@@ -2,6 +2,7 @@
 
 use testkit::eventually;
 
+use crate::redis_blocking::block;
 use crate::redis_client::{RedisClient, RedisNode, prepare_cluster};
 use crate::redis_large::{fill, lead};
 use crate::redis_operations::info_field;
@@ -38,6 +39,25 @@ async fn linearizable_reads_complete_while_writing_script_runs() {
     })
     .await;
     reader.expect(&[("EXISTS unseen", ":0"), ("INCR probe", ":2")]).await;
+}
+
+/// No write reaches the level `all` while a replica is down. The waiter shows that the script has run.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_write_runs_without_waiting_for_confirmation_of_earlier_writes() {
+    let mut cluster = prepare_cluster(3, "all").await;
+    cluster.newer_settings["redis"]["script_timeout_ms"] = 1000.into();
+    cluster.launch().await;
+    let mut client = lead(&cluster, 0).await;
+    let _waiters = block(cluster.nodes[0].as_ref().unwrap(), ["BLPOP jobs 0"]).await;
+    cluster.kill(2).await;
+    assert_eq!(cluster.put(0, "earlier?ack=quorum", "1").await.status, 200);
+    let script = format!("EVAL \"{DELAY} redis.call('rpush', 'jobs', 'a')\" 0");
+    eventually("the script ends within its time limit", async || {
+        let reply = client.call(&script).await.unwrap();
+        assert!(reply.starts_with("-INDETERMINATE"), "{reply}");
+        info_field(&mut client, "blocked_clients").await.unwrap() == "0"
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
