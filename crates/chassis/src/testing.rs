@@ -1,7 +1,10 @@
 //! Test support: runs a service with the full chassis inside the test's runtime.
 
+use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -13,6 +16,12 @@ use crate::config::{self, Extensions, ServiceConfig, ServiceInfo, ServiceSetting
 use crate::context::{Context, Service};
 use crate::server::{self, Server, Sockets};
 use crate::start_error::StartError;
+
+/// The lock files of the logs of a Raft node and of a replica node, in the data directory.
+const LOG_LOCKS: [&str; 2] = ["wal/LOCK", "log/LOCK"];
+/// Time after which a service starts although its log is locked, and reports that itself.
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(20);
+const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A server under test. If dropped, it runs until its runtime ends; use [`Running::stop`] to stop
 /// it.
@@ -129,6 +138,7 @@ where
             endpoint.address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         }
     }
+    let _ = tokio::time::timeout(UNLOCK_TIMEOUT, until_log_is_unlocked(&info.base.data_dir)).await;
     let sockets = Sockets::bind(&info.endpoints).await?;
     let config = Arc::new(adapter.config);
     let typed = Arc::clone(&config);
@@ -142,6 +152,18 @@ where
         context,
         server,
     })
+}
+
+/// A read of the previous server may still run on a blocking thread, and keeps the log open until it
+/// ends. A real server releases the lock when its process exits.
+async fn until_log_is_unlocked(data_dir: &Path) {
+    for name in LOG_LOCKS {
+        let Ok(lock) = File::open(data_dir.join(name)) else { continue };
+        // Closing the file would not unlock it while a forked child has a copy of the descriptor.
+        while lock.try_lock().is_err() || lock.unlock().is_err() {
+            tokio::time::sleep(UNLOCK_POLL_INTERVAL).await;
+        }
+    }
 }
 
 /// Asserts that a default configuration file, as in `deploy/config/`, lists every key, possibly

@@ -145,17 +145,7 @@ impl Node {
         self.start_with(false).await;
     }
 
-    /// A read of the previous broker may still run on a blocking thread, and keeps the log open until
-    /// it ends. A real broker releases the lock when its process exits.
-    async fn until_log_is_unlocked(&self) {
-        let Ok(lock) = std::fs::File::open(self.dir.path().join("wal/LOCK")) else { return };
-        eventually("the previous broker has closed its log", async || lock.try_lock().is_ok())
-            .await;
-        lock.unlock().unwrap();
-    }
-
     async fn start_with(&mut self, force_new_cluster: bool) {
-        self.until_log_is_unlocked().await;
         let mut options = chassis::testing::Options::of::<Config>();
         options.clock = self.clock.clone();
         options.use_configured_addresses = true;
