@@ -99,6 +99,11 @@ class PubSubComparisons:
         ):
             self.compare_events(writers, subscribers, commands)
 
+    def test_set_that_keeps_ttl_has_no_expire_event(self):
+        writers, subscribers = self.subscribe_to_events("Kg$")
+        commands = [["set", "a", 1, "ex", 100], ["set", "a", 2, "keepttl"]]
+        self.assertEqual(self.compare_events(writers, subscribers, commands), 3)
+
     def test_random_commands_have_same_events(self):
         data, random = templates(TEMPLATES), Random(self.seeds)
         writers, subscribers = self.subscribe_to_events("KEg$lshztn")

@@ -51,7 +51,7 @@ pub(super) fn read_value(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Opti
 }
 
 /// Replaces a key of any type with a string.
-fn overwrite(
+fn put_string(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],
     value: &Bytes,
@@ -59,6 +59,17 @@ fn overwrite(
 ) -> Result<()> {
     keyspace.put(key, Record { expires_at_ms, ..new_record(value.clone()) })?;
     keyspace.notify(EventClass::String, "set", key);
+    Ok(())
+}
+
+/// Like [`put_string`], and notifies subscribers of the new expiry time.
+fn overwrite(
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
+    value: &Bytes,
+    expires_at_ms: Option<u64>,
+) -> Result<()> {
+    put_string(keyspace, key, value, expires_at_ms)?;
     if let Some(expires_at_ms) = expires_at_ms {
         keyspace.notify(EventClass::Generic, "expire", key);
         // Redis stores a key whose time has passed, and removes it later.
@@ -302,7 +313,9 @@ fn set(keyspace: &mut Keyspace<'_>, mut arguments: Arguments<'_>) -> Result<Repl
         Some(Precondition::Present) => old_record.is_some(),
         None => true,
     };
-    if is_allowed {
+    if is_allowed && keeps_ttl {
+        put_string(keyspace, key, value, expires_at_ms)?;
+    } else if is_allowed {
         overwrite(keyspace, key, value, expires_at_ms)?;
     }
 
