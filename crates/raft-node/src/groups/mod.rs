@@ -161,7 +161,6 @@ impl Groups {
     }
 
     pub(crate) fn open_with(config: Config, host: Host, open: OpenWal) -> Result<Self, OpenError> {
-        let Host { tasks, stop, links, metrics } = host;
         config.check()?;
         let DataDir { wal, recovery, node, joined, snapshots } = DataDir::open(&config, open)?;
 
@@ -170,15 +169,11 @@ impl Groups {
         let (incoming_sender, incoming) = mpsc::channel(INCOMING_MAX);
         let epoch = random_u64();
         let start = Watermark { epoch, lsn: wal.durable_lsn().get(), ..Watermark::default() };
-        let raft_metrics = Metrics::new(&metrics);
-        let host = transport::Host {
-            snapshots: snapshots.clone(),
-            metrics,
-            tasks: tasks.clone(),
-            stop: links,
-        };
+        let raft_metrics = Metrics::new(&host.metrics);
+        let resources = transport_host(&host, &snapshots);
         let transport =
-            Transport::new(transport_config(&config, node, epoch), incoming_sender, &host);
+            Transport::new(transport_config(&config, node, epoch), incoming_sender, &resources);
+        let Host { tasks, stop, .. } = host;
         let started = Instant::now();
         let (lag_sender, lags) = watch::channel(Lags::new());
         let pins = LogPins::default();
@@ -424,6 +419,15 @@ impl Groups {
                 else => std::future::pending().await,
             }
         }
+    }
+}
+
+fn transport_host(host: &Host, snapshots: &Arc<SnapshotStore>) -> transport::Host {
+    transport::Host {
+        snapshots: Arc::clone(snapshots),
+        metrics: host.metrics.clone(),
+        tasks: host.tasks.clone(),
+        stop: host.links.clone(),
     }
 }
 
