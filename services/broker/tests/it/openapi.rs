@@ -51,6 +51,24 @@ async fn operation_ids_are_unique() {
 }
 
 #[tokio::test]
+async fn no_part_of_schema_rejects_fields_of_another_part() {
+    let broker = Broker::start().await;
+    let document = broker.get("/openapi.json").await;
+    let schemas = &document["components"]["schemas"];
+    for (name, schema) in entries(schemas) {
+        for part in schema["allOf"].as_array().into_iter().flatten() {
+            let target = part["$ref"].as_str().and_then(|path| document.pointer(&path[1..]));
+            assert_ne!(target.unwrap_or(part)["additionalProperties"], false, "{name}");
+        }
+    }
+    let body = &document["paths"]["/v1/queues/{queue}"]["put"]["requestBody"];
+    let schema = &body["content"]["application/json"]["schema"];
+    assert_eq!(schema["$ref"], "#/components/schemas/QueueSpec");
+    assert!(schemas["QueueSpec"]["properties"]["options"].is_object());
+    broker.stop().await;
+}
+
+#[tokio::test]
 async fn every_body_has_schema_and_raw_bodies_are_binary_strings() {
     let broker = Broker::start().await;
     let document = broker.get("/openapi.json").await;

@@ -2,6 +2,7 @@
 //! result.
 
 mod authz;
+mod closed_schemas;
 mod incoming;
 mod lists;
 mod outgoing;
@@ -145,6 +146,7 @@ pub fn openapi() -> OpenApi {
     document.merge(consumers::Api::openapi());
     document.merge(storage_limits::Api::openapi());
     exchanges::describe(&mut document);
+    closed_schemas::merge_parts(&mut document);
     document.info.title = "Quartet broker".to_owned();
     document.info.description = Some(DESCRIPTION.to_owned());
     let tag =

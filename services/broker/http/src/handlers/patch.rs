@@ -136,7 +136,7 @@ fn patched_subscription(
 /// discarded.
 #[utoipa::path(patch, path = "/v1/queues/{queue}", tag = "queues",
     operation_id = "patch", params(QueueParam),
-    request_body(content((QueueRequest = "application/merge-patch+json",
+    request_body(content((api::broker::QueueSpec = "application/merge-patch+json",
         example = json!({"capacity": {"messages": 20000}})))),
     responses((status = 200, body = QueueDetails, description = "The updated queue."),
         (status = 404, description = "`queue-not-found`"),

@@ -83,7 +83,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
         ("queue" = String, Path, description = "Queue name: 1 to 80 characters from A-Z, a-z, 0-9, \
             `.`, `_` and `-`. With `options` or `declare` in the body, any 1 to 255 bytes of UTF-8, \
             percent-encoded.", example = "jobs")),
-    request_body = QueueRequest,
+    request_body = api::broker::QueueSpec,
     responses(
         (status = 201, body = QueueDetails, description = "The queue was created."),
         (status = 200, body = QueueDetails,
@@ -293,5 +293,8 @@ async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueDeta
 }
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(put, show, list, delete, send, redrive), components(schemas(QueueList)))]
+#[openapi(
+    paths(put, show, list, delete, send, redrive),
+    components(schemas(QueueList, QueueRequest))
+)]
 pub(super) struct Api;
