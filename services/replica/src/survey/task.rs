@@ -7,6 +7,7 @@ use chassis::Context;
 use chassis::problem::chain;
 use futures_util::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::task::TaskTracker;
 
 use super::diagnosis::{self, OwnAddress};
 use super::static_primary::{Claimant, objection};
@@ -30,6 +31,8 @@ pub(crate) struct SurveyTask {
     survey: Survey,
     inbox: mpsc::Sender<Input>,
     dir: DataDir,
+    /// Makes a shutdown wait for a write of the manifest.
+    tasks: TaskTracker,
     address: OwnAddress,
     peers: Vec<Peer>,
     /// See [`Claimant`].
@@ -65,6 +68,7 @@ impl SurveyTask {
             survey,
             inbox,
             dir,
+            tasks: context.tasks.clone(),
             address: OwnAddress { listen: context.peer_listen, url },
             peers: others.iter().map(|member| Peer::new(&member.name, &member.peer_url)).collect(),
             was_primary,
@@ -250,7 +254,7 @@ impl SurveyTask {
             return;
         }
         let mut dir = self.dir.clone();
-        match tokio::task::spawn_blocking(move || dir.store().map(|()| dir)).await {
+        match self.tasks.spawn_blocking(move || dir.store().map(|()| dir)).await {
             Ok(Ok(stored)) => self.dir = stored,
             Ok(Err(error)) => {
                 tracing::debug!(error = chain(&error), "cannot update the manifest");
