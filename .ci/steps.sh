@@ -66,7 +66,7 @@ check_clippy() {
 
 check_notices() { deploy/notices/generate >/dev/null; }
 
-check_rustdoc() { RUSTDOCFLAGS="-D warnings" cargo doc --locked --quiet --workspace --no-deps; }
+check_rustdoc() { RUSTDOCFLAGS="-D warnings" cargo doc --locked --quiet --workspace --no-deps --keep-going; }
 
 check_optional_code() {
     cargo check --locked --quiet --workspace --all-targets --all-features

@@ -6,7 +6,7 @@
 //! **Invariant:** the destination of a capture exists. The entry that deletes a topic or queue also
 //! removes its capture.
 //!
-//! **Invariant:** no capture matches a [reserved](is_reserved) subject. A capture of `>` therefore
+//! **Invariant:** no capture matches a reserved subject. A capture of `>` therefore
 //! neither stores the replies of other clients nor responds to the API calls of JetStream clients.
 
 mod index;

@@ -279,7 +279,7 @@ impl RequestReply {
     /// Stores a reply that a worker has addressed to the shared reply queue, as an AMQP worker does. Fails
     /// unless `caller` may receive from the request's queue.
     ///
-    /// The reply has no [`REQUEST_DIGEST`], because the worker does not name the request's delivery.
+    /// The reply has no `REQUEST_DIGEST`, because the worker does not name the request's delivery.
     pub fn reply_by_correlation_id(
         &self,
         message: NewMessage,

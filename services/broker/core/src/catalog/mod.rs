@@ -2,7 +2,7 @@
 //!
 //! Every change is first committed to the catalog's log, which every broker follows (see
 //! [`crate::cluster`]). The leader of each affected group then applies the new settings: see
-//! [`configure`].
+//! `configure`.
 
 pub(crate) mod configure;
 mod queue_type;

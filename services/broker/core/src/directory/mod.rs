@@ -317,7 +317,7 @@ macro_rules! with_handle {
 }
 pub(crate) use with_handle;
 
-/// These methods forward to the group's [`GroupRoute`].
+/// These methods forward to the group's `GroupRoute`.
 impl AnyGroup {
     pub fn id(&self) -> GroupId {
         with_handle!(self, |handle| handle.route.id)

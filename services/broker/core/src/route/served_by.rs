@@ -1,8 +1,8 @@
 //! Tracks which broker served a request, for the `x-quartet-node` response header.
 //!
-//! The router reports each broker that executes an operation to a [`Recorder`]. A publish passes its
+//! The router reports each broker that executes an operation to a `Recorder`. A publish passes its
 //! own [`ServedBy`] and returns it with its result. Other requests can run operations in several
-//! features and inside other operations, so they use the task-local [`RequestScope`].
+//! features and inside other operations, so they use the task-local `RequestScope`.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ impl Recorder for RequestScope {
     }
 }
 
-/// Runs a request, and returns its output with the brokers that it recorded in [`RequestScope`].
+/// Runs a request, and returns its output with the brokers that it recorded in `RequestScope`.
 pub async fn scope<T>(request: impl Future<Output = T>) -> (T, ServedBy) {
     SCOPE.scope(RefCell::default(), async { (request.await, SCOPE.with(RefCell::take)) }).await
 }

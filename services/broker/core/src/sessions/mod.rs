@@ -1,7 +1,7 @@
 //! Sessions: the connections of clients that declare queues and can own them.
 //!
 //! A session exists only in the memory of its broker. The catalog stores the owner of an exclusive
-//! queue, and [`sweeper`] deletes the queues of sessions that ended without deleting them.
+//! queue, and `sweeper` deletes the queues of sessions that ended without deleting them.
 //!
 //! **Invariant:** a session id is never reused, so a session that is not open stays closed.
 //!

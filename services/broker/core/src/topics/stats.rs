@@ -41,7 +41,7 @@ impl Topics {
     }
 
     /// Returns the publish time of a topic's oldest message. Also returns `None` if a partition
-    /// fails, because older releases do not support [`OldestMessageQuery`].
+    /// fails, because older releases do not support `OldestMessageQuery`.
     pub async fn oldest_ms(&self, topic: &TopicHandle) -> Option<Millis> {
         let replies = self.router.query_all(topic, OldestMessageQuery).await;
         let oldest: Result<Vec<_>, _> = replies.into_iter().collect();

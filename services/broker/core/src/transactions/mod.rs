@@ -1,10 +1,10 @@
 //! The coordinators of Kafka's transactions. `docs/design/kafka-transactions.md` has the design.
 //!
 //! The transactional IDs are sharded over the partitions of a hidden topic, and the leader of each runs a
-//! [`kafka::transaction::Coordinator`]: see [`crate::coordinator`].
+//! [`kafka::transaction::Coordinator`]: see `crate::coordinator`.
 //!
 //! **Invariant:** only a coordinator decides the outcome of a transaction. A participant that it has not
-//! reached stays open until the search for [`orphans`] finds it.
+//! reached stays open until the search for orphans finds it.
 
 mod hold;
 mod metrics;

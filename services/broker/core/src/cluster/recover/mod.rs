@@ -49,7 +49,7 @@ pub enum RecoveryMode {
 pub enum RecoverError {
     #[error("cannot declare broker `{0}` lost: it is running; stop it first")]
     BrokerUp(String),
-    /// Some groups have an [`Obstacle`]. All other groups were handled as the report says.
+    /// Some groups have an `Obstacle`. All other groups were handled as the report says.
     #[error("some groups cannot be recovered yet")]
     Blocked(Box<RecoveryReport>),
     #[error(transparent)]

@@ -1,6 +1,6 @@
 //! Redrive: returns dead letters to their source, or moves them to another queue.
 //!
-//! This file has the synchronous form, and [`task`] has the background form.
+//! This file has the synchronous form, and `task` has the background form.
 
 mod steps;
 mod subscription;
