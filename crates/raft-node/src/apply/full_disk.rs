@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use consensus::GroupId;
 use storage::SpaceReserve;
+use tokio_util::task::TaskTracker;
 
 use super::ApplyTask;
 use super::group::GroupApplier;
@@ -26,11 +27,13 @@ pub(super) struct FullDisk {
     checks: u64,
     /// The check at which the reserve is allocated next.
     acquire_at: u64,
+    /// Makes a shutdown wait for an allocation of the reserve.
+    tasks: TaskTracker,
 }
 
 impl FullDisk {
     /// Sizes the reserve for rewriting a segment of which half is live.
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config, tasks: TaskTracker) -> Self {
         let reserve = SpaceReserve::new(&config.data_dir, config.wal.segment_bytes / 2);
         Self {
             reserve: Arc::new(reserve),
@@ -38,6 +41,7 @@ impl FullDisk {
             segment_bytes: config.wal.segment_bytes,
             checks: 0,
             acquire_at: 0,
+            tasks,
         }
     }
 }
@@ -78,7 +82,7 @@ impl ApplyTask {
         } else if should_acquire {
             state.acquire_at = state.checks + RECOVERED_CHECKS;
             let reserve = Arc::clone(&state.reserve);
-            tokio::task::spawn_blocking(move || reserve.acquire());
+            state.tasks.spawn_blocking(move || reserve.acquire());
         }
         if self.pins.enforce_limits(if is_full { 0 } else { free }) {
             self.check_released_entries();

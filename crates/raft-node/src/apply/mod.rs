@@ -177,6 +177,7 @@ impl ApplyTask {
         snapshotter: Snapshotter,
         proposal_seconds: Histogram,
     ) -> Self {
+        let full_disk = FullDisk::new(config, snapshotter.tasks.clone());
         Self {
             wal,
             pins,
@@ -186,7 +187,7 @@ impl ApplyTask {
             snapshot_entries: config.snapshot_entries,
             snapshot_interval: config.snapshot_interval,
             hot_segments: config.wal.hot_segments as u64,
-            full_disk: FullDisk::new(config),
+            full_disk,
             unchecked_bytes: 0,
             released_checked: Instant::now(),
             groups: BTreeMap::new(),

@@ -26,7 +26,7 @@ pub(crate) struct Snapshotter {
     store: Arc<SnapshotStore>,
     apply: mpsc::WeakSender<ApplyInput>,
     driver: mpsc::WeakSender<Input>,
-    tasks: TaskTracker,
+    pub(super) tasks: TaskTracker,
     permits: Arc<Semaphore>,
     alarm: PanicAlarm,
 }

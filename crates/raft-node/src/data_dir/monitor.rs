@@ -81,6 +81,10 @@ impl DataDirGuard {
                 match stop.run_until_cancelled(check).await {
                     Some(Ok(())) => monitor.store().await,
                     Some(Err(error)) => {
+                        // The records are written here, where `stop` cannot cancel the write.
+                        if matches!(error, DirectoryError::RolledBack { .. }) {
+                            monitor.store().await;
+                        }
                         // The process may be stopping already.
                         let _ = failed.send(error);
                         return;
@@ -152,7 +156,6 @@ impl Monitor {
         let start = self.guard.state().start;
         if let Some(url) = survey.witness(&start) {
             self.guard.update(|state| state.record.is_rolled_back = true);
-            self.store().await;
             return Err(DirectoryError::RolledBack { dir: self.guard.path(), url: url.clone() });
         }
         if compares_id && let Some(id) = self.agreed_cluster_id(&status, &survey) {

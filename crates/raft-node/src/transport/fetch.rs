@@ -110,9 +110,18 @@ impl Transport {
     /// Returns the snapshot of `group` whose download is unfinished, if any.
     pub(crate) async fn unfinished_fetch(&self, group: GroupId) -> Option<SnapshotOrigin> {
         let store = self.shared.snapshots.clone();
-        let opened = on_disk(move || store.open_partial(group)).await;
+        let opened = self.on_disk(move || store.open_partial(group)).await;
         // The next fetch reports the error.
         opened.unwrap_or_default().map(|file| file.origin())
+    }
+
+    /// Runs `work` on a blocking thread. A shutdown waits for it, even if the fetch was cancelled.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
+    ) -> Result<T, FetchError> {
+        let outcome = self.shared.tasks.spawn_blocking(work).await;
+        Ok(outcome.map_err(|_stopping| FetchError::Stopped)??)
     }
 }
 
@@ -145,7 +154,7 @@ impl Fetch<'_> {
     async fn resume_and_retry(&mut self) -> Result<FetchedSnapshot, FetchError> {
         let store = self.store();
         let group = self.group;
-        let unfinished = on_disk(move || store.open_partial(group)).await?;
+        let unfinished = self.transport.on_disk(move || store.open_partial(group)).await?;
         self.file = unfinished.filter(|file| file.origin().index == self.index);
         self.origin = self.file.as_ref().map(PartialSnapshot::origin);
         let mut corrupt = 0;
@@ -320,7 +329,7 @@ impl Fetch<'_> {
             file.append(&bytes)?;
             Ok(file)
         };
-        self.file = Some(on_disk(append).await?);
+        self.file = Some(self.transport.on_disk(append).await?);
         Ok(())
     }
 
@@ -332,11 +341,12 @@ impl Fetch<'_> {
         let store = self.store();
         let group = self.group;
         let file = self.file.take();
-        on_disk(move || {
-            drop(file);
-            store.remove_partial(group)
-        })
-        .await
+        self.transport
+            .on_disk(move || {
+                drop(file);
+                store.remove_partial(group)
+            })
+            .await
     }
 
     /// Returns the snapshot, or `None` if its checksum differs from the source's.
@@ -346,20 +356,17 @@ impl Fetch<'_> {
             let is_intact = self.origin.is_some_and(|origin| origin.crc == crc32c::crc32c(&rest));
             return Ok(is_intact.then_some(FetchedSnapshot::Memory(rest)));
         };
-        on_disk(move || {
-            file.append(&rest)?;
-            match file.finish() {
-                Ok((staged, reader)) => Ok(Some(FetchedSnapshot::Staged(Arc::new(staged), reader))),
-                Err(SnapshotError::Corrupt { .. }) => Ok(None),
-                Err(error) => Err(error),
-            }
-        })
-        .await
+        self.transport
+            .on_disk(move || {
+                file.append(&rest)?;
+                match file.finish() {
+                    Ok((staged, reader)) => {
+                        Ok(Some(FetchedSnapshot::Staged(Arc::new(staged), reader)))
+                    }
+                    Err(SnapshotError::Corrupt { .. }) => Ok(None),
+                    Err(error) => Err(error),
+                }
+            })
+            .await
     }
-}
-
-async fn on_disk<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
-) -> Result<T, FetchError> {
-    Ok(tokio::task::spawn_blocking(work).await.map_err(|_stopping| FetchError::Stopped)??)
 }

@@ -21,6 +21,7 @@ use bytes::{Buf as _, BufMut as _};
 use consensus::{HardState, Index, NodeId, Term};
 use raft_node::{Group, Groups};
 use storage::Write;
+use tokio_util::task::TaskTracker;
 
 use crate::state_machine::{GROUP, LogPosition, SharedStore, StoreMachine};
 
@@ -53,12 +54,14 @@ pub(crate) async fn recover(data_dir: &Path, groups: &Groups) -> Option<Index> {
     Some(hint.index)
 }
 
-/// Keeps the hint at the last applied command until the group stops.
+/// Keeps the hint at the last applied command until the group stops. The writes run in `tasks`, so
+/// that a shutdown waits for the last one.
 pub(crate) async fn record(
     data_dir: PathBuf,
     node: NodeId,
     group: Group<StoreMachine>,
     shared_store: SharedStore,
+    tasks: TaskTracker,
 ) {
     let opened = File::options().write(true).create(true).truncate(false).open(data_dir.join(FILE));
     let file = match opened {
@@ -74,7 +77,7 @@ pub(crate) async fn record(
             Some(position) => file.write_all_at(&encode(node, position), 0),
             None => Ok(()),
         };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+        if let Ok(Err(error)) = tasks.spawn_blocking(write).await {
             tracing::debug!(%error, "cannot update the commit hint");
         }
         tokio::time::sleep(UPDATE_INTERVAL).await;

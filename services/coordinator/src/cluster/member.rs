@@ -99,8 +99,13 @@ impl Member {
     pub(crate) fn monitor(&self, context: &Context<Settings>) {
         let data_dir = context.config.base.data_dir.clone();
         let node = self.local.groups.node();
-        let record =
-            commit_hint::record(data_dir, node, self.group.clone(), self.shared_store.clone());
+        let record = commit_hint::record(
+            data_dir,
+            node,
+            self.group.clone(),
+            self.shared_store.clone(),
+            context.tasks.clone(),
+        );
         context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(record));
         super::stalls::watch(context, self.local.groups.clone(), self.group.clone());
     }
