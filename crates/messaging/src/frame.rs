@@ -26,7 +26,7 @@ use crate::ids::{Millis, RequestId};
 
 /// The newest version of commands that this code writes and applies. No command has version 5,
 /// which brokers announced for a peer protocol feature.
-pub const VERSION: u8 = 13;
+pub const VERSION: u8 = 14;
 /// The oldest entry version that this release reads.
 pub const OLDEST: u8 = 3;
 /// Length of the version and the stamp.

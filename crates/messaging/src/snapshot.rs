@@ -31,6 +31,8 @@ pub(crate) const WITH_LOG_STATE: u8 = 11;
 pub(crate) const WITH_ROUTING: u8 = 12;
 /// A catalog with captures: those, then a snapshot of an earlier version.
 pub(crate) const WITH_CAPTURES: u8 = 13;
+/// A queue with dead letters in its outbox. The section precedes the queue's options.
+pub(crate) const WITH_OUTBOX: u8 = 14;
 
 pub(crate) fn encode(version: u8, state: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(state, vec![version]).expect("encoding state into a Vec cannot fail")
@@ -77,7 +79,7 @@ pub enum SnapshotError {
     /// The snapshot version is not supported.
     #[error(
         "unsupported snapshot version {version}: this release reads versions {VERSION} to \
-         {WITH_CAPTURES}; run the release that wrote the data directory"
+         {WITH_OUTBOX}; run the release that wrote the data directory"
     )]
     Version {
         /// The version of the snapshot.

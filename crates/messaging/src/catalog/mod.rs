@@ -26,6 +26,7 @@ mod history;
 mod kafka;
 mod queue_options;
 mod requests;
+mod retired_queues;
 mod routing;
 mod salvage;
 mod settings;
@@ -149,6 +150,8 @@ pub struct Catalog {
     kafka: kafka::KafkaState,
     queue_options: queue_options::QueueOptionsTable,
     requests: RequestResults,
+    /// The former name of each retired queue.
+    retired_queues: OrdMap<GroupId, Name>,
     routing: RoutingTable,
     storage_limits: StorageLimits,
     /// The settings of the topics that have more than the [implied](TopicSettings::implied) ones.
@@ -164,6 +167,7 @@ impl PartialEq for Catalog {
             && self.kafka == other.kafka
             && self.queue_options == other.queue_options
             && self.requests == other.requests
+            && self.retired_queues == other.retired_queues
             && self.routing == other.routing
             && self.storage_limits == other.storage_limits
             && self.copy_limit == other.copy_limit

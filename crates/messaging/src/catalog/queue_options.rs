@@ -12,10 +12,15 @@ use crate::config::QueueConfig;
 use crate::entry_tag::EntryTag;
 use crate::frame::Decoded;
 use crate::ids::{Millis, Name};
-use crate::queue::QueueOptions;
+use crate::queue::{OutboxCommand, QueueOptions};
 
 /// Marks the entries, and the section of a snapshot.
 pub(super) const TAG: EntryTag = EntryTag { tag: 113, version: QueueOptions::VERSION };
+/// Marks the entries whose deletions retire queues.
+const RETIRING_TAG: EntryTag = EntryTag { version: OutboxCommand::VERSION, ..TAG };
+
+/// Deletes or retires one queue.
+type RemoveQueue = fn(&mut Catalog, Name) -> CatalogReply;
 
 /// The replicated state. The order of the fields is part of the snapshot format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +59,13 @@ impl QueueChange {
         TAG.encode(stamp, self, &[])
     }
 
+    /// Encodes the change as an entry of version 14. Instead of deleting a queue that has a destination
+    /// for dead letters, that entry [retires](Catalog::former_name) it.
+    #[must_use]
+    pub fn retiring_payload(&self, stamp: Millis) -> Bytes {
+        RETIRING_TAG.encode(stamp, self, &[])
+    }
+
     /// Returns `None` for any other entry.
     #[must_use]
     pub fn decode(payload: &[u8]) -> Option<Self> {
@@ -78,12 +90,14 @@ impl Catalog {
     pub(super) fn apply_queue_change(&mut self, payload: &[u8]) -> Option<CatalogReply> {
         let Decoded { stamp, command, .. } = TAG.decode(payload)?;
         self.state.now = self.state.now.max(stamp);
+        let remove: RemoveQueue =
+            if RETIRING_TAG.is_in(payload) { Self::retire_queue } else { Self::delete_queue };
         Some(match command {
             QueueChange::Put { name, seen, config, options, notes, copies } => self
                 .put_queue_as(name.clone(), seen, *config, notes, copies)
                 .map(|changed| self.set_queue_options(name, options, changed)),
-            QueueChange::Delete { queues } => self.delete_queues(queues),
-            QueueChange::Evict { broker, before } => Ok(self.evict(broker, before)),
+            QueueChange::Delete { queues } => self.delete_queues(queues, remove),
+            QueueChange::Evict { broker, before } => Ok(self.evict(broker, before, remove)),
         })
     }
 
@@ -105,18 +119,18 @@ impl Catalog {
         Changed::Updated
     }
 
-    fn delete_queues(&mut self, queues: Vec<(Name, GroupId)>) -> CatalogReply {
+    fn delete_queues(&mut self, queues: Vec<(Name, GroupId)>, remove: RemoveQueue) -> CatalogReply {
         let mut reply = Ok(Changed::Unchanged);
         for (name, group) in queues {
             if self.state.queues.get(&name).is_some_and(|queue| queue.group == group) {
-                let deleted = self.delete_queue(name);
+                let deleted = remove(self, name);
                 reply = reply.and(deleted);
             }
         }
         reply
     }
 
-    fn evict(&mut self, broker: NodeId, before: GroupId) -> Changed {
+    fn evict(&mut self, broker: NodeId, before: GroupId, remove: RemoveQueue) -> Changed {
         let mut owned = Vec::new();
         for (name, options) in &self.queue_options.by_queue {
             let is_owned = options.owner.is_some_and(|owner| owner.broker() == broker);
@@ -126,7 +140,7 @@ impl Catalog {
         }
         let mut changed = Changed::Unchanged;
         for name in owned {
-            changed = self.delete_queue(name).unwrap_or(changed);
+            changed = remove(self, name).unwrap_or(changed);
         }
         let evictions = &mut self.queue_options.evictions;
         let latest = evictions.entry(broker).or_insert(before);

@@ -7,6 +7,7 @@
 //! | 0 | [`WITH_CAPTURES`] | Captures | a topic or queue has a capture |
 //! | 1 | [`WITH_ROUTING`] | Routing table | the table is not empty, or section 1a follows |
 //! | 1a | [`queue_options::TAG`] | Queue options | a queue has options or an extended name, or a broker was evicted |
+//! | 1b | [`retired_queues::TAG`] | Retired queues | a deleted queue may still have dead letters |
 //! | 2 | [`WITH_TOPIC_SETTINGS`] | Topic settings | a topic has more than the implied ones, or section 3 follows |
 //! | 3 | [`history::TAG`] | History | the cluster or an ancestor has been archived |
 //! | 4 | [`WITH_REQUESTS`] | Request results | there are results, or section 5 or 6 follows |
@@ -22,13 +23,16 @@
 
 use std::sync::Arc;
 
+use consensus::GroupId;
 use imbl::{OrdMap, OrdSet};
 
 use super::changes::Changes;
 use super::history::{self, History};
 use super::kafka::KafkaState;
 use super::queue_options::{self, QueueOptionsTable};
-use super::{Catalog, Load, State, StorageLimits, TopicSettings, copy_limit, storage_limits};
+use super::{
+    Catalog, Load, State, StorageLimits, TopicSettings, copy_limit, retired_queues, storage_limits,
+};
 use crate::capture::CaptureTable;
 use crate::deleted_names::DeletedNames;
 use crate::ids::Name;
@@ -49,6 +53,7 @@ impl Catalog {
             captures: self.captures.clone(),
             routing: self.routing.clone(),
             queue_options: self.queue_options.clone(),
+            retired_queues: self.retired_queues.clone(),
             topic_settings: self.topic_settings.clone(),
             history: self.history.clone(),
             requests: self.requests.clone(),
@@ -66,6 +71,7 @@ impl Catalog {
             captures,
             routing,
             queue_options,
+            retired_queues,
             topic_settings,
             history,
             requests,
@@ -96,6 +102,7 @@ impl Catalog {
             history,
             kafka,
             queue_options,
+            retired_queues,
             requests,
             routing,
             storage_limits,
@@ -110,6 +117,7 @@ struct CatalogSnapshot {
     captures: CaptureTable,
     routing: RoutingTable,
     queue_options: QueueOptionsTable,
+    retired_queues: OrdMap<GroupId, Name>,
     topic_settings: OrdMap<Name, TopicSettings>,
     history: History,
     requests: RequestResults,
@@ -131,6 +139,9 @@ impl CatalogSnapshot {
         }
         if has_queue_options {
             append_section(&mut bytes, queue_options::TAG.tag, &self.queue_options);
+        }
+        if !self.retired_queues.is_empty() {
+            append_section(&mut bytes, retired_queues::TAG, &self.retired_queues);
         }
         let has_history = self.history != History::default();
         if has_history || !self.topic_settings.is_empty() {
@@ -162,6 +173,7 @@ impl CatalogSnapshot {
         let captures = take_section(&mut bytes, WITH_CAPTURES)?.unwrap_or_default();
         let routing = take_section(&mut bytes, WITH_ROUTING)?.unwrap_or_default();
         let queue_options = take_section(&mut bytes, queue_options::TAG.tag)?.unwrap_or_default();
+        let retired_queues = take_section(&mut bytes, retired_queues::TAG)?.unwrap_or_default();
         let topic_settings = take_section(&mut bytes, WITH_TOPIC_SETTINGS)?.unwrap_or_default();
         let history = take_section(&mut bytes, history::TAG.tag)?.unwrap_or_default();
         let requests = take_section(&mut bytes, WITH_REQUESTS)?.unwrap_or_default();
@@ -173,6 +185,7 @@ impl CatalogSnapshot {
             captures,
             routing,
             queue_options,
+            retired_queues,
             topic_settings,
             history,
             requests,

@@ -21,6 +21,44 @@ impl Dispatcher {
         }
     }
 
+    /// Records that the log shows a message as a dead letter. It can never be delivered again, so the
+    /// next message of its group need not wait for it.
+    pub(crate) fn confirm_dead_letter(&mut self, id: u64) {
+        let is_claimed = self.doomed.contains_key(&id) && !self.unclaimed.contains(&id);
+        self.withhold(id);
+        if is_claimed {
+            self.unclaimed.remove(&id);
+        }
+        self.unlogged.remove(&id);
+        self.unreported.remove(&id);
+        if let Some(message) = self.tracked.get_mut(&id)
+            && let Some(group) = message.spec.group.take()
+            && let Some(next) = self.groups.remove(group, id)
+        {
+            self.unblock(next);
+        }
+    }
+
+    pub(crate) fn unlogged_dead_letters(&self) -> impl Iterator<Item = u64> + '_ {
+        self.unlogged.iter().copied()
+    }
+
+    /// Returns up to `max` dead letters that no earlier call has returned, oldest first.
+    pub(crate) fn claim_dead_letters(&mut self, max: usize) -> Vec<u64> {
+        std::iter::from_fn(|| self.unclaimed.pop_first()).take(max).collect()
+    }
+
+    /// Makes [`Self::claim_dead_letters`] return every dead letter again.
+    pub(crate) fn release_claims(&mut self) {
+        self.unclaimed.extend(self.doomed.keys());
+    }
+
+    /// Returns true if the leader has not started to move some dead letter.
+    #[must_use]
+    pub fn has_unclaimed_dead_letters(&self) -> bool {
+        !self.unclaimed.is_empty()
+    }
+
     /// Iterates over the messages that await dead-lettering.
     pub(crate) fn doomed_ids(&self) -> impl Iterator<Item = u64> + '_ {
         self.doomed.keys().copied()

@@ -220,13 +220,15 @@ impl Dispatcher {
 
     /// Returns up to `max` messages that await dead-lettering, oldest first.
     pub fn doomed(&self, max: usize) -> Vec<PendingDeadLetter> {
-        let doomed = self.doomed.iter().take(max).map(|(&id, &reason)| PendingDeadLetter {
-            id,
-            reason,
-            attempts: self.tracked[&id].attempts,
-            failure: self.reasons.get(&id).cloned(),
-        });
-        doomed.collect()
+        self.doomed_ids().take(max).filter_map(|id| self.dead_letter(id)).collect()
+    }
+
+    /// Returns a message if it awaits dead-lettering.
+    #[must_use]
+    pub fn dead_letter(&self, id: u64) -> Option<PendingDeadLetter> {
+        let reason = *self.doomed.get(&id)?;
+        let failure = self.reasons.get(&id).cloned();
+        Some(PendingDeadLetter { id, reason, attempts: self.attempts(id), failure })
     }
 
     /// Iterates over the message counts of all [`LEVELS`](super::LEVELS), from priority 0 up.

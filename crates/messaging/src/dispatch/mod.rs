@@ -193,6 +193,10 @@ pub struct Dispatcher {
     expiries: BTreeSet<(Millis, u64)>,
     groups: group::Groups,
     doomed: BTreeMap<u64, Reason>,
+    /// The dead letters that the leader has not started to move.
+    unclaimed: BTreeSet<u64>,
+    /// The dead letters that the log does not show as such.
+    unlogged: BTreeSet<u64>,
     /// The latest nack reason of each message.
     reasons: BTreeMap<u64, Box<str>>,
     /// Messages with progress to report.
@@ -428,7 +432,7 @@ impl Dispatcher {
         self.diverged.insert(id);
     }
 
-    fn progress(&self, id: u64, epoch: Epoch) -> Progress {
+    pub(crate) fn progress(&self, id: u64, epoch: Epoch) -> Progress {
         let message = self.lookup(id).expect("a reported message is tracked");
         let Tracked { attempts, failed, first_ms, .. } = message;
         let reason = self.reasons.get(&id).cloned();
@@ -509,6 +513,8 @@ impl Dispatcher {
             }
             State::DeadLettering(reason) => {
                 self.doomed.insert(id, reason);
+                self.unclaimed.insert(id);
+                self.unlogged.insert(id);
             }
             State::Blocked => (),
         }
@@ -529,6 +535,8 @@ impl Dispatcher {
             }
             State::DeadLettering(_) => {
                 self.doomed.remove(&id);
+                self.unclaimed.remove(&id);
+                self.unlogged.remove(&id);
             }
             State::Blocked => (),
         }

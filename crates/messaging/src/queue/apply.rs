@@ -9,8 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use super::capacity::EvictionIndex;
 use super::correlation_index::CorrelationIndex;
+use super::cyclic_send::{BlockedDeadLetters, CyclicSend};
 use super::dead_letters::CondemnedMessages;
 use super::length_limit::LengthCounter;
+use super::outbox::Outbox;
 use super::retention::{earlier, expiry};
 use super::table::{Removed, Table};
 use super::{BatchSequence, QueueOptions, QueuedMessage, SettleReason};
@@ -124,6 +126,9 @@ impl Queue {
         match command {
             QueueCommand::Send { idempotency_key, messages } => {
                 let location = RecordLocation { index, at: records };
+                if let Some(cyclic) = CyclicSend::of(payload, idempotency_key.as_deref()) {
+                    return self.send(location, None, &messages, cyclic.treatment_in(self));
+                }
                 if let Some(batch) = BatchSequence::of(payload, idempotency_key.as_deref()) {
                     return self.send_numbered(location, batch, &messages);
                 }
@@ -132,7 +137,7 @@ impl Queue {
                     key,
                     digest: frame::digest(payload, records, sizes),
                 });
-                self.send(location, key, &messages)
+                self.send(location, key, &messages, BlockedDeadLetters::Counted)
             }
             QueueCommand::Configure { version, config } => {
                 self.configure(version, config, Arc::default())
@@ -146,15 +151,17 @@ impl Queue {
         }
     }
 
-    /// Applies a relocation, a control command, an upgrade or a skip. Their entries have a tag in place of the variant
-    /// index of a [`QueueCommand`].
+    /// Applies a relocation, a control or outbox command, an upgrade or a skip. Their entries have a tag
+    /// in place of the variant index of a [`QueueCommand`].
     #[cold]
     fn apply_tagged_command(&mut self, index: Index, payload: &[u8]) -> QueueReply {
         if let Some(relocation) = Relocate::decode(payload) {
             self.relocate(index, &relocation);
             return QueueReply::Done;
         }
-        if let Some(reply) = self.apply_control(payload) {
+        if let Some(reply) =
+            self.apply_control(payload).or_else(|| self.apply_outbox_command(payload))
+        {
             return reply;
         }
         let state = &mut self.state;
@@ -179,6 +186,7 @@ impl Queue {
         location: RecordLocation,
         key: Option<IdempotencyKey>,
         messages: &[Outgoing],
+        blocked: BlockedDeadLetters,
     ) -> QueueReply {
         let now = self.state.now;
         self.state.dedup.expire(now);
@@ -193,7 +201,7 @@ impl Queue {
             };
         }
         let dedup = self.find_duplicates(messages);
-        if let Err(error) = self.admit(location, messages, &dedup) {
+        if let Err(error) = self.admit(location, messages, &dedup, blocked) {
             self.state.counters.refused += 1;
             return QueueReply::Refused(error);
         }
@@ -226,6 +234,7 @@ impl Queue {
         location: RecordLocation,
         messages: &[Outgoing],
         dedup: &[DedupStatus],
+        blocked: BlockedDeadLetters,
     ) -> Result<(), SendRejection> {
         // A send accepted before the limits are known could exceed them.
         let skips_check = mutants::is(Mutant::TakenUnconfigured);
@@ -243,11 +252,14 @@ impl Queue {
         }
         let new = messages.iter().zip(dedup).filter(|(_, dedup)| matches!(dedup, DedupStatus::New));
         let new = new.map(|(message, _)| message);
+        if blocked == BlockedDeadLetters::Counted {
+            self.check_blocked_length(new.clone())?;
+        }
         let Err(rejection) = self.check_length(new.clone()) else {
-            return self.ensure_capacity(new);
+            return self.ensure_capacity(new, blocked);
         };
         if let Some(copy) = self.overflow_copy(messages)
-            && self.ensure_capacity(new).is_ok()
+            && self.ensure_capacity(new, blocked).is_ok()
         {
             let stored = self.store(location, &[copy], dedup);
             self.mark_overflowed(&stored);
@@ -357,8 +369,12 @@ impl Queue {
         QueueReply::Done
     }
 
-    fn record_progress(&mut self, progress: &[(u64, Progress)]) -> QueueReply {
+    pub(super) fn record_progress(&mut self, progress: &[(u64, Progress)]) -> QueueReply {
         for (id, progress) in progress {
+            // A report that the leader took before the message entered the outbox is outdated.
+            if self.state.outbox.contains(*id) {
+                continue;
+            }
             let Some(slot) = self.state.table.get_mut(*id) else { continue };
             self.state.counters.redelivered += redeliveries(slot.attempts(), progress.attempts);
             let progress = progress.following(slot.progress());
@@ -411,10 +427,13 @@ impl Queue {
         }
         self.dispatcher.forget(id.0);
         self.condemned.remove(id.0);
-        let overflowed = &mut self.state.control.overflowed;
-        let is_overflowed = !overflowed.is_empty() && overflowed.remove(&id.0).is_some();
+        let is_withheld = self.state.is_withheld(id.0);
+        if is_withheld {
+            self.state.control.overflowed.remove(&id.0);
+            self.state.outbox.remove(id.0, slot.size);
+        }
         if let Some(length) = &mut self.length {
-            length.remove(&slot, is_overflowed);
+            length.remove(&slot, is_withheld);
         }
         let ignores_neighbors = mutants::is(Mutant::NeighbourDropped);
         if alone || ignores_neighbors {
@@ -440,6 +459,7 @@ impl Queue {
         self.state.dead_bytes = DeadBytes::default();
         self.eviction = EvictionIndex::of(&self.state.config, &self.state.table);
         self.state.control.overflowed.clear();
+        self.state.outbox = Outbox::default();
         self.length = LengthCounter::of(&self.state);
         self.condemned = CondemnedMessages::default();
         self.state.counters.purged += removed;

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::apply::{RecordLocation, Run, runs};
+use super::cyclic_send::BlockedDeadLetters;
 use super::{Outgoing, Queue, QueueCommand, QueueReply, SendRejection};
 use crate::frame::{self, Records};
 use crate::ids::Millis;
@@ -151,7 +152,7 @@ impl Queue {
         if let Some(reply) = self.batches.reply_to_retry(batch) {
             return reply;
         }
-        let reply = self.send(location, None, messages);
+        let reply = self.send(location, None, messages, BlockedDeadLetters::Counted);
         // The broker retries the same batch until the queue is configured.
         if reply != QueueReply::Refused(SendRejection::Unconfigured) {
             self.batches.record(batch, &reply, self.state.now);

@@ -1,5 +1,6 @@
 //! Capacity checks, and eviction under [`Overflow::DropOldest`].
 
+use super::cyclic_send::BlockedDeadLetters;
 use super::table::Table;
 use super::{Outgoing, Queue, SendRejection};
 use crate::bits::Bits;
@@ -78,6 +79,7 @@ impl Queue {
     pub(super) fn ensure_capacity<'a>(
         &mut self,
         new: impl Iterator<Item = &'a Outgoing>,
+        blocked: BlockedDeadLetters,
     ) -> Result<(), SendRejection> {
         let mut added = Usage::default();
         let mut lowest_priority = u8::MAX;
@@ -94,6 +96,11 @@ impl Queue {
         }
         // A rejection reports the actual usage, not the usage after eviction.
         let Err(rejection) = self.check_fit(self.usage(), added) else { return Ok(()) };
+        if blocked == BlockedDeadLetters::Ignored
+            && self.check_fit(self.unblocked_usage(), added).is_ok()
+        {
+            return Ok(());
+        }
         let Some(eviction) = &self.eviction else { return Err(rejection) };
 
         // The queue can still hold messages above a `max_priority` that was lowered.
@@ -116,6 +123,11 @@ impl Queue {
 
     fn usage(&self) -> Usage {
         Usage { len: self.len(), bytes: self.state.bytes }
+    }
+
+    fn unblocked_usage(&self) -> Usage {
+        let blocked = self.state.outbox.blocked;
+        Usage { len: self.len() - blocked.messages, bytes: self.state.bytes - blocked.record_bytes }
     }
 
     /// Checks that `used` and `added` together are within the queue's limits.

@@ -31,7 +31,7 @@ pub enum QueueControl {
     },
     /// Removes messages that exceeded the length limit, each given by its id and delivery number.
     Drop { items: Vec<(u64, u32)> },
-    /// Removes the messages before `end`, except those in `kept`, which is sorted.
+    /// Removes the messages before `end`, except those in the outbox and in the sorted list `kept`.
     PurgeReady { end: MessageId, kept: Vec<u64> },
 }
 
@@ -83,7 +83,7 @@ impl Queue {
     #[must_use]
     pub fn purge_of_ready(&self) -> QueueControl {
         let in_flight = self.dispatcher.timed().filter(|id| self.dispatcher.held(*id).is_some());
-        let mut kept: Vec<u64> = in_flight.chain(self.dispatcher.doomed_ids()).collect();
+        let mut kept: Vec<u64> = in_flight.chain(self.dispatcher.unlogged_dead_letters()).collect();
         kept.sort_unstable();
         QueueControl::PurgeReady { end: self.state.next, kept }
     }
@@ -121,9 +121,10 @@ impl Queue {
         QueueReply::Settled(replies)
     }
 
-    fn purge_except(&mut self, end: MessageId, kept: &[u64]) -> QueueReply {
+    pub(super) fn purge_except(&mut self, end: MessageId, kept: &[u64]) -> QueueReply {
         let ids = self.state.table.iter().map(|(id, _)| id).take_while(|id| *id < end.0);
-        let removed: Vec<u64> = ids.filter(|id| kept.binary_search(id).is_err()).collect();
+        let is_kept = |id: &u64| kept.binary_search(id).is_ok() || self.state.outbox.contains(*id);
+        let removed: Vec<u64> = ids.filter(|id| !is_kept(id)).collect();
         let count = removed.len() as u64;
         if count == self.len() {
             return self.purge();

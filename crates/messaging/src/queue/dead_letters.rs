@@ -1,17 +1,20 @@
 //! Rejections, and the causes of dead letters.
 //!
 //! The leader condemns a message that a consumer rejects or that exceeds the length limit. Like a
-//! lease, that state is local: if the leader changes before the message is moved, the next leader
-//! delivers it again or applies the limit itself.
+//! lease, that state is local until the message enters the [outbox](super::outbox). If the leader changes
+//! first, the next leader delivers the message again or applies the limit itself.
 
 use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
 
 use super::Queue;
 use crate::dispatch::{PendingDeadLetter, Reason};
 use crate::ids::MessageId;
 
-/// The reason why a queue dead-letters or discards a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The reason why a queue dead-letters or discards a message. The order of the variants is part of the
+/// log format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum DeadLetterCause {
     /// A consumer rejected it.
@@ -82,6 +85,9 @@ impl Queue {
     /// Returns the cause of a message from [`Self::doomed`].
     #[must_use]
     pub fn cause_of(&self, pending: &PendingDeadLetter) -> DeadLetterCause {
+        if let Some(cause) = self.state.outbox.cause_of(pending.id) {
+            return cause;
+        }
         if self.state.control.overflowed.contains(&pending.id) {
             return DeadLetterCause::MaxLength;
         }
@@ -95,6 +101,11 @@ impl Queue {
     #[must_use]
     pub fn has_doomed(&self) -> bool {
         self.dispatcher.doomed_ids().next().is_some()
+    }
+
+    /// Returns up to `max` dead letters that no earlier call in this term has returned, oldest first.
+    pub fn claim_dead_letters(&mut self, max: usize) -> Vec<u64> {
+        self.dispatcher.claim_dead_letters(max)
     }
 
     pub(super) fn condemn(&mut self, id: u64, cause: DeadLetterCause) {

@@ -32,6 +32,7 @@ const OVERFLOW: &str = "x-overflow";
 const SINGLE_ACTIVE_CONSUMER: &str = "x-single-active-consumer";
 const DELIVERY_LIMIT: &str = "x-delivery-limit";
 const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
+const DEAD_LETTER_STRATEGY: &str = "x-dead-letter-strategy";
 const GROUP_SIZE: &str = "x-quorum-initial-group-size";
 
 /// The values that an argument can have.
@@ -63,12 +64,12 @@ const SETTINGS: [(&str, Domain); 11] = [
     (CONSUMER_TIMEOUT, Domain::Integer { min: 1, max: MAX_HOLD_MS.cast_signed() }),
 ];
 
-/// The arguments that are validated and stored, but not compared. Every queue is replicated, keeps
-/// its bodies on disk and dead-letters at least once, which satisfies each of their values.
+/// The arguments that are validated and stored, but not compared. Every queue is replicated and keeps
+/// its bodies on disk, which satisfies each type and mode.
 const HINTS: [(&str, Domain); 4] = [
     ("x-queue-type", Domain::OneOf(&["classic", "quorum"])),
     ("x-queue-mode", Domain::OneOf(&["default", "lazy"])),
-    ("x-dead-letter-strategy", Domain::OneOf(&["at-most-once", "at-least-once"])),
+    (DEAD_LETTER_STRATEGY, Domain::OneOf(&["at-most-once", "at-least-once"])),
     (GROUP_SIZE, Domain::Integer { min: 1, max: 255 }),
 ];
 
@@ -197,6 +198,12 @@ impl Declaration {
     #[must_use]
     pub const fn arguments(&self) -> &Arguments {
         &self.arguments
+    }
+
+    /// Returns true if a dead letter without a route waits for one, instead of being discarded.
+    #[must_use]
+    pub fn keeps_unroutable_dead_letters(&self) -> bool {
+        self.text(DEAD_LETTER_STRATEGY) == Some("at-least-once")
     }
 
     /// The requested number of replicas.

@@ -64,6 +64,7 @@ impl QueueDraft {
     #[must_use]
     pub fn finish(self) -> Export {
         let trailer = self.queue.state.trailer();
+        let sections = self.queue.state.sections();
         let State {
             version,
             config,
@@ -78,13 +79,14 @@ impl QueueDraft {
             replies,
             masked_expiries,
             dead_bytes: _,
-            control,
+            control: _,
+            outbox: _,
         } = self.queue.state;
         let format = if masked_expiries.is_some() { EXTENDED } else { VERSION };
         // Postcard encodes a struct as the concatenation of its fields.
         Export::new(self.entries, move |writer| {
             let digests = results.digests();
-            writer.write_all(&control.section())?;
+            writer.write_all(&sections)?;
             writer.serialize(&(format, version, config, table))?;
             writer.emit(StatePart::NextMessageId(next))?;
             writer.serialize(&(bytes, now, dedup, results, counters))?;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Queue, QueuedMessage, RESERVATION_TIMEOUT_MS};
+use super::{Queue, QueuedMessage, RESERVATION_TIMEOUT_MS, Source};
 use crate::ack::AckId;
 use crate::config::Policy;
 use crate::dispatch::{
@@ -193,11 +193,29 @@ impl Queue {
         max: usize,
         group: Option<u64>,
     ) -> Result<Vec<(MessageId, u32, QueuedMessage)>, NotLeading> {
+        self.reserve_except(now, max, group, &|_| false)
+    }
+
+    /// Like [`Self::reserve`], but passes over the dead letters whose source `is_blocked`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node is not the leader.
+    pub fn reserve_except(
+        &mut self,
+        now: Millis,
+        max: usize,
+        group: Option<u64>,
+        is_blocked: &dyn Fn(Source) -> bool,
+    ) -> Result<Vec<(MessageId, u32, QueuedMessage)>, NotLeading> {
         self.epoch.ok_or(NotLeading)?;
         self.advance(now);
         let Self { state, dispatcher, .. } = self;
         let mut reserved = Vec::new();
         for (id, slot) in state.table.iter() {
+            if slot.source().is_some_and(is_blocked) {
+                continue;
+            }
             let is_selected =
                 group.is_none_or(|group| slot.source().is_some_and(|source| source.matches(group)));
             if is_selected && dispatcher.reserve(id, now.saturating_add(RESERVATION_TIMEOUT_MS)) {

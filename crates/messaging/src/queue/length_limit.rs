@@ -6,8 +6,10 @@
 //! - To drop the head, the leader withholds the excess from consumers, as it does with expired
 //!   messages, and a later entry removes it. This count is exact.
 //! - A send is rejected in `apply`, by the leases that the log has reported so far. A message counts
-//!   until its delivery is reported, while it is delayed, and while it awaits dead-lettering. After
-//!   a release, it counts again once that is reported.
+//!   until its delivery is reported, while it is delayed, and until it enters the outbox. After a
+//!   release, it counts again once that is reported.
+//!
+//! The same limit applies separately to the blocked dead letters, which would otherwise grow without bound.
 
 use super::table::{Slot, Table};
 use super::{
@@ -34,6 +36,26 @@ impl Length {
         self.bytes -= u64::from(size.body);
     }
 
+    fn with<'a>(mut self, new: impl Iterator<Item = &'a Outgoing>) -> Self {
+        for message in new {
+            self.add(message.size);
+        }
+        self
+    }
+
+    /// Fails if this length exceeds the limit. The rejection reports the length `current`.
+    fn check(self, limit: LengthLimit, current: Self) -> Result<(), SendRejection> {
+        match (limit.messages, limit.bytes) {
+            (Some(max), _) if self.messages > max => {
+                Err(SendRejection::TooMany { len: current.messages, max })
+            }
+            (_, Some(max)) if self.bytes > max => {
+                Err(SendRejection::TooBig { bytes: current.bytes, max })
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn exceeds(self, limit: LengthLimit) -> bool {
         limit.messages.is_some_and(|max| self.messages > max)
             || limit.bytes.is_some_and(|max| self.bytes > max)
@@ -44,7 +66,7 @@ impl Length {
 #[derive(Clone, Debug, Default)]
 pub(super) struct LengthCounter {
     all: Length,
-    /// The messages that the log shows neither as leased nor as overflowed.
+    /// The messages that the log shows neither as leased nor as dead letters.
     waiting: Length,
 }
 
@@ -55,7 +77,7 @@ impl LengthCounter {
         let mut counter = Self::default();
         for (id, slot) in state.table.iter() {
             counter.all.add(slot.size);
-            if !slot.is_reported_leased() && !state.control.overflowed.contains(&id) {
+            if !slot.is_reported_leased() && !state.is_withheld(id) {
                 counter.waiting.add(slot.size);
             }
         }
@@ -67,9 +89,16 @@ impl LengthCounter {
         self.waiting.add(size);
     }
 
-    pub(super) fn remove(&mut self, slot: &Slot, is_overflowed: bool) {
+    pub(super) fn remove(&mut self, slot: &Slot, is_withheld: bool) {
         self.all.subtract(slot.size);
-        if !slot.is_reported_leased() && !is_overflowed {
+        if !is_withheld {
+            self.withhold(slot);
+        }
+    }
+
+    /// Stops counting a message as waiting for a consumer.
+    pub(super) fn withhold(&mut self, slot: &Slot) {
+        if !slot.is_reported_leased() {
             self.waiting.subtract(slot.size);
         }
     }
@@ -100,22 +129,32 @@ impl Queue {
         let Some(counter) = &self.length else { return Ok(()) };
         let Some(limit) = self.options().length_limit else { return Ok(()) };
         let before = counter.waiting;
-        let mut after = before;
-        for message in new {
-            after.add(message.size);
-        }
+        let after = before.with(new);
         if limit.overflow == LengthOverflow::DropHead || after == before {
             return Ok(());
         }
-        match (limit.messages, limit.bytes) {
-            (Some(max), _) if after.messages > max => {
-                Err(SendRejection::TooMany { len: before.messages, max })
-            }
-            (_, Some(max)) if after.bytes > max => {
-                Err(SendRejection::TooBig { bytes: before.bytes, max })
-            }
-            _ => Ok(()),
+        after.check(limit, before)
+    }
+
+    /// Fails while the blocked dead letters exceed the length limit. A queue that drops its head still
+    /// accepts the messages that displace none.
+    pub(super) fn check_blocked_length<'a>(
+        &self,
+        new: impl Iterator<Item = &'a Outgoing>,
+    ) -> Result<(), SendRejection> {
+        let Some(counter) = &self.length else { return Ok(()) };
+        let Some(limit) = self.options().length_limit else { return Ok(()) };
+        let blocked = self.state.outbox.blocked;
+        let blocked = Length { messages: blocked.messages, bytes: blocked.body_bytes };
+        if !blocked.exceeds(limit) {
+            return Ok(());
         }
+        let after = counter.waiting.with(new);
+        let displaces_none = limit.overflow == LengthOverflow::DropHead && !after.exceeds(limit);
+        if after == counter.waiting || displaces_none {
+            return Ok(());
+        }
+        blocked.check(limit, counter.all)
     }
 
     /// Returns the copies to dead-letter of a send that the length limit has rejected.
@@ -137,7 +176,7 @@ impl Queue {
             if let Some(counter) = &mut self.length
                 && let Some(slot) = self.state.table.get(id.0)
             {
-                counter.waiting.subtract(slot.size);
+                counter.withhold(slot);
             }
         }
     }
@@ -170,8 +209,9 @@ impl Queue {
     fn unready_bytes(&self) -> u64 {
         let table = &self.state.table;
         // A stalled dead-letter target can leave many condemned messages, whose size is known.
-        let doomed = if self.condemned.len() as u64 == self.dispatcher.depth().doomed {
-            self.condemned.bytes()
+        let known = self.condemned.len() + self.state.outbox.len();
+        let doomed = if known as u64 == self.dispatcher.depth().doomed {
+            self.condemned.bytes() + self.state.outbox.body_bytes
         } else {
             body_bytes(table, self.dispatcher.doomed_ids())
         };

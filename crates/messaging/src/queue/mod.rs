@@ -4,7 +4,8 @@
 //! or delivery adds about 150. The messages, their delivery progress, the deduplication window and
 //! the counters are replicated. The [`Dispatcher`] is local to the leader.
 //!
-//! **Invariant:** the capacity is never exceeded, because it is checked when a send is applied.
+//! **Invariant:** only a [`CyclicSend`] can exceed the capacity, which is checked when a send is
+//! applied.
 //!
 //! **Invariant:** a send is stored or rejected as a whole.
 
@@ -16,6 +17,7 @@ mod consumer_tests;
 mod consumers;
 mod control;
 mod correlation_index;
+mod cyclic_send;
 mod dead_letters;
 mod declaration;
 mod export;
@@ -23,6 +25,7 @@ mod leader;
 mod length_limit;
 mod lifetime;
 mod options;
+mod outbox;
 mod redrive;
 mod relocate;
 mod retention;
@@ -53,12 +56,14 @@ pub use apply::{QueueReply, SendRejection, SendReply};
 pub use batch_sequence::BatchSequence;
 pub use consumers::{Assignment, LinkPoll};
 pub use control::QueueControl;
+pub use cyclic_send::CyclicSend;
 pub use dead_letters::DeadLetterCause;
 pub use declaration::{Declaration, Inequivalence, InvalidArgument};
 pub use export::QueueDraft;
 pub use leader::{Receipt, Received};
 pub use lifetime::{LifetimeStep, TAKEOVER_GRACE_MS};
 pub use options::{DeadLetterExchange, LengthLimit, LengthOverflow, QueueOptions};
+pub use outbox::{NewDeadLetter, OutboxCommand};
 pub use redrive::{MAX_RATE, MoveBatch, MoveStep, NextMove};
 
 /// Maximum number of dedup ids per queue; beyond it, the oldest are evicted.
@@ -282,9 +287,28 @@ struct State {
     /// A section before the other fields stores it.
     #[serde(skip)]
     control: control::ControlState,
+    /// A section before that of `control` stores it.
+    #[serde(skip)]
+    outbox: outbox::Outbox,
 }
 
 impl State {
+    /// Returns true if every replica knows that a message is a dead letter.
+    fn is_withheld(&self, id: u64) -> bool {
+        let overflowed = &self.control.overflowed;
+        self.outbox.contains(id) || (!overflowed.is_empty() && overflowed.contains(&id))
+    }
+
+    /// Encodes the sections that precede the other fields in a snapshot.
+    fn sections(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        if !self.outbox.is_empty() {
+            snapshot::append_section(&mut bytes, snapshot::WITH_OUTBOX, &self.outbox);
+        }
+        bytes.extend(self.control.section());
+        bytes
+    }
+
     /// Encodes the end of a snapshot, which an empty queue does not need.
     fn trailer(&self) -> Vec<u8> {
         if self.table.len() == 0 { Vec::new() } else { trailer::encode(&self.dead_bytes) }
@@ -345,6 +369,7 @@ impl Queue {
             masked_expiries: None,
             dead_bytes: DeadBytes::default(),
             control: control::ControlState::default(),
+            outbox: outbox::Outbox::default(),
         };
         Self {
             state,
@@ -368,12 +393,13 @@ impl Queue {
     pub fn lead(&mut self, epoch: Epoch) {
         self.epoch = Some(epoch);
         self.consumers = Registry::new(self.state.version > 0, self.state.next.0);
+        self.dispatcher.release_claims();
         self.move_due = 0;
         self.lifetime = lifetime::LifetimeClock::default();
     }
 
     /// Steps down and discards the unreplicated state: unreported deliveries, reservations and
-    /// pending dead letters. O(messages in flight).
+    /// dead letters that are not in the outbox. O(messages in flight).
     pub fn follow(&mut self) {
         self.consumers = Registry::default();
         if !mutants::is(Mutant::DeposedHandsOut) {
@@ -384,7 +410,9 @@ impl Queue {
         }
         self.condemned = dead_letters::CondemnedMessages::default();
         for id in self.dispatcher.disown() {
-            if let Some(slot) = self.state.table.get(id) {
+            if let Some(slot) = self.state.table.get(id)
+                && !self.state.outbox.contains(id)
+            {
                 self.dispatcher.put(id, slot.spec(), slot.progress());
             }
         }
@@ -465,7 +493,7 @@ impl Queue {
         let batches = self.batches.clone();
         move || {
             let digests = state.results.digests();
-            let mut bytes = state.control.section();
+            let mut bytes = state.sections();
             match &state.masked_expiries {
                 Some(masked) => snapshot::append_section(
                     &mut bytes,
@@ -484,6 +512,8 @@ impl Queue {
         let (batches, snapshot) = LatestBatches::split_from(snapshot)?;
         let (requests, snapshot) = RequestResults::split_from(snapshot)?;
         let (mut snapshot, dead_bytes) = trailer::split::<DeadBytes>(snapshot)?;
+        let outbox =
+            snapshot::take_section(&mut snapshot, snapshot::WITH_OUTBOX)?.unwrap_or_default();
         let control = control::ControlState::take_section(&mut snapshot)?;
         let (state, digests) = match snapshot::decode_version(snapshot::EXTENDED, snapshot)? {
             Some((state, masked, digests)) => {
@@ -491,7 +521,7 @@ impl Queue {
             }
             None => snapshot::decode(snapshot)?,
         };
-        self.state = State { control, ..state };
+        self.state = State { control, outbox, ..state };
         self.state.results.restore_digests(digests);
         self.state.dead_bytes =
             dead_bytes.unwrap_or_else(|| self.estimate_dead_bytes(self.state.next.0));
@@ -515,6 +545,9 @@ impl Queue {
         }
         for id in &self.state.control.overflowed {
             self.dispatcher.withhold(*id);
+        }
+        for id in self.state.outbox.ids() {
+            self.dispatcher.confirm_dead_letter(id);
         }
         Ok(())
     }

@@ -10,7 +10,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Queue, QueueReply, QueuedMessage, SettleReason};
+use super::{Queue, QueueReply, QueuedMessage, SettleReason, Source};
 use crate::ids::{MessageId, Millis, Name};
 use crate::redrive_task::{MAX_TASKS, MoveOrder, MoveState, MoveTask};
 use crate::subscription::SettleReply;
@@ -140,10 +140,25 @@ impl Queue {
     /// Reserves the running task's next batch of up to `max` messages. Call [`Self::unreserve`] for
     /// those that are not moved.
     pub fn next_move(&mut self, now: Millis, max: usize) -> NextMove {
+        self.next_move_from(now, max, MessageId(0), &|_| false)
+    }
+
+    /// Like [`Self::next_move`], but passes over the messages before `start`, and over the dead letters
+    /// whose source `is_blocked`. Returns [`NextMove::Idle`] if `start` is behind the task's last message.
+    pub fn next_move_from(
+        &mut self,
+        now: Millis,
+        max: usize,
+        start: MessageId,
+        is_blocked: &dyn Fn(Source) -> bool,
+    ) -> NextMove {
         if self.epoch.is_none() {
             return NextMove::Idle;
         }
         let Some(task) = self.task() else { return NextMove::Idle };
+        if start > task.last {
+            return NextMove::Idle;
+        }
         if now < self.move_due {
             return NextMove::Wait(self.move_due);
         }
@@ -151,7 +166,7 @@ impl Queue {
         let to = task.order.to.clone();
         let only = task.order.only;
         let rate = task.order.rate;
-        let next = task.next;
+        let next = task.next.max(start);
         let last = task.last;
         // Limit a batch to 100 ms of the rate, so that a slow task runs smoothly.
         let rate_limit = rate.map_or(usize::MAX, |rate| (rate / 10).max(1) as usize);
@@ -173,6 +188,9 @@ impl Queue {
                 break;
             }
             if only.is_some_and(|only| slot.source().is_none_or(|source| !source.matches(only))) {
+                continue;
+            }
+            if slot.source().is_some_and(is_blocked) {
                 continue;
             }
             if dispatcher.reserve(id, now.saturating_add(super::RESERVATION_TIMEOUT_MS)) {

@@ -125,9 +125,9 @@ impl SubscriptionLeader<'_> {
                 }
                 continue;
             }
-            let dispatcher = &mut self.subscription.local.dispatcher;
+            let LocalState { dispatcher, parked, .. } = &mut self.subscription.local;
             match message.group {
-                _ if dispatcher.knows(message.offset) => (),
+                _ if dispatcher.knows(message.offset) || parked.contains_key(&message.offset) => (),
                 Some(key) => self.track_keyed(key, message.offset, &scanned, &mut blocked_keys),
                 None if is_new => dispatcher.add(message.offset, Spec::default()),
                 None => (),
@@ -262,6 +262,11 @@ impl SubscriptionLeader<'_> {
         }
     }
 
+    /// Returns up to `max` dead letters that no earlier call in this term has returned, oldest first.
+    pub fn claim_dead_letters(&mut self, max: usize) -> Vec<u64> {
+        self.subscription.local.dispatcher.claim_dead_letters(max)
+    }
+
     /// Takes the unreported delivery progress of up to `max` messages.
     pub fn take_progress(&mut self, max: usize) -> Option<Delivered> {
         let epoch = self.epoch?;
@@ -310,7 +315,9 @@ impl SubscriptionLeader<'_> {
                 return None;
             }
             self.subscription.local.scan = offset + 1;
-            if !self.subscription.local.dispatcher.knows(offset) {
+            if !self.subscription.local.dispatcher.knows(offset)
+                && !self.subscription.local.parked.contains_key(&offset)
+            {
                 return Some(offset);
             }
         }

@@ -16,6 +16,7 @@
 
 mod extension;
 pub(crate) mod leader;
+mod parking;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -151,6 +152,8 @@ struct LocalState {
     deferred: BTreeMap<u64, u64>,
     /// Offsets that the filter rejected and that are not reported yet.
     passed: Ranges,
+    /// The delivery state of the [parked](parking) messages.
+    parked: BTreeMap<u64, Progress>,
 }
 
 impl Subscription {
@@ -308,7 +311,7 @@ impl Subscription {
         }
         self.count_redelivery(offset, delivery);
         self.progress.remove(&offset);
-        self.local.dispatcher.forget(offset);
+        self.local.forget(offset);
         if offset >= FIRST_REDRIVEN_ID {
             self.extension.remove_redriven(offset);
         } else {
@@ -338,6 +341,7 @@ impl Subscription {
             return;
         }
         self.progress = self.progress.split_off(&earliest);
+        self.local.parked = self.local.parked.split_off(&earliest);
         self.local.dispatcher.forget_below(earliest);
         self.raise_floor(earliest, offsets);
     }
@@ -359,7 +363,7 @@ impl Subscription {
     /// Forgets a message that compaction has removed, even if it is in flight.
     pub(crate) fn drop_one(&mut self, offset: u64, offsets: Offsets<'_>) {
         self.progress.remove(&offset);
-        self.local.dispatcher.forget(offset);
+        self.local.forget(offset);
         // The removal of its neighbor may have settled the whole gap.
         if self.is_settled(offset) {
             return;
@@ -378,6 +382,10 @@ impl Subscription {
             return;
         }
         self.progress.extract_if(range.clone(), |offset, _| !offsets.has(*offset)).for_each(drop);
+        self.local
+            .parked
+            .extract_if(range.clone(), |offset, _| !offsets.has(*offset))
+            .for_each(drop);
         for offset in self.local.dispatcher.ids_within(&range) {
             if !offsets.has(offset) {
                 self.local.dispatcher.forget(offset);
@@ -439,6 +447,11 @@ impl Subscription {
 }
 
 impl LocalState {
+    fn forget(&mut self, offset: u64) {
+        self.dispatcher.forget(offset);
+        self.parked.remove(&offset);
+    }
+
     fn restore(&mut self, offset: u64, progress: &Progress) {
         let spec = Spec { group: progress.group, ..Spec::default() };
         self.dispatcher.restore(offset, spec, progress);

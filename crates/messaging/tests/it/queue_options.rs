@@ -12,9 +12,9 @@ use messaging::dispatch::Release;
 use messaging::frame::{self, Envelope, Records};
 use messaging::ids::{Epoch, MessageId, Millis, Name, SessionId};
 use messaging::queue::{
-    DeadLetterCause, Declaration, LengthLimit, LengthOverflow, LifetimeStep, Outgoing, Queue,
-    QueueCommand, QueueControl, QueueOptions, QueueReply, SendRejection, SettleReason,
-    TAKEOVER_GRACE_MS,
+    CyclicSend, DeadLetterCause, Declaration, LengthLimit, LengthOverflow, LifetimeStep,
+    OutboxCommand, Outgoing, Queue, QueueCommand, QueueControl, QueueOptions, QueueReply,
+    SendRejection, SettleReason, TAKEOVER_GRACE_MS,
 };
 use messaging::routing::Value;
 use proptest::prelude::*;
@@ -475,6 +475,67 @@ fn entries_and_snapshots_of_version_12_are_stable() {
     queue.leader.restore(&fixture("queue-options-snapshot-v12.bin")).unwrap();
     assert_eq!(*queue.leader.options(), options);
     assert_eq!(queue.doomed(), [(1, DeadLetterCause::MaxLength)]);
+}
+
+/// Returns a queue for one ready message whose first message was rejected, and the entries that log that.
+fn with_blocked_dead_letter() -> (Replicas, Vec<Bytes>) {
+    let mut queue = Replicas::limited(Some(1), None, LengthOverflow::RejectPublish);
+    queue.send(3).unwrap();
+    queue.receive(1);
+    let outdated = queue.leader.take_progress(1);
+    queue.leader.reject(MessageId(1));
+    let add = queue.leader.outbox_addition(&[1]).unwrap().unwrap();
+    let block = OutboxCommand::Block(vec![(1, vec![GroupId(9)])]);
+    let entries = vec![add.payload(5), block.payload(5)];
+    for entry in &entries {
+        queue.apply(entry);
+    }
+    queue.command(&QueueCommand::Delivered { progress: outdated });
+    (queue, entries)
+}
+
+#[test]
+fn logged_dead_letter_frees_length_and_outlasts_leaders_purge_and_close() {
+    let (mut queue, _) = with_blocked_dead_letter();
+    for _ in 0..2 {
+        queue.send(1).unwrap();
+        queue.send(1).unwrap_err();
+        assert_eq!(queue.control(&queue.leader.purge_of_ready()), QueueReply::Purged(1));
+        queue.fail_over();
+        assert_eq!(queue.leader.claim_dead_letters(9), [1]);
+    }
+    queue.send(1).unwrap();
+    queue.apply(&OutboxCommand::Close.payload(5));
+    assert_eq!(queue.leader.len(), 1);
+    assert_eq!(queue.doomed(), [(1, DeadLetterCause::Rejected)]);
+}
+
+/// Existing logs and snapshots contain the bytes of these fixtures.
+#[test]
+fn entries_and_snapshots_of_outbox_are_stable() {
+    let (mut queue, mut entries) = with_blocked_dead_letter();
+    let name = Name::extended("v.w1@host").unwrap();
+    let retire =
+        QueueChange::Delete { queues: vec![(name.clone(), GroupId(2))] }.retiring_payload(5);
+    entries.push(OutboxCommand::Close.payload(5));
+    entries.push(CyclicSend::new(7).payload(5, Vec::new(), &Records::default()));
+    entries.push(retire);
+    //GEN
+    let mut c = Catalog::default();
+    c.restore(&fixture("queue-options-catalog-v12.bin")).unwrap();
+    c.apply(&entries[4]).unwrap();
+    std::fs::write("tests/fixtures/outbox-catalog-v14.bin", c.snapshot()()).unwrap();
+    std::fs::write("tests/fixtures/outbox-entries-v14.bin", entries.concat()).unwrap();
+    std::fs::write("tests/fixtures/outbox-snapshot-v14.bin", queue.leader.snapshot()()).unwrap();
+    //END
+    assert_eq!(entries.concat(), fixture("outbox-entries-v14.bin"));
+
+    let mut catalog = Catalog::default();
+    catalog.restore(&fixture("outbox-catalog-v14.bin")).unwrap();
+    assert_eq!(catalog.former_name(GroupId(2)), Some(&name));
+    queue.leader.restore(&fixture("outbox-snapshot-v14.bin")).unwrap();
+    assert_eq!(queue.doomed(), [(1, DeadLetterCause::Rejected)]);
+    assert_eq!(queue.leader.stored_copies(1), [GroupId(9)]);
 }
 
 fn fixture(name: &str) -> Vec<u8> {

@@ -144,6 +144,7 @@ impl Broker {
     pub(crate) fn peer_ops(&self) -> PeerOps {
         PeerOps {
             router: self.router.clone(),
+            storage_limiter: self.storage_limiter.clone(),
             catalog: self.catalog.clone(),
             sessions: self.sessions.clone(),
             backup_sessions: self.backups.sessions.clone(),

@@ -28,20 +28,21 @@
 //! - `cluster`: membership, reconciliation, replica placement and recovery.
 //! - `backup`: online backup, and its file format.
 //! - `backlog`: the backlog gauges.
-//! - `maintenance`: the leader tasks of queues and partitions, including dead-lettering.
+//! - `maintenance`: the leader tasks of queues and partitions.
+//! - `moves`: dead letters, forwards and redrives, and their contract.
 //! - `webhooks`: push delivery of subscriptions.
 //! - `transactions`: the coordinators of Kafka's transactions.
 //! - `consumer_groups`: the coordinators of Kafka's consumer groups.
 //! - `coordinator`: runs a Kafka coordinator on the partitions of a hidden topic.
 //! - `streams`: Durable Streams.
 //! - `live`: live subjects, whose messages are not stored.
-//! - `exchanges`: exchanges and bindings, the publish path through them, and forwarding.
+//! - `exchanges`: exchanges and bindings, and the publish path through them.
 //! - `sessions`: connections that declare queues and own the exclusive ones.
 //! - `request_reply`: request-reply over queues.
 //! - `direct_replies`: replies that go to the requester's connection without being stored.
 //! - `subscriptions`: pull, settle and seek.
 //! - `consumers`: consumers with identity, which receive messages as they arrive.
-//! - `queues`: send, receive, settle, peek and redrive.
+//! - `queues`: send, receive, settle, peek and purge.
 //! - `topics`: publish, read and SSE fan-out.
 //! - `storage_limits`: measures and enforces the storage limits of name prefixes.
 //! - `catalog`: creates, changes and deletes topics, subscriptions and queues.
@@ -61,7 +62,7 @@
 //! - `time`: cluster time.
 //!
 //! **Invariant:** a publish, send or ack succeeds only after a majority has it on disk.
-//! **Invariant:** a message is removed from a queue only after its dead-letter queue has stored it.
+//! **Invariant:** a [move](moves) removes a message only after its destinations have stored it.
 //! **Invariant:** a delivery needs no write of its own; see the delivery rules in `messaging`.
 //! **Invariant:** if a consumer disconnects before its response, its messages go to the next
 //! consumer.
@@ -87,6 +88,7 @@ pub mod idempotency;
 pub mod live;
 mod maintenance;
 mod metrics;
+pub mod moves;
 pub mod node;
 pub mod partial_restore;
 mod peer_ops;

@@ -12,6 +12,7 @@ use telemetry::trace::{Span, Value, WithContext as _};
 
 use crate::backup::continuous::{ReadLogs, SurveyLogs};
 use crate::backup::{Sessions, SourceRequest};
+use crate::catalog::pending_moves::AwaitMoves;
 use crate::catalog::{CatalogAdmin, CatalogWrite, configure};
 use crate::cluster::copies::CopiesQuery;
 use crate::cluster::{RecoverReplica, TransferLeadership};
@@ -22,10 +23,12 @@ use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::exchanges::freshness::AwaitRevision;
 use crate::live::Links;
+use crate::moves::redrive;
 use crate::replicas::CompletenessQuery;
 use crate::route::peer_probe::TimeResponse;
 use crate::route::scatter::CombinedCall;
 use crate::route::{GroupHandle as _, Op, OpKind, Propose, Router, wire};
+use crate::storage_limits::StorageLimiter;
 use crate::storage_limits::UsageQuery;
 use crate::subscriptions::stats::SubscriptionStatsQuery;
 use crate::topics::batches;
@@ -38,6 +41,7 @@ use crate::{consumers, queues, request_reply, sessions, streams, subscriptions, 
 /// Executes the requests of other brokers. Its fields are the state that those requests reach.
 pub(crate) struct PeerOps {
     pub(crate) router: Arc<Router>,
+    pub(crate) storage_limiter: Arc<StorageLimiter>,
     pub(crate) catalog: Arc<CatalogAdmin>,
     pub(crate) sessions: Arc<sessions::Sessions>,
     pub(crate) backup_sessions: Arc<Sessions>,
@@ -85,6 +89,7 @@ impl PeerOps {
             OpKind::ProposeToQueue => self.run::<Propose<QueueHandle>>(group, op).await,
             OpKind::ProposeToPartition => self.run::<Propose<PartitionHandle>>(group, op).await,
             OpKind::ConfigureQueue => self.run::<configure::ConfigureQueue>(group, op).await,
+            OpKind::AwaitMoves => self.run::<AwaitMoves>(group, op).await,
             OpKind::ConfigurePartition => {
                 self.run::<configure::ConfigurePartition>(group, op).await
             }
@@ -97,7 +102,9 @@ impl PeerOps {
             OpKind::StoreAcks => self.run::<consumers::ops::StoreAcks>(group, op).await,
             OpKind::ListConsumers => self.run::<consumers::ops::ListConsumers>(group, op).await,
             OpKind::Peek => self.run::<queues::peek::Peek>(group, op).await,
-            OpKind::Redrive => self.run::<queues::redrive::Redrive>(group, op).await,
+            OpKind::Redrive => {
+                self.run_with::<_, redrive::Redrive>(group, op, self.storage_limiter.clone()).await
+            }
             OpKind::QueueLook => self.run::<queues::stats::QueueStatsQuery>(group, op).await,
             OpKind::Take => self.run::<subscriptions::pull::PullPartition>(group, op).await,
             OpKind::Ready => self.run::<subscriptions::pull::WaitForMessages>(group, op).await,
@@ -114,7 +121,7 @@ impl PeerOps {
             OpKind::WholePartition => {
                 self.run::<CompletenessQuery<PartitionHandle>>(group, op).await
             }
-            OpKind::Moves => self.run::<queues::redrive::task::RedriveTaskRequest>(group, op).await,
+            OpKind::Moves => self.run::<redrive::task::RedriveTaskRequest>(group, op).await,
             OpKind::Answer => self.run::<request_reply::AwaitReply>(group, op).await,
             OpKind::Question => self.run::<request_reply::ReplyAddressQuery>(group, op).await,
             OpKind::Feed => self.run::<topics::fanout::Feed>(group, op).await,

@@ -32,6 +32,7 @@ mod live_routes;
 mod long_copies;
 mod message_loss;
 mod metrics;
+mod moves;
 mod openapi;
 mod outages;
 mod paging;

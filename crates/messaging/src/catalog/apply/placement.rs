@@ -71,7 +71,11 @@ impl Catalog {
     }
 
     /// Modifies the placement of `group`, if it exists, and updates the derived state.
-    pub(super) fn change_group(&mut self, group: GroupId, change: impl FnOnce(&mut Placement)) {
+    pub(in crate::catalog) fn change_group(
+        &mut self,
+        group: GroupId,
+        change: impl FnOnce(&mut Placement),
+    ) {
         let Some(placement) = self.state.groups.get_mut(&group) else { return };
         let now = self.state.now;
         self.load.remove(placement);

@@ -83,6 +83,17 @@ impl Catalog {
     }
 
     pub(in crate::catalog) fn delete_queue(&mut self, name: Name) -> CatalogReply {
+        let queue = self.release_queue_name(name)?;
+        self.retired_queues.remove(&queue.group);
+        self.delete_group(queue.group);
+        Ok(Changed::Deleted)
+    }
+
+    /// Removes a queue and everything that refers to its name, but not its group.
+    pub(in crate::catalog) fn release_queue_name(
+        &mut self,
+        name: Name,
+    ) -> Result<Arc<QueueEntry>, CatalogRejection> {
         let Some(queue) = self.state.queues.get(&name).map(Arc::clone) else {
             return Err(CatalogRejection::NoQueue(name));
         };
@@ -92,18 +103,20 @@ impl Catalog {
         }
         self.state.queues.remove(&name);
         self.queue_options.by_queue.remove(&name);
-        self.delete_group(queue.group);
         self.remove_bindings_to(&Destination::Queue(name.clone()));
         self.remove_capture(&CaptureTarget::Queue(name.clone()));
         self.touch(ChangedItem::Queue(name));
-        Ok(Changed::Deleted)
+        Ok(queue)
     }
 
     /// Lists the other queues and the subscriptions whose dead-letter queue is `queue`.
     fn dead_letter_users(&self, queue: &Name) -> Vec<String> {
         let mut users = Vec::new();
         for (name, entry) in &self.state.queues {
-            if name != queue && entry.config.dead_letter.as_ref() == Some(queue) {
+            if name != queue
+                && entry.config.dead_letter.as_ref() == Some(queue)
+                && !self.retired_queues.contains_key(&entry.group)
+            {
                 users.push(format!("queue/{name}"));
             }
         }

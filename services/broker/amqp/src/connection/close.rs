@@ -68,7 +68,14 @@ impl Connection {
         self.channels.set_deliveries(Deliveries::Paused);
         self.channels.close_all(&mut self.out);
         let is_orderly = matches!(self.farewell, Some(Farewell::CloseOk));
-        self.await_channels(if is_orderly { limit } else { EXCLUSIVE_RELEASE_DELAY }).await;
+        // The last rejections must reach an exclusive queue before it is deleted.
+        let may_dead_letter = matches!(&self.phase, Phase::Open { owner: Some(owner), .. } if owner.has_dead_letter_target());
+        self.await_channels(if is_orderly || may_dead_letter {
+            limit
+        } else {
+            EXCLUSIVE_RELEASE_DELAY
+        })
+        .await;
         if is_orderly && !self.channels.is_empty() {
             let detail = "timed out while storing the last messages and acks; some may be lost";
             self.close_with(Exception::new(ReplyCode::InternalError, detail));

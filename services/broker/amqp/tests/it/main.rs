@@ -9,6 +9,7 @@ mod client;
 mod cluster;
 mod connections;
 mod consume;
+mod dead_letters;
 mod limits;
 mod publish;
 mod routing;

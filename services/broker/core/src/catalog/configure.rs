@@ -71,7 +71,7 @@ impl Op for ConfigurePartition {
 /// Proposes the queue's catalog settings if its log does not have them yet.
 pub(crate) async fn configure_queue(ctx: &OpContext<QueueHandle>) -> Result<(), MessageError> {
     let OpContext { router, group, .. } = ctx;
-    let Some(queue) = router.node.directory().queue_in(group.id()) else { return Ok(()) };
+    let Some(queue) = router.node.directory().hosted_queue(group.id()) else { return Ok(()) };
     let entry = &queue.entry;
     let read = group.local(|machine: &mut QueueMachine| {
         let queue = &machine.state;

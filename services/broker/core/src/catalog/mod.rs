@@ -5,6 +5,8 @@
 //! `configure`.
 
 pub(crate) mod configure;
+pub(crate) mod pending_moves;
+mod queue_deletion;
 mod queue_type;
 mod queues;
 mod sequencer;
@@ -30,13 +32,14 @@ use crate::node::{Node, require_version};
 use crate::route::Router;
 use crate::route::scatter::is_wide;
 use configure::{ConfigurePartition, ConfigureQueue};
+use pending_moves::AwaitMoves;
 use sequencer::SettingsVersion;
 
 pub use queue_type::{FIFO_SUFFIX, check_queue_type};
 pub use queues::QueueDefinition;
 pub use topics::{supports_definitions, try_definition};
 
-pub(crate) use queues::{delete_queues, remove_queues};
+pub(crate) use queue_deletion::{await_dead_letters, delete_queues, delete_retired, remove_queues};
 pub(crate) use sequencer::CatalogWrite;
 
 /// Maximum number of retries of a queue `PUT` that conflicts with concurrent changes.
@@ -131,7 +134,10 @@ impl CatalogAdmin {
 
     /// Applies a catalog command and waits until the affected groups have the new settings.
     pub async fn change(&self, command: CatalogCommand) -> Result<Changed, AdminError> {
-        self.commit(CatalogWrite { command, expected: None }).await
+        match command {
+            CatalogCommand::DeleteQueue { name } => self.delete_queue(name).await,
+            command => self.commit(CatalogWrite { command, expected: None }).await,
+        }
     }
 
     /// Atomically updates an existing topic, subscription or queue.
@@ -163,6 +169,7 @@ impl CatalogAdmin {
             };
             let before = self.node.local_catalog().await?;
             check_name(&before, &write.command)?;
+            self.await_moves(&write.command).await;
             let applied = Box::pin(self.write_catalog(&write)).await;
             if let Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) = applied {
                 // The caller looks up the queue again, and must find the change that won.
@@ -179,6 +186,21 @@ impl CatalogAdmin {
             self.configure_groups(&write.command, applied.revision).await.map_err(incomplete)?;
             Ok(applied.changed)
         })
+    }
+
+    /// Waits for the dead letters and forwards of the subscriptions that `command` deletes.
+    async fn await_moves(&self, command: &CatalogCommand) {
+        let (topic, only) = match command {
+            CatalogCommand::DeleteTopic { name } => (name, None),
+            CatalogCommand::DeleteSubscription { topic, name } => (topic, Some(name)),
+            _ => return,
+        };
+        let Ok(topic) = self.node.directory().topic(topic) else { return };
+        let moves = match only {
+            Some(name) => AwaitMoves::of(&self.router, topic.subscriptions.get(name)),
+            None => AwaitMoves::of(&self.router, topic.subscriptions.values()),
+        };
+        moves.wait(&self.router, &topic).await;
     }
 
     /// Applies a [`KafkaCommand::CreateTopic`], and waits until the partitions have their settings.

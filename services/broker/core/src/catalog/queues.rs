@@ -1,10 +1,9 @@
-//! Creates, changes and deletes queues that have [options](QueueOptions).
+//! Creates and changes queues that have [options](QueueOptions).
 
 use std::sync::Arc;
 
 use api::problem::Code;
 use bytes::Bytes;
-use consensus::GroupId;
 use futures_util::future::BoxFuture;
 use messaging::catalog::{
     Catalog, CatalogCommand, CatalogRejection, Changed, QueueChange, ReplicationFactor,
@@ -17,7 +16,7 @@ use messaging::queue::QueueOptions;
 use super::configure::ConfigureQueue;
 use super::{CatalogAdmin, MAX_UPDATE_ATTEMPTS, check_name, check_queue_type, incomplete};
 use crate::error::{AdminError, Rejection};
-use crate::node::{Node, require_version};
+use crate::node::require_version;
 
 /// The complete settings of a queue, apart from those that only the SQS API can set.
 #[derive(Clone, Debug)]
@@ -103,20 +102,4 @@ impl CatalogAdmin {
             Ok(changed)
         })
     }
-}
-
-/// Deletes the queues that still have these groups, and waits until the directory shows that.
-pub(crate) async fn delete_queues(
-    node: &Node,
-    queues: Vec<(Name, GroupId)>,
-) -> Result<(), AdminError> {
-    remove_queues(node, &QueueChange::Delete { queues }).await
-}
-
-/// Commits a change that deletes queues, even if the disk is full, and waits until the directory
-/// shows it.
-pub(crate) async fn remove_queues(node: &Node, change: &QueueChange) -> Result<(), AdminError> {
-    node.catalog.propose_freeing(change.payload(node.now_ms())).await?.reply?;
-    let revision = node.local_catalog().await?.revision();
-    node.wait_for_revision(revision).await.map_err(|error| AdminError::Incomplete(error.into()))
 }

@@ -185,6 +185,10 @@ impl Reconciler {
                 && !directory.groups.contains_key(group)
             {
                 handle.mark_deleted();
+            } else if let Some(queue) = before.queue_in(*group)
+                && directory.queue_in(*group).is_none()
+            {
+                queue.route.mark_deleted();
             }
         }
     }
@@ -308,7 +312,10 @@ impl Reconciler {
             && entry.is_none_or(|entry| entry.group != before.route.id)
         {
             directory.queues.remove(name);
-            directory.groups.remove(&before.route.id);
+            // The group of a queue that was just retired may already have its new handle.
+            if !catalog.groups().contains_key(&before.route.id) {
+                directory.groups.remove(&before.route.id);
+            }
         }
         let Some(entry) = entry.cloned() else { return };
         let before = before.filter(|before| before.route.id == entry.group);
@@ -338,6 +345,7 @@ impl Reconciler {
         let options = catalog.queue_options().get(&name).cloned().unwrap_or_default();
         let queue = Arc::new(QueueHandle {
             name,
+            former_name: catalog.former_name(group).cloned(),
             entry,
             options,
             route,
@@ -382,6 +390,7 @@ impl Reconciler {
         let mut removed_replicas = Vec::new();
         let mut starting = Vec::new();
         for id in groups {
+            self.hand_over_if_retired(before, directory, id).await;
             let handle = directory.groups.get(&id);
             let placement = catalog.groups().get(&id);
             if let (Some(handle), Some(placement)) = (handle, placement) {
@@ -429,6 +438,28 @@ impl Reconciler {
         let started = stream::iter(starting).buffer_unordered(CONCURRENCY);
         self.failed.extend(started.filter_map(std::future::ready).collect::<Vec<_>>().await);
         self.report_removed(removed_replicas).await;
+    }
+
+    /// Passes the local replica of a queue that was just retired to its new handle. For the clients that
+    /// hold the former handle, the queue is deleted.
+    async fn hand_over_if_retired(&self, before: &Directory, directory: &Directory, id: GroupId) {
+        let Some(retired) = directory.hosted_queue(id).filter(|queue| queue.is_retired()) else {
+            return;
+        };
+        let Some(former) = before.queue_in(id) else { return };
+        let group = match former.route.replace_replica(LocalReplica::Absent) {
+            LocalReplica::Running { group, .. } => group,
+            other => return retired.route.set_replica(other),
+        };
+        // The new task reports a group that has stopped.
+        let _ = group.local(HostedMachine::follow).await;
+        let end = CancellationToken::new();
+        retired.route.set_replica(LocalReplica::Running { group: group.clone(), end: end.clone() });
+        let relocator = self.relocator.clone();
+        let exchanges = self.exchanges.clone();
+        replicas::spawn(&self.router, retired, group, end, move || {
+            QueueMaintenance::new(&relocator, &exchanges)
+        });
     }
 
     /// A backup delays the removal of a replica, unless the disk is full and needs the space.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use messaging::ack::AckId;
 use messaging::consumers::{
-    ConsumerStatus, LinkError, LinkId, LinkUpdate, LinkUpdated, POLL_MS, TAKEOVER_MS,
+    ConsumerStatus, LinkError, LinkId, LinkUpdate, LinkUpdated, POLL_MS, Settlement, TAKEOVER_MS,
 };
 use messaging::ids::{Epoch, MessageId};
 use messaging::queue::{Assignment, LinkPoll, QueueCommand, QueueReply, SettleReason};
@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use crate::delivery::settle::wake;
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
-use crate::queues::lifetime;
 use crate::queues::receive::{Job, wait_for_logged_leases};
+use crate::queues::{lifetime, outbox};
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
@@ -106,6 +106,8 @@ impl Op for UpdateLink {
         // A deposed leader must not report a consumer as exclusive, or a queue as empty.
         let needs_confirmation = has_subscriptions || update.attaches || gets > 0;
         let now = ctx.node().now_ms();
+        let released = update.settlements.iter().filter(|(_, how)| *how != Settlement::Ack);
+        let released: Vec<u64> = released.map(|(lease, _)| lease.message).collect();
         let apply = move |machine: &mut QueueMachine| {
             let updated = machine.state.update_link(now, link, &update)?;
             let mut reply =
@@ -125,6 +127,7 @@ impl Op for UpdateLink {
         };
         let (mut reply, batch) = ctx.group.local(apply).await?.map_err(detached)?;
         wake(&ctx.handle.route);
+        outbox::add(&ctx, &released).await?;
         if needs_confirmation {
             reply.fetched = read_jobs(&ctx, batch.epoch, batch.assignments).await?;
             let ids = reply.fetched.iter().map(|leased| leased.job.ack_id).collect();

@@ -127,12 +127,19 @@ impl<M> GroupRoute<M> {
 
     /// Replaces the local replica, and cancels the task of the previous one.
     pub(crate) fn set_replica(&self, replica: LocalReplica<M>) {
+        self.replace_replica(replica);
+    }
+
+    /// Like [`Self::set_replica`], but returns the previous replica.
+    pub(crate) fn replace_replica(&self, mut replica: LocalReplica<M>) -> LocalReplica<M> {
         // The token is cancelled under the lock, where `fail_replica` checks it.
         self.replica.send_modify(|current| {
-            if let LocalReplica::Running { end, .. } = std::mem::replace(current, replica) {
+            std::mem::swap(current, &mut replica);
+            if let LocalReplica::Running { end, .. } = &replica {
                 end.cancel();
             }
         });
+        replica
     }
 
     /// Marks the running replica whose task has the token `end` as corrupt. Returns false, and

@@ -207,6 +207,8 @@ pub struct SubscriptionHandle {
 #[derive(Debug)]
 pub struct QueueHandle {
     pub name: Name,
+    /// The name that a [retired](Self::is_retired) queue had before its deletion.
+    pub(crate) former_name: Option<Name>,
     pub entry: Arc<QueueEntry>,
     /// Every change of the options also changes the version of `entry`.
     pub options: Arc<QueueOptions>,
@@ -259,6 +261,11 @@ impl Directory {
         self.topics.values().filter(|topic| !is_coordinator_topic(topic.name.as_str()))
     }
 
+    /// Returns the queues that are not retired, by name.
+    pub fn user_queues(&self) -> impl Iterator<Item = &Arc<QueueHandle>> {
+        self.queues.values().filter(|queue| !queue.is_retired())
+    }
+
     pub fn queue(&self, name: &Name) -> Result<Arc<QueueHandle>, NotFound> {
         let unknown = || self.caught_up.or_not_caught_up(NotFound::Queue(name.clone()));
         self.queues.get(name).cloned().ok_or_else(unknown)
@@ -271,7 +278,7 @@ impl Directory {
 
     /// The dead-letter queue of each queue and subscription that has one.
     pub fn dead_letter_queues(&self) -> impl Iterator<Item = &Name> {
-        let of_queues = self.queues.values().map(|queue| &queue.entry.config.dead_letter);
+        let of_queues = self.user_queues().map(|queue| &queue.entry.config.dead_letter);
         let subscriptions = self.topics.values().flat_map(|topic| topic.subscriptions.values());
         of_queues
             .chain(subscriptions.map(|subscription| &subscription.entry.config.dead_letter))
@@ -283,7 +290,13 @@ impl Directory {
         self.groups.values().any(AnyGroup::is_led)
     }
 
+    /// Returns the queue with this group, unless it was deleted.
     pub fn queue_in(&self, group: GroupId) -> Option<Arc<QueueHandle>> {
+        self.hosted_queue(group).filter(|queue| !queue.is_retired())
+    }
+
+    /// Returns the queue with this group, even if it is retired.
+    pub(crate) fn hosted_queue(&self, group: GroupId) -> Option<Arc<QueueHandle>> {
         match self.groups.get(&group)? {
             AnyGroup::Queue(queue) => Some(queue.clone()),
             AnyGroup::Partition(_) | AnyGroup::Streams(_) => None,
@@ -376,6 +389,20 @@ impl AnyGroup {
 }
 
 impl QueueHandle {
+    /// Returns true for a deleted queue that remains until its dead letters have moved.
+    pub const fn is_retired(&self) -> bool {
+        self.former_name.is_some()
+    }
+
+    /// Returns the name that its clients have given the queue.
+    pub(crate) fn declared_name(&self) -> &Name {
+        self.former_name.as_ref().unwrap_or(&self.name)
+    }
+
+    pub(crate) fn has_dead_letter_target(&self) -> bool {
+        self.entry.config.dead_letter.is_some() || self.options.dead_letter_exchange.is_some()
+    }
+
     /// Returns true for an exclusive queue of another session. `None` stands for a client without one.
     pub fn is_locked_against(&self, session: Option<SessionId>) -> bool {
         self.options.owner.is_some() && self.options.owner != session

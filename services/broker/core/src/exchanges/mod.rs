@@ -8,7 +8,7 @@
 //! | [`Publisher`] | a connection that pipelines single messages | the shared batcher of each destination |
 //! | `direct` | a capture, which names its destination | the same batchers |
 //! | [`Exchanges::send`] | a REST request | one send or publish per destination |
-//! | `moves` | dead-lettering and forwarding | the same, deduplicated by the source of each message |
+//! | [`crate::moves`] | dead-lettering and forwarding | the same, deduplicated by the source of each message |
 //!
 //! **Invariant:** a message is reported as unroutable only after a read barrier on the catalog that
 //! started after the message arrived.
@@ -18,9 +18,7 @@
 mod admin;
 mod batcher;
 pub(crate) mod direct;
-pub(crate) mod forwarder;
 pub(crate) mod freshness;
-pub(crate) mod moves;
 mod partition_batch;
 mod publisher;
 mod queue_batch;
@@ -30,12 +28,14 @@ mod window;
 
 use std::sync::Arc;
 
+use messaging::frame::Envelope;
 use messaging::ids::Name;
 use messaging::routing::Destination;
 use telemetry::metrics::{Counter, Registry};
 
 use crate::directory::{Directory, INTERNAL_QUEUES};
 use crate::encoding::amqp;
+use crate::error::MessageError;
 use crate::node::Node;
 use crate::queues::Queues;
 use crate::route::Router;
@@ -52,15 +52,15 @@ pub use ticket::{Confirmation, Outcome};
 
 /// The operations on exchanges.
 pub struct Exchanges {
-    node: Arc<Node>,
+    pub(crate) node: Arc<Node>,
     router: Arc<Router>,
-    queues: Queues,
-    topics: Topics,
+    pub(crate) queues: Queues,
+    pub(crate) topics: Topics,
     storage_limiter: Arc<StorageLimiter>,
     freshness: Freshness,
     batchers: Batchers,
     window: BrokerWindow,
-    unroutable: Counter,
+    pub(crate) unroutable: Counter,
 }
 
 impl Exchanges {
@@ -85,6 +85,32 @@ impl Exchanges {
                 "Messages that were published or forwarded to an exchange and matched no binding",
             ),
         }
+    }
+
+    /// Returns the destinations of each message, with at most one read barrier. A missing exchange has
+    /// none, and an internal one routes like any other.
+    pub(crate) async fn resolve(
+        &self,
+        messages: &[(Route, &Envelope)],
+    ) -> Result<Vec<Vec<Destination>>, MessageError> {
+        let has_bindings = messages.iter().any(|(route, _)| matches!(route.via, Via::Exchange(_)));
+        let mut directory = if has_bindings {
+            self.freshness.leased_directory().await
+        } else {
+            self.node.directory()
+        };
+        let mut is_current = false;
+        let mut all = Vec::with_capacity(messages.len());
+        for (route, envelope) in messages {
+            let mut destinations = route.destinations(&directory, &envelope.attributes);
+            if !is_current && route.needs_read_barrier(&destinations) {
+                directory = self.freshness.catch_up().await?;
+                is_current = true;
+                destinations = route.destinations(&directory, &envelope.attributes);
+            }
+            all.push(destinations);
+        }
+        Ok(all)
     }
 }
 

@@ -10,13 +10,13 @@ use messaging::partition::PartitionCommand;
 use messaging::relocation::MessageStore;
 use messaging::subscription::Delivered;
 
-use super::{Cleaner, DEAD_LETTERING, MAX_PROGRESS, Relocator, dead_letter};
+use super::{Cleaner, MAX_PROGRESS, Relocator};
 use crate::catalog::configure::configure_partition;
 use crate::catalog::upgrade;
 use crate::directory::{Directory, PartitionHandle};
 use crate::error::MessageError;
 use crate::exchanges::Exchanges;
-use crate::exchanges::forwarder::Forwarders;
+use crate::moves::{Forwarders, MoverHandle, SubscriptionDeadLetters};
 use crate::replicas::{LeaderTask, NextRun, TransferJob};
 use crate::route::{OnFullDisk, OpContext};
 use crate::storage::state_machine::PartitionMachine;
@@ -25,9 +25,10 @@ use crate::webhooks::{Pushers, Webhooks};
 /// The leader task of a partition. It also runs the partition's webhook pushers and forwarders.
 pub(crate) struct PartitionMaintenance {
     pushers: Pushers,
+    exchanges: Arc<Exchanges>,
     forwarders: Forwarders,
     /// The jobs of the subscriptions that have had dead letters in this term.
-    dead_lettering: BTreeMap<SubscriptionId, TransferJob>,
+    dead_lettering: BTreeMap<SubscriptionId, MoverHandle>,
     relocator: Arc<Relocator>,
     /// Starts when the partition is first sparse.
     relocation: Option<TransferJob>,
@@ -55,7 +56,8 @@ impl PartitionMaintenance {
     ) -> Self {
         Self {
             pushers: Pushers::new(webhooks),
-            forwarders: Forwarders::new(exchanges),
+            exchanges: exchanges.clone(),
+            forwarders: Forwarders::default(),
             dead_lettering: BTreeMap::new(),
             relocator: relocator.clone(),
             relocation: None,
@@ -81,22 +83,6 @@ impl PartitionMaintenance {
             self.cleaning = None;
         }
     }
-
-    fn wake_dead_lettering(
-        &mut self,
-        ctx: &OpContext<PartitionHandle>,
-        id: SubscriptionId,
-        name: &Name,
-    ) {
-        let spawn = || {
-            let object = format!("subscription {name} in {}", ctx.handle.route.title());
-            let job = ctx.node().jobs.register_for(DEAD_LETTERING, object);
-            TransferJob::spawn(ctx, job, move |ctx, job| {
-                dead_letter::drain_subscription(ctx, job, id)
-            })
-        };
-        self.dead_lettering.entry(id).or_insert_with(spawn).wake();
-    }
 }
 
 impl LeaderTask for PartitionMaintenance {
@@ -111,7 +97,7 @@ impl LeaderTask for PartitionMaintenance {
     async fn configure(&mut self, ctx: &OpContext<PartitionHandle>) -> Result<(), MessageError> {
         configure_partition(ctx).await?;
         self.pushers.reconcile(ctx);
-        self.forwarders.reconcile(ctx);
+        self.forwarders.reconcile(&self.exchanges, ctx);
         // The catalog of a new leader can lag behind the settings in the partition's log.
         self.cleaning_state = None;
         Ok(())
@@ -157,7 +143,8 @@ impl LeaderTask for PartitionMaintenance {
         }
         self.dead_lettering.retain(|id, _| work.subscriptions.contains(id));
         for (id, name) in &work.with_dead_letters {
-            self.wake_dead_lettering(ctx, *id, name);
+            let spawn = || SubscriptionDeadLetters::spawn(&self.exchanges, ctx, *id, name);
+            self.dead_lettering.entry(*id).or_insert_with(spawn).wake();
         }
         if work.is_sparse {
             self.relocation.get_or_insert_with(|| self.relocator.spawn(ctx)).wake();
@@ -227,7 +214,7 @@ fn collect_due_work(machine: &mut PartitionMachine, now: Millis) -> DueWork {
         if let Some(delivered) = leader.take_progress(MAX_PROGRESS) {
             progress.push((id, delivered));
         }
-        if !leader.doomed(1).is_empty() {
+        if leader.get().dispatcher().has_unclaimed_dead_letters() {
             with_dead_letters.push((id, leader.get().name().clone()));
         }
         next_due = next_due.into_iter().chain(leader.get().dispatcher().next_due()).min();

@@ -9,15 +9,15 @@ use messaging::ids::{Epoch, Millis};
 use messaging::queue::{LifetimeStep, MoveState, QueueCommand};
 use messaging::relocation::MessageStore;
 
-use super::queue_dead_letters::{self, DeadLetterRouting};
-use super::{DEAD_LETTERING, MAX_PROGRESS, Relocator};
+use super::{MAX_PROGRESS, Relocator};
 use crate::catalog::configure::configure_queue;
 use crate::catalog::upgrade;
 use crate::directory::{Directory, QueueHandle};
 use crate::error::MessageError;
 use crate::exchanges::Exchanges;
-use crate::queues::lifetime;
-use crate::queues::redrive::task;
+use crate::moves::redrive::sweep;
+use crate::moves::{MoverHandle, QueueDeadLetters};
+use crate::queues::{lifetime, outbox};
 use crate::replicas::{LeaderTask, NextRun, TransferJob};
 use crate::route::{OnFullDisk, OpContext};
 use crate::storage::state_machine::QueueMachine;
@@ -27,7 +27,7 @@ pub(crate) struct QueueMaintenance {
     relocator: Arc<Relocator>,
     exchanges: Arc<Exchanges>,
     /// The jobs start when they first have work.
-    dead_lettering: Option<TransferJob>,
+    dead_lettering: Option<MoverHandle>,
     redrive: Option<TransferJob>,
     relocation: Option<TransferJob>,
 }
@@ -50,7 +50,7 @@ impl LeaderTask for QueueMaintenance {
     type Entry = QueueEntry;
 
     fn entry(queue: &QueueHandle, directory: &Directory) -> Option<Arc<QueueEntry>> {
-        Some(directory.queue_in(queue.route.id)?.entry.clone())
+        Some(directory.hosted_queue(queue.route.id)?.entry.clone())
     }
 
     async fn configure(&mut self, ctx: &OpContext<QueueHandle>) -> Result<(), MessageError> {
@@ -71,7 +71,8 @@ impl LeaderTask for QueueMaintenance {
             let links_due = machine.state.expire_links(now);
             DueWork {
                 progress: machine.state.take_progress(MAX_PROGRESS),
-                has_dead_letters: machine.state.has_doomed(),
+                has_dead_letters: machine.state.dispatcher().has_unclaimed_dead_letters(),
+                unlogged: machine.state.unlogged_dead_letters(outbox::MAX_PER_ENTRY),
                 lifetime: machine.state.lifetime_step(now),
                 rejects_at_limit: machine.state.options().rejects_at_limit(),
                 has_redrive: machine.state.tasks().any(|task| task.state == MoveState::Running),
@@ -84,7 +85,14 @@ impl LeaderTask for QueueMaintenance {
         let work = group.local(collect).await?;
         // Delays may have ended or messages were released, so the long polls check again.
         queue.route.wake();
-        let more = work.progress.len() == MAX_PROGRESS;
+        if work.has_dead_letters {
+            self.dead_lettering
+                .get_or_insert_with(|| QueueDeadLetters::spawn(&self.exchanges, ctx))
+                .wake();
+        }
+        let has_more_unlogged =
+            work.unlogged.len() == outbox::MAX_PER_ENTRY && outbox::is_used(ctx);
+        let more = work.progress.len() == MAX_PROGRESS || has_more_unlogged;
         if !work.progress.is_empty() {
             let command = QueueCommand::Delivered { progress: work.progress.clone() };
             // Consumers must be able to drain a full disk.
@@ -93,17 +101,17 @@ impl LeaderTask for QueueMaintenance {
                 return Err(error.into());
             }
         }
-        let job = |name| router.node.jobs.register_for(name, queue.route.title());
-        if work.has_dead_letters {
-            let spawn = || {
-                let routing = DeadLetterRouting::new(&self.exchanges);
-                let pass = move |ctx, job| queue_dead_letters::drain(ctx, job, routing.clone());
-                TransferJob::spawn(ctx, job(DEAD_LETTERING), pass)
-            };
-            self.dead_lettering.get_or_insert_with(spawn).wake();
+        outbox::add(ctx, &work.unlogged).await?;
+        if queue.is_retired() {
+            return if more { Ok(NextRun::Now) } else { lifetime::wind_up(ctx).await };
         }
+        let job = |name| router.node.jobs.register_for(name, queue.route.title());
         if work.has_redrive {
-            let pass = |ctx, _| async move { task::advance(&ctx).await };
+            let limiter = self.exchanges.queues.storage_limiter.clone();
+            let pass = move |ctx, _| {
+                let limiter = limiter.clone();
+                async move { sweep::advance(&ctx, &limiter).await }
+            };
             self.redrive
                 .get_or_insert_with(|| TransferJob::spawn(ctx, job("redrive"), pass))
                 .wake();
@@ -126,6 +134,8 @@ impl LeaderTask for QueueMaintenance {
 struct DueWork {
     progress: Vec<(u64, Progress)>,
     has_dead_letters: bool,
+    /// Dead letters that are not in the outbox.
+    unlogged: Vec<u64>,
     lifetime: LifetimeStep,
     rejects_at_limit: bool,
     has_redrive: bool,

@@ -7,13 +7,15 @@
 use std::time::Duration;
 
 use messaging::ids::Millis;
-use messaging::queue::{LifetimeStep, Queue, QueueControl, QueueReply};
+use messaging::queue::{LifetimeStep, OutboxCommand, Queue, QueueControl, QueueReply};
 use serde::{Deserialize, Serialize};
 
+use super::outbox;
 use crate::catalog::configure::configure_queue;
-use crate::catalog::delete_queues;
+use crate::catalog::{delete_queues, delete_retired};
 use crate::directory::QueueHandle;
 use crate::error::{AdminError, LogError, MessageError};
+use crate::replicas::NextRun;
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
 use crate::storage::state_machine::QueueMachine;
 
@@ -167,14 +169,33 @@ pub(crate) async fn execute_step(
         LifetimeStep::Delete => {
             let queue = &ctx.handle;
             tracing::debug!(queue = queue.name.as_str(), "deleting an unused queue");
-            match delete_queues(ctx.node(), vec![(queue.name.clone(), queue.id())]).await {
-                Ok(()) => Ok(None),
-                Err(AdminError::Log(error)) => Err(error.into()),
-                Err(error) => Err(LogError::NotReady { reason: error.to_string() }.into()),
-            }
+            delete_queues(ctx.node(), vec![(queue.name.clone(), queue.id())])
+                .await
+                .map_err(postponed)?;
+            Ok(None)
         }
         LifetimeStep::Wait(due) => Ok(due),
         _ => Ok(None),
+    }
+}
+
+/// Executes the next step in a retired queue, whose dead letters the caller has logged. It first removes
+/// all other messages, and deletes the queue once it is empty.
+pub(crate) async fn wind_up(ctx: &OpContext<QueueHandle>) -> Result<NextRun, MessageError> {
+    if !ctx.group.local(|machine| machine.state.is_closed()).await? {
+        outbox::propose(ctx, &OutboxCommand::Close).await?;
+    }
+    if ctx.group.local(|machine| machine.state.is_empty()).await? {
+        delete_retired(ctx.node(), &ctx.handle).await.map_err(postponed)?;
+    }
+    // Every entry of a sealed queue wakes its task.
+    Ok(NextRun::Eager(None))
+}
+
+fn postponed(error: AdminError) -> LogError {
+    match error {
+        AdminError::Log(error) => error,
+        error => LogError::NotReady { reason: error.to_string() },
     }
 }
 

@@ -1,10 +1,10 @@
-//! Work queues: send, receive, settle, peek, purge and redrive.
+//! Work queues: send, receive, settle, peek and purge.
 
 pub mod access;
 pub(crate) mod lifetime;
+pub(crate) mod outbox;
 pub mod peek;
 pub mod receive;
-pub mod redrive;
 pub mod send;
 pub(crate) mod settle;
 pub(crate) mod stats;
@@ -17,6 +17,8 @@ use messaging::frame;
 use messaging::ids::{Name, RequestId};
 use messaging::queue::{QueueCommand, QueueReply};
 
+use crate::catalog::pending_moves::{MOVE_WAIT, POLL_INTERVAL};
+use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
 use crate::route::served_by::RequestScope;
@@ -26,11 +28,11 @@ use crate::storage_limits::StorageLimiter;
 /// The operations on the messages of queues.
 #[derive(Clone)]
 pub struct Queues {
-    node: Arc<Node>,
-    router: Arc<Router>,
+    pub(crate) node: Arc<Node>,
+    pub(crate) router: Arc<Router>,
     /// The way in which a delivery's span refers to the trace of its publisher.
     correlation: Correlation,
-    storage_limiter: Arc<StorageLimiter>,
+    pub(crate) storage_limiter: Arc<StorageLimiter>,
 }
 
 impl Queues {
@@ -42,7 +44,7 @@ impl Queues {
         Self { node: router.node.clone(), router: router.clone(), correlation, storage_limiter }
     }
 
-    /// Removes every message of a queue.
+    /// Removes every message of a queue, after its dead letters have had time to move.
     pub fn purge<'a>(
         &'a self,
         queue: &'a Name,
@@ -50,11 +52,23 @@ impl Queues {
     ) -> BoxFuture<'a, Result<u64, MessageError>> {
         Box::pin(async move {
             let queue = self.node.directory().queue(queue)?;
+            if queue.has_dead_letter_target() {
+                // After a timeout, the purge also removes the dead letters.
+                let _ = tokio::time::timeout(MOVE_WAIT, self.await_dead_letters(&queue)).await;
+            }
             let purge = frame::with_request(self.node.payload(&QueueCommand::Purge), request);
             match self.router.propose(&queue, purge, OnFullDisk::Allow, RequestScope).await? {
                 QueueReply::Purged(removed) => Ok(removed),
                 _ => Err(LogError::UnexpectedReply.into()),
             }
         })
+    }
+
+    async fn await_dead_letters(&self, queue: &Arc<QueueHandle>) {
+        while let Ok(stats) = self.queue_stats(queue).await
+            && stats.depths.iter().any(|depth| depth.doomed > 0)
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 }

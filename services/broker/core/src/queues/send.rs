@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::broker::WouldSend;
 use bytes::Bytes;
 use messaging::config::QueueConfig;
-use messaging::frame::{self, Record, RecordSize, Records};
+use messaging::frame::{self, RecordSize, Records};
 use messaging::ids::{Name, stable_hash};
 use messaging::queue::{Outgoing, QueueCommand, QueueReply, SendRejection, SendReply};
 use tokio::time::Instant;
@@ -119,7 +119,7 @@ pub fn check_deliverable(queue: &QueueHandle, job: &NewJob) -> Result<(), Messag
 
 /// Turns a retryable `QueueFull` into a permanent error if the send exceeds the queue's total
 /// capacity.
-fn reject_oversized(
+pub(crate) fn reject_oversized(
     error: MessageError,
     len: u64,
     bytes: u64,
@@ -192,66 +192,4 @@ pub(crate) async fn propose(
         QueueReply::OtherMessages => Err(MessageError::IdempotencyMismatch),
         _ => Err(LogError::UnexpectedReply.into()),
     }
-}
-
-/// A message that is dead-lettered or redriven into a queue.
-pub(crate) struct MovedMessage {
-    pub record: Record,
-    /// Its `size` is set when the record is encoded.
-    pub outgoing: Outgoing,
-}
-
-/// The result of [`store_moved`].
-#[derive(Debug)]
-pub(crate) struct MoveProgress {
-    /// The number of leading messages that were stored.
-    pub count: usize,
-    /// Set if the queue had no capacity for the next message.
-    pub full: Option<MessageError>,
-}
-
-/// Stores as many moved messages as the queue has capacity for, in commands of limited size.
-/// Messages that name their source are deduplicated, so a retry is safe.
-pub(crate) async fn store_moved(
-    router: &Arc<Router>,
-    target: &Arc<QueueHandle>,
-    moved: &[MovedMessage],
-) -> Result<MoveProgress, MessageError> {
-    let mut count = 0;
-    let mut max_len = usize::MAX;
-    while count < moved.len() {
-        let (len, payload) = encode_moved(router, moved[count..].iter().take(max_len));
-        match propose(router, target, payload, Deduplication::None).await {
-            Ok(_) => count += len,
-            // A command is atomic, so a smaller one may fit.
-            Err(MessageError::QueueFull { .. }) if len > 1 => max_len = len / 2,
-            Err(full @ MessageError::QueueFull { .. }) => {
-                return Ok(MoveProgress { count, full: Some(full) });
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(MoveProgress { count, full: None })
-}
-
-/// Encodes a send of the leading messages, and returns their number.
-fn encode_moved<'a>(
-    router: &Router,
-    moved: impl Iterator<Item = &'a MovedMessage>,
-) -> (usize, Bytes) {
-    /// A command ends with the message that reaches this size.
-    const MAX_BYTES: usize = 1 << 20;
-    let mut records = Records::default();
-    let mut messages = Vec::new();
-    for MovedMessage { record, outgoing } in moved {
-        records.push(&record.envelope, &record.body);
-        let size = *records.sizes.last().expect("a record was just pushed");
-        messages.push(Outgoing { size, ..outgoing.clone() });
-        if records.len() >= MAX_BYTES {
-            break;
-        }
-    }
-    let len = messages.len();
-    let command = QueueCommand::Send { idempotency_key: None, messages };
-    (len, frame::encode(router.node.now_ms(), &command, &records))
 }

@@ -8,7 +8,7 @@ use messaging::ids::{MessageId, Name};
 use messaging::queue::{self, QueueCommand, QueueReply};
 use serde::{Deserialize, Serialize};
 
-use super::Queues;
+use super::{Queues, outbox};
 use crate::delivery::settle::{
     ACK_GRACE_MS, SettleAction, SettleOutcome, count_ok, finish, in_flight_items, only_ids,
     outcomes, scatter, selected, wake,
@@ -114,6 +114,8 @@ impl Op for SettleJobs {
         let (items, verdicts) = group.local(validate_all).await??;
         if !is_ack {
             wake(&queue.route);
+            let released: Vec<u64> = items.iter().map(|(id, _)| *id).collect();
+            outbox::add(&ctx, &released).await?;
             return Ok(outcomes(&verdicts, None));
         }
         if items.is_empty() {

@@ -40,7 +40,7 @@ impl GroupHandle for QueueHandle {
     }
 
     fn find(directory: &Directory, group: GroupId) -> Option<Arc<Self>> {
-        directory.queue_in(group)
+        directory.hosted_queue(group)
     }
 }
 
@@ -147,6 +147,7 @@ pub(crate) enum OpKind {
     PollLink,
     StoreAcks,
     ListConsumers,
+    AwaitMoves,
 }
 
 /// The replica that can execute an operation.

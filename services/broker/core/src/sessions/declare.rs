@@ -11,7 +11,7 @@ use messaging::queue::{Declaration, Inequivalence, InvalidArgument, QueueOptions
 use messaging::routing::Arguments;
 
 use super::{DeleteConditions, SessionId, Sessions};
-use crate::catalog::{QueueDefinition, delete_queues};
+use crate::catalog::{QueueDefinition, await_dead_letters, delete_queues};
 use crate::directory::{INTERNAL_QUEUES, QueueHandle};
 use crate::error::{AdminError, MessageError, NotFound};
 use crate::queues::lifetime::{LifetimeReply, LifetimeRequest};
@@ -189,6 +189,7 @@ impl Sessions {
                 Err(error) => return Err(error.into()),
             };
             delete_queues(&self.node, vec![(name.clone(), queue.id())]).await?;
+            await_dead_letters(&self.node, queue.id()).await;
             Ok(messages)
         })
     }

@@ -110,6 +110,15 @@ impl Session {
         self.evicted.clone().cancelled_owned()
     }
 
+    /// Returns true if an exclusive queue of the session has a destination for dead letters.
+    pub fn has_dead_letter_target(&self) -> bool {
+        let directory = self.sessions.node.directory();
+        let table = self.sessions.table();
+        let Some(session) = table.get(&self.id) else { return false };
+        let mut queues = session.queues.keys().filter_map(|group| directory.queue_in(*group));
+        queues.any(|queue| queue.has_dead_letter_target())
+    }
+
     /// Deletes the exclusive queues. After a failure, the sweeper retries.
     pub fn close(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {

@@ -112,7 +112,9 @@ impl Sessions {
     fn forget_deleted_queues(&self, catalog: &Catalog) {
         for session in self.table().values_mut() {
             session.queues.retain(|group, _| {
-                let exists = catalog.groups().contains_key(group) || catalog.predates(*group);
+                let is_listed =
+                    catalog.groups().contains_key(group) && catalog.former_name(*group).is_none();
+                let exists = is_listed || catalog.predates(*group);
                 if !exists && catalog.was_evicted(self.node.id(), *group) {
                     session.evicted.cancel();
                 }

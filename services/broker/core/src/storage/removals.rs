@@ -48,9 +48,7 @@ impl RemovalJournal {
     pub(crate) fn apply(&mut self, catalog: &mut Catalog, entry: &Entry) -> CatalogReply {
         self.first.get_or_insert(entry.index);
         let revision = catalog.revision();
-        let topics = catalog.topics().clone();
-        let queues = catalog.queues().clone();
-        let queue_options = catalog.queue_options().clone();
+        let earlier = catalog.clone();
         let reply = catalog.apply(&entry.payload);
         if reply == Ok(Changed::Deleted) {
             self.record(entry.index, exchange_deletion_in(&entry.payload));
@@ -63,14 +61,18 @@ impl RemovalJournal {
         for item in changes {
             match &item {
                 ChangedItem::Topic(name) => {
-                    let Some(before) = topics.get(name) else { continue };
+                    let Some(before) = earlier.topics().get(name) else { continue };
                     let after = catalog.topics().get(name).map(Arc::as_ref);
                     self.record(entry.index, topic_removals(name, before, after));
                 }
                 ChangedItem::Queue(name) => {
-                    let Some(before) = queues.get(name) else { continue };
+                    let Some(before) = earlier.queues().get(name) else { continue };
+                    // The deletion of a retired queue was recorded when it lost its name.
+                    if earlier.former_name(before.group).is_some() {
+                        continue;
+                    }
                     let after = catalog.queues().get(name).map(Arc::as_ref);
-                    let options = queue_options.get(name).map(Arc::as_ref);
+                    let options = earlier.queue_options().get(name).map(Arc::as_ref);
                     // An exclusive queue cannot be restored, and its routine deletion would bury the others.
                     if after.is_none() && options.is_some_and(|options| options.owner.is_some()) {
                         continue;

@@ -182,13 +182,14 @@ impl StateMachine for QueueMachine {
         self.stamps.observe(entry);
         let due = self.state.dispatcher().next_due();
         let was_sparse = MessageStore::Queue(&self.state).is_sparse();
-        let had_doomed = self.state.has_doomed();
+        let had_dead_letters = self.state.dispatcher().has_unclaimed_dead_letters();
         let reply = self.state.apply(entry.index, &entry.payload);
         self.waker.wake_if_earlier(due, self.state.dispatcher().next_due());
         if !was_sparse && MessageStore::Queue(&self.state).is_sparse() {
             self.waker.wake();
         }
-        if self.state.is_sealed() || (!had_doomed && self.state.has_doomed()) {
+        let has_dead_letters = self.state.dispatcher().has_unclaimed_dead_letters();
+        if self.state.is_sealed() || (has_dead_letters && !had_dead_letters) {
             self.waker.wake();
         }
         self.captures.observe(entry, &reply);

@@ -297,7 +297,7 @@ impl PartitionSource<'_> {
             match leased.pulled.feed.clone() {
                 // More messages must be scanned before any can be delivered.
                 Some(range) if leased.pulled.taken.is_empty() => {
-                    self.scan(range, leased.locations).await?
+                    scan(self.ctx, self.options.subscription, range, leased.locations).await?
                 }
                 _ => return Ok(Some(self.read(leased).await?)),
             }
@@ -330,36 +330,6 @@ impl PartitionSource<'_> {
             Ok::<_, NotLeading>(Some(batch))
         };
         Ok(self.ctx.group.local(pull).await??)
-    }
-
-    /// Scans messages and passes their filter results and ordering keys to the subscription.
-    async fn scan(&self, range: Range<u64>, locations: Locations) -> Result<(), LogError> {
-        let group = &self.ctx.group;
-        let scanned = range.clone();
-        let batch = log::read_batch(group, &locations, move |offset| match offset {
-            offset if offset < scanned.start => Selection::Skip,
-            offset if offset < scanned.end => Selection::Take,
-            _ => Selection::Stop,
-        });
-        let batch = batch.await?;
-        let range = range.start..batch.truncated_at().unwrap_or(range.end);
-        let messages = batch.messages;
-        let id = self.options.subscription;
-        let feed = move |machine: &mut PartitionMachine| {
-            let Some(mut leader) = machine.state.subscription_mut(id) else { return };
-            let config = leader.get().config();
-            let scan = |message: &PartitionMessage| ScannedMessage {
-                offset: message.offset,
-                wanted: config.filter.matches(&message.record.envelope),
-                group: if config.ordered_by_key { group_of(message) } else { None },
-            };
-            let scanned: Vec<_> = messages.iter().map(scan).collect();
-            leader.feed(range, &scanned);
-        };
-        group.local(feed).await?;
-        // Messages that the filter skipped count as progress, which must be logged.
-        self.ctx.handle.route.maintenance.notify_one();
-        Ok(())
     }
 
     async fn read(&self, leased: LeasedBatch) -> Result<PollResult<PulledMessage>, LogError> {
@@ -402,6 +372,40 @@ impl PartitionSource<'_> {
         guard.deliver_below(end);
         Ok(PollResult { messages: delivered, next_due: None })
     }
+}
+
+/// Scans messages and passes their filter results and ordering keys to the subscription.
+pub(crate) async fn scan(
+    ctx: &OpContext<PartitionHandle>,
+    id: SubscriptionId,
+    range: Range<u64>,
+    locations: Locations,
+) -> Result<(), LogError> {
+    let group = &ctx.group;
+    let scanned = range.clone();
+    let batch = log::read_batch(group, &locations, move |offset| match offset {
+        offset if offset < scanned.start => Selection::Skip,
+        offset if offset < scanned.end => Selection::Take,
+        _ => Selection::Stop,
+    });
+    let batch = batch.await?;
+    let range = range.start..batch.truncated_at().unwrap_or(range.end);
+    let messages = batch.messages;
+    let feed = move |machine: &mut PartitionMachine| {
+        let Some(mut leader) = machine.state.subscription_mut(id) else { return };
+        let config = leader.get().config();
+        let scan = |message: &PartitionMessage| ScannedMessage {
+            offset: message.offset,
+            wanted: config.filter.matches(&message.record.envelope),
+            group: if config.ordered_by_key { group_of(message) } else { None },
+        };
+        let scanned: Vec<_> = messages.iter().map(scan).collect();
+        leader.feed(range, &scanned);
+    };
+    group.local(feed).await?;
+    // Messages that the filter skipped count as progress, which must be logged.
+    ctx.handle.route.maintenance.notify_one();
+    Ok(())
 }
 
 fn group_of(message: &PartitionMessage) -> Option<u64> {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Subscriptions;
 use crate::catalog::configure::position;
+use crate::catalog::pending_moves::AwaitMoves;
 use crate::directory::PartitionHandle;
 use crate::error::{LogError, MessageError, NotFound};
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, wire};
@@ -35,6 +36,8 @@ impl Subscriptions {
                 check_offset(&self.router, handle, offset, latest).await?;
             }
         }
+        let moves = AwaitMoves::of(&self.router, topic.subscriptions.get(name));
+        moves.without_forwards().wait(&self.router, &topic).await;
         let mut positions = Vec::with_capacity(topic.partitions.len());
         let deleted = || NotFound::Subscription { topic: topic.name.clone(), name: name.clone() };
         for partitions in topic.partitions.chunks(CONCURRENCY) {

@@ -15,6 +15,7 @@ use messaging::partition::{PartitionReply, Published};
 use serde::{Deserialize, Serialize};
 
 use super::Topics;
+use crate::catalog::pending_moves::AwaitMoves;
 use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::{AdminError, LogError, MessageError};
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading, wire};
@@ -62,6 +63,9 @@ impl Topics {
         request: Option<RequestId>,
     ) -> BoxFuture<'a, Result<u64, AdminError>> {
         Box::pin(async move {
+            AwaitMoves::of(&self.router, topic.subscriptions.values())
+                .wait(&self.router, topic)
+                .await;
             let mut purges = Vec::with_capacity(ends.len());
             for end in ends {
                 let partition = topic.partition(end.partition).map_err(MessageError::from)?;

@@ -14,8 +14,8 @@ use api::broker::{
 };
 use broker_core::Broker;
 use broker_core::directory::INTERNAL_QUEUES;
+use broker_core::moves::redrive::RedriveTo;
 use broker_core::queues::access::{may_return_dead_letters, may_use};
-use broker_core::queues::redrive::RedriveTo;
 use chassis::Caller;
 use chassis::auth::Need::{All, Below, Known, Matching, Named};
 use chassis::auth::{Rule, rule};

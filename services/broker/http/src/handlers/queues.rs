@@ -129,7 +129,7 @@ async fn list(
 ) -> Result<Json<Paged<QueueList>>, Problem> {
     let mut queues = Vec::new();
     let directory = broker.node.complete_directory()?;
-    let mut page: Vec<_> = directory.queues.values().collect();
+    let mut page: Vec<_> = directory.user_queues().collect();
     page.retain(|queue| filter.selects(queue.name.as_str()));
     let cursor = query.page(&mut page, |queue| queue.name.to_string())?;
     let reads = page.into_iter().map(|queue| describe(&broker, queue).boxed()).collect();
@@ -144,7 +144,7 @@ async fn list(
 
 /// Delete a queue
 ///
-/// Also deletes its messages.
+/// Also deletes its messages. Its dead letters still reach their destination.
 #[utoipa::path(delete, path = "/v1/queues/{queue}", tag = "queues", params(QueueParam),
     responses(
         (status = 204, description = "The queue was deleted."),

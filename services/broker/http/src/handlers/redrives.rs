@@ -12,7 +12,7 @@ use broker_core::encoding::name;
 use broker_core::error::MessageError;
 use broker_core::handlers::params::{ExtendedName, RetryKeyHeader};
 use broker_core::handlers::retry_key::RetryKey;
-use broker_core::queues::redrive::RedriveTo;
+use broker_core::moves::redrive::RedriveTo;
 use chassis::Caller;
 use chassis::extract::{Json, Path, Query};
 use chassis::paging::{PageQuery, Paged};

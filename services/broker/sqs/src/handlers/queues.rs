@@ -137,7 +137,8 @@ pub(super) fn url(call: &Call, request: ByName) -> Result<Value, Fault> {
 pub(super) fn list(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let prefix = request.queue_name_prefix.as_deref().unwrap_or_default();
     let directory = call.broker.node.complete_directory()?;
-    let names = directory.queues.keys().filter(|name| name.as_str().starts_with(prefix));
+    let names = directory.user_queues().map(|queue| &queue.name);
+    let names = names.filter(|name| name.as_str().starts_with(prefix));
     page(call, names, &request, "QueueUrls")
 }
 
@@ -145,11 +146,11 @@ pub(super) fn list(call: &Call, request: ByUrl) -> Result<Value, Fault> {
 pub(super) fn sources(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let target = call.queue(request.queue_url.as_deref())?;
     let directory = call.broker.node.complete_directory()?;
-    let names = directory.queues.iter().filter(|(_, queue)| {
+    let names = directory.user_queues().filter(|queue| {
         let config = &queue.entry.config;
         config.policy.max_deliveries.is_some() && config.dead_letter.as_ref() == Some(&target.name)
     });
-    page(call, names.map(|(name, _)| name), &request, "queueUrls")
+    page(call, names.map(|queue| &queue.name), &request, "queueUrls")
 }
 
 /// Returns one page of queue URLs. `NextToken` encodes the last name of the page.

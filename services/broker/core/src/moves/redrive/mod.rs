@@ -4,6 +4,7 @@
 
 mod steps;
 mod subscription;
+pub(crate) mod sweep;
 mod target;
 pub(crate) mod task;
 
@@ -15,15 +16,15 @@ use messaging::queue::QueuedMessage;
 use serde::{Deserialize, Serialize};
 use telemetry::trace::WithContext as _;
 
-use super::Queues;
 use crate::directory::{Directory, QueueHandle};
 use crate::error::{LogError, MessageError};
+use crate::queues::Queues;
+use crate::route::served_by::RequestScope;
 use crate::route::{Op, OpContext, OpKind, RunsOn, wire};
 use crate::storage::state_machine::QueueMachine;
+use crate::storage_limits::StorageLimiter;
 use steps::Steps;
-use target::Target;
-
-pub(crate) use target::{NO_SOURCE, Obstacle, Routed, Transfer};
+use target::{BlockedSources, NO_SOURCE, Obstacle, Routed, Target, Transfer};
 
 /// Maximum number of messages per batch.
 const BATCH: usize = 100;
@@ -79,7 +80,8 @@ impl Queues {
     ) -> Result<RedriveSummary, MessageError> {
         let (from, order) = self.redrive_plan(queue, to)?;
         let from = self.node.directory().queue(&from)?;
-        self.router.run(&from, Redrive { to: order.to, max, only: order.only, request }).await
+        let redrive = Redrive { to: order.to, max, only: order.only, request };
+        self.router.run_with(&from, redrive, self.storage_limiter.clone(), RequestScope).await
     }
 }
 
@@ -95,20 +97,27 @@ pub(crate) struct Redrive {
     request: Option<RequestId>,
 }
 
-impl Op for Redrive {
+impl Op<Arc<StorageLimiter>> for Redrive {
     const KIND: OpKind = OpKind::Redrive;
     const RUNS_ON: RunsOn = RunsOn::CaughtUpLeader;
     type On = QueueHandle;
     type Reply = RedriveSummary;
 
-    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<RedriveSummary, MessageError> {
-        let Some(request) = self.request else { return self.execute(ctx, Steps::default()).await };
+    async fn run(
+        self,
+        ctx: OpContext<QueueHandle, Arc<StorageLimiter>>,
+    ) -> Result<RedriveSummary, MessageError> {
+        let limiter = ctx.state;
+        let ctx = OpContext::new(&ctx.router, &ctx.handle, ctx.group, ctx.led, ());
+        let Some(request) = self.request else {
+            return self.execute(ctx, limiter, Steps::default()).await;
+        };
         let lock = ctx.handle.route.redrive_lock.clone().lock_owned().await;
         let tasks = ctx.node().tasks.clone();
         let attempt = async move {
             let _lock = lock;
             let steps = Steps::resume(&ctx, request).await?;
-            self.execute(ctx, steps).await
+            self.execute(ctx, limiter, steps).await
         };
         // A client that disconnects must not interrupt a batch, which its retry would not count.
         let outcome = tasks.spawn(Box::pin(attempt).with_current_context()).await;
@@ -121,6 +130,7 @@ impl Redrive {
     async fn execute(
         self,
         ctx: OpContext<QueueHandle>,
+        limiter: Arc<StorageLimiter>,
         steps: Steps,
     ) -> Result<RedriveSummary, MessageError> {
         let mut summary =
@@ -131,10 +141,26 @@ impl Redrive {
         let max = self.max.saturating_sub(summary.moved as usize);
         let directory = ctx.node().directory();
         let to = self.to.as_ref().map(|to| directory.queue(to)).transpose()?;
-        let mut redriver = Redriver { ctx, directory, to, steps };
+        let mut redriver = Redriver {
+            ctx,
+            limiter,
+            directory,
+            to,
+            steps,
+            blocked_sources: BlockedSources::default(),
+            blocked_count: 0,
+            error: None,
+        };
         let mut reserved = Vec::new();
-        while reserved.len() < max {
-            let batch = redriver.reserve((max - reserved.len()).min(BATCH), self.only).await?;
+        while reserved.len() < max + redriver.blocked_count {
+            // Blocked messages count as left, and those of other destinations then take their places.
+            let (end, skipped) = if reserved.len() < max {
+                (max, BlockedSources::default())
+            } else {
+                (max + redriver.blocked_count, redriver.blocked_sources.clone())
+            };
+            let batch =
+                redriver.reserve((end - reserved.len()).min(BATCH), self.only, skipped).await?;
             if batch.is_empty() {
                 break;
             }
@@ -144,12 +170,15 @@ impl Redrive {
                 return Err(error);
             }
             // The only destination is full.
-            if redriver.to.is_some() && summary.left > 0 {
+            if redriver.to.is_some() && redriver.blocked_count > 0 {
                 break;
             }
         }
         // Skipped messages stay reserved until now, so that no batch selects them again.
         redriver.unreserve(reserved).await?;
+        if let Some(error) = redriver.error {
+            return Err(error);
+        }
         redriver.steps.finish(&redriver.ctx).await?;
         Ok(summary)
     }
@@ -162,12 +191,25 @@ struct Redriver {
     /// The destination of all messages, if the request names one.
     to: Option<Arc<QueueHandle>>,
     steps: Steps,
+    limiter: Arc<StorageLimiter>,
+    blocked_sources: BlockedSources,
+    /// The number of reserved messages whose destination is full or unavailable.
+    blocked_count: usize,
+    /// The failure of an unavailable destination.
+    error: Option<MessageError>,
 }
 
 impl Redriver {
-    async fn reserve(&self, max: usize, only: Option<u64>) -> Result<Vec<Reserved>, LogError> {
+    async fn reserve(
+        &self,
+        max: usize,
+        only: Option<u64>,
+        skipped: BlockedSources,
+    ) -> Result<Vec<Reserved>, LogError> {
         let now = self.ctx.node().now_ms();
-        let reserve = move |machine: &mut QueueMachine| machine.state.reserve(now, max, only);
+        let reserve = move |machine: &mut QueueMachine| {
+            machine.state.reserve_except(now, max, only, &|source| skipped.contains(source))
+        };
         Ok(self.ctx.group.local(reserve).await??)
     }
 
@@ -188,12 +230,7 @@ impl Redriver {
             summary.reason = Some(NO_SOURCE.to_owned());
         }
         for (target, messages) in targets {
-            let Transfer { count, obstacle } = self.move_to(&target, &messages).await?;
-            summary.moved += count as u64;
-            summary.left += (messages.len() - count) as u64;
-            if let Some(Obstacle::Full(reason) | Obstacle::Unavailable(reason)) = obstacle {
-                summary.reason = Some(reason);
-            }
+            self.move_to(&target, &messages, summary).await?;
         }
         Ok(())
     }
@@ -203,13 +240,31 @@ impl Redriver {
         &mut self,
         target: &Target,
         messages: &[Reserved],
-    ) -> Result<Transfer, MessageError> {
-        let transfer = target.store(&self.ctx, messages).await?;
-        if transfer.count > 0 {
-            let items = messages[..transfer.count].iter();
-            let items = items.map(|(id, attempts, _)| (id.0, *attempts)).collect();
-            self.steps.remove_moved(&self.ctx, items).await?;
+        summary: &mut RedriveSummary,
+    ) -> Result<(), MessageError> {
+        let (.., first) = &messages[0];
+        if first.source.is_some_and(|source| self.blocked_sources.contains(source)) {
+            self.blocked_count += messages.len();
+            summary.left += messages.len() as u64;
+            return Ok(());
         }
-        Ok(transfer)
+        let transfer =
+            target.store(&self.ctx, &self.limiter, messages).await.unwrap_or_else(|error| {
+                Transfer::prevented_by(Obstacle::Temporary(self.error.insert(error).to_string()))
+            });
+        let stored = transfer.stored(messages);
+        summary.moved += stored.len() as u64;
+        summary.left += (messages.len() - stored.len()) as u64;
+        if let Some(Obstacle::Temporary(_)) = transfer.obstacle {
+            self.blocked_sources.insert(&messages[0]);
+            self.blocked_count += messages.len() - transfer.count;
+        }
+        if let Some(Obstacle::Temporary(reason) | Obstacle::Permanent(reason)) = transfer.obstacle {
+            summary.reason = Some(reason);
+        }
+        if !stored.is_empty() {
+            self.steps.remove_moved(&self.ctx, stored).await?;
+        }
+        Ok(())
     }
 }

@@ -1,27 +1,20 @@
 //! Redrive tasks, which move messages out of a queue in the background.
 //!
-//! Any broker can start, list or cancel a task. The leader of the source queue executes it.
+//! Any broker can start, list or cancel a task. The leader of the source queue executes it in
+//! [sweeps](super::sweep).
 
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use messaging::ids::{MessageId, Name, RequestId};
-use messaging::queue::{
-    MoveBatch, MoveOrder, MoveStep, MoveTask, NextMove, QueueCommand, QueueReply, Source,
-};
+use messaging::ids::{Name, RequestId};
+use messaging::queue::{MoveOrder, MoveTask, QueueCommand, QueueReply, Source};
 use serde::{Deserialize, Serialize};
 
+use super::RedriveTo;
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
 use crate::queues::Queues;
-use crate::queues::redrive::{NO_SOURCE, Obstacle, RedriveTo, Routed, Transfer};
-use crate::replicas::NextRun;
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
-
-/// Maximum number of messages per step.
-const BATCH: usize = 100;
-/// Delay before a task retries a full destination.
-const FULL_RETRY_DELAY_MS: u64 = 1_000;
 
 /// Starts, cancels or lists the redrive tasks of a queue, on its leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -144,88 +137,4 @@ impl Op for RedriveTaskRequest {
             _ => Err(LogError::UnexpectedReply.into()),
         }
     }
-}
-
-/// Executes the next step of the running task, if there is one.
-pub(crate) async fn advance(ctx: &OpContext<QueueHandle>) -> Result<NextRun, MessageError> {
-    let now = ctx.node().now_ms();
-    let next = ctx.group.local(move |machine| machine.state.next_move(now, BATCH)).await?;
-    let batch = match next {
-        NextMove::Idle => return Ok(NextRun::Due(None)),
-        NextMove::Wait(due) => return Ok(NextRun::Due(Some(due))),
-        NextMove::Batch(batch) => batch,
-    };
-    let ids: Vec<MessageId> = batch.messages.iter().map(|(id, ..)| *id).collect();
-    let outcome = step(ctx, batch).await;
-    let now = ctx.node().now_ms();
-    let full = matches!(outcome, Ok(Outcome::Full));
-    let settle = move |machine: &mut crate::storage::state_machine::QueueMachine| {
-        // Moved messages no longer exist, so this affects only the others.
-        machine.state.unreserve(&ids);
-        if full {
-            machine.state.put_off_move(now + FULL_RETRY_DELAY_MS);
-        }
-    };
-    ctx.group.local(settle).await?;
-    ctx.handle.route.wake();
-    outcome.map(|_| NextRun::Now)
-}
-
-enum Outcome {
-    Moved,
-    /// The destination had no capacity for some messages.
-    Full,
-}
-
-/// Moves one batch. The destination stores and deduplicates messages before the source removes
-/// them.
-async fn step(ctx: &OpContext<QueueHandle>, batch: MoveBatch) -> Result<Outcome, MessageError> {
-    let directory = ctx.node().directory();
-    // Right after a start the directory is incomplete, and a missing queue would fail the task
-    // permanently.
-    directory.check_caught_up()?;
-    let MoveBatch { task, to, messages, held: in_flight, through } = batch;
-    let mut step =
-        MoveStep { task, moved: Vec::new(), left: 0, reason: None, through, failed: false };
-    if !in_flight.is_empty() {
-        step.reason = Some("the message was in flight".to_owned());
-    }
-    let mut outcome = Outcome::Moved;
-    match to.map(|to| directory.queue(&to)).transpose() {
-        Err(error) => {
-            step.failed = true;
-            step.reason = Some(error.to_string());
-        }
-        Ok(to) => {
-            let Routed { targets, unroutable: mut skipped } =
-                Routed::new(messages, to.as_ref(), &directory);
-            if !skipped.is_empty() {
-                step.reason = Some(NO_SOURCE.to_owned());
-            }
-            for (target, messages) in targets {
-                let Transfer { count, obstacle } = target.store(ctx, &messages).await?;
-                let (stored, rest) = messages.split_at(count);
-                step.moved.extend(stored.iter().map(|(id, attempts, _)| (id.0, *attempts)));
-                let rest = rest.iter().map(|(id, ..)| *id);
-                match obstacle {
-                    None => (),
-                    Some(Obstacle::Full(reason)) => {
-                        // The next step starts with the first of them. Later messages that were
-                        // moved are gone by then.
-                        step.through = rest.fold(step.through, MessageId::min);
-                        step.reason = Some(reason);
-                        outcome = Outcome::Full;
-                    }
-                    Some(Obstacle::Unavailable(reason)) => {
-                        skipped.extend(rest);
-                        step.reason = Some(reason);
-                    }
-                }
-            }
-            let left = in_flight.iter().chain(&skipped).filter(|id| **id < step.through);
-            step.left = left.count() as u64;
-        }
-    }
-    ctx.propose(&QueueCommand::AdvanceMove(step), OnFullDisk::Allow).await?;
-    Ok(outcome)
 }

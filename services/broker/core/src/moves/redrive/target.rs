@@ -1,6 +1,6 @@
 //! The destinations of a redrive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use consensus::GroupId;
@@ -10,9 +10,10 @@ use messaging::queue::{Outgoing, Source};
 use super::{Reserved, subscription};
 use crate::directory::{Directory, QueueHandle};
 use crate::error::MessageError;
-use crate::queues::send::{self, MoveProgress, MovedMessage};
+use crate::moves::sink::{self, MoveProgress, MovedMessage};
 use crate::route::OpContext;
 use crate::storage::log;
+use crate::storage_limits::StorageLimiter;
 
 /// The reason for skipping a message that has no destination.
 pub(crate) const NO_SOURCE: &str =
@@ -26,19 +27,51 @@ pub(crate) enum Target {
 }
 
 /// The result of storing messages in a [`Target`].
+#[derive(Default)]
 pub(crate) struct Transfer {
-    /// The number of leading messages that the target has stored.
+    /// The number of leading messages that the target has stored, or that are `oversized`.
     pub(crate) count: usize,
-    /// The reason that it has not stored the others.
+    /// The messages that exceed the target's whole capacity.
+    pub(crate) oversized: Vec<MessageId>,
+    /// The reason that it has not stored all messages.
     pub(crate) obstacle: Option<Obstacle>,
+}
+
+impl Transfer {
+    /// Returns the result for a target that has stored nothing.
+    pub(super) fn prevented_by(obstacle: Obstacle) -> Self {
+        Self { obstacle: Some(obstacle), ..Self::default() }
+    }
+
+    /// Returns the ID and the delivery count of those `messages` that the target has stored.
+    pub(super) fn stored(&self, messages: &[Reserved]) -> Vec<(u64, u32)> {
+        let stored = messages[..self.count].iter().filter(|(id, ..)| !self.oversized.contains(id));
+        stored.map(|(id, attempts, _)| (id.0, *attempts)).collect()
+    }
+}
+
+/// The sources that cannot take their dead letters back now. A redrive passes over their other messages.
+#[derive(Clone, Default)]
+pub(super) struct BlockedSources(BTreeSet<(u64, Option<SubscriptionId>)>);
+
+impl BlockedSources {
+    pub(super) fn insert(&mut self, (.., message): &Reserved) {
+        if let Some(source) = message.source {
+            self.0.insert((source.group, source.subscription_id()));
+        }
+    }
+
+    pub(super) fn contains(&self, source: Source) -> bool {
+        self.0.contains(&(source.group, source.subscription_id()))
+    }
 }
 
 /// The reason that messages stay in their queue.
 pub(crate) enum Obstacle {
-    /// The target accepts them once it has free capacity.
-    Full(String),
+    /// The target is full or unavailable.
+    Temporary(String),
     /// Waiting does not help.
-    Unavailable(String),
+    Permanent(String),
 }
 
 /// A batch of messages, grouped by destination.
@@ -84,11 +117,23 @@ impl Target {
     pub(crate) async fn store(
         &self,
         from: &OpContext<QueueHandle>,
+        limiter: &StorageLimiter,
         messages: &[Reserved],
     ) -> Result<Transfer, MessageError> {
         let OpContext { router, group, .. } = from;
         let stored: Vec<_> = messages.iter().map(|(id, _, stored)| (*id, stored)).collect();
         let records = log::read_queued(group, &stored, &router.node.entry_cache).await?;
+        let bytes = records.iter().map(|record| record.body.len().max(1)).sum();
+        let to = match self {
+            Self::Queue(queue) => queue.name.clone(),
+            Self::Subscription(_) => subscription::topic_of(&records[0])?,
+        };
+        let _storage_permit = match limiter.admit_move(&from.handle.name, &to, bytes).await {
+            Err(error) if sink::is_full(&error) => {
+                return Ok(Transfer::prevented_by(Obstacle::Temporary(error.to_string())));
+            }
+            admitted => admitted?,
+        };
         let messages = messages.iter().zip(records);
         match self {
             Self::Queue(queue) => {
@@ -104,13 +149,40 @@ impl Target {
                     MovedMessage { record, outgoing }
                 });
                 let moved: Vec<_> = moved.collect();
-                let MoveProgress { count, full } = send::store_moved(router, queue, &moved).await?;
-                Ok(Transfer { count, obstacle: full.map(|full| Obstacle::Full(full.to_string())) })
+                store_in_queue(from, queue, &moved).await
             }
             Self::Subscription(id) => {
                 let letters: Vec<_> = messages.map(|((id, ..), record)| (*id, record)).collect();
                 subscription::store(from, *id, &letters).await
             }
+        }
+    }
+}
+
+async fn store_in_queue(
+    from: &OpContext<QueueHandle>,
+    queue: &Arc<QueueHandle>,
+    messages: &[MovedMessage],
+) -> Result<Transfer, MessageError> {
+    let mut transfer = Transfer::default();
+    loop {
+        let MoveProgress { count, error } =
+            sink::store_in_queue(&from.router, queue, &messages[transfer.count..], None).await;
+        transfer.count += count;
+        match error {
+            None => return Ok(transfer),
+            Some(error) if sink::is_permanent(&error) => {
+                transfer.oversized.push(MessageId(messages[transfer.count].source().message));
+                transfer.count += 1;
+                transfer.obstacle = Some(Obstacle::Permanent(error.to_string()));
+            }
+            Some(error) if sink::is_full(&error) => {
+                return Ok(Transfer {
+                    obstacle: Some(Obstacle::Temporary(error.to_string())),
+                    ..transfer
+                });
+            }
+            Some(error) => return Err(error),
         }
     }
 }

@@ -62,7 +62,7 @@ impl Origin {
 
     fn deleted(&self) -> Obstacle {
         let Self { topic, subscription, .. } = self;
-        Obstacle::Unavailable(format!(
+        Obstacle::Permanent(format!(
             "subscription `{subscription}` of topic `{topic}` was deleted after it dead-lettered \
              the message; set `to` to a queue"
         ))
@@ -70,11 +70,16 @@ impl Origin {
 
     fn full(&self) -> Obstacle {
         let Self { topic, subscription, partition, .. } = self;
-        Obstacle::Full(format!(
+        Obstacle::Temporary(format!(
             "subscription `{subscription}` of topic `{topic}` has {MAX_REDRIVEN} unsettled \
              redriven messages in partition {partition}; consume them first"
         ))
     }
+}
+
+/// Returns the topic from which a dead letter comes.
+pub(super) fn topic_of(record: &Record) -> Result<Name, LogError> {
+    Ok(Origin::of(record)?.topic)
 }
 
 /// Stores as many `letters` of the queue `from` as fit. All are from the same partition.
@@ -85,18 +90,18 @@ pub(super) async fn store(
 ) -> Result<Transfer, MessageError> {
     let router = &from.router;
     let mut count = 0;
-    let Some((_, first)) = letters.first() else { return Ok(Transfer { count, obstacle: None }) };
+    let Some((_, first)) = letters.first() else { return Ok(Transfer::default()) };
     let origin = Origin::of(first)?;
     let directory = router.node.directory();
     directory.check_caught_up()?;
     let Some(partition) = origin.partition(&directory, subscription) else {
-        return Ok(Transfer { count, obstacle: Some(origin.deleted()) });
+        return Ok(Transfer::prevented_by(origin.deleted()));
     };
     // The proposal may pass through an older broker, which does not check its own version.
     let oldest = router.node.catalog.local(|machine| machine.state.min_version()).await?;
-    let outdated = || Obstacle::Unavailable(OUTDATED.to_owned());
+    let outdated = || Obstacle::Permanent(OUTDATED.to_owned());
     if oldest < u32::from(ExtensionCommand::VERSION) {
-        return Ok(Transfer { count, obstacle: Some(outdated()) });
+        return Ok(Transfer::prevented_by(outdated()));
     }
     let mut obstacle = None;
     while obstacle.is_none() && count < letters.len() {
@@ -121,7 +126,7 @@ pub(super) async fn store(
             Err(error) => return Err(error),
         }
     }
-    Ok(Transfer { count, obstacle })
+    Ok(Transfer { count, oversized: Vec::new(), obstacle })
 }
 
 /// Encodes the leading `letters` that fit into one log entry.

@@ -1,0 +1,76 @@
+//! Deletes queues. One that may have dead letters is retired instead, and its leader deletes it after
+//! they have [moved](crate::moves).
+
+use bytes::Bytes;
+use consensus::GroupId;
+use futures_util::future::BoxFuture;
+use messaging::catalog::{CatalogCommand, Changed, QueueChange};
+use messaging::ids::Name;
+use messaging::queue::OutboxCommand;
+
+use super::configure::ConfigureQueue;
+use super::pending_moves::MOVE_WAIT;
+use super::{CatalogAdmin, CatalogWrite};
+use crate::directory::QueueHandle;
+use crate::error::AdminError;
+use crate::node::{Node, require_version};
+
+impl CatalogAdmin {
+    /// Deletes a queue at an operator's request. A queue without a leader may never move its dead letters,
+    /// so it is not retired.
+    pub(super) fn delete_queue(&self, name: Name) -> BoxFuture<'_, Result<Changed, AdminError>> {
+        Box::pin(async move {
+            let directory = self.node.current_directory().await?;
+            if let Some(queue) = directory.queues.get(&name)
+                && queue.has_dead_letter_target()
+                && !queue.is_retired()
+                && self.node.supports(OutboxCommand::VERSION).await
+                && self.router.run(queue, ConfigureQueue { revision: 0 }).await.is_ok()
+            {
+                delete_queues(&self.node, vec![(name, queue.id())]).await?;
+                await_dead_letters(&self.node, queue.id()).await;
+                return Ok(Changed::Deleted);
+            }
+            let command = CatalogCommand::DeleteQueue { name };
+            self.commit(CatalogWrite { command, expected: None }).await
+        })
+    }
+}
+
+/// Deletes or retires the queues that still have these groups, and waits until the directory shows that.
+pub(crate) async fn delete_queues(
+    node: &Node,
+    queues: Vec<(Name, GroupId)>,
+) -> Result<(), AdminError> {
+    remove_queues(node, &QueueChange::Delete { queues }).await
+}
+
+/// Commits a change that deletes or retires queues, and waits until the directory shows it.
+pub(crate) async fn remove_queues(node: &Node, change: &QueueChange) -> Result<(), AdminError> {
+    let payload = match require_version(&node.local_catalog().await?, OutboxCommand::VERSION) {
+        Ok(()) => change.retiring_payload(node.now_ms()),
+        Err(_) => change.payload(node.now_ms()),
+    };
+    commit_removal(node, payload).await
+}
+
+/// Deletes a retired queue with all its messages.
+pub(crate) async fn delete_retired(node: &Node, queue: &QueueHandle) -> Result<(), AdminError> {
+    let delete = QueueChange::Delete { queues: vec![(queue.name.clone(), queue.id())] };
+    commit_removal(node, delete.payload(node.now_ms())).await
+}
+
+/// Waits briefly until a deleted queue has moved its dead letters, so that the client finds them next.
+pub(crate) async fn await_dead_letters(node: &Node, group: GroupId) {
+    let mut directory = node.directory.subscribe();
+    let is_gone = directory.wait_for(|directory| !directory.groups.contains_key(&group));
+    // After a timeout, the dead letters move in the background.
+    let _ = tokio::time::timeout(MOVE_WAIT, is_gone).await;
+}
+
+/// Commits an entry even if the disk is full, and waits until the directory shows it.
+async fn commit_removal(node: &Node, payload: Bytes) -> Result<(), AdminError> {
+    node.catalog.propose_freeing(payload).await?.reply?;
+    let revision = node.local_catalog().await?.revision();
+    node.wait_for_revision(revision).await.map_err(|error| AdminError::Incomplete(error.into()))
+}

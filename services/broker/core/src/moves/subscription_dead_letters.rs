@@ -1,0 +1,122 @@
+//! The dead letters of a subscription in one partition.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use messaging::frame::Envelope;
+use messaging::ids::{Name, SubscriptionId};
+use messaging::subscription::SettleReason;
+use telemetry::trace::Span;
+
+use super::MoverHandle;
+use super::dead_letter::{DeadLetterMove, JOB_NAME};
+use super::sink::Sink;
+use super::source::{Arrivals, MAX_BATCH, MoveOutcome, MoveSource, RoutedBatch, Routing};
+use super::subscription::LedSubscription;
+use crate::directory::PartitionHandle;
+use crate::error::MessageError;
+use crate::exchanges::Exchanges;
+use crate::route::OpContext;
+use crate::storage::state_machine::PartitionMachine;
+use crate::trace;
+
+pub(crate) struct SubscriptionDeadLetters {
+    subscription: LedSubscription,
+    /// The subscription as dead letters name it.
+    source: String,
+    /// The dead-letter queue of the last batch.
+    target: Name,
+}
+
+impl SubscriptionDeadLetters {
+    pub(crate) fn spawn(
+        exchanges: &Arc<Exchanges>,
+        ctx: &OpContext<PartitionHandle>,
+        id: SubscriptionId,
+        name: &Name,
+    ) -> MoverHandle {
+        let topic = &ctx.handle.topic;
+        let subscription = LedSubscription::new(ctx, id, name);
+        let job = ctx.node().jobs.register_for(JOB_NAME, subscription.title());
+        let source = format!("topic/{topic}/subscription/{name}");
+        MoverHandle::spawn(
+            exchanges,
+            topic,
+            job,
+            Box::new(Self { subscription, source, target: name.clone() }),
+        )
+    }
+}
+
+#[async_trait]
+impl MoveSource for SubscriptionDeadLetters {
+    async fn claim(&mut self) -> Result<Arrivals, MessageError> {
+        let id = self.subscription.id;
+        let claim = move |machine: &mut PartitionMachine| {
+            let mut leader = machine.state.subscription_mut(id)?;
+            Some((leader.claim_dead_letters(MAX_BATCH), leader.get().generation()))
+        };
+        Ok(match self.subscription.ctx.group.local(claim).await? {
+            Some((ids, generation)) => self.subscription.arrivals(ids, generation),
+            None => Arrivals::default(),
+        })
+    }
+
+    async fn route(&mut self, ids: &[u64]) -> Result<RoutedBatch, MessageError> {
+        let ids = ids.to_vec();
+        let lookup = self.subscription.with_leader(move |leader| {
+            let dispatcher = leader.get().dispatcher();
+            let pending: Vec<_> = ids.iter().filter_map(|id| dispatcher.dead_letter(*id)).collect();
+            (pending, leader.get().config().dead_letter.clone())
+        });
+        let (pending, target) = lookup.await?.unwrap_or_default();
+        let ids: Vec<u64> = pending.iter().map(|pending| pending.id).collect();
+        let Some(target) = target else {
+            let messages = ids.into_iter().map(|id| (id, Routing::Discard)).collect();
+            return Ok(RoutedBatch { messages, unread_from: None });
+        };
+        let ctx = &self.subscription.ctx;
+        let queue = ctx.node().directory().queue(&target)?;
+        self.target = target;
+        let read = self.subscription.read(&ids).await?;
+        let mut messages = Vec::with_capacity(read.messages.len());
+        for message in read.messages {
+            let id = message.offset;
+            let Ok(position) = ids.binary_search(&id) else { continue };
+            let dead_letter = DeadLetterMove {
+                pending: pending[position].clone(),
+                cause: pending[position].reason.into(),
+                record: message.record,
+                from: self.subscription.source_of(id),
+                source: self.source.clone(),
+                source_id: format!("{}:{}", ctx.handle.number, read.redriven.offset_of(id)),
+                priority: 0,
+                group: None,
+            };
+            let message =
+                dead_letter.into_message(ctx.node().now_ms(), queue.entry.config.max_priority);
+            messages.push((id, Routing::to(message, vec![Sink::NamedQueue(queue.clone())])));
+        }
+        Ok(RoutedBatch { messages, unread_from: read.unread_from })
+    }
+
+    async fn missing(&self, ids: Vec<u64>) -> Result<Vec<u64>, MessageError> {
+        self.subscription.missing(ids).await
+    }
+
+    async fn remove(&self, ids: Vec<u64>, outcome: MoveOutcome) -> Result<(), MessageError> {
+        if outcome == MoveOutcome::Discarded {
+            return self.subscription.settle(ids, SettleReason::Discarded).await;
+        }
+        let count = ids.len() as u64;
+        self.subscription.settle(ids, SettleReason::DeadLettered).await?;
+        if let Some(subscription) = self.subscription.handle() {
+            subscription.metrics.dead_lettered(count);
+        }
+        Ok(())
+    }
+
+    fn span(&self, envelopes: Vec<&Envelope>) -> Span {
+        trace::dead_letter(&self.source, &self.target, envelopes.into_iter())
+    }
+}
