@@ -52,10 +52,15 @@ impl<'a> Fields<'a> {
 
     /// Returns the fields that are in none of the `known` lists and do not have their zero value.
     pub(super) fn unknown(self, known: &[&[&str]]) -> Vec<&'a str> {
+        self.unknown_entries(known).into_iter().map(|(given, _)| given).collect()
+    }
+
+    /// Like [`Self::unknown`], with the value of each field.
+    pub(super) fn unknown_entries(self, known: &[&[&str]]) -> Vec<(&'a str, &'a Value)> {
         let is_known = |given| known.iter().copied().flatten().any(|name| is_named(given, name));
         let fields = self.0.into_iter().flatten();
         let unknown = fields.filter(|(given, value)| !is_zero(value) && !is_known(given));
-        unknown.map(|(given, _)| given.as_str()).collect()
+        unknown.map(|(given, value)| (given.as_str(), value)).collect()
     }
 
     /// Returns true if the field has a value other than its zero value.

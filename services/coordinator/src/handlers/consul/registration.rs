@@ -77,6 +77,7 @@ pub(super) async fn register_check(call: Call, request: Request) -> Result<(), P
 pub(super) async fn catalog_register(call: Call, request: Request) -> Result<Response, Problem> {
     let body = read_json(request).await?;
     let fields = Fields::of(&body)?;
+    known_fields::of_catalog_registration(fields)?;
     let keeps_node = fields.boolean("SkipNodeUpdate")?;
     let definition = parse_node(fields, keeps_node)?;
     let node = call.agent().stored_name(&definition.name);

@@ -14,6 +14,7 @@ use super::blocking::QueryResult;
 use super::call::Call;
 use super::error::{as_500, bad_request};
 use super::fields::{Fields, read_json};
+use super::known_fields;
 use super::list::Document;
 use crate::consul::{Consul, Scope, duration};
 use crate::store::consul::{
@@ -33,6 +34,7 @@ pub(super) async fn create(call: Call, request: Request) -> Result<Response, Pro
     let host = if is_forwarded { None } else { call.host()?.definition() };
     let body = read_json(request).await?;
     let fields = Fields::of(&body)?;
+    known_fields::of_session(fields)?;
     let behavior = match fields.text("Behavior")?.as_str() {
         "" | "release" => Behavior::Release,
         "delete" => Behavior::Delete,

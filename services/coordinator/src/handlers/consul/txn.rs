@@ -16,6 +16,7 @@ use super::blocking::Freshness;
 use super::call::Call;
 use super::error::{bad_request, not_implemented, rejected};
 use super::fields::{Fields, MAX_BODY_BYTES, parse_json};
+use super::known_fields;
 use super::kv::EntryJson;
 use super::list::Document;
 use crate::error::CommandError;
@@ -107,6 +108,7 @@ fn parse(body: &[u8]) -> Result<Result<Vec<KvOp>, Vec<OpError>>, Problem> {
         let missing =
             || bad_request(format!("Failed to parse body: operation {index} has no field KV"));
         let fields = fields.object("KV")?.ok_or_else(missing)?;
+        known_fields::of_kv_operation(fields)?;
         let verb = fields.text("Verb")?;
         match KvVerb::parse(&verb) {
             Some(verb) => ops.push(parse_op(verb, fields)?),

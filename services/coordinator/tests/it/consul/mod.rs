@@ -11,6 +11,7 @@ mod locks;
 mod registry;
 mod servers;
 mod tokens;
+mod unknown_fields;
 
 use std::net::SocketAddr;
 
