@@ -133,9 +133,11 @@ async fn batch(
 /// Returns the headers for one call of a batch, with its index appended to the idempotency key.
 fn with_indexed_key(headers: &HeaderMap, index: usize) -> HeaderMap {
     let mut headers = headers.clone();
-    let key = headers.get(IDEMPOTENCY_KEY).and_then(|key| key.to_str().ok());
-    if let Some(Ok(key)) = key.map(|key| format!("{key}.{index}").try_into()) {
-        headers.insert(IDEMPOTENCY_KEY, key);
+    // An empty key must not become one that all such batches share.
+    let key = headers.get(IDEMPOTENCY_KEY).filter(|key| !key.is_empty());
+    let indexed = key.map(|key| [key.as_bytes(), format!(".{index}").as_bytes()].concat());
+    if let Some(Ok(indexed)) = indexed.map(http::HeaderValue::try_from) {
+        headers.insert(IDEMPOTENCY_KEY, indexed);
     }
     headers
 }
@@ -205,7 +207,8 @@ async fn store(
     client: chassis::Caller,
     headers: &HeaderMap,
 ) -> Result<Response, Problem> {
-    let key = headers.get(IDEMPOTENCY_KEY).map(|key| key.to_str()).transpose();
+    let key = headers.get(IDEMPOTENCY_KEY).filter(|key| !key.is_empty());
+    let key = key.map(|key| key.to_str()).transpose();
     let key = key.map_err(|_| {
         Problem::new(
             Code::InvalidRequest,
@@ -241,4 +244,21 @@ fn respond(reply: Reply) -> Response {
         response.extensions_mut().insert(failure);
     }
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_key_of_batch_gets_index_unless_empty() {
+        for (key, expected) in [("k", "k.2"), ("clé", "clé.2"), ("", "")] {
+            let mut headers = HeaderMap::new();
+            headers.insert(IDEMPOTENCY_KEY, key.as_bytes().try_into().unwrap());
+            assert_eq!(
+                with_indexed_key(&headers, 2)[IDEMPOTENCY_KEY].as_bytes(),
+                expected.as_bytes()
+            );
+        }
+    }
 }
