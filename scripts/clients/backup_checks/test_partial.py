@@ -105,6 +105,46 @@ class BrokerTest(PartialScenario):
         servers.wait_until("the new message is forwarded", lambda: self.get(relay)["stats"]["lag"] == 0)
         self.assertEqual([message["data"] for message in self.get(f"{queue}/peek")["messages"]], ["before", "after"])
 
+    def test_each_incarnation_of_queue_is_restored_once(self) -> None:
+        self.start_archived("broker")
+        times = []
+        for body in ("first", "second"):
+            self.cluster.insist("PUT", "/v1/queues/jobs", {})
+            self.post("/v1/queues/jobs/messages", body)
+            for _ in range(2):
+                self.mark()
+                times.append(self.until)
+            self.cluster.insist("DELETE", "/v1/queues/jobs")
+        for until, restored in zip(times, (1, 0, 1, 0), strict=True):
+            self.until = until
+            self.assert_counts(self.restore_into("--queue=jobs", "--if-exists=append"), restored=restored)
+        received = self.post("/v1/queues/jobs/receive", {"max": 10})["messages"]
+        self.assertEqual([message["data"] for message in received], ["first", "second"])
+
+        self.post("/v1/queues/jobs/ack", {"ack_ids": [message["ack_id"] for message in received]})
+        self.restore_into("--queue=jobs", error="no longer has 1 message")
+
+    def test_restore_fails_if_target_does_not_take_everything(self) -> None:
+        self.start_archived("broker")
+        for path in ("/v1/queues/jobs", "/v1/topics/events"):
+            self.cluster.insist("PUT", path, {})
+            self.send_lines(f"{path}/messages", [{"data": "x" * 100_000}] * 12)
+        self.cluster.insist("PUT", "/v1/exchanges/orders", {"type": "fanout"})
+        self.post("/v1/exchanges/orders/bindings", {"destination": "jobs"})
+        self.mark()
+
+        self.cluster.insist("PUT", "/v1/queues/short", {"options": {"length_limit": {"messages": 5}}})
+        self.restore_into("--queue=jobs", "--as=short", error="length limit")
+        # The bodies fit, but the capacity also counts the envelopes.
+        self.cluster.insist("PUT", "/v1/queues/tight", {"capacity": {"bytes": 1_200_100}, "overflow": "drop-oldest"})
+        self.restore_into("--queue=jobs", "--as=tight", error="has removed 1 message")
+        self.cluster.insist("PUT", "/v1/topics/small", {"retention": {"bytes": 300_000}})
+        self.restore_into("--topic=events", "--as=small", error="raise its retention")
+        for path in ("/v1/queues/jobs", "/v1/exchanges/orders"):
+            self.cluster.insist("DELETE", path)
+        report = self.restore_into("--queue=jobs", error="incomplete: the binding")
+        self.assertEqual((report["restored"], len(report["shortfalls"])), (12, 1))
+
     def fill_topic(self) -> None:
         self.cluster.insist("PUT", "/v1/topics/orders", {"partitions": 3})
         self.cluster.insist("PUT", "/v1/topics/orders/subscriptions/billing", {"ack_deadline_seconds": 600})

@@ -7,6 +7,8 @@
 //! comparison finds ends the command before its first write.
 //!
 //! **Invariant:** every write is safe to retry, so a failover neither loses nor duplicates data.
+//!
+//! **Invariant:** the command fails if it restores less than its dry run reports.
 
 mod extract;
 mod keys;
@@ -202,5 +204,5 @@ pub(crate) async fn run(args: RestoreIntoArgs, shared: &SharedArgs) -> Result<()
     } else {
         report.print();
     }
-    report.refusal.map_or(Ok(()), |refusal| bail!("nothing was changed: {refusal}"))
+    report.into_result()
 }

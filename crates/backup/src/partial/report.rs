@@ -1,5 +1,6 @@
 //! The result of a restore or a dry run.
 
+use anyhow::{Result, bail};
 use cli::output::{note, say};
 use indicatif::HumanBytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
@@ -47,6 +48,9 @@ pub(super) struct Report {
     /// The consumer groups whose offsets are set.
     pub(super) consumer_groups: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// The parts that the restore should have written, and that the target lacks. Each fails the command.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) shortfalls: Vec<String>,
     /// The reason why nothing is written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) refusal: Option<String>,
@@ -58,6 +62,23 @@ impl Report {
         if self.conflicting_keys.len() < MAX_NAMED_CONFLICTS {
             self.conflicting_keys.push(printable(key));
         }
+    }
+
+    /// Records a shortfall, which is also a warning.
+    pub(super) fn add_shortfall(&mut self, description: String) {
+        self.warnings.push(description.clone());
+        self.shortfalls.push(description);
+    }
+
+    /// Fails unless the restore has written everything that it planned to write.
+    pub(super) fn into_result(self) -> Result<()> {
+        if let Some(refusal) = self.refusal {
+            bail!("nothing was changed: {refusal}");
+        }
+        if !self.shortfalls.is_empty() {
+            bail!("the restore is incomplete: {}", escape::line(&self.shortfalls.join("; ")));
+        }
+        Ok(())
     }
 
     pub(super) fn print(&self) {
@@ -83,7 +104,7 @@ impl Report {
         if self.refusal.is_none() {
             self.print_changes(noun, target);
         }
-        for warning in &self.warnings {
+        for warning in self.warnings.iter().filter(|warning| !self.shortfalls.contains(warning)) {
             note!("warning: {}", escape::line(warning));
         }
     }

@@ -151,8 +151,10 @@ struct Pass<'a> {
     writes: Vec<KeyWrite>,
     write_bytes: usize,
     leased: u64,
-    /// The writes that were omitted because a client has written the key since its listing.
+    /// The writes that were omitted because a client has written the key since the comparison.
     overtaken: u64,
+    /// One of those writes was the put of an archived key.
+    has_omitted_put: bool,
 }
 
 impl<'a> Pass<'a> {
@@ -170,6 +172,7 @@ impl<'a> Pass<'a> {
             write_bytes: 0,
             leased: 0,
             overtaken: 0,
+            has_omitted_put: false,
         }
     }
 
@@ -201,7 +204,12 @@ impl<'a> Pass<'a> {
         }
         if self.overtaken > 0 {
             let keys = count(self.overtaken, "key");
-            self.report.warnings.push(format!("kept {keys} that clients wrote during the restore"));
+            let kept = format!("kept {keys} that clients wrote during the restore");
+            if self.restore.job.if_exists == IfExists::Fail && self.has_omitted_put {
+                self.report.add_shortfall(format!("{kept}; pass --if-exists skip or replace"));
+            } else {
+                self.report.warnings.push(kept);
+            }
         }
         Ok(self.report)
     }
@@ -237,6 +245,11 @@ impl<'a> Pass<'a> {
                 return Ok(());
             }
             self.report.add_conflicting_key(&put.record.key);
+            // The comparison has found no conflict, so a client has written the key since.
+            if self.phase == Phase::Write && job.if_exists == IfExists::Fail {
+                self.overtaken += 1;
+                self.has_omitted_put = true;
+            }
             if !put.overwrites {
                 return Ok(());
             }
@@ -300,7 +313,10 @@ impl<'a> Pass<'a> {
         for (write, _) in writes.iter().zip(applied).filter(|(_, is_applied)| !is_applied) {
             self.overtaken += 1;
             match write {
-                KeyWrite::Put(_) => self.report.restored -= 1,
+                KeyWrite::Put(_) => {
+                    self.report.restored -= 1;
+                    self.has_omitted_put = true;
+                }
                 KeyWrite::Delete(_) => self.report.deleted -= 1,
             }
         }

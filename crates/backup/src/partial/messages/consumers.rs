@@ -88,9 +88,9 @@ impl Consumers {
             let position = self.position(&Consumer::Subscription(name.clone()), partitions);
             match self.create_subscription(restore, &name, &position).await {
                 Ok(()) => report.subscriptions.push(name),
-                Err(error) if is_rejection(&error) => report
-                    .warnings
-                    .push(format!("subscription {name:?} is missing or incomplete: {error:#}")),
+                Err(error) if is_rejection(&error) => report.add_shortfall(format!(
+                    "subscription {name:?} is missing or incomplete: {error:#}"
+                )),
                 Err(error) => return Err(error),
             }
         }
@@ -101,9 +101,9 @@ impl Consumers {
             let reset = |client: &Client| client.call(Method::POST, path.clone()).json(&request);
             match restore.job.live.write_once(reset).await {
                 Ok(_) => report.consumer_groups.push(name),
-                Err(error) if is_rejection(&error) => report
-                    .warnings
-                    .push(format!("the offsets of consumer group {name:?} are omitted: {error:#}")),
+                Err(error) if is_rejection(&error) => report.add_shortfall(format!(
+                    "the offsets of consumer group {name:?} are omitted: {error:#}"
+                )),
                 Err(error) => return Err(error),
             }
         }

@@ -1,10 +1,11 @@
 //! Restores a topic or a queue: its settings, then its messages, then its consumers and bindings.
 //!
-//! The IDs that deduplicate the messages derive from the archive and from the state of the target. A second
-//! run therefore continues the first, while one after a purge or a deletion starts again.
+//! The IDs that deduplicate the messages derive from the incarnation of the source and from the state of the
+//! target. A second run therefore continues the first, while one after a purge or a deletion starts again.
 
 mod consumers;
 mod routing;
+mod verify;
 
 use std::collections::BTreeMap;
 
@@ -43,6 +44,8 @@ pub(super) struct MessageRestore<'a> {
 struct PartitionCopy {
     /// The partition's first offset before the copy.
     first: u64,
+    /// The offset of the first batch for which the broker has returned one.
+    start: Option<u64>,
     /// The offset after the last batch, if the broker has returned it.
     end: Option<u64>,
     batches: u64,
@@ -81,6 +84,9 @@ impl MessageRestore<'_> {
         let mut report = Report { kind: self.noun(), source, target, ..Report::default() };
         let (mut settings, mut consumers) = self.survey(&mut report)?;
         let mut bindings = Bindings::take(&mut settings)?;
+        let incarnation = settings.as_object_mut().and_then(|fields| fields.remove("incarnation"));
+        // The extract of release 0.3.0 lacks the field, but a name has only one queue at a time.
+        let incarnation = incarnation.unwrap_or_else(|| self.job.extract.time_ms.into());
         let is_copy = self.source != self.target;
         let path = self.path(TOPIC, QUEUE)?;
         let existing: Option<Value> = live.find(&path).await?;
@@ -108,7 +114,8 @@ impl MessageRestore<'_> {
         }
         let target =
             live.find(&path).await?.context("the target was deleted during the restore")?;
-        let partitions = self.copy(&target, &mut report).await?;
+        let partitions = self.copy(&incarnation, &target, &mut report).await?;
+        self.verify(&target, &partitions, &mut report).await?;
         consumers.restore(self, &partitions, &mut report).await?;
         bindings.restore(self, &mut report).await?;
         Ok(report)
@@ -178,7 +185,7 @@ impl MessageRestore<'_> {
                 "the capacity of {title} is too small for {}; raise it",
                 count(report.archived, "message")
             );
-            return Ok(());
+            return check_length_limit(&title, live, report);
         }
         let partitions = number(live, "/partitions");
         let needed = number(archived, "/partitions");
@@ -254,9 +261,9 @@ impl MessageRestore<'_> {
         Ok(reply.with_context(title)?.json()?)
     }
 
-    /// Returns an ID that is the same in each run with this source and `target_state`.
-    fn dedup_id(&self, target_state: &Value) -> String {
-        let identity = json!([self.job.history, self.source, target_state]).to_string();
+    /// Returns an ID that is the same in each run with this source and `state`.
+    fn dedup_id(&self, state: &Value) -> String {
+        let identity = json!([self.job.history, self.source, state]).to_string();
         format!("restore-{:032x}", xxh3_128(identity.as_bytes()))
     }
 
@@ -264,11 +271,12 @@ impl MessageRestore<'_> {
         let producer = String::new();
         let request = MessageImport::Topic { partition, producer, sequence: 0, data: Bytes::new() };
         let first = self.import(&request).await?.offset.unwrap_or_default();
-        Ok(PartitionCopy { first, end: Some(first), batches: 0, messages: 0 })
+        Ok(PartitionCopy { first, start: None, end: Some(first), batches: 0, messages: 0 })
     }
 
     async fn copy(
         &self,
+        incarnation: &Value,
         target: &Value,
         report: &mut Report,
     ) -> Result<BTreeMap<u32, PartitionCopy>> {
@@ -290,10 +298,12 @@ impl MessageRestore<'_> {
                 let response = self.import(&request).await?;
                 copy.batches += 1;
                 copy.messages += count;
+                copy.start = copy.start.or(response.offset.map(|end| end.saturating_sub(count)));
                 copy.end = response.offset;
                 response
             } else {
-                let dedup_prefix = self.dedup_id(&target["stats"]["purged"]);
+                // A re-created queue uses the message IDs of its predecessor again.
+                let dedup_prefix = self.dedup_id(&json!([incarnation, target["stats"]["purged"]]));
                 let idempotency_key = client::idempotency_key();
                 self.import(&MessageImport::Queue { dedup_prefix, idempotency_key, data }).await?
             };
@@ -303,6 +313,24 @@ impl MessageRestore<'_> {
         }
         Ok(partitions)
     }
+}
+
+/// Fails if the length limit of a live queue would remove messages to make room for the restored ones.
+fn check_length_limit(title: &str, live: &Value, report: &Report) -> Result<()> {
+    let limit = &live["options"]["length_limit"];
+    // With another overflow rule, the queue rejects the import.
+    if limit["overflow"].as_str().is_some_and(|overflow| overflow != "drop-head") {
+        return Ok(());
+    }
+    for (unit, needed) in [("messages", report.archived), ("bytes", report.bytes)] {
+        let kept = if report.deleted > 0 { 0 } else { number(live, &format!("/stats/{unit}")) };
+        ensure!(
+            limit[unit].as_u64().is_none_or(|max| kept + needed <= max),
+            "the length limit of {title} is too small for {}; raise it, or use --as",
+            count(report.archived, "message")
+        );
+    }
+    Ok(())
 }
 
 /// Returns true if a live queue has the archived settings and options.

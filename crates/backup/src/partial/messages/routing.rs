@@ -55,7 +55,7 @@ impl Bindings {
             let bind = |client: &Client| client.call(Method::POST, path.clone()).json(settings);
             match restore.job.live.write(bind).await {
                 Ok(_) => (),
-                Err(error) if is_rejection(&error) => report.warnings.push(format!(
+                Err(error) if is_rejection(&error) => report.add_shortfall(format!(
                     "the binding {settings} of exchange {source:?} is omitted: {error:#}"
                 )),
                 Err(error) => return Err(error),

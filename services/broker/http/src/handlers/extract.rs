@@ -20,6 +20,8 @@ use super::{queues, settings, topics};
 
 /// The field beside the settings that has the bindings.
 const BINDINGS: &str = "bindings";
+/// The field beside the settings that tells a queue from earlier and later ones of the same name.
+const INCARNATION: &str = "incarnation";
 
 /// Fills the extract from a broker that was started passively.
 pub async fn write_extract(broker: &Broker, extraction: &Extraction) -> ExtractResult {
@@ -77,6 +79,7 @@ pub async fn write_extract(broker: &Broker, extraction: &Extraction) -> ExtractR
             if let Some(declaration) = &queue.options.declaration {
                 document["declare"] = json!(DeclarationView::from(declaration));
             }
+            document[INCARNATION] = json!(queue.entry.created_ms);
             document[BINDINGS] = bindings(&directory, &Destination::Queue(name.clone()));
             writer.write(&Item::Settings(document.to_string()))?;
             if !queue.entry.notes.is_empty() {
