@@ -2,11 +2,20 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::frame::{self, RecordSize};
 use crate::ids::Millis;
+
+/// The entry version from which an idempotency key can carry the digest of its whole request, and the
+/// request ID of an append applies to one incarnation of its stream.
+pub const VERSION: u8 = 14;
+/// Starts a key that has the digest of its request. No HTTP header can contain it.
+const DIGEST_PREFIX: char = '\x02';
+/// The number of hexadecimal digits of that digest.
+const DIGEST_LEN: usize = 16;
 
 /// Recent results by key. At `max` entries the oldest is evicted early, which bounds memory under a
 /// flood of keys. Cloning for a snapshot is O(1).
@@ -94,11 +103,60 @@ impl<V: Clone> Window<V> {
     }
 }
 
-/// The `Idempotency-Key` of a publish or a send.
+/// Builds a log entry whose idempotency key identifies the request with this digest. `encode` encodes a
+/// publish or send of any kind with an idempotency key.
+///
+/// The broker computes the digest, because an entry can hold only a part of its request.
+pub fn payload_with_digest(key: &str, digest: u64, encode: impl FnOnce(String) -> Bytes) -> Bytes {
+    frame::with_min_version(encode(format!("{DIGEST_PREFIX}{digest:0DIGEST_LEN$x}{key}")), VERSION)
+}
+
+/// The `Idempotency-Key` of a publish or a send, with the digests that tell a retry from a reuse.
 pub(crate) struct IdempotencyKey {
     pub(crate) key: String,
-    /// The [digest](frame::digest) of the messages, which tells a retry from a reuse of the key.
-    pub(crate) digest: u64,
+    /// The [digest](frame::digest) of the entry's records.
+    records_digest: u64,
+    /// See [`payload_with_digest`].
+    request_digest: Option<u64>,
+}
+
+impl IdempotencyKey {
+    /// Decodes the key of a log entry.
+    pub(crate) fn new(mut key: String, records_digest: u64) -> Self {
+        let digits = key.strip_prefix(DIGEST_PREFIX).and_then(|rest| rest.get(..DIGEST_LEN));
+        let request_digest = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
+        if request_digest.is_some() {
+            key.drain(..DIGEST_PREFIX.len_utf8() + DIGEST_LEN);
+        }
+        Self { key, records_digest, request_digest }
+    }
+
+    /// Returns the value to store under this key.
+    pub(crate) fn with_result<R>(&self, result: R) -> IdempotentResult<R> {
+        let digest =
+            self.request_digest.map_or(Digest::Records(self.records_digest), Digest::Request);
+        IdempotentResult { result, digest }
+    }
+
+    /// Returns the result of `earlier` for a retry, or `None` for a different request.
+    pub(crate) fn retried<'a, R>(&self, earlier: &'a IdempotentResult<R>) -> Option<&'a R> {
+        if self.request_digest.is_some_and(|digest| earlier.is_of_other_request(digest)) {
+            return None;
+        }
+        earlier.repeated(self.records_digest)
+    }
+}
+
+/// The digest of a stored result. The order of the variants is part of the snapshot format, and the
+/// first two have the encoding of an `Option`.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+enum Digest {
+    #[default]
+    Unknown,
+    /// Covers the keys and bodies of one entry.
+    Records(u64),
+    /// Covers the whole request.
+    Request(u64),
 }
 
 /// The result stored under an `Idempotency-Key`, with a digest of the request.
@@ -109,13 +167,13 @@ pub(crate) struct IdempotencyKey {
 pub struct IdempotentResult<R> {
     result: R,
     #[serde(skip)]
-    digest: Option<u64>,
+    digest: Digest,
 }
 
 impl<R> IdempotentResult<R> {
     /// Pairs a result with the [digest](crate::frame::digest) of its messages.
     pub fn new(result: R, digest: u64) -> Self {
-        Self { result, digest: Some(digest) }
+        Self { result, digest: Digest::Records(digest) }
     }
 
     pub(crate) const fn result(&self) -> &R {
@@ -124,11 +182,27 @@ impl<R> IdempotentResult<R> {
 
     /// Returns the result for a retry, or `None` if the key is reused with different messages.
     pub fn repeated(&self, digest: u64) -> Option<&R> {
-        self.digest.is_none_or(|stored| stored == digest).then_some(&self.result)
+        match self.digest {
+            Digest::Records(stored) if stored != digest => None,
+            _ => Some(&self.result),
+        }
+    }
+
+    fn is_of_other_request(&self, request_digest: u64) -> bool {
+        matches!(self.digest, Digest::Request(stored) if stored != request_digest)
     }
 }
 
 impl<R: Clone> Window<IdempotentResult<R>> {
+    /// Returns true if `key` has the result of another request, which has not expired at `now`.
+    pub(crate) fn is_reused(&self, key: &str, request_digest: u64, now: Millis) -> bool {
+        let Some(stored) = self.results.get(key) else { return false };
+        let position =
+            self.order.binary_search_by_key(&stored.sequence, |insertion| insertion.sequence);
+        let is_current = position.is_ok_and(|position| self.order[position].expires_ms > now);
+        is_current && stored.value.is_of_other_request(request_digest)
+    }
+
     pub(crate) fn digests(&self) -> Digests {
         Digests(self.results.values().map(|stored| stored.value.digest).collect())
     }
@@ -147,10 +221,12 @@ impl<R: Clone> Window<IdempotentResult<R>> {
 /// The digests of the results of a window, in the order of their keys. They take no bytes if the
 /// window is empty.
 #[derive(Debug, Default)]
-pub(crate) struct Digests(Vec<Option<u64>>);
+pub(crate) struct Digests(Vec<Digest>);
 
 impl Digests {
     const FORMAT_VERSION: u8 = 1;
+    /// The format of a list that has a [`Digest::Request`].
+    const WITH_REQUESTS: u8 = 2;
 
     /// Identifies the hash function, which can differ between platforms and compiler versions.
     fn probe() -> u64 {
@@ -163,14 +239,18 @@ impl Serialize for Digests {
         if self.0.is_empty() {
             return serializer.serialize_unit();
         }
-        (Self::FORMAT_VERSION, Self::probe(), &self.0).serialize(serializer)
+        let has_requests = self.0.iter().any(|digest| matches!(digest, Digest::Request(_)));
+        let format = if has_requests { Self::WITH_REQUESTS } else { Self::FORMAT_VERSION };
+        (format, Self::probe(), &self.0).serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Digests {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        match <(u8, u64, Vec<Option<u64>>)>::deserialize(deserializer) {
-            Ok((Self::FORMAT_VERSION, probe, digests)) if probe == Self::probe() => {
+        match <(u8, u64, Vec<Digest>)>::deserialize(deserializer) {
+            Ok((Self::FORMAT_VERSION | Self::WITH_REQUESTS, probe, digests))
+                if probe == Self::probe() =>
+            {
                 Ok(Self(digests))
             }
             // The snapshot ends here, or its digests would match no retry.

@@ -298,6 +298,16 @@ pub fn restamp(payload: Bytes, to: Millis) -> Bytes {
     bytes.freeze()
 }
 
+/// Raises the version of an entry, so that only replicas with the rules of `version` apply it.
+#[must_use]
+pub fn with_min_version(payload: Bytes, version: u8) -> Bytes {
+    let mut bytes = BytesMut::from(payload);
+    if let Some(own) = bytes.first_mut() {
+        *own = version.max(*own);
+    }
+    bytes.freeze()
+}
+
 /// Decodes the record at byte `at` without copying its body. Returns `None` if it is invalid.
 #[must_use]
 pub fn record(payload: &Bytes, at: usize, size: RecordSize) -> Option<Record> {

@@ -22,7 +22,7 @@ use crate::config::{Retention, SubscriptionConfig};
 use crate::dedup::IdempotencyKey;
 use crate::extension::ExtensionCommand;
 use crate::frame::{self, Decoded, RecordSize};
-use crate::ids::{Name, Offset, SubscriptionId};
+use crate::ids::{Millis, Name, Offset, SubscriptionId};
 use crate::mutants::{self, Mutant};
 use crate::offset_index::keyed::Removal;
 use crate::offset_index::spans::{self, Entry, SpanLimits};
@@ -135,7 +135,7 @@ impl Partition {
             PartitionCommand::Publish { idempotency_key, sizes } => {
                 let key = idempotency_key.map(|key| {
                     let digest = frame::digest(payload, records_at, sizes.iter().copied());
-                    IdempotencyKey { key, digest }
+                    IdempotencyKey::new(key, digest)
                 });
                 self.publish(index, key, Batch::Plain(&sizes))
             }
@@ -149,7 +149,7 @@ impl Partition {
                 }
                 let key = idempotency_key.map(|key| {
                     let sizes = records.iter().map(|record| record.size);
-                    IdempotencyKey { key, digest: frame::digest(payload, records_at, sizes) }
+                    IdempotencyKey::new(key, frame::digest(payload, records_at, sizes))
                 });
                 self.publish(index, key, batch)
             }
@@ -227,6 +227,13 @@ impl Partition {
             subscription.seek(target);
             PartitionReply::Sought(Offset(target))
         })
+    }
+
+    /// Returns true if a request with another [digest](crate::dedup::payload_with_digest) holds this
+    /// idempotency key at `now`.
+    #[must_use]
+    pub fn is_key_reused(&self, key: &str, request_digest: u64, now: Millis) -> bool {
+        self.state.results.is_reused(key, request_digest, now)
     }
 
     /// Appends a batch, unless an earlier publish has used its idempotency key.

@@ -191,7 +191,7 @@ impl Partition {
         match &command.origin {
             BatchOrigin::Anonymous => self.publish(index, None, batch),
             BatchOrigin::IdempotencyKey { key, digest } => {
-                let key = IdempotencyKey { key: key.clone(), digest: *digest };
+                let key = IdempotencyKey::new(key.clone(), *digest);
                 self.publish(index, Some(key), batch)
             }
             BatchOrigin::Producer(producer) => self.publish_request(index, producer, batch),

@@ -4,10 +4,11 @@
 //! its own. One publish carries the keys of all its messages, each preceded by a NUL character, which no
 //! key of a client contains. Backups and salvage read it like any other publish.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::{DEDUP_ID_PREFIX, IDEMPOTENCY_WINDOW_MS, PartitionReply, Published};
 use crate::dedup::{IdempotencyKey, IdempotentResult, Window};
+use crate::frame;
 use crate::ids::Millis;
 use crate::queue::Source;
 
@@ -33,11 +34,7 @@ impl MovedSources {
 
     /// Builds the log entry. `encode` encodes a publish of any kind with an idempotency key.
     pub fn payload(self, encode: impl FnOnce(String) -> Bytes) -> Bytes {
-        let mut payload = BytesMut::from(encode(self.0));
-        if let Some(version) = payload.first_mut() {
-            *version = VERSION.max(*version);
-        }
-        payload.freeze()
+        frame::with_min_version(encode(self.0), VERSION)
     }
 }
 
@@ -61,7 +58,7 @@ impl IdempotencyKey {
         }
         let published = match self.moved_keys() {
             // The result is missing if the client has reused the key for different messages.
-            None => results.get(&self.key)?.repeated(self.digest),
+            None => self.retried(results.get(&self.key)?),
             Some(keys) => {
                 let earlier: Vec<_> = keys.map(|key| results.get(key)).collect();
                 let first = earlier.iter().find_map(|result| *result)?;
@@ -78,7 +75,7 @@ impl IdempotencyKey {
         published: Published,
         now: Millis,
     ) {
-        let result = IdempotentResult::new(published, self.digest);
+        let result = self.with_result(published);
         let until = now.saturating_add(IDEMPOTENCY_WINDOW_MS);
         match self.moved_keys() {
             None => results.insert(&self.key, result, until),

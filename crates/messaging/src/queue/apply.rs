@@ -21,7 +21,7 @@ use super::{
 };
 use crate::bits::Bits;
 use crate::config::QueueConfig;
-use crate::dedup::{IdempotencyKey, IdempotentResult};
+use crate::dedup::IdempotencyKey;
 use crate::dispatch::{Progress, Spec, is_superseded};
 use crate::extension::ExtensionCommand;
 use crate::frame::{self, Decoded};
@@ -133,10 +133,8 @@ impl Queue {
                     return self.send_numbered(location, batch, &messages);
                 }
                 let sizes = messages.iter().map(|message| message.size);
-                let key = idempotency_key.map(|key| IdempotencyKey {
-                    key,
-                    digest: frame::digest(payload, records, sizes),
-                });
+                let key = idempotency_key
+                    .map(|key| IdempotencyKey::new(key, frame::digest(payload, records, sizes)));
                 self.send(location, key, &messages, BlockedDeadLetters::Counted)
             }
             QueueCommand::Configure { version, config } => {
@@ -180,6 +178,13 @@ impl Queue {
         QueueReply::Done
     }
 
+    /// Returns true if a request with another [digest](crate::dedup::payload_with_digest) holds this
+    /// idempotency key at `now`.
+    #[must_use]
+    pub fn is_key_reused(&self, key: &str, request_digest: u64, now: Millis) -> bool {
+        self.state.results.is_reused(key, request_digest, now)
+    }
+
     /// Stores a send, unless an earlier one has used its idempotency key.
     pub(super) fn send(
         &mut self,
@@ -191,10 +196,10 @@ impl Queue {
         let now = self.state.now;
         self.state.dedup.expire(now);
         self.state.results.expire(now);
-        if let Some(IdempotencyKey { key, digest }) = &key
-            && let Some(earlier) = self.state.results.get(key)
+        if let Some(key) = &key
+            && let Some(earlier) = self.state.results.get(&key.key)
         {
-            return match earlier.repeated(*digest) {
+            return match key.retried(earlier) {
                 Some(runs) => QueueReply::Sent(runs.iter().flat_map(Run::replies).collect()),
                 // The client has reused the key for different messages.
                 None => QueueReply::OtherMessages,
@@ -208,9 +213,9 @@ impl Queue {
         let replies = self.store(location, messages, &dedup);
         self.assign_new_messages();
         self.enforce_length_limit();
-        if let Some(IdempotencyKey { key, digest }) = key {
+        if let Some(key) = key {
             let until = now.saturating_add(IDEMPOTENCY_WINDOW_MS);
-            self.state.results.insert(&key, IdempotentResult::new(runs(&replies), digest), until);
+            self.state.results.insert(&key.key, key.with_result(runs(&replies)), until);
         }
         QueueReply::Sent(replies)
     }

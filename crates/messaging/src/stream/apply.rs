@@ -13,7 +13,9 @@ use super::{
     Piece, Position, Stream, StreamCommand, StreamConfig, StreamId, StreamPath, Streams, expiry,
     is_expired, media_type,
 };
-use crate::frame::{self, Decoded};
+use crate::dedup;
+use crate::frame::{self, Decoded, RequestEntry};
+use crate::ids::RequestId;
 use crate::partition::Producer;
 
 /// The result of a successful command.
@@ -139,15 +141,46 @@ impl Streams {
     pub fn apply(&mut self, index: Index, payload: &Bytes) -> StreamReply {
         self.touched.clear();
         self.requests.expire(self.state.now);
-        let Some(entry) = frame::request_entry(payload) else {
+        let Some(mut entry) = frame::request_entry(payload) else {
             return self.apply_command(index, payload);
         };
+        let stream = self.appended_stream(payload);
+        if let Some(stream) = stream {
+            entry.request = self.request_in_stream(&entry, stream);
+        }
         if let Some(done) = self.requests.reply_to_retry(&entry, self.state.now) {
             return Ok(done);
         }
         let done = self.apply_command(index, payload)?;
-        self.requests.insert_reply(entry.request, &done, self.state.now);
+        match stream {
+            // A retry decodes only the reply, and ignores the ID after it.
+            Some(stream) => {
+                self.requests.insert_reply(entry.request, &(&done, stream), self.state.now)
+            }
+            None => self.requests.insert_reply(entry.request, &done, self.state.now),
+        }
         Ok(done)
+    }
+
+    /// Returns the target of an append of [`dedup::VERSION`] or later, if that stream exists.
+    fn appended_stream(&self, payload: &[u8]) -> Option<StreamId> {
+        if frame::needed(payload) < u32::from(dedup::VERSION) {
+            return None;
+        }
+        let Decoded { stamp, command, .. } = frame::decode(payload).ok()?;
+        let StreamCommand::Append { path, .. } = command else { return None };
+        Some(self.get(&path, self.state.now.max(stamp))?.id)
+    }
+
+    /// Returns the ID under which the result of an append to `stream` is stored. It differs from the
+    /// entry's own if that has appended to an earlier stream with the same path.
+    fn request_in_stream(&self, entry: &RequestEntry<'_>, stream: StreamId) -> RequestId {
+        let now = self.state.now.max(entry.stamp);
+        // The entry's own step is 0.
+        let scoped = entry.request.step(stream.0 as u32 | (1 << 31));
+        let first: Option<(StreamDone, StreamId)> = self.requests.reply(entry.request, now);
+        let is_taken = first.is_some_and(|(_, first_stream)| first_stream != stream);
+        if is_taken || self.requests.get(scoped, now).is_some() { scoped } else { entry.request }
     }
 
     fn apply_command(&mut self, index: Index, payload: &Bytes) -> StreamReply {

@@ -23,6 +23,7 @@ mod queue_retention;
 mod redrive;
 mod relocation;
 mod replay;
+mod request_digests;
 mod request_ids;
 mod routing_model;
 mod salvage;

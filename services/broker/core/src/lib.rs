@@ -47,7 +47,7 @@
 //! - `storage_limits`: measures and enforces the storage limits of name prefixes.
 //! - `catalog`: creates, changes and deletes topics, subscriptions and queues.
 //! - `delivery`: long polls and settlement, shared by queues and subscriptions.
-//! - `idempotency`: `Idempotency-Key` for operations other than a publish or send.
+//! - `idempotency`: recognizes the retry of a request with an `Idempotency-Key`.
 //! - `replicas`: the lifecycle of a local replica and its leader task.
 //! - `route`: executes an operation on the local replica or on a peer.
 //! - `node`: the local Raft groups, directory, clocks and task tracker.

@@ -22,6 +22,7 @@ use crate::delivery::span_links;
 use crate::directory::{PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::exchanges::freshness::AwaitRevision;
+use crate::idempotency::{PartitionKeyReuse, QueueKeyReuse};
 use crate::live::Links;
 use crate::moves::redrive;
 use crate::replicas::CompletenessQuery;
@@ -124,6 +125,8 @@ impl PeerOps {
             OpKind::Moves => self.run::<redrive::task::RedriveTaskRequest>(group, op).await,
             OpKind::Answer => self.run::<request_reply::AwaitReply>(group, op).await,
             OpKind::Question => self.run::<request_reply::ReplyAddressQuery>(group, op).await,
+            OpKind::QueueKeyReuse => self.run::<QueueKeyReuse>(group, op).await,
+            OpKind::PartitionKeyReuse => self.run::<PartitionKeyReuse>(group, op).await,
             OpKind::Feed => self.run::<topics::fanout::Feed>(group, op).await,
             OpKind::ProposeToStreams => self.run::<Propose<StreamsHandle>>(group, op).await,
             OpKind::StreamLook => self.run::<streams::ReadStream>(group, op).await,

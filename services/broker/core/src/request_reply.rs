@@ -8,8 +8,8 @@
 //!
 //! **Invariant:** a reply is durable before its request is acknowledged, so a request whose reply
 //! is lost is redelivered. Duplicate replies are stored once.
-//! **Invariant:** a request gets the stored reply of an earlier one only if their bodies are equal.
-//! The broker cannot check that for the reply of an AMQP worker.
+//! **Invariant:** a request gets the stored reply of an earlier one only if their messages are equal,
+//! and were sent to the same incarnation of the queue. The broker cannot check that for the reply of an AMQP worker.
 //! **Invariant:** a reply reaches only the caller, and comes only from a client that may receive
 //! from the request's queue.
 
@@ -26,6 +26,7 @@ use futures_util::future::BoxFuture;
 use messaging::ack::AckId;
 use messaging::config::QueueConfig;
 use messaging::dispatch::{NotLeading, Verdict};
+use messaging::frame::{Envelope, Record};
 use messaging::ids::{MessageId, Name, stable_hash};
 use messaging::queue::{QueueCommand, QueueReply, SettleReason};
 use serde::{Deserialize, Serialize};
@@ -40,10 +41,12 @@ use crate::encoding::amqp;
 use crate::encoding::message::{NewJob, NewMessage};
 use crate::encoding::name;
 use crate::error::{AdminError, LogError, MessageError};
+use crate::idempotency::{PublishKey, compares_whole_requests, message_digest};
 use crate::node::Node;
 use crate::queues::Queues;
 use crate::queues::peek::StoredMessage;
 use crate::queues::send::{AtStorageLimit, Batch};
+use crate::route::served_by::ServedBy;
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, Router, RunsOn, wire};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
@@ -51,6 +54,18 @@ use crate::trace::{self, Destination};
 
 /// The attribute of a reply in the shared reply queue that has the [`body_digest`] of its request.
 const REQUEST_DIGEST: &str = "quartet.request-digest";
+/// The attribute of such a reply that has the [`message_digest`] of its request.
+const REQUEST_MESSAGE_DIGEST: &str = "quartet.request-message-digest";
+/// The attribute of such a reply that has the group ID of its request's queue.
+const REQUEST_GROUP: &str = "quartet.request-group";
+
+/// Returns true if `reply` is known to belong to a request with another message.
+fn is_for_other_message(reply: &StoredMessage, request: &NewMessage) -> bool {
+    match attribute(&reply.record.envelope.attributes, REQUEST_MESSAGE_DIGEST) {
+        Some(digest) => digest.parse() != Ok(message_digest(request)),
+        None => is_for_other_body(reply, &request.body),
+    }
+}
 
 fn body_digest(body: &[u8]) -> String {
     let digest = Sha256::digest(body);
@@ -58,13 +73,14 @@ fn body_digest(body: &[u8]) -> String {
 }
 
 /// Returns true if `reply` is known to belong to a request with another body.
-fn is_for_other_request(reply: &StoredMessage, request_body: &[u8]) -> bool {
+fn is_for_other_body(reply: &StoredMessage, request_body: &[u8]) -> bool {
     let digest = attribute(&reply.record.envelope.attributes, REQUEST_DIGEST);
     digest.is_some_and(|digest| digest != body_digest(request_body))
 }
 
 fn without_digest(mut reply: StoredMessage) -> StoredMessage {
-    reply.record.envelope.attributes.retain(|(name, _)| name != REQUEST_DIGEST);
+    let internal = [REQUEST_DIGEST, REQUEST_MESSAGE_DIGEST, REQUEST_GROUP];
+    reply.record.envelope.attributes.retain(|(name, _)| !internal.contains(&name.as_str()));
     reply
 }
 
@@ -93,6 +109,9 @@ pub struct ReplyAddress {
     /// The [`body_digest`] of the request. Brokers up to release 0.2.0 omit it.
     #[serde(deserialize_with = "wire::default_if_absent")]
     request_digest: Option<String>,
+    /// The [`message_digest`] of the request. Brokers up to release 0.3.0 omit it.
+    #[serde(deserialize_with = "wire::default_if_absent")]
+    message_digest: Option<u64>,
 }
 
 /// Sends requests through queues and matches them with their replies.
@@ -144,27 +163,55 @@ impl RequestReply {
         let replies = self.reply_queue().await?;
         let id = job.correlation_id.take().unwrap_or_default();
         let body = job.message.body.clone();
+        job.message.set(REPLY_TO, replies.to_string());
+        job.message.set(CORRELATION_ID, id.clone());
         if retention == ReplyRetention::Keep
-            && let Some(reply) =
-                self.poll_reply(&replies, &id, WaitLimit::default(), retention).await?
+            && let Some(reply) = Box::pin(self.earlier_reply(queue, &replies, &id)).await?
         {
-            if is_for_other_request(&reply, &body) {
+            if is_for_other_message(&reply, &job.message) {
                 let detail = "this Idempotency-Key or correlation id was recently used for a request \
-                    with a different body; use a new one for a new request";
+                    with a different body or attributes; use a new one for a new request";
                 return Err(Problem::new(Code::IdempotencyMismatch, detail));
             }
             return Ok(Some(without_digest(reply)));
         }
-        job.message.set(REPLY_TO, replies.to_string());
-        job.message.set(CORRELATION_ID, id.clone());
+        // The TTL follows the time for which the caller waits, which a retry may change.
+        let idempotency_key = idempotency_key
+            .map(|key| PublishKey::of_jobs(key, &[NewJob { ttl_ms: None, ..job.clone() }]));
         self.queues.send(queue, Batch { jobs: vec![job], idempotency_key }).await?;
         let reply = self.poll_reply(&replies, &id, wait_limit, retention).await?;
-        if reply.as_ref().is_some_and(|reply| is_for_other_request(reply, &body)) {
+        if reply.as_ref().is_some_and(|reply| is_for_other_body(reply, &body)) {
             let detail = "the request was sent, but the reply with its correlation id belongs to a \
                 concurrent request with a different body; give each request its own correlation id";
             return Err(Problem::new(Code::Conflict, detail));
         }
         Ok(reply.map(without_digest))
+    }
+
+    /// Returns the stored reply to a request in `queue`. A reply from a deleted queue of that name is
+    /// removed, because it would hide the reply to the new request.
+    async fn earlier_reply(
+        &self,
+        queue: &Name,
+        replies: &Name,
+        correlation_id: &str,
+    ) -> Result<Option<StoredMessage>, MessageError> {
+        let poll =
+            self.poll_reply(replies, correlation_id, WaitLimit::default(), ReplyRetention::Keep);
+        let Some(reply) = poll.await? else { return Ok(None) };
+        let directory = self.node.directory();
+        let current = directory.queue(queue)?.id().0;
+        // Group IDs ascend, so a higher one only means that this broker's directory lags.
+        let group = attribute(&reply.record.envelope.attributes, REQUEST_GROUP);
+        let group: Option<u64> = group.and_then(|text| text.parse().ok());
+        if group.is_none_or(|group| group >= current) {
+            return Ok(Some(reply));
+        }
+        let items = vec![(reply.id.0, reply.deliveries)];
+        let removal = self.node.payload(&QueueCommand::Settle { why: SettleReason::Acked, items });
+        let replies = directory.queue(replies)?;
+        self.router.propose(&replies, removal, OnFullDisk::Allow, &mut ServedBy::None).await?;
+        Ok(None)
     }
 
     /// Returns the retained reply to an earlier [`Self::request`].
@@ -261,6 +308,16 @@ impl RequestReply {
             && let Some(digest) = &address.request_digest
         {
             message.set(REQUEST_DIGEST, digest.clone());
+        }
+        // A broker of an earlier release would show these attributes to the caller.
+        if to.as_str() == REPLY_QUEUE
+            && compares_whole_requests(&self.node)
+            && request_queue(&correlation_id).is_some_and(|source| source == queue.as_str())
+        {
+            message.set(REQUEST_GROUP, id.group.to_string());
+            if let Some(digest) = address.message_digest {
+                message.set(REQUEST_MESSAGE_DIGEST, digest.to_string());
+            }
         }
         let job = NewJob {
             message,
@@ -412,6 +469,14 @@ fn attribute<'a>(attributes: &'a [(String, String)], name: &str) -> Option<&'a s
     attributes.iter().find(|(key, _)| key == name).map(|(_, value)| &**value)
 }
 
+/// Returns the [`message_digest`] of a request, unless dead-lettering may have changed its attributes.
+fn original_digest(Record { envelope, body }: Record) -> Option<u64> {
+    let Envelope { key, content_type, attributes, dead_letter: None } = envelope else {
+        return None;
+    };
+    Some(message_digest(&NewMessage { key, content_type, attributes, body }))
+}
+
 /// Reads the reply address of a delivery on the leader, if its lease is still valid.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplyAddressQuery {
@@ -448,6 +513,7 @@ impl Op for ReplyAddressQuery {
             reply_to: named(REPLY_TO),
             correlation_id: named(CORRELATION_ID),
             request_digest: Some(body_digest(&record.body)),
+            message_digest: original_digest(record),
         };
         Ok((SettleOutcome::Ok, address))
     }

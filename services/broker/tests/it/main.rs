@@ -24,6 +24,7 @@ mod filters;
 mod force_new_cluster;
 mod idempotency_keys;
 mod json_input;
+mod key_reuse;
 mod large_responses;
 mod lists;
 mod live_link;

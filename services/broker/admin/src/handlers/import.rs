@@ -87,6 +87,10 @@ async fn into_queue(
     if dedup_prefix.len().max(idempotency_key.len()) > MAX_ID_BYTES {
         return Err(malformed());
     }
+    // The broker's own keys start with a control character.
+    if idempotency_key.starts_with(char::is_control) {
+        return Err(malformed());
+    }
     let batch = QueueBatch::decode(&data).ok_or_else(malformed)?;
     Ok(Json(import::into_queue(&broker, &queue, &dedup_prefix, idempotency_key, batch).await?))
 }

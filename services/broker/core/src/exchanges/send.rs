@@ -1,6 +1,6 @@
 //! Publishes the batch of one request through an exchange.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::problem::Code;
 use chassis::problem::Problem;
@@ -13,6 +13,7 @@ use crate::directory::{Directory, QueueHandle, TopicHandle};
 use crate::encoding::amqp;
 use crate::encoding::message::{Creator, NewJob, NewMessage};
 use crate::error::{LogError, MessageError, NotFound};
+use crate::idempotency::{PublishKey, ReuseCheck};
 use crate::queues::send::{self, check_deliverable};
 use crate::topics::publish;
 use crate::trace;
@@ -77,6 +78,30 @@ impl RoutedBatch {
             }
         }
         Ok(())
+    }
+
+    /// Lists the groups that receive a copy.
+    fn reuse_check(&self, directory: &Directory, key: &PublishKey) -> ReuseCheck {
+        let mut check = ReuseCheck::default();
+        for (destination, positions) in &self.copies {
+            if let Destination::Queue(name) = destination
+                && let Ok(queue) = directory.queue(name)
+            {
+                check.queues.push(queue);
+            } else if let Destination::Topic(name) = destination
+                && let Ok(topic) = directory.topic(name)
+            {
+                let keyless = publish::partition_for_key(&key.key, topic.partition_count());
+                let mut numbers = BTreeSet::new();
+                for message in self.for_topic(positions) {
+                    let number = publish::partition_of(&topic, &message).unwrap_or(keyless);
+                    if numbers.insert(number) {
+                        check.partitions.push(topic.partitions[number as usize].clone());
+                    }
+                }
+            }
+        }
+        check
     }
 
     fn for_queue(&self, queue: &QueueHandle, positions: &[usize]) -> Vec<NewJob> {
@@ -148,10 +173,9 @@ impl Exchanges {
             // The same key may be in use for another exchange, or for a send to the queue itself.
             let scope = stable_hash(batch.exchange.as_str().as_bytes());
             let key = idempotency_key.map(|key| format!("{key}@{scope:x}"));
-            let stores = batch.copies.iter().map(|(destination, positions)| {
-                Box::pin(self.send_to(&batch, destination, positions, key.clone()))
-            });
-            let result = combine(span.instrument(join_all(stores)).await);
+            // The attributes of the messages include the routing key.
+            let key = key.map(|key| PublishKey::of_jobs(key, &batch.jobs));
+            let result = span.instrument(self.send_to_all(&batch, key)).await;
             if result.is_ok() {
                 self.unroutable.add(batch.unroutable as u64);
             }
@@ -160,12 +184,29 @@ impl Exchanges {
         })
     }
 
+    async fn send_to_all(
+        &self,
+        batch: &RoutedBatch,
+        key: Option<PublishKey>,
+    ) -> Result<(), MessageError> {
+        if batch.copies.len() > 1
+            && let Some(key) = &key
+        {
+            let check = batch.reuse_check(&self.node.directory(), key);
+            check.run(&self.router, key).await?;
+        }
+        let stores = batch.copies.iter().map(|(destination, positions)| {
+            Box::pin(self.send_to(batch, destination, positions, key.clone()))
+        });
+        combine(join_all(stores).await)
+    }
+
     async fn send_to(
         &self,
         batch: &RoutedBatch,
         destination: &Destination,
         positions: &[usize],
-        idempotency_key: Option<String>,
+        idempotency_key: Option<PublishKey>,
     ) -> Result<(), MessageError> {
         let directory = self.node.directory();
         match destination {

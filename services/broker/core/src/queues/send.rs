@@ -14,6 +14,7 @@ use super::Queues;
 use crate::directory::QueueHandle;
 use crate::encoding::message::{Creator, NewJob};
 use crate::error::{LogError, MessageError};
+use crate::idempotency::{PublishKey, keyed_payload};
 use crate::route::served_by::RequestScope;
 use crate::route::{Deduplication, ROUTE_TIMEOUT, Router};
 use crate::trace;
@@ -24,7 +25,7 @@ pub struct Batch {
     /// Not empty.
     pub jobs: Vec<NewJob>,
     /// A retry with the same key returns the first result.
-    pub idempotency_key: Option<String>,
+    pub idempotency_key: Option<PublishKey>,
 }
 
 /// The treatment of a send while a storage limit is reached.
@@ -65,8 +66,10 @@ impl Queues {
         let messages = jobs.into_iter().map(|job| outgoing(job, &creator, &mut records)).collect();
         let deduplication =
             if idempotency_key.is_some() { Deduplication::Keyed } else { Deduplication::None };
-        let command = QueueCommand::Send { idempotency_key, messages };
-        let payload = frame::encode(self.node.now_ms(), &command, &records);
+        let payload = keyed_payload(&self.node, idempotency_key.as_ref(), |idempotency_key| {
+            let command = QueueCommand::Send { idempotency_key, messages };
+            frame::encode(self.node.now_ms(), &command, &records)
+        });
         let count = records.sizes.len() as u64;
         let bytes = records.len() as u64;
         let store = async {

@@ -148,6 +148,8 @@ pub(crate) enum OpKind {
     StoreAcks,
     ListConsumers,
     AwaitMoves,
+    QueueKeyReuse,
+    PartitionKeyReuse,
 }
 
 /// The replica that can execute an operation.

@@ -21,13 +21,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use messaging::catalog::CatalogCommand;
-use messaging::frame;
 use messaging::ids::{RequestId, stable_hash};
 use messaging::stream::{Lifetime, StreamCommand, StreamDone, StreamPath, StreamRejection};
+use messaging::{dedup, frame};
 
 use crate::catalog::CatalogAdmin;
 use crate::directory::StreamsHandle;
 use crate::error::{AdminError, LogError, MessageError};
+use crate::idempotency::compares_whole_requests;
 use crate::node::Node;
 use crate::route::served_by::RequestScope;
 use crate::route::{OnFullDisk, Router};
@@ -149,7 +150,10 @@ impl Streams {
         let group = self.stream_group(path).await?.ok_or(StreamRejection::NoStream)?;
         let _storage_permit = self.admit(path, content).await?;
         let payload = frame::encode_with(self.node.now_ms(), command, content);
-        let payload = frame::with_request(payload, request);
+        let mut payload = frame::with_request(payload, request);
+        if request.is_some() && compares_whole_requests(&self.node) {
+            payload = frame::with_min_version(payload, dedup::VERSION);
+        }
         let on_full_disk = match command {
             StreamCommand::Delete { .. } => OnFullDisk::Allow,
             _ => OnFullDisk::Reject,

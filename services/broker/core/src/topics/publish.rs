@@ -23,6 +23,7 @@ use crate::directory::{PartitionHandle, RouteTarget, TopicHandle};
 use crate::encoding::kafka::key_bytes;
 use crate::encoding::message::{Creator, NewMessage};
 use crate::error::{LogError, MessageError, NotFound};
+use crate::idempotency::{PublishKey, ReuseCheck, keyed_payload};
 use crate::route::served_by::ServedBy;
 use crate::route::{Deduplication, OnFullDisk, Propose, ROUTE_TIMEOUT};
 use crate::trace;
@@ -33,7 +34,7 @@ pub struct Batch {
     /// Not empty.
     pub messages: Vec<NewMessage>,
     /// A retry with the same key returns the first result.
-    pub idempotency_key: Option<String>,
+    pub idempotency_key: Option<PublishKey>,
     /// The idempotent producer. If it is set, all messages must map to one partition.
     pub producer: Option<Producer>,
 }
@@ -124,7 +125,7 @@ impl Topics {
         // A producer's messages without a key go to one partition, which keeps them in order.
         let producer_id = producer.as_ref().map(|producer| producer.id.as_str());
         // A retry must reach the partition that remembers its producer or idempotency key.
-        let dedup_key = producer_id.or(idempotency_key.as_deref());
+        let dedup_key = producer_id.or(idempotency_key.as_ref().map(|key| key.key.as_str()));
         let keyless = match dedup_key {
             Some(dedup_key) => partition_for_key(dedup_key, topic.partition_count()),
             None => self.next_partition(topic),
@@ -140,6 +141,15 @@ impl Topics {
         if producer.is_some() && parts.len() != 1 {
             return Err(MessageError::SeveralPartitions);
         }
+        if parts.len() > 1
+            && let Some(key) = &idempotency_key
+        {
+            let mut check = ReuseCheck::default();
+            for part in &parts {
+                check.partitions.push(topic.partition(part.partition)?.clone());
+            }
+            check.run(&self.router, key).await?;
+        }
         let bytes = parts.iter().map(|part| part.records.len()).sum();
         let _storage_permit = self.storage_limiter.admit_to_topic(topic, &parts).await?;
         let _permit = topic.admission.admit(bytes).await?;
@@ -148,7 +158,9 @@ impl Topics {
             if dedup_key.is_some() { Deduplication::Keyed } else { Deduplication::None };
         let now = self.node.now_ms();
         let mut payloads = parts.into_iter().map(|part| {
-            (part.partition, part.payload(topic, now, idempotency_key.clone(), producer.clone()))
+            let partition = part.partition;
+            let encode = |key| part.payload(topic, now, key, producer.clone());
+            (partition, keyed_payload(&self.node, idempotency_key.as_ref(), encode))
         });
         if is_single_partition && let Some((partition, payload)) = payloads.next() {
             let PartitionReceipt { appended, repeated } = if is_unpinned {
@@ -478,7 +490,7 @@ pub(super) fn check_retention_of(
 }
 
 /// Returns the partition of a message that has a key.
-pub(super) fn partition_of(topic: &TopicHandle, message: &NewMessage) -> Option<u32> {
+pub(crate) fn partition_of(topic: &TopicHandle, message: &NewMessage) -> Option<u32> {
     Some(partition_of_key(topic, message.key.as_deref()?, &message.attributes))
 }
 

@@ -15,6 +15,7 @@ use broker_core::directory::TopicHandle;
 use broker_core::error::MessageError;
 use broker_core::handlers::params::RetryKeyHeader;
 use broker_core::handlers::retry_key::RetryKey;
+use broker_core::idempotency::Target;
 use broker_core::topics::batches::FindOffset;
 use broker_core::topics::read::ReadPosition;
 use chassis::Caller;
@@ -131,8 +132,11 @@ async fn reset(
     Json(request): Json<GroupReset>,
 ) -> Result<Json<ConsumerGroup>, Problem> {
     caller.may(Role::Consume, &request.topic)?;
+    let topic: Name = request.topic.parse().map_err(invalid)?;
+    let keyed =
+        broker.idempotency.for_target(Target::Topic(&topic), key.with_body(&request)).await?;
     let reset = |_| reset_offsets(&broker, &caller, &group, &request);
-    broker.idempotency.once(key.with_body(&request), reset).await.map(Json)
+    broker.idempotency.once(keyed, reset).await.map(Json)
 }
 
 async fn reset_offsets(

@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use broker_core::Broker;
 use broker_core::delivery::long_poll::WaitLimit;
 use broker_core::handlers::params::{BinaryPayload, JsonPayload};
+use broker_core::idempotency::PublishKey;
 use broker_core::topics::fanout::{PartitionEvents, TopicSubscriber};
 use broker_core::topics::publish::{Batch, Receipt};
 use broker_core::topics::read::{ReadMode, ReadPosition};
@@ -124,11 +125,9 @@ pub(super) async fn publish(
         let plan = broker.topics.dry_run_publish(&topic, messages, dedup_key.as_deref())?;
         return Ok(Json(plan).into_response());
     }
-    let batch = Batch {
-        messages,
-        idempotency_key: incoming::scoped_idempotency_key(&request, &caller)?,
-        producer: incoming::producer(&request)?,
-    };
+    let key = incoming::scoped_idempotency_key(&request, &caller)?;
+    let idempotency_key = key.map(|key| PublishKey::of_messages(key, &messages));
+    let batch = Batch { messages, idempotency_key, producer: incoming::producer(&request)? };
     let (result, served_by) = broker.topics.publish(&topic, batch).await;
     let mut response = match result {
         Ok(receipt) => publish_response(receipt),

@@ -9,6 +9,7 @@ use broker_core::Broker;
 use broker_core::error::AdminError;
 use broker_core::handlers::params::{ExtendedName, RetryKeyHeader};
 use broker_core::handlers::retry_key::RetryKey;
+use broker_core::idempotency::Target;
 use broker_core::topics::read::ReadPosition;
 use chassis::extract::{Json, Path, Query};
 use chassis::problem::Problem;
@@ -45,8 +46,9 @@ async fn purge_queue(
     key: RetryKey,
     _: Option<Json<NoOptions>>,
 ) -> Result<Json<Purged>, Problem> {
+    let keyed = broker.idempotency.for_target(Target::Queue(&queue), key.with_body(&())).await?;
     let purge = |id| broker.queues.purge(&queue, id);
-    let removed = broker.idempotency.once(key.with_body(&()), purge).await?;
+    let removed = broker.idempotency.once(keyed, purge).await?;
     Ok(Json(Purged { removed }))
 }
 
@@ -89,13 +91,14 @@ async fn purge_topic(
         }
     };
     let Broker { topics, idempotency, .. } = &*broker;
+    let keyed = idempotency.for_target(Target::Topic(&topic.name), key.with_body(&request)).await?;
     let purge = |id| async move {
         let ends = topics.purge_ends(&topic, &positions).await?;
         let ends = idempotency.first_choice(id, ends).await.map_err(AdminError::Group)?;
         topics.purge(&topic, &ends, id).await
     };
     let mut response = TopicPurgeResponse::default();
-    response.removed = idempotency.once(key.with_body(&request), purge).await?;
+    response.removed = idempotency.once(keyed, purge).await?;
     Ok(Json(response))
 }
 

@@ -15,6 +15,7 @@ use broker_core::Broker;
 use broker_core::directory::QueueHandle;
 use broker_core::handlers::params::{BinaryPayload, ExtendedName, JsonPayload, RetryKeyHeader};
 use broker_core::handlers::retry_key::RetryKey;
+use broker_core::idempotency::{PublishKey, Target};
 use broker_core::queues::send::Batch;
 use chassis::Caller;
 use chassis::extract::{HeadersAndBody, Json, Path, Query, Replacement};
@@ -195,8 +196,9 @@ pub(super) async fn send(
     if dry_run {
         return Ok(Json(broker.queues.dry_run_send(&queue, &jobs)?).into_response());
     }
-    let batch =
-        Batch { jobs, idempotency_key: incoming::scoped_idempotency_key(&request, &caller)? };
+    let key = incoming::scoped_idempotency_key(&request, &caller)?;
+    let idempotency_key = key.map(|key| PublishKey::of_jobs(key, &jobs));
+    let batch = Batch { jobs, idempotency_key };
     let (stored, creator) = broker.queues.send(&queue, batch).await?;
     let sent = Sent {
         count: stored.len() as u64,
@@ -230,6 +232,7 @@ async fn redrive(
     let max = settings::count("max", max, DEFAULT_REDRIVE, MAX_REDRIVE)?;
     let to = redrives::destination(to.as_deref())?;
     may_redrive(&caller, &broker, &queue, to.as_ref())?;
+    let keyed = broker.idempotency.for_target(Target::Queue(&queue), keyed).await?;
     let redrive = |id| broker.queues.redrive(&queue, to.as_ref(), max, id);
     let summary = broker.idempotency.once(keyed, redrive).await?;
     Ok(Json(Redriven { moved: summary.moved, left: summary.left, reason: summary.reason }))

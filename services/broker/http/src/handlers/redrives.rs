@@ -12,6 +12,7 @@ use broker_core::encoding::name;
 use broker_core::error::MessageError;
 use broker_core::handlers::params::{ExtendedName, RetryKeyHeader};
 use broker_core::handlers::retry_key::RetryKey;
+use broker_core::idempotency::Target;
 use broker_core::moves::redrive::RedriveTo;
 use chassis::Caller;
 use chassis::extract::{Json, Path, Query};
@@ -75,6 +76,7 @@ async fn begin(
     }
     let order = MoveOrder { rate: rate_per_second, max, ..order };
     let broker = &*broker;
+    let keyed = broker.idempotency.for_target(Target::Queue(&from), keyed).await?;
     let start = |id| async move {
         let task = broker.queues.start_redrive_task(&from, order, id).await?;
         Ok::<_, MessageError>(view(broker, &from, task))

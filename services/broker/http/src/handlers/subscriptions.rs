@@ -13,6 +13,7 @@ use broker_core::Broker;
 use broker_core::directory::TopicHandle;
 use broker_core::handlers::params::RetryKeyHeader;
 use broker_core::handlers::retry_key::RetryKey;
+use broker_core::idempotency::Target;
 use chassis::Caller;
 use chassis::extract::{Json, Path, Query, Replacement};
 use chassis::paging::{BoundedPageParameters, PageQuery, Paged};
@@ -206,8 +207,10 @@ async fn seek(
     Json(request): Json<SeekRequest>,
 ) -> Result<Json<Sought>, Problem> {
     let to = position::from(&request.to)?;
+    let target = Target::Subscription { topic: &topic, name: &name };
+    let keyed = broker.idempotency.for_target(target, key.with_body(&request)).await?;
     let seek = |id| broker.subscriptions.seek(&topic, &name, &to, id);
-    let positions = broker.idempotency.once(key.with_body(&request), seek).await?;
+    let positions = broker.idempotency.once(keyed, seek).await?;
     Ok(Json(Sought { positions }))
 }
 

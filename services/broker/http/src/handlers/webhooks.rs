@@ -15,6 +15,7 @@ use broker_core::directory::SubscriptionHandle;
 use broker_core::error::AdminError;
 use broker_core::handlers::params::{RetryHeader, RetryKeyHeader};
 use broker_core::handlers::retry_key::RetryKey;
+use broker_core::idempotency::Target;
 use broker_core::webhooks::FailureStreak;
 use chassis::extract::{Json, Path};
 use chassis::problem::Problem;
@@ -96,6 +97,8 @@ async fn rotate(
     let keep_ms =
         milliseconds("keep_seconds", keep_seconds, 0.0..=MAX_KEEP_SECONDS)?.unwrap_or_default();
     let broker = &*broker;
+    let target = Target::Subscription { topic: &topic, name: &name };
+    let keyed = broker.idempotency.for_target(target, keyed).await?;
     let rotate = |id| async move {
         // A second rotation to the same secret changes nothing.
         let secret = broker.idempotency.first_choice(id, secret).await?;
@@ -124,11 +127,13 @@ async fn test(
 ) -> Result<Json<PushTested>, Problem> {
     let (subscription, _) = find_webhook(&broker, &topic, &name)?;
     let webhooks = &broker.webhooks;
+    let target = Target::Subscription { topic: &topic, name: &name };
+    let keyed = broker.idempotency.for_target(target, key.with_body(&())).await?;
     let test = |_| async move {
         let tested = webhooks.test_push(topic.as_str(), &subscription).await;
         tested.ok_or_else(|| no_webhook(topic, name))
     };
-    broker.idempotency.once(key.with_body(&()), test).await.map(Json)
+    broker.idempotency.once(keyed, test).await.map(Json)
 }
 
 /// Returns the subscription and its webhook. Fails if it has none.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use broker_core::directory::{GroupId, QueueHandle};
 use broker_core::error::{MessageError, NotFound};
+use broker_core::idempotency::Target;
 use messaging::queue::{MoveOrder, MoveState, MoveTask};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -81,6 +82,7 @@ pub(super) async fn start(call: &Call, request: Request) -> Result<Value, Fault>
     let rate = bounded("MaxNumberOfMessagesPerSecond", rate, 1..=MAX_RATE)?;
     let order = MoveOrder { to, rate, ..MoveOrder::default() };
     let keyed = call.retry_key.with_body(&(&from.name, &order));
+    let keyed = call.broker.idempotency.for_target(Target::Queue(&from.name), keyed).await?;
     let start = |id| call.broker.queues.start_redrive_task(&from.name, order, id);
     match call.broker.idempotency.once(keyed, start).await {
         Ok(task) => {

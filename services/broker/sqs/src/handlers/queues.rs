@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use broker_core::directory::QueueHandle;
 use broker_core::error::{AdminError, NotFound};
+use broker_core::idempotency::Target;
 use messaging::catalog::{CatalogCommand, CatalogRejection};
 use messaging::ids::{Name, RequestId};
 use serde::Deserialize;
@@ -197,6 +198,7 @@ pub(super) async fn delete(call: &Call, request: ByUrl) -> Result<Value, Fault> 
 pub(super) async fn purge(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
     let keyed = call.retry_key.with_body(&queue.name);
+    let keyed = call.broker.idempotency.for_target(Target::Queue(&queue.name), keyed).await?;
     call.broker.idempotency.once(keyed, |id| purge_queue(call, &queue, id)).await
 }
 

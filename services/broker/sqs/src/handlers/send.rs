@@ -2,7 +2,7 @@
 
 use broker_core::directory::QueueHandle;
 use broker_core::encoding::message::NewJob;
-use broker_core::idempotency::ScopedKey;
+use broker_core::idempotency::PublishKey;
 use broker_core::queues::send::{Batch, check_deliverable};
 use messaging::queue::SendReply;
 use serde::Deserialize;
@@ -108,7 +108,8 @@ async fn send(
             header.add_to(&mut job.message);
         }
     }
-    let batch = Batch { jobs, idempotency_key: call.retry_key.0.map(ScopedKey::text) };
+    let idempotency_key = call.retry_key.0.map(|key| PublishKey::of_jobs(key.text(), &jobs));
+    let batch = Batch { jobs, idempotency_key };
     let (replies, _creator) = call.broker.queues.send(&queue.name, batch).await?;
     Ok(replies)
 }

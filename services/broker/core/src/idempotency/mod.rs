@@ -1,6 +1,7 @@
-//! `Idempotency-Key` for operations other than a publish or send, such as a purge, seek or redrive.
+//! `Idempotency-Key`: a duplicate is the same request, for the same incarnation of its target.
 //!
-//! Two records make a retry safe:
+//! A publish or send has a [`PublishKey`]. For another operation, such as a purge, seek or redrive, two
+//! records make a retry safe:
 //!
 //! 1. The catalog stores the response to a completed request. Any broker returns it for a retry, and
 //!    rejects the key for a different request.
@@ -9,6 +10,10 @@
 //!
 //! Both need entry version 10. Until every broker supports it, a request runs without a request ID,
 //! and only the broker that served it remembers the response.
+
+mod publish_key;
+mod reuse_check;
+mod target;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -25,6 +30,11 @@ use crate::error::{LogError, MessageError};
 use crate::node::Node;
 use crate::route::retryable_if_upgraded;
 use crate::storage::state_machine::CatalogMachine;
+
+pub use publish_key::PublishKey;
+pub(crate) use publish_key::{compares_whole_requests, keyed_payload, message_digest};
+pub(crate) use reuse_check::{PartitionKeyReuse, QueueKeyReuse, ReuseCheck};
+pub use target::Target;
 
 type Digest = [u8; 16];
 
