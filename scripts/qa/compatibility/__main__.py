@@ -52,7 +52,7 @@ def main() -> int:
         record.unreleased({service: UNRELEASED[service] for service in arguments.record_unreleased or UNRELEASED})
         return 0
     failures = [failure for release in sorted(RELEASED.iterdir()) for failure in check(release)]
-    for directory in UNRELEASED.values():
+    for directory in filter(Path.exists, UNRELEASED.values()):
         failures += check_fixtures(directory)
     for failure in failures:
         print(failure, file=sys.stderr)

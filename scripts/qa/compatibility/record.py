@@ -5,7 +5,6 @@ import os
 import subprocess
 import tempfile
 import uuid
-from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -13,7 +12,7 @@ from typing import Any
 from qa.compatibility import surface, workloads
 from qa.compatibility.fixtures import Fixture, opened
 from qa.compatibility.reads import REJECTIONS, observe
-from qa.compatibility.workloads.common import Recorded
+from qa.compatibility.workloads.common import Workload
 
 # Fields that describe the running process or the present time, not the stored data.
 VOLATILE = {"header", "oldest_age_seconds", "oldest_unacked_seconds", "placement", "position", "remaining_seconds"}
@@ -37,7 +36,7 @@ def unreleased(destinations: dict[str, Path]) -> None:
             run(workload, destination)
 
 
-def run(workload: Callable[[Path], Recorded], destination: Path) -> None:
+def run(workload: Workload, destination: Path) -> None:
     with tempfile.TemporaryDirectory() as directory:
         for name, (fixture, files) in workload(Path(directory)):
             archive = destination / f"{name}.tar.gz"

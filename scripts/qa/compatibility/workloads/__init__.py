@@ -3,16 +3,19 @@
 from qa.compatibility.workloads import (
     amqp,
     broker,
+    broker_limits,
     captures,
     consul,
     coordinator,
     gateway,
     kafka,
     kafka_batches,
+    partial_snapshots,
     redis,
     redis_elements,
     replica,
 )
+from qa.compatibility.workloads.common import Workload
 
 ALL = (
     coordinator.cluster,
@@ -21,15 +24,18 @@ ALL = (
     replica.sharded,
     redis.group,
     redis_elements.group,
+    partial_snapshots.raft_download,
+    partial_snapshots.replica_resync,
     gateway.cache,
     gateway.protected_routes,
     broker.cluster,
     broker.cold_segments,
+    broker_limits.standalone,
     kafka.cluster,
     kafka_batches.cluster,
     amqp.cluster,
     captures.cluster,
 )
 
-UNRELEASED = {"broker": (kafka_batches.cluster, amqp.cluster, captures.cluster), "replica": (redis_elements.group,)}
+UNRELEASED: dict[str, tuple[Workload, ...]] = {"broker": (), "replica": ()}
 """The workloads whose formats no release has recorded yet, by the service that keeps their fixtures."""

@@ -8,6 +8,7 @@ from qa.compatibility.fixtures import Fixture
 from qa.compatibility.protocols import amqp
 from qa.compatibility.protocols.amqp import Method
 from qa.compatibility.reads import Read, until_served
+from qa.compatibility.workloads.archives import archive, archiving
 from qa.compatibility.workloads.broker import SNAPSHOT_WAIT_SECONDS
 from qa.compatibility.workloads.common import (
     BINARY,
@@ -105,11 +106,14 @@ def cluster(directory: Path) -> Recorded:
     with running(nodes, directory):
         until_served(declare_first_exchange)
         write("old")
+    with running(nodes, directory):
         wait_until(
             "each group has a snapshot", lambda: has_snapshots(nodes, directory, RAFT_GROUPS), SNAPSHOT_WAIT_SECONDS
         )
-        write("new")
+        with archiving(nodes, directory):
+            write("new")
         save_backup(directory)
     fixture = Fixture(nodes, reads(), write=Read(AMQP, "AMQP", "publish", {"exchange": "Shop:old"}))
     yield "amqp", (fixture, names(nodes))
     yield "amqp-backup", backup(fixture, listener(AMQP))
+    yield "amqp-archive", archive(fixture, listener(AMQP))

@@ -4,6 +4,7 @@ from pathlib import Path
 
 from qa.compatibility.fixtures import Fixture
 from qa.compatibility.reads import Read
+from qa.compatibility.workloads.archives import archive, archiving
 from qa.compatibility.workloads.common import (
     BINARY,
     JSON,
@@ -22,7 +23,8 @@ from qa.compatibility.workloads.common import (
 from qa.servers import Node, running, succeed, wait_until
 
 TOPIC = "/v1/topics/orders"
-# A Raft group with little traffic takes a snapshot every 300 seconds.
+# A Raft group with little traffic takes a snapshot every 300 seconds, but 60 seconds after a restart. The workloads
+# therefore restart their brokers before they wait.
 SNAPSHOT_WAIT_SECONDS = 700
 # Zeros take no space in a sparse archive.
 FILLER = bytes(1_000_000)
@@ -79,13 +81,15 @@ def cluster(directory: Path) -> Recorded:
         succeed(PORT, "PUT", f"{TOPIC}/subscriptions/billing", {"dead_letter": "queue/dead"})
         succeed(PORT, "PUT", "/streams/log", b"", TEXT)
         write("old")
+    with running(nodes, directory):
         # The catalog, four partitions, four queues and at least one group of streams.
         wait_until(
             "each group has a snapshot",
             lambda: has_snapshots(nodes, directory, 10),
             SNAPSHOT_WAIT_SECONDS,
         )
-        write("new")
+        with archiving(nodes, directory):
+            write("new")
         save_backup(directory)
     reads = gets(PORT, TOPIC, "/v1/queues", f"{TOPIC}/subscriptions", "/streams/log")
     reads += gets(PORT, *(f"{TOPIC}/messages?partition={index}&from=earliest" for index in (0, 1)))
@@ -100,6 +104,7 @@ def cluster(directory: Path) -> Recorded:
     fixture = Fixture(nodes, reads, write=Read(PORT, "POST", "/v1/queues/jobs/messages", "value"))
     yield "broker", (fixture, names(nodes))
     yield "broker-backup", backup(fixture)
+    yield "broker-archive", archive(fixture)
 
     def write_after_restore() -> None:
         write("restored")

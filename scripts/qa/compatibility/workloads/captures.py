@@ -5,6 +5,7 @@ from pathlib import Path
 
 from qa.compatibility.fixtures import Fixture
 from qa.compatibility.reads import Read
+from qa.compatibility.workloads.archives import archive, archiving
 from qa.compatibility.workloads.broker import SNAPSHOT_WAIT_SECONDS
 from qa.compatibility.workloads.common import (
     BINARY,
@@ -61,12 +62,15 @@ def cluster(directory: Path) -> Recorded:
     nodes = raft_cluster("broker")
     with running(nodes, directory):
         write("old")
+    with running(nodes, directory):
         wait_until(
             "each group has a snapshot", lambda: has_snapshots(nodes, directory, RAFT_GROUPS), SNAPSHOT_WAIT_SECONDS
         )
-        write("new")
+        with archiving(nodes, directory):
+            write("new")
         save_backup(directory)
     # Without the capture, the request has no responders and fails.
     fixture = Fixture(nodes, reads(), write=Read(PORT, "POST", "/v1/live/request/old.orders.new", {}))
     yield "captures", (fixture, names(nodes))
     yield "captures-backup", backup(fixture)
+    yield "captures-archive", archive(fixture)

@@ -13,6 +13,7 @@ Archived = tuple[Fixture, list[str]]
 """A fixture with the files and directories that belong in its archive."""
 Recorded = Iterator[tuple[str, Archived]]
 """Named fixtures. Each is archived before the workload continues."""
+Workload = Callable[[Path], Recorded]
 
 PORT = 29600
 BINARY = bytes(range(256))

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from qa.compatibility.fixtures import Fixture
 from qa.compatibility.reads import Read
+from qa.compatibility.workloads.archives import archive, archiving
 from qa.compatibility.workloads.common import (
     BINARY,
     PORT,
@@ -26,6 +27,7 @@ SETTINGS = "snapshot_entries = 40"
 
 def write(suffix: str) -> None:
     lease = succeed(PORT, "POST", "/v1/leases", {"ttl_seconds": 86400}).json()["id"]
+    succeed(PORT, "POST", f"/v1/leases/{lease}/keepalive", {"ttl_seconds": 90000})
     succeed(PORT, "PUT", f"/v1/kv/leased/{suffix}?lease={lease}", b"leased")
     succeed(PORT, "PUT", f"/v1/kv/expiring/{suffix}?ttl_seconds=86400", b"expiring")
     succeed(PORT, "PUT", f"/v1/kv/binary/{suffix}", BINARY, {"idempotency-key": suffix})
@@ -54,7 +56,8 @@ def cluster(directory: Path) -> Recorded:
         succeed(PORT, "POST", "/v1/compact", {"revision": 5})
         fill()
         wait_until("each node has a snapshot", lambda: has_snapshots(nodes, directory, 1))
-        write("new")
+        with archiving(nodes, directory):
+            write("new")
         save_backup(directory)
     history = Read(PORT, "GET", "/v1/kv?revision=10")
     reads = [history, *gets(PORT, "/v1/kv?limit=1000", "/v1/kv/binary/old")]
@@ -63,6 +66,7 @@ def cluster(directory: Path) -> Recorded:
     fixture = Fixture(nodes, reads, write=PUT_KEY)
     yield "coordinator", (fixture, names(nodes))
     yield "coordinator-backup", backup(fixture)
+    yield "coordinator-archive", archive(fixture)
 
     def write_after_restore() -> None:
         fill()

@@ -21,6 +21,20 @@ ROUTES: dict[str, dict[str, Any]] = {
     "addresses": {"auth": {"allow": ["10.0.0.0/8"], "deny": ["10.0.0.7"]}},
     "jwt": {"auth": {"jwt": {"jwks_url": UNUSED_URL, "issuer": "issuer", "audience": "api", "leeway_seconds": 5}}},
     "forward": {"auth": {"forward": {"url": UNUSED_URL, "headers": ["x-user"], "timeout_ms": 500}}},
+    "issuers": {
+        "auth": {
+            "jwt": {
+                "jwks_url": UNUSED_URL,
+                "issuer": "issuer",
+                "audience": "api",
+                "additional_issuers": [{"jwks_url": UNUSED_URL, "issuer": "second"}],
+                "additional_audiences": ["web"],
+                "cookie": "session",
+                "max_claims_bytes": 2000,
+            }
+        }
+    },
+    "cookies": {"auth": {"forward": {"url": UNUSED_URL, "cookies": ["session"]}}},
     "tls": {"endpoints": ["https://127.0.0.1:29699"], "tls": {"server_name": "shop.example"}},
     "application": {
         "exact_path": True,

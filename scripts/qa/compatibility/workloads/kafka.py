@@ -71,6 +71,7 @@ def cluster(directory: Path) -> Recorded:
         until_served(lambda: kafka.create_topic(KAFKA, ORDERS[0].topic, len(ORDERS), {"retention.bytes": "1000000"}))
         kafka.create_topic(KAFKA, COMPACTED.topic, 1, {"cleanup.policy": "compact"})
         write("old")
+    with running(nodes, directory):
         # The catalog, three partitions and at least one shard of the consumer groups.
         wait_until("each group has a snapshot", lambda: has_snapshots(nodes, directory, 5), SNAPSHOT_WAIT_SECONDS)
         write("new")

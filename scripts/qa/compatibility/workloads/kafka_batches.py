@@ -8,6 +8,7 @@ from qa.compatibility.protocols import kafka, kafka_consumer_protocol
 from qa.compatibility.protocols.kafka_encoding import Record
 from qa.compatibility.protocols.kafka_transactions import TransactionalProducer
 from qa.compatibility.reads import Read, until_served
+from qa.compatibility.workloads.archives import archive, archiving
 from qa.compatibility.workloads.broker import SNAPSHOT_WAIT_SECONDS
 from qa.compatibility.workloads.common import (
     PORT,
@@ -106,11 +107,14 @@ def cluster(directory: Path) -> Recorded:
         for topic, settings in SETTINGS.items():
             until_served(partial(kafka.create_topic, KAFKA, topic, 1, settings))
         write("old")
+    with running(nodes, directory):
         wait_until(
             "each group has a snapshot", lambda: has_snapshots(nodes, directory, RAFT_GROUPS), SNAPSHOT_WAIT_SECONDS
         )
-        write("new")
+        with archiving(nodes, directory):
+            write("new")
         save_backup(directory)
     fixture = Fixture(nodes, reads(), write=read("produce", BATCHES))
     yield "kafka-batches", (fixture, names(nodes))
     yield "kafka-batches-backup", backup(fixture, listener(KAFKA))
+    yield "kafka-batches-archive", archive(fixture, listener(KAFKA))

@@ -7,6 +7,7 @@ from qa.compatibility.fixtures import Fixture
 from qa.compatibility.protocols import redis
 from qa.compatibility.reads import Read, until_served
 from qa.compatibility.workloads import replica
+from qa.compatibility.workloads.archives import archive, archiving
 from qa.compatibility.workloads.common import Recorded, backup, names, save_backup
 from qa.compatibility.workloads.redis import BINARY_TEXT, LISTENER, REDIS, Command
 from qa.servers import running
@@ -83,10 +84,17 @@ def group(directory: Path) -> Recorded:
     recording = [replace(nodes[0], settings=nodes[0].settings + "script_timeout_ms = 1000\n"), nodes[1]]
     with running(recording, directory):
         until_served(lambda: redis.call(REDIS, DATABASE, "DEL", "deleted"))
-        for command in (*collection_writes(), *stream_writes(), *removals()):
+        for command in collection_writes():
+            redis.call(REDIS, DATABASE, *command)
+        with archiving(nodes, directory):
+            for command in stream_writes():
+                redis.call(REDIS, DATABASE, *command)
+        for command in removals():
             redis.call(REDIS, DATABASE, *command)
         save_backup(directory)
     reads = [Read(REDIS, "REDIS", str(DATABASE), command) for command in queries()]
     fixture = Fixture(nodes, reads, write=Read(REDIS, "REDIS", str(DATABASE), ["ZADD", "zset", 3, "new"]))
     yield "redis-elements", (fixture, names(nodes))
     yield "redis-elements-backup", backup(fixture, LISTENER)
+    # The archive ends before the removals.
+    yield "redis-elements-archive", archive(fixture, LISTENER)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from qa.compatibility.fixtures import Fixture
 from qa.compatibility.reads import Read
+from qa.compatibility.workloads.archives import ARCHIVE, RESTORE, archive, archiving
 from qa.compatibility.workloads.common import (
     BINARY,
     PORT,
@@ -41,6 +42,12 @@ def write() -> None:
     succeed(PORT, "POST", "/v1/batch", {"operations": batch})
 
 
+def change_keys() -> None:
+    succeed(PORT, "PUT", "/v1/kv/keys/4", BINARY)
+    succeed(PORT, "PUT", "/v1/kv/added", b"added", TEXT)
+    succeed(PORT, "DELETE", "/v1/kv/%7Bbatch%7D/0")
+
+
 def overwrite() -> None:
     succeed(PORT, "PUT", "/v1/kv/keys/2", b"written later", TEXT)
 
@@ -61,10 +68,13 @@ def group(directory: Path) -> Recorded:
     nodes = primary_and_replica()
     with running(nodes, directory):
         write()
+        with archiving(nodes, directory):
+            change_keys()
         save_backup(directory)
     fixture = Fixture(nodes, reads(), write=PUT_KEY)
     yield "replica", (fixture, names(nodes))
     yield "replica-backup", backup(fixture)
+    yield "replica-archive", archive(fixture)
     yield "replica-restored", restored(fixture, directory, overwrite)
     yield "replica-recovered", recovered(fixture, directory, overwrite)
 
@@ -76,9 +86,10 @@ def sharded(directory: Path) -> Recorded:
         node.settings = f'[replication]\ngroup = "{node.name}"\n{members([node])}{groups}'
     with running(nodes, directory):
         write()
-        succeed(PORT, "POST", "/v1/slots/move", {"slots": "512-1023", "to": "b"})
-        wait_until("the slots have moved", lambda: has_moved(PORT) and has_moved(PORT + 2))
-        overwrite()
+        with archiving(nodes, directory):
+            succeed(PORT, "POST", "/v1/slots/move", {"slots": "512-1023", "to": "b"})
+            wait_until("the slots have moved", lambda: has_moved(PORT) and has_moved(PORT + 2))
+            overwrite()
         snapshot = ["quartet", "replica", "snapshot", "backup", "--endpoint", f"http://127.0.0.1:{PORT}"]
         subprocess.run(snapshot, cwd=directory, env=environment(), check=True, capture_output=True)
     fixture = Fixture(nodes, reads(), write=PUT_KEY)
@@ -87,6 +98,8 @@ def sharded(directory: Path) -> Recorded:
     restored_nodes = [replace(node, flags=["--data-dir", f"restored/{node.name}"]) for node in nodes]
     restore = ["quartet-replica", "restore", "--from", "backup", "--data-dir", "restored"]
     yield "replica-slots-backup", (replace(fixture, nodes=restored_nodes, restore=restore), ["backup"])
+    restore = [*RESTORE, "--data-dir", "restored"]
+    yield "replica-slots-archive", (replace(fixture, nodes=restored_nodes, restore=restore), [ARCHIVE])
 
 
 def has_moved(port: int) -> bool:
