@@ -35,6 +35,7 @@ suite_steps full
 step full tutorial "programs openssl" "The tutorial as written, with the client crate as a Git dependency" \
     scripts/test-docs --literal docs/tutorial.md
 step full upgrade programs "Rolling upgrades from the latest release" scripts/test-upgrade
+step full upgrade-0.2 programs "Rolling upgrades from 0.2.0, which lacks several protocols" scripts/test-upgrade 0.2.0
 step full releases "programs git $test_tools" "The manual examples and integration tests of every release" \
     scripts/test-releases
 step full semver semver-checks "The public library items of every release" check_semver

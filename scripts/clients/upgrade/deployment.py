@@ -9,13 +9,14 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 from qa import launcher, servers
 
 NEW_LISTENERS = ("amqp.listen", "nats.listen")
-"""The listeners whose settings the old release rejects."""
+"""The listeners whose settings release 0.2.0 rejects."""
 WAIT_SECONDS = 180
 RETRY_SECONDS = 2
 LOG_TAIL_CHARACTERS = 1500
@@ -50,6 +51,12 @@ class Release(Enum):
         return f"{os.environ['OTHER_VERSION_BIN']}/quartet-{service}"
 
 
+@cache
+def old_release_has_every_protocol() -> bool:
+    version = subprocess.check_output([Release.OLD.program("broker"), "--version"], text=True).split()[1]
+    return not version.startswith("0.2.")
+
+
 @dataclass
 class Node:
     name: str
@@ -61,7 +68,7 @@ class Node:
 
     def describe(self) -> dict[str, Any]:
         listeners = self.entry.get("listeners", [])
-        if self.release is Release.OLD:
+        if self.release is Release.OLD and not old_release_has_every_protocol():
             listeners = [listener for listener in listeners if listener not in NEW_LISTENERS]
         program = self.release.program(self.service)
         return self.entry | {"name": self.name, "count": 1, "program": program, "listeners": listeners}

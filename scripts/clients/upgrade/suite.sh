@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034,SC2154
-# Upgrades three nodes of each service from release 0.2.0, with tokens, by the steps of docs/operations/upgrades.md.
+# Upgrades three nodes of each service from the latest release, with tokens, by the steps of docs/operations/upgrades.md.
 # Clients of every protocol write and read throughout. Builds that release, unless OTHER_VERSION_BIN has its programs.
 # The flags after `--` are those of unittest.
 #
@@ -21,7 +21,7 @@ run_part() {
     if [ "$1" != history ]; then
         # shellcheck source=scripts/lib/releases.sh
         source "$root/scripts/lib/releases.sh"
-        OTHER_VERSION_BIN=$(build_release 0.2.0)
+        OTHER_VERSION_BIN=$(build_release "$latest_release")
         export OTHER_VERSION_BIN
     fi
     # The AWS SDK must not look for credentials or a region in the EC2 instance metadata.

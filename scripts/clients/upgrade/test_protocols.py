@@ -1,6 +1,6 @@
 """All four services under the load of every protocol."""
 
-from .deployment import Release, retry
+from .deployment import Release, old_release_has_every_protocol, retry
 from .fixture import UpgradeTest
 from .soak_clients import SoakClients
 from .workloads import amqp, broker, consul, coordinator, durable_streams, etcd, gateway, kafka, nats, replica, sqs
@@ -36,6 +36,9 @@ class AllProtocols(UpgradeTest):
         self.deploy(NODES, self.directory)
         self.soak_clients = {}
         self.start_released_protocols()
+        if old_release_has_every_protocol():
+            self.start_new_protocols("broker")
+            self.start_new_protocols("replica")
         self.await_progress_on_every_node()
         self.deployment.take_backups()
         self.await_healthy_cluster()
@@ -83,11 +86,13 @@ class AllProtocols(UpgradeTest):
     def upgrade(self, nodes):
         for node in nodes:
             self.replace(node, Release.NEW)
-            self.start_new_protocols(node.service)
+            if not old_release_has_every_protocol():
+                self.start_new_protocols(node.service)
 
     def start_new_protocols(self, service):
-        """Live subjects work among the upgraded brokers. The other features need the last node of their service."""
-        is_complete = all(node.release is Release.NEW for node in self.deployment.nodes_of(service))
+        """Starts the protocols that 0.2.0 lacks. All but live subjects need every node of their service."""
+        is_upgraded = all(node.release is Release.NEW for node in self.deployment.nodes_of(service))
+        is_complete = is_upgraded or old_release_has_every_protocol()
         if service == "broker":
             if "nats" in self.soak_clients:
                 print(self.soak_clients.pop("nats").finish(), flush=True)
