@@ -202,7 +202,7 @@ pub struct KeyChange {
     /// The kind of change and the key.
     #[serde(flatten)]
     pub change: Change,
-    /// Present in place of the value if the change is a put of a large collection or a stream.
+    /// Present if the change is a put of a large collection or a stream, which may then have no value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collection: Option<CollectionChange>,
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use replication::command::{Change, Record, Space};
 
 use super::entry_store::EntryStore;
-use super::{Element, ElementPage, PageLimits, read_page, stream};
+use super::{CollectionCopy, Element, ElementPage, PageLimits, read_page, stream};
 use crate::collections::stream::Stream;
 use crate::collections::{Dictionary, Entry, List, Pair, SortedSet, Type, corrupt};
 use crate::elements::{CollectionId, Header, OWNER_PREFIX, RECORD_PREFIX};
@@ -92,6 +92,20 @@ impl EntryChanges {
             collection.discarded.sort_unstable_by(|left, right| left.start.cmp(&right.start));
         }
         Self { collections, remaining_bytes: max_bytes }
+    }
+
+    /// Applies the changes of one collection to its copy. [`Self::of_header`] consumes those changes.
+    pub fn replay(&self, copy: &mut CollectionCopy) {
+        let Some(changes) = self.collections.get(&copy.id()) else { return };
+        for (subkey, value) in &changes.records {
+            match value {
+                Some(value) => copy.insert(subkey, value),
+                None => copy.remove(subkey),
+            }
+        }
+        for subkeys in &changes.discarded {
+            copy.discard(subkeys);
+        }
     }
 
     /// Returns the changes of the collection whose header the entry puts.
@@ -173,7 +187,7 @@ impl RecordChanges {
     }
 }
 
-fn length(collection_type: Type, index: &Bytes) -> Result<usize> {
+pub(super) fn length(collection_type: Type, index: &Bytes) -> Result<usize> {
     match collection_type {
         Type::String => Err(corrupt()),
         Type::Hash | Type::Set => Dictionary::len_of_index(index),

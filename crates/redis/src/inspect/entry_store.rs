@@ -1,4 +1,4 @@
-//! A store that has only the records that one log entry has written for one collection.
+//! A store that has only the records that log entries have written for one collection.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

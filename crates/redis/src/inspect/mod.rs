@@ -6,6 +6,7 @@
 mod changes;
 mod entry_store;
 mod page;
+mod replay;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use bytes::Bytes;
 
 pub use self::changes::{ElementChanges, EntryChanges};
 pub use self::page::{ElementPage, PageError, PageLimits, read_page};
+pub use self::replay::CollectionCopy;
 pub use self::stream::{GroupSummary, StreamSummary};
 pub use self::value::{compact_content_type, read_compact_value};
 use crate::ITEM_BYTES;

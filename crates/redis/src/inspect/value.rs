@@ -30,12 +30,16 @@ pub fn read_compact_value(
 ) -> Result<Option<Bytes>> {
     let items = in_database_of(store, key, |keyspace, name| read_items(keyspace, name, max_bytes));
     let Some(items) = items.ok_or_else(corrupt)?? else { return Ok(None) };
-    let value = compact::encode(&items);
-    Ok((value.len() <= max_bytes).then(|| value.into()))
+    Ok(encode_within(&items, max_bytes))
+}
+
+pub(super) fn encode_within(items: &[Bytes], max_bytes: usize) -> Option<Bytes> {
+    let value = compact::encode(items);
+    (value.len() <= max_bytes).then(|| value.into())
 }
 
 /// Returns `None` as soon as the items are known to exceed `max_bytes`.
-fn read_items(
+pub(super) fn read_items(
     keyspace: &mut Keyspace<'_>,
     name: &Bytes,
     max_bytes: usize,

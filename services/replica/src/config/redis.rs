@@ -32,6 +32,8 @@ pub(crate) struct RedisSettings {
     pub notify_keyspace_events: String,
     /// The size of the unsent messages at which a subscriber is disconnected.
     pub subscriber_buffer_bytes: usize,
+    /// The default of the parameter `values` of a snapshot.
+    pub snapshot_values: bool,
 }
 
 impl Default for RedisSettings {
@@ -45,6 +47,7 @@ impl Default for RedisSettings {
             script_timeout_ms: 250,
             notify_keyspace_events: String::new(),
             subscriber_buffer_bytes: 32 << 20,
+            snapshot_values: false,
         }
     }
 }

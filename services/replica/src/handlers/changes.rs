@@ -11,7 +11,6 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
-use chassis::clock_file::Skew;
 use chassis::connections::{HttpConsumer, Resource};
 use chassis::extract::Query;
 use chassis::problem::Problem;
@@ -26,6 +25,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::change_event::EventFormat;
+use super::collection_event::{CollectionEvent, lacks_value};
 use super::input::{self, parameter, request_deadline};
 use super::openapi::GroupParameter;
 use super::problem::read_problem;
@@ -36,6 +36,7 @@ use crate::feeds::{
 };
 use crate::log::pins::LogPin;
 use crate::replica::ReplicaHandle;
+use crate::replica::feed_values::FeedValues;
 use crate::replica::read::ReadError;
 use crate::time::GroupTime;
 use crate::view::{View, position_at};
@@ -61,6 +62,9 @@ pub(super) struct ChangesQuery {
     /// The `cluster_id` from `GET /v1/replication` that the position belongs to. The request fails
     /// with `history-lost` if the group has been re-created or recovered since.
     cluster_id: Option<String>,
+    /// Send the whole value of a large Redis collection of up to 1 MiB with each change. Set it to false
+    /// if you read only `collection` or the keys. Default: true.
+    values: Option<bool>,
 }
 
 /// Stream changes
@@ -70,8 +74,10 @@ pub(super) struct ChangesQuery {
 /// data is a checkpoint: the stream starts with one, and sends more while only keys outside
 /// `prefix` change.
 ///
-/// A change of a large Redis collection or of a stream is a `put` without a value. Its `collection`
-/// has the changed elements.
+/// A change of a large Redis collection or of a stream is a `put` whose `collection` has the
+/// changed elements. For a collection of up to 1 MiB, it also has the whole value. If the node no
+/// longer has the value of that moment, it sends a later one, whose position is in `value_position`.
+/// An event that such values enlarge beyond 15 MiB is split. Each part but the last has `more` and no ID.
 ///
 /// After a 409 or 410, load the snapshot named in the error's `snapshot` field and resume from the
 /// `position` in its first line.
@@ -131,6 +137,10 @@ pub(super) async fn changes(
         sent: start.index,
         sent_at: Instant::now(),
         skipped_bytes: 0,
+        sends_values: query.values.unwrap_or(true),
+        values: FeedValues::new(replica.clone()),
+        fetched: VecDeque::new(),
+        unfinished: None,
         ready: VecDeque::from([checkpoint(start)]),
     };
     let consumer = HttpConsumer::of(&parts.headers, &parts.extensions);
@@ -193,13 +203,19 @@ struct ChangeFeed {
     prefix: Bytes,
     /// The last entry that was read.
     read: Position,
-    /// `read` was the commit index, so the feed can wait for the dispatcher.
+    /// The last fetch reached the commit index, so the feed can wait for the dispatcher.
     is_caught_up: bool,
     /// The last index that the client has received.
     sent: Index,
     sent_at: Instant,
     /// Bytes of log read since then.
     skipped_bytes: u64,
+    sends_values: bool,
+    values: FeedValues,
+    /// The entries after `read` that have been fetched from the log.
+    fetched: VecDeque<Entry>,
+    /// The event of the entry at `read`, which follows the chunks in `ready`.
+    unfinished: Option<CollectionEvent>,
     ready: VecDeque<Chunk>,
 }
 
@@ -212,11 +228,18 @@ impl ChangeFeed {
     }
 
     /// Returns the next event or checkpoint, or `None` if the log was compacted. The client then
-    /// reconnects and gets `compacted`.
+    /// reconnects and gets `compacted`. The feed also ends if it cannot read a collection.
     async fn next(&mut self) -> Option<Chunk> {
         loop {
             if let Some(chunk) = self.ready.pop_front() {
                 return Some(chunk);
+            }
+            if let Some(event) = self.unfinished.take() {
+                return self.next_part(event).await;
+            }
+            if !self.fetched.is_empty() {
+                self.convert_fetched();
+                continue;
             }
             // The client resumes from the last position that it has received.
             self.log_pin.advance(self.sent);
@@ -227,7 +250,7 @@ impl ChangeFeed {
             };
             match parked {
                 Some(parked) => self.wait(parked).await?,
-                None => self.read().await?,
+                None => self.fetch().await?,
             }
         }
     }
@@ -247,29 +270,65 @@ impl ChangeFeed {
         Some(())
     }
 
-    /// Reads at least one entry.
-    async fn read(&mut self) -> Option<()> {
+    /// Fetches at least one entry.
+    async fn fetch(&mut self) -> Option<()> {
         let next = self.read.index.next();
         let view = Arc::clone(&*self.view.wait_for(|view| next <= view.commit).await.ok()?);
         if view.first > next {
             return None;
         }
-        for entry in self.dispatcher.read(next, view.commit).await? {
+        self.fetched = self.dispatcher.read(next, view.commit).await?.into();
+        self.is_caught_up = self.fetched.back()?.position.index >= view.commit;
+        Some(())
+    }
+
+    /// Converts the fetched entries to events, up to the first one that needs the value of a collection.
+    fn convert_fetched(&mut self) {
+        while let Some(entry) = self.fetched.pop_front() {
             self.read = entry.position;
             self.skipped_bytes += entry.command.len() as u64;
-            if let Some(event) = event(&entry, &self.prefix[1..], self.time.skew()) {
-                self.ready.push_back(event.into());
+            let Some(event) = self.format().event(&entry) else { continue };
+            if self.sends_values && event.changes.iter().any(lacks_value) {
+                let collections = self.values.advance(&entry);
+                self.unfinished = Some(CollectionEvent::new(event, collections));
+                return;
+            }
+            self.values.skip(&entry);
+            if let Ok(encoded) = Event::json(&event) {
+                self.ready.push_back(encoded.named("change").id(event.position).into());
                 self.mark_sent();
             }
         }
-        self.is_caught_up = self.read.index >= view.commit;
+        // An idle feed keeps no buffer.
+        self.fetched.shrink_to_fit();
         let is_due = self.read.index.0 - self.sent.0 >= CHECKPOINT_ENTRIES
             || self.skipped_bytes >= CHECKPOINT_BYTES
             || self.sent_at.elapsed() >= CHECKPOINT_INTERVAL;
         if self.ready.is_empty() && is_due {
             self.send_checkpoint();
         }
-        Some(())
+    }
+
+    fn format(&self) -> EventFormat<'_> {
+        let prefix = &self.prefix[1..];
+        EventFormat { prefix, skew: self.time.skew(), max_element_bytes: MAX_EVENT_ELEMENT_BYTES }
+    }
+
+    async fn next_part(&mut self, mut event: CollectionEvent) -> Option<Chunk> {
+        // The future is large, and most feeds never need it.
+        let part = match Box::pin(event.next_part(&mut self.values)).await {
+            Ok(part) => part,
+            Err(error) => {
+                tracing::warn!(%error, "change feed ended because it cannot read a collection");
+                return None;
+            }
+        };
+        if event.is_sent() {
+            self.mark_sent();
+        } else {
+            self.unfinished = Some(event);
+        }
+        Some(part)
     }
 
     /// Sends the position that was read, unless the client has it.
@@ -290,10 +349,4 @@ impl ChangeFeed {
 /// Builds a checkpoint: an SSE `id` without data.
 fn checkpoint(at: Position) -> Chunk {
     Chunk::Written(format!("id: {}\n\n", to_wire(at)).into())
-}
-
-fn event(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<Event> {
-    let format = EventFormat { prefix, skew, max_element_bytes: MAX_EVENT_ELEMENT_BYTES };
-    let changed = format.event(entry)?;
-    Some(Event::json(&changed).ok()?.named("change").id(changed.position))
 }

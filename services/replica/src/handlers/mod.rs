@@ -3,6 +3,7 @@
 mod archive;
 mod change_event;
 mod changes;
+mod collection_event;
 mod copy_limit;
 mod digest;
 mod element;

@@ -38,7 +38,7 @@ use crate::encoding::element_line::{ElementLine, HeaderLine};
 use crate::encoding::to_wire;
 use crate::replica::ReplicaHandle;
 use crate::replica::backup::LocalState;
-use crate::replica::collections::omitted_content_type;
+use crate::replica::collections::{compact_record, omitted_content_type, stored_value};
 use crate::store::elements::CollectionRecords;
 use crate::store::engine::{EngineError, Snapshot};
 
@@ -64,6 +64,9 @@ pub(super) struct SnapshotQuery {
     stale: bool,
     /// `eventual` has the same effect as `stale=true`. Every other level returns a current snapshot.
     consistency: Option<Consistency>,
+    /// Write a large Redis collection of up to 1 MiB as one line with its whole value. Default: the
+    /// setting `redis.snapshot_values`.
+    values: Option<bool>,
 }
 
 /// Download a snapshot
@@ -72,7 +75,8 @@ pub(super) struct SnapshotQuery {
 /// key, and a final line with the key count and checksum. A download without the final line is
 /// incomplete. In a sharded store it covers one group, whose hash slots the header lists. The line of
 /// a large Redis collection or a stream has the field `collection` and no value. It is followed by lines
-/// with the field `element`, which hold its contents in an internal form.
+/// with the field `element`, which hold its contents in an internal form. With `values=true`, that
+/// applies only to streams and to collections above 1 MiB.
 ///
 /// The snapshot contains every write that was acknowledged before the request. A node that cannot
 /// confirm this with the primary rejects the request unless `stale=true` is set.
@@ -135,8 +139,10 @@ pub(super) async fn snapshot(
     let (chunks, body) = mpsc::channel(CHUNKS_MAX);
     let group = replica.shared.config.replication.group.clone();
     let tag = replica.tag();
+    let has_values = query.values.unwrap_or(replica.shared.config.redis.snapshot_values);
+    let form = if has_values { CollectionForm::Value } else { CollectionForm::Elements };
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = write(&*pinned, &Origin { group, tag, skew }, &chunks) {
+        if let Err(error) = write(&*pinned, &Origin { group, tag, skew }, form, &chunks) {
             let error = replica.read_error(&engine, error);
             tracing::error!(%error, "snapshot download aborted by a read error");
         }
@@ -174,9 +180,17 @@ struct Origin {
     skew: Skew,
 }
 
+/// The form in which a snapshot has a large collection that would fit into one record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CollectionForm {
+    Value,
+    Elements,
+}
+
 fn write(
     snapshot: &dyn Snapshot,
     origin: &Origin,
+    form: CollectionForm,
     chunks: &mpsc::Sender<Bytes>,
 ) -> Result<(), EngineError> {
     let Origin { ref group, tag, skew } = *origin;
@@ -205,7 +219,13 @@ fn write(
         if !slot.is_some_and(|slot| slots.contains(slot)) {
             continue;
         }
-        let record = in_wall_time(record, skew);
+        let mut record = in_wall_time(record, skew);
+        if form == CollectionForm::Value
+            && is_header(&record)
+            && let Some(value) = stored_value(snapshot, &key)?
+        {
+            record = compact_record(&record, value);
+        }
         records = records.plus(of_record(&key, &record));
         let item = item(&key, &record, tag);
         if is_header(&record) {

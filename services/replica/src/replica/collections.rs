@@ -14,6 +14,7 @@ use redis::inspect::{self, ElementPage, PageError, PageLimits};
 use replication::Position;
 use replication::command::Record;
 
+use crate::store::elements::StoredRecords;
 use crate::store::engine::{EngineError, Snapshot};
 use crate::view::{Page, Range, View};
 
@@ -38,7 +39,20 @@ pub(crate) fn omitted_content_type(header_type: &str) -> String {
     }
 }
 
-fn compact_record(header: &Record, value: Bytes) -> Record {
+/// Returns the compact form of the large collection at `key`, even if it has expired. Returns `None`
+/// for a stream, and for a collection that is unreadable or does not fit into one record.
+pub(crate) fn stored_value(
+    snapshot: &dyn Snapshot,
+    key: &[u8],
+) -> Result<Option<Bytes>, EngineError> {
+    let mut records = StoredRecords::new(snapshot);
+    let value = inspect::read_compact_value(&mut records, &key[1..], redis::MAX_COLLECTION_BYTES);
+    records.check_engine()?;
+    Ok(value.unwrap_or_default())
+}
+
+/// Returns the record that a collection with this header and value would have in compact form.
+pub(crate) fn compact_record(header: &Record, value: Bytes) -> Record {
     let type_name = header.content_type.as_deref().and_then(inspect::header_type_name);
     Record { content_type: type_name.map(inspect::compact_content_type), value, ..*header }
 }

@@ -6,6 +6,7 @@ pub(crate) mod collections;
 pub(crate) mod compaction;
 pub(crate) mod copy_limit;
 pub(crate) mod digest;
+pub(crate) mod feed_values;
 mod follower_spans;
 pub(crate) mod key_counts;
 pub(crate) mod metrics;

@@ -17,6 +17,11 @@ const MAX_SLOW_KEY_READS: usize = 8;
 const MAX_SNAPSHOT_DOWNLOADS: usize = 8;
 /// Lua scripts that run concurrently outside the driver, each with an interpreter. Further ones wait.
 const MAX_READ_ONLY_SCRIPTS: usize = 4;
+/// Collections that change feeds assemble concurrently. Further feeds wait, so that they leave the
+/// other cores to writers.
+const MAX_FEED_VALUE_READS: usize = 2;
+/// Memory for the collections that all change feeds cache.
+const MAX_FEED_CACHE_BYTES: usize = 128 << 20;
 
 #[derive(Debug)]
 pub(crate) struct ReadLimits {
@@ -25,6 +30,8 @@ pub(crate) struct ReadLimits {
     discarded: Arc<Semaphore>,
     snapshots: Arc<Semaphore>,
     scripts: Arc<Semaphore>,
+    feed_values: Arc<Semaphore>,
+    feed_cache: Arc<Semaphore>,
 }
 
 impl Default for ReadLimits {
@@ -35,6 +42,8 @@ impl Default for ReadLimits {
             discarded: Arc::new(Semaphore::new(1)),
             snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOT_DOWNLOADS)),
             scripts: Arc::new(Semaphore::new(MAX_READ_ONLY_SCRIPTS)),
+            feed_values: Arc::new(Semaphore::new(MAX_FEED_VALUE_READS)),
+            feed_cache: Arc::new(Semaphore::new(MAX_FEED_CACHE_BYTES)),
         }
     }
 }
@@ -61,6 +70,19 @@ impl ReadLimits {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         run_blocking(&self.discarded, read).await
+    }
+
+    /// Runs `read`, which assembles one collection for a change feed, on a blocking thread.
+    pub(crate) async fn feed_value<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        run_blocking(&self.feed_values, read).await
+    }
+
+    /// Returns the memory budget of the change feeds' caches, with one permit per byte.
+    pub(crate) fn feed_cache_budget(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.feed_cache)
     }
 
     /// Waits until another script may run outside the driver.

@@ -36,6 +36,7 @@ mod redis_every_node;
 mod redis_group;
 mod redis_large;
 mod redis_long_commands;
+mod redis_mirror;
 mod redis_operations;
 mod redis_protocol;
 mod redis_pubsub;

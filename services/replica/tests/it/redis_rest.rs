@@ -307,7 +307,7 @@ async fn change_feed_mirrors_large_hash_and_shows_only_its_prefix() {
     assert_eq!(client.pipeline(&transaction).await[4], "*3 :1 :1 :1");
     client.expect(&[("DEL b/hash", ":1"), ("XADD a/events 1-1 n 1", "$3 1-1")]).await;
 
-    let url = format!("{}/v1/changes?from=0:0&prefix=a/", node.running.url);
+    let url = format!("{}/v1/changes?from=0:0&prefix=a/&values=false", node.running.url);
     let events: Vec<Value> =
         events(&url, None, 3).await.into_iter().map(|(_, event)| event).collect();
     let collection = json!({
