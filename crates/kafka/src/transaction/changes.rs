@@ -1,11 +1,11 @@
-//! The requests that change a transactional ID. The rules are those of KIP-98 and KIP-360.
+//! The requests that change a transactional ID. The rules are those of KIP-98, KIP-360 and KIP-890.
 
 use super::participants::Participants;
 use super::record::Record;
 use super::types::{Change, EndReason, OpenError, Opening, Producer, Reply, State};
 use super::{
     AfterWrite, Coordinator, MAX_ID_BYTES, MAX_PARTICIPANT_BYTES, MAX_STATE_BYTES, PendingAdd,
-    Waiter,
+    Waiter, end_reply,
 };
 use crate::ErrorCode;
 use crate::group::{Marker, Ticket};
@@ -67,6 +67,17 @@ impl Coordinator {
             (None, _) => return Err(ErrorCode::InvalidProducerIdMapping),
         };
         record.updated_ms = now_ms;
+        if record.successor.is_some() {
+            match change {
+                Change::EndEpoch { producer, marker, .. } if *producer == record.producer => {
+                    record.check_sender(*producer)?;
+                    return self.end(ticket, id, record, *marker);
+                }
+                Change::Terminate { .. } => (),
+                _ if record.state.is_open() => return Ok(Attempt::Blocked),
+                _ => record.adopt_successor(),
+            }
+        }
         match change {
             Change::Init { timeout_ms, current, unused_producer_id } => {
                 record.timeout_ms = *timeout_ms;
@@ -79,6 +90,16 @@ impl Coordinator {
             Change::End { producer, marker } => {
                 record.check_sender(*producer)?;
                 self.end(ticket, id, record, *marker)
+            }
+            Change::EndEpoch { producer, marker: Marker::Abort, unused_producer_id }
+                if record.previous == Some(*producer) && !record.is_retired =>
+            {
+                self.abort_after_timeout(ticket, id, record, *unused_producer_id)
+            }
+            Change::EndEpoch { producer, marker, unused_producer_id } => {
+                record.check_sender(*producer)?;
+                record.successor = Some(record.next_epoch(*unused_producer_id));
+                self.end_epoch(ticket, id, record, *marker)
             }
             Change::Terminate { number } => self.terminate(ticket, id, record, *number),
         }
@@ -193,10 +214,52 @@ impl Coordinator {
             }
             // This is a retry.
             State::Prepare(decided) | State::Complete(decided) if decided == marker => {
-                Ok(self.acknowledge(ticket, id, record, Reply::Done))
+                let reply = end_reply(&record);
+                Ok(self.acknowledge(ticket, id, record, reply))
             }
             _ => Err(ErrorCode::InvalidTxnState),
         }
+    }
+
+    /// Ends the current epoch. `record` already has its successor.
+    fn end_epoch(
+        &mut self,
+        ticket: Ticket,
+        id: &str,
+        mut record: Record,
+        marker: Marker,
+    ) -> Result<Attempt, ErrorCode> {
+        match record.state {
+            State::Prepare(_) => return Ok(Attempt::Blocked),
+            // The producer cannot know whether a failed write has started its transaction. The new epoch
+            // keeps that write from starting it later.
+            State::Empty | State::Complete(_) if marker == Marker::Abort => {
+                record.begin(record.updated_ms);
+                record.state = State::Complete(Marker::Abort);
+            }
+            _ => (),
+        }
+        self.end(ticket, id, record, marker)
+    }
+
+    /// Returns the current epoch to a producer whose transaction the coordinator has aborted.
+    fn abort_after_timeout(
+        &mut self,
+        ticket: Ticket,
+        id: &str,
+        mut record: Record,
+        unused_producer_id: i64,
+    ) -> Result<Attempt, ErrorCode> {
+        match record.state {
+            State::Prepare(Marker::Abort) => return Ok(Attempt::Blocked),
+            State::Complete(Marker::Abort) => (),
+            _ => return Err(ErrorCode::ProducerFenced),
+        }
+        if !record.has_usable_epoch() {
+            record.producer = record.next_epoch(unused_producer_id);
+        }
+        let reply = Reply::Initialized(record.producer);
+        Ok(self.acknowledge(ticket, id, record, reply))
     }
 
     /// Replies once the participants have their markers.

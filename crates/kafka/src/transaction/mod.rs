@@ -79,7 +79,7 @@ enum AfterWrite {
     Nothing,
     Reply(Ticket, Outcome),
     /// Sends the markers, and replies to the producer's request.
-    End(Ending, Option<Ticket>),
+    End(Ending, Option<(Ticket, Reply)>),
     FinishRecovery,
     /// Lets the ID start a transaction after the skipped number.
     FinishSkip(String, u64),
@@ -265,10 +265,10 @@ impl Coordinator {
         match write.then {
             AfterWrite::Nothing => (),
             AfterWrite::Reply(ticket, outcome) => self.replies.push((ticket, outcome)),
-            AfterWrite::End(ending, ticket) => {
+            AfterWrite::End(ending, reply) => {
                 self.endings.push(ending);
-                if let Some(ticket) = ticket {
-                    self.replies.push((ticket, Ok(Reply::Done)));
+                if let Some((ticket, reply)) = reply {
+                    self.replies.push((ticket, Ok(reply)));
                 }
             }
             AfterWrite::FinishRecovery => {
@@ -325,7 +325,12 @@ impl Coordinator {
 
     /// Aborts an ongoing transaction, and fences its producer.
     fn abort(&mut self, id: &str, mut record: Record, reason: EndReason) {
+        let producer = record.producer;
         record.fence();
+        // No other instance has taken over, so the producer may abort and continue.
+        if reason == EndReason::TimedOut {
+            record.previous = Some(producer);
+        }
         self.store_decision(id, record, reason, None);
     }
 
@@ -338,7 +343,8 @@ impl Coordinator {
     ) {
         let marker = if reason == EndReason::Committed { Marker::Commit } else { Marker::Abort };
         let ending = ending(id, &record, marker, Some(reason));
-        self.store(id, record, AfterWrite::End(ending, ticket));
+        let reply = ticket.map(|ticket| (ticket, end_reply(&record)));
+        self.store(id, record, AfterWrite::End(ending, reply));
     }
 
     fn store(&mut self, id: &str, record: Record, then: AfterWrite) {
@@ -359,6 +365,11 @@ impl Coordinator {
             self.writes.push(Write { records: part, then: AfterWrite::Nothing });
         }
     }
+}
+
+/// Returns the reply to the request that has ended the latest transaction.
+fn end_reply(record: &Record) -> Reply {
+    record.successor.map_or(Reply::Done, Reply::Initialized)
 }
 
 fn ending(id: &str, record: &Record, marker: Marker, reason: Option<EndReason>) -> Ending {

@@ -5,7 +5,8 @@
 //! | `t/ID` | The whole state of a transactional ID |
 //! | `recovery` | Only the version. A restore or recovery has fenced the IDs of all earlier records |
 //!
-//! A value is the version byte 1 and a postcard encoding. An empty value deletes the key.
+//! A value is the version byte 1 and a postcard encoding. An empty value deletes the key. A state that has
+//! a [successor](Record::successor) has version 2, in which the successor follows the other fields.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +16,7 @@ use crate::ErrorCode;
 use crate::group::{Marker, StoredRecord, TransactionRef};
 
 const VERSION: u8 = 1;
+const VERSION_WITH_SUCCESSOR: u8 = 2;
 const ID_PREFIX: &str = "t/";
 const RECOVERY_KEY: &str = "recovery";
 /// The highest epoch that a producer gets. The next one is reserved for the markers that fence it.
@@ -32,7 +34,8 @@ pub struct UnknownFormat;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) producer: Producer,
-    /// The instance that has requested the current epoch for itself. It may retry that request.
+    /// The earlier epoch of a running producer that may not know the current one. The producer has
+    /// requested the current epoch itself, or its transaction has timed out.
     pub(super) previous: Option<Producer>,
     /// Set by a restore or recovery. The lost history may have issued any later epoch of the producer
     /// ID, so none of them is accepted.
@@ -45,6 +48,10 @@ pub(super) struct Record {
     pub(super) participants: Participants,
     pub(super) started_ms: Option<u64>,
     pub(super) updated_ms: u64,
+    /// The epoch that the producer got at the end of the latest transaction. `producer` keeps the epoch
+    /// of that transaction, for its markers and for retries, until the producer uses the successor.
+    #[serde(skip)]
+    pub(super) successor: Option<Producer>,
 }
 
 impl Record {
@@ -60,6 +67,7 @@ impl Record {
             participants: Participants::default(),
             started_ms: None,
             updated_ms: 0,
+            successor: None,
         }
     }
 
@@ -70,6 +78,17 @@ impl Record {
 
     pub(super) fn transaction(&self) -> TransactionRef {
         TransactionRef::new(self.producer.id, self.producer.epoch, self.number)
+    }
+
+    /// Returns the producer IDs that participants may know. They differ after the last epoch of an ID.
+    pub(super) fn producer_ids(&self) -> impl Iterator<Item = i64> {
+        let next_id = self.successor.map(|next| next.id).filter(|id| *id != self.producer.id);
+        std::iter::once(self.producer.id).chain(next_id)
+    }
+
+    /// Returns the epoch of the open transaction, or else that of the next one.
+    fn listed_producer(&self) -> Producer {
+        self.successor.filter(|_| !self.state.is_open()).unwrap_or(self.producer)
     }
 
     /// Fails unless `sender` is the current instance of the producer.
@@ -87,13 +106,28 @@ impl Record {
         !self.is_retired && self.producer.epoch <= MAX_EPOCH
     }
 
-    /// Moves to the next epoch, or to `unused_producer_id` if the producer ID has none left.
-    pub(super) const fn start_epoch(&mut self, unused_producer_id: i64) {
+    /// Returns the next epoch, or the first of `unused_producer_id` if the producer ID has none left.
+    pub(super) const fn next_epoch(&self, unused_producer_id: i64) -> Producer {
         if self.is_retired || self.producer.epoch >= MAX_EPOCH {
-            self.producer = Producer::new(unused_producer_id, 0);
+            Producer::new(unused_producer_id, 0)
         } else {
-            self.producer.epoch += 1;
+            Producer::new(self.producer.id, self.producer.epoch + 1)
         }
+    }
+
+    /// Makes the successor the current epoch. The latest transaction must have all its markers.
+    pub(super) const fn adopt_successor(&mut self) {
+        if let Some(successor) = self.successor.take() {
+            self.previous = Some(self.producer);
+            self.producer = successor;
+            self.state = State::Empty;
+            self.started_ms = None;
+        }
+    }
+
+    /// Moves to the [next epoch](Self::next_epoch).
+    pub(super) const fn start_epoch(&mut self, unused_producer_id: i64) {
+        self.producer = self.next_epoch(unused_producer_id);
         self.is_retired = false;
         self.state = State::Empty;
         self.started_ms = None;
@@ -139,15 +173,16 @@ impl Record {
 
     pub(super) fn matches(&self, filter: &Filter) -> bool {
         let Filter { states, producer_ids, started_before_ms } = filter;
+        let producer_id = self.listed_producer().id;
         states.as_ref().is_none_or(|states| states.contains(&self.state))
-            && producer_ids.as_ref().is_none_or(|ids| ids.binary_search(&self.producer.id).is_ok())
+            && producer_ids.as_ref().is_none_or(|ids| ids.binary_search(&producer_id).is_ok())
             && started_before_ms.is_none_or(|limit_ms| self.started_ms < Some(limit_ms))
     }
 
     pub(super) fn describe(&self, id: &str) -> Description {
         Description {
             id: id.to_owned(),
-            producer: self.producer,
+            producer: self.listed_producer(),
             state: self.state,
             number: self.number,
             timeout_ms: self.timeout_ms,
@@ -157,7 +192,10 @@ impl Record {
     }
 
     pub(super) fn encode(&self, id: &str) -> StoredRecord {
-        let value = postcard::to_extend(self, vec![VERSION]);
+        let value = match self.successor {
+            None => postcard::to_extend(self, vec![VERSION]),
+            Some(next) => postcard::to_extend(&(self, next), vec![VERSION_WITH_SUCCESSOR]),
+        };
         (format!("{ID_PREFIX}{id}"), value.expect("encoding into a Vec cannot fail"))
     }
 }
@@ -184,6 +222,10 @@ pub(super) fn decode<'a>(key: &'a str, value: &[u8]) -> Result<Decoded<'a>, Unkn
         (Some(id), [VERSION, encoded @ ..]) => {
             let record = postcard::from_bytes(encoded).map_err(|_| UnknownFormat)?;
             Ok(Decoded::State(id, record))
+        }
+        (Some(id), [VERSION_WITH_SUCCESSOR, encoded @ ..]) => {
+            let (record, next) = postcard::from_bytes(encoded).map_err(|_| UnknownFormat)?;
+            Ok(Decoded::State(id, Record { successor: Some(next), ..record }))
         }
         _ => Err(UnknownFormat),
     }

@@ -31,7 +31,9 @@ impl Table {
     pub(super) fn insert(&mut self, id: &str, record: Record) {
         self.remove(id);
         self.bytes += record.size(id);
-        self.ids_by_producer.insert(record.producer.id, id.to_owned());
+        for producer_id in record.producer_ids() {
+            self.ids_by_producer.insert(producer_id, id.to_owned());
+        }
         if record.state.is_open() {
             self.open.insert(id.to_owned());
         }
@@ -41,7 +43,9 @@ impl Table {
     pub(super) fn remove(&mut self, id: &str) {
         if let Some(record) = self.records.remove(id) {
             self.bytes -= record.size(id);
-            self.ids_by_producer.remove(&record.producer.id);
+            for producer_id in record.producer_ids() {
+                self.ids_by_producer.remove(&producer_id);
+            }
             self.open.remove(id);
         }
     }

@@ -394,3 +394,104 @@ fn record_version_1_is_stable() {
     assert_eq!(fixture.coordinator.load("recovery", &[1]), Ok(()));
     assert_eq!(fixture.coordinator.load("t/payments", &[2, 0]), Err(UnknownFormat));
 }
+
+fn end_epoch(producer: Producer, marker: Marker) -> Change {
+    Change::EndEpoch { producer, marker, unused_producer_id: 8 }
+}
+
+/// Returns a fixture with an ongoing transaction in the last epoch of the producer 7.
+fn ongoing_in_last_epoch() -> (Fixture, Producer) {
+    let mut fixture = Fixture::default();
+    let producer = Producer::new(7, i16::MAX - 1);
+    fixture.log.push(Record { producer, timeout_ms: TIMEOUT_MS, ..Record::new(7) }.encode(ID));
+    fixture.reload(Coordinator::start);
+    fixture.change(add(producer)).unwrap();
+    (fixture, producer)
+}
+
+#[test]
+fn end_of_epoch_is_retried_across_failover_but_spares_next_transaction() {
+    let starts =
+        [(Fixture::ongoing(), Producer::new(7, 1)), (ongoing_in_last_epoch(), Producer::new(8, 0))];
+    for ((mut fixture, producer), next) in starts {
+        let commit = end_epoch(producer, Marker::Commit);
+        assert_eq!(fixture.change(commit.clone()), Ok(Reply::Initialized(next)));
+        fixture.reload(Coordinator::start);
+        assert_eq!(fixture.change(commit.clone()), Ok(Reply::Initialized(next)));
+        let abort = end_epoch(producer, Marker::Abort);
+        assert_eq!(fixture.change(abort.clone()), Err(ErrorCode::InvalidTxnState));
+
+        // The search for orphans must know both producer IDs.
+        let committed = TransactionRef::new(producer.id, producer.epoch, 1);
+        let open = vec![committed, TransactionRef::new(next.id, next.epoch, 2)];
+        let verdicts = fixture.call(Request::Resolve(open));
+        assert_eq!(verdicts, Ok(Reply::Resolved(vec![Verdict::InProgress; 2])));
+
+        let added = fixture.blocked(add(next));
+        assert_eq!(fixture.finish_markers().transaction, committed);
+        assert_eq!(fixture.replies[&added], Ok(Reply::Done));
+        for delayed in [commit, abort, add(producer), end(producer, Marker::Commit)] {
+            fixture.change(delayed).unwrap_err();
+            assert_eq!(fixture.state(), Ok(State::Ongoing));
+        }
+    }
+}
+
+#[test]
+fn epoch_without_transaction_can_abort_but_not_commit() {
+    let mut fixture = Fixture::default();
+    fixture.change(init(None, 7)).unwrap();
+    for epoch in 0..2 {
+        let producer = Producer::new(7, epoch);
+        let committed = fixture.change(end_epoch(producer, Marker::Commit));
+        assert_eq!(committed, Err(ErrorCode::InvalidTxnState));
+        assert_eq!(fixture.change(end_epoch(producer, Marker::Abort)), initialized(7, epoch + 1));
+        assert_eq!(fixture.change(add(producer)), Err(ErrorCode::ProducerFenced));
+    }
+    assert!(fixture.endings.is_empty());
+}
+
+#[test]
+fn producer_continues_after_timeout_until_another_instance_starts() {
+    let starts =
+        [(Fixture::ongoing(), Producer::new(7, 1)), (ongoing_in_last_epoch(), Producer::new(8, 0))];
+    for ((mut fixture, producer), next) in starts {
+        fixture.advance(u64::from(TIMEOUT_MS) + 1);
+        fixture.reload(Coordinator::start);
+        fixture.finish_markers();
+        fixture.change(end_epoch(producer, Marker::Commit)).unwrap_err();
+        let abort = end_epoch(producer, Marker::Abort);
+        for request in [abort.clone(), abort.clone(), init(Some(producer), 9)] {
+            assert_eq!(fixture.change(request), Ok(Reply::Initialized(next)));
+        }
+        fixture.change(init(None, 9)).unwrap();
+        fixture.change(abort).unwrap_err();
+    }
+}
+
+#[test]
+fn new_instance_and_recovery_fence_unused_successor() {
+    let fences: [fn(&mut Fixture); 2] = [
+        |fixture| assert_eq!(fixture.change(init(None, 9)), initialized(7, 2)),
+        |fixture| fixture.reload(Coordinator::start_after_recovery),
+    ];
+    for fence in fences {
+        let (mut fixture, producer) = Fixture::ongoing();
+        fixture.change(end_epoch(producer, Marker::Abort)).unwrap();
+        fixture.finish_markers();
+        fixture.advance(1);
+        fence(&mut fixture);
+        for change in [end_epoch(producer, Marker::Abort), add(Producer::new(7, 1))] {
+            assert_eq!(fixture.change(change), Err(ErrorCode::ProducerFenced));
+        }
+    }
+}
+
+#[test]
+fn record_version_2_is_stable() {
+    let (mut fixture, producer) = Fixture::ongoing();
+    fixture.change(end_epoch(producer, Marker::Commit)).unwrap();
+    let value = b"\x02\x0e\x00\x00\x00\xe0\xd4\x03\x02\x00\x01\x01\x0e\x00\x01\
+        \x01\x01t\x05\x02\x00\x01\x00\x01\x00\x00\x0e\x02";
+    assert_eq!(fixture.log.last(), Some(&("t/payments".to_owned(), value.to_vec())));
+}

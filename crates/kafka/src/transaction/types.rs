@@ -122,6 +122,14 @@ pub enum Change {
     Terminate {
         number: u64,
     },
+    /// Ends the transaction together with its epoch, so that no delayed request can affect the next
+    /// transaction (KIP-890). The reply is [`Reply::Initialized`] with the next epoch.
+    EndEpoch {
+        producer: Producer,
+        marker: Marker,
+        /// An ID that no producer has had, in case the epochs of the current one are exhausted.
+        unused_producer_id: i64,
+    },
 }
 
 /// Selects transactional IDs. The default selects all.

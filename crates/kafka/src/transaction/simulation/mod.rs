@@ -28,6 +28,8 @@ enum Bug {
     BackupWithoutHold,
     /// The replies of a deposed coordinator reach their callers.
     NoConfirmation,
+    /// The network also delays the requests of producers whose transactions share an epoch.
+    DelayWithoutEpochs,
 }
 
 /// One transaction as its producer has seen it. Its position in the history is the value that it writes.
@@ -127,7 +129,13 @@ fn transactions_are_atomic_and_end_under_faults_and_restores() {
 
 #[test]
 fn checks_find_injected_bugs() {
-    for bug in [Bug::NoNumbers, Bug::NoOrphanSweep, Bug::BackupWithoutHold, Bug::NoConfirmation] {
+    for bug in [
+        Bug::NoNumbers,
+        Bug::NoOrphanSweep,
+        Bug::BackupWithoutHold,
+        Bug::NoConfirmation,
+        Bug::DelayWithoutEpochs,
+    ] {
         let fails = |seed| simulate(seed, Some(bug), &mut Coverage::default()).is_err();
         assert!((0..500).any(fails), "{bug:?}");
     }

@@ -29,6 +29,8 @@ pub(super) struct ModelProducer {
     pub(super) producer: Option<Producer>,
     /// The number of the request whose response it accepts.
     pub(super) awaited: Option<u64>,
+    /// True if it uses version 2 of the protocol, in which each transaction has its own epoch.
+    pub(super) ends_epochs: bool,
     phase: Phase,
     /// The position of its transaction in the history.
     value: usize,
@@ -36,7 +38,7 @@ pub(super) struct ModelProducer {
 
 impl ModelProducer {
     pub(super) const fn new(id: String) -> Self {
-        Self { id, producer: None, awaited: None, phase: Phase::Init, value: 0 }
+        Self { id, producer: None, awaited: None, ends_epochs: false, phase: Phase::Init, value: 0 }
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -57,6 +59,9 @@ impl ModelProducer {
                 participants.groups.insert(index.to_string());
                 Change::Add { producer: self.producer?, participants }
             }
+            Phase::End(marker) if self.ends_epochs => {
+                Change::EndEpoch { producer: self.producer?, marker, unused_producer_id }
+            }
             Phase::End(marker) => Change::End { producer: self.producer?, marker },
             Phase::Stopped => return None,
         })
@@ -69,6 +74,7 @@ impl ModelProducer {
             (_, Err(ErrorCode::ConcurrentTransactions | ErrorCode::CoordinatorLoadInProgress)) => {}
             (Phase::Init, Ok(Reply::Initialized(producer))) => {
                 self.producer = Some(producer);
+                self.ends_epochs |= rng.chance(1, 2);
                 self.begin(rng.index(participants.len()), history);
             }
             (Phase::Add(index), Ok(_)) => {
@@ -87,7 +93,12 @@ impl ModelProducer {
                     attempt.requested = Some(marker);
                 }
             }
-            (Phase::End(_), Ok(_)) => {
+            // The transaction may only have timed out.
+            (Phase::Add(_), Err(_)) if self.ends_epochs => self.phase = Phase::End(Marker::Abort),
+            (Phase::End(_), Ok(reply)) => {
+                if let Reply::Initialized(next) = reply {
+                    self.producer = Some(next);
+                }
                 history[self.value].acknowledged_at = Some(step);
                 self.begin(rng.index(participants.len()), history);
             }

@@ -9,7 +9,8 @@ use super::producer::{ModelProducer, Surroundings};
 use super::{Attempt, Bug};
 use crate::group::{Marker, StoredRecord, Ticket, TransactionRef};
 use crate::transaction::{
-    Coordinator, Ending, OpenError, Outcome, Participants, Producer, Reply, Request, Verdict, Write,
+    Change, Coordinator, Ending, OpenError, Outcome, Participants, Producer, Reply, Request,
+    Verdict, Write,
 };
 
 const IDS: [&str; 2] = ["a", "b"];
@@ -21,8 +22,13 @@ const RUNNING_INSTANCES: usize = 3;
 #[derive(Clone, Debug)]
 enum Caller {
     Producer(usize),
-    Sweeper { participant: usize, open: Vec<TransactionRef> },
+    Sweeper {
+        participant: usize,
+        open: Vec<TransactionRef>,
+    },
     Backup,
+    /// A connection that its producer has closed.
+    Closed,
     Test,
 }
 
@@ -74,6 +80,8 @@ pub(super) struct World {
     network: Vec<Message>,
     /// Messages that arrive much later.
     delayed: Vec<Message>,
+    /// Copies of the requests of producers, which arrive much later.
+    delayed_requests: Vec<Request>,
     producers: Vec<ModelProducer>,
     running_backup: Option<Backup>,
     test_outcome: Option<Outcome>,
@@ -99,6 +107,7 @@ impl World {
             instances: vec![Instance::default()],
             network: Vec::new(),
             delayed: Vec::new(),
+            delayed_requests: Vec::new(),
             producers: Vec::new(),
             running_backup: None,
             test_outcome: None,
@@ -152,7 +161,12 @@ impl World {
         match self.rng.range(0..1_000) {
             0..250 => self.complete_write(instance),
             250..520 => self.deliver_with_faults(),
-            520..740 => self.run_any_producer(instance),
+            520..535 if !self.delayed_requests.is_empty() => {
+                let index = self.rng.index(self.delayed_requests.len());
+                let request = self.delayed_requests.swap_remove(index);
+                self.send(instance, Caller::Closed, request);
+            }
+            535..740 => self.run_any_producer(instance),
             740..840 => self.send_markers(instance),
             840..880 => self.run_backup(instance),
             880..930 => {
@@ -358,7 +372,14 @@ impl World {
         let producer = &mut self.producers[index];
         let Some(change) = producer.request(ticket.cast_signed()) else { return };
         producer.awaited = Some(ticket);
+        let may_be_delayed = match change {
+            Change::Init { .. } => false,
+            _ => producer.ends_epochs || self.bug == Some(Bug::DelayWithoutEpochs),
+        };
         let request = Request::Change { id: producer.id.clone(), change };
+        if may_be_delayed && self.rng.chance(1, 5) {
+            self.delayed_requests.push(request.clone());
+        }
         self.send(instance, Caller::Producer(index), request);
     }
 
