@@ -26,6 +26,8 @@ pub(crate) const RELOCATED: u8 = WITH_REQUESTS;
 /// A partition that has applied an entry of version 11: its request results if it has any, then the state
 /// of that version, then a snapshot of an earlier version.
 pub(crate) const WITH_LOG_STATE: u8 = 11;
+/// A partition with a retention bound. The bound directly precedes the [`WITH_LOG_STATE`] section.
+pub(crate) const WITH_RETENTION_BOUND: u8 = 14;
 /// A catalog or queue that has applied an entry of version 12: the state of that version, then a
 /// snapshot of an earlier version.
 pub(crate) const WITH_ROUTING: u8 = 12;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::key_map::{self, KeyMap};
 use super::merge::{Merger, Rewritten};
+use super::schedule::LastSegment;
 use super::source::{LoadedChunk, producer_timestamp};
 use super::{ChunkRecords, Policy, RecordKey, SourceSpan, Step, TransactionRole};
 use crate::ids::Millis;
@@ -67,6 +68,7 @@ pub struct Pass {
     policy: Policy,
     /// The start of the pass, at which all lags are measured.
     now: Millis,
+    last_segment: Option<LastSegment>,
     keys: KeyMap,
     /// The offsets whose keys are mapped. The end is the last stable offset until the map is complete.
     mapped: Range<u64>,
@@ -105,9 +107,11 @@ impl Pass {
         let mapped = start..start.max(partition.stable_end().0);
         let dirty_messages = usize::try_from(spans.count(mapped.clone())).unwrap_or(usize::MAX);
         let expired_until = progress.expired_at(now, policy.delete_retention_ms);
+        let policy = policy.applied_to(partition);
         let mut pass = Self {
-            policy: policy.applied_to(partition),
+            policy,
             now,
+            last_segment: policy.last_segment(partition),
             keys: KeyMap::new(options.max_keys.min(dirty_messages).max(1), options.seed),
             mapped: mapped.clone(),
             phase: Phase::Mapping,
@@ -275,7 +279,7 @@ impl Pass {
         let records = R::decode(chunk.content, &loaded.bytes).ok_or(malformed(&chunk))?;
         if let TransactionRole::Marker(producer) = records.role() {
             let has_records = self.position.surviving_transactions.remove(&producer);
-            if has_records || chunk.first.0 >= self.checkpoint.expired_until {
+            if has_records || !self.is_expired(&chunk, chunk.first.0) {
                 return Ok(Some(loaded));
             }
             source.remove(chunk.first.0..chunk.end());
@@ -286,7 +290,7 @@ impl Pass {
         let visited = records.for_each(&mut |record| {
             let offset = chunk.first.0 + u64::from(record.offset_delta);
             let is_absent = source.visible.is_absent(offset);
-            if !is_absent && self.survives(record, offset) {
+            if !is_absent && self.survives(&chunk, record, offset) {
                 survivors.push(record.offset_delta);
                 return;
             }
@@ -310,14 +314,22 @@ impl Pass {
         Ok(Some(LoadedChunk { chunk, bytes }))
     }
 
-    fn survives(&self, record: RecordKey<'_>, offset: u64) -> bool {
-        if offset >= self.mapped.end {
+    fn survives(&self, chunk: &Chunk, record: RecordKey<'_>, offset: u64) -> bool {
+        let is_last = self.last_segment.is_some_and(|segment| offset + 1 == segment.end);
+        if is_last || offset >= self.mapped.end {
             return true;
         }
         // As in Kafka, the records without a key that precede a change of the policy are removed.
         let Some(key) = record.key else { return false };
-        let is_expired = record.is_tombstone && offset < self.checkpoint.expired_until;
+        let is_expired = record.is_tombstone && self.is_expired(chunk, offset);
         !is_expired && !self.keys.is_superseded(key, offset)
+    }
+
+    /// Returns true if a tombstone or marker at this offset may be removed. One in the last segment stays
+    /// until the pass that follows a later write.
+    fn is_expired(&self, chunk: &Chunk, offset: u64) -> bool {
+        offset < self.checkpoint.expired_until
+            && !self.last_segment.is_some_and(|segment| segment.contains(chunk))
     }
 
     fn times(&self, chunk: &Chunk) -> RecordTimes {

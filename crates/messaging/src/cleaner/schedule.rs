@@ -7,7 +7,7 @@ use crate::catalog::TopicSettings;
 use crate::ids::Millis;
 use crate::offset_index::progress::RecordTimes;
 use crate::partition::keyed::{SUPERSEDED_MS, TOMBSTONE_MS};
-use crate::partition::{Partition, Span};
+use crate::partition::{Chunk, Partition, Span};
 
 /// The time for which the cleaner waits for more cleanable records, so that a pass handles many.
 const GATHER_MS: u64 = 10_000;
@@ -45,6 +45,8 @@ pub struct Policy {
     pub dirty_partitions: u64,
     /// The publish time before which [`Self::segment_bytes`] has ended the delay.
     rolled_ms: Millis,
+    /// True if the tombstones and markers in the last segment do not expire.
+    keeps_last_segment: bool,
 }
 
 impl Default for Policy {
@@ -60,6 +62,7 @@ impl Default for Policy {
             skew_ms: 0,
             dirty_partitions: 0,
             rolled_ms: 0,
+            keeps_last_segment: false,
         }
     }
 }
@@ -71,8 +74,7 @@ impl Policy {
         let max_lag_ms = settings.max_compaction_lag_ms();
         Self {
             version,
-            // With the whole lag as the delay, each record would need a pass of its own.
-            delay_ms: SUPERSEDED_MS.min(settings.segment_ms()).min(max_lag_ms / 2),
+            delay_ms: SUPERSEDED_MS.min(Self::segment_delay_ms(settings)),
             segment_bytes: settings.segment_bytes(),
             min_lag_ms: settings.min_compaction_lag_ms(),
             max_lag_ms,
@@ -81,7 +83,26 @@ impl Policy {
             skew_ms,
             dirty_partitions: 0,
             rolled_ms: 0,
+            // A retention of 0 asks for the earliest possible removal of tombstones.
+            keeps_last_segment: settings.delete_retention_ms() > 0,
         }
+    }
+
+    /// Returns the [delay](Self::delay_ms) that stands for a record's time in Kafka's active segment.
+    #[must_use]
+    pub fn segment_delay_ms(settings: &TopicSettings) -> u64 {
+        // With the whole lag as the delay, each record would need a pass of its own.
+        settings.segment_ms().min(settings.max_compaction_lag_ms() / 2)
+    }
+
+    /// Returns the last segment of the partition to which this policy is applied, unless it may expire.
+    pub(super) fn last_segment(&self, partition: &Partition) -> Option<LastSegment> {
+        let last =
+            partition.spans().iter_from(0).next_back().filter(|_| self.keeps_last_segment)?;
+        Some(LastSegment {
+            start_ms: last.last_ms.saturating_sub(self.delay_ms).max(self.rolled_ms),
+            end: last.end().min(partition.stable_end().0),
+        })
     }
 
     /// Returns the policy for the current content of a partition.
@@ -117,6 +138,21 @@ impl Policy {
 
     fn gather_ms(&self) -> u64 {
         GATHER_MS.min(self.delay_ms)
+    }
+}
+
+/// The records that Kafka would still have in its active segment, which only a later write closes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastSegment {
+    /// The earliest publish time.
+    start_ms: Millis,
+    /// The offset after the last stable record.
+    pub(super) end: u64,
+}
+
+impl LastSegment {
+    pub(super) fn contains(self, chunk: &Chunk) -> bool {
+        chunk.at_ms >= self.start_ms || chunk.end() >= self.end
     }
 }
 

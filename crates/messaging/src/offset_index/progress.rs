@@ -18,7 +18,7 @@ pub(crate) struct CleanerProgress {
     pub(crate) clean_until: u64,
     /// The times of the record at `clean_until`, if the last pass has seen it.
     pub(crate) first_dirty: Option<RecordTimes>,
-    /// The tombstones below this offset are removed, and its markers may be.
+    /// The tombstones and markers below this offset may be removed.
     pub(crate) expired_until: u64,
     /// Oldest first.
     horizons: Vec<DeleteHorizon>,

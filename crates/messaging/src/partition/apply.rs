@@ -495,16 +495,15 @@ impl Partition {
 
     /// Removes whole spans from the start of a regular partition.
     fn trim_spans(&mut self) {
+        let removable_end = self.removable_end();
         let counts_drops = self.is_upgraded();
         let State { retention, now, spans, subscriptions, .. } = &mut self.state;
         let rules = RetentionRules::new(*retention, self.log.as_deref());
         let surplus = if mutants::is(Mutant::TrimsTooMuch) { 40 } else { 0 };
         let earliest = spans.earliest();
         let count_before = spans.len();
-        let stable_end = spans.stable_end();
         spans.trim(|span, total_bytes| {
-            // A transaction could otherwise commit without its first records.
-            if span.end() > stable_end.0 {
+            if span.end() > removable_end {
                 return false;
             }
             let is_expired = rules.expiry_ms(span).is_some_and(|expiry_ms| *now >= expiry_ms);

@@ -18,6 +18,7 @@ use crate::frame::Decoded;
 use crate::ids::Millis;
 
 const TAG: EntryTag = EntryTag { tag: 120, version: AppendBatch::VERSION };
+const BOUND_TAG: EntryTag = EntryTag { version: 14, ..TAG };
 
 /// The encoding of a stored batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,11 +109,14 @@ pub(super) enum LogCommand<A = AppendBatch> {
     Upgrade {
         follows_kafka_rules: bool,
     },
+    /// See [`Partition::retention_bound_payload`].
+    BoundRetention(Option<u64>),
 }
 
 impl LogCommand<&AppendBatch> {
     pub(super) fn payload(self, stamp: Millis, batch: &[u8]) -> Bytes {
-        TAG.encode(stamp, &self, batch)
+        let tag = if matches!(self, Self::BoundRetention(_)) { BOUND_TAG } else { TAG };
+        tag.encode(stamp, &self, batch)
     }
 }
 
@@ -175,6 +179,13 @@ impl Partition {
             LogCommand::Append(command) => self.apply_batch(index, &command, stored_bytes as u64),
             LogCommand::Upgrade { follows_kafka_rules } => {
                 self.upgrade_log(follows_kafka_rules);
+                PartitionReply::Done
+            }
+            LogCommand::BoundRetention(bound) => {
+                self.log_state_mut().retention_bound = bound;
+                // A reader would take this entry for a part of the open span.
+                self.state.spans.close();
+                self.trim();
                 PartitionReply::Done
             }
         }

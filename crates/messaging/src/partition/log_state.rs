@@ -22,6 +22,9 @@ pub(super) struct LogState {
     start: Option<u64>,
     pub(super) times: TimeIndex,
     pub(super) transactions: Transactions,
+    /// See [`Partition::retention_bound`]. A snapshot stores it in a section of its own.
+    #[serde(skip)]
+    pub(super) retention_bound: Option<u64>,
 }
 
 impl LogState {

@@ -19,6 +19,7 @@ mod purge;
 mod relocate;
 mod retention;
 mod salvage;
+mod segments;
 mod sequence;
 mod skip;
 mod snapshot;
@@ -57,6 +58,7 @@ pub use moved::MovedSources;
 use producers::Producers;
 pub use producers::{Fenced, MAX_PRODUCER_NUMBER, MAX_PRODUCERS, PRODUCER_WINDOW_MS, Producer};
 use retention::RetentionRules;
+pub use segments::SegmentPolicy;
 pub use sequence::RecordSequence;
 use snapshot::PartitionSnapshot;
 pub use time_index::{TimeRange, Times};
@@ -337,8 +339,8 @@ impl Partition {
         }
         retention.age_ms?;
         let oldest = self.state.spans.at(Offset(0))?;
-        // The marker that ends the transaction applies retention.
-        if oldest.end() > self.stable_end().0 {
+        // The entry that ends the transaction, or that raises the bound, applies retention.
+        if oldest.end() > self.removable_end() {
             return None;
         }
         RetentionRules::new(retention, self.log.as_deref()).expiry_ms(&oldest)

@@ -7,8 +7,8 @@
 //! | [`WITH_COMPACTION`] | state, compaction index | it is compacted |
 //! | [`VERSION`] | state | none of these holds |
 //!
-//! The [`Digests`] follow in every version. A [`WITH_LOG_STATE`] section, a [`RELOCATED`] marker and a
-//! [`PURGED`] section may come first, in this order.
+//! The [`Digests`] follow in every version. A [`WITH_RETENTION_BOUND`] section, a [`WITH_LOG_STATE`] section,
+//! a [`RELOCATED`] marker and a [`PURGED`] section may come first, in this order.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::ids::SubscriptionId;
 use crate::offset_index::keyed::Messages;
 use crate::snapshot::{
     self, EXTENDED, PURGED, RELOCATED, SnapshotError, VERSION, WITH_COMPACTION, WITH_GAPS,
-    WITH_LOG_STATE,
+    WITH_LOG_STATE, WITH_RETENTION_BOUND,
 };
 use crate::sparse::{DeadBytes, trailer};
 use crate::subscription::SubscriptionExtension;
@@ -84,7 +84,11 @@ impl Serialize for PartitionSnapshot {
         match &self.log {
             Some(log) => {
                 let section = (log, &self.state.spans.cleaning);
-                (WITH_LOG_STATE, section, WithoutLogState(self)).serialize(serializer)
+                let rest = (WITH_LOG_STATE, section, WithoutLogState(self));
+                match log.retention_bound {
+                    Some(bound) => (WITH_RETENTION_BOUND, bound, rest).serialize(serializer),
+                    None => rest.serialize(serializer),
+                }
             }
             None => WithoutLogState(self).serialize(serializer),
         }
@@ -143,11 +147,14 @@ impl PartitionSnapshot {
     }
 
     pub(super) fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotError> {
+        let retention_bound = snapshot::take_section(&mut bytes, WITH_RETENTION_BOUND)?;
         let section = snapshot::take_section(&mut bytes, WITH_LOG_STATE)?;
         let unmarked = bytes.strip_prefix(&[RELOCATED]);
         let mut snapshot = Self::decode_unmarked(unmarked.unwrap_or(bytes))?;
         snapshot.state.spans.has_relocated = unmarked.is_some();
         if let Some((log, cleaning)) = section {
+            let mut log: Box<LogState> = log;
+            log.retention_bound = retention_bound;
             snapshot.log = Some(log);
             snapshot.state.spans.cleaning = cleaning;
         }

@@ -3,6 +3,7 @@
 //! A broker validates a change before it proposes the result. The catalog stores the values as text
 //! and does not validate them, so a later release can add a setting without a new entry version.
 
+mod properties;
 mod schema;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Retention;
+use properties::is_property;
 pub use schema::{SettingError, SettingSchema, SettingType, TOPIC_SETTINGS};
 use schema::{elements, excerpt};
 
@@ -21,7 +23,7 @@ const OBSOLETE: [&str; 2] = ["message.downconversion.enable", "message.format.ve
 /// The settings of one topic. Clones share their memory. The order of the fields is part of the format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicSettings {
-    /// The normalized values that were set for this topic.
+    /// The normalized values that were set for this topic, and its [`properties`].
     values: Arc<BTreeMap<String, String>>,
     /// The limits that apply where `values` has none.
     default_retention: Retention,
@@ -106,13 +108,16 @@ impl TopicSettings {
 
     /// Iterates over the names and values that were set for this topic, ordered by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.values.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+        let settings = self.values.iter().filter(|(name, _)| !is_property(name));
+        settings.map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     /// Returns these settings with every value at its default.
     #[must_use]
     pub fn cleared(&self) -> Self {
-        Self { values: Arc::default(), ..self.clone() }
+        let mut settings = self.clone();
+        Arc::make_mut(&mut settings.values).retain(|name, _| is_property(name));
+        settings
     }
 
     /// Returns the settings after the changes, each of which has the name of its setting.
@@ -139,6 +144,7 @@ impl TopicSettings {
     fn change(&mut self, name: &str, change: SettingChange<'_>) -> Result<(), SettingError> {
         let find = || SettingSchema::find(name).ok_or_else(|| SettingError::Unknown(excerpt(name)));
         let value = match change {
+            SettingChange::Delete if is_property(name) => return Ok(()),
             SettingChange::Delete => {
                 Arc::make_mut(&mut self.values).remove(name);
                 return Ok(());

@@ -123,6 +123,8 @@ pub(crate) async fn configure_partition(
     upgrade::propose_log_state(ctx).await?;
     convert_if_needed(ctx, &topic).await?;
     if version < entry.version {
+        // The bound must precede the first retention limits.
+        super::segments::update_retention_bound(ctx, &topic).await?;
         let version = entry.version;
         let retention = entry.retention;
         ctx.propose(&PartitionCommand::Configure { version, retention }, OnFullDisk::Allow).await?;

@@ -9,6 +9,7 @@ pub(crate) mod pending_moves;
 mod queue_deletion;
 mod queue_type;
 mod queues;
+pub(crate) mod segments;
 mod sequencer;
 mod topics;
 pub(crate) mod upgrade;

@@ -236,6 +236,7 @@ impl Reconciler {
             return;
         }
         let me = self.router.node.id();
+        let settings = catalog.topic_settings(name);
         let mut partitions = Vec::with_capacity(entry.partitions.len());
         for (number, id) in (0..).zip(&entry.partitions) {
             let partition = directory.partition_in(*id).or_else(|| {
@@ -245,13 +246,14 @@ impl Reconciler {
                 let returned = Arc::default();
                 let is_reused =
                     catalog.was_topic_deleted(name) || Catalog::follows_lost_history(*id);
+                let needs_gap = is_reused && !settings.reuses_offsets();
                 Some(Arc::new(PartitionHandle {
                     route,
                     topic,
                     number,
                     returned,
                     down_since: None.into(),
-                    initial_gap: is_reused.then(InitialGap::default),
+                    initial_gap: needs_gap.then(InitialGap::default),
                 }))
             });
             let partition = partition.expect("every partition in the catalog has a placement");
@@ -268,7 +270,7 @@ impl Reconciler {
         }
         let mut topic = self.topic_handle(name, entry, partitions, before.as_ref());
         topic.key_hash = catalog.key_hash(name);
-        topic.settings = catalog.topic_settings(name);
+        topic.settings = settings;
         directory.topics.insert(name.clone(), Arc::new(topic));
     }
 

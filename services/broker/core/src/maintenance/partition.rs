@@ -12,7 +12,7 @@ use messaging::subscription::Delivered;
 
 use super::{Cleaner, MAX_PROGRESS, Relocator};
 use crate::catalog::configure::configure_partition;
-use crate::catalog::upgrade;
+use crate::catalog::{segments, upgrade};
 use crate::directory::{Directory, PartitionHandle};
 use crate::error::MessageError;
 use crate::exchanges::Exchanges;
@@ -37,6 +37,8 @@ pub(crate) struct PartitionMaintenance {
     cleaning: Option<TransferJob>,
     /// The state at which that job was last woken.
     cleaning_state: Option<CleaningState>,
+    /// The time of the next search for expired segments, if the topic needs one.
+    segments_due: Option<Millis>,
 }
 
 /// The state of a converted partition, whose change the cleaner must examine.
@@ -64,6 +66,7 @@ impl PartitionMaintenance {
             cleaner: cleaner.clone(),
             cleaning: None,
             cleaning_state: None,
+            segments_due: None,
         }
     }
 
@@ -100,6 +103,7 @@ impl LeaderTask for PartitionMaintenance {
         self.forwarders.reconcile(&self.exchanges, ctx);
         // The catalog of a new leader can lag behind the settings in the partition's log.
         self.cleaning_state = None;
+        self.segments_due = Some(0);
         Ok(())
     }
 
@@ -154,6 +158,12 @@ impl LeaderTask for PartitionMaintenance {
         if work.lacks_log_start {
             upgrade_due = upgrade::propose_log_state(ctx).await?;
         }
+        if self.segments_due.is_some_and(|due| due <= now) {
+            self.segments_due = match partition.topic_in(&router.node.directory()) {
+                Some(topic) => segments::update_retention_bound(ctx, &topic).await?,
+                None => None,
+            };
+        }
         if work.trim {
             ctx.propose(&PartitionCommand::Trim, OnFullDisk::Allow).await?;
         }
@@ -163,9 +173,10 @@ impl LeaderTask for PartitionMaintenance {
         if more {
             return Ok(NextRun::Now);
         }
+        let due_times = [work.next_due, upgrade_due, self.segments_due];
         match failure {
             Some(error) => Err(error),
-            None => Ok(NextRun::Due(work.next_due.into_iter().chain(upgrade_due).min())),
+            None => Ok(NextRun::Due(due_times.into_iter().flatten().min())),
         }
     }
 }

@@ -6,6 +6,7 @@ pub mod compression;
 mod dry_run;
 pub mod fanout;
 pub mod fetch;
+pub mod incarnation;
 pub(crate) mod leader;
 pub mod offsets;
 pub mod ordered;

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::Topics;
 use super::all_partitions::EMPTY_BEFORE_PROBE;
+use super::incarnation::Incarnation;
 use super::outage::Grace;
 use super::stats::PartitionStatsQuery;
 use crate::delivery::long_poll::{self, MessageSource, POLL_TIMEOUT_MS, PollResult, WaitLimit};
@@ -78,6 +79,27 @@ pub enum ReadPosition {
     Offsets(Vec<(u32, u64)>),
 }
 
+/// A position that a client has sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientPosition {
+    pub position: ReadPosition,
+    /// The topic that has issued the position, if it is a cursor or an event ID.
+    pub issuer: Option<Incarnation>,
+}
+
+impl ClientPosition {
+    /// Returns true if another topic of the same name has issued the position.
+    pub fn is_stale_for(&self, topic: &TopicHandle) -> bool {
+        self.issuer.is_some_and(|issuer| issuer != Incarnation::of(topic))
+    }
+}
+
+impl From<Start> for ClientPosition {
+    fn from(start: Start) -> Self {
+        Self { position: ReadPosition::Start(start), issuer: None }
+    }
+}
+
 /// A message with its partition.
 #[derive(Debug)]
 pub struct ReadMessage {
@@ -95,6 +117,34 @@ impl Topics {
         mode: ReadMode,
     ) -> Result<Reader, MessageError> {
         let topic = self.node.directory().topic(topic)?;
+        self.open_reader(topic, partition, from, mode).await
+    }
+
+    /// Like [`Self::reader`], for a client's position. The cursor of a deleted topic precedes all messages.
+    pub async fn resume_reader(
+        &self,
+        name: &Name,
+        partition: Option<u32>,
+        from: &ClientPosition,
+        mode: ReadMode,
+    ) -> Result<Reader, MessageError> {
+        let mut topic = self.node.directory().topic(name)?;
+        if from.is_stale_for(&topic) {
+            // The cursor may be from a broker whose catalog is ahead.
+            topic = Box::pin(self.node.current_directory()).await?.topic(name)?;
+        }
+        let earliest = ReadPosition::Start(Start::Earliest);
+        let position = if from.is_stale_for(&topic) { &earliest } else { &from.position };
+        self.open_reader(topic, partition, position, mode).await
+    }
+
+    async fn open_reader(
+        &self,
+        topic: Arc<TopicHandle>,
+        partition: Option<u32>,
+        from: &ReadPosition,
+        mode: ReadMode,
+    ) -> Result<Reader, MessageError> {
         let partitions = match partition {
             Some(partition) => vec![partition],
             None => from.order(topic.partition_count()),
@@ -194,7 +244,13 @@ impl Reader {
     pub fn cursor(&self) -> String {
         let (last, first) = self.positions.split_at(self.first_position);
         let format = |position: &Position| format!("{}:{}", position.partition, position.offset);
-        first.iter().chain(last).map(format).collect::<Vec<_>>().join(",")
+        let offsets = first.iter().chain(last).map(format).collect::<Vec<_>>().join(",");
+        format!("{}{offsets}", self.incarnation())
+    }
+
+    /// Returns the prefix of the topic's cursors.
+    pub fn incarnation(&self) -> Incarnation {
+        Incarnation::of(&self.topic)
     }
 
     /// Returns the start in `partition` if it could not be resolved yet.

@@ -16,20 +16,27 @@ use super::Topics;
 use crate::directory::{ChangedTopics, Directory, TopicWatch};
 use crate::error::{MessageError, NotFound};
 use crate::topics::fanout::{PartitionEvents, TopicSubscriber};
-use crate::topics::read::{ReadMode, ReadPosition, Reader};
+use crate::topics::incarnation::Incarnation;
+use crate::topics::read::{ClientPosition, ReadMode, ReadPosition, Reader};
 
 /// Maximum number of topics per subscriber.
 pub(crate) const MAX_TOPICS: usize = 1_000;
 /// Maximum number of readers that are opened concurrently.
 const CONCURRENCY: usize = 32;
 
-/// The next offset in each partition of a topic.
-pub type Positions = BTreeMap<u32, u64>;
+/// The position of a subscriber in one topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Positions {
+    pub incarnation: Incarnation,
+    /// The next offset in each partition.
+    pub offsets: BTreeMap<u32, u64>,
+}
 
 /// Events of one partition, with the name of their topic.
 #[derive(Debug)]
 pub struct TopicEvents {
     pub topic: Name,
+    incarnation: Incarnation,
     pub events: PartitionEvents,
 }
 
@@ -67,18 +74,25 @@ impl Topics {
             partitions: 0,
         };
         let start_of = |name: &Name| match resumed.map(|resumed| resumed.get(name)) {
-            Some(Some(offsets)) => ReadPosition::Offsets(offsets.clone().into_iter().collect()),
+            Some(Some(Positions { incarnation, offsets })) => ClientPosition {
+                position: ReadPosition::Offsets(offsets.clone().into_iter().collect()),
+                issuer: Some(*incarnation),
+            },
             // The topic was created after the event from which the stream resumes.
-            Some(None) => ReadPosition::Start(Start::Earliest),
-            None => ReadPosition::Start(from),
+            Some(None) => Start::Earliest.into(),
+            None => from.into(),
         };
         subscriber.follow(&directory, &ChangedTopics::Any, start_of).await?;
         Ok(subscriber)
     }
 
     /// Opens a live reader. A topic that was re-created since `from` is read from its start.
-    async fn live_reader(&self, name: &Name, from: &ReadPosition) -> Result<Reader, MessageError> {
-        match self.reader(name, None, from, ReadMode::Live).await {
+    async fn live_reader(
+        &self,
+        name: &Name,
+        from: &ClientPosition,
+    ) -> Result<Reader, MessageError> {
+        match self.resume_reader(name, None, from, ReadMode::Live).await {
             Err(
                 MessageError::OffsetOutOfRange { .. }
                 | MessageError::NotFound(NotFound::Partition { .. }),
@@ -101,17 +115,19 @@ impl WildcardSubscriber {
                     let directory = self.source.node.directory();
                     self.groups.retain(|_, group| directory.groups.contains_key(group));
                     self.positions.retain(|name, _| self.groups.contains_key(name));
-                    self.follow(&directory, &changed, |_| ReadPosition::Start(Start::Earliest)).await?;
+                    self.follow(&directory, &changed, |_| Start::Earliest.into()).await?;
                 }
             }
         }
     }
 
     /// Records that a message was sent, and that `next` is the following offset.
-    pub fn advance(&mut self, topic: &Name, partition: u32, next: u64) {
-        // A topic may be deleted while its last messages are sent.
-        if let Some(offsets) = self.positions.get_mut(topic) {
-            offsets.insert(partition, next);
+    pub fn advance(&mut self, update: &TopicEvents, next: u64) {
+        // A topic may be deleted or re-created while its last messages are sent.
+        if let Some(positions) = self.positions.get_mut(&update.topic)
+            && positions.incarnation == update.incarnation
+        {
+            positions.offsets.insert(update.events.partition, next);
         }
     }
 
@@ -144,7 +160,7 @@ impl WildcardSubscriber {
         &mut self,
         directory: &Directory,
         changed: &ChangedTopics,
-        start_of: impl Fn(&Name) -> ReadPosition,
+        start_of: impl Fn(&Name) -> ClientPosition,
     ) -> Result<(), MessageError> {
         let names = self.new_topics(directory, changed);
         if self.positions.len() + names.len() > MAX_TOPICS {
@@ -166,9 +182,11 @@ impl WildcardSubscriber {
             opened => Some(opened),
         });
         for (name, reader) in existing.try_collect::<Vec<_>>().await? {
-            self.positions.insert(name.clone(), reader.positions().collect());
+            let incarnation = reader.incarnation();
+            let offsets = reader.positions().collect();
+            self.positions.insert(name.clone(), Positions { incarnation, offsets });
             self.groups.insert(name.clone(), reader.topic.partitions[0].route.id);
-            self.topics.push(topic_events(name, self.source.subscribe(&reader)?));
+            self.topics.push(topic_events(name, incarnation, self.source.subscribe(&reader)?));
         }
         let followed = self.positions.keys().filter_map(|name| directory.topics.get(name));
         self.partitions = followed.map(|topic| topic.partitions.len()).sum();
@@ -180,13 +198,15 @@ impl WildcardSubscriber {
 /// subscription, because the client would mistake a missing topic for an idle one.
 fn topic_events(
     name: Name,
+    incarnation: Incarnation,
     subscriber: TopicSubscriber,
 ) -> BoxStream<'static, Result<TopicEvents, MessageError>> {
-    let next = async |state: Option<(Name, TopicSubscriber)>| {
+    let next = move |state: Option<(Name, TopicSubscriber)>| async move {
         let (topic, mut subscriber) = state?;
         match subscriber.next().await {
             Ok(events) => {
-                Some((Ok(TopicEvents { topic: topic.clone(), events }), Some((topic, subscriber))))
+                let update = TopicEvents { topic: topic.clone(), incarnation, events };
+                Some((Ok(update), Some((topic, subscriber))))
             }
             Err(MessageError::NotFound(_)) => None,
             Err(error) => Some((Err(error), None)),

@@ -146,7 +146,7 @@ async fn reset_offsets(
     request: &GroupReset,
 ) -> Result<ConsumerGroup, Problem> {
     let topic = broker.node.directory().topic(&request.topic.parse::<Name>().map_err(invalid)?)?;
-    let positions: Vec<_> = match position::from(&request.to)? {
+    let positions: Vec<_> = match position::in_topic(&request.to, &topic)? {
         ReadPosition::Start(start) => {
             (0..topic.partition_count()).map(|partition| (partition, start)).collect()
         }

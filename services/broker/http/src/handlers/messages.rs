@@ -14,8 +14,9 @@ use broker_core::delivery::long_poll::WaitLimit;
 use broker_core::handlers::params::{BinaryPayload, JsonPayload};
 use broker_core::idempotency::PublishKey;
 use broker_core::topics::fanout::{PartitionEvents, TopicSubscriber};
+use broker_core::topics::incarnation::Incarnation;
 use broker_core::topics::publish::{Batch, Receipt};
-use broker_core::topics::read::{ReadMode, ReadPosition};
+use broker_core::topics::read::{ClientPosition, ReadMode};
 use chassis::connections::{HttpConsumer, Resource};
 use chassis::deadline::Deadline;
 use chassis::extract::{HeadersAndBody, Json, Path, Query};
@@ -25,6 +26,7 @@ use chassis::routing::get;
 use chassis::sse::{self, Chunk};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use messaging::config::Start;
 use messaging::ids::Name;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -166,15 +168,15 @@ struct ReadQuery {
 
 impl ReadQuery {
     /// Returns the start position: that of `Last-Event-ID`, `cursor` or `from`, in this order.
-    fn position(&self, request: &HeaderMap, default: &str) -> Result<ReadPosition, Problem> {
+    fn position(&self, request: &HeaderMap, default: &str) -> Result<ClientPosition, Problem> {
         if let Some(id) = sse::last_event_id(request) {
             return position_after(id);
         }
         let Some(cursor) = self.cursor.as_deref().filter(|cursor| !cursor.is_empty()) else {
-            return position::from(self.from.as_deref().unwrap_or(default));
+            return position::of_read(self.from.as_deref().unwrap_or(default));
         };
-        match position::from(&String::from_utf8_lossy(&paging::decode(cursor)?)) {
-            Ok(offsets @ ReadPosition::Offsets(_)) => Ok(offsets),
+        match position::of_read(&String::from_utf8_lossy(&paging::decode(cursor)?)) {
+            Ok(parsed) if parsed.issuer.is_some() => Ok(parsed),
             _ => Err(paging::invalid_cursor()),
         }
     }
@@ -240,7 +242,7 @@ async fn read(
     let _consumption = (!wait.is_zero()).then(|| consumer.poll("http", resource));
     let from = query.position(&request, "earliest")?;
     let mut reader =
-        broker.topics.reader(&topic, query.partition, &from, ReadMode::Pages(max)).await?;
+        broker.topics.resume_reader(&topic, query.partition, &from, ReadMode::Pages(max)).await?;
     let mut messages = reader.read(WaitLimit { wait, deadline }).await?;
     if let Some(key) = &query.key {
         let key = binary_key(raw_query.as_deref()).unwrap_or_else(|| key.clone().into_bytes());
@@ -272,8 +274,10 @@ async fn live(
 ) -> Result<Response, Problem> {
     broker.node.progress.check()?;
     let from = query.position(request, "latest")?;
-    let reader = broker.topics.reader(&topic, query.partition, &from, ReadMode::Live).await?;
-    let cursor = SseCursor { offsets: reader.positions().collect() };
+    let reader =
+        broker.topics.resume_reader(&topic, query.partition, &from, ReadMode::Live).await?;
+    let cursor =
+        SseCursor { incarnation: reader.incarnation(), offsets: reader.positions().collect() };
     let first = stream::iter([sse::resume_point(cursor.text())]);
     let live = broker.topics.subscribe(&reader)?;
     let stream = LiveStream { live, cursor, remaining: query.limit, unsent: None };
@@ -317,9 +321,11 @@ impl LiveStream {
 }
 
 /// Returns the position that follows the event with this id.
-fn position_after(id: &str) -> Result<ReadPosition, Problem> {
+fn position_after(id: &str) -> Result<ClientPosition, Problem> {
     let next = id.parse::<u64>().ok().and_then(|offset| offset.checked_add(1));
-    position::from(&next.map_or_else(|| id.to_owned(), |next| next.to_string()))
+    let Some(next) = next else { return position::of_read(id) };
+    // Only a topic without an incarnation has offsets as its event ids.
+    Ok(ClientPosition { issuer: Some(Incarnation::default()), ..Start::Offset(next).into() })
 }
 
 /// Encodes an NDJSON page. A line break in a payload is JSON whitespace, so a space replaces it.

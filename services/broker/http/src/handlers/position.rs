@@ -1,7 +1,9 @@
 //! Parses read positions: `earliest`, `latest`, an offset, a time or a cursor.
 
 use api::problem::Code;
-use broker_core::topics::read::ReadPosition;
+use broker_core::directory::TopicHandle;
+use broker_core::topics::incarnation::Incarnation;
+use broker_core::topics::read::{ClientPosition, ReadPosition};
 use chassis::problem::Problem;
 use messaging::config::Start;
 use time::OffsetDateTime;
@@ -30,8 +32,34 @@ pub(super) fn start(text: &str) -> Result<Start, Problem> {
     Err(Problem::new(Code::InvalidRequest, detail))
 }
 
-/// Parses a [`start`] position or a cursor, `partition:offset,…`.
-pub(super) fn from(text: &str) -> Result<ReadPosition, Problem> {
+/// Parses the position of a read: a [`start`] position or a cursor.
+pub(super) fn of_read(text: &str) -> Result<ClientPosition, Problem> {
+    let (incarnation, rest) = Incarnation::split(text);
+    match from(rest)? {
+        position @ ReadPosition::Offsets(_) => {
+            Ok(ClientPosition { position, issuer: Some(incarnation) })
+        }
+        ReadPosition::Start(_) => Ok(start(text)?.into()),
+    }
+}
+
+/// Parses the position of a seek, a purge or a reset. Operators write these lists of offsets themselves,
+/// so a list without an incarnation refers to the current topic.
+pub(super) fn in_topic(text: &str, topic: &TopicHandle) -> Result<ReadPosition, Problem> {
+    let parsed = of_read(text)?;
+    let has_incarnation = parsed.issuer.is_some_and(|issuer| !issuer.is_empty());
+    if has_incarnation && parsed.is_stale_for(topic) {
+        let detail = format!(
+            "the cursor is from a deleted topic; read topic `{}` again to get a current one",
+            topic.name
+        );
+        return Err(Problem::new(Code::RangeNotSatisfiable, detail));
+    }
+    Ok(parsed.position)
+}
+
+/// Parses a [`start`] position or a list of offsets, `partition:offset,…`.
+fn from(text: &str) -> Result<ReadPosition, Problem> {
     let pair = |part: &str| {
         let (partition, offset) = part.split_once(':')?;
         Some((partition.parse().ok()?, offset.parse().ok()?))

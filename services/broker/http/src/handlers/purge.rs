@@ -73,7 +73,8 @@ async fn purge_topic(
 ) -> Result<Json<TopicPurgeResponse>, Problem> {
     let topic = broker.node.directory().topic(&topic)?;
     let count = topic.partition_count();
-    let positions: Vec<_> = match (position::from(&request.before)?, request.partition) {
+    let positions: Vec<_> = match (position::in_topic(&request.before, &topic)?, request.partition)
+    {
         (ReadPosition::Start(start), Some(partition)) => vec![(partition, start)],
         (ReadPosition::Start(Start::Offset(_)), None) if count > 1 => {
             return Err(invalid(format!(

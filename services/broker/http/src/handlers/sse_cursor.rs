@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use broker_core::topics::fanout::PartitionEvents;
+use broker_core::topics::incarnation::Incarnation;
 use chassis::sse::{self, Chunk, Event};
 use messaging::catalog::MAX_PARTITIONS_BEFORE_V11;
 
@@ -13,6 +14,7 @@ const MAX_ENCODED_OFFSETS: usize = 16_384;
 
 /// The position of an SSE stream: the next offset in each partition.
 pub(super) struct SseCursor {
+    pub(super) incarnation: Incarnation,
     pub(super) offsets: BTreeMap<u32, u64>,
 }
 
@@ -20,14 +22,14 @@ impl SseCursor {
     /// Encodes the first events with their ids, and removes them from `events`.
     ///
     /// With one partition, the id is the message's offset, so all streams share the encoded bytes.
-    /// With several, it lists the next offset of each partition.
+    /// With several, or with an [`Incarnation`], it lists the next offset of each partition.
     pub(super) fn encode(&mut self, events: &mut PartitionEvents) -> Vec<Chunk> {
         if let Some(start) = events.resolved_start() {
             self.offsets.insert(events.partition, start);
             return vec![sse::resume_point(self.text())];
         }
         let PartitionEvents { partition, batch, range } = events;
-        if self.offsets.keys().eq([&*partition]) {
+        if self.incarnation.is_empty() && self.offsets.keys().eq([&*partition]) {
             let range = std::mem::take(range);
             if let Some(last) = range.clone().next_back() {
                 self.offsets.insert(*partition, batch.offset(last) + 1);
@@ -46,12 +48,12 @@ impl SseCursor {
     /// offset 0, which a resumed stream reads from their start anyway.
     pub(super) fn text(&self) -> String {
         let is_wide = self.offsets.len() > MAX_PARTITIONS_BEFORE_V11 as usize;
-        let mut text = String::new();
-        for (partition, next) in &self.offsets {
-            if is_wide && *next == 0 && !text.is_empty() {
+        let mut text = self.incarnation.to_string();
+        for (index, (partition, next)) in self.offsets.iter().enumerate() {
+            if is_wide && *next == 0 && index > 0 {
                 continue;
             }
-            let comma = if text.is_empty() { "" } else { "," };
+            let comma = if index == 0 { "" } else { "," };
             write!(text, "{comma}{partition}:{next}").expect("writing to a String cannot fail");
         }
         text

@@ -11,6 +11,7 @@ use axum::extract::State;
 use axum::response::Response;
 use broker_core::Broker;
 use broker_core::topics::fanout::PartitionEvents;
+use broker_core::topics::incarnation::Incarnation;
 use broker_core::topics::wildcard::{Positions, TopicEvents, WildcardSubscriber};
 use chassis::connections::{HttpConsumer, Resource};
 use chassis::extract::Query;
@@ -102,11 +103,11 @@ async fn listen(
 
 /// Encodes events with their topic name, and with ids unless the stream has too many partitions.
 fn encode(subscriber: &mut WildcardSubscriber, update: &TopicEvents) -> Vec<Chunk> {
-    let TopicEvents { topic, events: PartitionEvents { partition, batch, range } } = update;
+    let TopicEvents { topic, events: PartitionEvents { batch, range, .. }, .. } = update;
     let named = batch.named(topic);
     let has_ids = has_ids(subscriber);
     if let Some(start) = update.events.resolved_start() {
-        subscriber.advance(topic, *partition, start);
+        subscriber.advance(update, start);
         if !has_ids {
             return Vec::new();
         }
@@ -114,7 +115,7 @@ fn encode(subscriber: &mut WildcardSubscriber, update: &TopicEvents) -> Vec<Chun
     }
     let event = |index| {
         let event = Event::from(named.encoded(index));
-        subscriber.advance(topic, *partition, batch.offset(index) + 1);
+        subscriber.advance(update, batch.offset(index) + 1);
         let event = if has_ids { event.id(id(subscriber.positions())) } else { event };
         event.into()
     };
@@ -125,16 +126,18 @@ fn has_ids(subscriber: &WildcardSubscriber) -> bool {
     subscriber.partitions() <= MAX_ID_PARTITIONS
 }
 
-/// Formats an event id, `topic:partition:next,…`, which lists every position of the stream.
+/// Formats an event id, `topic:partition:next,…`, which lists every position of the stream. The first
+/// position of a topic starts with its [`Incarnation`].
 fn id(positions: &BTreeMap<Name, Positions>) -> String {
     if positions.is_empty() {
         return EMPTY_ID.to_owned();
     }
     let mut text = String::new();
-    for (topic, partitions) in positions {
-        for (partition, next) in partitions {
+    for (topic, Positions { incarnation, offsets }) in positions {
+        for (index, (partition, next)) in offsets.iter().enumerate() {
             let comma = if text.is_empty() { "" } else { "," };
-            write!(text, "{comma}{topic}:{partition}:{next}")
+            let prefix = if index == 0 { *incarnation } else { Incarnation::default() };
+            write!(text, "{comma}{prefix}{topic}:{partition}:{next}")
                 .expect("writing to a String cannot fail");
         }
     }
@@ -152,12 +155,14 @@ fn parse_id(id: &str) -> Result<BTreeMap<Name, Positions>, Problem> {
     };
     let mut resumed: BTreeMap<Name, Positions> = BTreeMap::new();
     for text in id.split(',') {
+        let (incarnation, text) = Incarnation::split(text);
         let Some((topic, partition, next)) = part(text) else {
             let detail =
                 "Last-Event-ID is not an event id of this stream; omit it to start a new stream";
             return Err(Problem::new(Code::InvalidRequest, detail));
         };
-        resumed.entry(topic).or_default().insert(partition, next);
+        let first = Positions { incarnation, offsets: BTreeMap::new() };
+        resumed.entry(topic).or_insert(first).offsets.insert(partition, next);
     }
     Ok(resumed)
 }
@@ -173,12 +178,17 @@ mod tests {
     #[test]
     fn event_id_round_trips() {
         let name = |text: &str| text.parse::<Name>().unwrap();
+        let at = |prefix, offsets: &[(u32, u64)]| Positions {
+            incarnation: Incarnation::split(prefix).0,
+            offsets: offsets.iter().copied().collect(),
+        };
         let positions = BTreeMap::from([
-            (name("a.b"), Positions::from([(0, 7), (1, 0)])),
-            (name("c"), Positions::from([(0, 1)])),
+            (name("a.b"), at("", &[(0, 7), (1, 0)])),
+            (name("c"), at("", &[(0, 1)])),
+            (name("d"), at("9@", &[(0, 2), (1, 3)])),
         ]);
         let text = id(&positions);
-        assert_eq!(text, "a.b:0:7,a.b:1:0,c:0:1");
+        assert_eq!(text, "a.b:0:7,a.b:1:0,c:0:1,9@d:0:2,d:1:3");
         assert_eq!(parse_id(&text).unwrap(), positions);
         assert_eq!(parse_id(&id(&BTreeMap::new())).unwrap(), BTreeMap::new());
         for foreign in ["7", "a:b", "a:b:c", "a:0:1,", "a b:0:1"] {

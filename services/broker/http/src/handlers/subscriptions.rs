@@ -206,7 +206,8 @@ async fn seek(
     key: RetryKey,
     Json(request): Json<SeekRequest>,
 ) -> Result<Json<Sought>, Problem> {
-    let to = position::from(&request.to)?;
+    let handle = broker.node.directory().topic(&topic)?;
+    let to = position::in_topic(&request.to, &handle)?;
     let target = Target::Subscription { topic: &topic, name: &name };
     let keyed = broker.idempotency.for_target(target, key.with_body(&request)).await?;
     let seek = |id| broker.subscriptions.seek(&topic, &name, &to, id);

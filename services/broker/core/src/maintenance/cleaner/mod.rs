@@ -21,6 +21,7 @@ use messaging::cleaner::{Backlog, PassOptions, Policy};
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::Relocator;
+use crate::catalog::segments::waits_for_segments;
 use crate::config::Settings;
 use crate::directory::PartitionHandle;
 use crate::error::MessageError;
@@ -181,7 +182,11 @@ impl Cleaner {
 fn policy(ctx: &OpContext<PartitionHandle>) -> Option<Policy> {
     let directory = ctx.node().directory();
     let topic = ctx.handle.topic_in(&directory).filter(|topic| topic.entry.compacted)?;
-    Some(Policy::new(&topic.settings, topic.entry.version, ctx.node().skew().ms()))
+    let mut policy = Policy::new(&topic.settings, topic.entry.version, ctx.node().skew().ms());
+    if waits_for_segments(ctx.node(), &topic) {
+        policy.delay_ms = Policy::segment_delay_ms(&topic.settings);
+    }
+    Some(policy)
 }
 
 async fn wait_for_turn<'a>(turn: &'a Mutex<()>, job: &Job) -> MutexGuard<'a, ()> {

@@ -128,7 +128,9 @@ async fn may_be_forgotten(
     let has_unknown_age = earliest_issue_ms > broker.node.now_ms();
     // The producer may have written to a topic of this name in a cluster that was since replaced.
     let may_predate_cluster = issued_ms < topic.entry.created_ms.min(client.server.started_ms);
-    if has_unknown_age || may_predate_cluster {
+    let may_know_deleted_topic =
+        topic.settings.reuses_offsets() && earliest_issue_ms <= topic.entry.created_ms;
+    if has_unknown_age || may_predate_cluster || may_know_deleted_topic {
         return Ok(true);
     }
     broker.topics.may_have_lost_producer(partition, earliest_issue_ms).await

@@ -98,7 +98,7 @@ impl Client {
         };
         // A publish over REST then selects the same partition as the Java client.
         definition.key_hash = KeyHash::Murmur2;
-        definition.settings = settings;
+        definition.settings = settings.for_new_kafka_topic(catalog, name);
         definition.assignments = assignments;
         Ok(definition)
     }
