@@ -29,6 +29,9 @@ pub(crate) struct Client {
     pub(crate) software: Option<Arc<str>>,
     /// It has identified itself as Kafka's Java client.
     pub(crate) is_java: bool,
+    /// It adds partitions to its transactions itself, and was not offered `transaction.version`. Such a
+    /// client may send the highest version of each request without expecting a new epoch.
+    pub(crate) keeps_older_transactions: bool,
     pub(crate) read_ahead: ReadAhead,
     pub(crate) last_commit: LastCommit,
 }

@@ -23,6 +23,7 @@ use telemetry::metrics::Histogram;
 use tokio::time::Instant;
 
 use crate::client::Client;
+use crate::features::Feature;
 use crate::last_commit::LastCommit;
 use crate::names::shortened;
 use crate::read_ahead::ReadAhead;
@@ -154,6 +155,7 @@ impl Connection {
                 id: None,
                 software: None,
                 is_java: false,
+                keeps_older_transactions: false,
                 read_ahead: ReadAhead::default(),
                 last_commit: LastCommit::default(),
             },
@@ -266,6 +268,11 @@ impl Connection {
                 self.record_software(&request);
                 let response = self.client.api_versions(&request, version).await;
                 exchange.respond(response.into())
+            }
+            request @ Request::AddPartitionsToTxn(_) => {
+                self.client.keeps_older_transactions =
+                    !self.client.is_offered(Feature::TRANSACTIONS);
+                self.defer(request, exchange)
             }
             Request::SaslHandshake(request) => {
                 let result =

@@ -21,6 +21,7 @@ mod client;
 mod config;
 mod connection;
 mod errors;
+mod features;
 mod last_commit;
 mod names;
 mod operations;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicU8;
 
 use broker_core::Broker;
 use broker_core::config::Settings;
@@ -27,8 +27,8 @@ pub(crate) struct Server {
     pub(crate) cluster_id: String,
     /// An absolute path.
     pub(crate) data_dir: PathBuf,
-    /// Set once every broker is known to support the consumer protocol, which is permanent.
-    pub(crate) has_consumer_protocol: AtomicBool,
+    /// An entry version that every broker is known to support.
+    pub(crate) common_entry_version: AtomicU8,
     /// The cluster time at which this broker started.
     pub(crate) started_ms: Millis,
     pub(crate) producer_ids: ProducerIds,
@@ -58,7 +58,7 @@ impl Server {
             settings: settings.clone(),
             cluster_id: format!("quartet-{:x}", context.config.cluster.members.id()),
             data_dir: std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.clone()),
-            has_consumer_protocol: AtomicBool::new(false),
+            common_entry_version: AtomicU8::new(0),
             started_ms: broker.node.now_ms(),
             producer_ids: ProducerIds::new(),
             tokens: context.token_verifier(),

@@ -45,8 +45,9 @@ pub(crate) const SERVED: ServedApis = ServedApis::new(&[
     // Only brokers send the later versions.
     (ApiKey::AddPartitionsToTxn, 0..=3),
     (ApiKey::AddOffsetsToTxn, 0..=4),
-    // Version 5 belongs to the feature `transaction.version` 2.
-    (ApiKey::EndTxn, 0..=4),
+    // Version 5 is listed even before the cluster has `transaction.version` 2. A client can learn of that
+    // feature on one connection, and then uses it on those that it has opened earlier.
+    (ApiKey::EndTxn, 0..=5),
     (ApiKey::WriteTxnMarkers, 1..=2),
     (ApiKey::DescribeTransactions, 0..=0),
     (ApiKey::ListTransactions, 0..=2),
@@ -61,8 +62,8 @@ pub(crate) const SERVED: ServedApis = ServedApis::new(&[
     (ApiKey::ConsumerGroupHeartbeat, 0..=1),
     (ApiKey::ConsumerGroupDescribe, 0..=1),
     (ApiKey::OffsetDelete, 0..=0),
-    // From version 5 on, the request would also have to add its group to the transaction (KIP-890).
-    (ApiKey::TxnOffsetCommit, 0..=4),
+    // Version 6 names topics by their IDs.
+    (ApiKey::TxnOffsetCommit, 0..=5),
 ]);
 
 #[cfg(test)]
@@ -70,11 +71,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_declared_version_is_served_except_for_later_transaction_protocol() {
+    fn every_declared_version_is_served_except_for_two_transaction_apis() {
         for &api in ApiKey::ALL {
             let expected = match api {
                 ApiKey::AddPartitionsToTxn => 0..=3,
-                ApiKey::EndTxn | ApiKey::TxnOffsetCommit => 0..=4,
+                ApiKey::TxnOffsetCommit => 0..=5,
                 _ => api.versions(),
             };
             assert_eq!(SERVED.versions(api), Some(expected), "{api:?}");

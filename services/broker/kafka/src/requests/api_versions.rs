@@ -1,7 +1,5 @@
 //! `ApiVersions`: the served versions, and the features of the cluster.
 
-use std::sync::atomic::Ordering;
-
 use kafka::ErrorCode;
 use kafka::protocol::ResponseCode;
 use kafka::protocol::apis::NO_NODE;
@@ -10,13 +8,9 @@ use kafka::protocol::apis::api_versions::{
 };
 
 use crate::client::Client;
+use crate::features::Feature;
 use crate::versions::SERVED;
 
-/// Level 1 of this feature is the consumer protocol of KIP-848. The broker has no other feature. In
-/// particular, with `transaction.version` 2 producers would not add partitions to their transactions.
-const GROUP_FEATURE: &str = "group.version";
-/// The entry version that the consumer protocol needs on all brokers.
-const CONSUMER_PROTOCOL_ENTRY_VERSION: u8 = 11;
 const FIRST_VERSION_WITH_FEATURES: i16 = 3;
 /// Clients that send an earlier version reject a feature whose lowest level is 0.
 const FIRST_VERSION_WITH_LEVEL_0: i16 = 4;
@@ -35,13 +29,21 @@ impl Client {
             self.report(&code.into());
             return ApiVersionsResponse::default().error_code(code.into());
         }
-        if version >= FIRST_VERSION_WITH_LEVEL_0 {
-            let supported = SupportedFeatureKey::default().name(GROUP_FEATURE.to_owned());
-            response.supported_features.push(supported.max_version(1));
-        }
-        if self.has_consumer_protocol().await {
-            let finalized = FinalizedFeatureKey::default().name(GROUP_FEATURE.to_owned());
-            response.finalized_features.push(finalized.min_version_level(1).max_version_level(1));
+        for feature in Feature::ALL {
+            if !self.is_offered(feature) {
+                continue;
+            }
+            if version >= FIRST_VERSION_WITH_LEVEL_0 {
+                let supported = SupportedFeatureKey::default().name(feature.name.to_owned());
+                response.supported_features.push(supported.max_version(feature.level));
+            }
+            if self.is_finalized(feature).await {
+                let finalized = FinalizedFeatureKey::default()
+                    .name(feature.name.to_owned())
+                    .min_version_level(feature.level)
+                    .max_version_level(feature.level);
+                response.finalized_features.push(finalized);
+            }
         }
         // Features are only added, so their number grows with each change.
         response.finalized_features_epoch = response.finalized_features.len() as i64;
@@ -59,17 +61,5 @@ impl Client {
                 if is_this_broker { Ok(()) } else { Err(ErrorCode::RebootstrapRequired) }
             }
         }
-    }
-
-    async fn has_consumer_protocol(&self) -> bool {
-        let is_known = &self.server.has_consumer_protocol;
-        if is_known.load(Ordering::Relaxed) {
-            return true;
-        }
-        let node = &self.broker().node;
-        let is_supported = node.complete_directory().is_ok()
-            && node.require_version(CONSUMER_PROTOCOL_ENTRY_VERSION).await.is_ok();
-        is_known.fetch_or(is_supported, Ordering::Relaxed);
-        is_supported
     }
 }

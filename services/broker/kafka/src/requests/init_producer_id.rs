@@ -27,6 +27,12 @@ impl Client {
         }
     }
 
+    pub(super) fn unused_producer_id(&self) -> i64 {
+        // A broker that has just started does not know its ID yet.
+        let broker_id = self.own_id().unwrap_or_else(rand::random);
+        self.server.producer_ids.issue(self.broker().node.now_ms(), broker_id)
+    }
+
     async fn init_producer(&self, request: &InitProducerIdRequest) -> Result<Producer, Error> {
         if let Some(id) = &request.transactional_id {
             self.may_use_transactional_id(id)?;
@@ -36,10 +42,7 @@ impl Client {
             (NO_PRODUCER_ID, _) | (_, NO_EPOCH) => return Err(ErrorCode::InvalidRequest.into()),
             (id, epoch) => Some(Producer::new(id, epoch)),
         };
-        // A broker that has just started does not know its ID yet.
-        let broker_id = self.own_id().unwrap_or_else(rand::random);
-        let unused_producer_id =
-            self.server.producer_ids.issue(self.broker().node.now_ms(), broker_id);
+        let unused_producer_id = self.unused_producer_id();
         // As in Kafka, an idempotent producer always gets a new ID. It raises its epoch by itself.
         let Some(id) = &request.transactional_id else {
             return Ok(Producer::new(unused_producer_id, 0));

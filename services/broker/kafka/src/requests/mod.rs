@@ -76,7 +76,9 @@ impl Client {
                 self.consumer_group_heartbeat(request, header).await.into()
             }
             Request::OffsetCommit(request) => self.offset_commit(request, version).await.into(),
-            Request::TxnOffsetCommit(request) => self.txn_offset_commit(request).await.into(),
+            Request::TxnOffsetCommit(request) => {
+                self.txn_offset_commit(request, version).await.into()
+            }
             Request::OffsetDelete(request) => self.offset_delete(request).await.into(),
             Request::OffsetFetch(request) => self.offset_fetch(request, version).await.into(),
             Request::DescribeGroups(request) => self.describe_groups(request, version).await.into(),

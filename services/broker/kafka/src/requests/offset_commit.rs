@@ -16,13 +16,17 @@ use kafka::protocol::apis::txn_offset_commit::{
     TxnOffsetCommitResponseTopic,
 };
 use kafka::protocol::{ResponseCode, Uuid};
+use kafka::transaction::Producer;
 use kafka::{Error, ErrorCode};
 
+use super::transactions::group_participant;
 use crate::client::Client;
 use crate::routing;
 
 /// The first version of `OffsetCommit` whose clients know the errors of the consumer protocol.
 const WITH_MEMBER_EPOCH: i16 = 9;
+/// The first version of `TxnOffsetCommit` that adds its group to the transaction.
+const WITH_IMPLICIT_ADD: i16 = 5;
 
 /// Validates the offset of one partition, and returns it as the coordinator stores it.
 fn to_offset(
@@ -115,13 +119,29 @@ impl Client {
     pub(super) async fn txn_offset_commit(
         &self,
         request: TxnOffsetCommitRequest,
+        version: i16,
     ) -> TxnOffsetCommitResponse {
         let committer =
             Committer::Producer { id: request.producer_id, epoch: request.producer_epoch };
-        let access = self
-            .may_use_transactional_id(&request.transactional_id)
-            .and_then(|()| self.may_use_group(&request.group_id));
+        let access = self.admit_to_transaction(&request, version).await;
         as_transactional_response(self.commit(as_plain_commit(request), committer, access).await)
+    }
+
+    /// Authorizes the request, and adds its group to the transaction unless the producer does that itself.
+    async fn admit_to_transaction(
+        &self,
+        request: &TxnOffsetCommitRequest,
+        version: i16,
+    ) -> Result<(), Error> {
+        let id = &request.transactional_id;
+        self.may_use_transactional_id(id)?;
+        self.may_use_group(&request.group_id)?;
+        if version < WITH_IMPLICIT_ADD {
+            return Ok(());
+        }
+        let producer = Producer::new(request.producer_id, request.producer_epoch);
+        let participants = group_participant(&request.group_id)?;
+        self.add_for_write(id, producer, participants, ErrorCode::CoordinatorLoadInProgress).await
     }
 
     /// Commits the valid offsets together. An invalid one fails only its own partition, and an error in

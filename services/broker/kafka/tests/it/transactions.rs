@@ -6,6 +6,7 @@ use kafka::protocol::apis::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use kafka::protocol::apis::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
 };
+use kafka::protocol::apis::api_versions::ApiVersionsRequest;
 use kafka::protocol::apis::delete_topics::DeleteTopicsRequest;
 use kafka::protocol::apis::describe_transactions::{DescribeTransactionsRequest, TransactionState};
 use kafka::protocol::apis::end_txn::EndTxnRequest;
@@ -137,6 +138,27 @@ impl Producer {
         let request = produce_request(topic, 0, bytes.into());
         client.send(request.transactional_id(Some(self.name.into()))).await;
         client.receive_produced().await.error_code
+    }
+
+    /// Writes a record, and lets the broker add its partition to the transaction.
+    async fn add_and_produce(
+        self,
+        client: &mut Client,
+        topic: &str,
+        sequence: i32,
+    ) -> ResponseCode {
+        eventually("the coordinator replies", async || {
+            let code = self.produce(client, topic, sequence).await;
+            if code == ErrorCode::NotEnoughReplicas { Err(format!("{code:?}")) } else { Ok(code) }
+        })
+        .await
+    }
+
+    /// Ends the transaction, and returns the producer with its next epoch.
+    async fn end_epoch(self, client: &mut Client, committed: bool) -> Self {
+        let response = client.call(self.end_request(committed)).await;
+        assert_eq!(response.error_code, OK);
+        Self { id: response.producer_id, epoch: response.producer_epoch, ..self }
     }
 
     /// Adds the topics to the transaction, and writes one record to each.
@@ -361,5 +383,59 @@ async fn operator_lists_describes_and_aborts_whole_transaction() {
     wait_for_state(&mut client, "busy", "CompleteAbort").await;
     assert_eq!(stable_end_and_aborted(&mut client, "invoices").await, (2, vec![0]));
     assert_eq!(client.call(producer.end_request(true)).await.error_code, ErrorCode::ProducerFenced);
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn delayed_requests_do_not_affect_transaction_of_next_epoch() {
+    let SingleBroker { broker, mut client, .. } = single_broker(Auth::Off).await;
+    for topic in ["orders", "invoices"] {
+        client.create(topic, 1).await;
+    }
+    let first = Producer::start(&mut client, "payments").await;
+    assert_eq!(first.add_and_produce(&mut client, "orders", 0).await, OK);
+    let second = first.end_epoch(&mut client, true).await;
+    assert_eq!((second.id, second.epoch), (first.id, first.epoch + 1));
+    assert_eq!(second.add_and_produce(&mut client, "orders", 0).await, OK);
+
+    assert_eq!(client.call(first.end_request(true)).await.error_code, ErrorCode::ProducerFenced);
+    for (topic, sequence) in [("orders", 1), ("invoices", 0)] {
+        let code = first.add_and_produce(&mut client, topic, sequence).await;
+        assert_eq!(code, ErrorCode::InvalidProducerEpoch);
+    }
+    second.end_epoch(&mut client, false).await;
+    wait_for_state(&mut client, "payments", "CompleteAbort").await;
+    assert_eq!(stable_end_and_aborted(&mut client, "orders").await, (4, vec![2]));
+    assert_eq!(stable_end_and_aborted(&mut client, "invoices").await, (0, vec![]));
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn client_that_knows_feature_gets_next_epoch_after_explicit_add() {
+    let SingleBroker { broker, mut client, .. } = single_broker(Auth::Off).await;
+    client.create("orders", 1).await;
+    let named = ApiVersionsRequest::default().client_software_name("test".into());
+    let feature = client.call(named).await.finalized_features.remove(1);
+    assert_eq!((feature.name.as_str(), feature.max_version_level), ("transaction.version", 2));
+    let producer = Producer::start(&mut client, "payments").await;
+    producer.write(&mut client, &["orders"], 0).await;
+    assert_eq!(producer.end_epoch(&mut client, true).await.epoch, producer.epoch + 1);
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn write_adds_nothing_that_token_does_not_cover() {
+    let SingleBroker { broker, address, client: mut admin } = single_broker(Auth::Tokens).await;
+    let mut client = Client::connect(address).await;
+    client.log_in(WRITER).await;
+    for (id, topic, expected) in [
+        ("secret-1", "orders", ErrorCode::TransactionalIdAuthorizationFailed),
+        ("orders-1", "secret", ErrorCode::TopicAuthorizationFailed),
+    ] {
+        admin.create(topic, 1).await;
+        let producer = Producer::start(&mut admin, id).await;
+        assert_eq!(producer.add_and_produce(&mut client, topic, 0).await, expected);
+        assert_eq!(describe(&mut admin, id).await.transaction_state, "Empty");
+    }
     broker.stop().await;
 }

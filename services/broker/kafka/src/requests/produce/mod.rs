@@ -7,6 +7,7 @@
 mod convert;
 mod in_sync;
 mod sequences;
+mod transaction;
 mod validate;
 
 use std::ops::RangeInclusive;
@@ -35,6 +36,7 @@ use crate::trace::{BatchSummary, MAX_PARTITION_SPANS, Partition, PublishSpan, Tr
 use crate::{errors, routing};
 use convert::convert;
 use sequences::{OldestBatches, TrackedBatch};
+use transaction::{AddedPartitions, IMPLICIT_ADD_VERSION};
 
 /// All in-sync replicas, no response, and the leader.
 const VALID_ACKS: RangeInclusive<i16> = -1..=1;
@@ -49,6 +51,30 @@ const NO_APPEND_TIME: i64 = -1;
 #[derive(Default)]
 pub(crate) struct Producer {
     oldest: OldestBatches,
+    added: AddedPartitions,
+}
+
+/// A topic of a request, with the decoded header of each batch.
+struct DecodedTopic {
+    name: String,
+    id: Uuid,
+    handle: Option<Arc<TopicHandle>>,
+    partitions: Vec<DecodedPartition>,
+}
+
+struct DecodedPartition {
+    index: i32,
+    records: Bytes,
+    batch: Result<DecodedBatch, Error>,
+}
+
+/// A batch that the client may write to its partition.
+struct DecodedBatch {
+    topic: Arc<TopicHandle>,
+    partition: Arc<PartitionHandle>,
+    batch: ProducedBatch,
+    /// Set if the partition could not be added to the batch's transaction.
+    add_error: Option<Error>,
 }
 
 /// A request each of whose batches has been proposed or rejected.
@@ -114,8 +140,31 @@ impl RequestContext<'_> {
         self.client.requested_topic(&requested.name, requested.topic_id, authorize).await
     }
 
+    async fn decode_topic(&self, requested: TopicProduceData) -> DecodedTopic {
+        let topic = self.writable_topic(&requested).await;
+        let mut partitions = Vec::with_capacity(requested.partition_data.len());
+        for data in requested.partition_data {
+            let index = data.index;
+            let records = data.records.unwrap_or_default().into_bytes();
+            let batch = topic.clone().and_then(|topic| self.decode(topic, index, &records));
+            partitions.push(DecodedPartition { index, records, batch });
+        }
+        DecodedTopic {
+            name: requested.name,
+            id: requested.topic_id,
+            handle: topic.ok(),
+            partitions,
+        }
+    }
+
     /// Checks the header of a batch against the request.
-    fn decode(&self, records: &Bytes) -> Result<ProducedBatch, Error> {
+    fn decode(
+        &self,
+        topic: Arc<TopicHandle>,
+        index: i32,
+        records: &Bytes,
+    ) -> Result<DecodedBatch, Error> {
+        let partition = routing::partition(&topic, index)?.clone();
         let batch = ProducedBatch::decode(records)?;
         if batch.codec() == Codec::Zstd && self.version < ZSTD_VERSION {
             let message = format_args!("Zstandard needs version {ZSTD_VERSION} of Produce");
@@ -128,7 +177,7 @@ impl RequestContext<'_> {
             };
             self.client.may_use_transactional_id(id)?;
         }
-        Ok(batch)
+        Ok(DecodedBatch { topic, partition, batch, add_error: None })
     }
 
     fn charge_entry(&mut self, bytes: usize) -> Result<(), Error> {
@@ -157,18 +206,26 @@ impl Producer {
             charge,
             entry_bytes: 0,
         };
-        let mut rejected_count = 0;
-        let mut topics = Vec::with_capacity(request.topic_data.len());
+        let mut decoded = Vec::with_capacity(request.topic_data.len());
         for requested in request.topic_data {
-            let topic = context.writable_topic(&requested).untraced().await;
-            let name = topic.as_ref().map_or(requested.name.as_str(), |topic| topic.name.as_str());
-            let mut partitions = Vec::with_capacity(requested.partition_data.len());
-            for data in requested.partition_data {
-                let index = data.index;
-                let records = data.records.unwrap_or_default().into_bytes();
-                let accepted = match &topic {
-                    Ok(topic) => self.accept(&mut context, topic, index, &records).untraced().await,
-                    Err(error) => Err(error.clone().into()),
+            decoded.push(context.decode_topic(requested).untraced().await);
+        }
+        if let Some(id) = context.transactional_id
+            && context.version >= IMPLICIT_ADD_VERSION
+            && !context.client.keeps_older_transactions
+        {
+            Box::pin(self.added.add_new(context.client, id, &mut decoded)).untraced().await;
+        }
+        let mut rejected_count = 0;
+        let mut topics = Vec::with_capacity(decoded.len());
+        for requested in decoded {
+            let topic = requested.handle.as_ref();
+            let name = topic.map_or(requested.name.as_str(), |topic| topic.name.as_str());
+            let mut partitions = Vec::with_capacity(requested.partitions.len());
+            for DecodedPartition { index, records, batch } in requested.partitions {
+                let accepted = match batch {
+                    Ok(batch) => self.accept(&mut context, &batch, &records).untraced().await,
+                    Err(error) => Err(error.into()),
                 };
                 let partition = Partition { topic: name, index };
                 let batch = match accepted {
@@ -183,7 +240,7 @@ impl Producer {
                 };
                 partitions.push(ProposedPartition { index, batch });
             }
-            topics.push(ProposedTopic { name: requested.name, id: requested.topic_id, partitions });
+            topics.push(ProposedTopic { name: requested.name, id: requested.id, partitions });
         }
         ProposedRequest { topics }
     }
@@ -191,19 +248,20 @@ impl Producer {
     async fn accept(
         &mut self,
         context: &mut RequestContext<'_>,
-        topic: &Arc<TopicHandle>,
-        index: i32,
+        decoded: &DecodedBatch,
         records: &Bytes,
     ) -> Result<AcceptedBatch, Rejection> {
         let client = context.client;
         let broker = client.broker();
-        let partition = routing::partition(topic, index)?;
-        let batch = context.decode(records)?;
+        let DecodedBatch { topic, partition, batch, add_error } = decoded;
         // Tracking precedes every error that the client retries. A later batch must not overtake
         // this one if it is rejected below.
         let mut tracked = None;
         if let Some(sequence) = batch.sequence() {
             tracked = Some(self.oldest.track(partition.id(), sequence));
+        }
+        if let Some(error) = add_error {
+            return Err(error.clone().into());
         }
         client.check_serves(partition).await?;
         client.check_in_sync_replicas(topic, partition, context.acks)?;
@@ -215,7 +273,7 @@ impl Producer {
             || batch.is_transactional()
             || broker.topics.stores_batches().await;
         let new_batch = if is_stored {
-            let validated = client.validate_batch(&batch, topic, &mut summary)?;
+            let validated = client.validate_batch(batch, topic, &mut summary)?;
             append_time = validated.append_time;
             NewBatch::Stored(validated.batch)
         } else {

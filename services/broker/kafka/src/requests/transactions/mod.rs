@@ -23,10 +23,13 @@ use kafka::transaction::{Change, MAX_ID_BYTES, Participants, Producer, Reply, To
 use kafka::{Error, ErrorCode};
 
 use crate::client::Client;
+use crate::features::Feature;
 use crate::routing::{self, CoordinatorRole, Endpoint};
 
 /// The first version of `AddPartitionsToTxn`, `AddOffsetsToTxn` and `EndTxn` that has `PRODUCER_FENCED`.
 const FIRST_VERSION_WITH_FENCED: i16 = 2;
+/// The first version of `EndTxn` that also ends the producer's epoch.
+const FIRST_VERSION_WITH_NEXT_EPOCH: i16 = 5;
 
 /// Replaces `PRODUCER_FENCED` if the client's version is older than `first_with_fenced`.
 pub(super) fn code_for_version(error: &Error, version: i16, first_with_fenced: i16) -> ErrorCode {
@@ -105,6 +108,35 @@ impl Client {
         changed.map_err(of_coordinator)
     }
 
+    /// Adds the participants of a write to its transaction, on behalf of the producer (KIP-890). The
+    /// caller has authorized it. `retriable` is the code after which the client retries that write.
+    pub(super) async fn add_for_write(
+        &self,
+        id: &str,
+        producer: Producer,
+        participants: Participants,
+        retriable: ErrorCode,
+    ) -> Result<(), Error> {
+        let change = Change::Add { producer, participants };
+        let added = Box::pin(self.broker().transactions.change(id, change)).await;
+        let Err(error) = added else { return Ok(()) };
+        let code = match error {
+            // After this code the producer aborts, which succeeds if its transaction has only timed out.
+            TransactionError::Rejected(ErrorCode::ProducerFenced) => {
+                ErrorCode::InvalidProducerEpoch
+            }
+            TransactionError::Rejected(ErrorCode::TransactionalIdNotFound) => {
+                ErrorCode::InvalidProducerIdMapping
+            }
+            TransactionError::Rejected(
+                ErrorCode::ConcurrentTransactions | ErrorCode::CoordinatorLoadInProgress,
+            )
+            | TransactionError::Unavailable(_) => retriable,
+            TransactionError::Rejected(code) => code,
+        };
+        Err(code.with(format_args!("cannot add the write to its transaction: {error}")))
+    }
+
     /// As in Kafka, one rejected partition keeps the others out of the transaction.
     pub(super) async fn add_partitions_to_txn(
         &self,
@@ -170,26 +202,59 @@ impl Client {
     async fn add_group(&self, request: AddOffsetsToTxnRequest) -> Result<Reply, Error> {
         self.may_use_transactional_id(&request.transactional_id)?;
         self.may_use_group(&request.group_id)?;
-        if !(1..=MAX_NAME_BYTES).contains(&request.group_id.len()) {
-            return Err(ErrorCode::InvalidGroupId.into());
-        }
+        let participants = group_participant(&request.group_id)?;
         let producer = Producer::new(request.producer_id, request.producer_epoch);
-        let mut participants = Participants::default();
-        participants.groups.insert(request.group_id);
         let change = Change::Add { producer, participants };
         self.change_transaction(&request.transactional_id, change).await
     }
 
     pub(super) async fn end_txn(&self, request: EndTxnRequest, version: i16) -> EndTxnResponse {
+        let ended = self.end_transaction(&request, version).await;
+        let response = EndTxnResponse::default().error_code(response_code(&ended, version));
+        match ended {
+            Ok(Reply::Initialized(next)) => {
+                response.producer_id(next.id).producer_epoch(next.epoch)
+            }
+            // Without a producer ID in the response, the client keeps its epoch.
+            _ => response,
+        }
+    }
+
+    async fn end_transaction(&self, request: &EndTxnRequest, version: i16) -> Result<Reply, Error> {
+        self.may_use_transactional_id(&request.transactional_id)?;
         let producer = Producer::new(request.producer_id, request.producer_epoch);
         let marker = if request.committed { Marker::Commit } else { Marker::Abort };
-        let id = &request.transactional_id;
-        let ended = match self.may_use_transactional_id(id) {
-            Ok(()) => self.change_transaction(id, Change::End { producer, marker }).await,
-            Err(denied) => Err(denied),
+        let expects_epoch =
+            version >= FIRST_VERSION_WITH_NEXT_EPOCH && !self.keeps_older_transactions;
+        let change = if expects_epoch && self.can_end_epochs().await? {
+            Change::EndEpoch { producer, marker, unused_producer_id: self.unused_producer_id() }
+        } else {
+            Change::End { producer, marker }
         };
-        EndTxnResponse::default().error_code(response_code(&ended, version))
+        self.change_transaction(&request.transactional_id, change).await
     }
+
+    /// Returns false while the cluster has a broker that could not load the coordinator's record.
+    async fn can_end_epochs(&self) -> Result<bool, Error> {
+        if self.is_finalized(Feature::TRANSACTIONS).await {
+            return Ok(true);
+        }
+        // The client may have learned of the feature from a broker whose catalog is ahead.
+        let caught_up = self.broker().node.current_directory().await;
+        caught_up.map_err(|error| ErrorCode::CoordinatorNotAvailable.with(error))?;
+        let complete = self.broker().node.complete_directory();
+        complete.map_err(|error| ErrorCode::CoordinatorLoadInProgress.with(error))?;
+        Ok(self.is_finalized(Feature::TRANSACTIONS).await)
+    }
+}
+
+pub(super) fn group_participant(group: &str) -> Result<Participants, Error> {
+    if !(1..=MAX_NAME_BYTES).contains(&group.len()) {
+        return Err(ErrorCode::InvalidGroupId.into());
+    }
+    let mut participants = Participants::default();
+    participants.groups.insert(group.to_owned());
+    Ok(participants)
 }
 
 fn add_partition(
