@@ -129,9 +129,9 @@ class Site:
 class KafkaSite(Site):
     """One node of Apache Kafka."""
 
-    def __init__(self, port: int = 29300) -> None:
+    def __init__(self, port: int = 29300, settings: str = "") -> None:
         self.temporary = tempfile.TemporaryDirectory()
-        self.cluster = KafkaCluster([port], Path(self.temporary.name), [*JAVA, *SMALL_JVM], KAFKA_SETTINGS)
+        self.cluster = KafkaCluster([port], Path(self.temporary.name), [*JAVA, *SMALL_JVM], KAFKA_SETTINGS + settings)
         self.cluster.start()
         super().__init__(f"127.0.0.1:{port}", replicas=1, tokens={})
 

@@ -17,9 +17,11 @@
 #   node    KafkaJS; needs npm
 #   groups  the consumer protocol with librdkafka, the Java client and franz-go under faults; needs Java, Maven and Go
 #   transactions  librdkafka, the Java client and franz-go, under faults, in backups and on a full disk; needs Java and Go
+#   comparison  the same transactions, retention and compaction on Kafka and on the brokers; needs Java 17 and Maven
 #   mirror  MirrorMaker 2 from Kafka to the brokers, back, and between two clusters; needs Java 17 and Maven
 #   streams a Kafka Streams application with exactly_once_v2 moves from Kafka, and survives faults; needs the same
 #   upgrade a rolling upgrade; runs only if OTHER_VERSION_BIN is set, as scripts/test-upgrade does
+#   transaction_upgrade  the same with a transactional Java producer; needs Java 17 and Maven
 #
 # These parts run only if `--only` names them:
 #   scale   10 million keys in a compacted partition, and a group of 100 members; needs optimized programs
@@ -28,7 +30,7 @@
 # The benchmark measures the brokers' Kafka listener and Kafka 4.4 with the same Java client; see scripts/bench-kafka.
 
 services=(broker gateway)
-all_parts=(python records settings quotas scram visibility salvage compaction faults java tools go node groups transactions mirror streams ${OTHER_VERSION_BIN:+upgrade})
+all_parts=(python records settings quotas scram visibility salvage compaction faults java tools go node groups transactions comparison mirror streams ${OTHER_VERSION_BIN:+upgrade transaction_upgrade})
 extra_parts=(scale upstream)
 
 ci_steps() {
@@ -43,7 +45,7 @@ install_jars() { mvn --quiet --batch-mode --file "$suite/$1" dependency:copy-dep
 install_tool() {
     install_python_packages "$tools/python" confluent-kafka==2.16.2 kafka-python==3.0.13 python-snappy==0.7.3 || return
     case "$1" in
-        java | tools) install_jars java ;;
+        java | tools | comparison | transaction_upgrade) install_jars java ;;
         mirror | streams) install_jars java && install_jars mirrormaker ;;
         groups) install_jars java && go build -C "$suite/go" -o "$tools/franz-member" ./member ;;
         transactions) install_jars java && go build -C "$suite/go" -o "$tools/franz-copier" ./copier ;;

@@ -173,6 +173,13 @@ class OneBroker(CompactionTest):
         wait_until("the large value is removed", lambda: self.rest_offsets("limited.state") == [small.offset()])
         self.assertIsNone(self.produce("limited.state", records((b"other", b"accepted")))[0].error())
 
+    def test_topic_under_storage_limit_does_not_wait_for_segments(self):
+        self.cluster.quartet("storage-limit", "set", "bounded.", "10MB")
+        self.create("bounded.log", 1, {"retention.bytes": "100"})
+        for _ in range(3):
+            self.produce("bounded.log", records((b"k", b"x" * 200)))
+        self.assertEqual(self.rest_offsets("bounded.log"), [2])
+
     def test_restored_partition_is_cleaned_across_its_gap(self):
         self.create("restored", 1, PROMPT)
         self.produce("restored", records((b"a", b"1"), (b"b", b"1"), (b"a", b"2")), compression_type="gzip")

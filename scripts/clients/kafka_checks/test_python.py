@@ -1,6 +1,7 @@
 """librdkafka and kafka-python."""
 
 import base64
+import json
 import os
 import socket
 import struct
@@ -230,6 +231,39 @@ class Idempotence(ClusterTest):
     def is_empty(self, node, topic):
         response = request(node.port, "GET", f"/v1/topics/{topic}")
         return response.status == 200 and response.json()["messages"] == 0
+
+
+class RecreatedTopic(ClusterTest):
+    @classmethod
+    def new_cluster(cls):
+        return Cluster(size=1)
+
+    def next_event(self, path, last_id):
+        """Returns the offset and the ID of the event that follows `last_id`."""
+        headers = {"accept": "text/event-stream"} | ({"last-event-id": last_id} if last_id else {})
+        response = request(self.cluster.nodes[0].port, "GET", f"/v1/{path}from=earliest&limit=1", None, headers)
+        fields = dict(line.split(": ", 1) for line in response.body.decode().splitlines() if ": " in line)
+        return json.loads(fields["data"])["offset"], fields["id"]
+
+    def test_stale_cursors_and_event_ids_start_at_first_record(self):
+        cursor = "earliest"
+        event_ids = dict.fromkeys(["topics/again/messages?", "subjects?match=again&"])
+        for _ in range(3):
+            self.create("again", 1)
+            self.produce("again", [{"value": "v"}] * 3)
+            if "@" in cursor:
+                purged = request(self.cluster.nodes[0].port, "POST", "/v1/topics/again/purge", {"before": cursor})
+                self.assertEqual(purged.status, 416)
+            for expected in (0, 1):
+                page = self.cluster.rest("GET", f"topics/again/messages?limit=1&from={cursor}")
+                self.assertEqual(page["messages"][0]["offset"], expected)
+                cursor = page["next"]
+                for path, last_id in event_ids.items():
+                    offset, event_ids[path] = self.next_event(path, last_id)
+                    self.assertEqual(offset, expected, last_id)
+            self.assertEqual(self.cluster.rest("GET", "topics/again/messages?from=2")["messages"][0]["offset"], 2)
+            self.assertEqual(self.cluster.rest("POST", "topics/again/purge", {"before": cursor})["removed"], 2)
+            self.cluster.rest("DELETE", "topics/again")
 
 
 class Groups(ClusterTest):

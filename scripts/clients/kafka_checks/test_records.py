@@ -145,7 +145,7 @@ class Records(ClusterTest):
 
     def test_lookup_and_retention_use_timestamps_of_producer(self):
         now = int(time.time() * 1000)
-        self.create("history", 1, {"retention.ms": str(10 * HOUR_MS)})
+        self.create("history", 1, {"retention.ms": str(10 * HOUR_MS), "segment.ms": "5000"})
         for hours in (30, 2, 5, 1, 3):
             self.produce("history", [{"value": "v", "timestamp": now - hours * HOUR_MS}] * 2)
         admin = self.admin()

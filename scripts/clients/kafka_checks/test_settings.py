@@ -166,10 +166,10 @@ class WideTopic(SettingsTest):
         return messages, last_id
 
     def test_stream_resumes_from_longest_event_id_at_broker_and_gateway(self):
-        # The partitions of a re-created topic start at offsets with 16 digits.
+        # The partitions of a topic that is re-created over REST start at offsets with 16 digits.
         self.cluster.rest("PUT", "topics/long", {})
         self.cluster.rest("DELETE", "topics/long")
-        result(self.admin().create_topics([NewTopic("long", self.PARTITIONS, 1)]))
+        self.cluster.rest("PUT", "topics/long", {"partitions": self.PARTITIONS, "replicas": 1})
         self.addCleanup(self.cluster.rest, "DELETE", "topics/long")
         ends = []
 

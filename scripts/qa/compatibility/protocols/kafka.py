@@ -35,6 +35,7 @@ class Api(Enum):
     """The key of each API, and the version that this client sends."""
 
     PRODUCE = (0, 3)
+    ADDING_PRODUCE = (0, 12)
     FETCH = (1, 4)
     LIST_OFFSETS = (2, 1)
     METADATA = (3, 0)
@@ -52,6 +53,7 @@ class Api(Enum):
     ADD_PARTITIONS_TO_TXN = (24, 0)
     ADD_OFFSETS_TO_TXN = (25, 0)
     END_TXN = (26, 0)
+    END_EPOCH = (26, 5)
     TXN_OFFSET_COMMIT = (28, 0)
     DESCRIBE_CONFIGS = (32, 1)
     SASL_AUTHENTICATE = (36, 0)
