@@ -25,6 +25,9 @@ pub const HEALTH_CHECK: &str = "x-quartet-health-check";
 /// Marks the response to `/livez` of a node that has no tokens file and is configured as `insecure`. A
 /// gateway on a public address may forward requests to such a node.
 pub const INSECURE: &str = "x-quartet-insecure";
+/// Marks a request that a gateway on a public address forwards over loopback. The value is the port to
+/// which it connects. A node that serves this port without authentication rejects the request.
+pub const PUBLIC: &str = "x-quartet-public";
 /// The W3C trace context of the caller.
 pub const TRACEPARENT: &str = "traceparent";
 /// Vendor state that travels with [`TRACEPARENT`].

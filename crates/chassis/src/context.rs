@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use axum::Router;
@@ -283,6 +284,7 @@ pub struct Listeners {
     traffic: Mutex<(Router, FastPath)>,
     raw_handlers: Mutex<BTreeMap<&'static str, RawHandler>>,
     connection_logs: Mutex<ConnectionLogs>,
+    pub(crate) own_authentication: Arc<OnceLock<Arc<AtomicBool>>>,
 }
 
 impl Listeners {
@@ -295,7 +297,14 @@ impl Listeners {
             traffic: Mutex::default(),
             raw_handlers: Mutex::default(),
             connection_logs: Mutex::new(ConnectionLogs::new(metrics)),
+            own_authentication: Arc::default(),
         }
+    }
+
+    /// Declares that the service authenticates its clients itself while `is_enabled` is set. It then
+    /// serves a gateway on a public address even without a tokens file.
+    pub fn set_own_authentication(&self, is_enabled: Arc<AtomicBool>) {
+        let _ = self.own_authentication.set(is_enabled);
     }
 
     /// Makes the listener `name` follow the conventions of a compatible API. Call it first in the

@@ -135,12 +135,14 @@ impl Authenticator {
             let stored = user.and_then(|user| user.password.as_ref());
             let stored = stored.unwrap_or(&self.0.dummy_hash);
             // Cached credentials bypass the per-IP limit on failed attempts.
-            if !self.is_verified(stored, password) && self.0.failure_limit.admit(from).is_err() {
+            if !self.is_verified(stored, password)
+                && self.0.failure_limit.admit_user(from, name).is_err()
+            {
                 return Err(AuthenticateError::TooMany);
             }
             let is_correct = self.verify(stored, password).await?;
             let Some(user) = user.filter(|user| is_correct && user.password.is_some()) else {
-                let _ = self.0.failure_limit.count(from);
+                let _ = self.0.failure_limit.count_user(from, name);
                 return Err(AuthenticateError::Failed);
             };
             let deadline_ms = self.deadline_ms(&coordinator).await?;

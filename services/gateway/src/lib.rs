@@ -28,6 +28,7 @@
 //! - `operations`: the routes and long polls of Quartet's services.
 //! - `metrics`: Prometheus metrics.
 //! - `message`: HTTP headers, bodies and request validation.
+//! - `recent`: a bounded map of recently used keys.
 //! - `state_file`: atomic writes to the data directory.
 //! - `timestamp`: RFC 3339 formatting.
 //!
@@ -61,6 +62,7 @@ mod message;
 mod metrics;
 mod operations;
 mod proxy;
+mod recent;
 mod route_auth;
 mod routing;
 mod rpc;

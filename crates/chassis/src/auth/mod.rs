@@ -18,6 +18,7 @@ mod idempotency;
 mod rules;
 mod tokens;
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -50,6 +51,7 @@ pub(crate) struct Authenticator {
     rules: &'static [Rule],
     tokens: Tokens,
     failures: AuthFailureLimit,
+    hasher: RandomState,
     clock: Clock,
 }
 
@@ -60,7 +62,14 @@ pub(crate) enum PostAuth {
     Audit(Box<AuditRecord>),
     /// The credentials are not in the tokens file. Count a failed attempt if the service also
     /// rejects them.
-    CountFailure(Option<IpAddr>),
+    CountFailure(AuthAttempt),
+}
+
+/// An attempt to authenticate with a token that is not in the tokens file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AuthAttempt {
+    address: Option<IpAddr>,
+    token_hash: u64,
 }
 
 impl Authenticator {
@@ -75,7 +84,7 @@ impl Authenticator {
         }
         let tokens = Tokens::open(tokens_file)?;
         let failures = AuthFailureLimit::new(clock.clone());
-        Ok(Some(Arc::new(Self { rules, tokens, failures, clock })))
+        Ok(Some(Arc::new(Self { rules, tokens, failures, hasher: RandomState::new(), clock })))
     }
 
     /// Reloads the tokens file and returns true if it has changed.
@@ -106,13 +115,14 @@ impl Authenticator {
             let address = peer_address(request.extensions()).map(|peer| peer.ip());
             if is_service_auth {
                 let has_credentials = token.is_some() || headers.contains_key(AUTHORIZATION);
-                return Ok(has_credentials.then_some(PostAuth::CountFailure(address)));
+                let attempt = self.attempt(token.unwrap_or_default(), address);
+                return Ok(has_credentials.then_some(PostAuth::CountFailure(attempt)));
             }
             return Err(match token {
                 None => {
                     unauthenticated("authentication required: send `Authorization: Bearer TOKEN`")
                 }
-                Some(_) => self.reject_token(address),
+                Some(token) => self.reject_token(token, address),
             });
         };
         if let Some(kind) = ArchiverRequest::of(request).filter(|_| grant.may_archive()) {
@@ -150,16 +160,21 @@ impl Authenticator {
 
     /// Rejects an unknown token with 401, or 429 after too many failures. Valid tokens never get
     /// here, so other clients' failures cannot lock them out.
-    fn reject_token(&self, address: Option<IpAddr>) -> Problem {
-        match self.count(address) {
+    fn reject_token(&self, token: &str, address: Option<IpAddr>) -> Problem {
+        match self.count(self.attempt(token, address)) {
             Ok(()) => unauthenticated("the token is unknown or has expired"),
             Err(problem) => problem,
         }
     }
 
-    /// Counts a failed attempt. Returns 429 if the address exceeds its limit.
-    pub(crate) fn count(&self, address: Option<IpAddr>) -> Result<(), Problem> {
-        self.failures.count(address)?;
+    fn attempt(&self, token: &str, address: Option<IpAddr>) -> AuthAttempt {
+        AuthAttempt { address, token_hash: self.hasher.hash_one(token) }
+    }
+
+    /// Counts a failed attempt. Returns 429 if the address or the token exceeds its limit.
+    pub(crate) fn count(&self, attempt: AuthAttempt) -> Result<(), Problem> {
+        let AuthAttempt { address, token_hash } = attempt;
+        self.failures.count_user(address, token_hash)?;
         tracing::warn!(?address, "authentication failed: unknown or expired token");
         Ok(())
     }
@@ -179,7 +194,7 @@ impl TokenVerifier {
     /// is `archive`.
     pub fn verify(&self, token: &str, client: Option<IpAddr>) -> Result<Caller, Problem> {
         let grant = self.0.tokens.find(token, self.0.clock.unix_ms());
-        let grant = grant.ok_or_else(|| self.0.reject_token(client))?;
+        let grant = grant.ok_or_else(|| self.0.reject_token(token, client))?;
         archiver::require_other_role(&grant)?;
         Ok(Caller::from(grant))
     }
@@ -199,6 +214,15 @@ impl TokenVerifier {
     /// 429 after too many failures from the address `client`.
     pub fn count_failure(&self, client: Option<IpAddr>) -> Result<(), Problem> {
         self.0.failures.count(client)
+    }
+
+    /// Like [`Self::count_failure`], for a login as `user`.
+    ///
+    /// # Errors
+    ///
+    /// 429 after too many failures from the address `client`, or of `user` at that address.
+    pub fn count_user_failure(&self, client: Option<IpAddr>, user: &str) -> Result<(), Problem> {
+        self.0.failures.count_user(client, user)
     }
 }
 

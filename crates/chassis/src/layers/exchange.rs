@@ -131,6 +131,9 @@ impl ResponseContext {
             (conventions.normalize_token)(request);
         }
         let headers = HeaderScan::of(request.headers_mut());
+        if headers.is_public {
+            middleware.loopback.check(request.headers())?;
+        }
         let mut profile = Profile { responder, limit_override: Some(LimitOverride::Time), headers };
         if responder == Responder::Application {
             self.client = browser::Client::Exempt;
@@ -163,10 +166,10 @@ impl ResponseContext {
 
     /// Applies the error format and the common headers to a response, and writes the audit record.
     fn finish(&self, middleware: &Middleware, response: &mut Response) {
-        if let Some(PostAuth::CountFailure(address)) = &self.post_auth
+        if let Some(PostAuth::CountFailure(attempt)) = &self.post_auth
             && let Some(authenticator) = &middleware.authenticator
             && response.status() == StatusCode::UNAUTHORIZED
-            && let Err(problem) = authenticator.count(*address)
+            && let Err(problem) = authenticator.count(*attempt)
         {
             *response = problem.into_response();
         }

@@ -18,6 +18,7 @@ pub(super) struct HeaderScan {
     pub(super) has_prefix: bool,
     pub(super) has_option: bool,
     pub(super) has_coding: bool,
+    pub(super) is_public: bool,
 }
 
 impl HeaderScan {
@@ -36,6 +37,7 @@ impl HeaderScan {
             scan.has_prefix |= name == forwarded::PREFIX;
             scan.has_option |= options::is_header(name);
             scan.has_coding |= content_coding::is_header(name);
+            scan.is_public |= name == api::headers::PUBLIC;
         }
         scan
     }

@@ -2,8 +2,8 @@
 //!
 //! 1. the access log, the server span, `x-trace-id` and the request metrics (`report`, `telemetry`);
 //! 2. `x-quartet-node`, security headers, and the trace ID and format of problem documents;
-//! 3. the checks of browsers' requests (`browser`), authentication and authorization (`auth`),
-//!    then the client's rate limit (`rate_limit`);
+//! 3. the checks of browsers' requests (`browser`) and of a public gateway's (`loopback_guard`),
+//!    authentication and authorization (`auth`), then the client's rate limit (`rate_limit`);
 //! 4. the limit on requests in flight or on long polls (`in_flight`, `long_poll_limit`),
 //!    the request's options (`options`) and the body budget (`meter`);
 //! 5. the deadline (`timeout`);
@@ -27,6 +27,7 @@ mod handler;
 mod header_scan;
 mod in_flight;
 mod long_poll_limit;
+mod loopback_guard;
 mod meter;
 mod method_not_allowed;
 mod report;
@@ -63,6 +64,7 @@ pub(crate) use body::BodyLimit;
 pub(crate) use exchange::Exchange;
 use in_flight::InFlight;
 use long_poll_limit::LongPollLimit;
+use loopback_guard::LoopbackGuard;
 use meter::BodyAdmission;
 use report::AccessLogSlot;
 pub(crate) use report::RejectionReporter;
@@ -101,6 +103,7 @@ pub(crate) struct Middleware {
     /// `None` on the peer listener.
     rate_limits: Option<RateLimits>,
     browser: Arc<browser::Guard>,
+    loopback: Arc<LoopbackGuard>,
     pub(crate) access_log: AccessLogSlot,
     trusted_proxies: Arc<OnceLock<TrustedProxies>>,
     /// The operations whose options are checked. Only the client listener has any.
@@ -130,6 +133,7 @@ impl Middleware {
             authenticator,
             rate_limits: Some(context.rate_limits().clone()),
             browser: Arc::new(guard),
+            loopback: Arc::new(LoopbackGuard::new(context)),
             access_log: AccessLogSlot::default(),
             trusted_proxies: Arc::default(),
             operations: Arc::default(),

@@ -23,6 +23,8 @@ mod listener;
 #[cfg(test)]
 mod long_poll_limit;
 #[cfg(test)]
+mod loopback_guard;
+#[cfg(test)]
 mod named_listener;
 #[cfg(test)]
 mod outcomes;

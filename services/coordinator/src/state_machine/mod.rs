@@ -45,7 +45,7 @@ struct Inner {
     /// Mirrors the store, because every etcd response includes it.
     cluster_id: AtomicU64,
     /// Mirrors the store, because every request reads it.
-    auth_enabled: AtomicBool,
+    auth_enabled: Arc<AtomicBool>,
     /// The timestamp of the last command.
     now_ms: AtomicU64,
     used_bytes: AtomicU64,
@@ -86,7 +86,7 @@ impl SharedStore {
         Self(Arc::new(Inner {
             state: Mutex::default(),
             cluster_id: AtomicU64::default(),
-            auth_enabled: AtomicBool::default(),
+            auth_enabled: Arc::default(),
             now_ms: AtomicU64::default(),
             used_bytes: AtomicU64::default(),
             surcharge_bytes: AtomicU64::default(),
@@ -194,6 +194,11 @@ impl SharedStore {
 
     pub(crate) fn is_auth_enabled(&self) -> bool {
         self.0.auth_enabled.load(Relaxed)
+    }
+
+    /// Returns the flag that [`Self::is_auth_enabled`] reads.
+    pub(crate) fn auth_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.0.auth_enabled)
     }
 }
 

@@ -501,3 +501,28 @@ async fn token_with_fixed_lifetime_expires_although_it_is_used() {
     assert_eq!(statuses(&server, &root).await, [401; 5]);
     assert_eq!(statuses(&server, &renewed).await, [200; 5]);
 }
+
+#[tokio::test]
+async fn failed_logins_of_one_user_do_not_block_first_login_of_another() {
+    let server = start_with_users().await;
+    let wrong = json!({ "name": "writer", "password": "outdated" });
+    for _ in 0..20 {
+        server.post("/v3/auth/authenticate", wrong.clone()).await;
+    }
+    assert_eq!(server.post("/v3/auth/authenticate", wrong).await.status, 429);
+    token(&server, "reader").await;
+}
+
+#[tokio::test]
+async fn public_gateway_is_served_only_while_users_are_enabled() {
+    let status = async |server: &Server| {
+        let port = server.request("GET", "/").build().unwrap().url().port().unwrap();
+        server.send(server.request("GET", "/version").header("x-quartet-public", port)).await.status
+    };
+    let server = Server::start().await;
+    assert_eq!(status(&server).await, 403);
+    let server = enable_with_users(server).await;
+    assert_eq!(status(&server).await, 200);
+    admin(&server, &token(&server, "root").await, "disable", json!({})).await;
+    assert_eq!(status(&server).await, 403);
+}

@@ -28,16 +28,16 @@ use crate::access_log::ServedBy;
 use crate::call::attempt_span::{AttemptKind, AttemptSpan};
 use crate::call::attribution::{self, Attribution};
 use crate::call::error_span::record_error_response;
+use crate::call::large_claims::{RequestForm, send_with_fallback};
 use crate::call::response_body::{Exchange, Peeked, ResponseBody};
 use crate::call::upgrade;
 use crate::call::{AttemptResult, Call};
 use crate::limits::route_limits::ClientCaused;
-use crate::message::grpc;
 use crate::message::headers::{text, to_client};
 use crate::message::request_body::{InboundError, OutboundBody};
+use crate::message::{claims, grpc};
 use crate::spans::events::{Skipped, not_attempted};
-use crate::upstream::address::Address;
-use crate::upstream::exposure::{Audience, Rejection};
+use crate::upstream::exposure::{Audience, ExposureGuard, Rejection};
 use crate::upstream::pool::http2::{self, Sharing};
 use crate::upstream::pool::{CheckoutError, Connection, Freshness};
 use crate::upstream::{InFlight, Pick};
@@ -53,6 +53,9 @@ const SERVICE_MARGIN_MS: u64 = 250;
 const LONG_DEADLINE_MS: u64 = 7_000;
 /// An attempt watches for the end of the drain period only after this time, which most never reach.
 const SLOW_ATTEMPT: Duration = Duration::from_millis(250);
+
+/// The response headers of an attempt, with the connection that delivers the body.
+pub(super) type SendResult = Result<(Response<Incoming>, Connection), AttemptError>;
 
 /// The reason why an attempt got no response.
 #[derive(Debug, thiserror::Error)]
@@ -79,6 +82,8 @@ pub(crate) enum AttemptError {
     UnexpectedUpgrade { endpoint: String },
     #[error("{endpoint} has no authentication and relies on being on loopback")]
     NotExposed { endpoint: String },
+    #[error("{endpoint} responded like a Quartet service, and cannot be probed")]
+    Unverified { endpoint: String, source: CheckoutError },
     #[error("the gateway is shutting down")]
     ShuttingDown { sent: bool },
 }
@@ -91,7 +96,9 @@ impl AttemptError {
             | Self::NotSent { .. }
             | Self::Refused { .. }
             | Self::Timeout { sent: false, .. } => Failure::NotSent,
-            Self::Lost { .. } | Self::Timeout { sent: true, .. } => Failure::NoResponse,
+            Self::Lost { .. } | Self::Unverified { .. } | Self::Timeout { sent: true, .. } => {
+                Failure::NoResponse
+            }
             Self::Pick(_)
             | Self::Client(_)
             | Self::DeadlineExpired
@@ -115,6 +122,7 @@ impl AttemptError {
             | Self::Refused { source, .. }
             | Self::Lost { source, .. } => chain(source),
             Self::Timeout { after, .. } => format!("no response within {after:.0?}"),
+            Self::Unverified { source, .. } => source.to_string(),
             Self::NotExposed { .. } => "no authentication".to_owned(),
             Self::UnexpectedUpgrade { .. } => "unexpected protocol switch".to_owned(),
             Self::Pick(_)
@@ -142,7 +150,7 @@ impl AttemptError {
             Self::NotSent { .. } | Self::Lost { .. } => "connection_lost",
             Self::Timeout { .. } => "timeout",
             Self::UnexpectedUpgrade { .. } => "wrong_protocol",
-            Self::NotExposed { .. } => "not_exposed",
+            Self::NotExposed { .. } | Self::Unverified { .. } => "not_exposed",
             Self::ShuttingDown { .. } => "shutting_down",
         }
     }
@@ -169,8 +177,14 @@ pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> Attem
     let conclusion = {
         let sent = AtomicBool::new(false);
         let outcome = {
-            let mut sending =
-                pin!(started.span.enter(send(call, &pick, started.number, sharing, start, &sent)));
+            let mut sending = pin!(started.span.enter(start_sending(
+                call,
+                &pick,
+                started.number,
+                sharing,
+                start,
+                &sent
+            )));
             match without_timer((start + remaining).into(), sending.as_mut()).await {
                 Some(outcome) => outcome,
                 None => Box::pin(with_timer(call, &pick, start, &sent, sending)).await,
@@ -196,7 +210,7 @@ fn conclude(
     call: &Call,
     pick: Pick,
     Started { number, start, in_flight, span, timer }: Started,
-    outcome: Result<(Response<Incoming>, Connection), AttemptError>,
+    outcome: SendResult,
 ) -> impl Future<Output = AttemptResult> {
     let (mut response, connection) = match outcome {
         Ok(responded) => responded,
@@ -268,6 +282,23 @@ fn timed_out(call: &Call, pick: &Pick, start: Instant, sent: bool) -> AttemptErr
     }
 }
 
+/// Returns the future that sends the request. That of a request with large claims is boxed, to keep the
+/// future of every other request small.
+fn start_sending<'a>(
+    call: &'a Call,
+    pick: &'a Pick,
+    number: u32,
+    sharing: Sharing,
+    now: Instant,
+    sent: &'a AtomicBool,
+) -> impl Future<Output = SendResult> {
+    let send = move |form| send(call, pick, number, sharing, form, now, sent);
+    match claims::optional(&call.head) {
+        None => Either::Left(send(RequestForm::Unchanged)),
+        Some(claims) => Either::Right(Box::pin(send_with_fallback(call, pick, claims, send))),
+    }
+}
+
 /// Sends the request on a pooled connection. If that connection turns out to have been closed while
 /// it was idle, the request is resent on a newer one, provided that this is safe.
 async fn send(
@@ -275,11 +306,11 @@ async fn send(
     pick: &Pick,
     number: u32,
     sharing: Sharing,
+    form: RequestForm,
     mut now: Instant,
     sent: &AtomicBool,
-) -> Result<(Response<Incoming>, Connection), AttemptError> {
-    let address = &pick.endpoint.key.address;
-    let endpoint = &address.authority;
+) -> SendResult {
+    let endpoint = &pick.endpoint.key.address.authority;
     let mut freshness = Freshness::Any;
     // An application that serves one connection at a time could not respond to a probe after the
     // checkout.
@@ -287,7 +318,7 @@ async fn send(
         check.await?;
         now = SystemClock.now();
     }
-    loop {
+    let verified = loop {
         let checkout = pick.endpoint.value.pool.checkout(freshness, sharing, now).await;
         let mut connection = checkout
             .map_err(|source| AttemptError::Checkout { endpoint: endpoint.clone(), source })?;
@@ -307,9 +338,14 @@ async fn send(
         let body = call.body.attempt().ok_or_else(body_error)?;
         let is_http2 = connection.is_http2();
         sent.store(true, Relaxed);
-        let response = connection.send(request(call, address, is_http2, number, body));
+        let response = connection.send(request(call, pick, is_http2, number, &form, body));
         let mut failed = match response.await {
-            Ok(response) => return Ok((response, connection)),
+            Ok(response) => match exposure_guard(call, pick) {
+                Some(guard) if guard.delays_response(&response, now) => {
+                    break Box::pin(verify_response(guard, endpoint, response, connection));
+                }
+                _ => return Ok((response, connection)),
+            },
             Err(failed) => failed,
         };
         if let Some(fault) = call.body.client_error() {
@@ -341,6 +377,27 @@ async fn send(
             _ if unsent => AttemptError::NotSent { endpoint, source },
             _ => AttemptError::Lost { endpoint, source },
         });
+    };
+    verified.await
+}
+
+/// Returns the endpoint's guard if the request is public.
+fn exposure_guard<'a>(call: &Call, pick: &'a Pick) -> Option<&'a ExposureGuard> {
+    pick.endpoint.value.exposure.as_ref().filter(|_| call.plan.audience == Audience::Public)
+}
+
+/// Withholds the response of an endpoint that turns out to be a service without authentication.
+async fn verify_response(
+    guard: &ExposureGuard,
+    endpoint: &str,
+    response: Response<Incoming>,
+    connection: Connection,
+) -> SendResult {
+    let endpoint = endpoint.to_owned();
+    match guard.check().await {
+        Ok(()) => Ok((response, connection)),
+        Err(Rejection::Unauthenticated) => Err(AttemptError::NotExposed { endpoint }),
+        Err(Rejection::Unreachable(source)) => Err(AttemptError::Unverified { endpoint, source }),
     }
 }
 
@@ -351,8 +408,8 @@ fn exposure_check<'a>(
     pick: &'a Pick,
     now: Instant,
 ) -> Option<BoxFuture<'a, Result<(), AttemptError>>> {
-    let guard = pick.endpoint.value.exposure.as_ref()?;
-    if call.plan.audience == Audience::Trusted || guard.is_cleared(now) {
+    let guard = exposure_guard(call, pick)?;
+    if !guard.delays_request(&call.head, now) {
         return None;
     }
     Some(Box::pin(async move {
@@ -393,11 +450,13 @@ fn may_replay(call: &Call) -> bool {
 /// trace context.
 fn request(
     call: &Call,
-    address: &Address,
+    pick: &Pick,
     is_http2: bool,
     number: u32,
+    form: &RequestForm,
     body: OutboundBody,
 ) -> Request<OutboundBody> {
+    let address = &pick.endpoint.key.address;
     let mut request = Request::new(body);
     *request.method_mut() = call.head.method.clone();
     *request.uri_mut() = call.head.uri.clone();
@@ -429,8 +488,15 @@ fn request(
     if call.plan.is_service || is_recorded() {
         inject_traceparent(&mut headers);
     }
+    if let Some(guard) = exposure_guard(call, pick) {
+        guard.mark(&mut headers);
+    }
     *request.headers_mut() = headers;
-    if is_http2 { http2::to_http2(request, address) } else { request }
+    if is_http2 {
+        request = http2::to_http2(request, address);
+    }
+    form.apply(&mut request);
+    request
 }
 
 /// Sets the framing headers where hyper's default is wrong: it drops the body of a GET of unknown

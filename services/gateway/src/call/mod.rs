@@ -13,6 +13,7 @@ mod attempt;
 mod attempt_span;
 mod attribution;
 mod error_span;
+mod large_claims;
 pub(crate) mod mirror;
 mod response_body;
 pub(crate) mod timeouts;

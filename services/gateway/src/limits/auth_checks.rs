@@ -6,43 +6,60 @@
 //! - Requests from one address with the same headers and query have the same identity, so they get the
 //!   quota of one identity.
 //! - A client can evade that by varying its headers. Each address therefore has a larger quota of checks
-//!   that do not lead to admission. A check takes its permit in advance, because a flood would otherwise
-//!   pass while the first checks are in flight. An admitted request returns the permit.
+//!   that the service denies. A check takes its permit in advance, because a flood would otherwise pass
+//!   while the first checks are in flight. Any other result returns the permit.
+//!
+//! **Invariant:** one session cannot exhaust the quota of its address. It takes only a share of that quota,
+//! and its further checks come from an overflow quota.
 
-use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use api::gateway::latest::RouteSpec;
 use api::gateway::{RateKey, RateLimitSpec};
-use api::headers::{ATTEMPT, DEADLINE_MS, GRPC_TIMEOUT, TRACEPARENT, TRACESTATE};
 use chassis::problem::Problem;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
-use resilience::rate::{KeyedLimit, Quota};
+use resilience::rate::{KeyedLimit, Limited, Quota, RateLimit};
 use resilience::{Clock as _, SystemClock};
 
+use super::credentials::{Credentials, SessionKey};
+use super::denials::address_quota;
 use super::route_limits::{RATE_BUCKETS, policy_header, rate_limited};
 use crate::message::headers::is_identity;
+use crate::recent::RecentMap;
 
-/// The quota of an address, as a multiple of the route's limit. Several users may share an address.
-const ADDRESS_QUOTA_FACTOR: u32 = 10;
-/// Minimum burst of an address, which also limits its concurrent checks.
-const MIN_ADDRESS_BURST: u32 = 50;
+/// The number of sessions that can together exhaust the quota of their address.
+const SHARES: u32 = 5;
 
 /// The limits on the calls to a route's authentication service.
 #[derive(Debug)]
 pub(crate) struct AuthCheckLimit {
-    by_credentials: KeyedLimit,
+    identity_quota: Quota,
+    /// Not a [`KeyedLimit`], whose buckets one user could fill by varying the query.
+    by_credentials: RecentMap<RateLimit>,
+    by_session: KeyedLimit,
     by_address: KeyedLimit,
+    overflow_by_address: KeyedLimit,
+    admitted_sessions: RecentMap<()>,
     /// The `RateLimit-Policy` header of a rejection.
     policy: HeaderValue,
 }
 
-/// The parts of a request from which an authentication service may derive the client's identity.
-struct Credentials<'a> {
+/// The permit of one check. Dropping it counts the check as denied.
+pub(crate) struct CheckPermit {
     client: Option<IpAddr>,
-    head: &'a Parts,
+    session: SessionKey,
+    source: PermitSource,
+}
+
+/// The quotas from which a permit was taken.
+#[derive(Clone, Copy)]
+enum PermitSource {
+    /// The session has been admitted before, so the denials of other clients do not limit it.
+    Session,
+    SessionAndAddress,
+    Overflow,
 }
 
 impl AuthCheckLimit {
@@ -63,62 +80,76 @@ impl AuthCheckLimit {
             per: Duration::from_secs(limit.per_seconds.into()),
             burst: limit.burst.unwrap_or(limit.requests),
         };
-        let address_quota = Quota {
-            permits: identity_quota.permits.saturating_mul(ADDRESS_QUOTA_FACTOR),
-            per: identity_quota.per,
-            burst: identity_quota.burst.saturating_mul(ADDRESS_QUOTA_FACTOR).max(MIN_ADDRESS_BURST),
+        let address = address_quota(identity_quota);
+        let shares = |count: u32| Quota {
+            permits: address.permits / SHARES * count,
+            per: address.per,
+            burst: address.burst / SHARES * count,
         };
         let now = SystemClock.now();
         Self {
-            by_credentials: KeyedLimit::new(identity_quota, RATE_BUCKETS, now),
-            by_address: KeyedLimit::new(address_quota, RATE_BUCKETS, now),
+            identity_quota,
+            by_credentials: RecentMap::default(),
+            by_session: KeyedLimit::new(shares(1), RATE_BUCKETS, now),
+            by_address: KeyedLimit::new(address, RATE_BUCKETS, now),
+            overflow_by_address: KeyedLimit::new(shares(SHARES - 1), RATE_BUCKETS, now),
+            admitted_sessions: RecentMap::default(),
             policy: policy_header(limit),
         }
     }
 
-    /// Takes the permits for one check, or rejects the request with `Retry-After`.
-    pub(crate) fn acquire(&self, head: &Parts, client: Option<IpAddr>) -> Result<(), Problem> {
+    /// Takes the permit for one check, or rejects the request with `Retry-After`.
+    pub(crate) fn acquire(
+        &self,
+        head: &Parts,
+        client: Option<IpAddr>,
+    ) -> Result<CheckPermit, Problem> {
         let now = SystemClock.now();
         let rejection = |limited| rate_limited(limited, &self.policy);
-        // An exhausted address must not fill the table of credentials, where keys would share buckets.
-        self.by_address.check(&client, 1, now).map_err(rejection)?;
-        self.by_credentials.try_take(&Credentials { client, head }, 1, now).map_err(rejection)?;
-        self.by_address.try_take(&client, 1, now).map_err(rejection)?;
-        Ok(())
+        let session = SessionKey::new(&head.headers, client);
+        let source = self.take(client, session).map_err(rejection)?;
+        let permit = CheckPermit { client, session, source };
+        let identical = self.by_credentials.with(Credentials { client, head }, |limit| {
+            limit.get_or_insert_with(|| RateLimit::new(self.identity_quota, now)).try_take(1, now)
+        });
+        if let Err(limited) = identical {
+            self.refund(&permit);
+            return Err(rejection(limited));
+        }
+        Ok(permit)
+    }
+
+    fn take(&self, client: Option<IpAddr>, session: SessionKey) -> Result<PermitSource, Limited> {
+        let now = SystemClock.now();
+        if self.by_session.try_take(&session, 1, now).is_err() {
+            self.overflow_by_address.try_take(&client, 1, now)?;
+            return Ok(PermitSource::Overflow);
+        }
+        if self.admitted_sessions.with(session, |entry| entry.is_some()) {
+            return Ok(PermitSource::Session);
+        }
+        if let Err(limited) = self.by_address.try_take(&client, 1, now) {
+            self.by_session.refund(&session, 1, now);
+            return Err(limited);
+        }
+        Ok(PermitSource::SessionAndAddress)
+    }
+
+    /// Returns the permit of a check that the service has not denied.
+    pub(crate) fn refund(&self, permit: &CheckPermit) {
+        let now = SystemClock.now();
+        match permit.source {
+            PermitSource::Session => self.by_session.refund(&permit.session, 1, now),
+            PermitSource::SessionAndAddress => {
+                self.by_session.refund(&permit.session, 1, now);
+                self.by_address.refund(&permit.client, 1, now);
+            }
+            PermitSource::Overflow => self.overflow_by_address.refund(&permit.client, 1, now),
+        }
     }
 
     /// Reports that the service and the route's rate limit have admitted a request.
-    pub(crate) fn admitted(&self, client: Option<IpAddr>) {
-        self.by_address.refund(&client, 1, SystemClock.now());
+    pub(crate) fn admitted(&self, permit: &CheckPermit) {
+        self.admitted_sessions.with(permit.session, |entry| *entry = Some(()));
     }
-}
-
-impl Hash for Credentials<'_> {
-    fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.client.hash(hasher);
-        self.head.uri.authority().hash(hasher);
-        self.head.uri.query().hash(hasher);
-        for (name, value) in &self.head.headers {
-            if !varies_per_request(name) {
-                name.hash(hasher);
-                value.hash(hasher);
-            }
-        }
-    }
-}
-
-/// Returns true for a header that differs between the requests of one client, and is no credential.
-fn varies_per_request(name: &HeaderName) -> bool {
-    matches!(
-        name.as_str(),
-        ATTEMPT
-            | DEADLINE_MS
-            | GRPC_TIMEOUT
-            | TRACEPARENT
-            | TRACESTATE
-            | "content-length"
-            | "idempotency-key"
-            | "sec-websocket-key"
-            | "x-request-id"
-    )
 }

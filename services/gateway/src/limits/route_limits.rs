@@ -4,6 +4,7 @@
 //! The limits keep their state across route table updates, unless their own route changes.
 
 use std::net::IpAddr;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use api::gateway::{RateKey, RateLimitSpec, RoutePolicy};
@@ -16,6 +17,8 @@ use resilience::rate::{Allowed, KeyedLimit, Limited, Quota};
 use resilience::throttle::{self, ThrottleHandle};
 use resilience::{Clock, SystemClock};
 
+use crate::limits::credentials::SessionKey;
+use crate::limits::denials::{Charge, DenialLedger};
 use crate::limits::shared_limits::QuotaShare;
 use crate::message::grpc;
 use crate::message::headers::text;
@@ -50,6 +53,9 @@ pub(crate) struct RouteLimits {
 struct RateLimit {
     limit: KeyedLimit,
     by: BucketKey,
+    quota: Quota,
+    /// Created by the first denial.
+    denials: OnceLock<DenialLedger>,
     /// This gateway's share, if the limit is global.
     share: Option<QuotaShare>,
     /// The `RateLimit-Policy` header of every response.
@@ -70,6 +76,8 @@ pub(crate) struct RatePermit {
     remaining: HeaderValue,
     /// The `RateLimit-Policy` header.
     policy: HeaderValue,
+    /// Set if a denial returns the permit.
+    charge: Option<Charge>,
 }
 
 /// The permits of an admitted request, held until its response headers arrive.
@@ -133,17 +141,32 @@ impl RouteLimits {
         headers: &HeaderMap,
         client: Option<IpAddr>,
     ) -> Result<Admission, Problem> {
-        let rate = self.acquire_rate_permit(headers, client)?;
+        let rate =
+            self.rate.as_ref().map(|rate| rate.try_acquire(headers, client, None)).transpose()?;
         self.admit_with_permit(headers, rate).await
     }
 
-    /// Applies only the rate limit. Returns `None` if the route has none.
+    /// Applies only the rate limit, on a route with an authentication service. Returns `None` if the route has none.
     pub(crate) fn acquire_rate_permit(
         &self,
         headers: &HeaderMap,
         client: Option<IpAddr>,
     ) -> Result<Option<RatePermit>, Problem> {
-        self.rate.as_ref().map(|rate| rate.try_acquire(headers, client)).transpose()
+        let Some(rate) = &self.rate else { return Ok(None) };
+        let is_per_user = matches!(rate.by, BucketKey::Header(_));
+        let session = (!is_per_user).then(|| SessionKey::new(headers, client));
+        rate.try_acquire(headers, client, session).map(Some)
+    }
+
+    /// Reports that a request was denied after [`Self::acquire_rate_permit`].
+    pub(crate) fn denied(&self, permit: &RatePermit) {
+        let Some(rate) = &self.rate else { return };
+        let Some(charge) = permit.charge else { return };
+        let now = SystemClock.now();
+        let denials = rate.denials.get_or_init(|| DenialLedger::new(rate.quota, RATE_BUCKETS, now));
+        if denials.transfer(charge, now) {
+            rate.limit.refund(&charge.bucket, charge.tokens, now);
+        }
     }
 
     /// Applies the other limits to a request that has passed [`Self::acquire_rate_permit`].
@@ -189,27 +212,36 @@ impl RateLimit {
         };
         let clients = if matches!(by, BucketKey::All) { 1 } else { RATE_BUCKETS };
         let limit = KeyedLimit::new(quota, clients, SystemClock.now());
-        Self { limit, by, share, policy: policy_header(spec) }
+        Self { limit, by, quota, denials: OnceLock::new(), share, policy: policy_header(spec) }
     }
 
     fn try_acquire(
         &self,
         headers: &HeaderMap,
         client: Option<IpAddr>,
+        session: Option<SessionKey>,
     ) -> Result<RatePermit, Problem> {
         let now = SystemClock.now();
         let cost = self.share.as_ref().map_or(1, QuotaShare::cost);
+        let bucket = if matches!(self.by, BucketKey::All) { None } else { client };
         let result = match &self.by {
-            BucketKey::All => self.limit.try_take(&(), cost, now),
-            BucketKey::Client => self.limit.try_take(&client, cost, now),
+            BucketKey::All | BucketKey::Client => self.limit.try_take(&bucket, cost, now),
             BucketKey::Header(name) => {
                 self.limit.try_take(&headers.get(name).map(HeaderValue::as_bytes), cost, now)
             }
         };
         let Allowed { remaining, full_after } =
             result.map_err(|limited| rate_limited(limited, &self.policy))?;
+        if let Some(session) = session
+            && let Some(denials) = self.denials.get()
+            && let Err(limited) = denials.check(session, remaining, now)
+        {
+            self.limit.refund(&bucket, cost, now);
+            return Err(rate_limited(limited, &self.policy));
+        }
+        let charge = session.map(|session| Charge { bucket, session, tokens: cost });
         let remaining = text(&format_rate_limit(remaining / cost, full_after));
-        Ok(RatePermit { remaining, policy: self.policy.clone() })
+        Ok(RatePermit { remaining, policy: self.policy.clone(), charge })
     }
 }
 
@@ -235,7 +267,7 @@ impl Admission {
             self.throttle.rejected();
         }
         let headers = response.headers_mut();
-        if let Some(RatePermit { remaining, policy }) = self.rate {
+        if let Some(RatePermit { remaining, policy, .. }) = self.rate {
             headers.insert(RATE_LIMIT, remaining);
             headers.insert(RATE_LIMIT_POLICY, policy);
         }

@@ -1,6 +1,7 @@
 //! HTTP message handling that needs no gateway state: validation, headers, bodies and gRPC status.
 
 pub(crate) mod body;
+pub(crate) mod claims;
 pub(crate) mod compression;
 pub(crate) mod cookies;
 pub(crate) mod cors;

@@ -4,11 +4,13 @@
 
 use std::error::Error;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::task::AtomicWaker;
 use http::Version;
 use http::request::Parts;
 use http_body::{Body, Frame, SizeHint};
@@ -60,6 +62,10 @@ impl RequestBody {
         Self(Some(Replayable { body: ReplayHandle::new(body), state }))
     }
 
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
     /// Returns the progress of the client's upload.
     pub(crate) fn upload(&self) -> Upload {
         let tracker = self.0.as_ref().and_then(|inner| inner.state.upload.as_ref());
@@ -85,7 +91,10 @@ impl RequestBody {
     pub(crate) fn attempt(&self) -> Option<OutboundBody> {
         match &self.0 {
             None => Some(OutboundBody(None)),
-            Some(inner) => inner.body.attempt().map(|body| OutboundBody(Some(Box::new(body)))),
+            Some(inner) => {
+                let body = GatedBody { body: inner.body.attempt()?, gate: None };
+                Some(OutboundBody(Some(Box::new(body))))
+            }
         }
     }
 
@@ -96,7 +105,39 @@ impl RequestBody {
 }
 
 /// The body of one attempt. It is boxed, because hyper copies a request a dozen times.
-pub(crate) struct OutboundBody(Option<Box<ReplayBody<Inbound>>>);
+pub(crate) struct OutboundBody(Option<Box<GatedBody>>);
+
+struct GatedBody {
+    body: ReplayBody<Inbound>,
+    gate: Option<Arc<BodyGate>>,
+}
+
+/// Delays the body of one attempt, so that it stays replayable if the endpoint rejects the headers.
+#[derive(Default)]
+pub(crate) struct BodyGate {
+    is_open: AtomicBool,
+    waker: AtomicWaker,
+}
+
+impl BodyGate {
+    pub(crate) fn open(&self) {
+        self.is_open.store(true, SeqCst);
+        self.waker.wake();
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.is_open.load(SeqCst)
+    }
+}
+
+impl OutboundBody {
+    /// Makes the body yield no frame until `gate` opens.
+    pub(crate) fn wait_for(&mut self, gate: Arc<BodyGate>) {
+        if let Some(body) = &mut self.0 {
+            body.gate = Some(gate);
+        }
+    }
+}
 
 impl Body for OutboundBody {
     type Data = Bytes;
@@ -106,18 +147,24 @@ impl Body for OutboundBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        match &mut self.0 {
-            Some(body) => Pin::new(&mut **body).poll_frame(cx),
-            None => Poll::Ready(None),
+        let Some(GatedBody { body, gate }) = self.0.as_deref_mut() else {
+            return Poll::Ready(None);
+        };
+        if let Some(gate) = gate {
+            gate.waker.register(cx.waker());
+            if !gate.is_open() {
+                return Poll::Pending;
+            }
         }
+        Pin::new(body).poll_frame(cx)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(Body::is_end_stream)
+        self.0.as_ref().is_none_or(|gated| gated.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.as_ref().map_or(SizeHint::with_exact(0), Body::size_hint)
+        self.0.as_ref().map_or(SizeHint::with_exact(0), |gated| gated.body.size_hint())
     }
 }
 

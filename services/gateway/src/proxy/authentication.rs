@@ -74,15 +74,20 @@ impl<'a> Authentication<'a> {
         let client = self.context.client;
         let rate_permit;
         if let Some(check_limit) = &self.route.auth_check_limit {
-            check_limit
+            let permit = check_limit
                 .acquire(self.head, client)
                 .map_err(|problem| self.record_rejection(problem))?;
-            *cookies = self.call_service(forward, &mut identity).await?;
+            let result = self.call_service(forward, &mut identity).await;
+            if !matches!(result, Err(Denial::Response(_))) {
+                check_limit.refund(&permit);
+            }
+            *cookies = result?;
             rate_permit = self.acquire_rate_permit()?;
-            check_limit.admitted(client);
+            check_limit.admitted(&permit);
         } else {
             rate_permit = self.acquire_rate_permit()?;
-            *cookies = self.call_service(forward, &mut identity).await?;
+            let result = self.call_service(forward, &mut identity).await;
+            *cookies = result.inspect_err(|_| report_denial(self.route, rate_permit.as_ref()))?;
         }
         Ok(Box::new(Authenticated { identity, rate_permit, rate_meter: None }))
     }
@@ -116,5 +121,14 @@ impl<'a> Authentication<'a> {
     fn record_rejection(&self, problem: Problem) -> Problem {
         events::not_admitted(self.route.name(), problem.code());
         problem
+    }
+}
+
+/// Keeps a denied request from using up a rate limit that its client shares with others.
+pub(super) fn report_denial(route: &Route, permit: Option<&RatePermit>) {
+    if let Some(limits) = &route.limits
+        && let Some(permit) = permit
+    {
+        limits.denied(permit);
     }
 }

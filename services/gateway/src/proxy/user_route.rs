@@ -17,7 +17,7 @@ use http::{HeaderValue, Response, Version};
 use http_body::Body as _;
 use resilience::system_random;
 
-use super::authentication::{Authenticated, Authentication};
+use super::authentication::{Authenticated, Authentication, report_denial};
 use super::errors::{ProxyResult, call_problem};
 use super::forward::{Forwarding, prepare};
 use super::grpc_call::{self, RouteCall};
@@ -161,7 +161,9 @@ async fn authenticate(
     let check = Authentication::new(gateway, route, &mut request.head, &request.target);
     let mut passed = check.run(auth, cookies).await?;
     if let Some(limiter) = passed.identity.rate_limiter.take() {
-        passed.rate_meter = Some(limiter.admit(&request.head.extensions, &mut request.body)?);
+        let admitted = limiter.admit(&request.head.extensions, &mut request.body);
+        let meter = admitted.inspect_err(|_| report_denial(route, passed.rate_permit.as_ref()))?;
+        passed.rate_meter = Some(meter);
     }
     Ok(passed)
 }

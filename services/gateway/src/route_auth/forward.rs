@@ -22,6 +22,7 @@ use telemetry::trace;
 use super::remote::{InvalidUrl, Remote, RemoteResponse};
 use super::{AuthContext, Denial, Identity};
 use crate::message::body::{BoxBody, full};
+use crate::message::claims::{CLAIMS, SizeRejection};
 use crate::message::cookies;
 use crate::message::headers::{
     X_FORWARDED_HOST, X_FORWARDED_PROTO, is_same_name, remove_all, text, to_client, to_upstream,
@@ -99,9 +100,17 @@ impl ForwardAuth {
     ) -> Result<RenewedCookies, Denial> {
         let mut headers = describe(head, context);
         identity.apply(&mut headers);
-        let pool = self.pool.get_or_init(|| self.service.new_pool(context.upstreams));
-        let response = self.service.get(pool, headers, MAX_DENIAL_BYTES, self.timeout).await;
-        let response = response.map_err(|cause| self.failed(&cause))?;
+        let fallback = identity.has_optional_claims.then(|| headers.clone());
+        let mut response = self.call(headers, context).await?;
+        if let Some(mut headers) = fallback
+            && let Some(rejection) = SizeRejection::of(&response)
+        {
+            headers.remove(CLAIMS);
+            let second = self.call(headers, context).await?;
+            if rejection.is_confirmed_by(second.status()) {
+                response = second;
+            }
+        }
         match response.status().as_u16() {
             200..300 => {
                 identity.copy_from(response.headers(), &self.copied_headers);
@@ -111,6 +120,16 @@ impl ForwardAuth {
             300..500 => Err(Denial::Response(Box::new(relayed(response)))),
             _ => Err(self.failed(&format!("it returned {}", response.status())).into()),
         }
+    }
+
+    async fn call(
+        &self,
+        headers: HeaderMap,
+        context: &AuthContext<'_>,
+    ) -> Result<RemoteResponse, Problem> {
+        let pool = self.pool.get_or_init(|| self.service.new_pool(context.upstreams));
+        let response = self.service.get(pool, headers, MAX_DENIAL_BYTES, self.timeout).await;
+        response.map_err(|cause| self.failed(&cause))
     }
 
     /// Closes the idle connections to the service.

@@ -10,7 +10,6 @@ use crate::message::headers::text;
 const METHOD: HeaderName = HeaderName::from_static("x-quartet-auth-method");
 pub(super) const SUBJECT: HeaderName = HeaderName::from_static("x-quartet-auth-subject");
 pub(super) const ISSUER: HeaderName = HeaderName::from_static("x-quartet-auth-issuer");
-pub(super) const CLAIMS: HeaderName = HeaderName::from_static("x-quartet-auth-claims");
 
 /// The identity of a client, as request headers.
 #[derive(Debug, Default)]
@@ -18,6 +17,8 @@ pub(crate) struct Identity {
     /// Headers that only an authentication service may set, whether it did or not.
     reserved: Vec<HeaderName>,
     headers: HeaderMap,
+    /// The claims header may be too large for the upstream, which then receives the request without it.
+    pub(super) has_optional_claims: bool,
     /// The rate limit of the client's token or JWT subject. `None` if no client has a limit.
     pub(crate) rate_limiter: Option<Box<RateLimiter>>,
 }
@@ -27,7 +28,7 @@ impl Identity {
     pub(super) fn new(method: &'static str) -> Self {
         trace::annotate_request("quartet.auth.method", method);
         let headers = HeaderMap::from_iter([(METHOD, HeaderValue::from_static(method))]);
-        Self { reserved: Vec::new(), headers, rate_limiter: None }
+        Self { headers, ..Self::default() }
     }
 
     pub(super) fn set(&mut self, name: HeaderName, value: HeaderValue) {

@@ -19,17 +19,21 @@ use serde::Deserialize;
 use serde_json::Value;
 use telemetry::trace;
 
-use super::identity::{CLAIMS, ISSUER, Identity, SUBJECT};
+use super::identity::{ISSUER, Identity, SUBJECT};
 use super::key_cache::{KeyCache, KeyCaches, KeyError, KeyStatus};
 use super::key_set::KeySet;
 use super::remote::{InvalidUrl, Remote};
 use super::{AuthContext, signatures};
+use crate::message::claims::CLAIMS;
 use crate::upstream::Upstreams;
 
 const DEFAULT_REFRESH_SECONDS: u64 = 300;
-/// The upstream receives the payload twice, in the token and in the claims header. With a larger payload,
-/// both and a browser's other headers would exceed the 16 KiB that Node.js accepts.
-const DEFAULT_MAX_CLAIMS_BYTES: u64 = 6 * 1024;
+/// The largest claims header that is sent to every upstream by default. With a larger one, the header, the
+/// token and a browser's other headers may exceed the 16 KiB that Node.js accepts.
+const UNCONDITIONAL_CLAIMS_BYTES: usize = 6 * 1024;
+/// The default limit of a route with `cookie`. A larger header and its token never fit in 16 KiB, and no
+/// release has sent one on such a route.
+const COOKIE_ROUTE_CLAIMS_BYTES: u64 = 8 * 1024;
 
 /// The compiled `auth.jwt` of a route.
 #[derive(Debug)]
@@ -38,7 +42,7 @@ pub(super) struct JwtAuth {
     /// The cookie that has the token of a request without an `Authorization` header.
     pub(super) cookie: Option<String>,
     leeway_seconds: u64,
-    max_claims_bytes: u64,
+    max_claims_bytes: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -98,7 +102,7 @@ impl JwtAuth {
             issuers,
             cookie: spec.cookie.clone(),
             leeway_seconds: spec.leeway_seconds.unwrap_or(0),
-            max_claims_bytes: spec.max_claims_bytes.unwrap_or(DEFAULT_MAX_CLAIMS_BYTES),
+            max_claims_bytes: spec.max_claims_bytes,
         })
     }
 
@@ -198,9 +202,13 @@ impl JwtAuth {
             identity.set_text(SUBJECT, &subject);
         }
         let payload = token.split('.').nth(1).unwrap_or_default();
-        if payload.len() as u64 > self.max_claims_bytes {
+        let default_limit =
+            if self.cookie.is_some() { COOKIE_ROUTE_CLAIMS_BYTES } else { u64::MAX };
+        if payload.len() as u64 > self.max_claims_bytes.unwrap_or(default_limit) {
             trace::annotate_request("quartet.auth.claims_omitted", true);
         } else if let Ok(payload) = HeaderValue::from_str(payload) {
+            identity.has_optional_claims =
+                self.max_claims_bytes.is_none() && payload.len() > UNCONDITIONAL_CLAIMS_BYTES;
             identity.set(CLAIMS, payload);
         }
         identity

@@ -33,6 +33,7 @@ use self::jwt::JwtAuth;
 pub(crate) use self::key_cache::KeyCaches;
 pub(crate) use self::remote::Remote;
 use crate::message::body::BoxBody;
+use crate::message::claims::OptionalClaims;
 use crate::message::headers::{Downstream, Pseudonym, is_identity, remove_all};
 use crate::message::trusted_proxies::parse_network;
 use crate::upstream::Upstreams;
@@ -106,6 +107,9 @@ impl RouteAuth {
             Identity::default()
         };
         identity.apply(&mut head.headers);
+        if identity.has_optional_claims {
+            head.extensions.insert(OptionalClaims);
+        }
         Ok(identity)
     }
 

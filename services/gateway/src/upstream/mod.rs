@@ -9,6 +9,7 @@ pub(crate) mod address;
 pub(crate) mod exposure;
 pub(crate) mod failover;
 pub(crate) mod fetch;
+mod header_capacity;
 pub(crate) mod health_check;
 mod health_state;
 pub(crate) mod pool;
@@ -38,6 +39,7 @@ use tokio::sync::Notify;
 
 use self::address::{Address, host_and_port};
 use self::exposure::ExposureGuard;
+use self::header_capacity::HeaderCapacity;
 use self::health_check::HealthCheck;
 use self::health_state::{HealthState, is_serving};
 use self::pool::dial::Dialer;
@@ -91,6 +93,7 @@ pub(crate) struct EndpointData {
     pub pool: Pool,
     /// `None` if the endpoint authenticates the gateway by its client certificate.
     pub exposure: Option<ExposureGuard>,
+    pub header_capacity: HeaderCapacity,
     /// Client metrics of the attempts.
     pub peer: Peer,
     /// `None` for the local datacenter.
@@ -112,6 +115,7 @@ impl EndpointData {
         let pool = settings.pool(key);
         Self {
             exposure: settings.exposure_guard(key, &upstream.name, &pool),
+            header_capacity: HeaderCapacity::default(),
             pool,
             peer: Peer::new(host, port),
             datacenter: upstream.datacenter.clone(),

@@ -295,3 +295,58 @@ async fn check_has_client_span_and_metric() {
         assert!(metrics.contains(&series), "{metrics}");
     }
 }
+
+const PER_USER: &str =
+    "policy.rate_limit = { requests = 2, per_seconds = 86400, by.header = 'x-user' }";
+
+#[tokio::test]
+async fn rejected_requests_of_one_session_do_not_limit_others_at_its_address() {
+    for (cookie, checks) in [("user=ada", 70), ("expired=1", 50)] {
+        let setup = Setup::start(PER_USER).await;
+        for page in 0..70 {
+            setup
+                .proxy
+                .status(&format!("/app?page={page}"), &format!("cookie: {cookie}\r\n"))
+                .await;
+        }
+        assert_eq!(setup.service.received().len(), checks, "{cookie}");
+        let colleagues = (0..5).map(|user| format!("cookie: user={user}\r\n"));
+        assert_eq!(setup.count(200, colleagues).await, 5, "{cookie}");
+    }
+}
+
+#[tokio::test]
+async fn admitted_session_is_served_after_guesses_have_exhausted_its_address() {
+    let setup = Setup::start(PER_USER).await;
+    assert_eq!(setup.proxy.status("/app", "cookie: user=ada\r\n").await, 200);
+    let guesses = (0..60).map(|guess| format!("cookie: guess={guess}\r\n"));
+    assert_eq!(setup.count(429, guesses).await, 10);
+    assert_eq!(setup.proxy.status("/app", "cookie: user=ada\r\n").await, 200);
+}
+
+#[tokio::test]
+async fn failures_of_service_do_not_exhaust_address() {
+    let app = Backend::always("ok").await;
+    let service = Backend::start(|_| reply("500 Internal Server Error", "")).await;
+    let proxy = Proxy::start(&protected("app", &app, &service, PER_USER)).await;
+    for user in 0..60 {
+        assert_eq!(proxy.status("/app", &format!("cookie: user={user}\r\n")).await, 503);
+    }
+}
+
+#[tokio::test]
+async fn denied_session_leaves_shared_limit_to_others_and_guesses_stay_limited() {
+    for key in ["client", "all"] {
+        let limit =
+            format!("policy.rate_limit = {{ requests = 5, per_seconds = 86400, by = '{key}' }}");
+        let setup = Setup::start(&limit).await;
+        assert_eq!(setup.count(401, repeated(20, "cookie: expired=1\r\n")).await, 5);
+        assert_eq!(setup.count(200, repeated(20, "cookie: user=bob\r\n")).await, 5);
+
+        let setup = Setup::start(&limit).await;
+        for guess in 0..70 {
+            setup.proxy.status("/app", &format!("cookie: guess={guess}\r\n")).await;
+        }
+        assert_eq!(setup.service.received().len(), 50 + 5);
+    }
+}

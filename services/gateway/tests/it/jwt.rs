@@ -6,13 +6,15 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use chassis::clock::Clock;
+use http_body_util::BodyExt as _;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as P256, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};
 use testkit::{VirtualTime, eventually};
 use tokio::sync::Notify;
 
-use crate::support::backend::response;
+use crate::support::backend::{response, spawn};
 use crate::support::proxy::{Proxy, route};
 use crate::support::raw::{RawClient, get};
 use crate::support::{Backend, Reply, http, http2, replace_file};
@@ -441,4 +443,156 @@ async fn each_subject_has_its_own_rate_limit_which_dashboard_shows() {
     let page = page.text().await.unwrap();
     assert!(page.contains("<td>subject &lt;a, &quot;b&quot;&gt;</td>"), "{page}");
     assert!(page.contains("<td>subject (any without an override)</td>"), "{page}");
+}
+
+const CLAIMS: &str = "x-quartet-auth-claims";
+
+fn token_with_groups(key: &Key, bytes: usize) -> String {
+    key.sign("ES256", &json!({ "groups": "g".repeat(bytes) }))
+}
+
+/// Starts a server that responds with `status` to more than 16 KiB of headers, and reads no bodies.
+async fn server_with_header_limit(status: &'static str) -> Backend {
+    Backend::start_early(move |request| {
+        let status = if request.head.len() > 16 * 1024 { status } else { "200 OK" };
+        let head = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+        Reply::Bytes(head.into())
+    })
+    .await
+}
+
+fn claims_counts(server: &Backend) -> Vec<usize> {
+    server.received().iter().map(|request| request.header(CLAIMS).len()).collect()
+}
+
+#[tokio::test]
+async fn large_claims_and_body_reach_upstream_that_accepts_them() {
+    let key = Key::new("one");
+    let token = token_with_groups(&key, 20_000);
+    let setup = Setup::start(Some(&key)).await;
+    for expectations in [1, 0] {
+        let request = http().post(setup.proxy.url("/a")).bearer_auth(&token).body("data");
+        assert_eq!(request.send().await.unwrap().status(), 200);
+        let received = setup.app.received().pop().unwrap();
+        assert_eq!(received.header(CLAIMS), [token.split('.').nth(1).unwrap()]);
+        assert_eq!(received.header("expect").len(), expectations);
+        assert_eq!(received.body, b"data");
+    }
+}
+
+#[tokio::test]
+async fn rejected_claims_are_omitted_only_for_same_token() {
+    let key = Key::new("one");
+    let issuer = Issuer::start(Some(&key)).await;
+    for status in ["431 Request Header Fields Too Large", "400 Bad Request"] {
+        let app = server_with_header_limit(status).await;
+        let proxy = Proxy::start(&issuer.route("a", &app, "")).await;
+        let [large, larger, fitting] =
+            [6_200, 6_300, 5_000].map(|bytes| token_with_groups(&key, bytes));
+        for token in [&large, &large, &larger, &fitting] {
+            let request = http().post(proxy.url("/a")).bearer_auth(token).body("data");
+            assert_eq!(request.send().await.unwrap().status(), 200, "{status}");
+        }
+        assert_eq!(claims_counts(&app), [1, 0, 0, 1, 0, 1], "{status}");
+    }
+}
+
+#[tokio::test]
+async fn explicit_claims_limit_has_no_fallback() {
+    let key = Key::new("one");
+    let issuer = Issuer::start(Some(&key)).await;
+    let app = server_with_header_limit("431 Too Large").await;
+    let proxy = Proxy::start(&issuer.route("a", &app, "max_claims_bytes = 9000")).await;
+    assert_eq!(proxy.status("/a", &bearer(&token_with_groups(&key, 6_200))).await, 431);
+    assert_eq!(proxy.status("/a", &bearer(&token_with_groups(&key, 7_000))).await, 200);
+    assert_eq!(claims_counts(&app), [1, 0]);
+}
+
+#[tokio::test]
+async fn own_400_of_application_reaches_client_and_repeats_no_body() {
+    let key = Key::new("one");
+    let token = token_with_groups(&key, 6_200);
+    let issuer = Issuer::start(Some(&key)).await;
+    let app = Backend::start(|request| match request.header(CLAIMS)[..] {
+        [] => Reply::status("500 Internal Server Error", ""),
+        _ => Reply::ThenClose(b"HTTP/1.0 400 Bad Request\r\n\r\ninvalid".to_vec()),
+    })
+    .await;
+    let proxy = Proxy::start(&issuer.route("a", &app, "")).await;
+    for request in [http().get(proxy.url("/a")), http().post(proxy.url("/a")).body("data")] {
+        let response = request.bearer_auth(&token).send().await.unwrap();
+        assert_eq!(response.text().await.unwrap(), "invalid");
+    }
+    assert_eq!(claims_counts(&app), [1, 0, 1]);
+}
+
+#[tokio::test]
+async fn authentication_service_that_rejects_claims_is_called_without_them() {
+    let key = Key::new("one");
+    let service = server_with_header_limit("431 Too Large").await;
+    let forward = format!("[routes.a.auth.forward]\nurl = '{}'", service.url);
+    let setup = Setup::start_with(Some(&key), &forward).await;
+    assert_eq!(setup.status(&token_with_groups(&key, 6_200)).await, 200);
+    assert_eq!(claims_counts(&service), [1, 0]);
+    assert_eq!(claims_counts(&setup.app), [1]);
+}
+
+/// Starts an HTTP/1 and HTTP/2 server that rejects the claims header with 431, and otherwise returns the
+/// length of the body.
+async fn upload_server() -> std::net::SocketAddr {
+    let respond = async |request: http::Request<hyper::body::Incoming>| {
+        if request.headers().contains_key(CLAIMS) {
+            return http::Response::builder().status(431).body(String::new());
+        }
+        let body = request.into_body().collect().await.unwrap().to_bytes();
+        Ok(http::Response::new(body.len().to_string()))
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            stream.set_nodelay(true).unwrap();
+            spawn(async move {
+                let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+                let service = hyper::service::service_fn(respond);
+                let _ = server.serve_connection(TokioIo::new(stream), service).await;
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn upload_beyond_replay_buffer_survives_rejection_of_claims() {
+    let key = Key::new("one");
+    let issuer = Issuer::start(Some(&key)).await;
+    let app = Backend::always("").await.with_address(upload_server().await);
+    for protocol in ["http1", "http2"] {
+        let routes = issuer
+            .route("a", &app, "")
+            .replace("endpoints", &format!("protocol = '{protocol}'\nendpoints"));
+        let proxy = Proxy::start(&routes).await;
+        let request = http().post(proxy.url("/a")).bearer_auth(token_with_groups(&key, 5_000));
+        let response = request.body(vec![0; 300_000]).send().await.unwrap();
+        assert_eq!(response.text().await.unwrap(), "300000", "{protocol}");
+    }
+}
+
+#[tokio::test]
+async fn websocket_handshake_is_resent_without_rejected_claims() {
+    let key = Key::new("one");
+    let issuer = Issuer::start(Some(&key)).await;
+    let upgrade = "connection: upgrade\r\nupgrade: websocket\r\n";
+    let app = Backend::start(move |request| match request.header(CLAIMS)[..] {
+        [] => Reply::ThenEcho(format!("HTTP/1.1 101 Switching\r\n{upgrade}\r\n").into()),
+        _ => Reply::status("431 Too Large", ""),
+    })
+    .await;
+    let proxy = Proxy::start(&issuer.route("a", &app, "")).await;
+    let token = bearer(&token_with_groups(&key, 6_200));
+    let mut client = RawClient::connect(&proxy.gateway.url).await;
+    client.send(format!("GET /a HTTP/1.1\r\nhost: gw.test\r\n{upgrade}{token}\r\n")).await;
+    assert!(client.read_head().await.starts_with("HTTP/1.1 101"));
+    client.send("echo.").await;
+    assert_eq!(client.read_until(".").await, "echo.");
 }

@@ -40,6 +40,7 @@ mod passthrough;
 mod patch;
 mod patterns;
 mod proxy_protocol;
+mod public_listener;
 mod retries;
 mod rolling_restart;
 mod route_auth;

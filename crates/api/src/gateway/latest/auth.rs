@@ -61,7 +61,8 @@ pub struct JwtAuthSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cookie: Option<String>,
     /// Size limit of `x-quartet-auth-claims`: 0 to 65,536. The upstream receives a larger payload only in
-    /// the token. Default: 6,144.
+    /// the token. Default: the header is sent unless the upstream rejects its size, and with `cookie` only up
+    /// to 8,192.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_claims_bytes: Option<u64>,
     /// Tolerated clock difference for `exp` and `nbf`: 0 to 3,600. Default: 0.

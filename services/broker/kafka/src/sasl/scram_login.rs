@@ -74,7 +74,7 @@ impl ScramLogin {
 
     /// Counts the failure and logs its cause. `candidates` are the tokens with the user's name.
     fn reject_proof(&self, tokens: &TokenVerifier, candidates: &[Caller]) -> Error {
-        if let Err(limited) = tokens.count_failure(Some(self.address)) {
+        if let Err(limited) = tokens.count_user_failure(Some(self.address), &self.user) {
             return denied(ErrorCode::SaslAuthenticationFailed)(limited);
         }
         let has_keys = |caller: &Caller| {

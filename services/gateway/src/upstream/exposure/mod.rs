@@ -1,25 +1,37 @@
 //! Keeps a public listener from exposing a Quartet service that relies on being on loopback.
 //!
-//! A service without authentication starts only on loopback, unless it is `insecure`. Before the gateway
-//! forwards a [public](Audience::Public) request over loopback, it therefore probes the endpoint without
-//! credentials. The probes also work with earlier releases and with etcd.
+//! A service without authentication starts only on loopback, unless it is `insecure`. The gateway marks
+//! each [public](Audience::Public) request that it sends over loopback, and such a service rejects it.
+//!
+//! etcd and the services before 0.4.0 ignore the mark, so the gateway also probes a service without
+//! credentials. It must not probe a user's application, which may never respond to an unknown path:
+//!
+//! | Endpoint | Probed |
+//! | --- | --- |
+//! | Configured or registered as a service | Before a request |
+//! | Its response has `x-quartet-node` | Before that response is passed on |
+//! | It has not yet responded like an application | Before a write to the [API of a service](service_api) |
+//! | Any other | Never |
 //!
 //! **Invariant:** the result that a service authenticates its clients applies only to connections that
 //! were open before the probe started. A service that restarts without its tokens file is probed again.
 
+mod service_api;
+
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use api::headers::{INSECURE, NODE};
+use api::headers::{INSECURE, NODE, PUBLIC};
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use http::header::HOST;
 use http::response::Parts;
-use http::{Method, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, request};
 use resilience::{Clock as _, SystemClock};
 use tokio::sync::Mutex;
 
-use super::address::Address;
+use super::address::{Address, host_and_port};
 use super::health_check::background_request;
 use super::pool::http2::{self, Sharing};
 use super::pool::{CheckoutError, Freshness, Pool};
@@ -27,10 +39,13 @@ use crate::message::body::full;
 use crate::message::headers::text;
 use crate::message::request_body::RequestBody;
 
+const PUBLIC_HEADER: HeaderName = HeaderName::from_static(PUBLIC);
 const USER_AGENT: &str = "quartet-gateway exposure probe";
 /// Lifetime of a result that can change while the endpoint keeps its connections.
 const SHORT_LIFETIME: Duration = Duration::from_secs(1);
-/// Interval at which an application is probed again, because a service may take over its port.
+/// Timeout of the probe of an endpoint that may be an application.
+const APPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Lifetime of the result for an application, because a service may take over its port.
 const APPLICATION_LIFETIME: Duration = Duration::from_secs(60);
 /// An etcd range request for the key `\0`.
 const ETCD_READ: &str = r#"{"key":"AA==","serializable":true}"#;
@@ -61,7 +76,7 @@ enum EndpointKind {
     Remote,
     /// It is not a Quartet service.
     Application,
-    /// It closed the connection of the probe without a response, as some applications do.
+    /// It did not respond to the probe, like some applications.
     Unidentified,
     /// A service that has a tokens file or is `insecure`. Only a restart changes that.
     Configured,
@@ -69,6 +84,12 @@ enum EndpointKind {
     WithUsers,
     /// A service that serves anonymous clients.
     Unauthenticated,
+}
+
+impl EndpointKind {
+    const fn is_service(self) -> bool {
+        matches!(self, Self::Configured | Self::WithUsers | Self::Unauthenticated)
+    }
 }
 
 /// The result of one probe.
@@ -97,6 +118,10 @@ pub(crate) struct ExposureGuard {
     address: Address,
     /// The endpoint is known to be a service, even if it does not respond like one.
     is_service: bool,
+    /// A successful response has lacked `x-quartet-node`, and no probe has found a service since.
+    is_application: AtomicBool,
+    /// The value of the mark, which is the endpoint's port.
+    port: HeaderValue,
     /// The pool of the requests.
     requests: Pool,
     /// The pool of the probes, whose connections must not make a verdict outdated.
@@ -108,9 +133,12 @@ pub(crate) struct ExposureGuard {
 
 impl ExposureGuard {
     pub(super) fn new(address: Address, is_service: bool, requests: Pool, probes: Pool) -> Self {
+        let (_, port) = host_and_port(&address.authority);
         Self {
             address,
             is_service,
+            is_application: AtomicBool::new(false),
+            port: port.into(),
             requests,
             probes,
             verdict: ArcSwapOption::empty(),
@@ -118,8 +146,52 @@ impl ExposureGuard {
         }
     }
 
+    /// Marks a public request, once its connection is open.
+    pub(crate) fn mark(&self, headers: &mut HeaderMap) {
+        if self.requests.loopback_connections() > 0 {
+            headers.insert(PUBLIC_HEADER, self.port.clone());
+        }
+    }
+
+    /// Returns true if a public request may be sent only after [`Self::check`].
+    pub(crate) fn delays_request(&self, head: &request::Parts, now: Instant) -> bool {
+        self.may_reach_service(head) && !self.is_cleared(now)
+    }
+
+    /// Records the response to a public request. Returns true if the client may receive it only after
+    /// [`Self::check`].
+    pub(crate) fn delays_response<B>(&self, response: &Response<B>, now: Instant) -> bool {
+        if self.is_service || self.requests.loopback_connections() == 0 {
+            return false;
+        }
+        if chassis::find_header(response.headers(), NODE).is_some() {
+            if self.last_kind() == Some(EndpointKind::Unidentified) {
+                // It may be a service that was stalled during the probe.
+                self.verdict.store(None);
+            }
+            return !self.is_cleared(now);
+        }
+        // A service's HTTP library may reject a request without that header, so an error proves nothing.
+        if response.status().as_u16() < 400 && !self.is_application.load(Relaxed) {
+            self.is_application.store(true, Relaxed);
+        }
+        false
+    }
+
+    fn may_reach_service(&self, head: &request::Parts) -> bool {
+        if self.is_service {
+            return true;
+        }
+        if self.last_kind().is_some_and(EndpointKind::is_service) {
+            // An application may have taken over the port, so other requests get the chance to show that.
+            let is_write = !head.method.is_safe() && !self.is_application.load(Relaxed);
+            return is_write || service_api::contains(head);
+        }
+        !self.is_application.load(Relaxed) && service_api::has_effect(head)
+    }
+
     /// Returns true if every open connection may carry a public request without another probe.
-    pub(crate) fn is_cleared(&self, now: Instant) -> bool {
+    fn is_cleared(&self, now: Instant) -> bool {
         let kind = self.current(self.requests.loopback_connections(), now);
         kind.is_some_and(|kind| kind != EndpointKind::Unauthenticated)
     }
@@ -143,6 +215,10 @@ impl ExposureGuard {
         self.probes.resolves_to_loopback().await.unwrap_or(true)
     }
 
+    fn last_kind(&self) -> Option<EndpointKind> {
+        self.verdict.load().as_ref().map(|verdict| verdict.kind)
+    }
+
     fn current(&self, connections: u64, now: Instant) -> Option<EndpointKind> {
         let verdict = self.verdict.load();
         let verdict = verdict.as_ref().filter(|verdict| verdict.is_current(connections, now))?;
@@ -156,6 +232,9 @@ impl ExposureGuard {
         let kind = if is_loopback { self.classify().await } else { Ok(EndpointKind::Remote) };
         self.probes.clear();
         let kind = kind?;
+        if kind.is_service() {
+            self.is_application.store(false, Relaxed);
+        }
         let verdict = Verdict { kind, connections, at: SystemClock.now() };
         let previous = self.verdict.swap(Some(Arc::new(verdict)));
         let is_new = previous.is_none_or(|previous| previous.kind != kind);
@@ -170,7 +249,20 @@ impl ExposureGuard {
     }
 
     async fn classify(&self) -> Result<EndpointKind, CheckoutError> {
-        let liveness = match self.send(Method::HEAD, "/livez", "").await {
+        let sending = self.send(Method::HEAD, "/livez", "");
+        let liveness = if self.is_service || self.last_kind().is_some_and(EndpointKind::is_service)
+        {
+            sending.await
+        } else {
+            match tokio::time::timeout(APPLICATION_TIMEOUT, sending).await {
+                Ok(result) => result,
+                Err(_) if self.is_application.load(Relaxed) => {
+                    return Ok(EndpointKind::Application);
+                }
+                Err(_) => return Ok(EndpointKind::Unidentified),
+            }
+        };
+        let liveness = match liveness {
             Err(CheckoutError::Probe) if !self.is_service => return Ok(EndpointKind::Unidentified),
             result => result?,
         };
