@@ -1,6 +1,6 @@
 # Scrapes the coordinators and every Quartet service that is registered with them.
 # Replace `coordinator-1` to `coordinator-3` with your hosts. If the services require tokens, uncomment the
-# `authorization` lines and use a token with the `read` role (docs/operations/security.md).
+# `authorization` lines and use a token with the `observe` role (docs/operations/security.md).
 # Keep `type: Bearer`: without it, service discovery in Prometheus 2.42 sends the token without a scheme and is rejected.
 global:
   scrape_interval: 15s

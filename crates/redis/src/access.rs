@@ -18,6 +18,8 @@ pub(crate) struct Context {
 pub struct Access {
     pub(crate) may_read: bool,
     may_write: bool,
+    /// True if `may_read` does not extend to scripts.
+    reads_passively: bool,
     /// The allowed key prefixes, in order. No prefix starts with another.
     pub(crate) prefixes: Vec<Bytes>,
 }
@@ -40,7 +42,26 @@ impl Access {
             // Every key starts with the empty prefix.
             prefixes.push(Bytes::new());
         }
-        Self { may_read, may_write, prefixes }
+        Self { may_read, may_write, reads_passively: false, prefixes }
+    }
+
+    /// Makes the permission to read that of the role `observe`, which allows no script.
+    #[must_use]
+    pub fn with_passive_reads(self) -> Self {
+        Self { reads_passively: true, ..self }
+    }
+
+    /// Fails unless the connection may load scripts and run read-only ones.
+    pub(crate) fn require_scripts(&self, command: &str) -> Result<()> {
+        if self.may_write {
+            return Ok(());
+        }
+        if self.reads_passively {
+            return Err(Error::fatal(format_args!(
+                "NOPERM the role `observe` allows no scripts; '{command}' needs the role `read`"
+            )));
+        }
+        self.require(Role::Read, command)
     }
 
     /// Fails unless the connection has `role`, which `command` needs.

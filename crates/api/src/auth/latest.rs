@@ -1,5 +1,5 @@
-//! The current format of the token file, which adds rate limits and the role `archive` to the
-//! released one.
+//! The current format of the token file, which adds rate limits and the roles `archive` and
+//! `observe` to the released one.
 //!
 //! ```toml
 //! [rate_limits.default]
@@ -109,13 +109,17 @@ pub enum TokenRole {
     Admin,
     /// Download the base backups and the changes of a continuous backup, which cover all names.
     Archive,
+    /// See what [`Role::Read`] shows, but join no queue group, reply to no request, run no script and
+    /// hold no lease.
+    Observe,
 }
 
 impl TokenRole {
     /// All roles.
-    pub const ALL: &[Self] = &[Self::Read, Self::Write, Self::Consume, Self::Admin, Self::Archive];
+    pub const ALL: &[Self] =
+        &[Self::Read, Self::Write, Self::Consume, Self::Admin, Self::Archive, Self::Observe];
 
-    /// Returns the corresponding [`Role`], which `archive` does not have.
+    /// Returns the corresponding [`Role`], which `archive` and `observe` do not have.
     #[must_use]
     pub const fn to_role(self) -> Option<Role> {
         match self {
@@ -123,14 +127,17 @@ impl TokenRole {
             Self::Write => Some(Role::Write),
             Self::Consume => Some(Role::Consume),
             Self::Admin => Some(Role::Admin),
-            Self::Archive => None,
+            Self::Archive | Self::Observe => None,
         }
     }
 
     /// Returns the name of the role in the token file.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        self.to_role().map_or("archive", Role::as_str)
+        match self {
+            Self::Observe => "observe",
+            _ => self.to_role().map_or("archive", Role::as_str),
+        }
     }
 }
 

@@ -74,10 +74,40 @@ impl Caller {
         self.name().map(Principal::Token)
     }
 
-    /// Returns true if the caller has `role`, regardless of its prefixes.
+    /// Returns true if the caller has `role`, regardless of its prefixes. The role `observe` counts
+    /// as `read`, so an operation that does more than look also checks [`Self::may_act`].
     #[must_use]
     pub fn has(&self, role: Role) -> bool {
         self.0.as_ref().is_none_or(|grant| grant.has(role))
+    }
+
+    /// Returns true if the caller may read only because it has the role `observe`.
+    #[must_use]
+    pub fn reads_passively(&self) -> bool {
+        self.0.as_ref().is_some_and(|grant| grant.reads_passively)
+    }
+
+    /// Returns true if the caller has the role `observe`, and no other one except `archive`.
+    #[must_use]
+    pub fn is_observer(&self) -> bool {
+        self.reads_passively() && !self.has(Role::Write) && !self.has(Role::Consume)
+    }
+
+    /// Authorizes an operation that every role but `observe` allows. `action` follows "cannot" in the
+    /// error.
+    ///
+    /// # Errors
+    ///
+    /// 403 for an [observer](Self::is_observer).
+    pub fn may_act(&self, action: &str) -> Result<(), Problem> {
+        if !self.is_observer() {
+            return Ok(());
+        }
+        let token = self.name().unwrap_or_default();
+        let detail = format!(
+            "token `{token}` cannot {action} with the role `observe`; use a token with another role"
+        );
+        Err(Problem::new(Code::Forbidden, detail))
     }
 
     /// Returns true if the caller has the role `archive`, or `admin` without a prefix restriction.

@@ -17,9 +17,11 @@ use crate::mutex::lock;
 #[derive(Debug)]
 pub struct Grant {
     pub(super) name: String,
-    /// The roles besides `archive`.
+    /// The roles besides `archive`. `observe` is listed as `read`.
     pub(super) roles: Vec<Role>,
     has_archive_role: bool,
+    /// True if the token may read only because it has the role `observe`.
+    pub(super) reads_passively: bool,
     pub(super) prefixes: Vec<String>,
     digest: [u8; 32],
     /// The SCRAM keys, in the order of their lines.
@@ -41,6 +43,7 @@ impl Grant {
         self.digest == other.digest
             && other.roles.iter().all(|role| self.has(*role))
             && (self.may_archive() || !other.may_archive())
+            && (!self.reads_passively || other.reads_passively || !other.has(Role::Read))
             && other.prefixes.iter().all(is_covered)
             && (self.prefixes.is_empty() || !other.prefixes.is_empty())
     }
@@ -214,7 +217,9 @@ fn grant(entry: TokenEntry) -> Result<Grant, &'static str> {
         return Err("`name` must not be empty");
     }
     if roles.is_empty() {
-        return Err("`roles` must list at least one of read, write, consume, admin and archive");
+        return Err(
+            "`roles` must list at least one of observe, read, write, consume, admin and archive",
+        );
     }
     if prefixes.iter().any(String::is_empty) {
         return Err("a prefix must not be empty; omit `prefixes` to allow all names");
@@ -223,7 +228,13 @@ fn grant(entry: TokenEntry) -> Result<Grant, &'static str> {
     if has_archive_role && !prefixes.is_empty() {
         return Err("the role `archive` covers all names; omit `prefixes`");
     }
-    let roles = roles.into_iter().filter_map(TokenRole::to_role).collect();
+    let reads_passively = roles.contains(&TokenRole::Observe)
+        && !roles.contains(&TokenRole::Read)
+        && !roles.contains(&TokenRole::Admin);
+    let mut roles: Vec<Role> = roles.into_iter().filter_map(TokenRole::to_role).collect();
+    if reads_passively {
+        roles.push(Role::Read);
+    }
     let digest = digest(&sha256).ok_or("`sha256` must be 64 hex digits")?;
     let expires_ms = expires.as_deref().map(parse_expiry_ms).transpose()?;
     let revoked = CancellationToken::new();
@@ -231,6 +242,7 @@ fn grant(entry: TokenEntry) -> Result<Grant, &'static str> {
         name,
         roles,
         has_archive_role,
+        reads_passively,
         prefixes,
         digest,
         scram: Vec::new(),
@@ -292,6 +304,8 @@ mod tests {
             ("qt_a", "roles = ['admin']", false),
             ("qt_a", "roles = ['write']\nprefixes = ['app/']", true),
             ("qt_a", "roles = ['read']\nprefixes = ['app/a']", true),
+            ("qt_a", "roles = ['observe']", true),
+            ("qt_a", "roles = ['observe', 'read']", false),
             ("qt_a", &expiring, true),
             ("qt_b", before, true),
         ] {

@@ -24,9 +24,9 @@ pub(crate) enum TokenCommand {
     New {
         /// Name of the token's holder, shown in logs. It is also the user name for SCRAM.
         name: String,
-        /// Roles to grant (comma-separated): read, write, consume (receive and settle messages),
-        /// admin (everything, including managing topics, queues and routes) or archive (only
-        /// `quartet backup run`).
+        /// Roles to grant (comma-separated): observe (only look, for dashboards), read, write,
+        /// consume (receive and settle messages), admin (everything, including managing topics,
+        /// queues and routes) or archive (only `quartet backup run`).
         #[arg(long = "role", required = true, value_delimiter = ',', value_name = "ROLE",
               value_parser = role)]
         roles: Vec<TokenRole>,
@@ -82,7 +82,7 @@ pub(crate) struct RateLimitArgs {
 
 fn role(text: &str) -> Result<TokenRole, String> {
     let parsed = TokenRole::ALL.iter().copied().find(|role| role.as_str() == text);
-    parsed.ok_or_else(|| "expected read, write, consume, admin or archive".to_owned())
+    parsed.ok_or_else(|| "expected observe, read, write, consume, admin or archive".to_owned())
 }
 
 pub(crate) fn run(command: TokenCommand, output: Output) -> anyhow::Result<()> {

@@ -43,7 +43,6 @@ mod without_lua;
 
 use bytes::Bytes;
 
-use crate::access::Role;
 use crate::arguments::Arity::AtLeast;
 use crate::arguments::{Arguments, Arity};
 use crate::commands::Kind;
@@ -125,10 +124,8 @@ impl ScriptCall {
         keyspace: &mut Keyspace<'_>,
     ) -> Result<Reply> {
         let name = self.command.name;
-        // Either role allows a read-only script. The engine requires `write` for any other.
-        if keyspace.context.access.require(Role::Write, name).is_err() {
-            keyspace.context.access.require(Role::Read, name)?;
-        }
+        // The engine also requires `write` for a script that is not read-only.
+        keyspace.context.access.require_scripts(name)?;
         let Some(engine) = engine else {
             return Err(Error::generic("scripts are turned off by the setting redis.scripts"));
         };

@@ -70,7 +70,9 @@ impl Coordinator {
                 let all = Permission { kind: PermissionKind::ReadWrite, range: KeyRange::all() };
                 ConsulAuthor::Granted(vec![all])
             }
-            Subject::Granted(granted) => ConsulAuthor::Granted(granted.permissions.clone()),
+            Subject::Granted(granted) | Subject::Observer(granted) => {
+                ConsulAuthor::Granted(granted.permissions.clone())
+            }
             Subject::Rejected(denied) => return Err(Failure::Denied(*denied)),
             Subject::Certificate(name) => ConsulAuthor::Certificate(name.to_string()),
         })

@@ -107,7 +107,11 @@ impl Coordinator {
     /// Returns true if requests need credentials, because of the store's users or a tokens file.
     #[must_use]
     pub fn requires_auth(&self) -> bool {
-        self.is_auth_enabled() || matches!(self.subject, Subject::Granted(_) | Subject::Rejected(_))
+        self.is_auth_enabled()
+            || matches!(
+                self.subject,
+                Subject::Granted(_) | Subject::Observer(_) | Subject::Rejected(_)
+            )
     }
 
     /// Fails unless the caller may read every key in the range.
@@ -156,8 +160,19 @@ impl Coordinator {
     /// Fails unless the client has valid credentials and may write every key of the lease.
     pub(crate) fn may_renew(&self, store: &Store, id: LeaseId) -> Result<(), Failure> {
         self.user(store)?;
+        self.may_use_leases()?;
         let Some(lease) = store.leases.get(id) else { return Ok(()) };
         self.authorize(store, |identity| store.auth.check_lease(identity, Access::Write, lease))
+    }
+
+    /// Fails for an observer. Any other client may grant, renew and revoke a lease that has no keys.
+    fn may_use_leases(&self) -> Result<(), Failure> {
+        let Subject::Observer(granted) = &self.subject else { return Ok(()) };
+        chassis::auth::set_missing_permission(format!(
+            "token `{}` cannot use leases with the role `observe`; use a token with another role",
+            granted.name
+        ));
+        Err(Failure::Denied(Denied::Forbidden))
     }
 
     fn authorize(
@@ -468,9 +483,12 @@ impl Coordinator {
         let mut author = match &self.subject {
             Subject::Token(token) => Author::Token(token.digest_at(self.now_ms())),
             Subject::Node => Author::Node,
-            Subject::Granted(_) | Subject::Rejected(_) => {
+            Subject::Granted(_) | Subject::Observer(_) | Subject::Rejected(_) => {
                 let store = self.recent().await;
                 self.authorize(&store, |identity| store.check_command_as(identity, &command))?;
+                if !command.is_txn() {
+                    self.may_use_leases()?;
+                }
                 Author::Node
             }
             Subject::Certificate(name) if self.is_auth_enabled() => Author::Certificate(name),

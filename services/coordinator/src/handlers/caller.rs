@@ -12,7 +12,7 @@ use chassis::problem::Problem;
 use super::App;
 use super::permissions::{granted, granted_for_consul};
 use crate::authn;
-use crate::store::{Denied, KeyRange, LoginToken, Subject};
+use crate::store::{Denied, Granted, KeyRange, LoginToken, Subject};
 
 /// Extractor that authenticates a native API request and yields the [`App`] acting for its client.
 ///
@@ -47,7 +47,7 @@ impl FromRequestParts<App> for Peer {
 pub(super) fn actor(app: &App, parts: &Parts) -> Subject {
     let bearer = chassis::Caller::of(&parts.extensions);
     if bearer.is_known() {
-        return Subject::Granted(Arc::new(granted(&bearer)));
+        return file_subject(&bearer, granted(&bearer));
     }
     let token = login_token(&parts.headers);
     // While the store has no authentication, a certificate must not bypass the tokens file.
@@ -65,13 +65,18 @@ pub(super) fn actor(app: &App, parts: &Parts) -> Subject {
 pub(super) fn consul_actor(app: &App, parts: &Parts) -> Subject {
     let bearer = chassis::Caller::of(&parts.extensions);
     if bearer.is_known() {
-        return Subject::Granted(Arc::new(granted_for_consul(&bearer)));
+        return file_subject(&bearer, granted_for_consul(&bearer));
     }
     // The certificate of a forwarded request is that of the other datacenter, not of its client.
     if parts.headers.contains_key(api::headers::FORWARDED_BY) {
         return store_subject(app, login_token(&parts.headers));
     }
     actor(app, parts)
+}
+
+fn file_subject(bearer: &chassis::Caller, granted: Granted) -> Subject {
+    let granted = Arc::new(granted);
+    if bearer.is_observer() { Subject::Observer(granted) } else { Subject::Granted(granted) }
 }
 
 /// A node with a tokens file never acts for an anonymous client.

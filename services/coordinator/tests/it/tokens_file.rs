@@ -12,6 +12,8 @@ async fn start() -> (Server, NamedTempFile) {
     let tokens = [
         token_entry("admin", "roles = ['admin']"),
         token_entry("plain", "roles = ['read', 'write']"),
+        token_entry("reader", "roles = ['read']"),
+        token_entry("screen", "roles = ['observe']"),
         token_entry("short", "roles = ['read', 'write']\nprefixes = ['q']"),
         token_entry("service", "roles = ['read', 'write']\nprefixes = ['quartet/']"),
     ];
@@ -189,4 +191,23 @@ async fn idempotency_key_is_scoped_to_token_name_or_user() {
     assert_eq!(std::collections::BTreeSet::from_iter(&first).len(), 4, "{first:?}");
     assert_eq!(grant("plain").await, first[0]);
     assert_eq!(grant(&login("plain").await).await, first[2]);
+}
+
+#[tokio::test]
+async fn observer_reads_keys_and_cannot_use_leases() {
+    let (server, _file) = start().await;
+    let range = json!({ "key": b64("a") });
+    for (line, body, status) in [
+        ("POST /v3/kv/range", range.clone(), 200),
+        ("POST /v3/kv/txn", json!({ "success": [{ "request_range": range }] }), 200),
+        ("POST /v3/lease/grant", json!({ "ID": 7, "TTL": 600 }), 403),
+        ("GET /v1/leases/7", json!({}), 200),
+        ("POST /v1/leases/7/keepalive", json!({}), 403),
+        ("POST /v1/leases/7/keepalive", json!({ "ttl_seconds": 900 }), 403),
+        ("POST /v3/lease/revoke", json!({ "ID": 7 }), 403),
+    ] {
+        assert_eq!(send(&server, "screen", line, &body).await.status, status, "{line}");
+        assert_eq!(send(&server, "reader", line, &body).await.status, 200, "{line}");
+    }
+    assert_eq!(send(&server, "screen", "PUT /v1/kv/a", &json!(1)).await.status, 403);
 }

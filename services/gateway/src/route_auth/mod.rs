@@ -20,9 +20,9 @@ use api::problem::Code;
 use chassis::auth::TokenVerifier;
 use chassis::problem::Problem;
 use chassis::rate_limit::RateLimits;
+use http::Response;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
-use http::{Method, Response};
 use ipnet::IpNet;
 
 use self::credentials::Credential;
@@ -34,6 +34,7 @@ pub(crate) use self::key_cache::KeyCaches;
 pub(crate) use self::remote::Remote;
 use crate::message::body::BoxBody;
 use crate::message::claims::OptionalClaims;
+use crate::message::headers::upgrade_of;
 use crate::message::headers::{Downstream, Pseudonym, is_identity, remove_all};
 use crate::message::trusted_proxies::parse_network;
 use crate::upstream::Upstreams;
@@ -184,7 +185,7 @@ impl Checks {
         let jwt = if is_jwt { self.jwt.as_ref() } else { None };
         let identity = match jwt {
             Some(jwt) => jwt.verify(token, context).await?,
-            None => self.check_quartet_token(token, &head.method, context)?,
+            None => self.check_quartet_token(token, head, context)?,
         };
         if let Some(name) = cookie
             && let Credential::Bearer(token) = credential
@@ -202,7 +203,7 @@ impl Checks {
     fn check_quartet_token(
         &self,
         token: &str,
-        method: &Method,
+        head: &Parts,
         context: &AuthContext<'_>,
     ) -> Result<Identity, Problem> {
         let Some(verifier) = context.tokens else {
@@ -210,9 +211,13 @@ impl Checks {
             return Err(Problem::new(Code::Unavailable, detail));
         };
         let caller = verifier.verify(token, context.client)?;
-        let default_role = if method.is_safe() { Role::Read } else { Role::Write };
+        let default_role = if head.method.is_safe() { Role::Read } else { Role::Write };
         let role = self.tokens.as_ref().and_then(|tokens| tokens.role).unwrap_or(default_role);
         caller.may(role, context.route)?;
+        // The client of an upgraded connection can send anything.
+        if !head.method.is_safe() || upgrade_of(&head.headers).is_some() {
+            caller.may_act("send data to an application")?;
+        }
         let mut identity = Identity::new("token");
         if let Some(name) = caller.name() {
             identity.set_text(identity::SUBJECT, name);

@@ -87,6 +87,11 @@ impl FromRequestParts<Dashboard> for PageContext {
 }
 
 impl PageContext {
+    /// Returns true if pages show the forms that change something.
+    pub(super) fn shows_actions(&self) -> bool {
+        !self.caller.is_observer()
+    }
+
     /// Returns a fetcher for requests to individual nodes with the user's token.
     pub(super) fn fetcher(&self) -> Fetcher {
         self.dashboard.fetcher.with_authorization(self.authorization.clone())

@@ -42,12 +42,14 @@ pub(super) async fn list(
         h1 { "Live subjects" }
         (pager.filter_form("Pattern contains", &Markup::default()))
         (live("subscriptions", "Subscriptions by pattern", &content))
-        h2 { "Publish a message" }
-        form method="post" action=(PAGE) {
-            label { "Message" textarea name="data" rows="3" {} }
-            div.row {
-                label { "Subject" input name="subject" required autocomplete="off"; }
-                button { "Publish" }
+        @if context.shows_actions() {
+            h2 { "Publish a message" }
+            form method="post" action=(PAGE) {
+                label { "Message" textarea name="data" rows="3" {} }
+                div.row {
+                    label { "Subject" input name="subject" required autocomplete="off"; }
+                    button { "Publish" }
+                }
             }
         }
     };

@@ -39,12 +39,14 @@ pub(super) async fn page(
         h1 { "Transactions" }
         (pager.filter_form("ID or topic contains", &Markup::default()))
         (live("transactions", "Open transactions of Kafka producers, oldest first", &content))
-        h2 { "Abort a transaction" }
-        form.row method="post" action={ (PATH) "/abort" } {
-            label { "Transactional ID" input name="id" size="30" required; }
-            button { "Abort" }
+        @if context.shows_actions() {
+            h2 { "Abort a transaction" }
+            form.row method="post" action={ (PATH) "/abort" } {
+                label { "Transactional ID" input name="id" size="30" required; }
+                button { "Abort" }
+            }
+            p.quiet { "An abort discards the transaction's records and fences its producer." }
         }
-        p.quiet { "An abort discards the transaction's records and fences its producer." }
     };
     Ok(render_page("Transactions", &flash, &main))
 }

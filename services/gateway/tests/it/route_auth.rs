@@ -198,3 +198,20 @@ async fn response_of_route_counts_against_byte_rate_of_token() {
     }
     assert_eq!(backend.received().len(), 1);
 }
+
+#[tokio::test]
+async fn observer_cannot_post_or_upgrade_on_route_that_needs_read() {
+    let backend = Backend::always("ok").await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), token_entry("screen", "roles = ['observe']")).unwrap();
+    let routes = route("app", "/app", &backend, "auth.tokens = { role = 'read' }");
+    let tokens_file = file.path().to_str().unwrap().to_owned();
+    let proxy = Proxy::start_with(&routes, |config, _| config.auth.tokens_file = tokens_file).await;
+
+    let observer = "authorization: Bearer screen\r\n";
+    assert_eq!(proxy.status("/app", observer).await, 200);
+    let upgrade = format!("{observer}connection: upgrade\r\nupgrade: websocket\r\n");
+    assert_eq!(proxy.status("/app", &upgrade).await, 403);
+    let write = http().post(proxy.url("/app")).bearer_auth("screen").send().await.unwrap();
+    assert_eq!(write.status(), 403);
+}

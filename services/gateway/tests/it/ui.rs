@@ -115,3 +115,19 @@ async fn login_token_is_stored_in_cookie_and_forwarded_to_services() {
     assert_eq!(backend.only_request().header("authorization"), [format!("Bearer {TOKEN}")]);
     assert_eq!(page("quartet-token=guessed").await.unwrap().status(), 401);
 }
+
+#[tokio::test]
+async fn observer_sees_page_without_its_actions() {
+    let backend = broker().await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let entry = |role| chassis::testing::token_entry(role, &format!("roles = ['{role}']"));
+    std::fs::write(file.path(), entry("observe") + &entry("admin")).unwrap();
+    let path = file.path().to_str().unwrap().to_owned();
+    let gateway = gateway_with(&[&backend], |config| config.auth.tokens_file = path).await;
+    for (token, has_actions) in [("observe", false), ("admin", true)] {
+        let request = http().get(format!("{}/ui/queues", gateway.url)).bearer_auth(token);
+        let page = request.send().await.unwrap().text().await.unwrap();
+        assert!(page.contains("jobs"), "{page}");
+        assert_eq!(page.contains(r#"method="post""#), has_actions, "{page}");
+    }
+}

@@ -47,7 +47,8 @@ struct Client {
 }
 
 fn access(caller: &Caller) -> Access {
-    Access::new(caller.has(Role::Read), caller.has(Role::Write), caller.prefixes())
+    let access = Access::new(caller.has(Role::Read), caller.has(Role::Write), caller.prefixes());
+    if caller.reads_passively() { access.with_passive_reads() } else { access }
 }
 
 impl Client {

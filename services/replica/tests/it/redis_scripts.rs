@@ -126,3 +126,28 @@ async fn role_read_allows_only_scripts_that_cannot_delay_writes() {
         .await;
     node.stop().await;
 }
+
+#[tokio::test]
+async fn role_observe_reads_keys_and_runs_no_script() {
+    let tokens_file = tempfile::NamedTempFile::new().unwrap();
+    let tokens = token_entry("screen", "roles = ['observe']")
+        + &token_entry("app", "roles = ['observe', 'write']");
+    std::fs::write(&tokens_file, tokens).unwrap();
+    let path = tokens_file.path().to_str().unwrap().to_owned();
+    let node = RedisNode::start_with(|config| config.auth.tokens_file = path).await;
+    let mut client = node.connect().await;
+    client.expect(&[("AUTH app", "+OK")]).await;
+    let flagged = load(&mut client, NO_WRITES).await;
+    client
+        .expect(&[
+            ("AUTH screen", "+OK"),
+            ("GET a", "$-1"),
+            ("SET a 1", "-NOPERM"),
+            ("XREADGROUP GROUP g c STREAMS s >", "-NOPERM"),
+            (&format!("EVAL_RO {READ} 0"), "-NOPERM"),
+            (&format!("EVALSHA {flagged} 0"), "-NOPERM"),
+            (&format!("SCRIPT LOAD {READ}"), "-NOPERM"),
+        ])
+        .await;
+    node.stop().await;
+}

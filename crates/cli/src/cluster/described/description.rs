@@ -204,7 +204,7 @@ impl TokenGrant {
         ensure!(name != SERVICES_TOKEN, "the name is reserved for the services' own token");
         ensure!(
             !self.roles.is_empty(),
-            "`roles` is empty; use read, write, consume, admin or archive"
+            "`roles` is empty; use observe, read, write, consume, admin or archive"
         );
         ensure!(self.prefixes.iter().all(|prefix| !prefix.is_empty()), "a prefix is empty");
         Ok(())

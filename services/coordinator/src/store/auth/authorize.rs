@@ -23,6 +23,8 @@ pub(crate) enum Subject {
     Node,
     /// A client with a token from this node's tokens file.
     Granted(Arc<Granted>),
+    /// Like `Granted`, for a token that only has the role `observe`. It may not use leases.
+    Observer(Arc<Granted>),
     /// A client without the credentials that this node requires.
     Rejected(Denied),
 }
@@ -98,7 +100,9 @@ impl Auth {
             Subject::Token(token) => Author::Token(token.digest_at(now_ms)),
             Subject::Certificate(name) => Author::Certificate(name),
             Subject::Node => Author::Node,
-            Subject::Granted(granted) => return Ok(Identity::Granted(granted)),
+            Subject::Granted(granted) | Subject::Observer(granted) => {
+                return Ok(Identity::Granted(granted));
+            }
             Subject::Rejected(denied) => return Err(*denied),
         };
         self.identify_author(author, now_ms)
@@ -129,7 +133,7 @@ impl Auth {
     ) -> Result<Option<&str>, Denied> {
         match subject {
             Subject::Rejected(denied) => Err(*denied),
-            Subject::Node | Subject::Granted(_) => Ok(None),
+            Subject::Node | Subject::Granted(_) | Subject::Observer(_) => Ok(None),
             _ if !self.enabled => Ok(None),
             Subject::Anonymous => Err(Denied::NoToken),
             Subject::Token(token) => self.user_of_token(token.digest_at(now_ms), now_ms).map(Some),

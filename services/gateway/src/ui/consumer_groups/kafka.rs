@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::broker::{CONSUMER_GROUPS, ConsumerGroup, GroupMember, GroupOffset};
 use api::problem::Code;
 use axum::response::Response;
+use chassis::Caller;
 use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
 use http::{Method, Uri};
@@ -100,7 +101,7 @@ pub(in crate::ui) async fn page(
         (live("group", "Kafka group", &summary))
         (live("members", "Members", &member_table(&group.members)))
         (live("offsets", "Partitions", &partition_table(&group, &row.page, &pager)))
-        @if !row.topics.is_empty() {
+        @if context.shows_actions() && !row.topics.is_empty() {
             h2 { "Reset offsets" }
             form.row method="post" action="/ui/consumer-groups/kafka/reset" {
                 input type="hidden" name="group" value=(escaped(&name));
@@ -193,7 +194,7 @@ fn member_name(member: &GroupMember) -> Markup {
 /// Renders the groups that read a topic, for the page of that topic.
 pub(in crate::ui) async fn topic_section(context: &PageContext, topic: &str) -> Markup {
     match source::kafka_groups(context).await {
-        Ok(groups) => section(topic, &groups),
+        Ok(groups) => section(&context.caller, topic, &groups),
         Err(problem) => section_around(&html! { p.problem { (problem.details().detail) } }),
     }
 }
@@ -202,7 +203,7 @@ fn section_around(content: &Markup) -> Markup {
     live("consumer-groups", "Kafka consumer groups", content)
 }
 
-fn section(topic: &str, groups: &[ConsumerGroup]) -> Markup {
+fn section(caller: &Caller, topic: &str, groups: &[ConsumerGroup]) -> Markup {
     let groups: Vec<_> = groups.iter().filter(|group| topics(group).contains(&topic)).collect();
     if groups.is_empty() {
         return section_around(&html! { p.quiet { "No Kafka group reads this topic." } });
@@ -219,12 +220,14 @@ fn section(topic: &str, groups: &[ConsumerGroup]) -> Markup {
     };
     html! {
         (section_around(&table))
-        form.row method="post" action={ (paths::topic(topic)) "/reset" } {
-            label {
-                "Group"
-                select name="group" { @for group in shown { @let name = escaped(group.name.as_bytes()); option value=(name) { (name) } } }
+        @if !caller.is_observer() {
+            form.row method="post" action={ (paths::topic(topic)) "/reset" } {
+                label {
+                    "Group"
+                    select name="group" { @for group in shown { @let name = escaped(group.name.as_bytes()); option value=(name) { (name) } } }
+                }
+                (position_fields())
             }
-            (position_fields())
         }
     }
 }
@@ -285,7 +288,7 @@ mod tests {
             "offsets": [offset("a", 5), offset("ab", 7)],
         }]))
         .unwrap();
-        let page = section("a", &groups).into_string();
+        let page = section(&Caller::default(), "a", &groups).into_string();
         assert!(page.contains(">5</td><td>&lt;b&gt; at ::1</td>"), "{page}");
         assert!(section("ab", &groups).into_string().contains(">7</td><td>–</td>"));
         assert!(section("b", &groups).into_string().contains("No Kafka group"));

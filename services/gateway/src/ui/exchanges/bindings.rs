@@ -2,6 +2,7 @@
 
 use api::problem::Code;
 use axum::response::Response;
+use chassis::Caller;
 use chassis::extract::Path;
 use chassis::problem::Problem;
 use client::broker::{Binding, BindingSpec, DestinationType, Exchange, ExchangeType};
@@ -18,7 +19,7 @@ use crate::ui::pager::Pager;
 use crate::ui::{format, notation, paths};
 
 /// Renders the bindings whose source is one exchange.
-pub(super) fn of_exchange(mut bindings: Vec<Binding>, pager: &Pager) -> Markup {
+pub(super) fn of_exchange(caller: &Caller, mut bindings: Vec<Binding>, pager: &Pager) -> Markup {
     bindings.retain(|Binding { spec, .. }| {
         pager.matches(&spec.destination) || pager.matches(&spec.routing_key)
     });
@@ -27,16 +28,18 @@ pub(super) fn of_exchange(mut bindings: Vec<Binding>, pager: &Pager) -> Markup {
     html! {
         @if rows.is_empty() { p.quiet { "No bindings." } } @else {
             table {
-                thead { tr { th { "Destination" } th { "Routing key" } th { "Arguments" } th { "Action" } } }
+                thead { tr { th { "Destination" } th { "Routing key" } th { "Arguments" } @if !caller.is_observer() { th { "Action" } } } }
                 tbody {
                     @for binding in rows {
                         tr data-testid="binding" {
                             td.key { (destination(&binding.spec)) }
                             (selector_cells(&binding.spec))
-                            td {
-                                form method="post" action={ (paths::exchange(&binding.source)) "/unbind" } {
-                                    input type="hidden" name="id" value=(binding.id);
-                                    button.danger { "Unbind" }
+                            @if !caller.is_observer() {
+                                td {
+                                    form method="post" action={ (paths::exchange(&binding.source)) "/unbind" } {
+                                        input type="hidden" name="id" value=(binding.id);
+                                        button.danger { "Unbind" }
+                                    }
                                 }
                             }
                         }
@@ -159,7 +162,8 @@ mod tests {
         });
         let bindings = vec![serde_json::from_value::<Binding>(json).unwrap()];
         let pager = Pager::default();
-        let page = of_queue(&bindings, &pager).into_string() + &of_exchange(bindings, &pager).0;
+        let page = of_queue(&bindings, &pager).into_string()
+            + &of_exchange(&Caller::default(), bindings, &pager).0;
         for text in ["s", "d", "k", "a", "v"] {
             assert!(page.contains(&format!("&lt;{text}&gt;")), "{text} in {page}");
         }

@@ -38,14 +38,16 @@ pub(super) async fn list(
         h1 { "Exchanges" }
         (pager.filter_form("Name contains", &Markup::default()))
         (live("exchanges", "Exchanges by name", &content))
-        h2 { "Create an exchange" }
-        form.row method="post" {
-            label { "New exchange" input name="name" required autocomplete="off"; }
-            label {
-                "Type"
-                select name="type" { @for kind in ["direct", "fanout", "topic", "headers"] { option { (kind) } } }
+        @if context.shows_actions() {
+            h2 { "Create an exchange" }
+            form.row method="post" {
+                label { "New exchange" input name="name" required autocomplete="off"; }
+                label {
+                    "Type"
+                    select name="type" { @for kind in ["direct", "fanout", "topic", "headers"] { option { (kind) } } }
+                }
+                button { "Create" }
             }
-            button { "Create" }
         }
     };
     Ok(render_page("Exchanges", &flash, &main))
@@ -113,11 +115,13 @@ pub(super) async fn detail(
     let main = html! {
         h1 { "Exchange " (notation::name(&name)) }
         (live("settings", "Settings", &settings(&exchange)))
-        (live("bindings", "Bindings", &bindings::of_exchange(list?.bindings, &pager)))
+        (live("bindings", "Bindings", &bindings::of_exchange(&context.caller, list?.bindings, &pager)))
         (pager.filter_form("Destination or key contains", &Markup::default()))
-        h2 { "Add a binding" }
-        (bindings::form(&exchange))
-        @if !exchange.spec.internal { h2 { "Publish a message" } (publish_form(&name)) }
+        @if context.shows_actions() {
+            h2 { "Add a binding" }
+            (bindings::form(&exchange))
+            @if !exchange.spec.internal { h2 { "Publish a message" } (publish_form(&name)) }
+        }
     };
     Ok(render_page(&format!("Exchanges: {name}"), &flash, &main))
 }

@@ -54,7 +54,10 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Response {
     let (survey, groups) = tokio::join!(survey.untraced(), groups);
     let survey = survey.with_routes(routes(dashboard));
     dashboard.roster.reconcile(&survey.nodes);
-    let nodes = inventory::list(&survey, &dashboard.roster.entries(), &dashboard.node);
+    let mut nodes = inventory::list(&survey, &dashboard.roster.entries(), &dashboard.node);
+    for node in &mut nodes {
+        node.is_forgettable &= context.shows_actions();
+    }
     let verdict = verdict::render(survey.findings(), &nodes);
     let rates = Box::pin(rates::render(dashboard, &survey, groups.as_ref())).await;
     let copies = Box::pin(copies::Copies::fetch(&fetcher, &survey.nodes)).untraced();

@@ -79,8 +79,10 @@ pub(super) async fn list(
         h1 { "Queues" }
         (pager.filter_form("Name contains", &Markup::default()))
         (live("queues", "Queues by name", &table))
-        h2 { "Create a queue" }
-        (create)
+        @if context.shows_actions() {
+            h2 { "Create a queue" }
+            (create)
+        }
     };
     Ok(render_page("Queues", &flash, &main))
 }
@@ -120,8 +122,10 @@ pub(super) async fn detail(
         (consumers)
         (routing)
         (live("waiting", "Messages in delivery order", &messages))
-        h2 { "Actions" }
-        (forms(queue))
+        @if context.shows_actions() {
+            h2 { "Actions" }
+            (forms(queue))
+        }
     };
     Ok(render_page(&format!("Queues: {name}"), &flash, &main))
 }

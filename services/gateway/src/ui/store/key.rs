@@ -53,8 +53,10 @@ pub(in crate::ui) async fn page(
         @match &value {
             Value::String(bytes) => {
                 (live("value", "Value", &format::block(&value::text(bytes))))
-                h2 { "Edit the value" }
-                (forms::edit_form(&key, &item, bytes))
+                @if context.shows_actions() {
+                    h2 { "Edit the value" }
+                    (forms::edit_form(&key, &item, bytes))
+                }
             }
             Value::Collection(collection) => {
                 @let is_match = |row: &Row<'_>| row.items.iter().any(|item| pager.matches(&escaped(item)));
@@ -73,9 +75,11 @@ pub(in crate::ui) async fn page(
                 }
             }
         }
-        h2 { "Expire or delete" }
-        (forms::ttl_form(&key))
-        (forms::delete_form(&key))
+        @if context.shows_actions() {
+            h2 { "Expire or delete" }
+            (forms::ttl_form(&key))
+            (forms::delete_form(&key))
+        }
     };
     Ok(render_page(&format!("Replica keys: {name}"), &flash, &main))
 }

@@ -68,8 +68,10 @@ pub(in crate::ui) async fn page(
             button { "Filter" }
         }
         (content)
-        h2 { "Set a key" }
-        (forms::set_form(prefix.database))
+        @if context.shows_actions() {
+            h2 { "Set a key" }
+            (forms::set_form(prefix.database))
+        }
     };
     let mut response = render_page("Replica keys", &flash, &main);
     if keys.is_err() {

@@ -38,11 +38,13 @@ pub(in crate::ui) async fn page(
         h1 { "Topics" }
         (pager.filter_form("Name contains", &Markup::default()))
         (live("topics", "Topics by name", &content))
-        h2 { "Create a topic" }
-        form.row method="post" {
-            label { "New topic" input name="name" required autocomplete="off"; }
-            label { "Partitions" input name="partitions" type="number" min="1" max=(api::broker::MAX_PARTITIONS) value="1"; }
-            button { "Create" }
+        @if context.shows_actions() {
+            h2 { "Create a topic" }
+            form.row method="post" {
+                label { "New topic" input name="name" required autocomplete="off"; }
+                label { "Partitions" input name="partitions" type="number" min="1" max=(api::broker::MAX_PARTITIONS) value="1"; }
+                button { "Create" }
+            }
         }
         (limits)
     };

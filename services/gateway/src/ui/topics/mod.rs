@@ -97,7 +97,8 @@ pub(super) async fn detail(
         h1 { "Topic " (topic.name) }
         nav.tabs aria-label="Sections" {
             a href="#settings" { "Settings" } a href="#partitions" { "Partitions" } a href="#subscriptions" { "Consumers" }
-            a href="#find" { "Messages" } a href="#publish" { "Publish" }
+            a href="#find" { "Messages" }
+            @if context.shows_actions() { a href="#publish" { "Publish" } }
         }
         (live("settings", "Settings", &settings(&detail)))
         (capture)
@@ -108,8 +109,10 @@ pub(super) async fn detail(
         h2 #find { "Find messages" }
         (SearchQuery::default().form(topic))
         (live("messages", "Messages, newest first", &messages))
-        h2 #publish { "Publish" }
-        (publish::form(topic))
+        @if context.shows_actions() {
+            h2 #publish { "Publish" }
+            (publish::form(topic))
+        }
     };
     Ok(render_page(&format!("Topics: {name}"), &flash, &main))
 }
