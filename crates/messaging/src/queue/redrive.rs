@@ -71,6 +71,11 @@ impl Queue {
         self.state.tasks.iter().filter(|task| !task.is_id_marker())
     }
 
+    /// Iterates over the source of each dead letter in the queue.
+    pub fn dead_letter_sources(&self) -> impl Iterator<Item = Source> + '_ {
+        self.state.table.iter().filter_map(|(_, slot)| slot.source())
+    }
+
     /// Returns the running task.
     #[must_use]
     pub fn task(&self) -> Option<&MoveTask> {

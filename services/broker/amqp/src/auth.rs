@@ -10,15 +10,13 @@ use std::sync::{MutexGuard, PoisonError};
 use amqp::{Exception, ReplyCode};
 use api::auth::Role;
 use broker_core::directory::INTERNAL_QUEUES;
+use broker_core::queues::access::{may_send_to_generated, reaches_namespace};
 use chassis::Caller;
 use messaging::ids::Name;
 
 use crate::client::{Client, VirtualHost};
 use crate::errors::{access_refused, exception};
 use crate::server::Server;
-
-/// The start of the name that the broker generates for a queue.
-const GENERATED_PREFIX: &str = "amq.gen-";
 
 impl Server {
     /// As over HTTP, a broker without authentication ignores the token.
@@ -34,8 +32,7 @@ impl Server {
 /// Fails if the token's prefixes cover no name in the virtual host.
 pub(crate) fn may_open(caller: &Caller, virtual_host: &VirtualHost) -> Result<(), Exception> {
     let namespace = virtual_host.namespace();
-    let is_within = |prefix: &String| prefix.starts_with(namespace);
-    if caller.knows(namespace) || caller.prefixes().iter().any(is_within) {
+    if reaches_namespace(caller, namespace) {
         return Ok(());
     }
     let detail = format!(
@@ -59,6 +56,11 @@ impl Client {
         self.caller.may(role, name).map_err(exception)
     }
 
+    /// Direct reply-to needs no particular role, because its addresses cannot be guessed.
+    pub(crate) fn may_use_direct_replies(&self) -> Result<(), Exception> {
+        self.caller.may_act("use direct reply-to").map_err(exception)
+    }
+
     /// Any role allows a client to check that a queue or an exchange exists.
     pub(crate) fn may_inspect(&self, name: &Name) -> Result<(), Exception> {
         if self.caller.knows(name.as_str()) { Ok(()) } else { self.may(Role::Read, name.as_str()) }
@@ -75,17 +77,16 @@ impl Client {
         if allowed.is_err() && self.owns(queue) { Ok(()) } else { allowed }
     }
 
-    /// Authorizes a publish through the default exchange. A generated name cannot be guessed, so a
-    /// client that has learned it from `reply_to` may send to it regardless of its prefixes.
+    /// Authorizes a publish through the default exchange.
     pub(crate) fn may_send_to(&self, routing_key: &str) -> Result<(), Exception> {
         if !self.caller.is_known() {
             return Ok(());
         }
-        if routing_key.starts_with(GENERATED_PREFIX) && self.caller.has(Role::Write) {
-            return Ok(());
-        }
         let queue = [self.virtual_host.namespace(), routing_key].concat();
         reject_internal(&queue)?;
+        if may_send_to_generated(&self.caller, &queue) {
+            return Ok(());
+        }
         self.may(Role::Write, &queue)
     }
 

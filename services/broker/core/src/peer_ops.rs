@@ -127,6 +127,9 @@ impl PeerOps {
             OpKind::Question => self.run::<request_reply::ReplyAddressQuery>(group, op).await,
             OpKind::QueueKeyReuse => self.run::<QueueKeyReuse>(group, op).await,
             OpKind::PartitionKeyReuse => self.run::<PartitionKeyReuse>(group, op).await,
+            OpKind::DeadLetterSources => {
+                self.run::<queues::dead_letter_sources::SourcesQuery>(group, op).await
+            }
             OpKind::Feed => self.run::<topics::fanout::Feed>(group, op).await,
             OpKind::ProposeToStreams => self.run::<Propose<StreamsHandle>>(group, op).await,
             OpKind::StreamLook => self.run::<streams::ReadStream>(group, op).await,

@@ -45,8 +45,8 @@ use crate::idempotency::{PublishKey, compares_whole_requests, message_digest};
 use crate::node::Node;
 use crate::queues::Queues;
 use crate::queues::peek::StoredMessage;
-use crate::queues::send::{AtStorageLimit, Batch};
 use crate::route::served_by::ServedBy;
+use crate::queues::send::Batch;
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, Router, RunsOn, wire};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
@@ -295,12 +295,12 @@ impl RequestReply {
             let outcomes = self.queues.settle_jobs(queue, &[Some(id)], SettleAction::Ack).await?;
             return Ok(outcomes.first().map(|outcome| (*outcome, address)));
         }
-        let to = address.reply_to.as_ref().and_then(|name| Name::extended(name).ok());
+        let to = address.reply_to.as_ref().and_then(|name| self.resolve_reply_to(&handle, name));
         let Some(to) = to else { return Ok(None) };
         let Some(correlation_id) = address.correlation_id.clone() else { return Ok(None) };
         // The requester chose both values, possibly to reach a queue that it may not access.
         if to.as_str() != REPLY_QUEUE {
-            crate::queues::access::may_use(caller, Role::Write, &to)?;
+            crate::queues::access::may_reply_to(caller, &to)?;
         } else if let Some(source) = request_queue(&correlation_id) {
             caller.may(Role::Consume, &source)?;
         }
@@ -328,9 +328,19 @@ impl RequestReply {
             ..NewJob::default()
         };
         let batch = Batch { jobs: vec![job], ..Batch::default() };
-        self.queues.send_with(&to, batch, AtStorageLimit::Allow).await?;
+        self.queues.send_with(&to, batch, Some(queue)).await?;
         let outcomes = self.queues.settle_jobs(queue, &[Some(id)], SettleAction::Ack).await?;
         Ok(outcomes.first().map(|outcome| (*outcome, address)))
+    }
+
+    /// Returns the queue that a `reply-to` names. An AMQP requester omits its virtual host, so a queue in
+    /// the namespace of the request's queue takes precedence.
+    fn resolve_reply_to(&self, request_queue: &QueueHandle, reply_to: &str) -> Option<Name> {
+        let qualified = [&request_queue.options.namespace, reply_to].concat();
+        match self.node.directory().queues.get(qualified.as_str()) {
+            Some(queue) if reply_to != REPLY_QUEUE => Some(queue.name.clone()),
+            _ => Name::extended(reply_to).ok(),
+        }
     }
 
     /// Stores a reply that a worker has addressed to the shared reply queue, as an AMQP worker does. Fails

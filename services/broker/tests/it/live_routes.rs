@@ -325,3 +325,66 @@ async fn subscriptions_are_listed_in_pages_until_they_close() {
     broker.until(LIST, |list| list["subscriptions"] == json!([])).await;
     broker.stop().await;
 }
+
+#[tokio::test]
+async fn observer_receives_requests_and_cannot_take_or_answer_them() {
+    let (broker, _file) = start_with_tokens(&[
+        ("admin", "roles = ['admin']"),
+        ("reader", "roles = ['read']"),
+        ("screen", "roles = ['observe']"),
+        ("mixed", "roles = ['observe', 'consume']"),
+    ])
+    .await;
+    for token in ["screen", "mixed"] {
+        fail(get(&broker, "subscribe/jobs?group=workers").bearer_auth(token), 403).await;
+        let mut stream = SseStream::open(get(&broker, "subscribe/jobs").bearer_auth(token)).await;
+        send(post(&broker, "publish/jobs?reply=results").bearer_auth("admin")).await;
+        let request = next(&mut stream).await.unwrap();
+        fail(post(&broker, &reply_route(&request)).bearer_auth(token), 403).await;
+        send(get(&broker, "subscriptions").bearer_auth(token)).await;
+    }
+    for route in ["subscribe/_INBOX.0123456789abcdefghijkl", "subscribe/jobs?group=workers"] {
+        fail(get(&broker, route).bearer_auth("screen"), 403).await;
+        drop(SseStream::open(get(&broker, route).bearer_auth("reader")).await);
+    }
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn reply_is_delivered_and_captured_only_where_its_token_may_write() {
+    let (broker, _file) = start_with_tokens(&[
+        ("admin", "roles = ['admin']"),
+        ("service", "roles = ['read', 'write']\nprefixes = ['prices.']"),
+    ])
+    .await;
+    let admin = |method, path: &str| broker.request(method, path).bearer_auth("admin");
+    for resource in ["/v1/topics/ledger", "/v1/queues/ledger", "/v1/queues/prices.log"] {
+        send(admin(Method::PUT, resource).json(&json!({}))).await;
+        let capture = json!({ "subjects": ["quotes"] });
+        send(admin(Method::PUT, &format!("{resource}/capture")).json(&capture)).await;
+    }
+    let mut requests =
+        SseStream::open(get(&broker, "subscribe/prices.*").bearer_auth("service")).await;
+    let mut replies = SseStream::open(get(&broker, "subscribe/quotes").bearer_auth("admin")).await;
+    send(post(&broker, "publish/prices.tea?reply=quotes").bearer_auth("admin")).await;
+    next(&mut requests).await.unwrap();
+
+    send(post(&broker, "publish/quotes").bearer_auth("service").body("450")).await;
+    assert_eq!(next(&mut replies).await.unwrap()["data"], "450");
+    let request = |token| send(post(&broker, "request/quotes?wait_seconds=60").bearer_auth(token));
+    let denied = request("service").await;
+    assert!(denied["data"].as_str().unwrap().contains(r#""problem":"forbidden""#), "{denied}");
+    fail(post(&broker, "publish/prices.tea?reply=quotes").bearer_auth("service"), 403).await;
+
+    // Each destination stores this message after the earlier ones.
+    request("admin").await;
+    for (path, count) in [
+        ("/v1/topics/ledger/messages?from=earliest", 1),
+        ("/v1/queues/ledger/peek", 1),
+        ("/v1/queues/prices.log/peek", 3),
+    ] {
+        let page = send(admin(Method::GET, path)).await;
+        assert_eq!(page["messages"].as_array().unwrap().len(), count, "{path}");
+    }
+    broker.stop().await;
+}

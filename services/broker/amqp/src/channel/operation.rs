@@ -129,6 +129,7 @@ impl Channel {
             Method::BasicConsume(mut request) => {
                 self.consumers.assign_tag(&mut request)?;
                 if request.queue == PSEUDO_QUEUE {
+                    client.may_use_direct_replies()?;
                     self.consumers.open_mailbox(request, out)?;
                     return Ok(None);
                 }

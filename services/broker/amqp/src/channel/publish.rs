@@ -173,6 +173,7 @@ impl Publishes {
         let mut keys = take_extra_routing_keys(properties).map_err(precondition_failed)?;
         self.may_fail_channel = false;
         if method.exchange.is_empty() && is_address(&method.routing_key) {
+            self.client.may_use_direct_replies()?;
             let replies = &self.client.broker().direct_replies;
             return Ok(Submission::Direct(replies.send(&method.routing_key, job.message)));
         }

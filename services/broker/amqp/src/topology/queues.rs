@@ -9,6 +9,7 @@ use broker_core::direct_replies::{PSEUDO_QUEUE, is_address};
 use broker_core::directory::QueueHandle;
 use broker_core::encoding::amqp::arguments;
 use broker_core::error::{MessageError, NotFound};
+use broker_core::queues::access::prefix_for_generated;
 use broker_core::sessions::{
     DeclareError, DeclareRequest, DeleteConditions, MayCreate, QueueStatus,
 };
@@ -55,7 +56,12 @@ impl Client {
             self.may_inspect(&name)?;
         }
         with_retries(|| async {
-            let inspected = self.broker().sessions.inspect_queue(self.session, &name).await;
+            let sessions = &self.broker().sessions;
+            let inspected = if self.caller.is_observer() {
+                sessions.observe_queue(self.session, &name).await
+            } else {
+                sessions.inspect_queue(self.session, &name).await
+            };
             inspected.map_err(|error| self.declare_exception(error))
         })
         .await
@@ -96,9 +102,15 @@ impl Client {
         if may_dead_letter.is_err() {
             may_create = MayCreate::Nothing;
         }
+        let namespace = self.virtual_host.namespace();
         let request = DeclareRequest {
             name: name.cloned(),
-            namespace: self.virtual_host.namespace().to_owned(),
+            namespace: namespace.to_owned(),
+            owner_prefix: prefix_for_generated(
+                &self.caller,
+                &self.broker().node.directory(),
+                namespace,
+            ),
             durable: declare.durable,
             exclusive: declare.exclusive,
             auto_delete: declare.auto_delete,

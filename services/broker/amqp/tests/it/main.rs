@@ -10,6 +10,7 @@ mod cluster;
 mod connections;
 mod consume;
 mod dead_letters;
+mod indirect_paths;
 mod limits;
 mod publish;
 mod routing;

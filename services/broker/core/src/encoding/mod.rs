@@ -3,6 +3,7 @@
 pub mod amqp;
 pub mod arguments;
 pub mod cloudevents;
+pub(crate) mod generated_name;
 pub mod inline_json;
 pub mod kafka;
 pub mod message;

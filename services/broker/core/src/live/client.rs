@@ -62,7 +62,7 @@ impl Client {
     ) -> Result<Subscription, SubscribeError> {
         let pattern = check_pattern(pattern).map_err(SubscribeError::InvalidPattern)?;
         let group = group.map(check_group).transpose().map_err(SubscribeError::InvalidGroup)?;
-        self.permissions.check_subscribe(pattern).map_err(SubscribeError::Forbidden)?;
+        self.permissions.check_subscribe(pattern, group).map_err(SubscribeError::Forbidden)?;
         let subscriber = Arc::new(Subscriber::new(self, pattern, group, sink));
         self.hub.update(|table| {
             let owner = table.inbox_owner(pattern.as_bytes());

@@ -2,13 +2,15 @@
 //!
 //! | Action | Allowed if |
 //! | --- | --- |
-//! | Subscribe | the token has `read` on the pattern's literal prefix |
+//! | Subscribe | the token has `read` or `observe` on the pattern's literal prefix |
+//! | Join a queue group | the token has `read` on that prefix |
 //! | Subscribe to an inbox | its ID is literal and long, and no other token has subscribed to it |
 //! | Publish | the token has `write` on the subject, or has received it as a reply subject |
+//! | Store through a capture | the token has `write` on the subject, or on the topic or queue |
 //! | Name a reply subject | the token may publish to it, or it is an inbox that no other token owns |
 //!
 //! The last rule keeps a requester from using a responder to publish where it may not. The index
-//! keeps wildcards from matching inboxes.
+//! keeps wildcards from matching inboxes. The role `observe` gives neither an inbox nor a reply grant.
 
 use std::sync::Arc;
 
@@ -49,17 +51,32 @@ impl Permissions {
         self.token_id
     }
 
-    pub(super) const fn reply_grants(&self) -> Option<&Arc<ReplyGrants>> {
-        self.reply_grants.as_ref()
+    pub(super) const fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// Returns the grants to which a subscription adds the reply subjects that it receives.
+    pub(super) fn reply_grants(&self, pattern: &str) -> Option<&Arc<ReplyGrants>> {
+        let is_passive = self.caller.reads_passively() && inbox_id(pattern.as_bytes()).is_none();
+        self.reply_grants.as_ref().filter(|_| !is_passive)
     }
 
     pub(super) const fn may_write_all(&self) -> bool {
         self.reply_grants.is_none()
     }
 
-    pub(super) fn check_subscribe(&self, pattern: &str) -> Result<(), Problem> {
+    pub(super) fn check_subscribe(
+        &self,
+        pattern: &str,
+        group: Option<&str>,
+    ) -> Result<(), Problem> {
         if !self.caller.is_known() || inbox_id(pattern.as_bytes()).is_some() {
-            return Ok(());
+            return self.caller.may_act("subscribe to an inbox");
+        }
+        if group.is_some() && self.caller.reads_passively() {
+            let detail = "the role `observe` cannot join a queue group, whose members take messages \
+                from each other; subscribe without a group, or use a token with the role `read`";
+            return Err(Problem::new(Code::Forbidden, detail));
         }
         let prefix = literal_prefix(pattern);
         if prefix == INBOX_PREFIX {
@@ -84,6 +101,8 @@ impl Permissions {
 
     pub(super) fn check_write(&self, subject: &[u8]) -> Result<WriteAccess, Problem> {
         let Some(grants) = &self.reply_grants else { return Ok(WriteAccess::Role) };
+        // Tokens with the same name share their grants, even if their roles differ.
+        self.caller.may_act("publish or reply")?;
         // A failed check of the role formats an error, which a reply should not pay for.
         if is_inbox(subject) && grants.contains(subject) {
             return Ok(WriteAccess::ReplyGrant);

@@ -82,7 +82,7 @@ impl Publisher {
         }
         let mut is_taken = self.deliver(slot, message);
         if let Some(capture) = &mut self.capture {
-            is_taken |= capture.offer(&self.client.hub, message);
+            is_taken |= capture.offer(&self.client, message);
         }
         self.batch.count_traffic(message);
         self.batch.counts.published += 1;
@@ -108,7 +108,15 @@ impl Publisher {
         if self.client.permissions.may_write_all() || self.may_use_inbox(reply) {
             return Ok(());
         }
-        self.client.permissions.check_write(reply).map(drop).map_err(PublishError::ReplyForbidden)
+        let permissions = &self.client.permissions;
+        let access = permissions.check_write(reply).map_err(PublishError::ReplyForbidden)?;
+        // A client that passes on a reply subject must not make a responder store what it may not.
+        if access == WriteAccess::ReplyGrant
+            && let Some(capture) = &self.capture
+        {
+            capture.authorize(permissions.caller(), reply).map_err(PublishError::ReplyForbidden)?;
+        }
+        Ok(())
     }
 
     /// Returns true if `reply` is in a private inbox that no other token owns.

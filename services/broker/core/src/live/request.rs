@@ -74,6 +74,7 @@ impl Hub {
         }
         let mut result = publisher.publish(&message);
         if matches!(result, Err(PublishError::Forbidden(_)))
+            && !caller.is_observer()
             && let Some(token) = caller.name()
             && Box::pin(self.peer_has_reply_grant(token, message.subject)).await
         {

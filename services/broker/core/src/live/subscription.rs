@@ -35,7 +35,7 @@ impl Subscriber {
             group: group.map(Box::from),
             sink,
             flow: Flow::default(),
-            reply_grants: client.permissions.reply_grants().cloned(),
+            reply_grants: client.permissions.reply_grants(pattern).cloned(),
             offered: AtomicU64::new(0),
             limit: AtomicU64::new(u64::MAX),
         }

@@ -1,6 +1,7 @@
 //! Work queues: send, receive, settle, peek and purge.
 
 pub mod access;
+pub(crate) mod dead_letter_sources;
 pub(crate) mod lifetime;
 pub(crate) mod outbox;
 pub mod peek;

@@ -28,14 +28,6 @@ pub struct Batch {
     pub idempotency_key: Option<PublishKey>,
 }
 
-/// The treatment of a send while a storage limit is reached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AtStorageLimit {
-    Reject,
-    /// For a reply, without which the consumer could not acknowledge its request and free space.
-    Allow,
-}
-
 impl Queues {
     /// Stores a batch and returns once all of it is durable.
     pub fn send(
@@ -43,15 +35,16 @@ impl Queues {
         queue: &Name,
         batch: Batch,
     ) -> impl Future<Output = Result<(Vec<SendReply>, Creator), MessageError>> {
-        self.send_with(queue, batch, AtStorageLimit::Reject)
+        self.send_with(queue, batch, None)
     }
 
-    /// Like [`Self::send`], with a choice of whether storage limits apply.
+    /// Like [`Self::send`]. A reply is exempt from the storage limits of its `request_queue`, because
+    /// the consumer could otherwise not acknowledge the request and free space.
     pub(crate) async fn send_with(
         &self,
         queue: &Name,
         batch: Batch,
-        at_limit: AtStorageLimit,
+        request_queue: Option<&Name>,
     ) -> Result<(Vec<SendReply>, Creator), MessageError> {
         let start = self.node.clock.now();
         let queue = self.node.directory().queue(queue)?;
@@ -73,11 +66,10 @@ impl Queues {
         let count = records.sizes.len() as u64;
         let bytes = records.len() as u64;
         let store = async {
-            let _storage_permit = match at_limit {
-                AtStorageLimit::Reject => {
-                    Some(self.storage_limiter.admit_to_queue(&queue.name, records.len()).await?)
-                }
-                AtStorageLimit::Allow => None,
+            let limiter = &self.storage_limiter;
+            let _storage_permit = match request_queue {
+                Some(from) => limiter.admit_move(from, &queue.name, records.len()).await?,
+                None => limiter.admit_to_queue(&queue.name, records.len()).await?,
             };
             propose(&self.router, &queue, payload, deduplication).await
         };

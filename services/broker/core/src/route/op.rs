@@ -150,6 +150,7 @@ pub(crate) enum OpKind {
     AwaitMoves,
     QueueKeyReuse,
     PartitionKeyReuse,
+    DeadLetterSources,
 }
 
 /// The replica that can execute an operation.

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::BoxFuture;
 use messaging::catalog::{CatalogRejection, MAX_REPLICAS};
 use messaging::ids::{InvalidExtendedName, Name};
@@ -13,6 +11,7 @@ use messaging::routing::Arguments;
 use super::{DeleteConditions, SessionId, Sessions};
 use crate::catalog::{QueueDefinition, await_dead_letters, delete_queues};
 use crate::directory::{INTERNAL_QUEUES, QueueHandle};
+use crate::encoding::generated_name;
 use crate::error::{AdminError, MessageError, NotFound};
 use crate::queues::lifetime::{LifetimeReply, LifetimeRequest};
 
@@ -27,6 +26,8 @@ pub struct DeclareRequest {
     /// The name with its namespace. With `None`, the broker generates one.
     pub name: Option<Name>,
     pub namespace: String,
+    /// The token prefix whose storage limits apply to a generated name.
+    pub owner_prefix: Option<String>,
     pub durable: bool,
     pub exclusive: bool,
     pub auto_delete: bool,
@@ -94,9 +95,8 @@ pub enum ArgumentError {
 impl DeclareRequest {
     fn resolve_name(&self) -> Result<Name, DeclareError> {
         let Some(name) = self.name.clone() else {
-            let suffix = URL_SAFE_NO_PAD.encode(rand::random::<[u8; 16]>());
-            let name = format!("{}{RESERVED_PREFIX}gen-{suffix}", self.namespace);
-            return Ok(Name::extended(name).map_err(ArgumentError::Name)?);
+            let name = generated_name::generate(&self.namespace, self.owner_prefix.as_deref());
+            return Ok(name.map_err(ArgumentError::Name)?);
         };
         let local = name.as_str().strip_prefix(&self.namespace).unwrap_or(name.as_str());
         if local.starts_with(RESERVED_PREFIX) || INTERNAL_QUEUES.contains(&name.as_str()) {
@@ -144,6 +144,15 @@ impl Sessions {
         name: &'a Name,
     ) -> BoxFuture<'a, Result<QueueStatus, DeclareError>> {
         Box::pin(self.on_existing(session, name, LifetimeRequest::Declare))
+    }
+
+    /// Like [`Self::inspect_queue`], but does not postpone the queue's expiry.
+    pub fn observe_queue<'a>(
+        &'a self,
+        session: SessionId,
+        name: &'a Name,
+    ) -> BoxFuture<'a, Result<QueueStatus, DeclareError>> {
+        Box::pin(self.on_existing(session, name, LifetimeRequest::Inspect))
     }
 
     /// Removes the messages of a queue that are not in flight, and returns their number.

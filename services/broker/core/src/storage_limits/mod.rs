@@ -7,8 +7,10 @@
 //! **Invariant:** each broker exceeds a limit by at most 1% of it, plus the requests that it has in
 //! flight. This holds while the brokers can read the current size of every group.
 //!
-//! **Invariant:** messages that the cluster has already accepted are never rejected. Dead letters and
-//! redrives do not pass through this check, but they count toward the usage.
+//! **Invariant:** a limit never holds back a message that moves between two names which it covers, so
+//! consumers can always free space. A message that arrives from another name is a new one for it.
+//!
+//! A limit also covers the server-named queues of the tokens under its prefix.
 
 mod account;
 mod gauges;
@@ -25,6 +27,7 @@ use messaging::ids::Name;
 use telemetry::metrics::{Counter, Family, Registry};
 
 use crate::directory::{INTERNAL_QUEUES, TopicHandle, is_coordinator_topic};
+use crate::encoding::generated_name::owner_prefix;
 use crate::error::{AdminError, MessageError};
 use crate::route::{Router, retryable_if_upgraded};
 use account::{Account, Decision};
@@ -120,27 +123,55 @@ impl StorageLimiter {
         self.admit(queue.as_str(), bytes).await
     }
 
+    /// Admits messages for the queue or topic `to` that take the place of messages in `from`.
+    pub(crate) async fn admit_move(
+        &self,
+        from: &Name,
+        to: &Name,
+        bytes: usize,
+    ) -> Result<StoragePermit, MessageError> {
+        if is_internal(to) || !self.has_limits() {
+            return Ok(StoragePermit::default());
+        }
+        Box::pin(self.admit_under_limits(Some(from), to.as_str(), bytes as u64)).await
+    }
+
     /// Admits `bytes` for a topic, queue or stream, unless a limit that covers `name` is reached.
     pub(crate) async fn admit(
         &self,
         name: &str,
         bytes: usize,
     ) -> Result<StoragePermit, MessageError> {
-        if self.router.node.directory.borrow().storage_limits.is_empty() {
+        if !self.has_limits() {
             return Ok(StoragePermit::default());
         }
         // Boxed, to keep the future of a write small.
-        Box::pin(self.admit_under_limits(name, bytes as u64)).await
+        Box::pin(self.admit_under_limits(None, name, bytes as u64)).await
     }
 
+    fn has_limits(&self) -> bool {
+        !self.router.node.directory.borrow().storage_limits.is_empty()
+    }
+
+    /// Applies the limits that cover `name` and do not cover `from`.
     async fn admit_under_limits(
         &self,
+        from: Option<&Name>,
         name: &str,
         bytes: u64,
     ) -> Result<StoragePermit, MessageError> {
         let directory = self.router.node.directory();
+        let owner = owner_prefix(name);
+        let mut limits: Vec<_> = directory.storage_limits.covering(name).collect();
+        if let Some(owner) = &owner {
+            let of_owner = directory.storage_limits.covering(owner);
+            limits.extend(of_owner.filter(|(prefix, _)| !name.starts_with(prefix)));
+        }
+        if let Some(from) = from {
+            limits.retain(|(prefix, _)| !covers(prefix, from));
+        }
         let mut permit = StoragePermit { meters: Vec::new(), bytes };
-        for (prefix, limit) in directory.storage_limits.covering(name) {
+        for (prefix, limit) in limits {
             let meter = self.meter(prefix);
             let decision = self.decide(prefix, &meter, limit, bytes).await;
             if let Decision::Reject { used_bytes } = decision {
@@ -253,6 +284,12 @@ impl StorageLimiter {
 /// Returns a prefix as clients write it.
 pub fn display_prefix(prefix: &str) -> &str {
     if prefix.is_empty() { ALL_NAMES } else { prefix }
+}
+
+/// Returns true if a limit on `prefix` applies to a topic or queue.
+fn covers(prefix: &str, name: &Name) -> bool {
+    name.as_str().starts_with(prefix)
+        || owner_prefix(name.as_str()).is_some_and(|owner| owner.starts_with(prefix))
 }
 
 /// Returns true for the topics and the queues that the services share among all clients. They hold

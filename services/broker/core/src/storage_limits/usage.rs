@@ -16,8 +16,9 @@ use raft_node::StateMachine;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::is_internal;
+use super::{covers, is_internal};
 use crate::directory::{AnyGroup, Directory, GroupRoute, RouteTarget, with_handle};
+use crate::encoding::generated_name;
 use crate::node::Node;
 use crate::route::{OpKind, PeerRequest, Router};
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
@@ -49,6 +50,13 @@ impl Scope {
         }
         for queue in values_under(&directory.queues, prefix) {
             groups.push(queue.entry.group);
+        }
+        for start in generated_name::starts_for(prefix) {
+            for queue in values_under(&directory.queues, &start) {
+                if !queue.name.as_str().starts_with(prefix) && covers(prefix, &queue.name) {
+                    groups.push(queue.entry.group);
+                }
+            }
         }
         groups
     }

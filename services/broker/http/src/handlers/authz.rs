@@ -15,7 +15,7 @@ use api::broker::{
 use broker_core::Broker;
 use broker_core::directory::INTERNAL_QUEUES;
 use broker_core::moves::redrive::RedriveTo;
-use broker_core::queues::access::{may_return_dead_letters, may_use};
+use broker_core::queues::access::may_use;
 use chassis::Caller;
 use chassis::auth::Need::{All, Below, Known, Matching, Named};
 use chassis::auth::{Rule, rule};
@@ -103,7 +103,7 @@ pub(super) fn may_send_to(caller: &Caller, queue: Option<&Name>) -> Result<(), P
 }
 
 /// Fails unless the caller may write to every destination of a redrive of `queue`.
-pub(super) fn may_redrive(
+pub(super) async fn may_redrive(
     caller: &Caller,
     broker: &Broker,
     queue: &Name,
@@ -118,6 +118,6 @@ pub(super) fn may_redrive(
     match directory.queue(queue)?.entry.config.dead_letter {
         // Only the queue's own dead letters move, and they return to it.
         Some(_) => Ok(()),
-        None => may_return_dead_letters(caller, &directory, queue),
+        None => Ok(broker.queues.may_return_dead_letters(caller, queue).await?),
     }
 }

@@ -231,7 +231,7 @@ async fn redrive(
     let RedriveRequest { to, max } = request;
     let max = settings::count("max", max, DEFAULT_REDRIVE, MAX_REDRIVE)?;
     let to = redrives::destination(to.as_deref())?;
-    may_redrive(&caller, &broker, &queue, to.as_ref())?;
+    may_redrive(&caller, &broker, &queue, to.as_ref()).await?;
     let keyed = broker.idempotency.for_target(Target::Queue(&queue), keyed).await?;
     let redrive = |id| broker.queues.redrive(&queue, to.as_ref(), max, id);
     let summary = broker.idempotency.once(keyed, redrive).await?;

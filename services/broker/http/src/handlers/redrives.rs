@@ -64,7 +64,7 @@ async fn begin(
         return Err(invalid("max must be at least 1; omit it to move all messages"));
     }
     let to = destination(to.as_deref())?;
-    may_redrive(&caller, &broker, &queue, to.as_ref())?;
+    may_redrive(&caller, &broker, &queue, to.as_ref()).await?;
     let (from, order) = broker.queues.redrive_plan(&queue, to.as_ref())?;
     // The routes that list and cancel tasks look in the queue's dead-letter queue, if it has one,
     // so they would not find a task that runs on the queue itself.

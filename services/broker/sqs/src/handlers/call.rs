@@ -11,7 +11,7 @@ use broker_core::directory::QueueHandle;
 use broker_core::error::AdminError;
 use broker_core::handlers::base_url;
 use broker_core::handlers::retry_key::RetryKey;
-use broker_core::queues::access::{may_return_dead_letters, may_use};
+use broker_core::queues::access::{ReturnError, may_use};
 use chassis::Caller;
 use chassis::connections::HttpConsumer;
 use chassis::deadline::Deadline;
@@ -111,9 +111,12 @@ impl Call {
     }
 
     /// Fails unless the caller may return the dead letters in this queue to their sources.
-    pub(super) fn allow_returning(&self, name: &Name) -> Result<(), Fault> {
-        may_return_dead_letters(&self.caller, &self.broker.node.directory(), name)
-            .map_err(|problem| denied(&problem))
+    pub(super) async fn allow_returning(&self, name: &Name) -> Result<(), Fault> {
+        let allowed = self.broker.queues.may_return_dead_letters(&self.caller, name).await;
+        allowed.map_err(|error| match error {
+            ReturnError::Forbidden(problem) => denied(&problem),
+            ReturnError::Message(error) => error.into(),
+        })
     }
 
     /// Scopes a client's retry id to the caller, so that callers cannot see each other's responses.

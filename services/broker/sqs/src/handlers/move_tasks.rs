@@ -62,7 +62,7 @@ pub(super) async fn start(call: &Call, request: Request) -> Result<Value, Fault>
     let from = source(call, &request)?;
     let to = match request.destination_arn.as_deref().filter(|arn| !arn.is_empty()) {
         None => {
-            call.allow_returning(&from.name)?;
+            call.allow_returning(&from.name).await?;
             None
         }
         Some(arn) => {

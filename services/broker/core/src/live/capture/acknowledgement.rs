@@ -104,6 +104,7 @@ impl Response {
         const STORE_FAILED: u16 = 10_077;
         let (status, err_code) = match code {
             Code::InvalidRequest => (400, BAD_REQUEST),
+            Code::Forbidden => (403, BAD_REQUEST),
             Code::TooLarge => (400, MESSAGE_TOO_LARGE),
             Code::Conflict => (400, STREAM_MISMATCH),
             Code::NotFound | Code::TopicNotFound | Code::QueueNotFound => (404, STREAM_NOT_FOUND),

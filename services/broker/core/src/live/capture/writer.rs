@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
+use api::auth::Role;
 use api::problem::Code;
+use chassis::Caller;
 use chassis::operation_span::OperationSpan;
+use chassis::problem::Problem;
 use consensus::GroupId;
 use futures_util::future::BoxFuture;
 use messaging::capture::{Capture, CaptureIndex, CaptureTarget};
@@ -16,7 +19,7 @@ use super::failure::Failure;
 use crate::directory::Directory;
 use crate::exchanges::Outcome;
 use crate::exchanges::direct::{DirectMessage, DirectTarget, Position};
-use crate::live::{Hub, Message, headers, spans};
+use crate::live::{Client, Message, headers, spans};
 use crate::metrics::{self, CaptureLoss};
 use crate::trace;
 
@@ -56,11 +59,22 @@ impl CaptureWriter {
     ///
     /// The caller holds no lock of the hub, because a rejected request is answered immediately.
     #[inline]
-    pub(in crate::live) fn offer(&mut self, hub: &Arc<Hub>, message: &Message<'_>) -> bool {
+    pub(in crate::live) fn offer(&mut self, client: &Client, message: &Message<'_>) -> bool {
         if self.directory.has_changed().unwrap_or(false) {
             self.index = self.directory.borrow_and_update().captures.clone();
         }
-        self.index.is_captured(message.subject) && self.capture(hub, message)
+        self.index.is_captured(message.subject) && self.capture(client, message)
+    }
+
+    /// Fails unless `caller` may store in every destination that captures `subject`.
+    pub(in crate::live) fn authorize(
+        &self,
+        caller: &Caller,
+        subject: &[u8],
+    ) -> Result<(), Problem> {
+        let directory = self.captures.node.directory();
+        let matches = directory.captures.matches(subject);
+        matches.iter().try_for_each(|(target, _)| may_store(caller, subject, target))
     }
 
     pub(in crate::live) const fn is_congested(&self) -> bool {
@@ -77,17 +91,18 @@ impl CaptureWriter {
     }
 
     #[inline(never)]
-    fn capture(&mut self, hub: &Arc<Hub>, message: &Message<'_>) -> bool {
+    fn capture(&mut self, client: &Client, message: &Message<'_>) -> bool {
         // The captures and their destinations must come from the same directory.
         let directory = self.captures.node.directory();
         let matches = directory.captures.matches(message.subject);
         let subject = String::from_utf8_lossy(message.subject);
         let expected =
             headers::get(message.headers, EXPECTED_STREAM).filter(|name| !name.is_empty());
-        let acknowledgement =
-            reported_target(&matches, expected).filter(|_| !message.reply.is_empty()).map(
-                |target| Arc::new(Acknowledgement::new(hub.clone(), message.reply, target.clone())),
-            );
+        let acknowledgement = reported_target(&matches, expected)
+            .filter(|_| !message.reply.is_empty())
+            .map(|target| {
+                Arc::new(Acknowledgement::new(client.hub.clone(), message.reply, target.clone()))
+            });
         let converted = check_expected(&matches, expected)
             .and_then(|()| convert(&subject, message.headers, message.payload));
 
@@ -102,6 +117,10 @@ impl CaptureWriter {
                     .map(|span| trace::capture(span, target.name(), &subject)),
                 acknowledgement: acknowledgement.clone().filter(|_| capture.acknowledge),
             };
+            if let Err(denied) = may_store(client.permissions.caller(), message.subject, target) {
+                reporter.report(Err(&Failure::rejected(Code::Forbidden, &denied.details().detail)));
+                continue;
+            }
             match converted.and_then(|copy| address(&directory, target, &subject, copy)) {
                 Ok((destination, copy)) => self.store(destination, copy, reporter),
                 Err(failure) => reporter.report(Err(&failure)),
@@ -127,6 +146,11 @@ impl CaptureWriter {
         };
         self.captures.exchanges.store(destination, copy, Box::new(on_outcome));
     }
+}
+
+/// A reply grant lets a token publish to a subject, but only the role `write` lets it store there.
+fn may_store(caller: &Caller, subject: &[u8], target: &CaptureTarget) -> Result<(), Problem> {
+    caller.may(Role::Write, subject).or_else(|_| caller.may(Role::Write, target.name().as_str()))
 }
 
 /// Returns the destination that the acknowledgement names, or `None` if no capture acknowledges.
