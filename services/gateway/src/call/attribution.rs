@@ -93,6 +93,7 @@ impl Attribution {
             | AttemptError::DeadlineExpired
             | AttemptError::BodyGone
             | AttemptError::NotExposed { .. }
+            | AttemptError::Unverified { .. }
             | AttemptError::ShuttingDown { .. }
             | AttemptError::Checkout { source: CheckoutError::Busy { .. }, .. } => Self::Unrelated,
             AttemptError::Checkout { source: CheckoutError::Connect(cause), .. }

@@ -23,7 +23,7 @@ use crate::exchanges::Exchanges;
 use crate::storage::log::record_bytes;
 
 /// The size of the stores in flight at which a mover reads no further messages.
-const MAX_STORING_BYTES: usize = 32 << 20;
+const MAX_STORING_BYTES: u64 = 32 << 20;
 /// The time for which new messages wait for the previous batch. A destination that takes longer falls
 /// behind the others, and its messages are read from the log again.
 const BATCH_WAIT: Duration = Duration::from_millis(100);
@@ -93,7 +93,7 @@ struct Mover {
 
 /// The stores in flight. The channel holds at most one result per lane.
 struct Stores {
-    bytes: BTreeMap<GroupId, usize>,
+    bytes: BTreeMap<GroupId, u64>,
     sender: mpsc::UnboundedSender<StoreResult>,
     results: mpsc::UnboundedReceiver<StoreResult>,
 }
@@ -125,7 +125,7 @@ impl Stores {
     }
 
     fn is_at_limit(&self) -> bool {
-        self.bytes.values().sum::<usize>() >= MAX_STORING_BYTES
+        self.bytes.values().sum::<u64>() >= MAX_STORING_BYTES
     }
 }
 
