@@ -9,7 +9,6 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kafka::protocol::apis::add_partitions_to_txn::AddPartitionsToTxnResponse;
-use kafka::protocol::apis::end_txn::EndTxnResponse;
 use kafka::protocol::apis::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
@@ -169,7 +168,6 @@ pub(crate) fn unsupported_version(request: Request) -> Option<Response> {
         Request::AddPartitionsToTxn(_) => {
             AddPartitionsToTxnResponse::default().error_code(code).into()
         }
-        Request::EndTxn(_) => EndTxnResponse::default().error_code(code).into(),
         Request::TxnOffsetCommit(request) => fail_offsets(request, code).into(),
         _ => return None,
     })

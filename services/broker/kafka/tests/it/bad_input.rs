@@ -1,8 +1,8 @@
 //! Requests that are malformed, too large or of unknown versions.
 
 use kafka::ErrorCode;
+use kafka::protocol::apis::add_partitions_to_txn::AddPartitionsToTxnRequest;
 use kafka::protocol::apis::api_versions::ApiVersionsRequest;
-use kafka::protocol::apis::end_txn::EndTxnRequest;
 use kafka::protocol::{ApiKey, Request, Response};
 use telemetry::metrics::Format;
 
@@ -62,11 +62,12 @@ async fn malformed_request_closes_only_its_connection_after_earlier_responses() 
 #[tokio::test]
 async fn known_but_unserved_version_gets_error_and_connection_continues() {
     let SingleBroker { broker, mut client, .. } = single_broker(Auth::Off).await;
-    let version = *ApiKey::EndTxn.versions().end();
-    let request = Request::from(EndTxnRequest::default());
+    let version = *ApiKey::AddPartitionsToTxn.versions().end();
+    let request = Request::from(AddPartitionsToTxnRequest::default());
     client.write(&request.encode(&request.header(version)).concat()).await;
-    let decoded = Response::decode(&client.read_frame().await.unwrap(), ApiKey::EndTxn, version);
-    let Ok((_, Response::EndTxn(rejection))) = decoded else { panic!("{decoded:?}") };
+    let decoded =
+        Response::decode(&client.read_frame().await.unwrap(), ApiKey::AddPartitionsToTxn, version);
+    let Ok((_, Response::AddPartitionsToTxn(rejection))) = decoded else { panic!("{decoded:?}") };
     assert_eq!(rejection.error_code, ErrorCode::UnsupportedVersion);
     assert_eq!(client.call(metadata_request("orders")).await.brokers.len(), 1);
     broker.stop().await;
