@@ -520,14 +520,6 @@ fn entries_and_snapshots_of_outbox_are_stable() {
     entries.push(OutboxCommand::Close.payload(5));
     entries.push(CyclicSend::new(7).payload(5, Vec::new(), &Records::default()));
     entries.push(retire);
-    //GEN
-    let mut c = Catalog::default();
-    c.restore(&fixture("queue-options-catalog-v12.bin")).unwrap();
-    c.apply(&entries[4]).unwrap();
-    std::fs::write("tests/fixtures/outbox-catalog-v14.bin", c.snapshot()()).unwrap();
-    std::fs::write("tests/fixtures/outbox-entries-v14.bin", entries.concat()).unwrap();
-    std::fs::write("tests/fixtures/outbox-snapshot-v14.bin", queue.leader.snapshot()()).unwrap();
-    //END
     assert_eq!(entries.concat(), fixture("outbox-entries-v14.bin"));
 
     let mut catalog = Catalog::default();
