@@ -1,6 +1,8 @@
 //! Deletes queues. One that may have dead letters is retired instead, and its leader deletes it after
 //! they have [moved](crate::moves).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use consensus::GroupId;
 use futures_util::future::BoxFuture;
@@ -16,8 +18,8 @@ use crate::error::AdminError;
 use crate::node::{Node, require_version};
 
 impl CatalogAdmin {
-    /// Deletes a queue at an operator's request. A queue without a leader may never move its dead letters,
-    /// so it is not retired.
+    /// Deletes a queue at an operator's request. A queue that has lost its quorum may never move its dead
+    /// letters, so it is not retired.
     pub(super) fn delete_queue(&self, name: Name) -> BoxFuture<'_, Result<Changed, AdminError>> {
         Box::pin(async move {
             let directory = self.node.current_directory().await?;
@@ -25,7 +27,7 @@ impl CatalogAdmin {
                 && queue.has_dead_letter_target()
                 && !queue.is_retired()
                 && self.node.supports(OutboxCommand::VERSION).await
-                && self.router.run(queue, ConfigureQueue { revision: 0 }).await.is_ok()
+                && self.has_quorum(queue).await
             {
                 delete_queues(&self.node, vec![(name, queue.id())]).await?;
                 await_dead_letters(&self.node, queue.id()).await;
@@ -34,6 +36,23 @@ impl CatalogAdmin {
             let command = CatalogCommand::DeleteQueue { name };
             self.commit(CatalogWrite { command, expected: None }).await
         })
+    }
+
+    /// Returns true if a majority of the queue's replicas is healthy, or if its leader responds anyway.
+    async fn has_quorum(&self, queue: &Arc<QueueHandle>) -> bool {
+        let peers = &self.router.peers;
+        let is_serving = |node| {
+            if node == self.node.id() {
+                !queue.route.is_corrupt()
+            } else {
+                peers.name(node).is_some() && !peers.is_unresponsive(node)
+            }
+        };
+        let replicas = &queue.route.placement().replicas;
+        let healthy =
+            replicas.iter().filter(|replica| !replica.damaged && is_serving(replica.node));
+        healthy.count() > replicas.len() / 2
+            || self.router.run(queue, ConfigureQueue { revision: 0 }).await.is_ok()
     }
 }
 

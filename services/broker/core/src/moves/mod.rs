@@ -31,7 +31,7 @@
 //! | Event | Effect on a waiting message |
 //! | --- | --- |
 //! | A queue is deleted: by a request, with its connection, by `auto_delete` or by its expiry | Its dead letters still move. The name is free immediately, and the queue is *retired* as `NAME@deleted-N` until it is empty. |
-//! | A retired queue is deleted, or REST or SQS deletes a queue that has no leader | The message is deleted. |
+//! | A retired queue is deleted, or REST or SQS deletes a queue that has lost its quorum | The message is deleted. |
 //! | AMQP purges a queue | None |
 //! | REST or SQS purges a queue | The purge waits for the move. It then counts the message in `purged`. |
 //! | A topic is purged, or a subscription seeks | The request waits for the move. It then counts the message as dropped. |
@@ -52,7 +52,7 @@
 //! | Event | Dead letter | Forward | Redrive |
 //! | --- | --- | --- | --- |
 //! | It is full, or has no leader | waits | waits | A task waits. A synchronous redrive leaves the message. |
-//! | A storage limit that covers it is reached | waits, unless the limit also covers the source queue | waits | as a dead letter |
+//! | A storage limit that covers it is reached | waits, unless the limit also covers the source | waits | as a dead letter |
 //! | A topic can never accept the message | waits for a change of the settings | counts a failed delivery | |
 //! | The exchange is missing | is unroutable | waits | |
 //! | No binding matches, or the destination was deleted | is unroutable | is counted as unroutable | stays in its queue |
