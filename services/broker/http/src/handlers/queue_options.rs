@@ -218,9 +218,14 @@ impl Default for DeclareSpec {
 }
 
 impl DeclareSpec {
-    /// The declaration that clients must repeat.
+    /// The declaration that clients must repeat. It also stores the dead-letter strategy, which is never
+    /// compared.
     pub(super) fn declared(&self) -> Result<Declaration, Problem> {
-        self.with_arguments(&self.arguments)
+        let mut arguments = self.arguments.clone();
+        if let Some((name, strategy)) = self.overrides.get_key_value("x-dead-letter-strategy") {
+            arguments.insert(name.clone(), strategy.clone());
+        }
+        self.with_arguments(&arguments)
     }
 
     /// The declaration from which the settings follow.

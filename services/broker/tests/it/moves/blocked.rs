@@ -163,9 +163,11 @@ async fn full_queues_exceed_capacity_only_in_cycle() {
 #[tokio::test]
 async fn at_least_once_dead_letter_waits_for_route() {
     let broker = Broker::start().await;
-    let arguments =
-        json!({ "x-dead-letter-exchange": "later", "x-dead-letter-strategy": "at-least-once" });
-    broker.put(&path("q"), json!({ "declare": { "arguments": arguments } })).await;
+    let declare = json!({
+        "arguments": { "x-dead-letter-exchange": "later" },
+        "overrides": { "x-dead-letter-strategy": "at-least-once" },
+    });
+    broker.put(&path("q"), json!({ "declare": declare })).await;
     broker.send("q", &["a"]).await;
     consume(&broker, "q", "reject", 1).await;
     let failures = r#"background_job_failures_total{name="dead_lettering"}"#;

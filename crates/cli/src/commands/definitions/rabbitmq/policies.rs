@@ -28,7 +28,8 @@ const LIMITS: [&str; 6] = [
     "consumer-timeout",
 ];
 /// The other keys that are arguments.
-const SETTINGS: [&str; 3] = ["overflow", "dead-letter-exchange", "dead-letter-routing-key"];
+const SETTINGS: [&str; 4] =
+    ["overflow", "dead-letter-exchange", "dead-letter-routing-key", "dead-letter-strategy"];
 
 /// The policies of a file, ordered by descending priority.
 pub(super) struct Policies<'a>(Vec<Policy<'a>>);
