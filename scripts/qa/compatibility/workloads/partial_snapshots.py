@@ -7,7 +7,7 @@ from pathlib import Path
 from qa.compatibility.fixtures import Fixture
 from qa.compatibility.workloads import coordinator, replica
 from qa.compatibility.workloads.broker import FILLER
-from qa.compatibility.workloads.common import PORT, PUT_KEY, TEXT, Recorded, gets, has_snapshots, names, raft_cluster
+from qa.compatibility.workloads.common import PORT, PUT_KEY, TEXT, Recorded, gets, names, raft_cluster
 from qa.servers import TIMEOUT_SECONDS, Node, request, running, start, succeed, wait_until
 
 FILLER_KEYS = 12
@@ -53,15 +53,21 @@ def has_copied_records(node: Node) -> bool:
 
 
 def raft_download(directory: Path) -> Recorded:
+    def has_large_snapshot(node: Node) -> bool:
+        snapshots = (directory / node.name).rglob("*.snapshot")
+        return any(path.stat().st_size >= FILLER_KEYS // 2 * len(FILLER) for path in snapshots)
+
     nodes = raft_cluster("coordinator", coordinator.SETTINGS)
     *others, lagging = nodes
     with running(nodes, directory):
         succeed(PORT, "PUT", "/v1/kv/first", b"first")
     with running(others, directory):
-        fill()
+        # A leader keeps the log since its previous snapshot, so it needs several of them.
         for _ in range(3):
             coordinator.fill()
-        wait_until("each node has a snapshot", lambda: has_snapshots(others, directory, 1))
+        fill()
+        coordinator.fill()
+        wait_until("each node has a large snapshot", lambda: all(map(has_large_snapshot, others)))
     with running(others, directory):
         interrupt_download(lagging, directory)
     reads = gets(lagging.port, "/v1/kv/a", "/v1/kv/z")
