@@ -237,3 +237,40 @@ async fn observer_inspects_queues_and_neither_consumes_nor_replies() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn dead_letters_and_redrives_pass_only_storage_limit_of_their_source() {
+    let broker = start().await;
+    let mut admin = broker.connect().await;
+    admin.call(exchange("shop.all", "fanout")).await;
+    admin.declare(durable("shop.dead")).await;
+    admin.call(binding("shop.all", "", "shop.dead")).await;
+    as_admin(&broker, "PUT topics/shop.log", json!({})).await;
+    let to_topic = json!({ "destination_type": "topic", "destination": "shop.log" });
+    as_admin(&broker, "POST exchanges/shop.all/bindings", to_topic).await;
+    for queue in ["shop.jobs", "bank.jobs"] {
+        let arguments = FieldTable::new().with("x-dead-letter-exchange", "shop.all");
+        admin.declare(QueueDeclare { arguments, ..durable(queue) }).await;
+        admin.send_to(queue, "job").await;
+        wait_for_messages(&broker, queue, 1).await;
+    }
+    as_admin(&broker, "PUT storage-limits/shop.", json!({ "bytes": 1 })).await;
+    let redrive = json!({ "to": "shop.dead" });
+    assert_eq!(as_admin(&broker, "POST queues/bank.jobs/redrive", redrive).await["moved"], 0);
+
+    for queue in ["bank.jobs", "shop.jobs"] {
+        let delivery_tag = admin.get(queue).await.unwrap().tag;
+        admin.send(BasicReject { delivery_tag, requeue: false }).await;
+    }
+    let wait_for_copies = async |count: usize| {
+        eventually("the topic has the dead letters", async || {
+            let page = broker.get("/v1/topics/shop.log/messages?from=earliest").await;
+            if page["messages"].as_array().unwrap().len() == count { Ok(()) } else { Err(page) }
+        })
+        .await;
+        wait_for_messages(&broker, "shop.dead", count as u64).await;
+    };
+    wait_for_copies(1).await;
+    as_admin(&broker, "PUT storage-limits/shop.", json!({ "bytes": 1_000_000 })).await;
+    wait_for_copies(2).await;
+}

@@ -95,7 +95,7 @@ impl Sink {
             messages.iter().map(|message| MovedMessage::clone(message)).collect();
         match self {
             Self::Partition { topic, number } => {
-                store_in_partition(&exchanges.topics, topic, *number, &copies).await
+                store_in_partition(&exchanges.topics, from, topic, *number, &copies).await
             }
             Self::NamedQueue(queue) => {
                 let progress = admit_and_store(exchanges, from, queue, &copies, cyclic).await;
@@ -227,6 +227,7 @@ impl MovedSend {
 /// Appends the messages in order. A publish is atomic, so one that the partition rejects is split.
 async fn store_in_partition(
     topics: &Topics,
+    from: &Name,
     topic: &TopicHandle,
     number: u32,
     messages: &[MovedMessage],
@@ -234,10 +235,13 @@ async fn store_in_partition(
     let records: Vec<_> = messages.iter().map(|message| topic_record(&message.record)).collect();
     let mut count = 0;
     let mut max_len = records.len();
+    let are_dead_letters = messages.iter().all(|message| message.outgoing.dead_lettered);
+    let dead_letter_source = are_dead_letters.then_some(from);
     while count < records.len() {
         let range = count..records.len().min(count + max_len);
         let sources = MovedSources::new(messages[range.clone()].iter().map(MovedMessage::source));
-        match topics.append_moved(topic, number, sources, &records[range.clone()]).await {
+        let part = &records[range.clone()];
+        match topics.append_moved(topic, number, sources, dead_letter_source, part).await {
             Ok(()) => {
                 count = range.end;
                 max_len = records.len().min(max_len * 2);

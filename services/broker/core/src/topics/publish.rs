@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use messaging::catalog::KeyHash;
 use messaging::cleaner;
 use messaging::frame::{self, Envelope, Record, RecordSize, Records};
-use messaging::ids::{Offset, stable_hash};
+use messaging::ids::{Name, Offset, stable_hash};
 use messaging::partition::keyed::MAX_KEYS;
 use messaging::partition::{
     DEDUP_ID_PREFIX, Fenced, Key, KeyedRecord, MovedSources, PartitionCommand, PartitionReply,
@@ -187,7 +187,7 @@ impl Topics {
         records: &[Record],
     ) -> Result<(Appended, bool), MessageError> {
         let encode = |part: Part| part.payload(topic, self.node.now_ms(), None, Some(producer));
-        self.append_encoded(topic, partition, records, encode).await
+        self.append_encoded(topic, partition, records, None, encode).await
     }
 
     /// Like [`Self::append_records`], for one record that its ID deduplicates.
@@ -200,7 +200,7 @@ impl Topics {
     ) -> Result<(Appended, bool), MessageError> {
         let key = format!("{DEDUP_ID_PREFIX}{dedup_id}");
         let encode = |part: Part| part.payload(topic, self.node.now_ms(), Some(key), None);
-        self.append_encoded(topic, partition, std::slice::from_ref(record), encode).await
+        self.append_encoded(topic, partition, std::slice::from_ref(record), None, encode).await
     }
 
     /// Appends forwarded or dead-lettered records to one partition, unless it has them already. Fails
@@ -210,20 +210,23 @@ impl Topics {
         topic: &TopicHandle,
         partition: u32,
         sources: MovedSources,
+        dead_letter_source: Option<&Name>,
         records: &[Record],
     ) -> Result<(), MessageError> {
         let encode = |part: Part| {
             sources.payload(|key| part.payload(topic, self.node.now_ms(), Some(key), None))
         };
-        self.append_encoded(topic, partition, records, encode).await.map(drop)
+        self.append_encoded(topic, partition, records, dead_letter_source, encode).await.map(drop)
     }
 
-    /// Appends stored records in an entry that the partition deduplicates.
+    /// Appends stored records in an entry that the partition deduplicates. Dead letters are exempt from
+    /// the storage limits of their source.
     async fn append_encoded(
         &self,
         topic: &TopicHandle,
         partition: u32,
         records: &[Record],
+        dead_letter_source: Option<&Name>,
         encode: impl FnOnce(Part) -> bytes::Bytes,
     ) -> Result<(Appended, bool), MessageError> {
         let start = self.node.clock.now();
@@ -236,7 +239,11 @@ impl Topics {
         }
         part.prepare(topic)?;
         let parts = std::slice::from_ref(&part);
-        let _storage_permit = self.storage_limiter.admit_to_topic(topic, parts).await?;
+        let limiter = &self.storage_limiter;
+        let _storage_permit = match dead_letter_source {
+            Some(from) => limiter.admit_move(from, &topic.name, part.records.len()).await?,
+            None => limiter.admit_to_topic(topic, parts).await?,
+        };
         let _permit = topic.admission.admit(part.records.len()).await?;
         let payload = encode(part);
         let retry = Retry::Here(Deduplication::Keyed);
