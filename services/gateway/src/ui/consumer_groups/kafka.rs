@@ -290,7 +290,9 @@ mod tests {
         .unwrap();
         let page = section(&Caller::default(), "a", &groups).into_string();
         assert!(page.contains(">5</td><td>&lt;b&gt; at ::1</td>"), "{page}");
-        assert!(section("ab", &groups).into_string().contains(">7</td><td>–</td>"));
-        assert!(section("b", &groups).into_string().contains("No Kafka group"));
+        assert!(
+            section(&Caller::default(), "ab", &groups).into_string().contains(">7</td><td>–</td>")
+        );
+        assert!(section(&Caller::default(), "b", &groups).into_string().contains("No Kafka group"));
     }
 }
