@@ -92,7 +92,7 @@ pub(super) async fn send_with_fallback<F: Future<Output = SendResult>>(
     } else {
         send(RequestForm::Unchanged).await
     };
-    let Some(rejection) = size_rejection(call, &first) else {
+    let Some(rejection) = size_rejection(&first) else {
         if first.is_ok() {
             capacity.record_acceptance(bytes, SystemClock.now());
         }
@@ -100,6 +100,8 @@ pub(super) async fn send_with_fallback<F: Future<Output = SendResult>>(
         return first;
     };
     capacity.expire_acceptance(SystemClock.now());
+    let is_complete = call.body.is_empty() || !is_new_size || gate.is_open();
+    let is_unrepeatable = is_complete && call.plan.repeat != Repeat::Safe;
     match rejection {
         SizeRejection::Certain => {
             capacity.record_rejection(claims, bytes, SystemClock.now());
@@ -108,6 +110,12 @@ pub(super) async fn send_with_fallback<F: Future<Output = SendResult>>(
             }
             drop(first);
             return send(RequestForm::WithoutClaims).await;
+        }
+        // Unlike a status, a reset does not show that a complete request had no effect. The client must
+        // decide on the retry, which then has no claims.
+        SizeRejection::Possible if first.is_err() && is_unrepeatable => {
+            capacity.record_rejection(claims, bytes, SystemClock.now());
+            return first;
         }
         // The application may have processed a request whose body it has received.
         SizeRejection::Possible if !is_new_size || gate.is_open() => return first,
@@ -144,7 +152,7 @@ fn body_delay(call: &Call, pick: &Pick) -> Duration {
     delay.min(deadline.remaining(now).unwrap_or_default() / 4)
 }
 
-fn size_rejection(call: &Call, result: &SendResult) -> Option<SizeRejection> {
+fn size_rejection(result: &SendResult) -> Option<SizeRejection> {
     let error = match result {
         Ok((response, _)) => return SizeRejection::of(response),
         Err(AttemptError::Lost { source, .. }) => source.source()?.downcast_ref::<h2::Error>()?,
@@ -155,9 +163,7 @@ fn size_rejection(call: &Call, result: &SendResult) -> Option<SizeRejection> {
         error.reason()?,
         Reason::ENHANCE_YOUR_CALM | Reason::FRAME_SIZE_ERROR | Reason::COMPRESSION_ERROR
     );
-    // Unlike a status, a reset does not show that a complete request had no effect.
-    let may_resend = call.plan.repeat == Repeat::Safe || !call.body.is_empty();
-    (error.is_remote() && is_size_error && may_resend).then_some(SizeRejection::Possible)
+    (error.is_remote() && is_size_error).then_some(SizeRejection::Possible)
 }
 
 /// Returns the size of the target and the headers, without those that each attempt adds.
