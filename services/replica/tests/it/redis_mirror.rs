@@ -166,8 +166,10 @@ async fn oversized_event_is_split_and_oversized_collection_has_no_value() {
     let (cluster, mut client) = start_group(1).await;
     // JSON needs 6 bytes for each of these characters.
     let element = "\u{1}".repeat(1_000_000);
-    let push = format!("RPUSH a/1 {element}");
-    client.expect(&[(&push, ":1"), ("COPY a/1 a/2", ":1"), ("COPY a/1 a/3", ":1")]).await;
+    let push = format!("*3\r\n$5\r\nRPUSH\r\n$3\r\na/1\r\n$1000000\r\n{element}\r\n");
+    client.send_bytes(push.as_bytes()).await;
+    assert_eq!(client.receive().await.unwrap(), ":1");
+    client.expect(&[("COPY a/1 a/2", ":1"), ("COPY a/1 a/3", ":1")]).await;
     let from = position(&cluster).await;
     let mut mirror = Mirror::open(&cluster, 0, &from).await;
     client.pipeline(&["MULTI", "RPUSH a/1 x", "RPUSH a/2 x", "RPUSH a/3 x", "EXEC"]).await;
