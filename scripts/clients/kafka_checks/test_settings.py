@@ -48,8 +48,8 @@ class Settings(SettingsTest):
         self.assertIn("compression.type=zstd", self.cluster.quartet("topic", "show", "shared"))
 
     def test_retention_applies_only_while_policy_has_delete(self):
-        self.create("dormant", 1, {"cleanup.policy": "", "retention.ms": str(HOUR_MS)})
-        self.create("active", 1, {"retention.ms": str(HOUR_MS)})
+        self.create("dormant", 1, {"cleanup.policy": "", "retention.ms": str(HOUR_MS), "segment.ms": "5000"})
+        self.create("active", 1, {"retention.ms": str(HOUR_MS), "segment.ms": "5000"})
         old = {"key": "k", "value": "v", "timestamp": int(time.time() * 1000) - 2 * HOUR_MS}
         self.produce("dormant", [old])
         self.produce("active", [old])
