@@ -115,7 +115,6 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let serve_peers = |raft| context.peers.open(handlers::peers::router(raft));
     let member = Member::open(&context, &clock, serve_peers).await?;
     let Member { local, group, shared_store, is_standalone } = member.clone();
-    context.listeners().set_own_authentication(shared_store.auth_flag());
     clock.follow(shared_store.load().now_ms());
     let (snapshots, published) = tokio::sync::watch::channel(shared_store.load());
     let subscriptions = Subscriptions::new(shared_store.load(), &context.metrics);

@@ -85,6 +85,7 @@ impl Member {
             );
             context.tasks.spawn(caught_up);
         }
+        context.listeners().set_own_authentication(shared_store.auth_flag());
         Ok(Self { local, group, shared_store, is_standalone })
     }
 

@@ -1,4 +1,4 @@
-//! Moves: stored messages on their way to another queue or topic.
+//! Moves: the transfer of stored messages to another queue or topic.
 //!
 //! The leader of the *source* executes each move. This page is the contract for all of them.
 //!

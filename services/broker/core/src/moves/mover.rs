@@ -91,11 +91,11 @@ struct Mover {
     finished_since: Option<Instant>,
 }
 
-/// The stores in flight. The channel holds at most one result per lane.
+/// The stores in flight.
 struct Stores {
     bytes: BTreeMap<GroupId, u64>,
-    sender: mpsc::UnboundedSender<StoreResult>,
-    results: mpsc::UnboundedReceiver<StoreResult>,
+    sender: mpsc::Sender<StoreResult>,
+    results: mpsc::Receiver<StoreResult>,
 }
 
 struct Store {
@@ -120,7 +120,7 @@ struct ReadBatch {
 
 impl Stores {
     fn new() -> Self {
-        let (sender, results) = mpsc::unbounded_channel();
+        let (sender, results) = mpsc::channel(MAX_BATCH);
         Self { bytes: BTreeMap::new(), sender, results }
     }
 
@@ -303,7 +303,7 @@ impl Mover {
                 let failure =
                     progress.error.as_ref().map(|error| (error.code(), error.to_string()));
                 // The mover has dropped the receiver if a seek has voided these messages.
-                let _ = results.send(StoreResult { group: sink.group(), ids, progress });
+                let _ = results.send(StoreResult { group: sink.group(), ids, progress }).await;
                 failure
             })
         };

@@ -1,4 +1,4 @@
-//! Deletions and purges of a source that has messages on their way.
+//! Deletions and purges of a source whose messages have not moved yet.
 
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -215,9 +215,9 @@ impl Run {
             }
         };
         // The queue can be gone before the response, and the stream's consumer leaves with it.
-        let ending = tokio::spawn(async move { request.send().await.map(drop) });
+        let mut ending = tokio::task::JoinSet::new();
+        ending.spawn(async move { request.send().await.map(drop) });
         self.broker.until_status(Method::GET, &path(QUEUE), 404).await;
-        ending.abort();
     }
 
     async fn drain(&mut self) {
