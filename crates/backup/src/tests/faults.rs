@@ -29,6 +29,8 @@ async fn archive_with_faults(fixture: &mut Fixture) {
 async fn assert_recovers(fixture: &mut Fixture) {
     fixture.storage.heal();
     fixture.service.state().next_response_percent = None;
+    // The backoff starts when the archiver notices that its last base has failed.
+    fixture.steps(1).await;
     // Longer than the backoff between bases.
     fixture.pass(Duration::from_secs(20));
     fixture.steps(4).await;
