@@ -182,14 +182,16 @@ impl StateMachine for QueueMachine {
         self.stamps.observe(entry);
         let due = self.state.dispatcher().next_due();
         let was_sparse = MessageStore::Queue(&self.state).is_sparse();
-        let had_dead_letters = self.state.dispatcher().has_unclaimed_dead_letters();
         let reply = self.state.apply(entry.index, &entry.payload);
         self.waker.wake_if_earlier(due, self.state.dispatcher().next_due());
         if !was_sparse && MessageStore::Queue(&self.state).is_sparse() {
             self.waker.wake();
         }
         let has_dead_letters = self.state.dispatcher().has_unclaimed_dead_letters();
-        if self.state.is_sealed() || (has_dead_letters && !had_dead_letters) {
+        // The excess in a message group can be dropped only after an entry has unblocked the group.
+        let options = self.state.options();
+        let may_drop_head = options.length_limit.is_some() && !options.rejects_at_limit();
+        if self.state.is_sealed() || has_dead_letters || may_drop_head {
             self.waker.wake();
         }
         self.captures.observe(entry, &reply);

@@ -123,6 +123,19 @@ async fn blocked_dead_letter_does_not_block_fifo_queue() {
 }
 
 #[tokio::test]
+async fn whole_excess_of_message_group_is_dead_lettered() {
+    let broker = Broker::start().await;
+    broker.put(&path("dead"), json!({})).await;
+    let options = json!({ "length_limit": { "messages": 1 } });
+    broker
+        .put(&path("q"), json!({ "dead_letter": "dead", "fifo": true, "options": options }))
+        .await;
+    send_all(&broker, "q", &numbered("m", 6)).await;
+    assert_eq!(consume(&broker, "dead", "ack", 5).await, numbered("m", 5));
+    broker.stop().await;
+}
+
+#[tokio::test]
 async fn length_limit_bounds_blocked_dead_letters() {
     let broker = Broker::start().await;
     create_full(&broker, "full").await;

@@ -221,25 +221,30 @@ impl Run {
     }
 
     async fn drain(&mut self) {
-        eventually(&format!("seed {} drains and accounts for every message", self.seed), async || {
-            let mut stored = 0;
-            let mut removed = 0;
-            for queue in QUEUES {
-                self.settle(queue, "ack").await;
-                let stats = self.broker.get(&path(queue)).await["stats"].take();
-                stored += stats["messages"].as_u64().unwrap();
-                for counter in ["expired", "discarded", "dropped", "purged"] {
-                    removed += stats[counter].as_u64().unwrap();
+        eventually(
+            &format!("seed {} drains and accounts for every message", self.seed),
+            async || {
+                let mut stored = 0;
+                let mut removed = 0;
+                let mut states = Vec::new();
+                for queue in QUEUES {
+                    self.settle(queue, "ack").await;
+                    let stats = self.broker.get(&path(queue)).await["stats"].take();
+                    stored += stats["messages"].as_u64().unwrap();
+                    for counter in ["expired", "discarded", "dropped", "purged"] {
+                        removed += stats[counter].as_u64().unwrap();
+                    }
+                    states.push(stats);
                 }
-            }
-            stored += self.broker.get(SUBSCRIPTION).await["stats"]["lag"].as_u64().unwrap();
-            let missing: Vec<_> = self.confirmed.difference(&self.acknowledged).collect();
-            if stored == 0 && missing.len() as u64 <= removed {
-                Ok(())
-            } else {
-                Err(format!("{stored} are stored, {removed} were removed, and these are missing: {missing:?}"))
-            }
-        })
+                stored += self.broker.get(SUBSCRIPTION).await["stats"]["lag"].as_u64().unwrap();
+                let missing: Vec<_> = self.confirmed.difference(&self.acknowledged).collect();
+                if stored == 0 && missing.len() as u64 <= removed {
+                    Ok(())
+                } else {
+                    Err(json!({ "stored": stored, "missing": missing, "queues": states }))
+                }
+            },
+        )
         .await;
     }
 }

@@ -16,6 +16,7 @@ use messaging::queue::QueuedMessage;
 use serde::{Deserialize, Serialize};
 use telemetry::trace::WithContext as _;
 
+use crate::delivery::settle::wake;
 use crate::directory::{Directory, QueueHandle};
 use crate::error::{LogError, MessageError};
 use crate::queues::Queues;
@@ -215,7 +216,8 @@ impl Redriver {
 
     async fn unreserve(&self, ids: Vec<MessageId>) -> Result<(), LogError> {
         self.ctx.group.local(move |machine| machine.state.unreserve(&ids)).await?;
-        self.ctx.handle.route.wake();
+        // The messages may have expired meanwhile, or may exceed the length limit.
+        wake(&self.ctx.handle.route);
         Ok(())
     }
 
