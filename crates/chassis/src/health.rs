@@ -90,8 +90,8 @@ impl Health {
             .insert(name.into(), RegisteredCheck { probe: Arc::new(probe), is_notice: true });
     }
 
-    /// Adds a [notice](Self::notice) about a temporary activity. It is listed only while it fails.
-    pub(crate) fn transient_notice(
+    /// Adds a [notice](Self::notice) about a temporary condition. It is listed only while it fails.
+    pub fn transient_notice(
         &self,
         name: &'static str,
         probe: impl Fn() -> Result<(), String> + Send + Sync + 'static,
