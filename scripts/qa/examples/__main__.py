@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from qa import ROOT, namespaces
-from qa.examples import links, retry_helper, rules
+from qa.examples import links, program_links, rules
 from qa.examples.compare import ELLIPSIS, matches
 from qa.examples.pages import Example, Page, parse
 from qa.examples.session import cargo_examples
@@ -95,24 +95,29 @@ def main() -> int:
     parser.add_argument(
         "--literal", action="store_true", help="also run the blocks that `instead` replaces, and print the session"
     )
+    parser.add_argument("--no-run", action="store_true", help="only check the links and the rules for pages")
     parser.add_argument("pages", nargs="*", type=Path, help="pages to run (default: all)")
     arguments = parser.parse_args()
     paths = arguments.pages or [*ROOT.glob("*.md"), ROOT / "scripts/README.md", *(ROOT / "docs").rglob("*.md")]
-    pages = [page for path in paths if (page := parse(path, arguments.literal)).examples]
-    if not pages:
-        print("error: the pages contain no console examples", file=sys.stderr)
-        return 1
-    # A long page that started last would run alone.
-    pages = sorted(runnable(pages), key=lambda page: len(page.examples), reverse=True)
+    pages = []
+    if not arguments.no_run:
+        pages = [page for path in paths if (page := parse(path, arguments.literal)).examples]
+        if not pages:
+            print("error: the pages contain no console examples; --no-run checks their links", file=sys.stderr)
+            return 1
+        # A long page that started last would run alone.
+        pages = sorted(runnable(pages), key=lambda page: len(page.examples), reverse=True)
     with ThreadPoolExecutor(PARALLEL_PAGES) as pool:
         reports = list(pool.map(lambda page: check(page, arguments.update, arguments.literal), pages))
     failures = [failure for report in reports for failure in report]
     for path in paths:
-        failures += links.broken(path) + retry_helper.violations(path) + rules.violations(path, ROOT)
+        failures += links.broken(path) + rules.violations(path, ROOT)
+    if not arguments.pages:
+        failures += program_links.violations(ROOT, program_links.released())
     for failure in failures:
         print(failure, end="\n\n", file=sys.stderr)
     total = sum(len(page.examples) for page in pages)
-    print(f"{total} examples in {len(pages)} pages, {len(failures)} failed")
+    print(f"{total} examples in {len(pages)} pages, links and rules of {len(paths)} pages, {len(failures)} failed")
     return 1 if failures else 0
 
 

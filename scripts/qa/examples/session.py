@@ -17,7 +17,6 @@ import tempfile
 from pathlib import Path
 
 from qa import ROOT
-from qa.examples import retry_helper
 from qa.examples.pages import Example, parse
 from qa.namespaces import enable_loopback
 
@@ -71,9 +70,9 @@ def write_script(path: Path, examples: list[Example], results: list[Path], liter
         builds = [number for number, example in enumerate(examples) if example.command.startswith("cargo ")]
         online = max(builds, default=-1) + 1
         isolated = path.with_suffix(".isolated")
-        isolated.write_text(retry_helper.definition() + "".join(steps[online:]), encoding="utf-8")
+        isolated.write_text("".join(steps[online:]), encoding="utf-8")
         steps[online:] = [f"exec {shlex.join([sys.executable, '-m', 'qa.namespaces', 'bash', str(isolated)])}\n"]
-    path.write_text(retry_helper.definition() + "".join(steps), encoding="utf-8")
+    path.write_text("".join(steps), encoding="utf-8")
 
 
 def main() -> None:
@@ -100,7 +99,7 @@ def main() -> None:
         report = [
             {
                 "status": int(result.with_suffix(".status").read_text()),
-                "output": retry_helper.without_notices(result.with_suffix(".out").read_text("utf-8", errors="replace")),
+                "output": result.with_suffix(".out").read_text("utf-8", errors="replace"),
             }
             for result in finished
         ]
