@@ -14,8 +14,9 @@ def help_of(command: list[str]) -> str | None:
 
 
 def subcommands(text: str) -> list[str]:
-    section = re.search(r"^Commands:\n(.*?)(?:\n\n|\Z)", text, re.MULTILINE | re.DOTALL)
-    names = re.findall(r"^  (\S+)", section[1], re.MULTILINE) if section else []
+    """Returns the commands under `Commands:`, or under headings such as `Gateway commands:`."""
+    sections = re.findall(r"^(?:Commands|[\w -]+ commands):\n(.*?)(?:\n\n|\Z)", text, re.MULTILINE | re.DOTALL)
+    names = re.findall(r"^  (\S+)", "\n".join(sections), re.MULTILINE)
     return [name for name in names if name != "help"]
 
 

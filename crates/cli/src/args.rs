@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
-use clap::{ArgAction, Parser, Subcommand};
+use clap::{ArgAction, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::cluster::control::NodeCommand;
 use crate::cluster::plan::OtlpArgs;
@@ -37,11 +37,12 @@ use crate::commands::top::TopArgs;
 use crate::commands::topic::TopicCommand;
 use crate::commands::trace::TraceArgs;
 use crate::commands::transaction::TransactionCommand;
+use crate::commands::wait::WaitArgs;
 use crate::demo::DemoArgs;
 use crate::experiment::Experiment;
 use crate::http::CertificateArgs;
 use crate::output::Output;
-use crate::url;
+use crate::{help, url};
 
 /// Command-line client for Quartet: coordinator, broker, replica and gateway.
 ///
@@ -64,7 +65,11 @@ pub(crate) struct Args {
 impl Args {
     /// Parses a command line, or exits. Repeated `--endpoint` flags are joined with commas.
     pub(crate) fn from_line(line: &[OsString]) -> Self {
-        let mut args = Self::parse_from(line);
+        let mut program = help::with_groups(Self::command());
+        let mut matches =
+            program.try_get_matches_from_mut(line).unwrap_or_else(|error| error.exit());
+        let mut args = Self::from_arg_matches_mut(&mut matches)
+            .unwrap_or_else(|error| error.format(&mut program).exit());
         args.global.join_endpoints(line);
         args
     }
@@ -161,6 +166,13 @@ pub(crate) enum Command {
     },
     /// Show the processes of the local cluster and their readiness.
     Status(DataDir),
+    /// Wait until the local cluster is ready, or until URLs respond.
+    ///
+    /// Without URLs, waits until every running node of the local cluster is ready and each service
+    /// has a leader or primary. Prints nothing unless the time runs out, and then exits with 1.
+    ///
+    /// Example: quartet wait localhost:7070 localhost:8080/broker/v1/queues/jobs
+    Wait(WaitArgs),
     /// Kill, stop, pause, resume or restart one node of the local cluster.
     ///
     /// Example: quartet node kill broker-2
@@ -236,9 +248,9 @@ pub(crate) enum Command {
     /// Manage the gateway's routes.
     #[command(subcommand)]
     Route(RouteCommand),
-    /// Print all queues, topics, exchanges, subscriptions, storage limits, routes and methods as TOML
-    /// or JSON.
+    /// Print the definitions of all resources as TOML or JSON.
     ///
+    /// These are the queues, topics, exchanges, subscriptions, storage limits, routes and methods.
     /// Messages, positions, exclusive queues and webhook secrets are not exported.
     Export(ExportArgs),
     /// Create or update the resources of a file from `quartet export`, or of RabbitMQ's definitions.
@@ -246,8 +258,9 @@ pub(crate) enum Command {
     /// The services check the whole file before the first write. Omitted settings take their
     /// defaults, as with PUT. Resources that the file does not name are kept.
     Apply(ApplyArgs),
-    /// Archive a service continuously, and restore it to a point in time (requires the separate
-    /// program quartet-backup).
+    /// Archive a service continuously, and restore it to a point in time.
+    ///
+    /// Requires the separate program quartet-backup.
     Backup(BackupArgs),
     /// Show live request, queue and topic rates, read through the gateway.
     Top(TopArgs),
@@ -329,8 +342,6 @@ pub(crate) struct UpArgs {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

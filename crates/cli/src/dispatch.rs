@@ -13,7 +13,7 @@ use crate::commands::replica::ReplicaCommand;
 use crate::commands::{
     Session, backup, bench, broker, capture, consumer_group, coordinator, doctor, election,
     exchange, gateway, kv, lease, live, lock, queue, raw_request, replica, rpc, safe_to_stop,
-    service, storage_limit, sub, token, top, topic, trace, transaction,
+    service, storage_limit, sub, token, top, topic, trace, transaction, wait,
 };
 use crate::endpoints::Endpoints;
 use crate::experiment;
@@ -45,6 +45,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             down::run(&Cluster::new(&data.data, port_offset)?, wipe).await
         }
         Command::Status(data) => status::run(&Cluster::new(&data.data, port_offset)?, output).await,
+        Command::Wait(args) => wait::run(&http()?, args, port_offset).await,
         Command::Node(command) => control::run(command, output).await,
         Command::Demo(args) => demo::run(args, port_offset).await,
         Command::Experiment(name) => experiment::run(name, port_offset).await,
@@ -108,6 +109,7 @@ const fn calls_service(command: &Command) -> bool {
         && !matches!(
             command,
             Command::SafeToStop(_)
+                | Command::Wait(_)
                 | Command::Trace(_)
                 | Command::Replica(ReplicaCommand::Restore { .. })
         )
@@ -168,13 +170,14 @@ fn ineffective_flags(Args { global, certificate, command }: &Args) -> Vec<&'stat
     let ca_file = global.ca_file.as_deref().map(Path::as_os_str);
     let cert_file = certificate.cert_file.as_deref().map(Path::as_os_str);
     let key_file = certificate.key_file.as_deref().map(Path::as_os_str);
+    let is_wait = matches!(command, Command::Wait(_));
     let flags = [
-        ("--endpoint", is_local && global.endpoint.is_some()),
+        ("--endpoint", (is_local || is_wait) && global.endpoint.is_some()),
         ("--token", is_local && is_flag(token, "QUARTET_TOKEN")),
         ("--ca-file", is_local && is_flag(ca_file, "QUARTET_CA_FILE")),
         ("--cert-file", is_local && is_flag(cert_file, "QUARTET_CERT_FILE")),
         ("--key-file", is_local && is_flag(key_file, "QUARTET_KEY_FILE")),
-        ("--output", prints_no_data(command) && global.output == Output::Json),
+        ("--output", (prints_no_data(command) || is_wait) && global.output == Output::Json),
     ];
     flags.into_iter().filter_map(|(flag, is_ineffective)| is_ineffective.then_some(flag)).collect()
 }

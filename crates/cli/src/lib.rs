@@ -14,6 +14,7 @@
 //! - `dispatch`: runs the parsed command.
 //! - [`companion`]: the flags that `quartet` shares with the programs which it runs.
 //! - `args`: the top level of the command line.
+//! - `help`: the groups of commands in `quartet --help`.
 //! - `commands`: the API commands, one module per noun, each with its flags.
 //! - `demo`, `experiment`: `quartet demo` and `quartet experiment`.
 //! - `endpoints`: identification of the user's endpoints, and failover between them.
@@ -28,7 +29,7 @@
 //!
 //! # Invariants
 //!
-//! - With one endpoint, commands report the first failure, except for the demo, `safe-to-stop --wait`
+//! - With one endpoint, commands report the first failure, except for the demo, the waits
 //!   and lease keepalives. With several, they fail over. Only safe requests are ever retried.
 //! - The demo's expected totals come from a pass over the input rows that shares no code with the
 //!   services and workers.
@@ -38,6 +39,7 @@ pub mod output;
 
 mod endpoints;
 mod exit;
+mod help;
 mod http;
 mod program;
 mod terminal;

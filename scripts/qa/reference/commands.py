@@ -11,7 +11,7 @@ INTRODUCTION = """
 every command. The options of a program are listed once, although its subcommands accept them too. An argument such as
 `<TOPIC>` is described again only where its meaning changes, and a note on all services appears under the first.
 """
-SECTION = re.compile(r"^([A-Z][\w ]*):\n((?:(?:  .*)?\n)*)", re.MULTILINE)
+SECTION = re.compile(r"^([A-Z][\w -]*):\n((?:(?:  .*)?\n)*)", re.MULTILINE)
 # An argument or option starts in one of the first columns; its description is indented further.
 ENTRY = re.compile(r"^ {2,6}([-<\[]\S*(?: \S+)*)((?:.*\n)(?:(?: {7,}.*)?\n)*)", re.MULTILINE)
 
@@ -46,7 +46,7 @@ def parse(text: str, inherited: set[str]) -> Help:
             for name, description in entries
             if not set(re.findall(r"--[\w-]+", name)) & inherited
         ]
-        if entries or section[1] == "Commands":
+        if entries or section[1].lower().endswith("commands"):
             rest = rest.replace(section[0], "")
     usages = [re.sub(r" (\[OPTIONS\]|\[COMMAND\]|<COMMAND>$)", "", line.strip()) for line in usage.splitlines()]
     return Help(about.strip(), usages, arguments, rest.strip())

@@ -127,6 +127,12 @@ pub(crate) fn is_alive(pid: Pid) -> bool {
     }
 }
 
+/// Returns true if SIGSTOP has paused the process. Always false without `/proc`.
+pub(crate) fn is_paused(pid: Pid) -> bool {
+    let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
+    stat.is_ok_and(|stat| state(&stat) == Some('T'))
+}
+
 /// The main thread can exit before the others, which still hold the ports and the file locks.
 fn has_other_threads(pid: Pid) -> bool {
     let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()));
@@ -164,8 +170,12 @@ fn command_line(pid: Pid) -> Option<String> {
 }
 
 /// Parses `/proc/<pid>/stat`. The state follows the process name, which may itself contain `)`.
+fn state(stat: &str) -> Option<char> {
+    stat.rsplit_once(')')?.1.trim_start().chars().next()
+}
+
 fn is_zombie(stat: &str) -> bool {
-    stat.rsplit_once(')').is_some_and(|(_, rest)| rest.trim_start().starts_with(['Z', 'X']))
+    matches!(state(stat), Some('Z' | 'X'))
 }
 
 /// Sends SIGTERM, and SIGKILL if the process has not exited after [`STOP_TIMEOUT`].

@@ -28,6 +28,7 @@ pub(crate) mod top;
 pub(crate) mod topic;
 pub(crate) mod trace;
 pub(crate) mod transaction;
+pub(crate) mod wait;
 
 mod copy_wait;
 mod deliveries;

@@ -13,6 +13,7 @@ mod lock;
 mod ports;
 mod responses;
 mod settings;
+mod wait;
 
 use std::path::Path;
 use std::process::{Command, Output};
