@@ -297,8 +297,9 @@ pub fn check_name(catalog: &Catalog, command: &CatalogCommand) -> Result<(), Adm
         PutQueue { name, .. } | PutQueueAs { name, seen: None, .. } if name.is_extended() => {
             invalid(format!(
                 "invalid name `{name}`: a queue name has 1 to {} characters from A-Z, a-z, 0-9, `.`, \
-                 `_` and `-`; to use up to 255 bytes of any text, add `\"options\": {{}}` to the \
-                 settings",
+                 `_` and `-`, unless the request allows extended names; choose another name, or \
+                 allow this one by adding the field `\"options\": {{}}` to the body, as \
+                 `quartet queue create` does",
                 Name::MAX_BYTES
             ))
         }
