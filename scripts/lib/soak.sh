@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154
-# The command `scripts/chaos soak`. TESTING.md describes the run.
+# The command `scripts/chaos soak`. docs/design/fault-testing.md describes the run.
 
 soak() {
     local usage="usage: scripts/chaos soak [--minutes N] [--seed S] [--only SERVICE:FAULT,...] [--rest-only]"
