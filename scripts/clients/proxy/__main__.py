@@ -16,7 +16,7 @@ from .lanes import APPS, Lane, Via
 from .scenarios import Scenario
 from .tokens import Issuer
 
-GUIDE = Path(__file__).parents[3] / "docs/guides/gateway/applications.md"
+REFERENCE = Path(__file__).parents[3] / "docs/reference/gateway"
 
 
 def attempt(scenario: Scenario, lane: Lane) -> object:
@@ -32,10 +32,10 @@ def report(scenario: Scenario, results: list[tuple[Lane, object]]) -> bool:
     through_gateway, words = scenario.difference or (scenario.expected, "")
     expected = {"direct": scenario.expected, "gateway": through_gateway}
     faults = [lane for lane, result in results if expected.get(lane.via, result) != result]
-    is_stated = words in " ".join(GUIDE.read_text().split())
+    is_stated = any(words in " ".join(page.read_text().split()) for page in REFERENCE.glob("*.md"))
     print("FAILED" if faults or not is_stated else "ok    ", scenario.name, flush=True)
     if not is_stated:
-        print(f"         the guide lacks the words {words!r}")
+        print(f"         the reference lacks the words {words!r}")
     for lane, result in results:
         if lane in faults:
             print(f"         {lane.name}: {result!r}, but expected {expected[lane.via]!r}")

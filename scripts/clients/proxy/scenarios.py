@@ -33,7 +33,7 @@ class Scenario:
     expected: object
     """The result of a direct call, and of a call through the gateway unless `difference` is set."""
     difference: tuple[object, str] | None = None
-    """The result through the gateway, and the words of the guide that state it."""
+    """The result through the gateway, and the words of the reference that state it."""
 
 
 def response_headers(app: str, lane: Lane) -> object:
