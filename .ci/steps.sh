@@ -32,8 +32,8 @@ step full packages "programs optional:gdb" "The tarball and the Debian packages"
 step full optimize "llvm-profdata openssl" "The profile-guided build of a tiny workspace" qa optimize_check
 step full training "programs openssl" "A short run of the training load" qa training --scale 0.02
 suite_steps full
-step full tutorial "programs openssl" "The tutorial as written, with the client crate as a Git dependency" \
-    scripts/test-docs --literal docs/tutorial.md
+step full tutorial "programs openssl" "The shop in Rust as written, with the client crate as a Git dependency" \
+    scripts/test-docs --literal crates/client/examples/shop/README.md
 step full upgrade programs "Rolling upgrades from the latest release" scripts/test-upgrade
 step full upgrade-0.2 programs "Rolling upgrades from 0.2.0, which lacks several protocols" scripts/test-upgrade 0.2.0
 step full releases "programs git $test_tools" "The manual examples and integration tests of every release" \

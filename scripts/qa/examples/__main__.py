@@ -19,6 +19,7 @@ from qa.examples.session import cargo_examples
 from qa.skip import skip
 
 PARALLEL_PAGES = 3
+ALL_PAGES = ("*.md", "scripts/README.md", "crates/client/examples/*/README.md", "docs/**/*.md")
 
 # Programs that examples use although the test suite does not require them.
 OPTIONAL_PROGRAMS = ("mount", "openssl")
@@ -98,7 +99,7 @@ def main() -> int:
     parser.add_argument("--no-run", action="store_true", help="only check the links and the rules for pages")
     parser.add_argument("pages", nargs="*", type=Path, help="pages to run (default: all)")
     arguments = parser.parse_args()
-    paths = arguments.pages or [*ROOT.glob("*.md"), ROOT / "scripts/README.md", *(ROOT / "docs").rglob("*.md")]
+    paths = arguments.pages or [path for pattern in ALL_PAGES for path in ROOT.glob(pattern)]
     pages = []
     if not arguments.no_run:
         pages = [page for path in paths if (page := parse(path, arguments.literal)).examples]
