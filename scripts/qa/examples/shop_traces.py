@@ -1,4 +1,4 @@
-"""Checks the traces of the tutorial's shop through Jaeger's API: `order TRACE_ID` or `idle`."""
+"""Checks the traces of the Rust shop (see its README) through Jaeger's API: `order TRACE_ID` or `idle`."""
 
 import json
 import subprocess
