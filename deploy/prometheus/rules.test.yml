@@ -91,11 +91,11 @@ tests:
           - exp_labels: { severity: page, service: broker, instance: large }
             exp_annotations:
               summary: The disk of broker at large has only 4GiB free
-              description: "A node with a full disk rejects writes. See docs/operations/full-disk.md."
+              description: "A node with a full disk rejects writes. See docs/reference/runbooks/full-disk.md."
           - exp_labels: { severity: page, service: replica, instance: small }
             exp_annotations:
               summary: The disk of replica at small has only 200MiB free
-              description: "A node with a full disk rejects writes. See docs/operations/full-disk.md."
+              description: "A node with a full disk rejects writes. See docs/reference/runbooks/full-disk.md."
 
   - name: disk that fills within hours alerts, and one that fills within days does not
     interval: 1m
@@ -116,7 +116,7 @@ tests:
           - exp_labels: { severity: page, service: broker, instance: fast }
             exp_annotations:
               summary: The disk of broker at fast will be full within 4 hours
-              description: "Find the data that grows with `quartet doctor`, and limit it. See docs/operations/quotas.md."
+              description: "Find the data that grows with `quartet doctor`, and limit it. See docs/reference/operations/quotas.md."
 
   - name: storage limit alerts once for all brokers, before and while it rejects writes
     interval: 15s
@@ -308,7 +308,7 @@ tests:
           - exp_labels: { severity: ticket, upstream: replica }
             exp_annotations:
               summary: A replica node is excluded because of a conflict
-              description: "A node belongs to another cluster or has a duplicate name. Run `quartet doctor`, and see docs/operations/conflicting-clusters.md."
+              description: "A node belongs to another cluster or has a duplicate name. Run `quartet doctor`, and see docs/reference/runbooks/conflicting-clusters.md."
 
   - name: p99 latency is computed from histogram buckets
     interval: 1m
@@ -461,7 +461,7 @@ tests:
           - exp_labels: { severity: page, service: broker }
             exp_annotations:
               summary: Raft groups of the broker have a corrupt replica
-              description: "`quartet doctor` names them. See docs/operations/corruption.md."
+              description: "`quartet doctor` names them. See docs/reference/runbooks/corruption.md."
       - { eval_time: 6m, alertname: QuartetGroupCorrupt }
 
   - name: QuartetReplicaNoPrimary fires only while the condition lasts
@@ -509,7 +509,7 @@ tests:
           - exp_labels: { severity: page, service: broker, instance: a }
             exp_annotations:
               summary: broker at a cannot repair damaged files
-              description: "GET /readyz?verbose on the node names them. See docs/operations/corruption.md."
+              description: "GET /readyz?verbose on the node names them. See docs/reference/runbooks/corruption.md."
       - { eval_time: 15m, alertname: QuartetDamageNotRepaired }
 
   - name: QuartetGroupUnderReplicated fires only while the condition lasts

@@ -187,7 +187,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "A {{ $labels.upstream }} node is excluded because of a conflict"
-          description: "A node belongs to another cluster or has a duplicate name. Run `quartet doctor`, and see docs/operations/conflicting-clusters.md."
+          description: "A node belongs to another cluster or has a duplicate name. Run `quartet doctor`, and see docs/reference/runbooks/conflicting-clusters.md."
 
       - alert: QuartetLeaderChangesOften
         expr: increase(raft_leader_changes_total[15m]) > 5
@@ -394,7 +394,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "Raft groups of the {{ $labels.service }} have a corrupt replica"
-          description: "`quartet doctor` names them. See docs/operations/corruption.md."
+          description: "`quartet doctor` names them. See docs/reference/runbooks/corruption.md."
 
       - alert: QuartetReplicaNoPrimary
         expr: replica_has_primary == 0
@@ -418,7 +418,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.service }} at {{ $labels.instance }} cannot repair damaged files"
-          description: "GET /readyz?verbose on the node names them. See docs/operations/corruption.md."
+          description: "GET /readyz?verbose on the node names them. See docs/reference/runbooks/corruption.md."
 
       - alert: QuartetGroupUnderReplicated
         expr: max by (service) (raft_groups_under_replicated or replica_members_out_of_sync) > 0
@@ -470,7 +470,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "The disk of {{ $labels.service }} at {{ $labels.instance }} has only {{ $value | humanize1024 }}B free"
-          description: "A node with a full disk rejects writes. See docs/operations/full-disk.md."
+          description: "A node with a full disk rejects writes. See docs/reference/runbooks/full-disk.md."
 
       - alert: QuartetDiskFillingUp
         # The second condition ignores short bursts on a disk that is mostly empty.
@@ -481,7 +481,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "The disk of {{ $labels.service }} at {{ $labels.instance }} will be full within 4 hours"
-          description: "Find the data that grows with `quartet doctor`, and limit it. See docs/operations/quotas.md."
+          description: "Find the data that grows with `quartet doctor`, and limit it. See docs/reference/operations/quotas.md."
 
       # Every broker reports the usage of the whole cluster.
       - alert: QuartetStorageLimitNear

@@ -1,4 +1,4 @@
-"""Starts Quartet's servers through `quartet up`. docs/guides/test-clusters.md describes its input and output."""
+"""Starts Quartet's servers through `quartet up`. docs/reference/test-clusters.md describes its input and output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The procedures of docs/migration/from-kafka.md, with MirrorMaker 2 and a real Kafka."""
+"""The procedures of docs/protocols/kafka.md#move-from-kafka, with MirrorMaker 2 and a real Kafka."""
 
 import json
 import time

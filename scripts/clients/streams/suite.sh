@@ -26,7 +26,7 @@ install_tool() {
 }
 
 run_part() {
-    # Forks are not supported: see docs/guides/broker/durable-streams.md.
+    # Forks are not supported: see docs/protocols/durable-streams.md.
     local left_out='Fork - '
     [ -z "$short" ] || left_out+='|TTL Expiration Behavior|Property-Based Tests'
     cd "$work" || return

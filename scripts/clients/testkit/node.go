@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// Node is an entry of `nodes` in a cluster description; see docs/guides/test-clusters.md.
+// Node is an entry of `nodes` in a cluster description; see docs/reference/test-clusters.md.
 type Node struct {
 	Service  string         `json:"service"`
 	Name     string         `json:"name,omitempty"`

@@ -8,7 +8,7 @@ from qa.reference import markdown
 
 INTRODUCTION = """
 These limits are compiled into the programs. [Configuration](configuration.md) has those that a setting can change. The
-[SQS guide](../guides/broker/sqs.md) lists the limits of that protocol.
+[SQS page](../protocols/sqs.md) lists the limits of that protocol.
 """
 OPEN_FILES_INTRODUCTION = """
 ## Open files
